@@ -1,4 +1,4 @@
-//! The edge proxy. It accepts PostgreSQL clients, passes their traffic through the session core,
+//! The edge proxy. It accepts database clients, passes their traffic through the session core,
 //! and forwards it to the databases. Audit records go to a local spool, which is shipped to the
 //! lake.
 

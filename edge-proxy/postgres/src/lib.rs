@@ -14,12 +14,13 @@ pub mod outbox;
 pub mod policy_gate;
 pub mod pre_approval;
 pub mod screen;
-mod secrets;
 pub mod session;
 mod stop_session;
 pub mod trace_context;
 pub mod used_columns;
 pub mod wire;
+
+use writ_enforcement::secrets;
 
 pub use gate::{Gate, PostgresDecision, SessionNames};
 pub use outbox::{Effect, Outbox};

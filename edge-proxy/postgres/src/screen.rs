@@ -6,17 +6,15 @@
 //! detector recognizes is not hidden (see docs/concepts/masking.md).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 
-use writ_model::Tag;
+pub use writ_enforcement::screening::ValueDetector;
+use writ_enforcement::screening::redact_found_values;
 
 use crate::wire::frame;
 use crate::wire::frame::{DescribedColumn, HEADER_BYTES};
 
 /// The maximum size of a row in a screened result, in bytes. Each row is buffered whole.
 pub const SCREENED_ROW_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// The length in bytes of the shortest value that a detector can recognize.
-const VALUE_BYTES_MIN: usize = 6;
 /// The first OID of user-defined objects.
 const FIRST_USER_OID: u32 = 16_384;
 /// `json` and `jsonb`. Binary `jsonb` starts with a version byte, which the detectors skip.
@@ -34,17 +32,6 @@ const ARRAY_TYPES: [u32; 9] = [143, 199, 1002, 1003, 1009, 1014, 1015, 1041, 380
 /// area.
 const COPY_SIGNATURE: &[u8] = b"PGCOPY\n\xff\r\n\0";
 const COPY_HEADER_BYTES: usize = 19;
-
-/// Finds sensitive values in a byte string.
-pub trait ValueDetector: Send + Sync {
-    /// The tags that it can find.
-    fn tags(&self) -> &[Tag];
-    /// Calls `each` for every match in `text`, in order, with the tag's index in [`ValueDetector::tags`]
-    /// and the byte range. Matches do not overlap.
-    fn find(&self, text: &[u8], each: &mut dyn FnMut(usize, Range<usize>));
-    /// Calls `each` with the range of every recognized personal name, in order.
-    fn find_person_names(&self, _text: &str, _each: &mut dyn FnMut(Range<usize>)) {}
-}
 
 /// The columns and tags to screen in one statement's results.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -226,57 +213,15 @@ fn redact_value(
         }
         ColumnScreening::Text | ColumnScreening::Json => {}
     }
-    if value.len() < VALUE_BYTES_MIN {
-        return false;
-    }
-    let mut finds: Vec<Range<usize>> = Vec::new();
-    detect.find(value, &mut |tag, range| {
-        if screen.masked_tags.contains(&tag) {
-            finds.push(range);
-        }
-    });
-    for find in &finds {
-        let found = value.get_mut(find.clone()).unwrap_or_default();
-        match look {
-            ColumnScreening::Json => redact_json_match(found),
-            _ => found.iter_mut().for_each(|byte| *byte = redact_byte(*byte, b'*')),
-        }
-    }
-    !finds.is_empty()
-}
-
-fn redact_byte(byte: u8, digit: u8) -> u8 {
-    match byte {
-        b'0'..=b'9' => digit,
-        b'a'..=b'z' | b'A'..=b'Z' | 0x80.. => b'*',
-        other => other,
-    }
-}
-
-/// Hides a match but keeps the JSON valid. Digits stay digits, escapes are kept, and redaction
-/// stops at the end of the string.
-fn redact_json_match(found: &mut [u8]) {
-    let mut kept = 0;
-    let mut escapes = false;
-    for byte in found {
-        match *byte {
-            // Keep the four hex digits of `\uXXXX`.
-            b'u' if escapes => kept = 4,
-            _ if escapes => {}
-            b'"' => return,
-            _ if kept > 0 => kept -= 1,
-            b'\\' => {
-                escapes = true;
-                continue;
-            }
-            other => *byte = redact_byte(other, b'1'),
-        }
-        escapes = false;
-    }
+    redact_found_values(value, look == ColumnScreening::Json, &screen.masked_tags, detect)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::ops::Range;
+
+    use writ_model::Tag;
+
     use super::*;
 
     /// Finds `SECRET…` words: as the first tag those in capitals, as the second those of digits after a 9.
@@ -411,13 +356,6 @@ mod tests {
             assert_eq!(redact_copy_data(&mut message, true, &screen, &detector()), 1);
             assert_eq!(message, copy(&hidden));
         }
-    }
-
-    #[test]
-    fn redaction_keeps_json_valid() {
-        let mut text = *br#"9991\n9\u00e92 "a": true"#;
-        redact_json_match(&mut text);
-        assert_eq!(String::from_utf8_lossy(&text), r#"1111\n1\u00e91 "a": true"#);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The loop that accepts PostgreSQL clients and spreads them over the worker threads.
+//! The loop that accepts clients and spreads them over the worker threads.
 
 use std::io;
 use std::sync::Arc;
@@ -8,7 +8,6 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-use crate::accept::acceptor::ClientAcceptor;
 use crate::supervision::workers::SessionWorkers;
 
 /// As in PostgreSQL, keepalive stops the network from dropping idle connections, and releases the locks of dead clients.
@@ -33,10 +32,11 @@ impl ClientListener {
         Ok((stream.into_std()?, address))
     }
 
-    /// Accepts clients until `stopped` becomes true.
-    pub(crate) async fn run(
+    /// Passes each client to `serve`, until `stopped` becomes true.
+    pub(crate) async fn run<A: Send + Sync + 'static, F: Future<Output = ()> + Send + 'static>(
         self,
-        acceptor: Arc<ClientAcceptor>,
+        acceptor: Arc<A>,
+        serve: fn(Arc<A>, TcpStream, std::net::SocketAddr) -> F,
         workers: Arc<SessionWorkers>,
         mut stopped: watch::Receiver<bool>,
     ) {
@@ -49,7 +49,7 @@ impl ClientListener {
             match accepted {
                 Ok((stream, address)) => workers.spawn(async move {
                     match TcpStream::from_std(stream) {
-                        Ok(stream) => acceptor.serve_connection(stream, address).await,
+                        Ok(stream) => serve(acceptor, stream, address).await,
                         Err(error) => tracing::warn!(%error, "could not register a connection"),
                     }
                 }),

@@ -4,6 +4,7 @@ pub mod acceptor;
 pub mod authentication;
 pub mod handshake;
 pub(crate) mod listener;
+pub(crate) mod mysql;
 pub mod proxy_protocol;
 pub(crate) mod startup_parameters;
 pub mod tls;
@@ -15,4 +16,8 @@ pub struct ClientTransport {
     pub plaintext: bool,
     /// The load balancers that announce their clients' addresses.
     pub proxies: writ_node::client_address::ProxyNetworks,
+    /// The address on which the clients of each MySQL database connect.
+    pub mysql_listen: Vec<(writ_model::DatabaseName, std::net::SocketAddr)>,
+    /// The console's URL, for the links that MySQL clients get in errors.
+    pub console_url: Option<String>,
 }

@@ -39,6 +39,7 @@ use crate::telemetry::metrics::EdgeMetrics;
 use crate::telemetry::{SpanExporter, Telemetry};
 use crate::upstream::CredentialSources;
 
+use super::sockets::EdgeSockets;
 use super::{EdgePorts, EdgeProcessConfig};
 use crate::spool::SpoolRecoveryReport;
 use writ_model::config::EdgeConfig;
@@ -138,15 +139,15 @@ impl EdgeComponents {
         })
     }
 
-    /// Starts applying the control plane's configuration and commands. `port` is the clients' port.
+    /// Starts applying the control plane's configuration and commands.
     pub(super) fn follow_control_plane(
         &mut self,
         node: NodeConfig,
-        port: u16,
+        sockets: &EdgeSockets,
     ) -> Result<watch::Receiver<Arc<EdgeConfig>>, StartError> {
         let Self { config, ports, databases, drain, .. } = &*self;
         let identity = NodeIdentity::clone(&self.identity.borrow());
-        let followed = start_follower(node, identity, self.build_follower_ports(port))?;
+        let followed = start_follower(node, identity, self.build_follower_ports(sockets))?;
         let config_seen = followed.config.clone();
         databases.note_control_plane_contact(*followed.last_contact.borrow());
         // Apply a known removal before any client is accepted. A later removal takes the same path.
@@ -173,7 +174,10 @@ impl EdgeComponents {
         Ok(config_seen)
     }
 
-    fn build_follower_ports(&self, port: u16) -> FollowPorts {
+    fn build_follower_ports(&self, sockets: &EdgeSockets) -> FollowPorts {
+        let (port, mysql) = (sockets.address.port(), sockets.mysql.iter());
+        let mysql_ports: Vec<_> =
+            mysql.map(|(database, _, port)| (database.to_string(), u32::from(*port))).collect();
         let Self { config, ports, databases, sessions, metrics, spool, drain, .. } = self;
         let mcp_url = config.mcp.as_ref().map(|mcp| mcp.settings.url.clone()).unwrap_or_default();
         let (drain, shipping) = (Arc::clone(drain), self.ship_status.subscribe());
@@ -208,6 +212,7 @@ impl EdgeComponents {
                     unreached,
                     grounds: sessions.credential_digests(),
                     port: port.into(),
+                    mysql_ports: mysql_ports.iter().cloned().collect(),
                     mcp_url: mcp_url.clone(),
                     last_gap_micros: last_gap(),
                 }

@@ -20,6 +20,7 @@ use writ_proto::v1;
 use self::components::EdgeComponents;
 use self::sockets::{EdgeSockets, publish_control_socket};
 use crate::accept::acceptor::ClientAcceptor;
+use crate::accept::mysql::MysqlAcceptor;
 use crate::database::registry::DatabaseRegistry;
 use crate::drain::DrainController;
 use crate::limits::LimitsConfig;
@@ -184,7 +185,7 @@ async fn start_services(
     let mask_key =
         MaskKey::open(config.mask_key_file.as_deref(), &config.data_dir, &*ports.random)?;
     let mut edge = EdgeComponents::open(config, ports, identity)?;
-    let pushed_config = edge.follow_control_plane(node, sockets.address.port())?;
+    let pushed_config = edge.follow_control_plane(node, &sockets)?;
     let login = edge.build_login_service(sockets.handover.offer.is_some());
     let acceptor = Arc::new(edge.build_postgres_acceptor(login, mask_key)?);
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
@@ -220,7 +221,22 @@ async fn start_accepting_clients(
         let edge = (config.name.to_string(), &*config.data_dir);
         tasks.spawn(listener.serve(edge, (&acceptor, &workers), stopped.clone()));
     }
-    tasks.spawn(sockets.clients.run(Arc::clone(&acceptor), Arc::clone(&workers), stopped));
+    for (database, listener, _) in sockets.mysql {
+        let mysql = Arc::new(MysqlAcceptor::new(Arc::clone(&acceptor), database));
+        tasks.spawn(listener.run(
+            mysql,
+            MysqlAcceptor::serve_connection,
+            Arc::clone(&workers),
+            stopped.clone(),
+        ));
+    }
+    let postgres = Arc::clone(&acceptor);
+    tasks.spawn(sockets.clients.run(
+        postgres,
+        ClientAcceptor::serve_connection,
+        Arc::clone(&workers),
+        stopped,
+    ));
     let (retired, retired_seen) = watch::channel(false);
     let retiring = RetirementTask {
         server: Arc::new(TakeoverServer::new(

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use tokio::net::{TcpListener, UnixListener};
+use writ_model::DatabaseName;
 
 use crate::accept::listener::ClientListener;
 use crate::mcp::McpListener;
@@ -21,6 +22,8 @@ pub(super) struct EdgeSockets {
     pub(super) clients: ClientListener,
     /// The bound address of `clients`.
     pub(super) address: SocketAddr,
+    /// The socket of each MySQL database, and its port.
+    pub(super) mysql: Vec<(DatabaseName, ClientListener, u16)>,
     pub(super) metrics: Option<TcpListener>,
     pub(super) mcp: Option<McpListener>,
     pub(super) control: PendingControlSocket,
@@ -49,9 +52,14 @@ impl EdgeSockets {
         };
 
         let mut handover = Handover { offer, descriptors: HandoverDescriptors::new(serving) };
-        let clients = handover.inherit_or_bind(ListenerRole::Clients, config.listen).await?;
-        let address = clients.local_addr().map_err(|e| listen_error(config.listen, e))?;
-        let clients = ClientListener::new(clients).map_err(|e| listen_error(config.listen, e))?;
+        let (clients, address) =
+            handover.listen_for_clients(ListenerRole::Clients, config.listen).await?;
+        let mut mysql = Vec::new();
+        for (database, address) in &config.transport.mysql_listen {
+            let (listener, bound) =
+                handover.listen_for_clients(ListenerRole::Mysql, *address).await?;
+            mysql.push((database.clone(), listener, bound.port()));
+        }
         let metrics = match config.metrics_listen {
             Some(address) => Some(handover.inherit_or_bind(ListenerRole::Metrics, address).await?),
             None => None,
@@ -65,11 +73,22 @@ impl EdgeSockets {
         };
         let control = PendingControlSocket::new(&config.data_dir)
             .map_err(|e| control_socket_error(&config.data_dir, e))?;
-        Ok(Self { clients, address, metrics, mcp, control, handover })
+        Ok(Self { clients, address, mysql, metrics, mcp, control, handover })
     }
 }
 
 impl Handover {
+    /// Returns a socket for database clients, and its bound address.
+    async fn listen_for_clients(
+        &mut self,
+        role: ListenerRole,
+        address: SocketAddr,
+    ) -> Result<(ClientListener, SocketAddr), StartError> {
+        let listener = self.inherit_or_bind(role, address).await?;
+        let bound = listener.local_addr().map_err(|e| listen_error(address, e))?;
+        Ok((ClientListener::new(listener).map_err(|e| listen_error(address, e))?, bound))
+    }
+
     /// Returns the previous process's listener for `address`, or else a new one. Keeps a duplicate for the next takeover.
     async fn inherit_or_bind(
         &mut self,

@@ -4,8 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::sync::watch;
-use writ_classify::propagate_tags;
 use writ_edge_postgres::catalog::{
     CATALOG_FINGERPRINT_QUERY, DefinitionOids, LOCKED_DEFINITIONS_QUERY, ParsedCatalog,
     catalog_query_without, parse_locked_definition_oids, parse_partial_catalog,
@@ -17,9 +15,11 @@ use writ_node::Clock;
 use super::{DatabaseReadError, expect_single_text_value, run_query};
 use crate::database::census::{CensusPorts, ServerCensus};
 use crate::database::sampler_task::TableSamplerHandle;
+use crate::database::view_publisher::ViewPublisher;
 use crate::database::watch::{CatalogSource, DatabaseWatch, ServerObservations};
 use crate::database::{
-    ColumnClassifierFn, DatabaseView, READER_CONNECT_LIMITS, grants, open_internal_connection,
+    ColumnClassifierFn, DatabaseView, EngineView, READER_CONNECT_LIMITS, grants,
+    open_internal_connection,
 };
 use crate::upstream::{ConnectTarget, CredentialSources, QueryError, UpstreamConnection};
 
@@ -79,13 +79,8 @@ fn is_timeout(error: &QueryError) -> bool {
 /// tables.
 const CATALOG_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The maximum time that a new catalog waits for its new tables to be sampled. The session that
-/// created them is waiting, and others may be too.
-const SAMPLING_WAIT_MAX: Duration = Duration::from_millis(500);
-
-/// The maximum sampling wait for the first catalog, without which no statement can be decided. It
-/// is shorter than the time that sessions wait for that catalog.
-const FIRST_SAMPLING_WAIT_MAX: Duration = Duration::from_secs(4);
+/// A poll reads one row per column. A database with more columns than this is polled less often than once a second.
+const COLUMNS_PER_POLL: u32 = 40_000;
 
 /// Selects the maximum number of concurrent connections that the edge's login may have.
 const CONNECTION_LIMIT_QUERY: &str = "
@@ -103,11 +98,8 @@ struct PostgresCatalogSource {
     fingerprint: String,
     /// The definitions that could not be read for the published view.
     unread: DefinitionOids,
-    sampler: TableSamplerHandle,
+    views: ViewPublisher,
     census: Option<ServerCensus>,
-    /// The findings' change counter at the time of the published view.
-    findings_revision: u64,
-    publish: watch::Sender<Option<Arc<DatabaseView>>>,
     grants: grants::PrivilegesByLogin,
     observations: Arc<ServerObservations>,
 }
@@ -171,14 +163,14 @@ impl PostgresCatalogSource {
         // Only this is timed. Sessions check less often when checks are slow, and a full reading says nothing about the next check.
         let took = (self.clock)().0.saturating_sub(asked.0);
         self.observations.check_micros.store(took, Ordering::Relaxed);
-        let known = self.publish.borrow().clone();
+        let known = self.views.latest();
         let unchanged = known.clone().filter(|_| fingerprint == self.fingerprint);
         let catalog = match &unchanged {
             Some(view) => self.retry_unread_definitions(upstream, &view.catalog).await?,
             None => self.reload_catalog(upstream, known.as_deref()).await?,
         };
         self.fingerprint = fingerprint;
-        Ok(self.publish_catalog_view(known, catalog))
+        Ok(self.views.publish(catalog, || EngineView::Postgresql(self.grants.clone())))
     }
 
     /// Reloads the catalog after the database has changed.
@@ -188,7 +180,6 @@ impl PostgresCatalogSource {
         known: Option<&DatabaseView>,
     ) -> Result<Arc<Catalog>, DatabaseReadError> {
         let before = known.map(|view| Arc::clone(&view.catalog));
-        let wait = if before.is_some() { SAMPLING_WAIT_MAX } else { FIRST_SAMPLING_WAIT_MAX };
         let reading = read_catalog(upstream, before, &self.unread).await?;
         // E3: new code may copy masked values, and its analysis can take seconds. Masked sessions wait for
         // that, as they do after this edge's own DDL.
@@ -201,7 +192,7 @@ impl PostgresCatalogSource {
         self.grants = grants::read_privileges(upstream, &self.database).await?;
         self.unread = reading.omitted;
         let catalog = Arc::new(reading.catalog);
-        self.sampler.sample_catalog(&catalog, wait).await;
+        self.views.sample_new_catalog(&catalog).await;
         Ok(catalog)
     }
 
@@ -223,38 +214,8 @@ impl PostgresCatalogSource {
         }
         self.unread = reading.omitted;
         let catalog = Arc::new(reading.catalog);
-        self.sampler.sample_catalog(&catalog, SAMPLING_WAIT_MAX).await;
+        self.views.sample_new_catalog(&catalog).await;
         Ok(catalog)
-    }
-
-    /// Publishes a view of `catalog` with the current findings. Returns the previous view if
-    /// nothing has changed.
-    fn publish_catalog_view(
-        &mut self,
-        known: Option<Arc<DatabaseView>>,
-        catalog: Arc<Catalog>,
-    ) -> Arc<DatabaseView> {
-        let looks = self.sampler.revision();
-        let same = known.clone().filter(|view| Arc::ptr_eq(&view.catalog, &catalog));
-        if let Some(view) = same.clone().filter(|_| looks == self.findings_revision) {
-            return view;
-        }
-        self.findings_revision = looks;
-        let (mut findings, is_classified) = self.sampler.findings_for(&catalog);
-        propagate_tags(&mut findings, &catalog);
-        // Unchanged findings must not create a new view, which would invalidate results cached for
-        // the old one.
-        let says_so = |view: &Arc<DatabaseView>| {
-            *view.findings == findings && view.is_classified == is_classified
-        };
-        if let Some(view) = same.filter(says_so) {
-            return view;
-        }
-        let version = known.map_or(0, |view| view.version) + 1;
-        let (findings, grants) = (Arc::new(findings), self.grants.clone());
-        let view = Arc::new(DatabaseView { version, catalog, grants, findings, is_classified });
-        self.publish.send_replace(Some(Arc::clone(&view)));
-        view
     }
 }
 
@@ -270,13 +231,13 @@ impl DatabaseWatch {
         census: Option<CensusPorts>,
         idle_after: Option<Duration>,
     ) -> Self {
+        let sampler = TableSamplerHandle::start::<UpstreamConnection>(
+            database.clone(),
+            Arc::clone(&credentials),
+            classifier,
+        );
         Self::spawn(database.name.clone(), idle_after, |publish, observations| {
             PostgresCatalogSource {
-                sampler: TableSamplerHandle::start(
-                    database.clone(),
-                    Arc::clone(&credentials),
-                    classifier,
-                ),
                 census: census.map(|ports| {
                     ServerCensus::new(ports, database.clone(), Arc::clone(&credentials))
                 }),
@@ -286,8 +247,7 @@ impl DatabaseWatch {
                 connection: None,
                 fingerprint: String::new(),
                 unread: DefinitionOids::default(),
-                findings_revision: 0,
-                publish,
+                views: ViewPublisher::new(sampler, publish),
                 grants: grants::PrivilegesByLogin::new(),
                 observations,
             }
@@ -300,25 +260,22 @@ impl CatalogSource for PostgresCatalogSource {
         self.refresh_catalog_view().await.map_err(|error| error.to_string())
     }
 
-    async fn wait_for_findings(&mut self) {
-        self.sampler.wait_for_findings().await;
+    fn pause_after_poll(&self, catalog: &Catalog) -> Duration {
+        let columns: usize =
+            catalog.relations().iter().map(|relation| relation.columns.len()).sum();
+        Duration::from_secs(columns as u64) / COLUMNS_PER_POLL
     }
 
-    fn is_sampled(&self) -> bool {
-        self.sampler.has_sampled_catalog()
+    fn sampler(&mut self) -> &mut TableSamplerHandle {
+        &mut self.views.sampler
     }
 
     async fn disconnect(&mut self) {
-        self.sampler.disconnect();
         if let Some(mut upstream) = self.connection.take() {
             if let Some(census) = &mut self.census {
                 census.record_census_before_disconnect(&mut upstream, (self.clock)()).await;
             }
             upstream.close().await;
         }
-    }
-
-    async fn start_sampling(&mut self, catalog: &Arc<Catalog>) {
-        self.sampler.sample_catalog(catalog, Duration::ZERO).await;
     }
 }

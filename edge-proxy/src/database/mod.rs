@@ -9,6 +9,7 @@ pub mod ddl_tracker;
 pub(crate) mod dry_run;
 mod estimate;
 mod grants;
+pub(crate) mod mysql;
 pub mod override_bindings;
 pub mod registry;
 pub mod role_setup;
@@ -18,6 +19,7 @@ pub(crate) mod session_connection;
 mod table_growth;
 #[cfg(test)]
 mod tests;
+mod view_publisher;
 mod watch;
 
 use std::sync::Arc;
@@ -53,13 +55,22 @@ pub struct DatabaseView {
     pub version: u64,
     /// The database's catalog.
     pub catalog: Arc<Catalog>,
-    /// The privileges of the restricted role and the writer role, if the database has them.
-    pub grants: grants::PrivilegesByLogin,
+    /// The part that only one engine has.
+    pub engine: EngineView,
     /// The detected column classifications, ordered by relation OID.
     pub findings: Arc<Vec<ColumnClassification>>,
     /// True if all tables have been sampled. Until then, text columns of unsampled tables count as
     /// sensitive.
     pub is_classified: bool,
+}
+
+/// The part of a [`DatabaseView`] that only one engine has.
+#[derive(Debug, Clone)]
+pub enum EngineView {
+    /// The privileges of the restricted role and the writer role, if the database has them.
+    Postgresql(grants::PrivilegesByLogin),
+    /// The server's definitions and greeting.
+    Mysql(writ_edge_mysql::gate::state::ServerDescription),
 }
 
 /// One column of a [`TableSample`].
@@ -118,6 +129,14 @@ enum DatabaseReadError {
     Classifier,
     #[error("{BEHIND_POOLER_REASON}")]
     Pooler,
+    #[error("the catalog could not be read: {0}")]
+    Mysql(#[from] crate::upstream::mysql::MysqlQueryError),
+    #[error("the catalog could not be read completely: {0}")]
+    Incomplete(String),
+    #[error(
+        "the server has version {0}; Writ needs MySQL 8.0.23 or MariaDB 10.6, or a later version"
+    )]
+    UnsupportedVersion(String),
 }
 
 /// Opens a session of the edge's own: read-only, with only `pg_catalog` in its search path, and with timeouts.

@@ -11,10 +11,9 @@ use tokio::time::{Instant, MissedTickBehavior};
 use writ_model::Catalog;
 use writ_model::config::{ColumnClassification, Database};
 
-use super::sample::{DatabaseFindings, sample_due_tables};
-use super::table_growth::RowCounts;
-use super::{ColumnClassifierFn, DatabaseReadError, open_read_only_connection};
-use crate::upstream::{ConnectTarget, CredentialSources, UpstreamConnection};
+use super::sample::{DatabaseFindings, SampleConnection, sample_due_tables};
+use super::{ColumnClassifierFn, DatabaseReadError};
+use crate::upstream::{ConnectTarget, CredentialSources};
 
 /// The interval at which empty tables are sampled again.
 const EMPTY_TABLE_RESAMPLE_INTERVAL: Duration = Duration::from_secs(60);
@@ -41,7 +40,7 @@ impl Drop for TableSamplerHandle {
 }
 
 impl TableSamplerHandle {
-    pub(super) fn start(
+    pub(super) fn start<C: SampleConnection>(
         database: Database,
         credentials: Arc<CredentialSources>,
         classifier: ColumnClassifierFn,
@@ -49,7 +48,7 @@ impl TableSamplerHandle {
         let findings: Arc<Mutex<DatabaseFindings>> = Arc::default();
         let (catalogs, wanted) = watch::channel(None);
         let (tell, done) = watch::channel(None);
-        let examiner = TableSamplerTask {
+        let examiner = TableSamplerTask::<C> {
             database,
             credentials,
             classifier,
@@ -101,18 +100,18 @@ impl TableSamplerHandle {
 }
 
 /// The background task that samples tables.
-struct TableSamplerTask {
+struct TableSamplerTask<C> {
     database: Database,
     credentials: Arc<CredentialSources>,
     classifier: ColumnClassifierFn,
-    connection: Option<UpstreamConnection>,
+    connection: Option<C>,
     findings: Arc<Mutex<DatabaseFindings>>,
     catalogs: watch::Receiver<SampledCatalog>,
     done: watch::Sender<SampledCatalog>,
     empty_sampled_at: Instant,
 }
 
-impl TableSamplerTask {
+impl<C: SampleConnection> TableSamplerTask<C> {
     async fn run(mut self) {
         let mut ticks = tokio::time::interval(GROWTH_CHECK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -160,12 +159,12 @@ impl TableSamplerTask {
             None => {
                 let target =
                     ConnectTarget { database: &self.database, credentials: &self.credentials };
-                open_read_only_connection(target).await?
+                C::open(target).await?
             }
         };
         let before = self.findings.lock().revision();
         if is_tick {
-            let counts = RowCounts::fetch(&mut upstream).await?;
+            let counts = upstream.row_counts(catalog).await?;
             self.findings.lock().schedule_grown_table_resampling(
                 &counts,
                 catalog,

@@ -52,6 +52,12 @@ pub(super) struct RowCounts {
     pub(super) resets: Option<Vec<u8>>,
 }
 
+impl FromIterator<(u32, TableRowStats)> for RowCounts {
+    fn from_iter<I: IntoIterator<Item = (u32, TableRowStats)>>(by_oid: I) -> Self {
+        Self { by_oid: by_oid.into_iter().collect(), ..Self::default() }
+    }
+}
+
 impl RowCounts {
     /// Reads the statistics from the server.
     pub(super) async fn fetch(

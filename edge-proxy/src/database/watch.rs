@@ -15,12 +15,11 @@ use writ_model::{Catalog, DatabaseName, DurationMs, Timestamp};
 use super::DatabaseView;
 use super::activity::{DatabaseActivity, DatabaseClient, WatchPhase};
 use super::ddl_tracker::DdlTracker;
+use super::sampler_task::TableSamplerHandle;
 
 /// The interval at which the database is polled for catalog changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// A poll reads one row per column. A database with more columns than this is polled proportionally
-/// less often, up to [`POLL_INTERVAL_MAX`].
-const COLUMNS_PER_POLL: u32 = 40_000;
+/// The interval for the largest catalogs.
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// The maximum number of queued refresh requests.
 const REFRESH_QUEUE_MAX: usize = 1_024;
@@ -160,25 +159,16 @@ impl DatabaseWatch {
     }
 }
 
-/// Returns the pause between two checks of a catalog that is too large to check every second.
-fn large_catalog_poll_interval(catalog: &Catalog) -> Option<Duration> {
-    let columns: usize = catalog.relations().iter().map(|relation| relation.columns.len()).sum();
-    let pause = POLL_INTERVAL * u32::try_from(columns).unwrap_or(u32::MAX) / COLUMNS_PER_POLL;
-    (pause > POLL_INTERVAL).then(|| pause.min(POLL_INTERVAL_MAX))
-}
-
 /// Reads the catalog and the classifications of one database. Each engine has its own.
 pub(super) trait CatalogSource: Send + 'static {
     /// Returns the current view. If the database has changed, reloads and publishes it first.
     fn current_view(&mut self) -> impl Future<Output = RefreshResult> + Send;
-    /// Waits until sampling has findings that the published view lacks.
-    fn wait_for_findings(&mut self) -> impl Future<Output = ()> + Send;
-    /// Returns true if the tables have been sampled since the source last disconnected.
-    fn is_sampled(&self) -> bool;
-    /// Closes all connections until the next call.
+    /// Returns the shortest pause that keeps the load of polling `catalog` low.
+    fn pause_after_poll(&self, catalog: &Catalog) -> Duration;
+    /// Returns the sampler of the database's tables.
+    fn sampler(&mut self) -> &mut TableSamplerHandle;
+    /// Closes the connection that reads the catalog, until the next call.
     fn disconnect(&mut self) -> impl Future<Output = ()> + Send;
-    /// Has the tables of `catalog` sampled again, without waiting for the result.
-    fn start_sampling(&mut self, catalog: &Arc<Catalog>) -> impl Future<Output = ()> + Send;
 }
 
 /// The task that polls a catalog source, and answers refresh requests.
@@ -200,7 +190,7 @@ impl<S: CatalogSource> WatchTask<S> {
             let mut waiting = Vec::new();
             tokio::select! {
                 _ = ticks.tick() => {}
-                () = self.source.wait_for_findings() => {}
+                () = self.source.sampler().wait_for_findings() => {}
                 request = requests.recv() => match request {
                     Some(reply) => waiting.push(reply),
                     None => return,
@@ -211,12 +201,11 @@ impl<S: CatalogSource> WatchTask<S> {
             while let Ok(reply) = requests.try_recv() {
                 waiting.push(reply);
             }
-            let is_sampled = self.source.is_sampled();
+            let is_sampled = self.source.sampler().has_sampled_catalog();
             let answer = self.source.current_view().await;
-            if let Some(pause) =
-                answer.as_ref().ok().and_then(|view| large_catalog_poll_interval(&view.catalog))
-            {
-                ticks.reset_after(pause);
+            let pause = answer.as_ref().map(|view| self.source.pause_after_poll(&view.catalog));
+            if let Some(pause) = pause.ok().filter(|it| *it > POLL_INTERVAL) {
+                ticks.reset_after(pause.min(POLL_INTERVAL_MAX));
             }
             let now = answer.as_ref().err().cloned();
             if now != std::mem::replace(&mut *self.observations.error.lock(), now.clone()) {
@@ -235,10 +224,11 @@ impl<S: CatalogSource> WatchTask<S> {
                 && self.observations.activity.mark_caught_up_and_check_idle(idle_after)
             {
                 tracing::info!(database = %self.database, "the database has no clients; disconnecting");
+                self.source.sampler().disconnect();
                 self.source.disconnect().await;
                 self.observations.activity.wait_for_phase(WatchPhase::CatchingUp).await;
                 // E3: tables may have been filled meanwhile.
-                self.source.start_sampling(&view.catalog).await;
+                self.source.sampler().sample_catalog(&view.catalog, Duration::ZERO).await;
                 ticks.reset_immediately();
             }
         }

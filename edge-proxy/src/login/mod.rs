@@ -12,6 +12,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::task::AbortOnDropHandle;
 use writ_audit::record::{ConnectionRefused, SessionClosed, SessionControls, SessionOpened};
 use writ_audit::{RecordedDelegation, SessionProfile};
+use writ_model::config::DatabaseEngine;
 use writ_model::limits::SessionTerms;
 use writ_model::sqlstate::{self, SqlState};
 use writ_model::{
@@ -170,7 +171,7 @@ impl LoginService {
         &self,
         reserved: OwnedSemaphorePermit,
         proven: VerifiedIdentity,
-        database: &str,
+        database: (&str, DatabaseEngine),
         channel: SessionChannel,
     ) -> Result<AdmittedLogin, ClientRefusal> {
         let delegation = self.delegation_for_audit_record(&proven, channel)?;
@@ -185,14 +186,14 @@ impl LoginService {
     async fn take_session_slot(
         &self,
         principal: &PrincipalId,
-        wanted: &str,
+        (wanted, engine): (&str, DatabaseEngine),
     ) -> Result<(SessionSlot, Arc<DatabaseHandle>), ClientRefusal> {
         let limited = |(limit, refused)| {
             self.services.metrics.count_limit_refusal(limit);
             refused
         };
         let mut seat = self.limits.acquire_session_slot(principal).map_err(limited)?;
-        let served = self.wait_for_ready_database(wanted).await?;
+        let served = self.wait_for_ready_database(wanted, engine).await?;
         let available =
             served.pool().map_or(served.catalog_watcher().connections_max(), |_| self.sessions_max);
         self.limits
@@ -201,12 +202,30 @@ impl LoginService {
         Ok((seat, served))
     }
 
-    /// Returns a database once its catalog is loaded.
+    /// Returns a database once its catalog is loaded. `engine` is that of the client.
     pub(crate) async fn wait_for_ready_database(
         &self,
         name: &str,
+        engine: DatabaseEngine,
     ) -> Result<Arc<DatabaseHandle>, ClientRefusal> {
         let served = self.find_database(name)?;
+        if served.database().engine != engine {
+            let (reason, hint) = match engine {
+                DatabaseEngine::Postgresql => (
+                    "is a MySQL database",
+                    format!("connect with a MySQL client, such as `writ connect {name}`"),
+                ),
+                DatabaseEngine::Mysql => (
+                    "is a PostgreSQL database",
+                    "an operator must correct the edge's mysql_listen".to_owned(),
+                ),
+            };
+            return Err(ClientRefusal::new(
+                sqlstate::NOT_SUPPORTED,
+                format!("{name} {reason}"),
+                hint,
+            ));
+        }
         if served.wait_ready().await { Ok(served) } else { Err(not_ready_refusal(&served)) }
     }
 

@@ -225,7 +225,11 @@ impl Gateway for EdgeGateway {
     ) -> Result<(Vec<TableDescription>, bool), Refusal> {
         let gate = self.gate_for_caller(
             caller,
-            self.acceptor.login.wait_for_ready_database(database).await.map_err(to_mcp_refusal)?,
+            self.acceptor
+                .login
+                .wait_for_ready_database(database, writ_model::config::DatabaseEngine::Postgresql)
+                .await
+                .map_err(to_mcp_refusal)?,
         )?;
         let search = search.to_lowercase();
         let described = tokio::task::spawn_blocking(move || {

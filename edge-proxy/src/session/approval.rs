@@ -5,8 +5,7 @@ use std::sync::Arc;
 use writ_edge_postgres::StepContext;
 use writ_edge_postgres::gate::approval_support::DryRunRequest;
 use writ_enforcement::{ApprovalPurpose, ApprovalSubmission, ApprovalUpdate, EndReason};
-use writ_model::Catalog;
-use writ_model::approval::impact::{DryRunResult, WriteCause};
+use writ_model::approval::impact::DryRunResult;
 
 use crate::control_plane::approvals::ApprovalRequester;
 use crate::database::{EstimateRequest, estimate_rows};
@@ -14,29 +13,15 @@ use crate::open_sessions::registry::SessionEvent;
 use crate::session::task::SessionTask;
 use crate::upstream::QueryParameters;
 
-/// Returns the size of the written table at its last `ANALYZE`, if the statement writes only one.
-#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a positive estimate")]
-fn written_table_size_estimate(ask: &ApprovalSubmission, catalog: &Catalog) -> Option<u64> {
-    let mut written = ask.columns.iter().filter(|c| c.written).map(|c| (&c.schema, &c.relation));
-    let table = written.next().filter(|first| written.all(|other| other == *first))?;
-    let rows = catalog.relation(table.0, table.1)?.row_estimate;
-    (rows > 0.0).then_some(rows as u64)
-}
-
-/// Returns the tables that foreign key actions may change because of the statement's writes.
-fn cascaded_tables(ask: &ApprovalSubmission) -> Vec<String> {
-    let writes = ask.impact.iter().flat_map(|impact| &impact.writes);
-    writes.filter(|it| it.cause == WriteCause::ForeignKey).map(|it| it.table.clone()).collect()
-}
-
 impl SessionTask {
     pub(crate) fn request_approval(&mut self, mut ask: ApprovalSubmission) {
-        ask.objects.extend(cascaded_tables(&ask));
-        let requester = ApprovalRequester {
-            profile: self.session.profile().clone(),
-            database_owner: self.database.database().owner.clone(),
-            table_rows: written_table_size_estimate(&ask, self.session.gate_mut().catalog()),
-        };
+        let profile = self.session.profile().clone();
+        let requester = ApprovalRequester::for_request(
+            &mut ask,
+            &profile,
+            self.database.database(),
+            self.session.gate_mut().catalog(),
+        );
         let served = Arc::clone(&self.database);
         let role = self.session.gate_mut().role().map(str::to_owned);
         let login = self.session.gate_mut().login_kind();
@@ -88,8 +73,10 @@ impl SessionTask {
         let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
         match ended {
             Some(reason) if runs => {
-                let text = format!("the approval for the running statement has ended: {reason}");
-                self.begin_closing(crate::supervision::shutdown_error(text), EndReason::Revoked);
+                self.begin_closing(
+                    crate::supervision::approval_ended_error(&reason),
+                    EndReason::Revoked,
+                );
             }
             _ => self.session.on_approval(number, news, &mut cx),
         }

@@ -15,14 +15,26 @@ use writ_node::Clock;
 use crate::control_plane::approvals::{
     ApprovalClient, ApprovalHandle, ApprovalNotifier, ApprovalRequester, GrantToUse,
 };
+use crate::database::registry::DatabaseHandle;
 use crate::limits::{BufferShare, LimitKind};
 use crate::open_sessions::mailbox::{EventReceiver, EventSender};
 use crate::open_sessions::registry::{
     ActivityReport, SessionEvent, SessionRegistry, TerminationNotice,
 };
+use crate::refusal::ClientRefusal;
 use crate::spool::Spool;
 use crate::spool::journal::SpoolJournal;
+use crate::telemetry::SessionWaits;
 use crate::telemetry::metrics::EdgeMetrics;
+
+/// Timeout for writing the final bytes to the client or the server.
+pub(crate) const FINAL_FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for the final bytes to a client whose session was revoked or killed. That client may not
+/// be reading.
+const REVOKED_FLUSH_TIMEOUT: Duration = Duration::from_millis(100);
+/// Buffer space that each session may use when the edge's buffer budget is exhausted, in bytes. It
+/// is enough for messages in transit.
+const GUARANTEED_BUFFER_BYTES: usize = 1024 * 1024;
 
 /// The services that all sessions share.
 #[derive(Clone)]
@@ -59,6 +71,16 @@ pub(crate) const DRAINED_MESSAGE: &str =
 /// Returns the error for a session that the edge ends.
 pub(crate) fn shutdown_error(reason: String) -> DiagnosticMessage {
     DiagnosticMessage::fatal(sqlstate::ADMIN_SHUTDOWN, reason, "connect again")
+}
+
+/// Returns the error for a session whose principal or credential was revoked.
+pub(crate) fn revoked_error() -> DiagnosticMessage {
+    shutdown_error("access was revoked for this session's principal or its credentials".to_owned())
+}
+
+/// Returns the error for a session whose running statement has lost its approval.
+pub(crate) fn approval_ended_error(reason: &str) -> DiagnosticMessage {
+    shutdown_error(format!("the approval for the running statement has ended: {reason}"))
 }
 
 /// Returns the error that ends a session whose audit record cannot be made durable (E6).
@@ -241,6 +263,67 @@ impl SessionSupervisor {
             detail,
             ..DiagnosticMessage::fatal(sqlstate::ADMIN_SHUTDOWN, text, notice.next_step)
         }
+    }
+
+    /// Updates the metrics and the trace after a step that began at `began`.
+    #[inline]
+    pub(crate) fn record_step(
+        &self,
+        journal: &mut SpoolJournal,
+        began: Timestamp,
+        (has_decided, values_screened): (bool, u64),
+        waits: impl FnOnce() -> SessionWaits,
+    ) {
+        if values_screened > 0 {
+            self.services.metrics.values_screened.add(values_screened);
+        }
+        if has_decided {
+            let took = self.now().0.saturating_sub(began.0);
+            journal.statement_metrics().decide.observe_us(u64::try_from(took).unwrap_or(0));
+        }
+        if let Some(trace) = journal.trace() {
+            trace.record_loop_iteration(began, waits());
+        }
+    }
+
+    /// Charges the session's buffers to the edge's budget, and returns the size limit of the client's messages. While the
+    /// budget is exhausted, it also returns the error that ends a session whose message from the server keeps growing.
+    #[inline]
+    pub(crate) fn charge_buffers(
+        &mut self,
+        from_server_bytes: usize,
+        other_bytes: usize,
+    ) -> (usize, Option<Box<DiagnosticMessage>>) {
+        let grows = self.buffers.set_size(from_server_bytes + other_bytes);
+        if !self.buffers.budget().is_full() {
+            return (usize::MAX, None);
+        }
+        let error = (grows
+            && from_server_bytes > GUARANTEED_BUFFER_BYTES
+            && self.end_reason.is_none())
+        .then(|| {
+            self.services.metrics.count_limit_refusal(LimitKind::Buffers);
+            let ClientRefusal { code, reason, hint } = self.buffers.budget().exhausted_refusal();
+            Box::new(DiagnosticMessage::fatal(code, reason, hint))
+        });
+        (GUARANTEED_BUFFER_BYTES, error)
+    }
+
+    /// Has the database's catalog read again. The session gets the result as an event.
+    pub(crate) fn reload_catalog(&self, database: &Arc<DatabaseHandle>) {
+        let (database, events) = (Arc::clone(database), self.events.clone());
+        self.services.background_runtime.spawn(async move {
+            let _ = events.send(match database.refresh().await {
+                true => SessionEvent::DatabaseFresh,
+                false => SessionEvent::DatabaseUnread,
+            });
+        });
+    }
+
+    /// Returns the time that the client has to take the last bytes of a session that has ended.
+    pub(crate) fn client_flush_timeout(&self) -> Duration {
+        let is_forced = matches!(self.end_reason, Some(EndReason::Revoked | EndReason::Killed));
+        if is_forced { REVOKED_FLUSH_TIMEOUT } else { FINAL_FLUSH_TIMEOUT }
     }
 
     /// Returns the summary of a session that has ended after this many statements.

@@ -107,6 +107,8 @@ pub enum ListenerRole {
     Metrics,
     /// MCP clients.
     Mcp,
+    /// The clients of one MySQL database.
+    Mysql,
 }
 
 /// A listening socket of the old process.

@@ -17,8 +17,8 @@ use tokio::net::UnixStream;
 
 /// The maximum message size, in bytes.
 pub const MESSAGE_BYTES_MAX: usize = 64 * 1024;
-/// The maximum number of file descriptors per message.
-pub const DESCRIPTORS_MAX: usize = 8;
+/// The maximum number of file descriptors per message. Linux allows 253.
+pub const DESCRIPTORS_MAX: usize = 250;
 /// The size of the length prefix, in bytes.
 const LENGTH_BYTES: usize = 4;
 /// The kernel's MSG_CTRUNC flag: more file descriptors were sent than the buffer holds.

@@ -59,6 +59,7 @@ impl ConnectionCounter {
                 | ConnectError::Unreachable { .. }
                 | ConnectError::Tls { .. }
                 | ConnectError::Protocol(_)
+                | ConnectError::MysqlProtocol(_)
                 | ConnectError::Unsuitable { .. }
                 | ConnectError::NoServer(_)
                 | ConnectError::Timeout { .. },

@@ -22,7 +22,7 @@ pub struct ServerError {
 pub enum ConnectError {
     /// The TCP connection failed.
     #[error(
-        "{address} cannot be reached ({reason}); check the database's host and port, and that PostgreSQL listens there"
+        "{address} cannot be reached ({reason}); check the database's host and port, and that the server listens there"
     )]
     Unreachable {
         /// Host and port.
@@ -74,6 +74,11 @@ pub enum ConnectError {
         "the login did not complete: {0}; check that the database's host and port are those of PostgreSQL 14 or later"
     )]
     Protocol(String),
+    /// The peer violated the MySQL protocol.
+    #[error(
+        "the login did not complete: {0}; check that the database's host and port are those of MySQL or MariaDB"
+    )]
+    MysqlProtocol(String),
     /// The server is reachable, but does not match the database's `target_session_attrs`.
     #[error("{address} is not {wanted}, so it was skipped")]
     Unsuitable {
@@ -111,6 +116,7 @@ impl ConnectError {
             Self::Unreachable { .. }
             | Self::Tls { .. }
             | Self::Protocol(_)
+            | Self::MysqlProtocol(_)
             | Self::Unsuitable { .. }
             | Self::NoServer(_)
             | Self::Timeout { .. } => false,
@@ -208,6 +214,7 @@ pub(super) mod tests {
 
     pub(in crate::upstream) fn test_database() -> Database {
         Database {
+            engine: writ_model::config::DatabaseEngine::Postgresql,
             name: "shop".parse().expect("a name"),
             environment: "test".parse().expect("a name"),
             owner: "tests".to_owned(),

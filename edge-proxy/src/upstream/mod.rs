@@ -9,6 +9,7 @@ mod connection_counts;
 mod credential;
 mod error;
 mod frames;
+pub(crate) mod mysql;
 mod p521;
 pub mod pool;
 mod query;
@@ -53,8 +54,6 @@ const CANCEL_CODE: i32 = 80_877_102;
 const LOGIN_MESSAGE_BYTES_MAX: usize = 64 * 1024;
 /// The maximum number of messages that a server may send during login.
 const LOGIN_MESSAGES_MAX: usize = 1_000;
-/// The most further logins after a rejection, each with a credential that has changed.
-const LOGIN_RETRIES_MAX: u32 = 3;
 /// The setting by which a primary declares itself read-only.
 const READ_ONLY_PARAMETER: &str = "default_transaction_read_only";
 
@@ -117,16 +116,9 @@ pub async fn connect(
 ) -> Result<UpstreamConnection, ConnectError> {
     let target = target.into();
     let mut used = UsedCredentials::default();
-    let mut retries = 0..LOGIN_RETRIES_MAX;
     loop {
         match connect_to_first_suitable_server(target, startup, limits, &mut used).await {
-            Err(error)
-                if error.is_credential_rejection()
-                    && retries.next().is_some()
-                    && used.reload_after_rejection(target).await =>
-            {
-                tracing::info!(database = %target.database.name, "the credential has changed; retrying the login");
-            }
+            Err(error) if used.should_retry(&error, target).await => {}
             done => return done,
         }
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
-use writ_model::config::UpstreamTls;
+use writ_model::config::{Database, UpstreamTls};
 
 use super::credential::{ConnectTarget, UsedCredentials};
 use super::error::ConnectError;
@@ -26,6 +26,16 @@ pub(super) async fn open(
     used: Option<&mut UsedCredentials>,
 ) -> Result<UpstreamStream, ConnectError> {
     let database = target.database;
+    let tcp = connect_tcp(database).await?;
+    match database.tls {
+        UpstreamTls::Disable => Ok(UpstreamStream::Plain(tcp)),
+        UpstreamTls::Require | UpstreamTls::VerifyCa | UpstreamTls::VerifyFull => {
+            Ok(UpstreamStream::Tls(Box::new(tls::negotiate(target, tcp, used).await?)))
+        }
+    }
+}
+
+pub(super) async fn connect_tcp(database: &Database) -> Result<TcpStream, ConnectError> {
     let unreachable = |error: io::Error| ConnectError::Unreachable {
         address: format_host_port(database),
         reason: error.to_string(),
@@ -35,10 +45,5 @@ pub(super) async fn open(
     tcp.set_nodelay(true).map_err(unreachable)?;
     let keepalive = TcpKeepalive::new().with_time(KEEPALIVE_IDLE_TIME);
     SockRef::from(&tcp).set_tcp_keepalive(&keepalive).map_err(unreachable)?;
-    match database.tls {
-        UpstreamTls::Disable => Ok(UpstreamStream::Plain(tcp)),
-        UpstreamTls::Require | UpstreamTls::VerifyCa | UpstreamTls::VerifyFull => {
-            Ok(UpstreamStream::Tls(Box::new(tls::negotiate(target, tcp, used).await?)))
-        }
-    }
+    Ok(tcp)
 }

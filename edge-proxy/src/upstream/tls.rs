@@ -37,9 +37,6 @@ pub(super) async fn negotiate(
 ) -> Result<TlsStream<TcpStream>, ConnectError> {
     let database = target.database;
     let failed = |reason: String| ConnectError::Tls { address: format_host_port(database), reason };
-    let config = build_client_config(target, used).await.map_err(failed)?;
-    let name = ServerName::try_from(database.host.clone())
-        .map_err(|_| failed("the host is neither a DNS name nor an address".to_owned()))?;
     tcp.write_all(&SSL_REQUEST).await.map_err(|e| failed(e.to_string()))?;
     // Read exactly one byte. Data that an attacker injects after it must go to the handshake, not
     // to the session.
@@ -47,6 +44,20 @@ pub(super) async fn negotiate(
     if answer != b'S' {
         return Err(failed("the server does not support TLS; set `ssl = on` on the server, or set the database's tls to disable if the network is private".to_owned()));
     }
+    handshake(target, tcp, used).await
+}
+
+/// Performs the TLS handshake, once the server expects it.
+pub(super) async fn handshake(
+    target: ConnectTarget<'_>,
+    tcp: TcpStream,
+    used: Option<&mut UsedCredentials>,
+) -> Result<TlsStream<TcpStream>, ConnectError> {
+    let database = target.database;
+    let failed = |reason: String| ConnectError::Tls { address: format_host_port(database), reason };
+    let config = build_client_config(target, used).await.map_err(failed)?;
+    let name = ServerName::try_from(database.host.clone())
+        .map_err(|_| failed("the host is neither a DNS name nor an address".to_owned()))?;
     TlsConnector::from(Arc::new(config)).connect(name, tcp).await.map_err(|error| {
         let next = match error.get_ref().and_then(|it| it.downcast_ref()) {
             Some(rustls::Error::InvalidCertificate(_) | rustls::Error::General(_)) => "check the certificate's name and issuer, and the database's --tls-ca-file",

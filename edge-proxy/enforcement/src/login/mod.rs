@@ -12,6 +12,8 @@ pub enum LoginMethod {
     Scram,
     /// SCRAM-SHA-256 with channel binding.
     ScramPlus,
+    /// A service's password, sent as it is over TLS. Only MySQL clients do that.
+    ClearPassword,
     /// An OAuth bearer token.
     OauthBearer,
     /// A client certificate in the TLS handshake.
@@ -26,6 +28,7 @@ impl LoginMethod {
             Self::Token => "token",
             Self::Scram => "scram-sha-256",
             Self::ScramPlus => "scram-sha-256-plus",
+            Self::ClearPassword => "password",
             Self::OauthBearer => "oauthbearer",
             Self::Certificate => "certificate",
         }

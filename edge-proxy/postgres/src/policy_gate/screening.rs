@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use writ_enforcement::screening::masked_detector_tags;
 use writ_model::{ColumnRef, Relation, StatementFacts, StatementKind, Timestamp};
-use writ_policy::ColumnSensitivity;
 
 use super::sensitivity::needs_result_screening;
 use crate::policy_gate::StatementEvaluator;
@@ -61,17 +61,7 @@ impl StatementEvaluator {
         let ask = || {
             let subject = self.state.policy_inputs().subject(self.authorization.actor());
             let context = self.authorization.request_context(now);
-            let masked = |tag: &writ_model::Tag| {
-                let all: Vec<ColumnSensitivity> = columns
-                    .iter()
-                    .map(|column| ColumnSensitivity { column: column.clone(), tag: tag.clone() })
-                    .collect();
-                let masks = self.state.policies.masks(&subject, &context, &all);
-                // C5: if a rule cannot be evaluated, hide the value.
-                masks.map_or(true, |masks| !masks.is_empty())
-            };
-            let tags = detect.tags().iter().enumerate();
-            tags.filter(|(_, tag)| masked(tag)).map(|(at, _)| at).collect()
+            masked_detector_tags((&self.state.policies, &subject, &context), columns, detect)
         };
         if self.state.policies.masks_depend_only_on_tags() {
             self.scope.masked_tags.get_or_init(ask).clone()

@@ -14,7 +14,7 @@ use writ_edge_postgres::wire::startup::StartupMessage;
 use writ_edge_postgres::{Session, SessionNames};
 use writ_enforcement::{CancelRequest, DiagnosticMessage};
 use writ_model::SessionChannel;
-use writ_model::config::LoginKind;
+use writ_model::config::{DatabaseEngine, LoginKind};
 use writ_model::sqlstate::{self};
 
 use crate::accept::authentication::{Authenticator, accepts_certificates};
@@ -265,7 +265,10 @@ impl ClientAcceptor {
         login.finish_step(LoginTraceStep::Authentication);
         let principal = proven.principal().clone();
         let database = startup.get("database").or(startup.get("user")).unwrap_or_default();
-        let admitted = self.login.admit(reserved, proven, database, origin.channel).await?;
+        let admitted = self
+            .login
+            .admit(reserved, proven, (database, DatabaseEngine::Postgresql), origin.channel)
+            .await?;
         let (proven, served, asked) =
             (&admitted.identity, &admitted.database, ClientParameters::read(startup)?);
         let application = asked.application_name();

@@ -4,41 +4,42 @@
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use writ_edge_postgres::auth::login::{self, AuthenticationRequest, SaslInitial};
 use writ_edge_postgres::auth::oauthbearer;
-use writ_edge_postgres::auth::scram::{
-    ChannelBindingData, ExpectClientFirst, NONCE_BYTES, ScramVerifier,
-};
+use writ_edge_postgres::auth::scram::{ChannelBindingData, ExpectClientFirst, NONCE_BYTES};
 use writ_edge_postgres::wire::startup::StartupMessage;
 use writ_enforcement::DiagnosticMessage;
 use writ_enforcement::login::LoginMethod;
-use writ_enforcement::login::throttle::{
-    LoginFailureKind, LoginThrottle, LoginVerdict, THROTTLE_DELAY,
-};
+use writ_enforcement::login::throttle::{LoginFailureKind, LoginThrottle};
 use writ_model::config::{ActorError, EdgeConfig};
 use writ_model::login::OauthIssuer;
 use writ_model::password::KEY_BYTES;
-use writ_model::{Actor, PrincipalId, Secret, sqlstate};
+use writ_model::{Actor, Secret, sqlstate};
 use writ_node::Clock;
 use writ_node::token::{Audience, SignatureCache, TokenError, TokenVerifier, VerifiedToken};
 
 use crate::identity::verified::{PresentedCredential, VerifiedIdentity};
 use crate::identity::{CurrentConfigFn, client_certificates, login_options};
-use crate::refusal::{ClientRefusal, no_config_refusal};
+use crate::refusal::ClientRefusal;
 use crate::stream::ClientStream;
 use crate::telemetry::metrics::EdgeMetrics;
 
+mod attempt;
 #[cfg(test)]
 mod tests;
+
+pub(super) use attempt::LoginAttempt;
 
 /// Maximum size of a password message or SASL response, in bytes.
 const PASSWORD_BYTES_MAX: usize = 8 * 1024;
 /// Size of a message's length field, in bytes. The length includes the field itself.
 const LENGTH_BYTES: usize = 4;
+/// The hint after a wrong password.
+const PASSWORD_HINT: &str = "check the service's name and password; an administrator can list passwords with `writ \
+    identities password list`; with a token, connect with user=NAME, without `service:`";
 
 impl From<DiagnosticMessage> for ClientRefusal {
     fn from(message: DiagnosticMessage) -> Self {
@@ -68,15 +69,10 @@ type RandomFill = Arc<dyn Fn(&mut [u8]) + Send + Sync>;
 
 /// The authentication exchange with one client.
 struct AuthExchange<'a> {
-    authenticator: &'a Authenticator,
+    attempt: LoginAttempt<'a>,
     stream: &'a mut ClientStream,
-    /// The `user` startup parameter.
-    user: &'a str,
-    current_config: CurrentConfigFn<'a>,
     /// The connection's channel binding data.
     channel_binding: &'a ChannelBindingData,
-    /// The client's IP address.
-    address: IpAddr,
 }
 
 /// Returns true if the environment accepts client certificates.
@@ -136,22 +132,20 @@ impl Authenticator {
     ) -> Result<VerifiedIdentity, ClientRefusal> {
         let user = startup.get("user").unwrap_or_default();
         let link = if stream.is_tls() { link } else { &ChannelBindingData::Unbound };
-        let mut login = AuthExchange {
-            authenticator: self,
-            stream,
-            user,
-            current_config,
-            channel_binding: link,
-            address,
-        };
-        tokio::time::timeout(self.timeout, login.run()).await.unwrap_or_else(|_| {
-            Err(ClientRefusal::new(
-                sqlstate::AUTHENTICATION,
-                "authentication timed out",
-                "connect again, and have the token or password ready",
-            ))
-        })
+        let attempt = LoginAttempt { authenticator: self, user, current_config, address };
+        let mut login = AuthExchange { attempt, stream, channel_binding: link };
+        tokio::time::timeout(self.timeout, login.run())
+            .await
+            .unwrap_or_else(|_| Err(authentication_timeout_refusal()))
     }
+}
+
+pub(super) fn authentication_timeout_refusal() -> ClientRefusal {
+    ClientRefusal::new(
+        sqlstate::AUTHENTICATION,
+        "authentication timed out",
+        "connect again, and have the token or password ready",
+    )
 }
 
 impl AuthExchange<'_> {
@@ -160,7 +154,7 @@ impl AuthExchange<'_> {
             return Ok(VerifiedIdentity::new(shown, LoginMethod::Certificate));
         }
         let ask = AuthenticationRequest::for_user(
-            self.user,
+            self.attempt.user,
             self.channel_binding,
             self.oauth_issuer()?.is_some(),
         );
@@ -169,96 +163,37 @@ impl AuthExchange<'_> {
             AuthenticationRequest::Token => self.authenticate_token().await?,
             AuthenticationRequest::Sasl(offered) => self.authenticate_sasl(offered).await?,
         };
-        // Reset the failure count only here. Another principal's valid token must not reset it for
-        // this user name.
-        let now = (self.authenticator.clock)();
-        self.authenticator.throttle.lock().record_success(self.user, self.address, now);
+        self.attempt.record_success();
         Ok(proven)
-    }
-
-    fn config(&self) -> Result<Arc<EdgeConfig>, ClientRefusal> {
-        (self.current_config)().ok_or_else(no_config_refusal)
     }
 
     /// Authenticates by client certificate. Returns `None` if the client sent none or the
     /// environment accepts none. An invalid certificate is an error: there is no fallback to
     /// another method.
     fn try_certificate_login(&self) -> Result<Option<PresentedCredential>, ClientRefusal> {
-        let config = self.config()?;
+        let config = self.attempt.config()?;
         let rule = login_options(&config).and_then(|logins| logins.certificates.as_ref());
         let (Some(rule), Some(shown)) = (rule, client_certificates::presented_chain(self.stream))
         else {
             return Ok(None);
         };
-        let now = (self.authenticator.clock)();
-        let principal =
-            client_certificates::verify_chain_and_principal(shown, rule, &config, self.user, now)?;
+        let now = (self.attempt.authenticator.clock)();
+        let principal = client_certificates::verify_chain_and_principal(
+            shown,
+            rule,
+            &config,
+            self.attempt.user,
+            now,
+        )?;
         let actor = config.actor(&principal).map_err(inactive_actor_refusal)?;
         Ok(Some(PresentedCredential::Certificate(actor, shown.to_vec(), now)))
     }
 
     /// Returns the OAuth issuer, if one is configured and the connection uses TLS.
     fn oauth_issuer(&self) -> Result<Option<OauthIssuer>, ClientRefusal> {
-        let config = self.config()?;
+        let config = self.attempt.config()?;
         let issuer = login_options(&config).and_then(|logins| logins.oauth.clone());
         Ok(issuer.filter(|_| self.stream.is_tls()))
-    }
-
-    /// Verifies a token. Every login with a token goes through this function.
-    async fn verify_token(
-        &self,
-        token: &Secret<String>,
-    ) -> Result<Result<VerifiedToken, TokenError>, ClientRefusal> {
-        let verified = self.authenticator.verify_token(&*self.config()?, token.expose());
-        // A correctly signed token is not a guess, so its other errors do not count as failures.
-        if let Err(TokenError::Malformed | TokenError::Signature) = verified {
-            self.throttle_login(LoginFailureKind::Token).await?;
-            self.record_failure(LoginFailureKind::Token);
-        }
-        Ok(verified)
-    }
-
-    /// Applies login throttling, which may delay or refuse the attempt.
-    ///
-    /// Call it right before verifying a password, so that few concurrent attempts are verified before the first failures are
-    /// counted. A token cannot be guessed, so call it only for an invalid one.
-    async fn throttle_login(&self, kind: LoginFailureKind) -> Result<(), ClientRefusal> {
-        let verdict = || {
-            self.authenticator.throttle.lock().decide_login_attempt(
-                self.user,
-                self.address,
-                (self.authenticator.clock)(),
-            )
-        };
-        let is_token = kind == LoginFailureKind::Token;
-        if !is_token && matches!(verdict(), LoginVerdict::Wait(_) | LoginVerdict::RefuseIfWrong(_))
-        {
-            tokio::time::sleep(Duration::from_millis(THROTTLE_DELAY.0)).await;
-        }
-        // Concurrent attempts may have reached the name's limit during the wait.
-        let left = match verdict() {
-            LoginVerdict::Refuse(left) => left,
-            LoginVerdict::RefuseIfWrong(left) if is_token => left,
-            LoginVerdict::Go | LoginVerdict::Wait(_) | LoginVerdict::RefuseIfWrong(_) => {
-                return Ok(());
-            }
-        };
-        self.authenticator.metrics.logins_limited.add(1);
-        Err(ClientRefusal::new(
-            sqlstate::AUTHENTICATION,
-            "too many logins failed from this address",
-            format!("check your credentials and try again in {} s", left.0.div_ceil(1_000)),
-        ))
-    }
-
-    fn record_failure(&self, what: LoginFailureKind) {
-        let now = (self.authenticator.clock)();
-        self.authenticator.metrics.logins_failed.add(1);
-        self.authenticator.throttle.lock().record_failure(what, self.user, self.address, now);
-    }
-
-    fn user_name_matches_principal(&self, principal: &PrincipalId) -> bool {
-        self.user == principal.name() || self.user == principal.to_string()
     }
 
     async fn authenticate_token(&mut self) -> Result<VerifiedIdentity, ClientRefusal> {
@@ -269,23 +204,7 @@ impl AuthExchange<'_> {
                 "connect with `writ connect`, which gets a token itself, or put one from `writ token issue` into PGPASSWORD",
             ));
         };
-        let token = self.verify_token(&token).await?.map_err(|e| {
-            if let TokenError::Actor(error) = e {
-                return inactive_actor_refusal(error);
-            }
-            let hint =
-                "then connect again; with a service's password, connect with user=service:NAME";
-            ClientRefusal::new(sqlstate::BAD_PASSWORD, e.to_string(), hint)
-        })?;
-        let principal = token.principal();
-        if !self.user_name_matches_principal(principal) {
-            return Err(ClientRefusal::new(
-                sqlstate::AUTHENTICATION,
-                format!("the token belongs to {principal}, not to {:?}", self.user),
-                format!("connect with user={}", principal.name()),
-            ));
-        }
-        Ok(VerifiedIdentity::new(PresentedCredential::Token(token.into()), LoginMethod::Token))
+        self.attempt.identity_from_token(&token).await
     }
 
     async fn authenticate_sasl(
@@ -310,43 +229,35 @@ impl AuthExchange<'_> {
         Ok(VerifiedIdentity::new(shown, method))
     }
 
-    /// Returns the SCRAM verifier for the user name, or a mock verifier if the user has no
-    /// password.
-    fn scram_verifier(&self) -> Result<ScramVerifier, ClientRefusal> {
-        let config = self.config()?;
-        let known = self.user.parse::<PrincipalId>().ok();
-        let passwords = known.and_then(|id| config.passwords.get(&id));
-        let mock_salts = config.mock_salts.as_ref().unwrap_or(&self.authenticator.mock_salt_key);
-        Ok(match passwords.filter(|passwords| !passwords.keys.is_empty()) {
-            Some(passwords) => ScramVerifier::from_passwords(passwords),
-            None => ScramVerifier::mock(mock_salts, self.user),
-        })
-    }
-
     async fn authenticate_scram(
         &mut self,
         mechanism: &str,
         first: &[u8],
     ) -> Result<Actor, ClientRefusal> {
         let mut nonce = [0; NONCE_BYTES];
-        (self.authenticator.random)(&mut nonce);
-        let exchange =
-            ExpectClientFirst::new(&self.scram_verifier()?, self.channel_binding.clone(), &nonce);
+        (self.attempt.authenticator.random)(&mut nonce);
+        let exchange = ExpectClientFirst::new(
+            &self.attempt.scram_verifier()?,
+            self.channel_binding.clone(),
+            &nonce,
+        );
         let (exchange, challenge) = exchange.on_client_first(mechanism, first)?;
         self.send(&login::sasl_continue(&challenge)).await?;
         let last = self.read_sasl_response().await?;
-        self.throttle_login(LoginFailureKind::Password).await?;
-        let proven = exchange.on_client_final(&self.scram_verifier()?, self.user, last.expose());
+        self.attempt.throttle_login(LoginFailureKind::Password).await?;
+        let proven = exchange.on_client_final(
+            &self.attempt.scram_verifier()?,
+            self.attempt.user,
+            last.expose(),
+        );
         let proven = proven.map_err(|refused| {
             if refused.code == sqlstate::BAD_PASSWORD {
-                self.record_failure(LoginFailureKind::Password);
+                self.attempt.record_failure(LoginFailureKind::Password);
             }
             with_password_hint(refused)
         })?;
         self.send(&login::sasl_final(proven.message())).await?;
-        // Only a valid principal id can have a password, so parsing succeeds.
-        let id = self.user.parse::<PrincipalId>().map_err(|_| expected_sasl_refusal())?;
-        self.config()?.actor(&id).map_err(inactive_actor_refusal)
+        self.attempt.named_actor()
     }
 
     async fn authenticate_oauth_bearer(
@@ -355,9 +266,9 @@ impl AuthExchange<'_> {
     ) -> Result<VerifiedToken, ClientRefusal> {
         let token = oauthbearer::parse_client_first(first)?;
         if let Some(token) = token {
-            let verified = self.verify_token(&token).await?.ok();
+            let verified = self.attempt.verify_token(&token).await?.ok();
             if let Some(token) =
-                verified.filter(|token| self.user_name_matches_principal(token.principal()))
+                verified.filter(|token| self.attempt.user_name_matches_principal(token.principal()))
             {
                 return Ok(token);
             }
@@ -367,7 +278,7 @@ impl AuthExchange<'_> {
         let failure = oauthbearer::failure_response(&issuer);
         self.send(&login::sasl_continue(&failure)).await?;
         let last = self.read_sasl_response().await?;
-        Err(oauthbearer::error_after_failure_ack(self.user, last.expose()).into())
+        Err(oauthbearer::error_after_failure_ack(self.attempt.user, last.expose()).into())
     }
 
     async fn send(&mut self, bytes: &[u8]) -> Result<(), ClientRefusal> {
@@ -396,9 +307,7 @@ impl AuthExchange<'_> {
 /// a password.
 fn with_password_hint(mut message: DiagnosticMessage) -> DiagnosticMessage {
     if message.code == sqlstate::BAD_PASSWORD {
-        message.hint = "check the service's name and password; an administrator can list passwords with `writ \
-                        identities password list`; with a token, connect with user=NAME, without `service:`"
-            .to_owned();
+        message.hint = PASSWORD_HINT.to_owned();
     }
     message
 }
@@ -420,7 +329,7 @@ fn expected_sasl_refusal() -> ClientRefusal {
 
 // The error is the connection's own, and says nothing that the client could still read.
 #[allow(clippy::needless_pass_by_value)]
-fn disconnected_refusal(_: io::Error) -> ClientRefusal {
+pub(super) fn disconnected_refusal(_: io::Error) -> ClientRefusal {
     ClientRefusal::new(
         sqlstate::AUTHENTICATION,
         "the connection closed during authentication",

@@ -9,6 +9,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::client::TlsStream;
 use writ_edge_postgres::auth::scram::{SCRAM, SCRAM_PLUS};
 use writ_enforcement::login::throttle::FAILURES_PER_USER_AND_NETWORK_MAX;
+use writ_model::PrincipalId;
 use writ_model::config::{Environment, StaleConfigAction, TokenKey};
 use writ_model::login::LoginOptions;
 use writ_model::password::{PasswordKeys, PasswordVerifiers};

@@ -113,8 +113,7 @@ async fn accept_tls(stream: ClientStream, tls: &TlsAcceptor) -> io::Result<Clien
     }
 }
 
-/// Sends an error and closes the connection. Remaining input is read for a short time, because
-/// closing with unread data resets the connection and the client would lose the error.
+/// Sends an error and closes the connection.
 pub async fn close_with_error(
     stream: &mut ClientStream,
     message: &DiagnosticMessage,
@@ -122,6 +121,12 @@ pub async fn close_with_error(
     let mut out = BytesMut::new();
     message.write_frame(b'E', &mut out);
     send(stream, &out).await?;
+    close_after_last_message(stream).await
+}
+
+/// Closes a connection. Remaining input is read for a short time, because closing with unread data resets the connection
+/// and the client would lose the last message.
+pub(super) async fn close_after_last_message(stream: &mut ClientStream) -> io::Result<()> {
     stream.shutdown().await?;
     let mut nothing = tokio::io::sink();
     let mut leftover = stream.take(DISCARDED_INPUT_BYTES_MAX);

@@ -1,9 +1,45 @@
 //! Builds the message that requests an approval.
 
+use writ_audit::SessionProfile;
 use writ_enforcement::{ApprovalPurpose, ApprovalSubmission, TouchedColumn};
+use writ_model::Catalog;
+use writ_model::approval::impact::WriteCause;
+use writ_model::config::Database;
 use writ_proto::v1;
 
 use super::ApprovalRequester;
+
+/// Returns the size of the written table in the catalog, if the statement writes only one.
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a positive estimate")]
+fn written_table_size_estimate(ask: &ApprovalSubmission, catalog: &Catalog) -> Option<u64> {
+    let mut written = ask.columns.iter().filter(|c| c.written).map(|c| (&c.schema, &c.relation));
+    let table = written.next().filter(|first| written.all(|other| other == *first))?;
+    let rows = catalog.relation(table.0, table.1)?.row_estimate;
+    (rows > 0.0).then_some(rows as u64)
+}
+
+/// Returns the tables that foreign key actions may change because of the statement's writes.
+fn cascaded_tables(ask: &ApprovalSubmission) -> Vec<String> {
+    let writes = ask.impact.iter().flat_map(|impact| &impact.writes);
+    writes.filter(|it| it.cause == WriteCause::ForeignKey).map(|it| it.table.clone()).collect()
+}
+
+impl ApprovalRequester {
+    /// Describes the requester. Adds the tables that foreign key actions may change to the request's objects.
+    pub(crate) fn for_request(
+        ask: &mut ApprovalSubmission,
+        profile: &SessionProfile,
+        database: &Database,
+        catalog: &Catalog,
+    ) -> Self {
+        ask.objects.extend(cascaded_tables(ask));
+        Self {
+            profile: profile.clone(),
+            database_owner: database.owner.clone(),
+            table_rows: written_table_size_estimate(ask, catalog),
+        }
+    }
+}
 
 pub(super) fn build_approval_request(
     ask: &ApprovalSubmission,

@@ -2,7 +2,9 @@
 //! sessions' statements are decided against.
 
 mod limited_logins;
+mod mysql;
 mod pre_approvals;
+mod reports;
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -14,6 +16,7 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use writ_edge_mysql::MysqlDatabaseState;
 use writ_edge_postgres::gate::CatalogFreshness;
 use writ_edge_postgres::policy_gate::DatabaseStateSource;
 use writ_edge_postgres::policy_gate::hardening::LimitedRoles;
@@ -23,7 +26,9 @@ use writ_edge_postgres::pre_approval::ApprovedChange;
 use writ_edge_postgres::screen::ValueDetector;
 use writ_enforcement::ApprovedTemplate;
 use writ_enforcement::usage::ledger::UsageLedger;
-use writ_model::config::{ColumnClassification, Database, EdgeConfig, LoginKind, PolicyFile};
+use writ_model::config::{
+    ColumnClassification, Database, DatabaseEngine, EdgeConfig, LoginKind, PolicyFile,
+};
 use writ_model::{Catalog, DatabaseName, DurationMs, Timestamp};
 use writ_node::{Clock, LastContact};
 use writ_policy::Policies;
@@ -34,7 +39,9 @@ use self::pre_approvals::{change_from_proto, template_from_proto};
 use crate::database::ddl_tracker::DdlTracker;
 use crate::database::dry_run::DryRuns;
 use crate::database::override_bindings::OverrideBindingStore;
-use crate::database::{CensusPorts, ColumnClassifierFn, DatabaseView, DatabaseWatch, end_census};
+use crate::database::{
+    CensusPorts, ColumnClassifierFn, DatabaseView, DatabaseWatch, EngineView, end_census,
+};
 use crate::telemetry::metrics::EdgeMetrics;
 use crate::upstream::pool::{ConnectionPool, IDLE_TIME_MAX, QUEUE_WAIT_MAX};
 use crate::upstream::{ConnectTarget, CredentialSources};
@@ -43,10 +50,6 @@ use crate::upstream::{ConnectTarget, CredentialSources};
 pub const FIRST_CATALOG_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay after a failed reload of a catalog that is known to be stale.
 const FAILED_RELOAD_DELAY: Duration = Duration::from_millis(200);
-/// Delay before a failed classification report is retried.
-const REPORT_RETRY_DELAY: Duration = Duration::from_secs(2);
-/// Timeout of a classification report.
-const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Reports a database's detected classifications to the control plane.
 pub type ReportPort = Arc<
@@ -91,7 +94,9 @@ pub struct DatabaseHandle {
     database: Database,
     roles: LimitedLogins,
     credentials: Arc<CredentialSources>,
+    /// Only the state of the database's engine is ever set.
     state: ArcSwapOption<DatabaseState>,
+    mysql_state: ArcSwapOption<MysqlDatabaseState>,
     watch: DatabaseWatch,
     applied: Arc<Mutex<Option<AppliedConfig>>>,
     last_contact: Arc<ArcSwap<LastContact>>,
@@ -169,7 +174,10 @@ impl DatabaseRegistry {
         let databases: Vec<Database> = served.values().map(|one| one.database.clone()).collect();
         drop(served);
         let Some((ports, _)) = self.census.get() else { return };
-        databases.iter().for_each(|database| end_census(ports, database, &self.credentials));
+        databases
+            .iter()
+            .filter(|it| it.engine.is_postgresql())
+            .for_each(|database| end_census(ports, database, &self.credentials));
     }
 
     /// Returns the ledger of each principal's budget usage across all databases.
@@ -194,6 +202,7 @@ impl DatabaseRegistry {
             let keep = config.databases.get(name) == Some(&one.database);
             if !keep {
                 one.state.store(None);
+                one.mysql_state.store(None);
             }
             keep
         });
@@ -210,6 +219,20 @@ impl DatabaseRegistry {
         Ok(())
     }
 
+    fn start_watching(&self, database: Database, idle_after: Option<Duration>) -> DatabaseWatch {
+        let (credentials, classify, clock) =
+            (Arc::clone(&self.credentials), Arc::clone(&self.classify), Arc::clone(&self.clock));
+        let census = self.census.get().map(|it| it.0.clone());
+        match database.engine {
+            DatabaseEngine::Postgresql => {
+                DatabaseWatch::start(database, credentials, classify, clock, census, idle_after)
+            }
+            DatabaseEngine::Mysql => {
+                DatabaseWatch::start_mysql(database, credentials, classify, clock, idle_after)
+            }
+        }
+    }
+
     fn start_serving(&self, database: Database) -> Arc<DatabaseHandle> {
         let pool = crate::upstream::pool::transaction_pool_size(&database)
             .map(|max| (max, Arc::clone(&self.metrics), self.runtime.clone()))
@@ -218,14 +241,7 @@ impl DatabaseRegistry {
             });
         let name = database.name.clone();
         let idle_after = self.census.get().and_then(|it| it.1.idle_timeout_for(&name));
-        let watch = DatabaseWatch::start(
-            database.clone(),
-            Arc::clone(&self.credentials),
-            Arc::clone(&self.classify),
-            Arc::clone(&self.clock),
-            self.census.get().map(|it| it.0.clone()),
-            idle_after,
-        );
+        let watch = self.start_watching(database.clone(), idle_after);
         let served = Arc::new(DatabaseHandle {
             pool: pool.map(Arc::new).inspect(|pool| {
                 pool.spawn_idle_reaper(idle_after.unwrap_or(IDLE_TIME_MAX).min(IDLE_TIME_MAX))
@@ -236,6 +252,7 @@ impl DatabaseRegistry {
             roles: LimitedLogins::for_database(&database),
             database,
             state: ArcSwapOption::empty(),
+            mysql_state: ArcSwapOption::empty(),
             applied: Arc::clone(&self.applied),
             last_contact: Arc::clone(&self.last_contact),
             changes: Arc::clone(&self.changes),
@@ -256,7 +273,8 @@ impl DatabaseRegistry {
         let (views, name) =
             (served.watch.subscribe_to_catalog_view(), served.database.name.clone());
         let rebuilt = rebuild_state_on_catalog_change(Arc::downgrade(&served), views.clone());
-        let reported = report_classification_changes(name, views, Arc::clone(&self.report));
+        let reported =
+            reports::report_classification_changes(name, views, Arc::clone(&self.report));
         // Rebuild and report concurrently, so that an unresponsive control plane cannot keep a
         // stale catalog in use.
         let granted = limited_logins::run_privilege_repair_loop(
@@ -343,39 +361,6 @@ async fn rebuild_state_on_catalog_change(
     }
 }
 
-/// Reports detected classifications whenever they change. Views in which some tables are not yet
-/// classified are skipped.
-async fn report_classification_changes(
-    database: DatabaseName,
-    mut views: watch::Receiver<Option<Arc<DatabaseView>>>,
-    report: ReportPort,
-) {
-    let mut reported: Option<Arc<Vec<ColumnClassification>>> = None;
-    loop {
-        let view = views.borrow_and_update().clone().filter(|view| view.is_classified);
-        let findings = view.map(|view| Arc::clone(&view.findings));
-        if let Some(findings) = findings.filter(|f| reported.as_ref() != Some(f)) {
-            let answer = report(database.clone(), findings.to_vec());
-            let answer = tokio::time::timeout(REPORT_TIMEOUT, answer).await;
-            match answer.unwrap_or_else(|_| Err("the control plane did not answer in time".into()))
-            {
-                Ok(()) => reported = Some(findings),
-                Err(reason) => {
-                    tracing::warn!(%database, %reason, "the classification could not be reported yet");
-                    tokio::select! {
-                        () = tokio::time::sleep(REPORT_RETRY_DELAY) => {}
-                        changed = views.changed() => if changed.is_err() { return },
-                    }
-                    continue;
-                }
-            }
-        }
-        if views.changed().await.is_err() {
-            return;
-        }
-    }
-}
-
 impl DatabaseHandle {
     /// Returns the database's configuration.
     #[must_use]
@@ -436,6 +421,23 @@ impl DatabaseHandle {
         *built_of = Some((Arc::clone(&applied.config), Arc::clone(&view)));
         let configured = applied.config.classifications.get(&self.database.name);
         let configured = configured.map_or(&[][..], Vec::as_slice);
+        let privileges = match &view.engine {
+            EngineView::Postgresql(privileges) => privileges.clone(),
+            // MySQL's tables have no ids, so a classification stays with the name.
+            EngineView::Mysql(server) => {
+                let known = KnownColumns::new(configured, &view.findings);
+                let state = MysqlDatabaseState::new(
+                    Arc::clone(&applied.config),
+                    applied.policies,
+                    self.database.clone(),
+                    server.clone(),
+                    known,
+                );
+                self.mysql_state.store(Some(Arc::new(state)));
+                self.ready.send_replace(true);
+                return;
+            }
+        };
         let configured = self.override_bindings.lock().follow_renames(configured, &view.catalog);
         let known = KnownColumns::new(&configured, &view.findings);
         // A renamed table keeps its classification until it is sampled again.
@@ -453,10 +455,7 @@ impl DatabaseHandle {
             Arc::clone(&view.catalog),
             known,
         );
-        state.roles = LimitedRoles {
-            privileges: view.grants.clone(),
-            excess: self.roles.excess.lock().clone(),
-        };
+        state.roles = LimitedRoles { privileges, excess: self.roles.excess.lock().clone() };
         let state = match self.state.load_full() {
             Some(before) => {
                 state.with_cache_from_predecessor(&before, self.watch.catalog_confirmed_at())

@@ -10,10 +10,13 @@ use crate::database::{DatabaseReadError, quote_ident, run_query};
 use crate::upstream::{ResultRow, UpstreamConnection};
 
 /// The number of rows that are searched. Of a larger table, pages with about as many rows are read.
-const SEARCHED_ROWS: f32 = 50_000.0;
+pub(in crate::database) const SEARCHED_ROWS: f32 = 50_000.0;
 
 /// Returns the positions of the columns that can hold personal data and have no value in `rows`.
-pub(super) fn empty_column_indexes(relation: &Relation, rows: &[ResultRow]) -> Vec<usize> {
+pub(in crate::database) fn empty_column_indexes(
+    relation: &Relation,
+    rows: &[ResultRow],
+) -> Vec<usize> {
     let has_value =
         |at: usize| rows.iter().filter_map(|row| row.get(at)?.as_ref()).any(|it| !it.is_empty());
     let columns = relation.columns.iter().enumerate();
@@ -52,12 +55,11 @@ pub(super) async fn sample_empty_columns(
         Err(DatabaseReadError::Query(error)) if error.connection_is_usable() => return Ok(()),
         Err(error) => return Err(error),
     };
-    let only_empty = |row: ResultRow| {
-        row.into_iter()
-            .enumerate()
-            .map(|(at, value)| value.filter(|_| empty.contains(&at)))
-            .collect()
-    };
-    rows.extend(found.into_iter().map(only_empty));
+    rows.extend(found.into_iter().map(|row| keep_only_columns(row, &empty)));
     Ok(())
+}
+
+/// Replaces all values of a row with NULL, except those at these positions.
+pub(in crate::database) fn keep_only_columns(row: ResultRow, kept: &[usize]) -> ResultRow {
+    row.into_iter().enumerate().map(|(at, value)| value.filter(|_| kept.contains(&at))).collect()
 }

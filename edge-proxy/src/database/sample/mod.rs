@@ -1,6 +1,7 @@
 //! Samples a few values of each column for the classifier, and keeps the findings.
 
-mod empty_columns;
+pub(super) mod empty_columns;
+mod postgres;
 mod query;
 
 use std::cmp::Reverse;
@@ -14,28 +15,23 @@ use writ_model::config::{ClassificationSource, ColumnClassification};
 use writ_model::{Catalog, Column, ColumnRef, Relation, RelationKind};
 
 use super::table_growth::{CONCLUSIVE_SAMPLE_ROWS_MIN, RowCounts, SampleSchedule, TableRowStats};
-use super::{
-    ColumnClassifierFn, DatabaseReadError, SampledColumn, TableSample, quote_ident, run_query,
-};
-use crate::database::sample::query::{sample_query, tablesample_clause};
-use crate::upstream::{QueryError, ResultRow, UpstreamConnection};
+use super::{ColumnClassifierFn, DatabaseReadError, SampledColumn, TableSample};
+use crate::upstream::{ConnectTarget, ResultRow};
 
 /// The maximum number of rows sampled per table.
-const SAMPLE_ROWS_MAX: u32 = 200;
+pub(super) const SAMPLE_ROWS_MAX: u32 = 200;
+/// The maximum length of a sampled value, in characters.
+pub(super) const SAMPLE_VALUE_CHARS_MAX: u32 = 2_000;
 /// The maximum number of grown tables that are sampled again in one round, since sessions may be
 /// waiting for it.
 const GROWN_TABLES_PER_ROUND_MAX: usize = 8;
 /// How many empty tables are sampled again in one round, in case the statistics missed their first rows.
 const EMPTY_TABLES_PER_ROUND_MAX: usize = 200;
-/// The SQLSTATE of a lock timeout.
-const LOCK_TIMEOUT_SQLSTATE: &str = "55P03";
-/// The SQLSTATE of a statement timeout.
-const STATEMENT_TIMEOUT_SQLSTATE: &str = "57014";
 
 /// The outcome of sampling a table. Only `TableRowStats` provides values; otherwise just the column names
 /// and types are known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum SampleOutcome {
+pub(super) enum SampleOutcome {
     Rows,
     /// The table is empty and should be sampled again later.
     Empty,
@@ -56,6 +52,26 @@ impl SampleOutcome {
     fn needs_retry(self) -> bool {
         matches!(self, Self::Busy | Self::Locked | Self::Refused | Self::Hidden)
     }
+}
+
+/// A connection that reads samples. Each engine has its own.
+pub(super) trait SampleConnection: Sized + Send + Sync + 'static {
+    fn open(
+        target: ConnectTarget<'_>,
+    ) -> impl Future<Output = Result<Self, DatabaseReadError>> + Send;
+    /// Reads the statistics of the tables of `catalog`.
+    fn row_counts(
+        &mut self,
+        catalog: &Catalog,
+    ) -> impl Future<Output = Result<RowCounts, DatabaseReadError>> + Send;
+    /// Reads rows that have each column of `relation`, as text. An error means that the connection is lost.
+    fn read_sample(
+        &mut self,
+        catalog: &Catalog,
+        relation: &Relation,
+        counts: &RowCounts,
+    ) -> impl Future<Output = Result<(SampleOutcome, Vec<ResultRow>), DatabaseReadError>> + Send;
+    fn close(self) -> impl Future<Output = ()> + Send;
 }
 
 /// The findings for one table, with its name and columns at the time of the sample.
@@ -385,7 +401,7 @@ impl DatabaseFindings {
 /// Findings made before an error are kept, and the next attempt resumes from there.
 pub(super) async fn sample_due_tables(
     findings: &Mutex<DatabaseFindings>,
-    upstream: &mut UpstreamConnection,
+    upstream: &mut impl SampleConnection,
     catalog: &Catalog,
     classifier: &ColumnClassifierFn,
     is_over: impl Fn() -> bool,
@@ -394,10 +410,10 @@ pub(super) async fn sample_due_tables(
     if due.is_empty() {
         return Ok(());
     }
-    let counts = RowCounts::fetch(upstream).await?;
+    let counts = upstream.row_counts(catalog).await?;
     for relation in due {
         let rows = counts.stats_for(catalog, relation.oid);
-        let sampled = read_sample(upstream, relation, rows.live_rows, counts.is_standby).await;
+        let sampled = upstream.read_sample(catalog, relation, &counts).await;
         // If sampling a table breaks the connection, back off as for a locked table, so that it
         // does not always come first.
         let (seen, sampled, lost) = match sampled {
@@ -476,83 +492,6 @@ async fn classify_sample(
         schedule,
         findings,
     })
-}
-
-/// Reads sample rows. Returns no rows if the server refuses; the table is then classified by column
-/// names and types alone.
-async fn read_sample(
-    upstream: &mut UpstreamConnection,
-    relation: &Relation,
-    live: u64,
-    is_standby: bool,
-) -> Result<(SampleOutcome, Vec<ResultRow>), DatabaseReadError> {
-    let is_scattered = tablesample_clause(relation, live).is_some();
-    // If sampling across the whole table times out, fall back to its first rows.
-    for scatter in tablesample_clause(relation, live).into_iter().chain([String::new()]) {
-        match run_query(upstream, &sample_query(relation, &scatter)).await {
-            Ok(rows) if rows.is_empty() => {}
-            Ok(mut rows) => {
-                // The table is larger than the server thinks, as after a loss of its statistics.
-                if rows.len() >= SAMPLE_ROWS_MAX as usize
-                    && !is_scattered
-                    && relation.kind != RelationKind::ForeignTable
-                {
-                    let counted = count_rows_up_to_limit(upstream, relation).await?;
-                    if self::tablesample_clause(relation, counted).is_some() {
-                        return Box::pin(read_sample(upstream, relation, counted, is_standby))
-                            .await;
-                    }
-                }
-                empty_columns::sample_empty_columns(upstream, relation, live, &mut rows).await?;
-                return Ok((SampleOutcome::Rows, rows));
-            }
-            Err(DatabaseReadError::Query(error)) if error.connection_is_usable() => {
-                let code = match &error {
-                    QueryError::Server(said) => said.sqlstate.as_str(),
-                    _ => "too large",
-                };
-                if code == STATEMENT_TIMEOUT_SQLSTATE && !scatter.is_empty() {
-                    continue;
-                }
-                let seen = match code {
-                    LOCK_TIMEOUT_SQLSTATE => SampleOutcome::Locked,
-                    STATEMENT_TIMEOUT_SQLSTATE => SampleOutcome::Busy,
-                    _ => SampleOutcome::Refused,
-                };
-                return Ok((seen, Vec::new()));
-            }
-            Err(error) => return Err(error),
-        }
-    }
-    Ok((empty_sample_outcome(relation, is_standby), Vec::new()))
-}
-
-/// Counts a table's rows, up to a number that is enough to choose a sampling rate. A table that cannot be counted has that many.
-async fn count_rows_up_to_limit(
-    upstream: &mut UpstreamConnection,
-    relation: &Relation,
-) -> Result<u64, DatabaseReadError> {
-    const ENOUGH: u64 = 1_000_000;
-    let (schema, table) = (quote_ident(&relation.schema), quote_ident(&relation.name));
-    match run_query(
-        upstream,
-        &format!(
-            "SELECT pg_catalog.count(*) FROM (SELECT FROM {schema}.{table} LIMIT {ENOUGH}) AS t"
-        ),
-    )
-    .await
-    {
-        Err(DatabaseReadError::Query(error)) if error.connection_is_usable() => Ok(ENOUGH),
-        answer => {
-            super::expect_single_text_value(answer?)?.parse().map_err(|_| DatabaseReadError::Shape)
-        }
-    }
-}
-
-/// Returns what a sample without rows means. The statistics count no writes on a standby or to a foreign table.
-fn empty_sample_outcome(relation: &Relation, is_standby: bool) -> SampleOutcome {
-    let is_uncounted = is_standby || relation.kind == RelationKind::ForeignTable;
-    if relation.row_security || is_uncounted { SampleOutcome::Hidden } else { SampleOutcome::Empty }
 }
 
 /// Returns whether a column stays readable without a sample, so that its table can still be joined and counted.

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use writ_model::{Relation, RelationKind};
 
-use super::SAMPLE_ROWS_MAX;
+use super::{SAMPLE_ROWS_MAX, SAMPLE_VALUE_CHARS_MAX};
 use crate::database::quote_ident;
 
 /// Returns the `TABLESAMPLE` clause that picks rows from the whole table, or `None` if the table is
@@ -50,6 +50,3 @@ pub(super) const PAGE_SAMPLING_ROWS_MIN: f32 = 20_000.0;
 /// The number of rows that `TABLESAMPLE` selects before the limit applies. A few rows from many
 /// pages are more representative than all rows from a few pages.
 pub(super) const TABLESAMPLE_TARGET_ROWS: f32 = 4_000.0;
-
-/// The maximum length of a sampled value, in characters.
-pub(super) const SAMPLE_VALUE_CHARS_MAX: u32 = 2_000;

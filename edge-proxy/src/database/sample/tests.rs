@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::postgres::empty_sample_outcome;
 use super::*;
 
 fn table(oid: u32, name: &str, columns: &[(&str, char)]) -> Relation {

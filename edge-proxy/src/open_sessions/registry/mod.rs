@@ -226,11 +226,11 @@ impl SessionRegistry {
     }
 
     /// Cancels or terminates a session on behalf of `principal`. Returns false unless a session
-    /// that depends on `principal` has that process id.
+    /// that depends on `principal` has that process id. `statement` is recorded as the reason.
     pub fn stop_own_session(
         &self,
         principal: &PrincipalId,
-        stop: StopRequest,
+        (stop, statement): (StopRequest, &str),
         now: Timestamp,
     ) -> bool {
         let open = self.open.lock();
@@ -241,7 +241,7 @@ impl SessionRegistry {
             return false;
         };
         if stop.terminates {
-            let (ended_by, reason) = (principal.to_string(), "pg_terminate_backend".to_owned());
+            let (ended_by, reason) = (principal.to_string(), statement.to_owned());
             let next_step = "connect again";
             let killed = TerminationNotice { ended_by, reason, event: None, next_step };
             return handle.events.send(SessionEvent::Killed(Arc::new(killed))).is_ok();

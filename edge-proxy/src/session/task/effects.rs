@@ -12,7 +12,8 @@ use crate::database::{EstimateRequest, estimate_rows_without_values};
 use crate::open_sessions::listing::SHOWN_TEXT_BYTES_MAX;
 use crate::open_sessions::registry::SessionEvent;
 use crate::supervision::{
-    DRAINED_MESSAGE, audit_sync_failed_error, shutdown_error, unrecorded_commit_error,
+    DRAINED_MESSAGE, audit_sync_failed_error, revoked_error, shutdown_error,
+    unrecorded_commit_error,
 };
 use crate::upstream::CancelKey;
 use crate::upstream::pool::CancelInFlight;
@@ -106,10 +107,7 @@ impl SessionTask {
             SessionEvent::Approval(number, news) => self.on_approval(number, news),
             SessionEvent::DatabaseFresh => self.session.on_catalog_reloaded(),
             SessionEvent::DatabaseUnread => self.session.on_catalog_reload_failed(),
-            SessionEvent::Revoked => {
-                let text = "access was revoked for this session's principal or its credentials";
-                self.begin_closing(shutdown_error(text.to_owned()), EndReason::Revoked);
-            }
+            SessionEvent::Revoked => self.begin_closing(revoked_error(), EndReason::Revoked),
             SessionEvent::Killed(killed) => {
                 let message = self.supervisor.on_killed(killed);
                 self.begin_closing(message, EndReason::Killed);
@@ -178,7 +176,11 @@ impl SessionTask {
             Effect::Stop(stop) => {
                 let now = self.supervisor.now();
                 let principal = &self.session.profile().principal;
-                if !self.supervisor.services.sessions.stop_own_session(principal, stop, now) {
+                if !self.supervisor.services.sessions.stop_own_session(
+                    principal,
+                    (stop, "pg_terminate_backend"),
+                    now,
+                ) {
                     let mut cx =
                         StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
                     self.session.warn_no_session_to_stop(stop.process_id, &mut cx);
@@ -188,16 +190,7 @@ impl SessionTask {
                 self.ddl_guard = Some(self.database.ddl_tracker().mark_transaction_ending())
             }
             Effect::Redefined => self.ddl_guard = None,
-            Effect::RefreshDatabase => {
-                let served = Arc::clone(&self.database);
-                let events = self.supervisor.events.clone();
-                self.supervisor.services.background_runtime.spawn(async move {
-                    let _ = events.send(match served.refresh().await {
-                        true => SessionEvent::DatabaseFresh,
-                        false => SessionEvent::DatabaseUnread,
-                    });
-                });
-            }
+            Effect::RefreshDatabase => self.supervisor.reload_catalog(&self.database),
             Effect::EndIfStillFailed => self
                 .supervisor
                 .send_event_after_delay(CLOSE_AFTER_ERROR_DELAY, SessionEvent::RollbackOverdue),

@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use futures::future::BoxFuture;
@@ -21,7 +20,7 @@ use crate::refusal::ClientRefusal;
 use crate::session::main_login::{ConnectResult, MainLoginLink};
 use crate::spool::journal::SpoolJournal;
 use crate::stream::ClientStream;
-use crate::supervision::{DRAINED_MESSAGE, SessionSummary, SessionSupervisor};
+use crate::supervision::{DRAINED_MESSAGE, FINAL_FLUSH_TIMEOUT, SessionSummary, SessionSupervisor};
 use crate::telemetry::SessionWaits;
 use crate::upstream::buffering::buffer_pool::acquire_buffer;
 use crate::upstream::buffering::buffered_peer::{BufferedPeer, FailedPeer, poll_io};
@@ -29,12 +28,6 @@ use crate::upstream::pool::{AcquireError, LeasedConnection, PoolKey};
 use crate::upstream::{CancelKey, UpstreamStream};
 
 pub(crate) mod effects;
-
-/// Timeout for writing the final bytes to the client or the server.
-const FINAL_FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout for the final bytes to a client whose session was revoked or killed. That client may not
-/// be reading.
-const REVOKED_FLUSH_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The inputs for building a `SessionTask`.
 pub struct SessionTaskParts {
@@ -301,25 +294,17 @@ impl SessionTask {
 
     /// Updates the metrics and the trace after a step that began at `now`, with `before` statements decided.
     fn update_metrics_and_trace(&mut self, before: u64, now: writ_model::Timestamp) {
-        let screened = std::mem::take(&mut self.outbox.values_screened);
-        if screened > 0 {
-            self.supervisor.services.metrics.values_screened.add(screened);
-        }
         let is_held = self.session.is_held();
         self.dry_run.take_if(|_| !is_held);
         self.supervisor.update_hold_metrics_and_watch(is_held, |number| {
             self.session.is_running_approved(number)
         });
-        if self.session.statement_count() > before {
-            let took = self.supervisor.now().0.saturating_sub(now.0);
-            self.journal.statement_metrics().decide.observe_us(u64::try_from(took).unwrap_or(0));
-        }
-        if let Some(trace) = self.journal.trace() {
-            trace.record_loop_iteration(
-                now,
-                wait_reasons(&self.session, &self.client.inbox, &self.link),
-            );
-        }
+        let progress = (
+            self.session.statement_count() > before,
+            std::mem::take(&mut self.outbox.values_screened),
+        );
+        let waits = || wait_reasons(&self.session, &self.client.inbox, &self.link);
+        self.supervisor.record_step(&mut self.journal, now, progress, waits);
     }
 
     /// Flushes the remaining output to the client, and sends Terminate to the server.
@@ -331,10 +316,7 @@ impl SessionTask {
             client.write_all(&last).await?;
             client.shutdown().await
         };
-        let thrown_out =
-            matches!(self.supervisor.end_reason, Some(EndReason::Revoked | EndReason::Killed));
-        let patience = if thrown_out { REVOKED_FLUSH_TIMEOUT } else { FINAL_FLUSH_TIMEOUT };
-        let told = tokio::time::timeout(patience, told);
+        let told = tokio::time::timeout(self.supervisor.client_flush_timeout(), told);
         let parted = self.link.terminate();
         // Run both concurrently, so that a client that does not read cannot keep the server
         // connection open.

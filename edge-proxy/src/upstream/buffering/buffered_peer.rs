@@ -16,7 +16,7 @@ use crate::upstream::buffering::buffer_pool::{
 use crate::upstream::buffering::read_batching::ReadBatching;
 
 /// Backpressure limit: one side is not read while this many bytes are queued for the other.
-const BACKLOG_BYTES_MAX: usize = 256 * 1024;
+pub(crate) const BACKLOG_BYTES_MAX: usize = 256 * 1024;
 /// Initial read size, in bytes. The size doubles when a read fills it, and halves when a read
 /// returns little.
 const READ_BYTES_MIN: u32 = POOLED_BUFFER_BYTES as u32;
@@ -159,7 +159,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BufferedPeer<S> {
         }
     }
 
-    fn poll_send(&mut self, bytes: &mut BytesMut, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    pub(crate) fn poll_send(
+        &mut self,
+        bytes: &mut BytesMut,
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<()>> {
         while !bytes.is_empty() {
             match Pin::new(&mut self.stream).poll_write(cx, bytes) {
                 Poll::Ready(Ok(0)) => {
@@ -182,6 +186,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BufferedPeer<S> {
             }
         }
         Poll::Ready(Ok(()))
+    }
+
+    /// Reads what has arrived, and returns true if there was anything. An error counts as the end of the input.
+    pub(crate) fn receive_or_end(&mut self, cx: &mut Context<'_>) -> bool {
+        !self.eof && self.poll_receive(cx).map_err(|_| self.eof = true).is_ready()
     }
 
     fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

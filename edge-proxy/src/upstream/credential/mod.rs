@@ -29,6 +29,8 @@ use super::error::ConnectError;
 const VARIABLE_PREFIX: &str = "WRIT_CREDENTIAL_";
 /// The pauses before a rejected password is read again. A rotation changes the database before the store.
 const ROTATION_PAUSES_MS: [u64; 4] = [0, 100, 400, 1_000];
+/// The most further logins after a rejection, each with a credential that has changed.
+const LOGIN_RETRIES_MAX: u32 = 3;
 
 /// The settings of [`CredentialSources`].
 #[derive(Debug, Clone)]
@@ -160,6 +162,7 @@ pub(super) struct UsedCredentials {
     /// The login of the current attempt, once it is read.
     login: Option<StoredLogin>,
     rejected: Vec<StoredLogin>,
+    retries: u32,
     /// The contents of the client certificate file.
     pub(super) certificate: Option<Vec<u8>>,
 }
@@ -201,6 +204,22 @@ impl UsedCredentials {
             None => read_stored_credential(target, false).await?,
         };
         Ok(self.login.insert(login).password.clone())
+    }
+
+    /// Returns true if the server has rejected the credential, and its source now has another.
+    pub(super) async fn should_retry(
+        &mut self,
+        error: &ConnectError,
+        target: ConnectTarget<'_>,
+    ) -> bool {
+        self.retries += 1;
+        let retries = error.is_credential_rejection()
+            && self.retries <= LOGIN_RETRIES_MAX
+            && self.reload_after_rejection(target).await;
+        if retries {
+            tracing::info!(database = %target.database.name, "the credential has changed; retrying the login");
+        }
+        retries
     }
 
     /// Rereads the credentials after a rejection. Returns true if there are others for the next attempt.

@@ -74,6 +74,22 @@ impl ScramVerifier {
         Self { salt, keys: [None; PASSWORDS_MAX] }
     }
 
+    /// Returns true if `password` is one of the principal's. It is not normalized, which changes no ASCII text.
+    #[must_use]
+    pub fn accepts_password(&self, password: &str) -> bool {
+        let mut block = hmac(password.as_bytes(), &[&self.salt, &1_u32.to_be_bytes()]);
+        let mut salted = block;
+        for _ in 1..ITERATIONS {
+            block = hmac(password.as_bytes(), &[&block]);
+            salted.iter_mut().zip(block).for_each(|(sum, byte)| *sum ^= byte);
+        }
+        let stored_key = Sha256::digest(hmac(&salted, &[b"Client Key"]));
+        let matches = self.keys.map(|keys| {
+            constant_time_eq(&stored_key, &keys.map_or([0; KEY_BYTES], |it| it.stored_key))
+        });
+        matches.contains(&true)
+    }
+
     /// Returns the server key of the password that `proof` matches. Every slot is checked,
     /// including empty ones, so that timing reveals nothing.
     fn matching_server_key(&self, proof: &ScramKey, said: &[&[u8]]) -> Option<ScramKey> {

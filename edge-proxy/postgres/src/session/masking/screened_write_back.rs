@@ -3,36 +3,13 @@
 //! An ORM that saves a whole row writes back the `card **** **** **** ****` that it was shown, perhaps on another
 //! connection or edge. So the check looks only at the form of the new value.
 
+use writ_enforcement::screening::{VERBATIM_COMMENT, looks_redacted, redacted_write_back_denial};
 use writ_model::{ColumnRef, sqlstate};
 use writ_sql::GivenValue;
 
 use crate::gate::{Gate, PostgresDecision};
 use crate::session::pipeline::LimitCheck;
 use crate::wire::frame;
-
-/// The comment with which a client says that it means the text as it is.
-const VERBATIM_COMMENT: &str = "/* writ:verbatim */";
-/// The number of hidden characters from which a run is not ordinary text, such as Markdown's `** **`.
-const REDACTED_CHARS_MIN: usize = 6;
-/// The punctuation that recognized values have between their words.
-const SEPARATORS: &[u8] = b" -.@+()_/:=%!$#&";
-
-/// Returns true if `value` has a run of words that screening may have hidden.
-fn looks_redacted(value: &[u8]) -> bool {
-    // In JSON, screening replaces each digit with 1.
-    let is_json = value.iter().take(4).any(|byte| b"{[\"".contains(byte));
-    let is_hidden = |byte: &u8| *byte == b'*' || (is_json && *byte == b'1');
-    let mut runs = value.split(|byte| !is_hidden(byte) && !SEPARATORS.contains(byte));
-    runs.any(|run| {
-        let count = |byte| run.iter().filter(|it| **it == byte).count();
-        let hidden = count(b'*') + count(b'1');
-        let is_address = hidden >= 4 && count(b'.') >= 3 || run.windows(3).any(|it| it == b"*@*");
-        // Dates, times and IDs can have several ones.
-        let is_number =
-            count(b'1') >= 9 && run.trim_ascii().iter().skip(1).all(|byte| *byte != b':');
-        is_address || is_number || (count(b'*') > 0 && hidden >= REDACTED_CHARS_MIN)
-    })
-}
 
 /// Returns true if a value that can reach one of the screened `columns` looks screened.
 #[cold]
@@ -80,11 +57,8 @@ pub(in crate::session) fn refuse_redacted_write_back(
 ) -> Option<LimitCheck> {
     let columns = decision.masking.replaces_screened.as_deref()?;
     writes_back_redacted_text(decision, columns, bind).then(|| {
-        LimitCheck::Refused(gate.refuse(
-            sqlstate::REFUSED,
-            "the statement would overwrite real text with what looks like a copy in which Writ hid sensitive values",
-            &format!("save only the columns that you changed; to store that text on purpose, add {VERBATIM_COMMENT} to the statement"),
-        ))
+        let denial = redacted_write_back_denial();
+        LimitCheck::Refused(gate.refuse(sqlstate::REFUSED, &denial.reason, &denial.next_step))
     })
 }
 

@@ -27,12 +27,14 @@ static SECRET_KEYWORD_MATCHER: LazyLock<Option<AhoCorasick>> = LazyLock::new(|| 
 /// Returns true if the SQL may contain a secret, such as `password=…` in a connection string or
 /// `scheme://user:…@host`. This is checked for every statement, even if its decision comes from the
 /// cache.
-pub(crate) fn may_contain_secret(text: &[u8]) -> bool {
+#[must_use]
+pub fn may_contain_secret(text: &[u8]) -> bool {
     has_secret_keyword(text) || has_url_password(text)
 }
 
 /// Returns true if the SQL contains one of the words that indicate a secret.
-pub(crate) fn has_secret_keyword(text: &[u8]) -> bool {
+#[must_use]
+pub fn has_secret_keyword(text: &[u8]) -> bool {
     // Fail closed if the matcher could not be built.
     SECRET_KEYWORD_MATCHER.as_ref().is_none_or(|finds| finds.is_match(text))
 }

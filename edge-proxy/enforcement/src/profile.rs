@@ -1,0 +1,201 @@
+//! Builds the parts of a statement's audit record that follow from its facts and its decision.
+
+use std::sync::Arc;
+
+use sha2::{Digest, Sha256};
+use writ_audit::record::{self, ColumnUse, DecisionKind, OpaquePart, TextValue};
+use writ_audit::{DecisionInputs, EncodedInputs, RecordedFacts, StatementProfile};
+use writ_model::{
+    ColumnMasks, ColumnRef, Decision, OpaqueReason, RelationUse, StatementFacts, StatementKind, Tag,
+};
+use writ_policy::{Policies, RequestContext};
+
+use crate::decision::{TouchedColumn, set_recorded_decision};
+use crate::secrets;
+
+/// The maximum length of SQL to record verbatim, in bytes. Longer SQL is recorded as a digest.
+const RECORDED_TEXT_BYTES_MAX: usize = 1024 * 1024;
+
+/// Returns the tags of a column. Records use the last one.
+pub type ColumnTags<'a> = &'a dyn Fn(&ColumnRef) -> &'a [Tag];
+
+/// Returns the profile of a statement, without its text. `is_masked` is true if the client gets masks in place of values.
+#[must_use]
+pub fn new_statement_profile(
+    facts: &StatementFacts,
+    policy: &Decision,
+    (masks, tags_of): (&ColumnMasks, ColumnTags<'_>),
+    (is_masked, is_rewritten): (bool, bool),
+) -> StatementProfile {
+    let reads = relations_for_audit_record(&facts.reads, masks, tags_of);
+    let mut profile = StatementProfile {
+        text: TextValue::Redacted,
+        kinds: facts.kinds.iter().copied().collect(),
+        masked_columns: if is_masked { masked_columns(&reads) } else { Vec::new() },
+        reads,
+        writes: relations_for_audit_record(&facts.writes, masks, tags_of),
+        functions: facts.functions.iter().cloned().collect(),
+        opaque: facts.opaque.iter().map(opaque_reason_to_record).collect(),
+        decision: DecisionKind::Deny,
+        rules: Vec::new(),
+        reason: String::new(),
+        epoch: policy.epoch,
+        rewritten: is_rewritten,
+    };
+    set_recorded_decision(policy, &mut profile);
+    profile
+}
+
+/// Returns true if the record must omit the statement's values. Columns that the analysis cannot identify may be
+/// sensitive (E2).
+#[must_use]
+pub fn may_involve_sensitive_columns(touched: &[TouchedColumn], facts: &StatementFacts) -> bool {
+    touched.iter().any(|it| !it.tag.is_empty()) || facts.opaque.iter().any(may_use_unlisted_columns)
+}
+
+/// Returns true if a statement that is opaque for this reason may use columns that its facts do not
+/// list.
+fn may_use_unlisted_columns(why: &OpaqueReason) -> bool {
+    use OpaqueReason as R;
+    match why {
+        R::Syntax(_)
+        | R::Limit(_)
+        | R::UnknownNode(_)
+        | R::UnknownRelation(_)
+        | R::UnknownColumn(_)
+        | R::DynamicSql(_)
+        | R::UnverifiedCall(_)
+        | R::Session(_) => true,
+        R::UntrustedFunction(_)
+        | R::Rewrite(_)
+        | R::Oracle(_)
+        | R::Comparison(_)
+        | R::Replacement(_)
+        | R::StoredCode(_) => false,
+    }
+}
+
+/// Returns the SQL to record. A statement that sets a password is redacted entirely. With `hides_values`, the record has
+/// the result of `without_literals`, or no SQL if that is `None`.
+pub fn statement_text_for_record(
+    text: &[u8],
+    facts: &StatementFacts,
+    hides_values: bool,
+    without_literals: impl FnOnce() -> Option<String>,
+) -> TextValue {
+    let sets_secret = facts
+        .kinds
+        .iter()
+        .any(|k| matches!(k, StatementKind::Role | StatementKind::Server | StatementKind::Unknown));
+    if sets_secret && secrets::has_secret_keyword(text) {
+        return TextValue::Redacted;
+    }
+    let hides_values = hides_values || secrets::may_contain_secret(text);
+    if text.len() > RECORDED_TEXT_BYTES_MAX {
+        return TextValue::Digest {
+            sha256: Sha256::digest(text).into(),
+            length: text.len() as u64,
+        };
+    }
+    if !hides_values {
+        return TextValue::Clear(String::from_utf8_lossy(text).into_owned());
+    }
+    without_literals().map_or(TextValue::Redacted, TextValue::Clear)
+}
+
+/// Encodes the facts and the other inputs that rules read. Inputs that no rule reads are omitted, because they would
+/// differ for every execution. `redact` removes values from the detail of an opaque reason.
+pub fn encode_decision_inputs(
+    facts: &StatementFacts,
+    tags_of: ColumnTags<'_>,
+    (policies, context): (&Policies, &RequestContext),
+    redact: impl Fn(&str) -> String,
+) -> Arc<EncodedInputs> {
+    let mut recorded = RecordedFacts::new(facts, |relation: &RelationUse, column: &String| {
+        tags_of(&column_ref(relation, column)).to_vec()
+    });
+    for part in &mut recorded.opaque {
+        // Facts are shared by statements with different values, so they must contain none.
+        part.detail = redact(&part.detail);
+    }
+    let usage = policies.needs_usage_counters().then_some(context.usage);
+    Arc::new(EncodedInputs::new(&recorded, |facts| DecisionInputs {
+        facts,
+        at: policies.depends_on_time().then_some(context.now),
+        rows_expected: context.rows_expected,
+        rows_undone: context.rows_undone,
+        rows_last_hour: usage.map(|usage| usage.rows),
+        bytes_last_hour: usage.map(|usage| usage.bytes),
+    }))
+}
+
+/// Lists the columns of each relation with their tags and masks.
+pub fn relations_for_audit_record<'a>(
+    relations: impl IntoIterator<Item = &'a RelationUse>,
+    masks: &ColumnMasks,
+    tags_of: ColumnTags<'_>,
+) -> Vec<record::RelationUse> {
+    relations
+        .into_iter()
+        .map(|relation| {
+            let masked = masks.masks_of_relation(&relation.schema, &relation.name);
+            let columns = relation
+                .columns
+                .iter()
+                .map(|column| ColumnUse {
+                    name: column.clone(),
+                    tag: tags_of(&column_ref(relation, column)).last().cloned(),
+                    masked: masked.is_some_and(|columns| columns.contains_key(column)),
+                })
+                .collect();
+            record::RelationUse {
+                schema: relation.schema.clone(),
+                relation: relation.name.clone(),
+                columns,
+            }
+        })
+        .collect()
+}
+
+fn column_ref(relation: &RelationUse, column: &str) -> ColumnRef {
+    ColumnRef {
+        schema: relation.schema.clone(),
+        relation: relation.name.clone(),
+        column: column.to_owned(),
+    }
+}
+
+fn masked_columns(reads: &[record::RelationUse]) -> Vec<String> {
+    let name =
+        |r: &record::RelationUse, c: &ColumnUse| format!("{}.{}.{}", r.schema, r.relation, c.name);
+    reads
+        .iter()
+        .flat_map(|r| r.columns.iter().filter(|c| c.masked).map(move |c| name(r, c)))
+        .collect()
+}
+
+fn opaque_reason_to_record(reason: &writ_model::OpaqueReason) -> OpaquePart {
+    OpaquePart { reason: reason.as_str().to_owned(), detail: reason.detail().to_owned() }
+}
+
+/// Returns the columns to list in an approval request.
+#[must_use]
+pub fn touched_columns(profile: &StatementProfile) -> Vec<TouchedColumn> {
+    let side = |relations: &[record::RelationUse], written: bool| {
+        relations
+            .iter()
+            .flat_map(|r| {
+                r.columns.iter().map(move |c| TouchedColumn {
+                    schema: r.schema.clone(),
+                    relation: r.relation.clone(),
+                    column: c.name.clone(),
+                    tag: c.tag.as_ref().map(ToString::to_string).unwrap_or_default(),
+                    written,
+                })
+            })
+            .collect::<Vec<_>>()
+    };
+    let mut all = side(&profile.writes, true);
+    all.extend(side(&profile.reads, false));
+    all
+}

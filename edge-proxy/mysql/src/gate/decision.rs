@@ -1,0 +1,172 @@
+//! Builds the decision on a statement, with the constant part of its audit record.
+
+use std::collections::BTreeSet;
+use std::ops::Deref;
+use std::sync::Arc;
+
+use writ_audit::{EncodedInputs, EncodedStatement};
+use writ_decision::mysql::{MysqlOutcome, MysqlRequest};
+use writ_decision::sensitivity::needs_result_screening;
+use writ_enforcement::profile::{
+    may_involve_sensitive_columns, new_statement_profile, statement_text_for_record,
+    touched_columns,
+};
+use writ_enforcement::screening::{
+    VERBATIM_COMMENT, ValueDetector, looks_redacted, masked_detector_tags,
+};
+use writ_enforcement::{EngineDecision, StatementDecision};
+use writ_model::{ColumnRef, RelationUse, StatementKind};
+use writ_mysql::SessionEffects;
+use writ_policy::session::PolicyContext;
+
+use crate::screening::ScreenedColumns;
+
+/// The decision on one statement.
+#[derive(Debug)]
+pub struct MysqlDecision {
+    common: StatementDecision,
+    /// The client's SQL without comments.
+    pub(crate) sql: Vec<u8>,
+    masked_sql: Option<Vec<u8>>,
+    is_masked: bool,
+    pub(crate) session: SessionEffects,
+    pub(crate) screening: Option<ScreenedColumns>,
+    /// True if the statement replaces text that the principal sees only screened.
+    replaces_screened: bool,
+    has_redacted_literal: bool,
+}
+
+impl Deref for MysqlDecision {
+    type Target = StatementDecision;
+
+    fn deref(&self) -> &StatementDecision {
+        &self.common
+    }
+}
+
+impl EngineDecision for MysqlDecision {
+    fn forwarded_text(&self) -> &[u8] {
+        self.masked_sql.as_ref().unwrap_or(&self.sql)
+    }
+
+    fn is_masked(&self) -> bool {
+        self.is_masked
+    }
+}
+
+/// The parts of a decision that follow from the statement's facts alone.
+#[derive(Debug, Clone, Default)]
+pub(super) struct FactDetails {
+    pub(super) inputs: Option<Arc<EncodedInputs>>,
+    pub(super) screening: Option<ScreenedColumns>,
+    pub(super) replaces_screened: bool,
+}
+
+/// Returns the screening for the columns of these relations, or `None` if they need none.
+pub(super) fn screening_of(
+    relations: &BTreeSet<RelationUse>,
+    request: &MysqlRequest<'_>,
+    detect: &dyn ValueDetector,
+) -> Option<ScreenedColumns> {
+    let (database, mut rules, mut screened) =
+        (request.database, ScreenedColumns::default(), Vec::new());
+    for used in relations {
+        // A view's columns come from its tables, which are also listed.
+        let Some(relation) =
+            database.catalog.shared.relation_by_oid(used.oid).filter(|it| it.definition.is_none())
+        else {
+            continue;
+        };
+        for column in relation.columns.iter().filter(|it| used.columns.contains(&it.name)) {
+            let name = ColumnRef {
+                schema: used.schema.clone(),
+                relation: used.name.clone(),
+                column: column.name.clone(),
+            };
+            let is_json = column.type_name == "json";
+            if (is_json || column.type_category == 'S')
+                && database.sensitive.tag(&name).is_none()
+                && needs_result_screening(relation, column, &database.known)
+            {
+                rules.json.extend(is_json.then(|| column.name.clone()));
+                screened.push(name);
+            } else {
+                rules.exempt.insert(column.name.clone());
+            }
+        }
+    }
+    if screened.is_empty() {
+        return None;
+    }
+    rules.exempt.retain(|name| screened.iter().all(|it| it.column != *name));
+    let PolicyContext { policies, subject, context, .. } = request.policy;
+    rules.masked_tags = masked_detector_tags((policies, &subject, context), &screened, detect);
+    Some(rules).filter(|it| !it.masked_tags.is_empty())
+}
+
+impl MysqlDecision {
+    pub(super) fn new(
+        text: &[u8],
+        outcome: MysqlOutcome,
+        details: FactDetails,
+        request: &MysqlRequest<'_>,
+    ) -> Self {
+        let MysqlOutcome { analysis, decision: policy, sqlstate } = outcome;
+        let (facts, masks) = (&analysis.facts, request.masks);
+        let reads_mask = |it: &RelationUse| {
+            masks
+                .masks_of_relation(&it.schema, &it.name)
+                .is_some_and(|masked| it.columns.iter().any(|it| masked.contains_key(it)))
+        };
+        let is_masked = analysis.masked_sql.is_some() && facts.reads.iter().any(reads_mask);
+        let tags_of = |column: &ColumnRef| request.database.sensitive.tags(column);
+        let mut profile = new_statement_profile(
+            facts,
+            &policy,
+            (masks, &tags_of),
+            (is_masked, analysis.masked_sql.is_some()),
+        );
+        let touched = touched_columns(&profile);
+        let redacts_record = request.policy.policies.redacts_record(&policy.rules);
+        // An account statement has its password after IDENTIFIED BY, or as a hash.
+        let names_accounts =
+            [StatementKind::Role, StatementKind::Grant].iter().any(|it| facts.kinds.contains(it));
+        let redact_binds =
+            redacts_record || names_accounts || may_involve_sensitive_columns(&touched, facts);
+        if !redacts_record {
+            profile.text = statement_text_for_record(text, facts, redact_binds, || {
+                analysis.sql_without_literals()
+            });
+        }
+        let is_verbatim =
+            || text.windows(VERBATIM_COMMENT.len()).any(|it| it == VERBATIM_COMMENT.as_bytes());
+        let replaces_screened = details.replaces_screened && !is_verbatim();
+        Self {
+            has_redacted_literal: replaces_screened && analysis.literals().any(looks_redacted),
+            common: StatementDecision {
+                text: text.into(),
+                profile: EncodedStatement::from(&profile),
+                inputs: details.inputs,
+                facts: Arc::new(analysis.facts),
+                policy,
+                sqlstate,
+                touched_columns: touched.into(),
+                may_sync_at_commit: false,
+                redact_binds,
+            },
+            sql: analysis.sql,
+            masked_sql: analysis.masked_sql,
+            is_masked,
+            session: analysis.session,
+            screening: details.screening,
+            replaces_screened,
+        }
+    }
+
+    /// Returns true if the statement would store screened text over the real text (E3). An ORM that saves a whole row
+    /// writes back what it was shown.
+    pub(crate) fn writes_back_redacted_text(&self, values: &[Option<Vec<u8>>]) -> bool {
+        self.has_redacted_literal
+            || (self.replaces_screened && values.iter().flatten().any(|it| looks_redacted(it)))
+    }
+}

@@ -1,0 +1,348 @@
+//! Decides the statements of one session, under the latest configuration and catalog.
+
+pub mod decision;
+pub mod state;
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+
+use sha2::{Digest, Sha256};
+use writ_decision::mysql::{MISSING_FEATURE_HINT, MysqlOutcome, MysqlRequest};
+use writ_decision::{OLD_NAME_RETENTION, builtin_denial, tags_read_by_statement};
+use writ_enforcement::profile::encode_decision_inputs;
+use writ_enforcement::{Authorization, ConnectingClient, DecisionVersion, EngineDecision};
+use writ_model::config::{StaleConfigAction, policy_digest};
+use writ_model::limits::SessionTerms;
+use writ_model::sqlstate::{self, SqlState};
+use writ_model::{
+    BasisDigest, ColumnMasks, ColumnRef, Decision, Denial, StatementFacts, StatementKind, Timestamp,
+};
+use writ_mysql::{NameScope, StatementAnalysis};
+use writ_policy::RequestContext;
+
+use self::decision::{FactDetails, MysqlDecision, screening_of};
+use self::state::{MysqlDatabaseState, MysqlStateSource};
+
+/// The most decisions that a session keeps, by their facts.
+const CACHED_DECISIONS_MAX: usize = 256;
+/// The maximum age of a cached decision if rules depend on time or recent usage, in microseconds.
+const DECISION_CACHE_TTL_US: i64 = 10_000_000;
+
+/// The inputs to decisions that change with time alone.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct TimedInputs {
+    /// The number of the cache period, if rules depend on time.
+    period: i64,
+    stale_config: Option<StaleConfigAction>,
+    is_catalog_stale: bool,
+}
+
+/// The authorization, the masks and the cached decisions of one session.
+pub struct MysqlGate {
+    pub(crate) source: Arc<dyn MysqlStateSource>,
+    state: Arc<MysqlDatabaseState>,
+    authorization: Authorization,
+    masks: ColumnMasks,
+    timed: TimedInputs,
+    /// Increases whenever an input to decisions changes.
+    version: u64,
+    by_facts: HashMap<StatementFacts, (Arc<Decision>, FactDetails), ahash::RandomState>,
+}
+
+fn evaluate_masks(
+    state: &MysqlDatabaseState,
+    authorization: &Authorization,
+    now: Timestamp,
+) -> Result<ColumnMasks, Denial> {
+    let subject = state.policy_inputs().subject(authorization.actor());
+    state.policies.masks(
+        &subject,
+        &authorization.request_context(now),
+        state.tables.sensitive.list(),
+    )
+}
+
+fn database_removed_denial() -> Denial {
+    Denial {
+        reason: "this edge no longer serves the database".into(),
+        next_step: "run `writ databases list` to see the available databases".into(),
+    }
+}
+
+impl MysqlGate {
+    /// Checks that the client may connect. Returns the gate, and the time limits of the session.
+    pub fn connect(
+        source: Arc<dyn MysqlStateSource>,
+        client: ConnectingClient,
+        now: Timestamp,
+    ) -> Result<(Self, SessionTerms), Denial> {
+        let state = source.latest_state().ok_or_else(database_removed_denial)?;
+        let authorization =
+            Authorization::connect(state.policy_inputs(), client, source.usage_ledger(), now)?;
+        if authorization.deployment().is_some() {
+            let next_step = "run the migration tool as a service; each destructive statement then needs its own approval";
+            return Err(Denial {
+                reason: "`writ migrate` does not support MySQL databases yet".into(),
+                next_step: next_step.into(),
+            });
+        }
+        let terms = state.policies.session_terms(
+            &state.policy_inputs().subject(authorization.actor()),
+            &authorization.request_context(now),
+        );
+        if !terms.notices.is_empty() {
+            let reason =
+                "a rule requires a notice at login, and the MySQL protocol cannot show one";
+            return Err(Denial { reason: reason.into(), next_step: MISSING_FEATURE_HINT.into() });
+        }
+        let masks = evaluate_masks(&state, &authorization, now)?;
+        let mut gate = Self {
+            source,
+            state,
+            authorization,
+            masks,
+            timed: TimedInputs::default(),
+            version: 0,
+            by_facts: HashMap::default(),
+        };
+        gate.timed = gate.timed_inputs(&gate.state, now);
+        Ok((gate, terms))
+    }
+
+    /// Returns the proof that the client may connect.
+    #[must_use]
+    pub fn authorization(&self) -> &Authorization {
+        &self.authorization
+    }
+
+    /// Returns the state under which statements are decided.
+    #[must_use]
+    pub fn state(&self) -> &Arc<MysqlDatabaseState> {
+        &self.state
+    }
+
+    pub(crate) fn version(&self) -> DecisionVersion {
+        DecisionVersion(self.version)
+    }
+
+    /// Reports a change of the session's names. Decisions by facts stay valid.
+    pub(crate) fn note_names_changed(&mut self) {
+        self.version += 1;
+    }
+
+    pub(crate) fn has_masked_data(&self) -> bool {
+        writ_mysql::masks_user_data(&self.masks)
+    }
+
+    pub(crate) fn counts_usage(&self) -> bool {
+        self.state.policies.needs_usage_counters()
+            || self.authorization.client().delegating_person().is_some()
+    }
+
+    fn timed_inputs(&self, state: &MysqlDatabaseState, now: Timestamp) -> TimedInputs {
+        let is_timed = state.policies.depends_on_time() || state.policies.needs_usage_counters();
+        TimedInputs {
+            period: if is_timed { now.0.div_euclid(DECISION_CACHE_TTL_US) } else { 0 },
+            stale_config: state
+                .policy_inputs()
+                .stale_config_action(|| now.since(self.source.control_plane_heard_at(now))),
+            is_catalog_stale: now.since(self.source.catalog_confirmed_at()) > OLD_NAME_RETENTION,
+        }
+    }
+
+    /// Switches to the latest inputs. An error ends the session.
+    pub(crate) fn refresh(&mut self, now: Timestamp) -> Result<(), String> {
+        let has_new_tags = self.authorization.refresh_delegation_tags(now)?;
+        let state = self.source.latest_state().ok_or_else(|| database_removed_denial().reason)?;
+        let timed = self.timed_inputs(&state, now);
+        if !has_new_tags
+            && Arc::ptr_eq(&state, &self.state)
+            && timed == self.timed
+            && !self.authorization.actor().has_expired_membership(now)
+        {
+            return Ok(());
+        }
+        // E5: never go back to an older epoch.
+        if state.config.epoch >= self.state.config.epoch {
+            self.state = state;
+        }
+        self.authorization.reauthorize(self.state.policy_inputs(), now)?;
+        self.masks =
+            evaluate_masks(&self.state, &self.authorization, now).map_err(|it| it.reason)?;
+        (self.timed, self.version) = (timed, self.version + 1);
+        self.by_facts.clear();
+        Ok(())
+    }
+
+    fn request<'a>(
+        &'a self,
+        context: &'a RequestContext,
+        names: &'a NameScope,
+    ) -> MysqlRequest<'a> {
+        let policy = self.authorization.policy_context(self.state.policy_inputs(), context, None);
+        MysqlRequest { policy, database: &self.state.tables, names, masks: &self.masks }
+    }
+
+    /// Decides a statement. `rows_undone` is the number of rows that it changed in a run that was rolled back.
+    pub(crate) fn decide(
+        &mut self,
+        text: &[u8],
+        names: &NameScope,
+        rows_undone: Option<u64>,
+        now: Timestamp,
+    ) -> Arc<MysqlDecision> {
+        let context = RequestContext { rows_undone, ..self.authorization.request_context(now) };
+        let request = self.request(&context, names);
+        let (mut details, mut added) = (FactDetails::default(), None);
+        let mut outcome = request.decide(text, |facts| {
+            let known = self.by_facts.get(facts).filter(|_| rows_undone.is_none()).cloned();
+            let entry =
+                known.unwrap_or_else(|| added.insert(self.evaluate(&request, facts)).clone());
+            details = entry.1;
+            entry.0
+        });
+        if self.stale_refusal(&outcome.analysis.facts).is_some() {
+            outcome.sqlstate = sqlstate::UNAVAILABLE;
+        }
+        let decision = Arc::new(MysqlDecision::new(text, outcome, details, &request));
+        if let Some(entry) = added.filter(|_| rows_undone.is_none()) {
+            if self.by_facts.len() == CACHED_DECISIONS_MAX {
+                self.by_facts.clear();
+            }
+            self.by_facts.insert(StatementFacts::clone(&decision.facts), entry);
+        }
+        decision
+    }
+
+    fn evaluate(
+        &self,
+        request: &MysqlRequest<'_>,
+        facts: &StatementFacts,
+    ) -> (Arc<Decision>, FactDetails) {
+        if let Some(refusal) = self.stale_refusal(facts) {
+            return (Arc::new(refusal), FactDetails::default());
+        }
+        let (detect, sensitive) = (self.source.value_detector(), &self.state.tables.sensitive);
+        let replaces = facts.rows.upserts || facts.kinds.contains(&StatementKind::Update);
+        let details = FactDetails {
+            inputs: Some(encode_decision_inputs(
+                facts,
+                &|it| sensitive.tags(it),
+                (&self.state.policies, request.policy.context),
+                str::to_owned,
+            )),
+            screening: screening_of(&facts.reads, request, detect),
+            replaces_screened: replaces && screening_of(&facts.writes, request, detect).is_some(),
+        };
+        (Arc::new(request.evaluate_policy(facts)), details)
+    }
+
+    fn stale_refusal(&self, facts: &StatementFacts) -> Option<Decision> {
+        let of_config = self
+            .timed
+            .stale_config
+            .and_then(|it| self.state.policy_inputs().stale_config_refusal(it, facts));
+        of_config.or_else(|| {
+            (self.timed.is_catalog_stale && !facts.kinds.contains(&StatementKind::Transaction)).then(|| {
+                let reason = "the database's catalog could not be read for 30 seconds".into();
+                let next_step = "retry in a moment; if the problem persists, ask the database's owner to check the edge's log".into();
+                builtin_denial("stale-catalog", Denial { reason, next_step }, self.state.config.epoch)
+            })
+        })
+    }
+
+    /// Returns the refusal of a command that is not a statement. `description` stands for its SQL in the record.
+    pub(crate) fn refuse_command(
+        &self,
+        description: &str,
+        (sqlstate, denial): (SqlState, Denial),
+        now: Timestamp,
+    ) -> Arc<MysqlDecision> {
+        let facts = StatementFacts {
+            kinds: [StatementKind::Unknown].into(),
+            statements: 1,
+            ..StatementFacts::default()
+        };
+        let mut analysis = StatementAnalysis::default();
+        analysis.facts = facts;
+        let decision = Arc::new(builtin_denial("protocol", denial, self.state.config.epoch));
+        let (context, names) = (self.authorization.request_context(now), NameScope::default());
+        let outcome = MysqlOutcome { analysis, decision, sqlstate };
+        Arc::new(MysqlDecision::new(
+            format!("/* {description} */").as_bytes(),
+            outcome,
+            FactDetails::default(),
+            &self.request(&context, &names),
+        ))
+    }
+
+    /// Tells the delegation, if there is one, which tags a statement reads.
+    pub(crate) fn note_tags_read(&self, facts: &StatementFacts, now: Timestamp) {
+        if self.authorization.client().delegated.is_some() {
+            self.authorization.accounts().note_tags_read(
+                &tags_read_by_statement(facts, &self.state.tables.sensitive, &self.masks),
+                now,
+            );
+        }
+    }
+
+    /// Returns the columns whose real values a statement reads.
+    pub(crate) fn columns_read_unmasked(&self, facts: &StatementFacts) -> BTreeSet<ColumnRef> {
+        let column = |it: &writ_model::RelationUse, name: &String| ColumnRef {
+            schema: it.schema.clone(),
+            relation: it.name.clone(),
+            column: name.clone(),
+        };
+        let all =
+            facts.reads.iter().flat_map(|it| it.columns.iter().map(move |name| column(it, name)));
+        all.filter(|it| !self.is_masked(it)).collect()
+    }
+
+    pub(crate) fn reads_masked_column(&self, facts: &StatementFacts) -> bool {
+        facts.reads.iter().any(|read| {
+            self.masks
+                .masks_of_relation(&read.schema, &read.name)
+                .is_some_and(|masks| read.columns.iter().any(|it| masks.contains_key(it)))
+        })
+    }
+
+    pub(crate) fn is_masked(&self, column: &ColumnRef) -> bool {
+        self.masks
+            .masks_of_relation(&column.schema, &column.relation)
+            .is_some_and(|it| it.contains_key(&column.column))
+    }
+
+    /// Returns the digest of everything that a decision depends on (C4). Every edge computes the same value.
+    pub(crate) fn basis(&self, decision: &MysqlDecision) -> BasisDigest {
+        let actor = self.authorization.actor();
+        let chain = std::iter::once(&actor.principal).chain(&actor.chain);
+        let mut parts = vec![policy_digest(&self.state.config.policies)];
+        parts.extend(chain.map(|it| {
+            format!("{} {:?}", it.id, it.groups.iter().map(|it| it.as_str()).collect::<Vec<_>>())
+        }));
+        let used = decision.facts.reads.iter().chain(&decision.facts.writes);
+        let definitions =
+            used.filter_map(|it| self.state.tables.catalog.table(&it.schema, &it.name));
+        let tags = decision
+            .touched_columns
+            .iter()
+            .map(|it| format!("{:?}", (&it.schema, &it.relation, &it.column, &it.tag)));
+        // The facts list tables by ids that are local to one edge.
+        parts.extend(
+            definitions.map(|it| it.describe_definition()).chain(tags).collect::<BTreeSet<_>>(),
+        );
+        BasisDigest(digest_parts(
+            parts.iter().map(String::as_bytes).chain([decision.forwarded_text()]),
+        ))
+    }
+}
+
+/// Returns a digest of several strings. Each has its length before it, so that no two lists share an encoding.
+pub(crate) fn digest_parts<'p>(parts: impl IntoIterator<Item = &'p [u8]>) -> [u8; 32] {
+    let mut hash = Sha256::new();
+    for part in parts {
+        hash.update((part.len() as u64).to_be_bytes());
+        hash.update(part);
+    }
+    hash.finalize().into()
+}

@@ -1,0 +1,17 @@
+//! The sans-IO core of a MySQL or MariaDB session on the edge: bytes in, bytes out.
+//!
+//! A session handles one command at a time. It forwards a statement only with a permit (E1), answers a refused one by
+//! itself (E4), and writes an audit record for each (E6).
+
+pub mod estimate;
+pub mod gate;
+pub mod outbox;
+mod screening;
+pub mod session;
+pub mod settings;
+pub mod wire;
+
+pub use gate::MysqlGate;
+pub use gate::state::{MysqlDatabaseState, MysqlStateSource};
+pub use outbox::{MysqlEffect, MysqlOutbox, MysqlStep};
+pub use session::MysqlSession;

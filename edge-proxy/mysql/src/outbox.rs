@@ -1,0 +1,55 @@
+//! The output of a session: bytes for its two peers, and effects for the shell to perform.
+
+use bytes::BytesMut;
+use writ_enforcement::{AdmissionEvent, EndReason, Journal};
+use writ_model::{DurationMs, Timestamp};
+use writ_mysql::KillStatement;
+
+/// An action that a session needs from the shell.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum MysqlEffect {
+    /// Perform this step of an admission.
+    Admission(AdmissionEvent),
+    /// Call `on_wake` at this time, because the rate limit delays a statement.
+    Throttle {
+        /// The time of the statement's turn.
+        at: Timestamp,
+        /// True if the statement will then be refused.
+        refused: bool,
+    },
+    /// Call `on_wake` after this delay.
+    WakeAfter(DurationMs),
+    /// Read the catalog again, and then call `on_catalog_reloaded`.
+    ReloadCatalog,
+    /// The session has sent DDL, or has received its result if the value is false.
+    RunningDdl(bool),
+    /// Cancel the statement on the server, and then call `on_cancel_sent`.
+    CancelStatement,
+    /// Stop a session of the same principal, and then call `on_kill_result`.
+    Kill(KillStatement),
+    /// Close both connections.
+    End(EndReason),
+}
+
+/// The output that the shell has not taken yet.
+#[derive(Debug, Default)]
+pub struct MysqlOutbox {
+    /// The bytes to send to the client.
+    pub to_client: BytesMut,
+    /// The bytes to send to the server.
+    pub to_server: BytesMut,
+    /// The effects to perform, in order.
+    pub effects: Vec<MysqlEffect>,
+    /// The number of values in which screening has hidden something.
+    pub values_screened: u64,
+}
+
+/// The time, the journal and the outbox of one call to a session.
+pub struct MysqlStep<'a> {
+    /// The current time.
+    pub now: Timestamp,
+    /// The sink for audit records.
+    pub journal: &'a mut dyn Journal,
+    /// The session's output.
+    pub out: &'a mut MysqlOutbox,
+}

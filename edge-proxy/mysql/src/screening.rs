@@ -1,0 +1,106 @@
+//! The second layer of masking. Hides recognizable sensitive values in result columns that hold free text, and in the
+//! server's errors. It is best effort: a value that no detector recognizes is not hidden.
+
+use std::collections::BTreeSet;
+
+use writ_enforcement::screening::{ValueDetector, redact_found_values};
+
+use crate::wire::packet::FieldReader;
+use crate::wire::parameters::ValueEncoding;
+use crate::wire::reply::ColumnDefinition;
+
+/// The type number of MySQL's JSON. MariaDB reports JSON as text.
+const JSON_TYPE: u8 = 245;
+/// The bytes of an error packet before its message.
+const ERROR_HEADER_BYTES: usize = 9;
+
+/// The values to hide in one statement's results.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct ScreenedColumns {
+    /// The tags that the principal may not see, as indexes into [`ValueDetector::tags`].
+    pub(crate) masked_tags: BTreeSet<usize>,
+    /// The names of the columns that the statement reads and that need no screening. Every other result column does.
+    pub(crate) exempt: BTreeSet<String>,
+    /// The names of the screened columns that hold JSON.
+    pub(crate) json: BTreeSet<String>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct ResultColumn {
+    encoding: ValueEncoding,
+    is_screened: bool,
+    is_json: bool,
+}
+
+/// Screens the reply to one statement.
+#[derive(Debug)]
+pub(crate) struct ResultScreen {
+    rules: ScreenedColumns,
+    is_binary: bool,
+    columns: Vec<ResultColumn>,
+}
+
+impl ResultScreen {
+    pub(crate) fn new(rules: ScreenedColumns, is_binary: bool) -> Self {
+        Self { rules, is_binary, columns: Vec::new() }
+    }
+
+    pub(crate) fn start_result(&mut self) {
+        self.columns.clear();
+    }
+
+    /// Returns `None` if the definition is malformed.
+    pub(crate) fn add_column(&mut self, payload: &[u8]) -> Option<()> {
+        let definition = ColumnDefinition::parse(payload)?;
+        let (encoding, name) = (
+            ValueEncoding::of_type(definition.type_code)?,
+            String::from_utf8_lossy(definition.original_name),
+        );
+        let is_screened = encoding == ValueEncoding::Text && !self.rules.exempt.contains(&*name);
+        self.columns.push(ResultColumn {
+            encoding,
+            is_screened,
+            is_json: definition.type_code == JSON_TYPE || self.rules.json.contains(&*name),
+        });
+        Some(())
+    }
+
+    /// Returns the number of values that were changed, or `None` if the row is malformed.
+    pub(crate) fn screen_row(&self, row: &mut [u8], detect: &dyn ValueDetector) -> Option<u64> {
+        let mut fields = FieldReader(row);
+        // A binary row starts with a zero byte, and its bitmap of NULLs with two unused bits.
+        let nulls = if self.is_binary {
+            fields.bytes(1 + (self.columns.len() + 2).div_ceil(8))?
+        } else {
+            &[]
+        };
+        let mut screened = Vec::new();
+        for (index, column) in self.columns.iter().enumerate() {
+            let length = match self.is_binary {
+                true if nulls.get(1 + (index + 2) / 8)? & 1 << ((index + 2) % 8) != 0 => 0,
+                true => column.encoding.read(&mut fields)?.len(),
+                false => fields.text_value()?.map_or(0, <[u8]>::len),
+            };
+            let end = row.len() - fields.0.len();
+            screened.extend(column.is_screened.then_some((end - length..end, column.is_json)));
+        }
+        let redact = |(range, is_json)| {
+            Some(u64::from(redact_found_values(
+                row.get_mut(range)?,
+                is_json,
+                &self.rules.masked_tags,
+                detect,
+            )))
+        };
+        screened.into_iter().map(redact).sum()
+    }
+
+    pub(crate) fn screen_error(&self, payload: &mut [u8], detect: &dyn ValueDetector) {
+        redact_found_values(
+            payload.get_mut(ERROR_HEADER_BYTES..).unwrap_or_default(),
+            false,
+            &self.rules.masked_tags,
+            detect,
+        );
+    }
+}

@@ -1,0 +1,500 @@
+//! Admits a statement: applies the rate limit, decides it, and waits for its approval and its record.
+//!
+//! The protocol has no notice, so a client cannot be told to wait. A held statement therefore waits only briefly, and its
+//! approval is for one later run by the same principal (C4).
+
+use std::sync::Arc;
+
+use writ_audit::ProtocolKind;
+use writ_enforcement::screening::redacted_write_back_denial;
+use writ_enforcement::{
+    AdmissionEvent, AdmissionKind, AdmissionOutcome, ApprovalPurpose, ApprovalSubmission,
+    ApprovalUpdate, ApproverView, BindValues, Budgets, DiagnosticMessage, EndReason, Engine,
+    EngineContext, EngineDecision, HeldStatement, HoldCheck, HoldPlan, PreparePermit, RequestKind,
+    SubmissionResult, ThrottleOutcome, abandon_pending_admission, record_unrunnable_statement,
+    try_admit_statement,
+};
+use writ_model::approval::impact::{DryRunResult, Impact, WriteCause, WrittenTable};
+use writ_model::facts::MYSQL_BUILT_IN_SCHEMA;
+use writ_model::pre_approval::{DigestList, PreApproval};
+use writ_model::{
+    ApprovalStep, BasisDigest, DurationMs, JointDigest, OpaqueReason, StatementKind, Timestamp,
+    Verdict, sqlstate,
+};
+use writ_mysql::quote_name;
+
+use super::{MysqlSession, RequestForm, Run, SessionPhase, StatementRequest};
+use crate::estimate::{RowEstimate, RowEstimateQuery};
+use crate::gate::decision::MysqlDecision;
+use crate::gate::digest_parts;
+use crate::gate::state::DdlProgress;
+use crate::outbox::{MysqlEffect, MysqlStep};
+use crate::wire::error::{NEEDS_PREPARE, NOT_OWN_SESSION};
+use crate::wire::parameters::BoundValues;
+use crate::wire::reply::ok_packet;
+
+/// The time for which a repeated statement waits for its approval to reach this edge.
+const APPROVAL_DELIVERY_WAIT: DurationMs = DurationMs(1_500);
+/// The interval at which it looks for that approval.
+const APPROVAL_POLL_INTERVAL: DurationMs = DurationMs(50);
+
+/// The state of a statement whose request an earlier run has already made.
+#[derive(Debug, Default)]
+pub(super) struct ApprovalWait {
+    /// The end of the wait, from the time of the first hold.
+    deadline: Option<Timestamp>,
+    /// The statement's number, once the control plane has said that nobody waits on its request.
+    deferred: Option<u64>,
+    pub(super) has_timer: bool,
+}
+
+/// A session while it handles one statement.
+pub(super) struct CurrentStatement<'s, 'c> {
+    session: &'s mut MysqlSession,
+    request: &'s StatementRequest,
+    cx: &'s mut MysqlStep<'c>,
+}
+
+impl MysqlSession {
+    pub(super) fn engine<'s, 'c>(
+        &'s mut self,
+        request: &'s StatementRequest,
+        cx: &'s mut MysqlStep<'c>,
+    ) -> CurrentStatement<'s, 'c> {
+        CurrentStatement { session: self, request, cx }
+    }
+
+    /// Returns false if the statement has to wait for an event.
+    pub(super) fn admit(
+        &mut self,
+        mut request: Box<StatementRequest>,
+        cx: &mut MysqlStep<'_>,
+    ) -> bool {
+        let Some(refusal) = self.check_rate_limit(&request, cx) else {
+            return self.keep_admitting(request);
+        };
+        if let Err(reason) = self.gate.refresh(cx.now) {
+            self.end(
+                &DiagnosticMessage::fatal(sqlstate::AUTHENTICATION, reason, "connect again"),
+                EndReason::Revoked,
+                cx,
+            );
+            return false;
+        }
+        if let Some(error) = self.lost_access_error() {
+            self.end(&error, EndReason::Revoked, cx);
+            return false;
+        }
+        self.enforcer.usage.set_usage_counting(self.gate.counts_usage());
+        let decision = self.decide(&mut request, cx.now);
+        let has_unknown_table =
+            decision.facts.opaque.iter().any(|it| matches!(it, OpaqueReason::UnknownRelation(_)));
+        if (has_unknown_table || self.gate.source.ddl_progress() == DdlProgress::Unread)
+            && !std::mem::replace(&mut request.has_reloaded, true)
+        {
+            self.reload_catalog(cx);
+            return self.keep_admitting(request);
+        }
+        if let Some(error) = refusal.or_else(|| self.find_obstacle(&request, &decision)) {
+            abandon_pending_admission(
+                &mut self.engine(&request, cx),
+                "the statement can no longer run",
+            );
+            let run = record_unrunnable_statement(&mut self.engine(&request, cx), &decision, error);
+            return self.refuse(run, cx);
+        }
+        if let (RequestForm::Prepare, Some(permit)) = (&request.form, PreparePermit::new(&decision))
+        {
+            self.enforcer.throttle.end_request();
+            self.start_prepare(request, permit);
+            return true;
+        }
+        self.continue_deferred_wait(&mut request, &decision, cx);
+        match try_admit_statement(&mut self.engine(&request, cx), &decision) {
+            AdmissionOutcome::Wait => {
+                request.wait.deadline.get_or_insert(cx.now.plus(APPROVAL_DELIVERY_WAIT));
+                self.keep_admitting(request)
+            }
+            AdmissionOutcome::Refuse(run) => self.refuse(run, cx),
+            AdmissionOutcome::Go(permit, run) => {
+                self.enforcer.throttle.end_request();
+                match decision.session.kill {
+                    Some(kill) => {
+                        cx.out.effects.push(MysqlEffect::Kill(kill));
+                        self.phase = SessionPhase::Killing(Box::new(run));
+                    }
+                    None => self.start_statement(request, (permit, run), cx),
+                }
+                true
+            }
+        }
+    }
+
+    fn keep_admitting(&mut self, request: Box<StatementRequest>) -> bool {
+        self.phase = SessionPhase::Admitting(request);
+        false
+    }
+
+    pub(super) fn reload_catalog(&mut self, cx: &mut MysqlStep<'_>) {
+        self.is_reloading = true;
+        cx.out.effects.push(MysqlEffect::ReloadCatalog);
+    }
+
+    /// Returns `None` while the statement is delayed, and otherwise its refusal, if any.
+    fn check_rate_limit(
+        &mut self,
+        request: &StatementRequest,
+        cx: &mut MysqlStep<'_>,
+    ) -> Option<Option<DiagnosticMessage>> {
+        let kind = match request.form {
+            RequestForm::Query => RequestKind::Query,
+            RequestForm::Prepare => RequestKind::Prepare,
+            RequestForm::Execute(..) => RequestKind::Execute,
+        };
+        match self.enforcer.throttle.check(kind, cx.now) {
+            ThrottleOutcome::Proceed => Some(None),
+            ThrottleOutcome::Refuse(code, denial) => {
+                Some(Some(DiagnosticMessage::error(code, denial.reason, denial.next_step)))
+            }
+            ThrottleOutcome::Wait => None,
+            ThrottleOutcome::Wake { at, refused } => {
+                cx.out.effects.push(MysqlEffect::Throttle { at, refused });
+                None
+            }
+        }
+    }
+
+    /// Returns the reason why a statement cannot run in this session now, although policy does not refuse it.
+    fn find_obstacle(
+        &self,
+        request: &StatementRequest,
+        decision: &MysqlDecision,
+    ) -> Option<DiagnosticMessage> {
+        let error =
+            |code, reason: &str, hint: &str| Some(DiagnosticMessage::error(code, reason, hint));
+        if decision.is_denied() {
+            return None;
+        }
+        if decision.writes_back_redacted_text(request.values().map_or(&[], |it| &it.texts)) {
+            let denial = redacted_write_back_denial();
+            return error(sqlstate::REFUSED, &denial.reason, &denial.next_step);
+        }
+        let names = &self.server.names;
+        match &request.form {
+            RequestForm::Prepare if decision.session.kill.is_some() => {
+                error(sqlstate::NOT_SUPPORTED, "KILL cannot be prepared", "send it as a query")
+            }
+            RequestForm::Execute(id, _)
+                if self.prepared.get(id).is_some_and(|it| {
+                    it.sent.forwarded_text() != decision.forwarded_text()
+                        && it.scope != (names.database.clone(), names.is_latin1)
+                }) =>
+            {
+                error(
+                    NEEDS_PREPARE,
+                    "the statement's masks have changed since it was prepared in another database",
+                    "prepare it again",
+                )
+            }
+            // E10: the server would report the rows of the edge's own statement.
+            _ if self.server.has_own_commit
+                && decision
+                    .facts
+                    .functions
+                    .contains(&format!("{MYSQL_BUILT_IN_SCHEMA}.row_count")) =>
+            {
+                error(
+                    sqlstate::NOT_SUPPORTED,
+                    "ROW_COUNT() is not known, because Writ counted the rows of the last change before it committed them",
+                    "use the row count that the driver reports, or run the change in a transaction",
+                )
+            }
+            RequestForm::Query | RequestForm::Prepare | RequestForm::Execute(..) => None,
+        }
+    }
+
+    fn refuse(&mut self, mut run: Run, cx: &mut MysqlStep<'_>) -> bool {
+        self.enforcer.throttle.end_request();
+        if let Some(error) = run.refusal.as_deref_mut() {
+            self.explain_retry(error, &run.decision);
+            self.send_error(error, cx);
+        }
+        self.record_outcome(&run, false, cx);
+        true
+    }
+
+    /// Rewords the error of a statement whose request stays open.
+    fn explain_retry(&self, error: &mut DiagnosticMessage, decision: &MysqlDecision) {
+        let id = error
+            .decision
+            .as_ref()
+            .and_then(|it| it.request.as_ref())
+            .filter(|_| error.code == sqlstate::REFUSED);
+        let (Some(id), Verdict::Hold(terms)) = (id, &decision.policy.verdict) else { return };
+        let link = self.console_url.as_ref().map_or_else(
+            || format!("writ approvals show {id}"),
+            |url| format!("{url}/approvals/{id}"),
+        );
+        let needed = match (terms.confirm, ApprovalStep::describe_all(&terms.steps())) {
+            (true, _) => "a confirmation by the responsible user".to_owned(),
+            (false, approvers) => format!("an approval by {approvers}"),
+        };
+        error.message = format!("the statement did not run, because it needs {needed}: {link}");
+        error.hint =
+            format!("run it again, unchanged, once it is approved. Reason: {}", terms.reason);
+    }
+
+    /// Returns the source of the row count for a new approval request, if the statement can have one.
+    #[must_use]
+    pub fn row_estimate(&self, submission: &ApprovalSubmission) -> Option<RowEstimate> {
+        let (SessionPhase::Admitting(request), ApprovalPurpose::Ahead(_)) =
+            (&self.phase, &submission.purpose)
+        else {
+            return None;
+        };
+        if let Some(rows) = request.rows_undone {
+            return Some(RowEstimate::Counted(rows));
+        }
+        let (_, decision) = request.decided.as_ref()?;
+        let facts = &decision.facts;
+        // The optimizer evaluates subqueries and function calls. A plan also shows whether a row has a given value (E3).
+        let is_plain = facts.opaque.is_empty()
+            && facts.ddl.kinds.is_empty()
+            && !facts.affects_other_sessions();
+        let advances_sequence = facts.functions.iter().any(|it| it.ends_with("val"));
+        if !is_plain
+            || advances_sequence
+            || facts.kinds.contains(&StatementKind::Explain)
+            || self.gate.reads_masked_column(facts)
+        {
+            return None;
+        }
+        let values = request.values().map_or(&[][..], |it| &it.texts);
+        let database = self.default_database(request).map_or("", String::as_str);
+        Some(RowEstimate::Planned(RowEstimateQuery::new(
+            database,
+            &self.server.settings.sql_mode,
+            decision.forwarded_text(),
+            values,
+        )))
+    }
+
+    /// Returns the default database of a statement.
+    fn default_database(&self, request: &StatementRequest) -> Option<&String> {
+        let prepared = match &request.form {
+            RequestForm::Execute(id, _) => self.prepared.get(id),
+            RequestForm::Query | RequestForm::Prepare => None,
+        };
+        prepared.map_or(&self.server.names.database, |it| &it.scope.0).as_ref()
+    }
+
+    /// Delivers an update on the approval request of statement `number`.
+    pub fn on_approval(&mut self, number: u64, update: ApprovalUpdate, cx: &mut MysqlStep<'_>) {
+        match (&mut self.phase, update) {
+            // The request is an earlier run's. If that was just approved, the approval is still on its way to this edge.
+            (SessionPhase::Admitting(request), ApprovalUpdate::NotAtOnce)
+                if request.wait.deadline.is_some_and(|it| cx.now < it) =>
+            {
+                request.wait.deferred = Some(number);
+            }
+            (_, update) => drop(self.enforcer.admission.on_approval(number, update)),
+        }
+    }
+
+    fn continue_deferred_wait(
+        &mut self,
+        request: &mut StatementRequest,
+        decision: &MysqlDecision,
+        cx: &mut MysqlStep<'_>,
+    ) {
+        let Some(number) = request.wait.deferred else { return };
+        if request.wait.deadline.is_none_or(|it| it <= cx.now) {
+            self.enforcer.admission.on_approval(number, ApprovalUpdate::NotAtOnce);
+        } else if self.engine(request, cx).find_approval(decision).is_some() {
+            abandon_pending_admission(
+                &mut self.engine(request, cx),
+                "its earlier request was approved",
+            );
+        } else {
+            if !std::mem::replace(&mut request.wait.has_timer, true) {
+                cx.out.effects.push(MysqlEffect::WakeAfter(APPROVAL_POLL_INTERVAL));
+            }
+            return;
+        }
+        request.wait.deferred = None;
+    }
+
+    /// Answers a `KILL`. `was_found` is false if the id is not that of one of the principal's own sessions.
+    pub fn on_kill_result(&mut self, was_found: bool, cx: &mut MysqlStep<'_>) {
+        let SessionPhase::Killing(run) = &mut self.phase else { return };
+        if !was_found {
+            let reason = "you have no session with this id on this edge";
+            let error = DiagnosticMessage::error(
+                NOT_OWN_SESSION,
+                reason,
+                "an operator can end any session with `writ edges kill`",
+            );
+            run.refusal = Some(Box::new(error));
+        }
+        let SessionPhase::Killing(run) = std::mem::replace(&mut self.phase, SessionPhase::Idle)
+        else {
+            return;
+        };
+        if was_found {
+            self.send_to_client(&ok_packet(self.server.status), cx);
+        }
+        self.refuse(*run, cx);
+    }
+}
+
+impl CurrentStatement<'_, '_> {
+    /// Returns the digest that an approval is for. A run in any session of the principal has the same one.
+    fn approval_digest(&self, decision: &MysqlDecision) -> [u8; 32] {
+        let (values, basis) = (self.request.values(), self.basis(decision));
+        let encoding: &[u8] = if self.session.server.names.is_latin1 && !decision.text.is_ascii() {
+            b"latin1"
+        } else {
+            b""
+        };
+        let database =
+            self.session.default_database(self.request).map_or("", String::as_str).as_bytes();
+        digest_parts([
+            &b"writ mysql statement v1"[..],
+            &*decision.text,
+            values.as_ref().map_or(&[][..], BindValues::as_bytes),
+            database,
+            encoding,
+            &basis.0,
+        ])
+    }
+
+    fn find_approval(&self, decision: &MysqlDecision) -> Option<writ_model::ApprovalId> {
+        self.session.gate.source.find_approval(
+            &self.session.profile().principal,
+            &self.approval_digest(decision),
+            self.cx.now,
+        )
+    }
+}
+
+impl<'s> Engine for CurrentStatement<'s, '_> {
+    type Decision = MysqlDecision;
+    type Values = &'s BoundValues;
+    type MeterState = ();
+
+    fn context(&mut self) -> EngineContext<'_, Self, impl Budgets> {
+        let MysqlSession { enforcer, gate, server, .. } = &mut *self.session;
+        EngineContext {
+            enforcer,
+            budgets: gate.authorization().accounts(),
+            journal: self.cx.journal,
+            now: self.cx.now,
+            version: gate.version(),
+            role: &gate.state().database.username,
+            search_path: server.names.database.as_slice(),
+            protocol: match self.request.form {
+                RequestForm::Query => ProtocolKind::Simple,
+                RequestForm::Prepare => ProtocolKind::Parse,
+                RequestForm::Execute(..) => ProtocolKind::Execute,
+            },
+            values: self.request.values(),
+        }
+    }
+
+    fn emit(&mut self, event: AdmissionEvent) {
+        self.cx.out.effects.push(MysqlEffect::Admission(event));
+    }
+
+    /// A statement that would reveal something about masked values needs an approval, so there is no budget for it.
+    fn check_leak_budget(&self, _: &MysqlDecision) -> Option<DiagnosticMessage> {
+        None
+    }
+
+    fn submitted_change(
+        &mut self,
+        _: &Arc<MysqlDecision>,
+    ) -> Option<SubmissionResult<MysqlDecision>> {
+        None
+    }
+
+    /// C4: an approver cannot see a session's variables and temporary tables, and a later run can have others.
+    fn can_hold(&mut self, decision: &MysqlDecision) -> HoldCheck {
+        if !decision.session.uses_variables && !decision.session.reads_earlier_values {
+            return HoldCheck::Hold;
+        }
+        let reason = "the statement needs an approval, but an approver cannot see its user variables or temporary tables";
+        HoldCheck::Refuse(
+            DiagnosticMessage::error(
+                sqlstate::REFUSED,
+                reason,
+                "write the values into the statement",
+            )
+            .with_decision(decision, None),
+        )
+    }
+
+    fn plan_hold(&mut self, decision: &MysqlDecision, may_reuse: bool) -> HoldPlan {
+        let purpose = match self.find_approval(decision).filter(|_| may_reuse) {
+            Some(change) => ApprovalPurpose::Approved { change, position: 0, following_count: 0 },
+            None => ApprovalPurpose::Ahead(Box::new(PreApproval {
+                statements: DigestList(vec![self.approval_digest(decision)]),
+                ..PreApproval::default()
+            })),
+        };
+        // An executable comment looks like an ordinary one, so approvers see the SQL without any.
+        let sql = String::from_utf8_lossy(&decision.sql).trim().to_owned();
+        let statement = match self
+            .session
+            .default_database(self.request)
+            .filter(|it| **it != self.session.gate.state().database.dbname)
+        {
+            Some(database) => format!("USE {};\n{sql}", quote_name(database)),
+            None => sql,
+        };
+        let values = self.request.values().map(BoundValues::describe).unwrap_or_default();
+        HoldPlan { purpose, approver_view: ApproverView { statement, values }, expires_after: None }
+    }
+
+    fn basis(&self, decision: &MysqlDecision) -> BasisDigest {
+        self.session.gate.basis(decision)
+    }
+
+    fn dry_run(&mut self, _: &MysqlDecision, _: JointDigest, _: bool) -> Option<DryRunResult> {
+        Some(DryRunResult::not_measured("Writ has no dry runs for MySQL"))
+    }
+
+    fn recheck(
+        &mut self,
+        _: &mut HeldStatement<MysqlDecision>,
+        _: &MysqlDecision,
+    ) -> Option<Result<(), String>> {
+        Some(Ok(()))
+    }
+
+    fn impact(&self, decision: &MysqlDecision) -> Option<Impact> {
+        let name = |it: &writ_model::RelationUse| format!("{}.{}", it.schema, it.name);
+        let direct = decision.facts.writes.iter().find(|it| !it.through_view).map(name);
+        let written = decision.facts.writes.iter().map(|it| {
+            match it.through_view && decision.facts.cascade_rows > 0 {
+                true => WrittenTable {
+                    cause: WriteCause::ForeignKey,
+                    table: name(it),
+                    via: direct.clone(),
+                },
+                false => WrittenTable { cause: WriteCause::Direct, table: name(it), via: None },
+            }
+        });
+        let mut impact = Impact { writes: written.collect(), ..Impact::default() };
+        impact.truncate();
+        Some(impact)
+    }
+
+    /// Many statements commit implicitly, and some tables have no transactions.
+    fn may_commit(&self, _: &MysqlDecision) -> bool {
+        true
+    }
+
+    fn on_admitted(&mut self, decision: &MysqlDecision, _: AdmissionKind) {
+        self.session.gate.note_tags_read(&decision.facts, self.cx.now);
+    }
+}

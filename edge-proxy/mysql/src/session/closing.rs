@@ -1,0 +1,221 @@
+//! Cancels statements and ends sessions. A change that may have committed is never reported as a plain error (E10).
+
+use std::sync::Arc;
+
+use writ_audit::record::TextValue;
+use writ_enforcement::{
+    ActivitySnapshot, DiagnosticMessage, EndReason, SessionState, abandon_pending_admission,
+};
+use writ_model::{StatementKind, Verdict, sqlstate};
+
+use super::exchange::{Exchange, ExchangeStep, UndoScope};
+use super::{MysqlSession, RequestForm, SessionPhase, StatementRequest};
+use crate::outbox::{MysqlEffect, MysqlStep};
+use crate::wire::reply::IN_TRANSACTION;
+
+impl Exchange {
+    /// Returns true if the server is running something that can commit.
+    fn may_commit(&self) -> bool {
+        let Some(run) = &self.run else { return false };
+        let facts = &run.decision.facts;
+        let ends_transaction = facts.kinds.contains(&StatementKind::Transaction)
+            || facts.settings.contains("autocommit");
+        match self.undo {
+            UndoScope::OwnTransaction => {
+                self.is_awaiting(ExchangeStep::EnableAutocommit) && run.error_code().is_none()
+            }
+            UndoScope::Savepoint => false,
+            UndoScope::None => {
+                self.permit.is_none()
+                    && (facts.may_write() || ends_transaction || !facts.opaque.is_empty())
+            }
+        }
+    }
+}
+
+impl MysqlSession {
+    pub(super) fn cancel_on_server(&mut self, cx: &mut MysqlStep<'_>) {
+        self.cancels_in_flight += 1;
+        cx.out.effects.push(MysqlEffect::CancelStatement);
+    }
+
+    /// Reports that a cancel request has reached the server, or has failed.
+    pub fn on_cancel_sent(&mut self) {
+        self.cancels_in_flight = self.cancels_in_flight.saturating_sub(1);
+    }
+
+    /// Cancels the statement that is running or waiting, if there is one.
+    pub fn on_cancel(&mut self, cx: &mut MysqlStep<'_>) {
+        match &mut self.phase {
+            SessionPhase::Exchanging(exchange) if exchange.is_awaiting(ExchangeStep::Statement) => {
+                exchange.is_cancelled = true;
+                self.cancel_on_server(cx);
+            }
+            SessionPhase::Admitting(request) => {
+                request.wait = Default::default();
+                self.enforcer.admission.cancel_wait_for_record();
+                cx.out
+                    .effects
+                    .extend(self.enforcer.admission.on_cancel().map(MysqlEffect::Admission));
+            }
+            SessionPhase::Idle
+            | SessionPhase::Exchanging(_)
+            | SessionPhase::Killing(_)
+            | SessionPhase::Ended => {}
+        }
+    }
+
+    /// Returns the error for a session that holds real values which are now masked for its principal.
+    pub(super) fn lost_access_error(&self) -> Option<DiagnosticMessage> {
+        let column = self.server.retained_columns.iter().find(|it| self.gate.is_masked(it))?;
+        let reason = format!(
+            "column {column} is now masked for you, and this session's variables or temporary tables may hold its values"
+        );
+        Some(DiagnosticMessage::fatal(sqlstate::ADMIN_SHUTDOWN, reason, "connect again"))
+    }
+
+    /// Checks the session against the latest configuration. Returns the reason if its running statement has lost its access.
+    pub fn find_lost_access(&mut self, cx: &mut MysqlStep<'_>) -> Option<String> {
+        let SessionPhase::Exchanging(exchange) = &self.phase else { return None };
+        let (run, request) = exchange.run.as_ref().zip(exchange.request.as_ref())?;
+        let (before, columns) = (Arc::clone(&run.decision), exchange.unmasked_columns.clone());
+        let form = match request.form {
+            RequestForm::Execute(id, _) => RequestForm::Execute(id, Default::default()),
+            RequestForm::Query | RequestForm::Prepare => RequestForm::Query,
+        };
+        let mut copy = StatementRequest {
+            rows_undone: request.rows_undone,
+            ..StatementRequest::new(Arc::clone(&request.text), form)
+        };
+        if let Err(reason) = self.gate.refresh(cx.now) {
+            return Some(reason);
+        }
+        if let Some(column) = columns.iter().find(|it| self.gate.is_masked(it)) {
+            return Some(format!(
+                "the running statement reads {column}, which is now masked for you"
+            ));
+        }
+        // DDL changes the catalog itself, so deciding it again says nothing about access.
+        let now = self.decide(&mut copy, cx.now);
+        match &now.policy.verdict {
+            Verdict::Deny(denial)
+                if now.facts == before.facts
+                    && now.sqlstate == sqlstate::REFUSED
+                    && before.facts.ddl.kinds.is_empty() =>
+            {
+                Some(format!("policy now refuses the running statement: {}", denial.reason))
+            }
+            Verdict::Allow | Verdict::Hold(_) | Verdict::Deny(_) => None,
+        }
+    }
+
+    /// Cancels the running statement (C4), and ends the session as soon as its outcome is known. Returns true if the
+    /// session waits for that. Call [`Self::end`] if it takes too long.
+    pub fn begin_closing(
+        &mut self,
+        error: DiagnosticMessage,
+        reason: EndReason,
+        cx: &mut MysqlStep<'_>,
+    ) -> bool {
+        let must_wait =
+            matches!(&self.phase, SessionPhase::Exchanging(exchange) if exchange.may_commit());
+        if !must_wait {
+            self.end(&error, reason, cx);
+        } else if self.closing.replace(Box::new((error, reason))).is_none() {
+            self.on_cancel(cx);
+        }
+        must_wait
+    }
+
+    /// Reports that the client's connection has ended. `unread` has the bytes of a command that it did not complete.
+    /// Returns the error to pass to [`Self::begin_closing`].
+    pub fn on_client_closed(&mut self, unread: &[u8], cx: &mut MysqlStep<'_>) -> DiagnosticMessage {
+        if self.wants_command() && !unread.is_empty() {
+            let reason = "the connection ended inside a packet".to_owned();
+            self.sequence = 1;
+            self.end_for_bad_packet((sqlstate::PROTOCOL_VIOLATION, reason, "connect again"), cx);
+        }
+        DiagnosticMessage::fatal(
+            sqlstate::CONNECTION_FAILURE,
+            "the client has closed the connection",
+            "",
+        )
+    }
+
+    /// Ends the session because the connection to the server has ended.
+    pub fn on_server_closed(&mut self, cx: &mut MysqlStep<'_>) {
+        let error = DiagnosticMessage::fatal(
+            sqlstate::CONNECTION_FAILURE,
+            "the connection to the database was lost",
+            "connect again",
+        );
+        self.end(&error, EndReason::UpstreamGone, cx);
+    }
+
+    /// Ends the session now, with an error for the client.
+    pub fn end(&mut self, error: &DiagnosticMessage, reason: EndReason, cx: &mut MysqlStep<'_>) {
+        let mut error = error.clone();
+        match std::mem::replace(&mut self.phase, SessionPhase::Ended) {
+            SessionPhase::Ended => return,
+            // The client reads the error as the reply to its next command.
+            SessionPhase::Idle if reason != EndReason::Protocol => self.sequence = 1,
+            SessionPhase::Idle | SessionPhase::Admitting(_) => {}
+            SessionPhase::Killing(run) => self.record_outcome(&run, true, cx),
+            SessionPhase::Exchanging(mut exchange) => {
+                if exchange.is_awaiting(ExchangeStep::Statement)
+                    && reason != EndReason::UpstreamGone
+                {
+                    self.cancel_on_server(cx);
+                }
+                if exchange.may_commit() {
+                    error.code = sqlstate::OUTCOME_UNKNOWN;
+                    error.hint = "the statement may or may not have committed; check before you run it again".to_owned();
+                }
+                if let Some(mut run) = exchange.run.take() {
+                    run.refusal = Some(Box::new(error.clone()));
+                    self.record_outcome(&run, true, cx);
+                }
+            }
+        }
+        self.send_error(&error, cx);
+        self.end_silently(reason, cx);
+    }
+
+    pub(super) fn end_silently(&mut self, reason: EndReason, cx: &mut MysqlStep<'_>) {
+        let request = StatementRequest::new(Arc::default(), RequestForm::Query);
+        abandon_pending_admission(&mut self.engine(&request, cx), "the session has ended");
+        self.phase = SessionPhase::Ended;
+        cx.out.effects.push(MysqlEffect::End(reason));
+    }
+
+    /// Returns true if the session has no statement and no open transaction, so that ending it loses nothing.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        self.wants_command() && self.server.status & IN_TRANSACTION == 0
+    }
+
+    /// Returns the session's state, with at most `text_bytes_max` of its statement as it is recorded.
+    #[must_use]
+    pub fn activity(&self, text_bytes_max: usize) -> ActivitySnapshot {
+        let (held, run) = (self.enforcer.admission.held(), self.running_statement());
+        let state = match (held, run) {
+            (Some(held), _) => SessionState::Held { request: held.id().cloned() },
+            (_, Some(_)) if self.enforcer.admission.is_pending() => SessionState::Recording,
+            (_, Some(run)) => SessionState::Running { forwarded_at: run.started },
+            _ if self.server.status & IN_TRANSACTION != 0 => SessionState::InTransaction,
+            _ => SessionState::Idle,
+        };
+        let mut text = String::new();
+        if let Some(decision) = held.map(|it| it.decision()).or(run.map(|it| &*it.decision)) {
+            let _ = decision.profile.map_profile(|profile| {
+                if let TextValue::Clear(clear) = &profile.text {
+                    text = clear
+                        .get(..clear.floor_char_boundary(text_bytes_max))
+                        .unwrap_or_default()
+                        .to_owned();
+                }
+            });
+        }
+        ActivitySnapshot { state, statement_count: self.statement_count(), text }
+    }
+}

@@ -1,0 +1,347 @@
+//! Sends one client command to the server, with the edge's own statements before and after it.
+//!
+//! The last packet of the reply waits until every step is done. The client therefore learns of a change only after it is
+//! within its limits, and of DDL only after the catalog has it.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use bytes::{Buf, BytesMut};
+use writ_enforcement::{
+    DiagnosticMessage, EndReason, EngineDecision, Permit, PreparePermit, changes_rows,
+};
+use writ_model::facts::{SessionEffect, ValueRetention};
+use writ_model::{ColumnRef, sqlstate};
+use writ_mysql::catalog::MysqlCatalog;
+
+use super::{MysqlSession, RequestForm, Run, SessionPhase, StatementRequest};
+use crate::outbox::{MysqlEffect, MysqlStep};
+use crate::screening::{ResultScreen, ScreenedColumns};
+use crate::settings::{READ_ONLY_STATEMENT, SETTINGS_QUERY};
+use crate::wire::command;
+use crate::wire::packet::{PACKET_BYTES_MAX, PacketError, put_packet, read_packet};
+use crate::wire::reply::{ReplyReader, set_transaction_flags};
+
+/// One round trip to the server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ExchangeStep {
+    /// The client's statement.
+    Statement,
+    /// The client's command, if it has only this byte.
+    Command(u8),
+    /// The client's prepare command.
+    Prepare,
+    /// Prepares a statement whose masks have changed.
+    PrepareAgain,
+    /// Lets a change be undone. Its reply also shows whether a transaction is open, which an error leaves unknown.
+    Savepoint,
+    /// Starts the edge's own transaction. Unlike `START TRANSACTION`, this keeps table locks.
+    DisableAutocommit,
+    /// Ends the edge's own transaction, and commits whatever was not rolled back.
+    EnableAutocommit,
+    Rollback,
+    RollbackToSavepoint,
+    MakeReadOnly,
+    ReadSettings,
+    RestoreSettings,
+    /// Needs no reply from the server.
+    ReloadCatalog,
+}
+
+/// The way in which a change can be undone.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum UndoScope {
+    #[default]
+    None,
+    Savepoint,
+    OwnTransaction,
+}
+
+/// The reply that the server is sending.
+#[derive(Debug)]
+pub(super) struct AwaitedReply {
+    pub(super) step: ExchangeStep,
+    pub(super) reader: ReplyReader,
+    sequence: u8,
+}
+
+#[derive(Default)]
+pub(super) struct Exchange {
+    pub(super) request: Option<Box<StatementRequest>>,
+    pub(super) run: Option<Run>,
+    /// `None` once the statement is sent.
+    pub(super) permit: Option<Permit>,
+    pub(super) steps: VecDeque<ExchangeStep>,
+    pub(super) awaited: Option<AwaitedReply>,
+    pub(super) undo: UndoScope,
+    pub(super) screen: Option<ResultScreen>,
+    /// The last packet of the reply to the client.
+    pub(super) last_packet: Option<Vec<u8>>,
+    /// The last row of the edge's own query.
+    pub(super) own_row: Option<Vec<String>>,
+    /// The catalog under which the statement was decided, until its reply is known to match it.
+    pub(super) decided_under: Option<Arc<MysqlCatalog>>,
+    /// The columns whose real values the statement reads.
+    pub(super) unmasked_columns: BTreeSet<ColumnRef>,
+    /// True once the catalog was read again to confirm the reply.
+    pub(super) has_reloaded: bool,
+    pub(super) has_restored_settings: bool,
+    pub(super) has_sent_packets: bool,
+    pub(super) is_cancelled: bool,
+    /// True if the statement was rolled back, and policy holds its next run.
+    pub(super) runs_again: bool,
+}
+
+impl Exchange {
+    pub(super) fn without_statement(steps: impl IntoIterator<Item = ExchangeStep>) -> SessionPhase {
+        SessionPhase::Exchanging(Box::new(Self {
+            steps: steps.into_iter().collect(),
+            ..Self::default()
+        }))
+    }
+
+    pub(super) fn is_awaiting(&self, step: ExchangeStep) -> bool {
+        self.awaited.as_ref().is_some_and(|it| it.step == step)
+    }
+}
+
+impl MysqlSession {
+    pub(super) fn start_prepare(&mut self, request: Box<StatementRequest>, _: PreparePermit) {
+        let exchange = Exchange {
+            request: Some(request),
+            steps: [ExchangeStep::Prepare].into(),
+            ..Exchange::default()
+        };
+        self.phase = SessionPhase::Exchanging(Box::new(exchange));
+    }
+
+    pub(super) fn start_statement(
+        &mut self,
+        request: Box<StatementRequest>,
+        (permit, run): (Permit, Run),
+        cx: &mut MysqlStep<'_>,
+    ) {
+        let (decision, mut exchange) = (Arc::clone(&run.decision), Box::<Exchange>::default());
+        let facts = &decision.facts;
+        if let RequestForm::Execute(id, _) = &request.form
+            && self
+                .prepared
+                .get(id)
+                .is_some_and(|it| it.sent.forwarded_text() != decision.forwarded_text())
+        {
+            exchange.steps.push_back(ExchangeStep::PrepareAgain);
+        }
+        if self.enforcer.usage.needs_meter(facts, &decision.policy.limits, None) {
+            self.enforcer.start_meter(&run, None, self.gate.authorization().accounts(), cx.now);
+            if changes_rows(facts) && !facts.uncounted_changes {
+                exchange.steps.push_back(ExchangeStep::Savepoint);
+            }
+        }
+        exchange.steps.push_back(ExchangeStep::Statement);
+        let mut rules = decision.screening.clone();
+        self.server.screened_tags.extend(rules.iter().flat_map(|it| &it.masked_tags));
+        if (decision.session.uses_variables || decision.session.reads_earlier_values)
+            && !self.server.screened_tags.is_empty()
+        {
+            rules
+                .get_or_insert_with(ScreenedColumns::default)
+                .masked_tags
+                .clone_from(&self.server.screened_tags);
+        }
+        exchange.screen = rules.map(|it| ResultScreen::new(it, request.values().is_some()));
+        exchange.unmasked_columns = self.gate.columns_read_unmasked(facts);
+        if facts.rows.retention != ValueRetention::No {
+            self.server.retained_columns.extend(exchange.unmasked_columns.iter().cloned());
+        }
+        if self.gate.has_masked_data() && !facts.reads.is_empty() && !facts.may_write() {
+            exchange.decided_under = Some(Arc::clone(&self.gate.state().tables.catalog));
+        }
+        (exchange.request, exchange.run, exchange.permit) =
+            (Some(request), Some(run), Some(permit));
+        self.phase = SessionPhase::Exchanging(exchange);
+    }
+
+    /// Returns true if the exchange has ended.
+    pub(super) fn advance_exchange(
+        &mut self,
+        mut exchange: Box<Exchange>,
+        input: &mut BytesMut,
+        cx: &mut MysqlStep<'_>,
+    ) -> bool {
+        let result = self.run_steps(&mut exchange, input, cx);
+        if self.enforcer.usage.must_charge_eagerly() {
+            self.enforcer.usage.charge(self.gate.authorization().accounts(), cx.now);
+        }
+        match result {
+            Ok(true) => self.finish_exchange(*exchange, cx),
+            Ok(false) => self.phase = SessionPhase::Exchanging(exchange),
+            Err((error, reason)) => {
+                self.phase = SessionPhase::Exchanging(exchange);
+                self.end(&error, reason, cx);
+            }
+        }
+        self.wants_command() || matches!(self.phase, SessionPhase::Admitting(_))
+    }
+
+    /// Returns true once no step is left. An error ends the session.
+    fn run_steps(
+        &mut self,
+        exchange: &mut Exchange,
+        input: &mut BytesMut,
+        cx: &mut MysqlStep<'_>,
+    ) -> Result<bool, SessionFailure> {
+        while !self.is_reloading {
+            let Some(awaited) = &exchange.awaited else {
+                let Some(step) = exchange.steps.front().copied() else { return Ok(true) };
+                if self.cancels_in_flight > 0 {
+                    break;
+                }
+                exchange.steps.pop_front();
+                self.send_step(step, exchange, cx)?;
+                continue;
+            };
+            // A server that ends a session can send its error with any sequence number.
+            let sequence = if input.get(4) == Some(&0xff) && awaited.sequence == 1 {
+                input.get(3).copied()
+            } else {
+                None
+            };
+            let packet =
+                match read_packet(input, sequence.unwrap_or(awaited.sequence), PACKET_BYTES_MAX) {
+                    Ok(Some(packet)) => packet,
+                    Ok(None) => break,
+                    Err(PacketError::OutOfOrder) => return Err(invalid_reply_failure()),
+                    Err(PacketError::TooLarge) => {
+                        let reason = format!("a row has more than {PACKET_BYTES_MAX} bytes");
+                        return Err((
+                            DiagnosticMessage::fatal(
+                                sqlstate::TOO_LARGE,
+                                reason,
+                                "select a part of its values",
+                            ),
+                            EndReason::Protocol,
+                        ));
+                    }
+                };
+            if !self.confirm_catalog(exchange, cx)? {
+                break;
+            }
+            let consumed = packet.consumed;
+            exchange.awaited.iter_mut().for_each(|it| it.sequence = packet.next_sequence);
+            self.on_reply_packet(exchange, packet.payload, cx)?;
+            input.advance(consumed);
+        }
+        Ok(false)
+    }
+
+    fn send_step(
+        &mut self,
+        step: ExchangeStep,
+        exchange: &mut Exchange,
+        cx: &mut MysqlStep<'_>,
+    ) -> Result<(), SessionFailure> {
+        // C4: no statement starts and nothing commits after the session has lost its access.
+        if let Some(closing) = self
+            .closing
+            .as_deref()
+            .filter(|_| matches!(step, ExchangeStep::Statement | ExchangeStep::EnableAutocommit))
+        {
+            return Err(closing.clone());
+        }
+        let query = |sql: &[u8]| [&[command::QUERY], sql].concat();
+        let decided = exchange.request.as_ref().and_then(|it| it.decided.as_ref());
+        let payload = match step {
+            ExchangeStep::Statement => {
+                self.statement_packet(exchange, cx).ok_or_else(invalid_reply_failure)?
+            }
+            ExchangeStep::Prepare | ExchangeStep::PrepareAgain => [
+                &[command::STMT_PREPARE],
+                decided.ok_or_else(invalid_reply_failure)?.1.forwarded_text(),
+            ]
+            .concat(),
+            ExchangeStep::Command(code) => vec![code],
+            ExchangeStep::Savepoint => query(b"SAVEPOINT writ_row_limit"),
+            ExchangeStep::DisableAutocommit => query(b"SET autocommit = 0"),
+            ExchangeStep::EnableAutocommit => query(b"SET autocommit = 1"),
+            ExchangeStep::Rollback => query(b"ROLLBACK AND NO CHAIN NO RELEASE"),
+            ExchangeStep::RollbackToSavepoint => query(b"ROLLBACK TO SAVEPOINT writ_row_limit"),
+            ExchangeStep::MakeReadOnly => query(READ_ONLY_STATEMENT.as_bytes()),
+            ExchangeStep::ReadSettings => query(SETTINGS_QUERY.as_bytes()),
+            ExchangeStep::RestoreSettings => {
+                query(self.server.settings.restoring_statement().as_bytes())
+            }
+            ExchangeStep::ReloadCatalog => {
+                cx.out.effects.push(MysqlEffect::RunningDdl(false));
+                self.reload_catalog(cx);
+                return Ok(());
+            }
+        };
+        let is_prepare = matches!(step, ExchangeStep::Prepare | ExchangeStep::PrepareAgain);
+        let mut sequence = 0;
+        put_packet(&mut cx.out.to_server, &mut sequence, &payload);
+        exchange.awaited = Some(AwaitedReply {
+            step,
+            reader: if is_prepare { ReplyReader::Prepare } else { ReplyReader::Result },
+            sequence,
+        });
+        Ok(())
+    }
+
+    /// Returns the packet that runs the statement. This consumes its permit (E1).
+    fn statement_packet(
+        &mut self,
+        exchange: &mut Exchange,
+        cx: &mut MysqlStep<'_>,
+    ) -> Option<Vec<u8>> {
+        let (_permit, decision) = (exchange.permit.take()?, &exchange.run.as_ref()?.decision);
+        if decision.facts.session.contains(&SessionEffect::Definitions) {
+            cx.out.effects.push(MysqlEffect::RunningDdl(true));
+        }
+        self.server.has_own_commit = false;
+        match &exchange.request.as_ref()?.form {
+            RequestForm::Query => Some([&[command::QUERY], decision.forwarded_text()].concat()),
+            RequestForm::Execute(id, values) => {
+                Some(values.execute_packet(self.prepared.get(id)?.server_id))
+            }
+            RequestForm::Prepare => None,
+        }
+    }
+
+    fn finish_exchange(&mut self, exchange: Exchange, cx: &mut MysqlStep<'_>) {
+        let Exchange { request, run, last_packet, undo, is_cancelled, runs_again, .. } = exchange;
+        let request = request.filter(|_| runs_again && self.closing.is_none());
+        match (run.as_ref().and_then(|it| it.refusal.as_deref()), last_packet) {
+            _ if request.is_some() => {}
+            (Some(error), _) => self.send_error(error, cx),
+            (None, Some(mut packet)) => {
+                if undo == UndoScope::OwnTransaction {
+                    set_transaction_flags(&mut packet, self.server.status);
+                }
+                self.send_to_client(&packet, cx);
+            }
+            (None, None) => {}
+        }
+        if let Some(run) = run {
+            self.record_outcome(&run, is_cancelled, cx);
+        }
+        self.phase = request.map_or(SessionPhase::Idle, SessionPhase::Admitting);
+        if let Some(closing) = self.closing.take() {
+            self.sequence = 1;
+            self.end(&closing.0, closing.1, cx);
+        }
+    }
+}
+
+/// The error for the client of a session that must end, and the reason to record.
+pub(super) type SessionFailure = (DiagnosticMessage, EndReason);
+
+pub(super) fn invalid_reply_failure() -> SessionFailure {
+    (
+        DiagnosticMessage::fatal(
+            sqlstate::CONNECTION_FAILURE,
+            "the database sent an invalid reply",
+            "connect again",
+        ),
+        EndReason::Protocol,
+    )
+}

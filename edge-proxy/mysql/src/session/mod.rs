@@ -1,0 +1,335 @@
+//! The state machine of a session. Each command passes through three phases: it is read (`commands`), admitted
+//! (`admission`), and exchanged with the server (`exchange`).
+
+mod admission;
+mod closing;
+mod commands;
+mod exchange;
+mod replies;
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use writ_audit::SessionProfile;
+use writ_enforcement::throttle::rate_limit::TokenBucket;
+use writ_enforcement::{DecisionVersion, DiagnosticMessage, EndReason, Enforcer, RunningStatement};
+use writ_model::{ColumnRef, Timestamp};
+use writ_mysql::NameScope;
+
+use self::exchange::Exchange;
+use crate::gate::MysqlGate;
+use crate::gate::decision::MysqlDecision;
+use crate::outbox::MysqlStep;
+use crate::settings::ReaderSettings;
+use crate::wire::error::ErrorPacket;
+use crate::wire::packet::{PACKET_BYTES_MAX, put_packet};
+use crate::wire::parameters::{BoundValues, ParameterState};
+
+type Run = RunningStatement<MysqlDecision>;
+
+/// A decision, and the version of the inputs that it is valid for.
+type VersionedDecision = (DecisionVersion, Arc<MysqlDecision>);
+
+/// The command that carries a statement.
+#[derive(Debug)]
+enum RequestForm {
+    Query,
+    Prepare,
+    /// Runs the prepared statement with this id.
+    Execute(u32, BoundValues),
+}
+
+/// A client's statement, from its arrival until its reply.
+#[derive(Debug)]
+struct StatementRequest {
+    text: Arc<[u8]>,
+    form: RequestForm,
+    decided: Option<VersionedDecision>,
+    /// The rows that it changed in a run that exceeded a limit and was rolled back.
+    rows_undone: Option<u64>,
+    /// True once the catalog was read again for its sake.
+    has_reloaded: bool,
+    wait: admission::ApprovalWait,
+}
+
+impl StatementRequest {
+    fn new(text: Arc<[u8]>, form: RequestForm) -> Self {
+        Self {
+            text,
+            form,
+            decided: None,
+            rows_undone: None,
+            has_reloaded: false,
+            wait: admission::ApprovalWait::default(),
+        }
+    }
+
+    fn values(&self) -> Option<&BoundValues> {
+        match &self.form {
+            RequestForm::Execute(_, values) => Some(values),
+            RequestForm::Query | RequestForm::Prepare => None,
+        }
+    }
+}
+
+#[derive(Debug)]
+struct PreparedStatement {
+    text: Arc<[u8]>,
+    /// The decision whose SQL the server has prepared.
+    sent: Arc<MysqlDecision>,
+    /// The id on the server. It differs from the client's once the edge has prepared the statement again.
+    server_id: u32,
+    /// The default database and the character set when it was prepared. The server keeps both for it.
+    scope: (Option<String>, bool),
+    decided: Option<VersionedDecision>,
+    parameters: ParameterState,
+}
+
+enum SessionPhase {
+    /// Waiting for a command.
+    Idle,
+    Admitting(Box<StatementRequest>),
+    /// The shell is stopping another session.
+    Killing(Box<Run>),
+    Exchanging(Box<Exchange>),
+    Ended,
+}
+
+/// The state that the session has on the server.
+#[derive(Debug, Default)]
+struct ServerSideState {
+    settings: ReaderSettings,
+    names: NameScope,
+    allows_latin1: bool,
+    /// The status flags of the last reply.
+    status: u16,
+    /// True if the edge's own COMMIT came after the client's last statement.
+    has_own_commit: bool,
+    /// The columns whose real values may be in user variables or temporary tables.
+    retained_columns: BTreeSet<ColumnRef>,
+    /// The detector tags that were hidden in any statement so far.
+    screened_tags: BTreeSet<usize>,
+}
+
+/// One client's session.
+pub struct MysqlSession {
+    gate: MysqlGate,
+    enforcer: Enforcer<MysqlDecision, ()>,
+    phase: SessionPhase,
+    prepared: HashMap<u32, PreparedStatement>,
+    server: ServerSideState,
+    /// The sequence number of the next packet to the client.
+    sequence: u8,
+    /// The URL of the console, for links to approval requests.
+    console_url: Option<Arc<str>>,
+    packet_bytes_max: usize,
+    is_reloading: bool,
+    /// The number of cancel requests on their way to the server. One could hit the next statement.
+    cancels_in_flight: u32,
+    /// The end of a session that waits for the outcome of its last statement.
+    closing: Option<Box<(DiagnosticMessage, EndReason)>>,
+}
+
+impl MysqlSession {
+    /// Creates the session of a client that has logged in. `settings` must have passed their check, and `status` has
+    /// the server's status flags.
+    #[must_use]
+    pub fn new(
+        gate: MysqlGate,
+        profile: SessionProfile,
+        (settings, status): (ReaderSettings, u16),
+        console_url: Option<Arc<str>>,
+    ) -> Self {
+        let mut session = Self {
+            gate,
+            enforcer: Enforcer::new(profile, None),
+            phase: SessionPhase::Idle,
+            prepared: HashMap::new(),
+            server: ServerSideState {
+                allows_latin1: settings.is_latin1(),
+                status,
+                ..ServerSideState::default()
+            },
+            sequence: 1,
+            console_url,
+            packet_bytes_max: PACKET_BYTES_MAX,
+            is_reloading: false,
+            cancels_in_flight: 0,
+            closing: None,
+        };
+        session.apply_settings(settings);
+        session
+    }
+
+    fn apply_settings(&mut self, settings: ReaderSettings) {
+        (self.server.names.database, self.server.names.is_latin1) =
+            (settings.database.clone(), settings.is_latin1());
+        self.server.settings = settings;
+        self.gate.note_names_changed();
+    }
+
+    /// Consumes as much of both inputs as the session can handle now. Call it after every event.
+    pub fn advance(
+        &mut self,
+        from_client: &mut BytesMut,
+        from_server: &mut BytesMut,
+        cx: &mut MysqlStep<'_>,
+    ) {
+        while !self.is_reloading {
+            let has_advanced = match std::mem::replace(&mut self.phase, SessionPhase::Idle) {
+                SessionPhase::Idle => self.read_command(from_client, cx),
+                SessionPhase::Admitting(request) => self.admit(request, cx),
+                SessionPhase::Exchanging(exchange) => {
+                    self.advance_exchange(exchange, from_server, cx)
+                }
+                waiting @ (SessionPhase::Killing(_) | SessionPhase::Ended) => {
+                    self.phase = waiting;
+                    false
+                }
+            };
+            if !has_advanced {
+                return;
+            }
+        }
+    }
+
+    /// Returns the session's identity and origin.
+    #[must_use]
+    pub fn profile(&self) -> &SessionProfile {
+        self.enforcer.recorder.profile()
+    }
+
+    /// Returns the tables under which statements are decided.
+    #[must_use]
+    pub fn catalog(&self) -> &writ_model::Catalog {
+        &self.gate.state().tables.catalog.shared
+    }
+
+    /// Returns the number of statements decided.
+    #[must_use]
+    pub fn statement_count(&self) -> u64 {
+        self.enforcer.recorder.statement_count()
+    }
+
+    /// Applies the principal's statement rate limit.
+    pub fn set_rate(&mut self, rate: Option<Arc<TokenBucket>>) {
+        self.enforcer.throttle.set_rate(rate);
+    }
+
+    /// Lowers the size limit of the client's packets, while the edge is short of memory.
+    pub fn set_packet_size_limit(&mut self, bytes: usize) {
+        self.packet_bytes_max = bytes.min(PACKET_BYTES_MAX);
+    }
+
+    /// Returns true if the session waits for a command.
+    #[must_use]
+    pub fn wants_command(&self) -> bool {
+        matches!(self.phase, SessionPhase::Idle)
+    }
+
+    /// Returns true if the session waits for the server's reply.
+    #[must_use]
+    pub fn wants_reply(&self) -> bool {
+        !self.is_reloading && matches!(self.phase, SessionPhase::Exchanging(_))
+    }
+
+    /// Returns true if a statement is held for approval.
+    #[must_use]
+    pub fn is_held(&self) -> bool {
+        self.enforcer.admission.held().is_some()
+    }
+
+    fn running_statement(&self) -> Option<&Run> {
+        match &self.phase {
+            SessionPhase::Exchanging(exchange) => exchange.run.as_ref(),
+            SessionPhase::Killing(run) => Some(run),
+            SessionPhase::Idle | SessionPhase::Admitting(_) | SessionPhase::Ended => {
+                self.enforcer.admission.statement_awaiting_durability().map(|it| it.1)
+            }
+        }
+    }
+
+    /// Returns true if the statement with this number is admitted and has not finished.
+    #[must_use]
+    pub fn is_running(&self, number: u64) -> bool {
+        self.running_statement().is_some_and(|run| run.number == number)
+    }
+
+    /// Returns the sequence number of the record that must be durable before the session continues (E6).
+    #[must_use]
+    pub fn awaited_record_seq(&self) -> Option<u64> {
+        self.enforcer
+            .admission
+            .statement_awaiting_durability()
+            .map(|it| it.0)
+            .filter(|seq| !self.enforcer.recorder.is_durable(*seq))
+    }
+
+    /// Reports that the journal is durable up to `seq`.
+    pub fn on_durable(&mut self, seq: u64) {
+        self.enforcer.recorder.on_durable(seq);
+    }
+
+    /// Reports that the catalog was read again, or that this failed. Statements are refused once it is too old.
+    pub fn on_catalog_reloaded(&mut self) {
+        self.is_reloading = false;
+    }
+
+    /// Reports that a timer has elapsed.
+    pub fn on_wake(&mut self) {
+        self.enforcer.throttle.on_wake();
+        if let SessionPhase::Admitting(request) = &mut self.phase {
+            request.wait.has_timer = false;
+        }
+    }
+
+    fn send_to_client(&mut self, payload: &[u8], cx: &mut MysqlStep<'_>) {
+        let before = cx.out.to_client.len();
+        put_packet(&mut cx.out.to_client, &mut self.sequence, payload);
+        self.enforcer.usage.bytes_to_client += (cx.out.to_client.len() - before) as u64;
+    }
+
+    fn send_error(&mut self, error: &DiagnosticMessage, cx: &mut MysqlStep<'_>) {
+        self.send_to_client(&ErrorPacket::from(error).encode(), cx);
+    }
+
+    fn record_outcome(&mut self, run: &Run, is_cancelled: bool, cx: &mut MysqlStep<'_>) {
+        self.enforcer.record_outcome_and_charge(
+            run,
+            is_cancelled,
+            self.gate.authorization().accounts(),
+            cx.journal,
+            cx.now,
+        );
+    }
+
+    /// Returns the decision on a request under the current inputs.
+    fn decide(&mut self, request: &mut StatementRequest, now: Timestamp) -> Arc<MysqlDecision> {
+        let version = self.gate.version();
+        if let Some((_, decision)) = request.decided.as_ref().filter(|(known, _)| *known == version)
+        {
+            return Arc::clone(decision);
+        }
+        let prepared = match &request.form {
+            RequestForm::Execute(id, _) => self.prepared.get_mut(id),
+            RequestForm::Query | RequestForm::Prepare => None,
+        };
+        let own_names = prepared.as_ref().map(|it| NameScope {
+            database: it.scope.0.clone(),
+            is_latin1: it.scope.1,
+            ..self.server.names.clone()
+        });
+        let decision = self.gate.decide(
+            &request.text,
+            own_names.as_ref().unwrap_or(&self.server.names),
+            request.rows_undone,
+            now,
+        );
+        request.decided = Some((version, Arc::clone(&decision)));
+        if let Some(prepared) = prepared.filter(|_| request.rows_undone.is_none()) {
+            prepared.decided.clone_from(&request.decided);
+        }
+        decision
+    }
+}

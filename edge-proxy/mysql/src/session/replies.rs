@@ -1,0 +1,338 @@
+//! Handles each packet of the server's replies: relays, screens and counts those for the client, and acts on the edge's own.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use writ_enforcement::{CutoffReason, DiagnosticMessage, EndReason, EngineDecision, changes_rows};
+use writ_model::facts::SessionEffect;
+use writ_model::{Verdict, sqlstate};
+
+use super::commands::close_on_server;
+use super::exchange::{Exchange, ExchangeStep, SessionFailure, UndoScope, invalid_reply_failure};
+use super::{MysqlSession, PreparedStatement, RequestForm};
+use crate::gate::state::DdlProgress;
+use crate::outbox::MysqlStep;
+use crate::settings::ReaderSettings;
+use crate::wire::error::ErrorPacket;
+use crate::wire::parameters::ParameterState;
+use crate::wire::reply::{AUTOCOMMIT, IN_TRANSACTION, ReplyPart, ReplyReader, parse_text_row};
+
+impl MysqlSession {
+    /// Checks that no DDL of this edge has changed what a masked statement reads, between its decision and its reply (E3).
+    /// Returns false while the catalog is being read.
+    pub(super) fn confirm_catalog(
+        &mut self,
+        exchange: &mut Exchange,
+        cx: &mut MysqlStep<'_>,
+    ) -> Result<bool, SessionFailure> {
+        let is_statement = exchange.is_awaiting(ExchangeStep::Statement);
+        let (Some(catalog), Some(request), Some(run), true) =
+            (&exchange.decided_under, &mut exchange.request, &mut exchange.run, is_statement)
+        else {
+            return Ok(true);
+        };
+        if self.gate.source.ddl_progress() != DdlProgress::Loaded
+            && !std::mem::replace(&mut exchange.has_reloaded, true)
+        {
+            self.reload_catalog(cx);
+            return Ok(false);
+        }
+        if self
+            .gate
+            .source
+            .latest_state()
+            .is_none_or(|it| !Arc::ptr_eq(&it.tables.catalog, catalog))
+        {
+            let revoked = |reason| {
+                (
+                    DiagnosticMessage::fatal(sqlstate::AUTHENTICATION, reason, "connect again"),
+                    EndReason::Revoked,
+                )
+            };
+            self.gate.refresh(cx.now).map_err(revoked)?;
+            let decision = self.decide(request, cx.now);
+            if decision.is_denied() || decision.forwarded_text() != run.decision.forwarded_text() {
+                let reason = "a table of the statement was altered while the statement ran";
+                run.refusal = Some(Box::new(DiagnosticMessage::error(
+                    sqlstate::SERIALIZATION_FAILURE,
+                    reason,
+                    "run it again",
+                )));
+            }
+        }
+        exchange.decided_under = None;
+        Ok(true)
+    }
+
+    pub(super) fn on_reply_packet(
+        &mut self,
+        exchange: &mut Exchange,
+        payload: Cow<'_, [u8]>,
+        cx: &mut MysqlStep<'_>,
+    ) -> Result<(), SessionFailure> {
+        let awaited = exchange.awaited.as_mut().ok_or_else(invalid_reply_failure)?;
+        let (step, part) =
+            (awaited.step, awaited.reader.advance(&payload).ok_or_else(invalid_reply_failure)?);
+        let is_last = exchange.awaited.take_if(|it| it.reader == ReplyReader::Done).is_some();
+        match part {
+            ReplyPart::End { status, .. } => self.server.status = status,
+            ReplyPart::Prepared { id, parameters } => {
+                self.store_prepared_statement(exchange, (id, parameters), cx)
+            }
+            ReplyPart::ColumnCount
+            | ReplyPart::Column
+            | ReplyPart::Row
+            | ReplyPart::Error
+            | ReplyPart::Metadata => {}
+        }
+        match (step, part) {
+            (ExchangeStep::Statement, _) => self
+                .on_statement_packet(exchange, (part, is_last), payload, cx)
+                .ok_or_else(invalid_reply_failure)?,
+            (ExchangeStep::Command(crate::wire::command::RESET_CONNECTION), ReplyPart::Error) => {
+                return Err(own_statement_failure(&payload));
+            }
+            (ExchangeStep::Command(_) | ExchangeStep::Prepare, _) if is_last => {
+                exchange.last_packet = Some(payload.into_owned())
+            }
+            (ExchangeStep::Command(_) | ExchangeStep::Prepare, _) => {
+                self.send_to_client(&payload, cx)
+            }
+            // Nothing has changed yet, so the error can stand for that of the statement.
+            (
+                ExchangeStep::PrepareAgain
+                | ExchangeStep::Savepoint
+                | ExchangeStep::DisableAutocommit,
+                ReplyPart::Error,
+            ) => {
+                exchange.steps.clear();
+                note_server_error(exchange, &payload);
+                exchange.last_packet = Some(payload.into_owned());
+            }
+            (_, ReplyPart::Error) => return Err(own_statement_failure(&payload)),
+            (_, ReplyPart::Row) => exchange.own_row = parse_text_row(&payload),
+            (_, ReplyPart::End { .. }) => self.finish_own_step(step, exchange)?,
+            (
+                _,
+                ReplyPart::ColumnCount
+                | ReplyPart::Column
+                | ReplyPart::Metadata
+                | ReplyPart::Prepared { .. },
+            ) => {}
+        }
+        Ok(())
+    }
+
+    fn store_prepared_statement(
+        &mut self,
+        exchange: &Exchange,
+        (server_id, count): (u32, u16),
+        cx: &mut MysqlStep<'_>,
+    ) {
+        let Some((request, (_, decision))) =
+            exchange.request.as_ref().and_then(|it| Some((it, it.decided.as_ref()?)))
+        else {
+            return;
+        };
+        let (sent, names) = (Arc::clone(decision), &self.server.names);
+        if let RequestForm::Execute(id, _) = &request.form {
+            if let Some(prepared) = self.prepared.get_mut(id) {
+                close_on_server(std::mem::replace(&mut prepared.server_id, server_id), cx);
+                prepared.sent = sent;
+            }
+            return;
+        }
+        let (text, decided, scope) = (
+            Arc::clone(&request.text),
+            request.decided.clone(),
+            (names.database.clone(), names.is_latin1),
+        );
+        self.prepared.insert(
+            server_id,
+            PreparedStatement {
+                text,
+                sent,
+                server_id,
+                scope,
+                decided,
+                parameters: ParameterState::new(count),
+            },
+        );
+    }
+
+    fn finish_own_step(
+        &mut self,
+        step: ExchangeStep,
+        exchange: &mut Exchange,
+    ) -> Result<(), SessionFailure> {
+        match step {
+            ExchangeStep::Savepoint
+                if self.server.status & (AUTOCOMMIT | IN_TRANSACTION) == AUTOCOMMIT =>
+            {
+                exchange.steps.push_front(ExchangeStep::DisableAutocommit);
+            }
+            ExchangeStep::Savepoint => exchange.undo = UndoScope::Savepoint,
+            ExchangeStep::DisableAutocommit => exchange.undo = UndoScope::OwnTransaction,
+            ExchangeStep::EnableAutocommit => self.server.has_own_commit = true,
+            ExchangeStep::ReadSettings => {
+                let settings = exchange
+                    .own_row
+                    .take()
+                    .and_then(ReaderSettings::from_row)
+                    .ok_or_else(invalid_reply_failure)?;
+                match settings.check(self.server.allows_latin1) {
+                    Ok(()) => self.apply_settings(settings),
+                    Err(error) => {
+                        // The second reading finds the restored values, and the default database.
+                        if std::mem::replace(&mut exchange.has_restored_settings, true) {
+                            return Err((error, EndReason::Unavailable));
+                        }
+                        exchange.steps.push_front(ExchangeStep::ReadSettings);
+                        exchange.steps.push_front(ExchangeStep::RestoreSettings);
+                        exchange
+                            .run
+                            .iter_mut()
+                            .for_each(|run| run.refusal = Some(Box::new(error.clone())));
+                    }
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Returns `None` if the packet is malformed.
+    fn on_statement_packet(
+        &mut self,
+        exchange: &mut Exchange,
+        (part, is_last): (ReplyPart, bool),
+        mut payload: Cow<'_, [u8]>,
+        cx: &mut MysqlStep<'_>,
+    ) -> Option<()> {
+        let detect = self.gate.source.value_detector();
+        if let Some(screen) = &mut exchange.screen {
+            match part {
+                ReplyPart::ColumnCount => screen.start_result(),
+                ReplyPart::Column => screen.add_column(&payload)?,
+                ReplyPart::Row => {
+                    cx.out.values_screened += screen.screen_row(payload.to_mut(), detect)?
+                }
+                ReplyPart::Error => screen.screen_error(payload.to_mut(), detect),
+                ReplyPart::End { .. } | ReplyPart::Metadata | ReplyPart::Prepared { .. } => {}
+            }
+        }
+        let run = exchange.run.as_mut()?;
+        match part {
+            ReplyPart::Row if run.refusal.is_none() => {
+                let usage = &mut self.enforcer.usage;
+                match usage.meter.as_mut().and_then(|meter| meter.on_row(payload.len() as u64)) {
+                    None => {
+                        (run.rows, usage.rows_seen) =
+                            (run.rows + 1, usage.rows_seen + u64::from(usage.is_counting))
+                    }
+                    Some(cutoff) => {
+                        run.refusal = Some(Box::new(cutoff.message(&run.decision)));
+                        self.cancel_on_server(cx);
+                    }
+                }
+            }
+            ReplyPart::End { changed_rows, .. } => run.rows = run.rows.saturating_add(changed_rows),
+            ReplyPart::Error => note_server_error(exchange, &payload),
+            _ => {}
+        }
+        if is_last {
+            exchange.last_packet = Some(payload.into_owned());
+            self.plan_steps_after_statement(exchange, cx);
+        } else if exchange.run.as_ref()?.refusal.is_none() {
+            exchange.has_sent_packets = true;
+            self.send_to_client(&payload, cx);
+        }
+        Some(())
+    }
+
+    fn plan_steps_after_statement(&mut self, exchange: &mut Exchange, cx: &mut MysqlStep<'_>) {
+        self.check_changed_rows(exchange, cx);
+        let Some(run) = &exchange.run else { return };
+        let (decision, has_failed) = (&run.decision, run.error_code().is_some());
+        exchange.steps.extend(match exchange.undo {
+            UndoScope::OwnTransaction if has_failed => {
+                &[ExchangeStep::Rollback, ExchangeStep::EnableAutocommit][..]
+            }
+            UndoScope::OwnTransaction => &[ExchangeStep::EnableAutocommit],
+            // The server has already undone a statement that failed there, and after a deadlock the savepoint too.
+            UndoScope::Savepoint if run.refusal.is_some() && run.sqlstate.is_none() => {
+                &[ExchangeStep::RollbackToSavepoint]
+            }
+            UndoScope::Savepoint | UndoScope::None => &[],
+        });
+        let effects = [
+            (SessionEffect::Names, ExchangeStep::ReadSettings),
+            (SessionEffect::Definitions, ExchangeStep::ReloadCatalog),
+        ];
+        exchange.steps.extend(
+            effects
+                .into_iter()
+                .filter(|(effect, _)| decision.facts.session.contains(effect))
+                .map(|it| it.1),
+        );
+        if decision.session.creates.is_some() || !decision.session.drops.is_empty() {
+            let temporary = &mut self.server.names.temporary_tables;
+            // A DROP that fails can still have dropped some of its tables.
+            temporary.retain(|it| !decision.session.drops.contains(it));
+            temporary.extend(decision.session.creates.clone().filter(|_| !has_failed));
+            self.gate.note_names_changed();
+        }
+    }
+
+    /// Applies the limits on changed rows. If policy holds a statement that exceeds them, it is admitted again at once,
+    /// because its client may be unable to repeat it in the same session.
+    fn check_changed_rows(&mut self, exchange: &mut Exchange, cx: &mut MysqlStep<'_>) {
+        let (Some(run), Some(request), Some(meter)) =
+            (&mut exchange.run, &mut exchange.request, &mut self.enforcer.usage.meter)
+        else {
+            return;
+        };
+        if exchange.undo == UndoScope::None
+            || run.error_code().is_some()
+            || !changes_rows(&run.decision.facts)
+        {
+            return;
+        }
+        let Some(cutoff) = meter.on_rows_changed(
+            &run.decision.facts,
+            (run.rows, 0),
+            false,
+            self.gate.authorization().accounts(),
+            cx.now,
+        ) else {
+            return;
+        };
+        run.refusal = Some(Box::new(cutoff.message(&run.decision)));
+        if matches!(cutoff, CutoffReason::Affected { .. })
+            && request.rows_undone.is_none()
+            && !exchange.has_sent_packets
+        {
+            (request.rows_undone, request.decided) = (Some(meter.rows_changed()), None);
+            exchange.runs_again =
+                matches!(self.decide(request, cx.now).policy.verdict, Verdict::Hold(_));
+        }
+    }
+}
+
+fn note_server_error(exchange: &mut Exchange, payload: &[u8]) {
+    if let (Some(run), Some(error)) = (&mut exchange.run, ErrorPacket::parse(payload)) {
+        run.note_error(error.sqlstate.as_bytes());
+    }
+}
+
+/// The session's state is not known after one of the edge's own statements has failed.
+fn own_statement_failure(payload: &[u8]) -> SessionFailure {
+    let cause = ErrorPacket::parse(payload).map(|it| it.to_string()).unwrap_or_default();
+    let reason = format!(
+        "the database refused a statement that Writ added, so any open transaction is rolled back: {cause}"
+    );
+    (
+        DiagnosticMessage::fatal(sqlstate::CONNECTION_FAILURE, reason, "connect again"),
+        EndReason::Unavailable,
+    )
+}

@@ -1,0 +1,247 @@
+//! The packets of a login, in both directions.
+
+use sha2::{Digest, Sha256};
+
+use super::packet::{FieldReader, put_counted};
+
+/// The capability flags that the edge knows.
+#[allow(missing_docs)]
+pub mod capability {
+    /// MariaDB clears this flag to announce its own extensions.
+    pub const MYSQL: u32 = 1;
+    pub const FOUND_ROWS: u32 = 1 << 1;
+    pub const LONG_FLAG: u32 = 1 << 2;
+    pub const CONNECT_WITH_DB: u32 = 1 << 3;
+    pub const IGNORE_SPACE: u32 = 1 << 8;
+    pub const PROTOCOL_41: u32 = 1 << 9;
+    pub const INTERACTIVE: u32 = 1 << 10;
+    pub const SSL: u32 = 1 << 11;
+    pub const TRANSACTIONS: u32 = 1 << 13;
+    pub const SECURE_CONNECTION: u32 = 1 << 15;
+    pub const MULTI_STATEMENTS: u32 = 1 << 16;
+    pub const MULTI_RESULTS: u32 = 1 << 17;
+    pub const PS_MULTI_RESULTS: u32 = 1 << 18;
+    pub const PLUGIN_AUTH: u32 = 1 << 19;
+    pub const CONNECT_ATTRS: u32 = 1 << 20;
+    pub const COUNTED_AUTH_DATA: u32 = 1 << 21;
+
+    /// The flags of every connection, on both sides.
+    pub const REQUIRED: u32 = LONG_FLAG
+        | PROTOCOL_41
+        | TRANSACTIONS
+        | SECURE_CONNECTION
+        | PLUGIN_AUTH
+        | CONNECT_ATTRS
+        | COUNTED_AUTH_DATA;
+    /// The flags that the server gets if the client sets them. Without MULTI_STATEMENTS, the server itself refuses a
+    /// second statement. Compression, local files, query attributes and other result formats are never offered.
+    pub const FORWARDED: u32 =
+        FOUND_ROWS | IGNORE_SPACE | INTERACTIVE | MULTI_RESULTS | PS_MULTI_RESULTS;
+    /// The flags that the edge offers.
+    pub const OFFERED: u32 = REQUIRED | FORWARDED | CONNECT_WITH_DB | SSL | MULTI_STATEMENTS;
+}
+
+/// The method by which clients send their token. Its "full authentication" sends the password as it is, over TLS.
+pub const CACHING_SHA2_PASSWORD: &str = "caching_sha2_password";
+/// The packet with which that method asks for the password.
+pub const FULL_AUTHENTICATION: [u8; 2] = [1, 4];
+/// The packet with which that method accepts a cached password.
+pub const FAST_AUTHENTICATION: [u8; 2] = [1, 3];
+/// The collation `utf8mb4_general_ci`, which every supported server has.
+pub const UTF8MB4_COLLATION: u8 = 45;
+/// The size of a challenge, in bytes.
+pub const CHALLENGE_BYTES: usize = 20;
+/// The size of the packet that asks for TLS, in bytes. It is the start of a login request.
+pub const TLS_REQUEST_BYTES: usize = 32;
+
+const PROTOCOL_VERSION: u8 = 10;
+const PACKET_BYTES_ANNOUNCED: u32 = 1 << 30;
+
+/// Returns the first response of `caching_sha2_password`, which proves the password without revealing it.
+#[must_use]
+pub fn caching_sha2_response(password: &[u8], nonce: &[u8]) -> Vec<u8> {
+    let hash = Sha256::digest(password);
+    let pad = Sha256::new().chain_update(Sha256::digest(hash)).chain_update(nonce).finalize();
+    hash.iter().zip(pad).map(|(byte, pad)| byte ^ pad).collect()
+}
+
+fn lossy(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
+/// The first packet of a connection, which the server sends.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Greeting {
+    /// The server's version. Drivers choose their SQL by it.
+    pub version: String,
+    /// The id that `KILL` takes.
+    pub connection_id: u32,
+    /// The capability flags.
+    pub capabilities: u32,
+    /// The server's default collation.
+    pub collation: u8,
+    /// The status flags.
+    pub status: u16,
+    /// The authentication method and its challenge.
+    pub challenge: AuthChallenge,
+}
+
+/// An authentication method, with its random bytes.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct AuthChallenge {
+    /// The method's name.
+    pub method: String,
+    /// The random bytes.
+    pub nonce: Vec<u8>,
+}
+
+impl AuthChallenge {
+    /// Parses a request to switch to another method.
+    #[must_use]
+    pub fn parse_switch(payload: &[u8]) -> Option<Self> {
+        let mut fields = FieldReader(payload.strip_prefix(&[0xfe])?);
+        let method = lossy(fields.terminated()?);
+        Some(Self { method, nonce: fields.0.iter().take(CHALLENGE_BYTES).copied().collect() })
+    }
+
+    /// Returns the request to switch to this method.
+    #[must_use]
+    pub fn encode_switch(&self) -> Vec<u8> {
+        [&[0xfe][..], self.method.as_bytes(), &[0], &self.nonce, &[0]].concat()
+    }
+}
+
+impl Greeting {
+    /// Parses a greeting.
+    #[must_use]
+    pub fn parse(payload: &[u8]) -> Option<Self> {
+        let mut fields = FieldReader(payload.strip_prefix(&[PROTOCOL_VERSION])?);
+        let (version, connection_id) = (lossy(fields.terminated()?), fields.long()?);
+        let first = fields.bytes(9)?.get(..8)?;
+        let (low, collation, status, high) =
+            (fields.short()?, fields.byte()?, fields.short()?, fields.short()?);
+        let nonce_bytes = usize::from(fields.byte()?);
+        fields.bytes(10)?;
+        let second =
+            fields.bytes(nonce_bytes.saturating_sub(8).max(13))?.get(..CHALLENGE_BYTES - 8)?;
+        let challenge =
+            AuthChallenge { method: lossy(fields.terminated()?), nonce: [first, second].concat() };
+        Some(Self {
+            version,
+            connection_id,
+            capabilities: u32::from(low) | u32::from(high) << 16,
+            collation,
+            status,
+            challenge,
+        })
+    }
+
+    /// Returns the payload.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let (first, second) = self.challenge.nonce.split_at_checked(8).unwrap_or_default();
+        let [flags0, flags1, flags2, flags3] = self.capabilities.to_le_bytes();
+        let start = [
+            &[PROTOCOL_VERSION][..],
+            self.version.as_bytes(),
+            &[0],
+            &self.connection_id.to_le_bytes(),
+            first,
+            &[0],
+        ]
+        .concat();
+        let flags = [
+            &[flags0, flags1, self.collation][..],
+            &self.status.to_le_bytes(),
+            &[flags2, flags3, CHALLENGE_BYTES as u8 + 1],
+        ]
+        .concat();
+        [&start[..], &flags, &[0; 10], second, &[0], self.challenge.method.as_bytes(), &[0]]
+            .concat()
+    }
+}
+
+/// A client's answer to the greeting.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct LoginRequest {
+    /// The capability flags.
+    pub capabilities: u32,
+    /// The collation, which implies the character set.
+    pub collation: u8,
+    /// The user's name.
+    pub user: String,
+    /// The first response of the authentication method.
+    pub response: Vec<u8>,
+    /// The default database. It can be empty.
+    pub database: String,
+    /// The authentication method.
+    pub method: String,
+    /// The connection attributes, such as `program_name`.
+    pub attributes: Vec<(String, String)>,
+}
+
+impl LoginRequest {
+    /// Returns true if a payload asks for TLS.
+    #[must_use]
+    pub fn is_tls_request(payload: &[u8]) -> bool {
+        payload.len() == TLS_REQUEST_BYTES
+            && FieldReader(payload).long().is_some_and(|it| it & capability::SSL != 0)
+    }
+
+    /// Parses a request. Returns `None` if it is malformed or older than protocol 4.1.
+    #[must_use]
+    pub fn parse(payload: &[u8]) -> Option<Self> {
+        let mut fields = FieldReader(payload);
+        let capabilities = fields.long().filter(|it| it & capability::PROTOCOL_41 != 0)?;
+        let has = |flag: u32| capabilities & flag != 0;
+        let collation = *fields.bytes(TLS_REQUEST_BYTES - 4)?.get(4)?;
+        let user = lossy(fields.terminated()?);
+        let length =
+            if has(capability::COUNTED_AUTH_DATA) { fields.count()? } else { fields.integer(1)? };
+        let response = fields.bytes(length.try_into().ok()?)?.to_vec();
+        let mut optional = |flag| {
+            if has(flag) {
+                fields.terminated().map(lossy).unwrap_or_default()
+            } else {
+                String::new()
+            }
+        };
+        let (database, method) =
+            (optional(capability::CONNECT_WITH_DB), optional(capability::PLUGIN_AUTH));
+        let mut pairs = FieldReader(fields.counted().unwrap_or_default());
+        let attributes =
+            std::iter::from_fn(|| Some((lossy(pairs.counted()?), lossy(pairs.counted()?))))
+                .collect();
+        Some(Self { capabilities, collation, user, response, database, method, attributes })
+    }
+
+    /// Returns the payload. Its first [`TLS_REQUEST_BYTES`] are the request for TLS.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let capabilities = self.capabilities | capability::REQUIRED | capability::CONNECT_WITH_DB;
+        let mut out = [
+            &capabilities.to_le_bytes()[..],
+            &PACKET_BYTES_ANNOUNCED.to_le_bytes(),
+            &[self.collation],
+            &[0; 23],
+            self.user.as_bytes(),
+            &[0],
+        ]
+        .concat();
+        put_counted(&mut out, &self.response);
+        out.extend([self.database.as_bytes(), &[0], self.method.as_bytes(), &[0]].concat());
+        let mut pairs = Vec::new();
+        for text in self.attributes.iter().flat_map(|(name, value)| [name, value]) {
+            put_counted(&mut pairs, text.as_bytes());
+        }
+        put_counted(&mut out, &pairs);
+        out
+    }
+
+    /// Returns the name of the client's program, or else of its driver.
+    #[must_use]
+    pub fn application_name(&self) -> &str {
+        let find = |wanted| self.attributes.iter().find(|(name, _)| name == wanted);
+        find("program_name").or_else(|| find("_client_name")).map_or("", |(_, value)| value)
+    }
+}

@@ -1,0 +1,199 @@
+//! Packets and the fields inside them. A packet of 16 MiB or more is split into several frames.
+
+use std::borrow::Cow;
+
+use bytes::{BufMut, BytesMut};
+
+/// The size of a frame's header: three bytes of length, and a sequence number.
+pub const FRAME_HEADER_BYTES: usize = 4;
+/// The payload size of a frame that another one continues.
+const FRAME_BYTES_MAX: usize = 0xff_ffff;
+/// The largest packet that the edge relays, in bytes. Each is buffered whole.
+pub const PACKET_BYTES_MAX: usize = 256 * 1024 * 1024;
+
+/// A complete packet.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Packet<'a> {
+    /// The joined payloads of its frames.
+    pub payload: Cow<'a, [u8]>,
+    /// The number of input bytes that it covers.
+    pub consumed: usize,
+    /// The sequence number of the frame after it.
+    pub next_sequence: u8,
+}
+
+/// The reason why bytes are not a packet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PacketError {
+    /// A frame has the wrong sequence number.
+    OutOfOrder,
+    /// The packet exceeds the size limit.
+    TooLarge,
+}
+
+/// Reads the packet at the start of `input`, whose first frame must have the number `sequence`. Returns `None` if it
+/// is not complete.
+pub fn read_packet(
+    input: &[u8],
+    mut sequence: u8,
+    bytes_max: usize,
+) -> Result<Option<Packet<'_>>, PacketError> {
+    let (mut consumed, mut size) = (0, 0);
+    loop {
+        let Some(&[low, middle, high, number]) =
+            input.get(consumed..).and_then(<[u8]>::first_chunk)
+        else {
+            return Ok(None);
+        };
+        let length = u32::from_le_bytes([low, middle, high, 0]) as usize;
+        (consumed, size) = (consumed + FRAME_HEADER_BYTES + length, size + length);
+        if number != sequence {
+            return Err(PacketError::OutOfOrder);
+        }
+        if size > bytes_max {
+            return Err(PacketError::TooLarge);
+        }
+        sequence = sequence.wrapping_add(1);
+        if length < FRAME_BYTES_MAX {
+            break;
+        }
+    }
+    let Some(frames) = input.get(..consumed) else { return Ok(None) };
+    let mut parts = frames
+        .chunks(FRAME_HEADER_BYTES + FRAME_BYTES_MAX)
+        .filter_map(|it| it.get(FRAME_HEADER_BYTES..));
+    let payload = match size < FRAME_BYTES_MAX {
+        true => parts.next().unwrap_or_default().into(),
+        false => parts.collect::<Vec<_>>().concat().into(),
+    };
+    Ok(Some(Packet { payload, consumed, next_sequence: sequence }))
+}
+
+/// Appends a packet, and advances `sequence` past its frames.
+pub fn put_packet(out: &mut BytesMut, sequence: &mut u8, mut payload: &[u8]) {
+    loop {
+        let (frame, rest) = payload.split_at(payload.len().min(FRAME_BYTES_MAX));
+        out.put_u32_le(frame.len() as u32 | u32::from(*sequence) << 24);
+        out.put_slice(frame);
+        (*sequence, payload) = (sequence.wrapping_add(1), rest);
+        if frame.len() < FRAME_BYTES_MAX {
+            return;
+        }
+    }
+}
+
+/// Appends a string with its length before it.
+pub fn put_counted(out: &mut Vec<u8>, value: &[u8]) {
+    let (marker, bytes) = match value.len() {
+        ..0xfb => (None, 1),
+        0xfb..=0xffff => (Some(0xfc), 2),
+        0x1_0000..=0xff_ffff => (Some(0xfd), 3),
+        _ => (Some(0xfe), 8),
+    };
+    out.extend(
+        marker.into_iter().chain((value.len() as u64).to_le_bytes().into_iter().take(bytes)),
+    );
+    out.extend_from_slice(value);
+}
+
+/// Reads fields from a payload. Each method returns `None` if the payload is too short.
+#[derive(Debug, Clone, Copy)]
+pub struct FieldReader<'a>(pub &'a [u8]);
+
+impl<'a> FieldReader<'a> {
+    /// Reads `count` bytes.
+    pub fn bytes(&mut self, count: usize) -> Option<&'a [u8]> {
+        let (taken, rest) = self.0.split_at_checked(count)?;
+        self.0 = rest;
+        Some(taken)
+    }
+
+    /// Reads a little-endian integer of `size` bytes, at most 8.
+    pub fn integer(&mut self, size: usize) -> Option<u64> {
+        Some(self.bytes(size)?.iter().rev().fold(0, |value, byte| value << 8 | u64::from(*byte)))
+    }
+
+    /// Reads one byte.
+    pub fn byte(&mut self) -> Option<u8> {
+        self.bytes(1)?.first().copied()
+    }
+
+    /// Reads a two-byte integer.
+    pub fn short(&mut self) -> Option<u16> {
+        self.integer(2)?.try_into().ok()
+    }
+
+    /// Reads a four-byte integer.
+    pub fn long(&mut self) -> Option<u32> {
+        self.integer(4)?.try_into().ok()
+    }
+
+    /// Reads a length-encoded integer.
+    pub fn count(&mut self) -> Option<u64> {
+        match self.byte()? {
+            value @ ..=0xfa => Some(value.into()),
+            0xfc => self.integer(2),
+            0xfd => self.integer(3),
+            0xfe => self.integer(8),
+            _ => None,
+        }
+    }
+
+    /// Reads a length-encoded string.
+    pub fn counted(&mut self) -> Option<&'a [u8]> {
+        let length = self.count()?.try_into().ok()?;
+        self.bytes(length)
+    }
+
+    /// Reads a value of a text row, which is `None` for NULL.
+    pub fn text_value(&mut self) -> Option<Option<&'a [u8]>> {
+        if self.0.first() == Some(&0xfb) {
+            self.byte().map(|_| None)
+        } else {
+            self.counted().map(Some)
+        }
+    }
+
+    /// Reads a string that ends with a NUL byte.
+    pub fn terminated(&mut self) -> Option<&'a [u8]> {
+        let length = self.0.iter().position(|byte| *byte == 0)?;
+        self.bytes(length + 1)?.get(..length)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_packets_are_split_and_joined() {
+        for (size, frames) in
+            [(0, 1), (FRAME_BYTES_MAX - 1, 1), (FRAME_BYTES_MAX, 2), (FRAME_BYTES_MAX + 1, 2)]
+        {
+            let (payload, mut bytes, mut sequence) = (vec![7; size], BytesMut::new(), 255);
+            put_packet(&mut bytes, &mut sequence, &payload);
+            let expected = Packet {
+                payload: payload.into(),
+                consumed: size + 4 * usize::from(frames),
+                next_sequence: frames - 1,
+            };
+            assert!(read_packet(&bytes, 255, usize::MAX) == Ok(Some(expected)), "{size}");
+            assert!(read_packet(&bytes[..bytes.len() - 1], 255, usize::MAX) == Ok(None), "{size}");
+        }
+    }
+
+    #[test]
+    fn a_header_alone_shows_that_a_packet_is_too_large_or_out_of_order() {
+        assert_eq!(read_packet(&[9, 0, 0, 0], 0, 8), Err(PacketError::TooLarge));
+        assert_eq!(read_packet(&[1, 0, 0, 3], 0, 8), Err(PacketError::OutOfOrder));
+    }
+
+    #[test]
+    fn counted_strings_of_every_length_form_are_read_back() {
+        for size in [0, 250, 251, 65_535, 65_536, 0x100_0000] {
+            let mut bytes = Vec::new();
+            put_counted(&mut bytes, &vec![1; size]);
+            assert_eq!(FieldReader(&bytes).counted().map(<[u8]>::len), Some(size));
+        }
+    }
+}

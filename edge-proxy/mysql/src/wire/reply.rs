@@ -1,0 +1,169 @@
+//! Follows the server's reply to one command, packet by packet.
+
+use super::packet::FieldReader;
+
+/// The status flag of an open transaction.
+pub const IN_TRANSACTION: u16 = 1;
+/// The status flag of `autocommit`.
+pub const AUTOCOMMIT: u16 = 1 << 1;
+/// The status flag of a result that another one follows.
+const MORE_RESULTS: u16 = 1 << 3;
+/// The status flags that describe the transaction: the two above, and that of a read-only one.
+const TRANSACTION_FLAGS: u16 = IN_TRANSACTION | AUTOCOMMIT | 1 << 13;
+
+/// Returns an OK packet without a count.
+#[must_use]
+pub fn ok_packet(status: u16) -> Vec<u8> {
+    [&[0, 0, 0][..], &(status & TRANSACTION_FLAGS).to_le_bytes(), &[0, 0]].concat()
+}
+
+/// Returns the affected rows of an OK packet, and the offset of the status flags in an OK or EOF packet.
+fn read_summary(payload: &[u8]) -> Option<(u64, usize)> {
+    let mut fields = FieldReader(payload);
+    let rows = match fields.byte()? {
+        0 => fields.count().zip(fields.count())?.0,
+        0xfe => fields.short().map(|_warnings| 0)?,
+        _ => return None,
+    };
+    Some((rows, payload.len() - fields.0.len()))
+}
+
+/// Replaces the transaction flags of an OK or EOF packet.
+pub(crate) fn set_transaction_flags(payload: &mut [u8], status: u16) {
+    let field =
+        read_summary(payload).and_then(|(_, at)| payload.get_mut(at..)?.first_chunk_mut::<2>());
+    if let Some(field) = field {
+        *field = (u16::from_le_bytes(*field) & !TRANSACTION_FLAGS | status & TRANSACTION_FLAGS)
+            .to_le_bytes();
+    }
+}
+
+/// The meaning of one packet of a reply.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ReplyPart {
+    /// The start of a result set.
+    ColumnCount,
+    /// The definition of one of its columns.
+    Column,
+    /// One row.
+    Row,
+    /// The end of one result.
+    End {
+        /// The rows that it changed. It is 0 after a result set.
+        changed_rows: u64,
+        /// The status flags.
+        status: u16,
+    },
+    /// An error, which ends the reply.
+    Error,
+    /// The start of the reply to a prepare command.
+    Prepared {
+        /// The statement's id.
+        id: u32,
+        /// The number of its parameters.
+        parameters: u16,
+    },
+    /// Another description, or the end of a list of those.
+    Metadata,
+}
+
+/// The position in a reply.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ReplyReader {
+    /// Before a result.
+    Result,
+    /// Before the reply to a prepare command.
+    Prepare,
+    /// Before this many column definitions, and the packet that ends them.
+    Columns(u64),
+    /// Among the rows.
+    Rows,
+    /// Before this many packets that describe a prepared statement.
+    Descriptions(u32),
+    /// After the last packet.
+    Done,
+}
+
+impl ReplyReader {
+    /// Advances past one packet. Returns `None` if it is not valid here, as is a request for a file of the client.
+    pub fn advance(&mut self, payload: &[u8]) -> Option<ReplyPart> {
+        let (first, mut fields) = (*payload.first()?, FieldReader(payload));
+        // A row can start with 0xfe too, but only before a value of 16 MiB.
+        let is_eof = first == 0xfe && payload.len() < 9;
+        let (part, next) = match *self {
+            Self::Done => return None,
+            _ if first == 0xff => (ReplyPart::Error, Self::Done),
+            Self::Result if first == 0 => Self::read_end(payload)?,
+            Self::Result => (
+                ReplyPart::ColumnCount,
+                Self::Columns(fields.count().filter(|_| fields.0.is_empty())?),
+            ),
+            Self::Columns(0) => is_eof.then_some((ReplyPart::Metadata, Self::Rows))?,
+            Self::Columns(left) => (ReplyPart::Column, Self::Columns(left - 1)),
+            Self::Rows if is_eof => Self::read_end(payload)?,
+            Self::Rows => (ReplyPart::Row, Self::Rows),
+            Self::Prepare => {
+                let (_, id, columns, parameters) = (
+                    fields.byte().filter(|it| *it == 0)?,
+                    fields.long()?,
+                    fields.short()?,
+                    fields.short()?,
+                );
+                let packets =
+                    [columns, parameters].map(|count| u32::from(count) + u32::from(count > 0));
+                (ReplyPart::Prepared { id, parameters }, Self::descriptions(packets.iter().sum()))
+            }
+            Self::Descriptions(left) => {
+                (ReplyPart::Metadata, Self::descriptions(left.saturating_sub(1)))
+            }
+        };
+        *self = next;
+        Some(part)
+    }
+
+    fn descriptions(count: u32) -> Self {
+        if count == 0 { Self::Done } else { Self::Descriptions(count) }
+    }
+
+    fn read_end(payload: &[u8]) -> Option<(ReplyPart, Self)> {
+        let (changed_rows, at) = read_summary(payload)?;
+        let status = FieldReader(payload.get(at..)?).short()?;
+        Some((
+            ReplyPart::End { changed_rows, status },
+            if status & MORE_RESULTS == 0 { Self::Done } else { Self::Result },
+        ))
+    }
+}
+
+/// Reads the values of a row in the text protocol. NULL becomes an empty string.
+#[must_use]
+pub fn parse_text_row(payload: &[u8]) -> Option<Vec<String>> {
+    let (mut fields, mut row) = (FieldReader(payload), Vec::new());
+    while !fields.0.is_empty() {
+        row.push(String::from_utf8_lossy(fields.text_value()?.unwrap_or_default()).into_owned());
+    }
+    Some(row)
+}
+
+/// The parts of a column definition that the edge uses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ColumnDefinition<'a> {
+    /// The name of the column in its table. It is empty for an expression.
+    pub original_name: &'a [u8],
+    /// The name in the result.
+    pub name: &'a [u8],
+    /// The type's number.
+    pub type_code: u8,
+}
+
+impl<'a> ColumnDefinition<'a> {
+    /// Parses a definition.
+    #[must_use]
+    pub fn parse(payload: &'a [u8]) -> Option<Self> {
+        let mut fields = FieldReader(payload);
+        // The catalog, the schema, the table and its original name come first.
+        (0..4).try_for_each(|_| fields.counted().map(drop))?;
+        let (name, original_name) = (fields.counted()?, fields.counted()?);
+        Some(Self { original_name, name, type_code: *fields.counted()?.get(6)? })
+    }
+}

@@ -1,0 +1,350 @@
+//! Accepts the clients of one MySQL database. The server speaks first in this protocol, so each database has its own port.
+
+mod handshake;
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use tokio::net::TcpStream;
+use writ_edge_mysql::settings::{READ_ONLY_STATEMENT, ReaderSettings, SETTINGS_QUERY};
+use writ_edge_mysql::wire::error::ErrorPacket;
+use writ_edge_mysql::wire::handshake::{Greeting, LoginRequest};
+use writ_edge_mysql::wire::reply::ok_packet;
+use writ_edge_mysql::{MysqlGate, MysqlSession, MysqlStateSource};
+use writ_enforcement::DiagnosticMessage;
+use writ_model::config::DatabaseEngine;
+use writ_model::{DatabaseName, SessionChannel, sqlstate};
+
+use self::handshake::{ClientPackets, new_greeting, read_login_request, read_password};
+use super::acceptor::ClientAcceptor;
+use super::authentication::{LoginAttempt, authentication_timeout_refusal, disconnected_refusal};
+use super::handshake::close_after_last_message;
+use super::proxy_protocol::read_client_address;
+use crate::database::registry::DatabaseHandle;
+use crate::database::session_connection::unreachable_refusal;
+use crate::identity::verified::VerifiedIdentity;
+use crate::login::RecordedSession;
+use crate::login::delegation::{ClientOrigin, describe_client_for_policy};
+use crate::refusal::ClientRefusal;
+use crate::session::mysql::MysqlTask;
+use crate::session::mysql::connection_ids::ConnectionIds;
+use crate::stream::ClientStream;
+use crate::telemetry::{LoginTrace, LoginTraceStep};
+use crate::upstream::ConnectError;
+use crate::upstream::mysql::MysqlConnection;
+use crate::upstream::mysql::packets::PacketStream;
+
+/// The length to which the password prompt of the `mysql` program cuts its input, in bytes.
+const PROMPT_BYTES_MAX: usize = 79;
+/// The most of a client's program name that is recorded, in bytes. PostgreSQL has the same limit.
+const APPLICATION_NAME_BYTES_MAX: usize = 63;
+
+/// Handles the new connections of one port.
+pub(crate) struct MysqlAcceptor {
+    shared: Arc<ClientAcceptor>,
+    database: DatabaseName,
+    ids: Arc<ConnectionIds>,
+    /// The URL of the console, for links to approval requests.
+    console_url: Option<Arc<str>>,
+}
+
+/// A client that has answered the greeting.
+struct GreetedClient {
+    packets: ClientPackets,
+    greeting: Greeting,
+    request: LoginRequest,
+    origin: ClientOrigin,
+}
+
+/// Builds the task of a session once its client has been told that the login has succeeded.
+type SessionStarter = Box<dyn FnOnce(ClientStream) -> Box<MysqlTask> + Send>;
+
+impl MysqlAcceptor {
+    pub(crate) fn new(shared: Arc<ClientAcceptor>, database: DatabaseName) -> Self {
+        Self {
+            console_url: shared.transport.console_url.as_deref().map(Into::into),
+            shared,
+            database,
+            ids: Arc::default(),
+        }
+    }
+
+    /// Serves one connection until it closes.
+    pub(crate) async fn serve_connection(self: Arc<Self>, tcp: TcpStream, peer: SocketAddr) {
+        // Boxed, so that the login's memory is freed before the session starts.
+        if let Some((task, recorded)) = Box::pin(self.log_in(tcp, peer)).await {
+            self.shared.login.close_session(recorded, task.run().await);
+        }
+    }
+
+    async fn log_in(
+        &self,
+        tcp: TcpStream,
+        peer: SocketAddr,
+    ) -> Option<(Box<MysqlTask>, RecordedSession)> {
+        let login = &self.shared.login;
+        let mut trace = LoginTrace::begin(login.services.journal.telemetry(), peer);
+        let permit = login.handshake_permits.try_acquire().ok()?;
+        let greeted =
+            tokio::time::timeout(login.limits.login_timeout(), self.greet(tcp, peer)).await;
+        drop(permit);
+        let mut client = match greeted.unwrap_or_else(|late| Err(late.into())) {
+            Ok(client) => client?,
+            Err(error) => {
+                login.services.metrics.connections_refused.add(1);
+                tracing::debug!(%peer, %error, "not a MySQL client");
+                return None;
+            }
+        };
+        trace.finish_step(LoginTraceStep::Tls);
+        match self.admit(&mut client, &mut trace).await {
+            Ok((start, recorded)) => Some((start(client.packets.stream), recorded)),
+            Err(refusal) => {
+                trace.finish_refused_login(refusal.code, client.origin.is_tls);
+                self.refuse(client.packets, (client.origin.address, client.request.user), refusal)
+                    .await;
+                None
+            }
+        }
+    }
+
+    /// Returns `None` if the client was refused.
+    async fn greet(
+        &self,
+        mut tcp: TcpStream,
+        peer: SocketAddr,
+    ) -> io::Result<Option<GreetedClient>> {
+        let (login, proxies) = (&self.shared.login, &self.shared.transport.proxies);
+        // Other clients send nothing before the greeting.
+        let address = match proxies.contains(peer.ip().to_canonical()) {
+            true => read_client_address(proxies, &mut tcp, peer).await?,
+            false => Ok(peer),
+        };
+        let (address, server) = match (address, self.server_greeting().await) {
+            (Ok(address), Ok(server)) => (address, server),
+            (Err(refusal), _) | (_, Err(refusal)) => {
+                self.refuse(
+                    PacketStream::new(ClientStream::Plain(tcp), 0),
+                    (peer, String::new()),
+                    refusal,
+                )
+                .await;
+                return Ok(None);
+            }
+        };
+        let (greeting, tls) = (new_greeting(&server, &login.random), self.shared.tls.current());
+        let (packets, request) = read_login_request(tcp, &greeting, tls.acceptor(false)).await?;
+        let Some(request) = request else {
+            let refusal = ClientRefusal::new(
+                sqlstate::PROTOCOL_VIOLATION,
+                "the login request is malformed",
+                "use a client of MySQL 8 or MariaDB 10, or a later one",
+            );
+            self.refuse(packets, (address, String::new()), refusal).await;
+            return Ok(None);
+        };
+        let origin = ClientOrigin {
+            address,
+            is_tls: packets.stream.is_tls(),
+            channel: SessionChannel::Postgres,
+            session: (login.new_session_id)(),
+        };
+        Ok(Some(GreetedClient { packets, greeting, request, origin }))
+    }
+
+    /// Returns the server's latest greeting. An idle database is not woken for it, because the peer may be a health check.
+    async fn server_greeting(&self) -> Result<Arc<Greeting>, ClientRefusal> {
+        let (login, name) = (&self.shared.login, self.database.as_str());
+        let state = match login.databases.get(&self.database).and_then(|it| it.latest_state()) {
+            Some(state) => Some(state),
+            None => {
+                login.wait_for_ready_database(name, DatabaseEngine::Mysql).await?.latest_state()
+            }
+        };
+        state.map(|it| Arc::clone(&it.greeting)).ok_or_else(|| unreachable_refusal(name))
+    }
+
+    async fn refuse(
+        &self,
+        mut packets: ClientPackets,
+        (address, user): (SocketAddr, String),
+        refusal: ClientRefusal,
+    ) {
+        let error = ErrorPacket::from(&DiagnosticMessage::fatal(
+            refusal.code,
+            &refusal.reason,
+            &refusal.hint,
+        ));
+        let payload =
+            if packets.sequence == 0 { error.encode_as_greeting() } else { error.encode() };
+        self.shared.login.record_refusal(address, [user, self.database.to_string()], refusal);
+        let send = async {
+            packets.write(&payload).await?;
+            close_after_last_message(&mut packets.stream).await
+        };
+        let _ = tokio::time::timeout(self.shared.login.limits.login_timeout(), send).await;
+    }
+
+    async fn authenticate(
+        &self,
+        client: &mut GreetedClient,
+    ) -> Result<VerifiedIdentity, ClientRefusal> {
+        let GreetedClient { packets, greeting, request, origin } = client;
+        let Some(password) =
+            read_password(packets, request, greeting).await.map_err(disconnected_refusal)?
+        else {
+            let hint = "connect with `writ connect`, which gets a token itself, or put one from `writ token issue` into MYSQL_PWD";
+            return Err(ClientRefusal::new(
+                sqlstate::BAD_PASSWORD,
+                "no token was supplied as the password",
+                hint,
+            ));
+        };
+        let current_config = &|| self.shared.login.databases.config();
+        let attempt = LoginAttempt {
+            authenticator: &self.shared.authenticator,
+            user: &request.user,
+            current_config,
+            address: origin.address.ip(),
+        };
+        attempt.verify_clear_password(&password).await.map_err(|refusal| match password.expose().len() {
+            PROMPT_BYTES_MAX => {
+                let hint = "the password prompt cuts a token after 79 characters; put it into MYSQL_PWD, or use `writ connect`";
+                ClientRefusal::new(refusal.code, refusal.reason, hint)
+            }
+            _ => refusal,
+        })
+    }
+
+    async fn admit(
+        &self,
+        client: &mut GreetedClient,
+        trace: &mut LoginTrace,
+    ) -> Result<(SessionStarter, RecordedSession), ClientRefusal> {
+        let login = &self.shared.login;
+        if !client.origin.is_tls {
+            let hint = "connect with --ssl-mode=VERIFY_IDENTITY (MariaDB: --ssl-verify-server-cert) and --ssl-ca, or use `writ connect`";
+            return Err(ClientRefusal::new(
+                sqlstate::AUTHENTICATION,
+                "this edge requires TLS",
+                hint,
+            ));
+        }
+        let reserved = login.reserve_session_permit()?;
+        let identity =
+            tokio::time::timeout(login.limits.login_timeout(), self.authenticate(client)).await;
+        let identity = identity.unwrap_or_else(|_| Err(authentication_timeout_refusal()))?;
+        trace.finish_step(LoginTraceStep::Authentication);
+        let GreetedClient { packets, greeting, request, origin } = client;
+        let admitted = login
+            .admit(
+                reserved,
+                identity,
+                (self.database.as_str(), DatabaseEngine::Mysql),
+                origin.channel,
+            )
+            .await?;
+        let (identity, database) = (&admitted.identity, Arc::clone(&admitted.database));
+        let application: String = request
+            .application_name()
+            .chars()
+            .filter(|it| matches!(it, ' '..='~'))
+            .take(APPLICATION_NAME_BYTES_MAX)
+            .collect();
+        let facts =
+            (identity.principal(), identity.sso_authentication_facts(), identity.delegation());
+        let described =
+            describe_client_for_policy(facts, (origin.address, origin.channel), &application);
+        let (gate, terms) = MysqlGate::connect(
+            Arc::clone(&database) as Arc<dyn MysqlStateSource>,
+            described,
+            (login.services.clock)(),
+        )
+        .map_err(|denial| ClientRefusal::new(sqlstate::REFUSED, denial.reason, denial.next_step))?;
+        let profile = admitted.session_profile(
+            origin,
+            gate.authorization().actor(),
+            application,
+            database.database().username.clone(),
+        );
+        let attributes = [
+            ("program_name", profile.application_name.clone()),
+            ("writ_principal", profile.principal.to_string()),
+            ("writ_session", profile.session.to_string()),
+        ];
+        let attributes = attributes.map(|(name, value)| (name.to_owned(), value)).to_vec();
+        let forwarded = LoginRequest { attributes, ..request.clone() };
+        let (server, settings) =
+            connect_to_server(&database, forwarded, gate.authorization().is_read_only()).await?;
+        trace.finish_step(LoginTraceStep::Connection);
+        let registered = login.register_session(&admitted, &profile, CANCEL_KEY_BYTES)?;
+        let ids = self.ids.register(
+            [greeting.connection_id, server.greeting.connection_id],
+            registered.registration.process_id,
+        );
+        packets.write(&ok_packet(server.status)).await.map_err(disconnected_refusal)?;
+        let (rate, epoch) = (admitted.slot.rate_limiter(), gate.state().config.epoch);
+        let (recorded, supervisor) =
+            login.open_session((admitted, registered), &profile, (&terms, epoch), true, trace);
+        let mut session =
+            MysqlSession::new(gate, profile, (settings, server.status), self.console_url.clone());
+        session.set_rate(rate);
+        Ok((
+            Box::new(move |client| {
+                MysqlTask::new(session, (client, server), (database, ids), supervisor)
+            }),
+            recorded,
+        ))
+    }
+}
+
+/// The size of the key for PostgreSQL's cancel requests. A MySQL session has one too, which nobody is told.
+const CANCEL_KEY_BYTES: usize = 32;
+
+/// Opens the session's connection to the server, and checks that the edge reads SQL as the server does there.
+async fn connect_to_server(
+    served: &DatabaseHandle,
+    mut request: LoginRequest,
+    is_read_only: bool,
+) -> Result<(MysqlConnection, ReaderSettings), ClientRefusal> {
+    let entry = served.database();
+    let failed = |reason: &dyn std::fmt::Display| {
+        tracing::warn!(database = %entry.name, %reason, "could not connect a session to the database");
+        unreachable_refusal(entry.name.as_str())
+    };
+    let is_alias = request.database == entry.name.as_str()
+        && served.latest_state().is_some_and(|it| !it.tables.catalog.has_schema(&request.database));
+    if request.database.is_empty() || is_alias {
+        request.database.clone_from(&entry.dbname);
+    }
+    let mut server =
+        MysqlConnection::open(served.main_login_target(), &request).await.map_err(|error| {
+            match error {
+                // The server does not have the database, or does not let the edge's account use it.
+                ConnectError::Server(it)
+                    if it.sqlstate == "42000" && request.database != entry.dbname =>
+                {
+                    let hint = format!("connect to the database {}, or to none", entry.dbname);
+                    ClientRefusal::new(
+                        sqlstate::UNKNOWN_DATABASE,
+                        format!("unknown database {:?}", request.database),
+                        hint,
+                    )
+                }
+                other => failed(&other),
+            }
+        })?;
+    if is_read_only {
+        server.query(READ_ONLY_STATEMENT).await.map_err(|it| failed(&it))?;
+    }
+    let row = server.query(SETTINGS_QUERY).await.map_err(|it| failed(&it))?.pop();
+    let settings = row
+        .and_then(ReaderSettings::from_row)
+        .ok_or_else(|| failed(&"the settings query returned no row"))?;
+    if let Err(error) = settings.check(true) {
+        server.close().await;
+        return Err(error.into());
+    }
+    Ok((server, settings))
+}

@@ -1,0 +1,229 @@
+//! Reads the catalog of a MySQL or MariaDB server. The server has no cheap fingerprint of its definitions, so each poll
+//! reads all of them.
+
+pub(crate) mod estimate;
+mod sample;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use writ_edge_mysql::gate::state::ServerDescription;
+use writ_model::Catalog;
+use writ_model::config::Database;
+use writ_mysql::ServerVersion;
+use writ_mysql::catalog::{
+    CatalogRows, MysqlCatalog, ROW_ESTIMATES_QUERY, SERVER_QUERY, TextRow, catalog_queries,
+};
+use writ_node::Clock;
+
+use super::sampler_task::TableSamplerHandle;
+use super::view_publisher::ViewPublisher;
+use super::watch::{CatalogSource, DatabaseWatch, ServerObservations};
+use super::{ColumnClassifierFn, DatabaseReadError, DatabaseView, EngineView};
+use crate::upstream::mysql::{MysqlConnection, MysqlQueryError};
+use crate::upstream::{ConnectTarget, CredentialSources};
+
+/// The pause after a poll, as a multiple of its duration. The polls take at most 5 % of one core of the server.
+const PAUSE_PER_POLL_DURATION: u32 = 20;
+/// The interval at which the tables' sizes are compared with those in the catalog.
+const SIZE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// The time limit of a query that reads definitions, in seconds.
+const CATALOG_TIMEOUT_SECONDS: u32 = 15;
+/// The warnings with which `information_schema` leaves out a table that is locked or being altered.
+const SKIPPED_TABLE_WARNINGS: [&str; 2] = ["1205", "1684"];
+
+/// Selects the maximum number of concurrent connections that the edge's account may have.
+const CONNECTION_LIMIT_QUERY: &str = "SELECT IF(@@max_user_connections > 0, LEAST(@@max_user_connections, @@max_connections), @@max_connections)";
+
+/// Opens a connection whose statements have a time limit, and that no global setting of the server affects.
+async fn open_reader(
+    target: ConnectTarget<'_>,
+    database: &str,
+    timeout_seconds: u32,
+) -> Result<MysqlConnection, DatabaseReadError> {
+    let mut connection = MysqlConnection::open_internal(target, database).await?;
+    let specific = match connection.greeting.version.contains("MariaDB") {
+        true => format!("max_statement_time = {timeout_seconds}"),
+        false => format!(
+            "max_execution_time = {timeout_seconds}000, information_schema_stats_expiry = 0"
+        ),
+    };
+    let common = "NAMES utf8mb4, autocommit = 1, sql_mode = 0, sql_big_selects = 1, sql_select_limit = 18446744073709551615, lock_wait_timeout = 1";
+    connection.query(format!("SET {common}, {specific}")).await?;
+    Ok(connection)
+}
+
+/// Everything that a catalog is built from.
+#[derive(Default, PartialEq, Eq)]
+struct CatalogInputs {
+    server: TextRow,
+    definitions: CatalogRows,
+    /// The name of each table, and the binary logarithm of its rows. Smaller changes do not cause a new catalog.
+    magnitudes: Vec<(TextRow, u32)>,
+}
+
+struct MysqlCatalogSource {
+    database: Database,
+    credentials: Arc<CredentialSources>,
+    clock: Clock,
+    connection: Option<MysqlConnection>,
+    /// The latest description, and its inputs.
+    known: Option<(ServerDescription, Arc<CatalogInputs>)>,
+    sizes_checked_at: Instant,
+    poll_duration: Duration,
+    views: ViewPublisher,
+    observations: Arc<ServerObservations>,
+}
+
+/// Runs a query of `information_schema`, and fails if its result lacks a table.
+async fn read_definitions(
+    connection: &mut MysqlConnection,
+    sql: &str,
+) -> Result<Vec<TextRow>, DatabaseReadError> {
+    let rows = connection.query(sql).await?;
+    if connection.warning_count > 0 {
+        for warning in connection.query("SHOW WARNINGS").await? {
+            if let [_, number, message] = warning.as_slice()
+                && SKIPPED_TABLE_WARNINGS.contains(&number.as_str())
+            {
+                return Err(DatabaseReadError::Incomplete(message.clone()));
+            }
+        }
+    }
+    Ok(rows)
+}
+
+impl MysqlCatalogSource {
+    async fn refresh_view(&mut self) -> Result<Arc<DatabaseView>, DatabaseReadError> {
+        if let Some(connection) = self.connection.take() {
+            match self.poll(connection).await {
+                // A restart ended the connection since the last poll, and a session may be waiting for this catalog.
+                Err(DatabaseReadError::Mysql(MysqlQueryError::Lost(_))) => {}
+                outcome => return outcome,
+            }
+        }
+        let target = ConnectTarget { database: &self.database, credentials: &self.credentials };
+        let mut connection =
+            open_reader(target, &self.database.dbname, CATALOG_TIMEOUT_SECONDS).await?;
+        let limit = connection.query(CONNECTION_LIMIT_QUERY).await?;
+        let limit = limit
+            .first()
+            .and_then(|row| row.first()?.parse().ok())
+            .ok_or(DatabaseReadError::Shape)?;
+        self.observations.connections_max.store(limit, Ordering::Relaxed);
+        self.poll(connection).await
+    }
+
+    async fn poll(
+        &mut self,
+        mut connection: MysqlConnection,
+    ) -> Result<Arc<DatabaseView>, DatabaseReadError> {
+        let (asked, started) = ((self.clock)(), Instant::now());
+        let server = connection.query(SERVER_QUERY).await?.pop().ok_or(DatabaseReadError::Shape)?;
+        let text = server.first().ok_or(DatabaseReadError::Shape)?;
+        let version = ServerVersion::parse(text).filter(|it| it.is_supported());
+        let version = version.ok_or_else(|| DatabaseReadError::UnsupportedVersion(text.clone()))?;
+        let mut inputs = CatalogInputs { server, ..CatalogInputs::default() };
+        for (rows, sql) in inputs.definitions.iter_mut().zip(catalog_queries(version)) {
+            *rows = read_definitions(&mut connection, &sql).await?;
+        }
+        self.poll_duration = started.elapsed();
+        let is_redefined = self.known.as_ref().is_none_or(|(_, known)| {
+            (&known.server, &known.definitions) != (&inputs.server, &inputs.definitions)
+        });
+        if is_redefined || self.sizes_checked_at.elapsed() >= SIZE_CHECK_INTERVAL {
+            self.rebuild_if_changed(&mut connection, inputs).await?;
+        }
+        let (server, _) = self.known.as_ref().ok_or(DatabaseReadError::Shape)?;
+        let view = self
+            .views
+            .publish(Arc::clone(&server.catalog.shared), || EngineView::Mysql(server.clone()));
+        self.observations.as_of.fetch_max(asked.0, Ordering::Relaxed);
+        // Reuse the connection only after success: an error leaves it in an unknown state.
+        self.connection = Some(connection);
+        Ok(view)
+    }
+
+    async fn rebuild_if_changed(
+        &mut self,
+        connection: &mut MysqlConnection,
+        mut inputs: CatalogInputs,
+    ) -> Result<(), DatabaseReadError> {
+        let estimates = connection.query(ROW_ESTIMATES_QUERY).await?;
+        self.sizes_checked_at = Instant::now();
+        let magnitude = |row: &TextRow| {
+            Some((row.get(..2)?.to_vec(), row.get(2)?.parse::<u64>().ok()?.checked_ilog2()?))
+        };
+        inputs.magnitudes = estimates.iter().filter_map(magnitude).collect();
+        if self.known.as_ref().is_some_and(|(_, known)| **known == inputs) {
+            return Ok(());
+        }
+        let (inputs, before) =
+            (Arc::new(inputs), self.known.as_ref().map(|(it, _)| Arc::clone(&it.catalog)));
+        let rows = Arc::clone(&inputs);
+        let build = move || {
+            MysqlCatalog::from_rows(&rows.server, &rows.definitions, &estimates, before.as_deref())
+        };
+        let catalog = tokio::task::spawn_blocking(build)
+            .await
+            .ok()
+            .flatten()
+            .ok_or(DatabaseReadError::Shape)?;
+        self.views.sample_new_catalog(&catalog.shared).await;
+        let server = ServerDescription {
+            catalog: Arc::new(catalog),
+            greeting: Arc::new(connection.greeting.clone()),
+        };
+        self.known = Some((server, inputs));
+        Ok(())
+    }
+}
+
+impl CatalogSource for MysqlCatalogSource {
+    async fn current_view(&mut self) -> Result<Arc<DatabaseView>, String> {
+        self.refresh_view().await.map_err(|error| error.to_string())
+    }
+
+    fn pause_after_poll(&self, _: &Catalog) -> Duration {
+        self.poll_duration * PAUSE_PER_POLL_DURATION
+    }
+
+    fn sampler(&mut self) -> &mut TableSamplerHandle {
+        &mut self.views.sampler
+    }
+
+    async fn disconnect(&mut self) {
+        if let Some(connection) = self.connection.take() {
+            connection.close().await;
+        }
+    }
+}
+
+impl DatabaseWatch {
+    /// Starts watching a MySQL or MariaDB server. Errors are logged, and the task retries indefinitely.
+    pub(super) fn start_mysql(
+        database: Database,
+        credentials: Arc<CredentialSources>,
+        classifier: ColumnClassifierFn,
+        clock: Clock,
+        idle_after: Option<Duration>,
+    ) -> Self {
+        let sampler = TableSamplerHandle::start::<sample::MysqlSampler>(
+            database.clone(),
+            Arc::clone(&credentials),
+            classifier,
+        );
+        Self::spawn(database.name.clone(), idle_after, |views, observations| MysqlCatalogSource {
+            database,
+            credentials,
+            clock,
+            connection: None,
+            known: None,
+            sizes_checked_at: Instant::now(),
+            poll_duration: Duration::ZERO,
+            views: ViewPublisher::new(sampler, views),
+            observations,
+        })
+    }
+}

@@ -1,0 +1,174 @@
+//! Samples the tables of a MySQL or MariaDB server. These have no `TABLESAMPLE`, so a sample has the oldest and the
+//! newest rows.
+
+use std::collections::HashMap;
+use std::time::Instant;
+
+use writ_model::implicit_code::RelationConstraintKind;
+use writ_model::{Catalog, Column, Relation};
+use writ_mysql::catalog::ROW_ESTIMATES_QUERY;
+use writ_mysql::quote_name;
+
+use super::{PAUSE_PER_POLL_DURATION, open_reader};
+use crate::database::sample::empty_columns::{
+    SEARCHED_ROWS, empty_column_indexes, keep_only_columns,
+};
+use crate::database::sample::{
+    SAMPLE_ROWS_MAX, SAMPLE_VALUE_CHARS_MAX, SampleConnection, SampleOutcome,
+};
+use crate::database::table_growth::{RowCounts, TableRowStats};
+use crate::database::{DatabaseReadError, STATEMENT_TIMEOUT};
+use crate::upstream::mysql::{MysqlConnection, MysqlQueryError};
+use crate::upstream::{ConnectTarget, ResultRow};
+
+/// The error for a lock that was not granted in time.
+const LOCK_TIMEOUT_ERROR: u16 = 1205;
+/// The errors of MySQL and MariaDB for a statement that took too long, and the error for one that was killed.
+const INTERRUPTED_ERRORS: [u16; 3] = [3024, 1969, 1317];
+
+/// A connection that samples tables.
+pub(super) struct MysqlSampler {
+    connection: MysqlConnection,
+    /// The latest statistics, by schema and table.
+    stats: HashMap<(String, String), TableRowStats>,
+    /// The time before which they are not read again.
+    stats_valid_until: Instant,
+}
+
+/// Returns the expression for a column's sampled value. Geometries and vectors have no text.
+fn sampled_value(column: &Column) -> String {
+    let has_text = column.type_category != 'U'
+        || ["json", "uuid", "blob", "binary"].iter().any(|it| column.type_name.contains(it));
+    if has_text {
+        format!("LEFT(t.{}, {SAMPLE_VALUE_CHARS_MAX})", quote_name(&column.name))
+    } else {
+        "NULL".to_owned()
+    }
+}
+
+/// Returns the `ORDER BY` list that puts the newest rows first, if the table has a primary key.
+fn newest_first_order(catalog: &Catalog, relation: &Relation) -> Option<String> {
+    let mut keys = catalog.implicit_code().keys.iter();
+    let key =
+        keys.find(|it| it.relation == relation.oid && it.kind == RelationConstraintKind::Primary)?;
+    let first = relation.columns.iter().find(|it| Some(&it.number) == key.columns.first())?;
+    Some(format!("t.{} DESC", quote_name(&first.name)))
+}
+
+impl MysqlSampler {
+    /// Selects sampled values. `from` is the SQL after that keyword, and calls the table `t`.
+    async fn select(
+        &mut self,
+        relation: &Relation,
+        from: &str,
+    ) -> Result<Vec<ResultRow>, MysqlQueryError> {
+        let values: Vec<_> = relation.columns.iter().map(sampled_value).collect();
+        let rows = self
+            .connection
+            .query(format!("SELECT {} FROM {from} LIMIT {SAMPLE_ROWS_MAX}", values.join(", ")))
+            .await?;
+        let value = |text: String| Some(text.into_bytes()).filter(|it| !it.is_empty());
+        Ok(rows.into_iter().map(|row| row.into_iter().map(value).collect()).collect())
+    }
+
+    /// Adds the newest rows to the first rows of a large table, and values for the columns that are empty in both.
+    async fn extend_sample(
+        &mut self,
+        (catalog, relation): (&Catalog, &Relation),
+        table: &str,
+        rows: &mut Vec<ResultRow>,
+    ) -> Result<(), MysqlQueryError> {
+        let order = newest_first_order(catalog, relation)
+            .map(|it| format!(" ORDER BY {it}"))
+            .unwrap_or_default();
+        if !order.is_empty() {
+            rows.extend(self.select(relation, &format!("{table}{order}")).await?);
+        }
+        let empty = empty_column_indexes(relation, rows);
+        let has_value: Vec<_> = empty
+            .iter()
+            .filter_map(|at| relation.columns.get(*at))
+            .map(|it| format!("LENGTH({}) > 0", sampled_value(it)))
+            .collect();
+        if !has_value.is_empty() {
+            let columns: Vec<_> = relation.columns.iter().map(|it| quote_name(&it.name)).collect();
+            let newest =
+                format!("SELECT {} FROM {table}{order} LIMIT {SEARCHED_ROWS}", columns.join(", "));
+            let found = self
+                .select(relation, &format!("({newest}) AS t WHERE {}", has_value.join(" OR ")))
+                .await?;
+            rows.extend(found.into_iter().map(|row| keep_only_columns(row, &empty)));
+        }
+        Ok(())
+    }
+}
+
+impl SampleConnection for MysqlSampler {
+    async fn open(target: ConnectTarget<'_>) -> Result<Self, DatabaseReadError> {
+        let connection = open_reader(target, "", STATEMENT_TIMEOUT.as_secs() as u32).await?;
+        Ok(Self { connection, stats: HashMap::new(), stats_valid_until: Instant::now() })
+    }
+
+    /// The server does not count written rows. Each second with a write therefore counts as more rows than a table has.
+    async fn row_counts(&mut self, catalog: &Catalog) -> Result<RowCounts, DatabaseReadError> {
+        let started = Instant::now();
+        if started >= self.stats_valid_until {
+            let rows = self.connection.query(ROW_ESTIMATES_QUERY).await?;
+            let parse = |[schema, table, rows, written_at]: [String; 4]| {
+                let [live_rows, written_at] =
+                    [rows, written_at].map(|it| it.parse::<u64>().unwrap_or(0));
+                (
+                    (schema, table),
+                    TableRowStats {
+                        written: (written_at << 31).saturating_add(live_rows),
+                        live_rows,
+                    },
+                )
+            };
+            self.stats =
+                rows.into_iter().filter_map(|row| row.try_into().ok()).map(parse).collect();
+            self.stats_valid_until = started + started.elapsed() * PAUSE_PER_POLL_DURATION;
+        }
+        Ok(self
+            .stats
+            .iter()
+            .filter_map(|((schema, table), stats)| {
+                Some((catalog.relation(schema, table)?.oid, *stats))
+            })
+            .collect())
+    }
+
+    async fn read_sample(
+        &mut self,
+        catalog: &Catalog,
+        relation: &Relation,
+        _: &RowCounts,
+    ) -> Result<(SampleOutcome, Vec<ResultRow>), DatabaseReadError> {
+        let table = format!("{}.{} AS t", quote_name(&relation.schema), quote_name(&relation.name));
+        let mut rows = match self.select(relation, &table).await {
+            Ok(rows) if rows.is_empty() => return Ok((SampleOutcome::Empty, rows)),
+            Ok(rows) => rows,
+            Err(MysqlQueryError::Server(error)) => {
+                let outcome = match error.number {
+                    LOCK_TIMEOUT_ERROR => SampleOutcome::Locked,
+                    number if INTERRUPTED_ERRORS.contains(&number) => SampleOutcome::Busy,
+                    _ => SampleOutcome::Refused,
+                };
+                return Ok((outcome, Vec::new()));
+            }
+            Err(lost @ MysqlQueryError::Lost(_)) => return Err(lost.into()),
+        };
+        // If the server refuses the further queries, the first rows are the sample.
+        if rows.len() >= SAMPLE_ROWS_MAX as usize
+            && let Err(lost @ MysqlQueryError::Lost(_)) =
+                self.extend_sample((catalog, relation), &table, &mut rows).await
+        {
+            return Err(lost.into());
+        }
+        Ok((SampleOutcome::Rows, rows))
+    }
+
+    async fn close(self) {
+        self.connection.close().await;
+    }
+}

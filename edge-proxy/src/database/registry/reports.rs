@@ -1,0 +1,49 @@
+//! Reports the classifications that an edge detects to the control plane.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use writ_model::DatabaseName;
+use writ_model::config::ColumnClassification;
+
+use super::ReportPort;
+use crate::database::DatabaseView;
+
+/// Delay before a failed classification report is retried.
+const REPORT_RETRY_DELAY: Duration = Duration::from_secs(2);
+/// Timeout of a classification report.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Reports detected classifications whenever they change. Views in which some tables are not yet
+/// classified are skipped.
+pub(super) async fn report_classification_changes(
+    database: DatabaseName,
+    mut views: watch::Receiver<Option<Arc<DatabaseView>>>,
+    report: ReportPort,
+) {
+    let mut reported: Option<Arc<Vec<ColumnClassification>>> = None;
+    loop {
+        let view = views.borrow_and_update().clone().filter(|view| view.is_classified);
+        let findings = view.map(|view| Arc::clone(&view.findings));
+        if let Some(findings) = findings.filter(|f| reported.as_ref() != Some(f)) {
+            let answer = report(database.clone(), findings.to_vec());
+            let answer = tokio::time::timeout(REPORT_TIMEOUT, answer).await;
+            match answer.unwrap_or_else(|_| Err("the control plane did not answer in time".into()))
+            {
+                Ok(()) => reported = Some(findings),
+                Err(reason) => {
+                    tracing::warn!(%database, %reason, "the classification could not be reported yet");
+                    tokio::select! {
+                        () = tokio::time::sleep(REPORT_RETRY_DELAY) => {}
+                        changed = views.changed() => if changed.is_err() { return },
+                    }
+                    continue;
+                }
+            }
+        }
+        if views.changed().await.is_err() {
+            return;
+        }
+    }
+}

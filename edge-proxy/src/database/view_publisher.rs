@@ -1,0 +1,82 @@
+//! Combines a catalog with the findings of its samples, and publishes the result as a view.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use writ_classify::propagate_tags;
+use writ_model::Catalog;
+
+use super::sampler_task::TableSamplerHandle;
+use super::{DatabaseView, EngineView};
+
+/// The maximum time that a new catalog waits for its new tables to be sampled. The session that
+/// created them is waiting, and others may be too.
+const SAMPLING_WAIT_MAX: Duration = Duration::from_millis(500);
+
+/// The maximum sampling wait for the first catalog, without which no statement can be decided. It
+/// is shorter than the time that sessions wait for that catalog.
+const FIRST_SAMPLING_WAIT_MAX: Duration = Duration::from_secs(4);
+
+/// The sampler of one database, and the sender of its views.
+pub(super) struct ViewPublisher {
+    pub(super) sampler: TableSamplerHandle,
+    /// The findings' change counter at the time of the published view.
+    findings_revision: u64,
+    views: watch::Sender<Option<Arc<DatabaseView>>>,
+}
+
+impl ViewPublisher {
+    pub(super) fn new(
+        sampler: TableSamplerHandle,
+        views: watch::Sender<Option<Arc<DatabaseView>>>,
+    ) -> Self {
+        Self { sampler, findings_revision: 0, views }
+    }
+
+    /// Returns the published view.
+    pub(super) fn latest(&self) -> Option<Arc<DatabaseView>> {
+        self.views.borrow().clone()
+    }
+
+    /// Has the tables of a new catalog sampled, and waits briefly for the result.
+    pub(super) async fn sample_new_catalog(&mut self, catalog: &Arc<Catalog>) {
+        let wait =
+            if self.latest().is_some() { SAMPLING_WAIT_MAX } else { FIRST_SAMPLING_WAIT_MAX };
+        self.sampler.sample_catalog(catalog, wait).await;
+    }
+
+    /// Publishes a view of `catalog` with the current findings. Returns the previous view if
+    /// nothing has changed. `engine` must be the same for the same catalog.
+    pub(super) fn publish(
+        &mut self,
+        catalog: Arc<Catalog>,
+        engine: impl FnOnce() -> EngineView,
+    ) -> Arc<DatabaseView> {
+        let (known, revision) = (self.latest(), self.sampler.revision());
+        let same = known.clone().filter(|view| Arc::ptr_eq(&view.catalog, &catalog));
+        if let Some(view) = same.clone().filter(|_| revision == self.findings_revision) {
+            return view;
+        }
+        self.findings_revision = revision;
+        let (mut findings, is_classified) = self.sampler.findings_for(&catalog);
+        propagate_tags(&mut findings, &catalog);
+        // Unchanged findings must not create a new view, which would invalidate results cached for
+        // the old one.
+        if let Some(view) =
+            same.filter(|it| *it.findings == findings && it.is_classified == is_classified)
+        {
+            return view;
+        }
+        let version = known.map_or(0, |view| view.version) + 1;
+        let view = Arc::new(DatabaseView {
+            version,
+            catalog,
+            engine: engine(),
+            findings: Arc::new(findings),
+            is_classified,
+        });
+        self.views.send_replace(Some(Arc::clone(&view)));
+        view
+    }
+}

@@ -1,0 +1,161 @@
+//! Logs in to a MySQL or MariaDB server, with the method that it requests.
+
+use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
+use writ_edge_mysql::wire::error::ErrorPacket;
+use writ_edge_mysql::wire::handshake::{
+    AuthChallenge, CACHING_SHA2_PASSWORD, FAST_AUTHENTICATION, FULL_AUTHENTICATION, Greeting,
+    LoginRequest, TLS_REQUEST_BYTES, caching_sha2_response, capability,
+};
+use writ_edge_mysql::wire::reply::{ReplyPart, ReplyReader};
+use writ_model::Secret;
+use writ_model::config::{CredentialRef, Database, UpstreamTls};
+
+use super::MysqlConnection;
+use super::packets::PacketStream;
+use crate::upstream::credential::{ConnectTarget, UsedCredentials};
+use crate::upstream::error::{ConnectError, ServerError};
+use crate::upstream::{UpstreamStream, format_host_port, stream, tls};
+
+const NATIVE_PASSWORD: &str = "mysql_native_password";
+/// The method of cloud logins, whose password is a token.
+const CLEAR_PASSWORD: &str = "mysql_clear_password";
+/// The most packets that a server may send after the login request.
+const LOGIN_PACKETS_MAX: usize = 4;
+/// The errors for a wrong user or password.
+const ACCESS_DENIED_ERRORS: [u16; 2] = [1045, 1698];
+
+#[expect(clippy::needless_pass_by_value, reason = "passed to `map_err`")]
+fn io_error(error: std::io::Error) -> ConnectError {
+    ConnectError::MysqlProtocol(error.to_string())
+}
+
+fn refused_error(database: &Database, reason: String, is_rejected: bool) -> ConnectError {
+    ConnectError::AuthenticationRefused {
+        address: format_host_port(database),
+        role: database.username.clone(),
+        reason,
+        is_rejected,
+    }
+}
+
+/// Returns the error for a packet that the login cannot continue with.
+fn unexpected_packet_error(database: &Database, payload: &[u8]) -> ConnectError {
+    match ErrorPacket::parse(payload) {
+        Some(error) if ACCESS_DENIED_ERRORS.contains(&error.number) => {
+            refused_error(database, format!("{error}; check the account's password and host"), true)
+        }
+        Some(error) => ConnectError::Server(ServerError {
+            message: error.to_string(),
+            sqlstate: error.sqlstate,
+        }),
+        None => ConnectError::MysqlProtocol("the server sent an unexpected packet".to_owned()),
+    }
+}
+
+fn native_password_response(password: &[u8], nonce: &[u8]) -> Vec<u8> {
+    let sha1 = |bytes: &[u8]| digest(&SHA1_FOR_LEGACY_USE_ONLY, bytes).as_ref().to_vec();
+    let hash = sha1(password);
+    let pad = sha1(&[nonce, &sha1(&hash)].concat());
+    hash.iter().zip(pad).map(|(byte, pad)| byte ^ pad).collect()
+}
+
+/// Returns the first response of an authentication method.
+fn respond(
+    database: &Database,
+    challenge: &AuthChallenge,
+    password: &Secret<String>,
+) -> Result<Vec<u8>, ConnectError> {
+    let password = password.expose().as_bytes();
+    let is_verified = matches!(database.tls, UpstreamTls::VerifyCa | UpstreamTls::VerifyFull);
+    let reason = match challenge.method.as_str() {
+        NATIVE_PASSWORD | CACHING_SHA2_PASSWORD if password.is_empty() => return Ok(Vec::new()),
+        NATIVE_PASSWORD => return Ok(native_password_response(password, &challenge.nonce)),
+        CACHING_SHA2_PASSWORD => return Ok(caching_sha2_response(password, &challenge.nonce)),
+        CLEAR_PASSWORD if is_verified => return Ok([password, b"\0"].concat()),
+        CLEAR_PASSWORD => "the server requests a cleartext password, but its identity is not verified; set --tls verify-full for the database".to_owned(),
+        other => format!("the account uses the authentication method {other}; change it to {CACHING_SHA2_PASSWORD} or {NATIVE_PASSWORD}"),
+    };
+    Err(refused_error(database, reason, false))
+}
+
+/// Connects to one server, and sends `request` with the credential of `target`.
+pub(super) async fn log_in(
+    target: ConnectTarget<'_>,
+    mut request: LoginRequest,
+    used: &mut UsedCredentials,
+) -> Result<MysqlConnection, ConnectError> {
+    let database = target.database;
+    request.user =
+        used.prepare_login_attempt(target).await?.unwrap_or_else(|| database.username.clone());
+    let mut plain = PacketStream::new(stream::connect_tcp(database).await?, 0);
+    let payload = plain.read_login_packet().await.map_err(io_error)?;
+    let greeting =
+        Greeting::parse(&payload).ok_or_else(|| unexpected_packet_error(database, &payload))?;
+    let password = match database.credential {
+        CredentialRef::None => Secret::new(String::new()),
+        _ => used.password(target).await?,
+    };
+    // The server asks again if the account has another method.
+    let method = if greeting.challenge.method == CACHING_SHA2_PASSWORD {
+        CACHING_SHA2_PASSWORD
+    } else {
+        NATIVE_PASSWORD
+    };
+    request.method = method.to_owned();
+    request.response = respond(
+        database,
+        &AuthChallenge { method: method.to_owned(), ..greeting.challenge.clone() },
+        &password,
+    )?;
+    request.capabilities = request.capabilities & capability::FORWARDED | capability::MYSQL;
+    let mut packets = if database.tls == UpstreamTls::Disable {
+        PacketStream::new(UpstreamStream::Plain(plain.stream), plain.sequence)
+    } else {
+        if greeting.capabilities & capability::SSL == 0 {
+            let reason = "the server does not support TLS; give it a certificate, or set the database's tls to disable if the network is private";
+            return Err(ConnectError::Tls {
+                address: format_host_port(database),
+                reason: reason.to_owned(),
+            });
+        }
+        request.capabilities |= capability::SSL;
+        plain
+            .write(request.encode().get(..TLS_REQUEST_BYTES).unwrap_or_default())
+            .await
+            .map_err(io_error)?;
+        let tls = tls::handshake(target, plain.stream, Some(used)).await?;
+        PacketStream::new(UpstreamStream::Tls(Box::new(tls)), plain.sequence)
+    };
+    packets.write(&request.encode()).await.map_err(io_error)?;
+    let status = authenticate(&mut packets, database, &password).await?;
+    Ok(MysqlConnection { packets, greeting, status, warning_count: 0 })
+}
+
+/// Answers the server until it accepts the login. Returns its status flags.
+async fn authenticate(
+    packets: &mut PacketStream<UpstreamStream>,
+    database: &Database,
+    password: &Secret<String>,
+) -> Result<u16, ConnectError> {
+    for _ in 0..LOGIN_PACKETS_MAX {
+        let payload = packets.read_login_packet().await.map_err(io_error)?;
+        let response = if let Some(challenge) = AuthChallenge::parse_switch(&payload) {
+            respond(database, &challenge, password)?
+        } else if payload == FAST_AUTHENTICATION {
+            continue;
+        } else if payload == FULL_AUTHENTICATION && packets.stream.is_tls() {
+            [password.expose().as_bytes(), b"\0"].concat()
+        } else if payload == FULL_AUTHENTICATION {
+            let reason = format!(
+                "{CACHING_SHA2_PASSWORD} needs TLS; set --tls verify-full or --tls require for the database"
+            );
+            return Err(refused_error(database, reason, false));
+        } else if let Some(ReplyPart::End { status, .. }) = ReplyReader::Result.advance(&payload) {
+            return Ok(status);
+        } else {
+            return Err(unexpected_packet_error(database, &payload));
+        };
+        packets.write(&response).await.map_err(io_error)?;
+    }
+    Err(ConnectError::MysqlProtocol("the server sent too many packets during login".to_owned()))
+}

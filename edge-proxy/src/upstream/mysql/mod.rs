@@ -1,0 +1,150 @@
+//! Connections to MySQL and MariaDB servers, and the edge's own queries on them.
+
+mod login;
+pub(crate) mod packets;
+
+use std::io;
+use std::time::Duration;
+
+use tokio::io::AsyncWriteExt;
+use writ_edge_mysql::wire::command;
+use writ_edge_mysql::wire::error::ErrorPacket;
+use writ_edge_mysql::wire::handshake::{Greeting, LoginRequest, UTF8MB4_COLLATION};
+use writ_edge_mysql::wire::packet::FieldReader;
+use writ_edge_mysql::wire::reply::{ReplyPart, ReplyReader, parse_text_row};
+use writ_mysql::catalog::TextRow;
+
+use self::packets::PacketStream;
+use super::credential::{ConnectTarget, UsedCredentials};
+use super::error::ConnectError;
+use super::{ConnectLimits, UpstreamStream, with_connect_timeout};
+
+/// The most bytes of a result of the edge's own.
+const RESULT_BYTES_MAX: usize = 256 * 1024 * 1024;
+/// The timeout of the edge's own queries, in case the server's timeout does not fire.
+const QUERY_WAIT_MAX: Duration = Duration::from_secs(30);
+
+/// An error from one of the edge's own queries.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum MysqlQueryError {
+    /// The server refused the query.
+    #[error("{0}")]
+    Server(ErrorPacket),
+    /// The connection must not be reused.
+    #[error("the connection is lost: {0}")]
+    Lost(#[from] io::Error),
+}
+
+/// An authenticated connection that waits for a command.
+pub(crate) struct MysqlConnection {
+    pub(crate) packets: PacketStream<UpstreamStream>,
+    pub(crate) greeting: Greeting,
+    /// The status flags of the last reply.
+    pub(crate) status: u16,
+    /// The number of warnings of the last query that returned rows.
+    pub(crate) warning_count: u16,
+}
+
+impl MysqlConnection {
+    /// Connects with the database's credential. The options, the collation, the default database and the attributes
+    /// are those of `request`.
+    pub(crate) async fn open(
+        target: ConnectTarget<'_>,
+        request: &LoginRequest,
+    ) -> Result<Self, ConnectError> {
+        let servers = target.database.servers().map_err(ConnectError::NoServer)?;
+        let [server] = servers.as_slice() else {
+            return Err(ConnectError::NoServer("a MySQL database has one host".to_owned()));
+        };
+        let database = &target.database.with_server(server);
+        let (target, mut used) = (ConnectTarget { database, ..target }, UsedCredentials::default());
+        loop {
+            let attempt = login::log_in(target, request.clone(), &mut used);
+            match with_connect_timeout(database, ConnectLimits::default().connect, attempt).await {
+                Err(error) if used.should_retry(&error, target).await => {}
+                done => return done,
+            }
+        }
+    }
+
+    /// Opens a connection of the edge's own. `database` is its default database, and can be empty.
+    pub(crate) async fn open_internal(
+        target: ConnectTarget<'_>,
+        database: &str,
+    ) -> Result<Self, ConnectError> {
+        let attributes = vec![("program_name".to_owned(), "writ edge".to_owned())];
+        let request = LoginRequest {
+            collation: UTF8MB4_COLLATION,
+            database: database.to_owned(),
+            attributes,
+            ..LoginRequest::default()
+        };
+        Self::open(target, &request).await
+    }
+
+    /// Runs one statement, and returns its rows.
+    pub(crate) async fn query(
+        &mut self,
+        sql: impl AsRef<[u8]>,
+    ) -> Result<Vec<TextRow>, MysqlQueryError> {
+        let answer = tokio::time::timeout(QUERY_WAIT_MAX, self.exchange(sql.as_ref())).await;
+        answer.map_err(io::Error::from)?
+    }
+
+    async fn exchange(&mut self, sql: &[u8]) -> Result<Vec<TextRow>, MysqlQueryError> {
+        let invalid =
+            |reason| MysqlQueryError::Lost(io::Error::new(io::ErrorKind::InvalidData, reason));
+        self.packets.sequence = 0;
+        self.packets.write(&[&[command::QUERY], sql].concat()).await?;
+        let (mut reader, mut rows, mut bytes) = (ReplyReader::Result, Vec::new(), 0);
+        while reader != ReplyReader::Done {
+            let payload = self.packets.read().await?;
+            bytes += payload.len();
+            match reader.advance(&payload).ok_or_else(|| invalid("the reply is invalid"))? {
+                _ if bytes > RESULT_BYTES_MAX => return Err(invalid("the result is too large")),
+                ReplyPart::Row => {
+                    rows.push(parse_text_row(&payload).ok_or_else(|| invalid("a row is invalid"))?)
+                }
+                ReplyPart::End { status, .. } => {
+                    let warnings =
+                        payload.strip_prefix(&[0xfe]).and_then(|it| FieldReader(it).short());
+                    (self.status, self.warning_count) = (status, warnings.unwrap_or(0));
+                }
+                ReplyPart::Error => {
+                    return Err(ErrorPacket::parse(&payload)
+                        .map_or_else(|| invalid("an error is invalid"), MysqlQueryError::Server));
+                }
+                ReplyPart::ColumnCount
+                | ReplyPart::Column
+                | ReplyPart::Metadata
+                | ReplyPart::Prepared { .. } => {}
+            }
+        }
+        Ok(rows)
+    }
+
+    /// Ends the connection with a quit command, because the server counts any other end as aborted.
+    pub(crate) async fn close(mut self) {
+        self.packets.sequence = 0;
+        if self.packets.write(&[command::QUIT]).await.is_ok() {
+            let _ = self.packets.stream.shutdown().await;
+        }
+    }
+}
+
+/// Cancels the statement of the server's connection with this id. An account may always stop its own connections.
+pub(crate) async fn kill_query(
+    target: ConnectTarget<'_>,
+    connection_id: u32,
+) -> Result<(), String> {
+    /// The error for a connection that has ended.
+    const UNKNOWN_THREAD: u16 = 1094;
+    let mut connection =
+        MysqlConnection::open_internal(target, "").await.map_err(|it| it.to_string())?;
+    let answer = connection.query(format!("KILL QUERY {connection_id}")).await;
+    connection.close().await;
+    match answer {
+        Err(MysqlQueryError::Server(error)) if error.number == UNKNOWN_THREAD => Ok(()),
+        answer => answer.map(drop).map_err(|it| it.to_string()),
+    }
+}
