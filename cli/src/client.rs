@@ -172,6 +172,28 @@ pub(crate) async fn find_database(
     Ok(database_reference::resolve(reference, all, |it| (&it.environment, &it.name))?)
 }
 
+/// Returns the engine of a database. It fails for one that only a later version knows.
+pub(crate) fn engine_of(database: &v1::Database) -> Result<writ_model::config::DatabaseEngine> {
+    writ_proto::convert::parse_engine(&database.engine)
+        .map_err(|error| Failure::other(format!("{}: {error}; upgrade writ", database.name)))
+}
+
+/// Returns true if a connected edge accepts the clients of a database.
+pub(crate) async fn has_edge_port(
+    admin: &mut AdminClient,
+    environment: &str,
+    name: &str,
+) -> Result<bool> {
+    let request =
+        v1::FindEdgesRequest { database: database_reference::qualified_name(environment, name) };
+    Ok(!admin.find_edges(request).await?.into_inner().addresses.is_empty())
+}
+
+/// Returns the way to give a MySQL database a port on an edge.
+pub(crate) fn mysql_port_hint(name: &str) -> String {
+    format!("Add `mysql_listen = [\"{name}=0.0.0.0:3306\"]` to edge.toml, and restart the edge.")
+}
+
 /// Submits one command. See [`submit_with_approval`] for a command that needs a second administrator.
 pub(crate) async fn submit(
     admin: &mut AdminClient,

@@ -27,6 +27,12 @@ pub(crate) struct Failure {
 }
 
 impl Failure {
+    /// Returns the failure for an error on an open connection.
+    #[expect(clippy::needless_pass_by_value, reason = "passed to `map_err`")]
+    pub(crate) fn connection_lost(error: std::io::Error) -> Self {
+        Self::other(format!("the connection was lost: {error}"))
+    }
+
     /// Creates a failure for something that was refused, not found or unreachable. Exit code 1.
     pub(crate) fn other(message: impl Into<String>) -> Self {
         Self { code: 1, message: message.into() }

@@ -21,6 +21,7 @@ mod federated_login;
 mod known_nodes;
 mod logging;
 mod login_key;
+mod mysql_packets;
 mod output;
 mod pg_client;
 mod planes;

@@ -94,7 +94,7 @@ pub(crate) fn percent_encode(text: &str) -> String {
     text.bytes().map(byte).collect()
 }
 
-fn percent_decode(text: &str) -> Option<String> {
+pub(crate) fn percent_decode(text: &str) -> Option<String> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.bytes();
     while let Some(byte) = rest.next() {

@@ -75,6 +75,8 @@ struct ClientCertificateSpec {
 #[serde(deny_unknown_fields)]
 pub(super) struct DatabaseSpec {
     pub(super) owner: String,
+    #[serde(default)]
+    engine: writ_model::config::DatabaseEngine,
     host: String,
     port: Option<u16>,
     dbname: Option<String>,
@@ -311,7 +313,8 @@ impl DatabaseSpec {
             environment: environment.to_owned(),
             owner: self.owner.clone(),
             host: self.host.clone(),
-            port: self.port.unwrap_or(5432),
+            engine: self.engine,
+            port: self.port,
             target_session_attrs: parse_optional(
                 "target_session_attrs",
                 self.target_session_attrs.as_ref(),

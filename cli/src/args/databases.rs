@@ -100,19 +100,22 @@ pub(crate) struct AddDatabase {
     /// Group that owns the database
     #[arg(long, value_name = "GROUP")]
     pub(crate) owner: String,
-    /// PostgreSQL server as HOST[:PORT]; several, separated by commas, are tried in order
+    /// Kind of server: postgresql, or mysql for MySQL and MariaDB
+    #[arg(long, default_value = "postgresql")]
+    pub(crate) engine: writ_model::config::DatabaseEngine,
+    /// Server as HOST[:PORT]; several PostgreSQL servers, separated by commas, are tried in order
     #[arg(long)]
     pub(crate) host: String,
-    /// Port for hosts that do not specify one
-    #[arg(long, default_value_t = 5432)]
-    pub(crate) port: u16,
+    /// Port for hosts that do not specify one [default: 5432, or 3306 for mysql]
+    #[arg(long)]
+    pub(crate) port: Option<u16>,
     /// Kind of server to choose: any, read-write, read-only, primary, standby or prefer-standby
     #[arg(long, value_name = "KIND", default_value_t)]
     pub(crate) target_session_attrs: SessionAttrs,
-    /// Database name on the PostgreSQL server [default: NAME]
+    /// Database name on the server [default: NAME]
     #[arg(long)]
     pub(crate) dbname: Option<String>,
-    /// PostgreSQL role that the edge logs in as
+    /// Role or account that the edge logs in as
     #[arg(long)]
     pub(crate) username: String,
     /// File on the edge's machine that contains the password

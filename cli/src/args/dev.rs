@@ -19,10 +19,10 @@ pub(crate) struct DevArgs {
 pub(crate) struct DevStartArgs {
     #[command(flatten)]
     pub(crate) dir: DataDir,
-    /// First of ten consecutive ports [default: same as the last run, or 7400]
+    /// First of ten consecutive ports, or twelve with MySQL [default: same as the last run, or 7400]
     #[arg(long, value_name = "N")]
     pub(crate) port_base: Option<u16>,
-    /// Use this PostgreSQL database instead of the sample database
+    /// Use this database (postgresql://… or mysql://…) instead of the sample database
     #[arg(long, value_name = "URL")]
     pub(crate) database_url: Option<String>,
     /// Create the sample database on this server, given a superuser's URL, instead of a private one
@@ -39,6 +39,9 @@ pub(crate) struct DevStartArgs {
     /// Also run a local identity provider with sample users (needs Node.js and npm)
     #[arg(long)]
     pub(crate) oidc: bool,
+    /// Also run a private MariaDB with the sample shop, as the database shop-mysql
+    #[arg(long, conflicts_with = "database_url")]
+    pub(crate) mysql: bool,
     /// Also generate sample traffic and approval requests, so that the console has something to show
     #[arg(long, conflicts_with = "database_url")]
     pub(crate) demo: bool,

@@ -142,7 +142,7 @@ pub(crate) enum Command {
         #[arg(long, value_name = "NAME")]
         database: Option<String>,
     },
-    /// Connect to a database with psql, or open a local port for other tools
+    /// Connect to a database with psql or mysql, or open a local port for other tools
     Connect(ConnectArgs),
     /// Open the web console in a browser, signed in as you
     Console {
@@ -332,18 +332,21 @@ pub(crate) struct ConnectArgs {
     /// Address of an edge that serves the database [default: ask the control plane]
     #[arg(long, env = "WRIT_EDGE", value_name = "HOST:PORT")]
     pub(crate) edge: Option<String>,
-    /// Accept connections on this local port instead of running psql
+    /// Engine of the database, if you have only a token for an edge: postgresql or mysql
+    #[arg(long, default_value = "postgresql", hide_default_value = true, requires = "edge")]
+    pub(crate) engine: writ_model::config::DatabaseEngine,
+    /// Accept connections on this local port instead of running a client
     ///
     /// Tools connect to 127.0.0.1 with a local password that does not change. Writ logs them in
     /// with your current token.
-    #[arg(long, value_name = "PORT", conflicts_with = "psql")]
+    #[arg(long, value_name = "PORT", conflicts_with = "client_arguments")]
     pub(crate) listen: Option<u16>,
     /// Let other users of this machine connect to the local port, if they have its password
     #[arg(long, requires = "listen")]
     pub(crate) any_local_user: bool,
-    /// Arguments to pass to psql, after `--`
-    #[arg(last = true)]
-    pub(crate) psql: Vec<String>,
+    /// Arguments to pass to psql, mariadb or mysql, after `--`
+    #[arg(last = true, value_name = "ARGUMENT")]
+    pub(crate) client_arguments: Vec<String>,
 }
 
 /// Parses a duration such as `500ms`, `90s`, `30m`, `8h` or `1d` into milliseconds.

@@ -239,6 +239,9 @@ pub(crate) async fn connect_to_edge(
 ) -> Result<tokio_postgres::Client> {
     let (host, port) = split_edge_address(edge)?;
     let password = crate::token_exchange::for_database(settings, database).await?;
+    if password.engine.is_some_and(|it| !it.is_postgresql()) {
+        return Err(postgres_only_error(database));
+    }
     let target = crate::pg_client::PgTarget {
         host: host.to_owned(),
         port,
@@ -248,6 +251,13 @@ pub(crate) async fn connect_to_edge(
         ca: Some(settings.ca_path()?.into()),
     };
     crate::pg_client::connect(&target, writ_node::peer::PeerRole::Edge).await
+}
+
+/// Returns the error for a command that was given a MySQL database.
+pub(super) fn postgres_only_error(database: &str) -> Failure {
+    Failure::usage(format!(
+        "{database} is a MySQL database, and this command supports only PostgreSQL so far"
+    ))
 }
 
 /// Splits an edge's address into host and port.

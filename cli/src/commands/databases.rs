@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use writ_model::config::BEHIND_POOLER_REASON;
-use writ_model::config::CredentialRef;
+use writ_model::config::{BEHIND_POOLER_REASON, CredentialRef, DatabaseEngine};
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
@@ -92,7 +91,7 @@ pub(crate) async fn run(
 }
 
 async fn add_database(settings: &ClientSettings, add: AddDatabase) -> Result<CommandOutcome> {
-    let (name, environment) = (add.name.clone(), add.environment.clone());
+    let (name, environment, engine) = (add.name.clone(), add.environment.clone(), add.engine);
     let command =
         Command::AddDatabase(v1::AddDatabase { database: Some(database_from_args(add)?) });
     let mut admin = client::connect(settings).await?;
@@ -110,6 +109,14 @@ async fn add_database(settings: &ClientSettings, add: AddDatabase) -> Result<Com
     });
     let text = format!("{name} is added (epoch {}); {}", reply.epoch, reach.describe(&environment));
     print_result(settings.format, &text, &value);
+    if engine == DatabaseEngine::Mysql
+        && !client::has_edge_port(&mut admin, &environment, &name).await?
+    {
+        crate::output::print_note(&format!(
+            "note: no edge has a port for {name} yet. {}",
+            client::mysql_port_hint(&name)
+        ));
+    }
     if let Some(other) = find_entry_with_same_target(&mut admin, &environment, &name).await? {
         crate::output::print_note(&format!(
             "note: {name} is the same database as {other}. Classification overrides and policies for {other} do not apply to {name}"
@@ -251,6 +258,7 @@ async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
     let columns = [
         ("DATABASE", "name"),
         ("ENVIRONMENT", "environment"),
+        ("ENGINE", "engine"),
         ("OWNER", "owner"),
         ("AT", "at"),
         ("ROLE", "username"),
@@ -266,6 +274,7 @@ async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
 }
 
 fn database_row(database: v1::Database) -> Value {
+    let engine = client::engine_of(&database).map_or("unknown", DatabaseEngine::as_str);
     let tls = match database.tls() {
         v1::UpstreamTls::Disable => "disable",
         v1::UpstreamTls::Require => "require",
@@ -292,10 +301,11 @@ fn database_row(database: v1::Database) -> Value {
         roles,
         restricted,
         writer,
+        engine: _,
     } = database;
     let pooling = if pool_connections_max == 0 { "session" } else { "transaction" };
     json!({
-        "name": name, "environment": environment, "owner": owner, "tags": tags, "host": host,
+        "name": name, "environment": environment, "engine": engine, "owner": owner, "tags": tags, "host": host,
         "port": port, "dbname": dbname, "username": username, "tls": tls,
         "pooling": pooling, "pool_connections_max": pool_connections_max,
         "target_session_attrs": target_session_attrs, "label": label, "roles": roles,
@@ -389,7 +399,8 @@ pub(crate) fn database_from_args(add: AddDatabase) -> Result<v1::Database> {
             .chain(add.files.tls_ca_file.map(|it| (writ_model::config::CA_FILE_TAG.to_owned(), it)))
             .collect(),
         host: add.host,
-        port: add.port.into(),
+        engine: add.engine.as_str().to_owned(),
+        port: add.port.unwrap_or(add.engine.default_port()).into(),
         username: add.username,
         credential: Some(credential_ref_from_options(
             add.password_file,

@@ -19,6 +19,8 @@ use crate::settings::write_private;
 
 /// The environment of `writ dev`. The default guardrails are strictest in `prod`.
 pub(super) const ENVIRONMENT: &str = "prod";
+/// The group that owns its databases.
+const OWNER: &str = "dba";
 /// Lifetime of a join token, in milliseconds.
 const JOIN_TOKEN_LIFETIME_MS: u64 = 10 * 60 * 1_000;
 /// An SSLRequest: its length, and the request code.
@@ -58,14 +60,25 @@ pub(super) const fn sample_principal(
     SamplePrincipal { role, id, display_name, groups, on_behalf_of }
 }
 
-/// Registers whatever is missing, and returns the database's name.
+/// Registers whatever is missing, and returns the PostgreSQL database's name if there is one.
 pub(super) async fn run(
     admin: &mut AdminClient,
     dir: &Path,
     choices: &DevSettings,
-) -> Result<String> {
-    let database = build_database_entry(dir, choices).await?;
-    let name = database.name.clone();
+) -> Result<Option<String>> {
+    let mut databases = Vec::new();
+    if choices.has_postgres() {
+        databases.push(build_database_entry(dir, choices).await?);
+    }
+    let name = databases.first().map(|it| it.name.clone());
+    if let Some(found) = super::mysql::find_database(dir, choices)? {
+        let entry = super::mysql::build_entry(dir, found).await?;
+        databases.push(v1::Database {
+            environment: ENVIRONMENT.to_owned(),
+            owner: OWNER.to_owned(),
+            ..entry
+        });
+    }
     let known = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
     if known.iter().all(|d| d.environment != ENVIRONMENT) {
         submit_ignoring_conflict(admin, default_environment_command(ENVIRONMENT)).await?;
@@ -76,11 +89,21 @@ pub(super) async fn run(
             submit(admin, add_principal_command(sample)).await?;
         }
     }
+    for database in databases {
+        let known =
+            known.iter().find(|it| it.name == database.name && it.environment == ENVIRONMENT);
+        add_or_update_database(dir, known.cloned(), database).await?;
+    }
+    Ok(name)
+}
+
+async fn add_or_update_database(
+    dir: &Path,
+    known: Option<v1::Database>,
+    database: v1::Database,
+) -> Result<()> {
     // A different --port-base changes the database's address.
-    let wanted = match known
-        .into_iter()
-        .find(|known| known.name == name && known.environment == ENVIRONMENT)
-    {
+    let wanted = match known {
         Some(known) if (&known.host, known.port) == (&database.host, database.port) => {
             // A directory created by an older version lacks one role or both.
             let lacks =
@@ -106,7 +129,7 @@ pub(super) async fn run(
         super::sample_logins::call_and_approve(dir, async |admin| admin.submit(add.clone()).await)
             .await?;
     }
-    Ok(name)
+    Ok(())
 }
 
 /// Submits a command that an interrupted run may have submitted already, and ignores the resulting
@@ -175,7 +198,8 @@ async fn build_database_entry(dir: &Path, choices: &DevSettings) -> Result<v1::D
     Ok(v1::Database {
         name: target.dbname.clone(),
         environment: ENVIRONMENT.to_owned(),
-        owner: "dba".to_owned(),
+        engine: String::new(),
+        owner: OWNER.to_owned(),
         tags: target
             .ca
             .iter()

@@ -5,8 +5,9 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+use super::mariadb::PrivateMariadb;
 use super::postgres::PrivatePostgres;
-use super::state_files::{RunFile, load_settings};
+use super::state_files::{DevSettings, RunFile, load_settings};
 use super::{env, print_progress, process, state_files};
 use crate::args::Plane;
 use crate::failure::{CommandOutcome, Failure, Result, file_error};
@@ -126,6 +127,12 @@ pub(super) fn early_exit_error(what: &str, log: &Path) -> Failure {
     Failure::other(format!("{what} ended: {}; its log is {}", last.trim(), log.display()))
 }
 
+/// Stops the private database servers that are running.
+pub(super) fn stop_database_servers(dir: &Path, settings: &DevSettings) -> Result<()> {
+    PrivateMariadb { dir, settings }.stop();
+    PrivatePostgres::new(dir, settings).stop()
+}
+
 /// Runs `writ dev stop`.
 pub(super) fn stop(dir: &Path) -> Result<CommandOutcome> {
     let choices = load_settings(dir)?;
@@ -135,7 +142,7 @@ pub(super) fn stop(dir: &Path) -> Result<CommandOutcome> {
     for pid in &running {
         process::terminate(*pid, dir);
     }
-    PrivatePostgres::new(dir, &choices).stop()?;
+    stop_database_servers(dir, &choices)?;
     let _ = std::fs::remove_file(dir.join("dev.env"));
     let _ = std::fs::remove_file(dir.join("run.toml"));
     match running.is_empty() {

@@ -6,6 +6,8 @@ mod demo;
 mod env;
 mod guide;
 mod launch;
+mod mariadb;
+mod mysql;
 mod oidc;
 mod postgres;
 mod process;
@@ -13,6 +15,7 @@ mod ready;
 mod sample_logins;
 mod start;
 mod state_files;
+mod targets;
 
 use std::path::{Path, PathBuf};
 

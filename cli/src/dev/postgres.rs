@@ -111,7 +111,21 @@ fn find_bin_dir() -> Result<PathBuf> {
 }
 
 fn postgres_command(name: &str) -> Result<Command> {
-    let mut command = Command::new(find_bin_dir()?.join(name));
+    unprivileged_command(&find_bin_dir()?.join(name))
+}
+
+/// Creates a directory that only the user of the database servers can read.
+pub(super) fn create_server_directory(dir: &Path) -> Result<()> {
+    let account = postgres_os_account()?;
+    let made = std::fs::create_dir_all(dir)
+        .and_then(|()| chown(dir, account.map(|it| it.uid), account.map(|it| it.gid)));
+    made.and_then(|()| std::fs::set_permissions(dir, Permissions::from_mode(0o700)))
+        .map_err(|error| file_error(dir, error))
+}
+
+/// Returns a command that runs a database server's program, and not as root.
+pub(super) fn unprivileged_command(program: &Path) -> Result<Command> {
+    let mut command = Command::new(program);
     command.stdin(Stdio::null()).current_dir("/").env("LC_ALL", "C.UTF-8");
     if let Some(account) = postgres_os_account()? {
         command.uid(account.uid).gid(account.gid);
@@ -119,7 +133,7 @@ fn postgres_command(name: &str) -> Result<Command> {
     Ok(command)
 }
 
-fn run_checked_command(mut command: Command, what: &str) -> Result<()> {
+pub(super) fn run_checked_command(mut command: Command, what: &str) -> Result<()> {
     let output = command.output().map_err(|error| Failure::other(format!("{what}: {error}")))?;
     if output.status.success() {
         return Ok(());
@@ -230,19 +244,17 @@ impl<'a> PrivatePostgres<'a> {
         let home = &self.settings.postgres_dir;
         let fresh = home.join("new");
         let _ = std::fs::remove_dir_all(&fresh);
-        std::fs::create_dir_all(&fresh).map_err(|error| file_error(&fresh, error))?;
+        create_server_directory(&fresh)?;
         let password = home.join("initial.password");
         let text =
             read_or_create_secret(&self.dir.join(SECRETS_DIRECTORY).join("postgres.password"))?;
         crate::settings::write_private(&password, &text)?;
-        for path in [home, &fresh, &password] {
+        for path in [home, &password] {
             if let Some(account) = postgres_os_account()? {
                 chown(path, Some(account.uid), Some(account.gid))
                     .map_err(|error| file_error(path, error))?;
             }
         }
-        std::fs::set_permissions(&fresh, Permissions::from_mode(0o700))
-            .map_err(|e| file_error(&fresh, e))?;
         let mut initdb = postgres_command("initdb")?;
         initdb
             .arg("--pgdata")

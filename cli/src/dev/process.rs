@@ -56,11 +56,16 @@ fn has_dir_open(pid: u32, dir: &Path) -> bool {
 /// Sends SIGTERM to `pid`, and SIGKILL if it has not exited within [`EXIT_TIMEOUT`]. Does nothing if
 /// the process does not belong to `dir`.
 pub(super) fn terminate(pid: u32, dir: &Path) {
+    terminate_while(pid, || is_writ_process_for_dir(pid, dir));
+}
+
+/// Like [`terminate`], for a process that `is_running` recognizes.
+pub(super) fn terminate_while(pid: u32, is_running: impl Fn() -> bool) {
     let id = i32::try_from(pid).ok().and_then(Pid::from_raw);
-    let Some(id) = id.filter(|_| is_writ_process_for_dir(pid, dir)) else { return };
+    let Some(id) = id.filter(|_| is_running()) else { return };
     let _ = kill_process(id, Signal::TERM);
     let deadline = Instant::now() + EXIT_TIMEOUT;
-    while is_writ_process_for_dir(pid, dir) {
+    while is_running() {
         if Instant::now() >= deadline {
             let _ = kill_process(id, Signal::KILL);
             return;

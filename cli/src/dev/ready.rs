@@ -76,6 +76,25 @@ pub(super) async fn check_columns_classified(
     }
 }
 
+/// Succeeds if the edge has read the database's catalog. Otherwise the error is the edge's.
+pub(super) async fn check_database_reached(mut admin: AdminClient, database: &str) -> Result<()> {
+    let nodes = admin.list_edges(v1::Empty {}).await?.into_inner().edges;
+    if let Some(error) = nodes.iter().find_map(|it| it.database_errors.get(database)) {
+        return Err(Failure::other(error));
+    }
+    let has_reached = |it: &v1::EdgeStatus| {
+        it.kind() == v1::NodeKind::Edge
+            && it.connected
+            && it.served_epoch > 0
+            && it.unreachable_databases.is_empty()
+    };
+    nodes
+        .iter()
+        .any(has_reached)
+        .then_some(())
+        .ok_or_else(|| Failure::other("it has not read the database yet"))
+}
+
 /// Returns true if the database behind the edge `target` has a table with a column. The edge reports no
 /// classification for any other database.
 pub(super) async fn has_tables(target: &PgTarget) -> Result<bool> {

@@ -1,19 +1,20 @@
 //! Starts the components of `writ dev` in order, writes `dev.env`, and prints a short guide.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, Command};
 
 use writ_node::peer::PeerRole;
 use writ_proto::v1;
 
-use super::bootstrap::{self, ENVIRONMENT, SAMPLE_PRINCIPALS, SamplePrincipal};
-use super::env::{self, EnvFile, pid_variable_name};
+use super::bootstrap::{self, ENVIRONMENT};
 use super::guide::getting_started_text;
 use super::launch::{self, StartedPlanes, config_path};
+use super::mariadb::PrivateMariadb;
+use super::mysql::{self, MysqlTarget};
 use super::postgres::{self, PrivatePostgres, RESTRICTED_ROLE, WRITER_ROLE};
-use super::sample_logins::SampleTokens;
 use super::state_files::{DevSettings, RunFile, SECRETS_DIRECTORY, resolve_settings};
-use super::{demo, oidc, print_progress, process, ready, sample_logins, state_files};
+use super::targets::{HOST, SampleTargets, ca_file, control_plane_url, pg_service_file_path};
+use super::{demo, env, oidc, print_progress, process, ready, sample_logins, state_files};
 use crate::args::{DevStartArgs, Plane};
 use crate::client::AdminClient;
 use crate::commands::harden::RoleState;
@@ -25,13 +26,9 @@ use writ_model::config::LoginKind;
 
 /// The host names and addresses in each plane's certificate.
 const HOST_NAMES: [&str; 2] = ["localhost", "127.0.0.1"];
-/// The host name that clients use, as written to `dev.env`.
-pub(super) const HOST: &str = "localhost";
 /// The names of the nodes.
 const EDGE_NAME: &str = "edge-1";
 const LAKE_NAME: &str = "lake-1";
-/// The name of the lake's only database.
-const LAKE_DATABASE: &str = "lake";
 /// Timeout for a detached start as a whole.
 const DETACHED_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(180);
 
@@ -66,7 +63,7 @@ pub(super) async fn run(args: &DevStartArgs) -> Result<CommandOutcome> {
     if let Err(failure) = up {
         planes.stop(&dir).await;
         stop_provider();
-        let _ = PrivatePostgres::new(&dir, &choices).stop();
+        let _ = launch::stop_database_servers(&dir, &choices);
         return Err(failure);
     }
     print!("{}", getting_started_text(&dir, &choices));
@@ -82,7 +79,7 @@ pub(super) async fn run(args: &DevStartArgs) -> Result<CommandOutcome> {
         .for_each(|pid| process::terminate(pid, &dir));
     planes.stop(&dir).await;
     stop_provider();
-    PrivatePostgres::new(&dir, &choices).stop()?;
+    launch::stop_database_servers(&dir, &choices)?;
     let _ = std::fs::remove_file(dir.join("dev.env"));
     let _ = std::fs::remove_file(dir.join("run.toml"));
     Ok(CommandOutcome::Done)
@@ -91,13 +88,21 @@ pub(super) async fn run(args: &DevStartArgs) -> Result<CommandOutcome> {
 /// Chooses the settings of this run, and checks or installs what they need.
 fn prepare_settings(dir: &Path, args: &DevStartArgs) -> Result<DevSettings> {
     // Refuse a bad URL before the directory is bound to it.
-    args.database_url.as_deref().map(bootstrap::parse_external_url).transpose()?;
+    match args.database_url.as_deref() {
+        Some(url) if state_files::is_mysql_url(url) => drop(MysqlTarget::parse(url)?),
+        Some(url) => drop(bootstrap::parse_external_url(url)?),
+        None => {}
+    }
     let mut choices = resolve_settings(dir, args.port_base, args.database_url.as_deref())?;
     choices.oidc |= args.oidc;
+    choices.mysql |= args.mysql;
     choices.in_container |= args.in_container;
     choices.sample_server = args.sample_server.clone().or(choices.sample_server);
-    if args.demo && choices.database_url.is_some() {
-        return Err(Failure::usage("--demo needs the sample database; use another --data-dir"));
+    if (args.demo || args.mysql) && choices.database_url.is_some() {
+        let option = if args.demo { "--demo" } else { "--mysql" };
+        return Err(Failure::usage(format!(
+            "{option} needs the sample database; use another --data-dir"
+        )));
     }
     choices.check_ports_free()?;
     if choices.oidc {
@@ -145,6 +150,9 @@ async fn start_services(
     if settings.database_url.is_none() {
         PrivatePostgres::new(dir, settings).start().await?;
     }
+    if settings.mysql {
+        PrivateMariadb { dir, settings }.start().await?;
+    }
     let mut admin = start_control_plane(planes, dir, settings).await?;
     print_progress("control plane: adding users, environment and database");
     let database = bootstrap::run(&mut admin, dir, settings).await?;
@@ -165,28 +173,9 @@ async fn start_services(
     )
     .await?;
 
-    let edge = edge_config(dir, settings, join_token_for(&mut admin, dir, Plane::Edge).await?);
-    state_files::write_toml(&config_path(dir, Plane::Edge), &edge)?;
-    planes.start(dir, Plane::Edge).await?;
-    print_progress(&format!("edge: classifying the columns of {database}"));
-    let targets = SampleTargets { dir, settings, database: &database, tokens: &tokens };
-    // The roles of the other sample principals may not exist yet.
-    let (administrator, auditor) = (targets.edge_target("ADMIN")?, targets.lake_target("AUDITOR")?);
-    let has_tables = || ready::has_tables(&administrator);
-    if settings.database_url.is_none()
-        || ready::poll_until("the edge", || planes.check_running(dir), has_tables).await?
-    {
-        let classified = || ready::check_columns_classified(admin.clone(), database.clone());
-        ready::poll_until("the edge", || planes.check_running(dir), classified).await?;
-    }
-    let current = || ready::check_node_has_latest_epoch(admin.clone(), v1::NodeKind::Edge);
-    ready::poll_until("the edge", || planes.check_running(dir), current).await?;
-
-    let edge = || ready::check_accepts_queries(&administrator, PeerRole::Edge);
-    ready::poll_until("the edge", || planes.check_running(dir), edge).await?;
-    if settings.database_url.is_none() {
-        set_up_limited_roles(&PrivatePostgres::new(dir, settings), &administrator).await?;
-    }
+    let targets = SampleTargets { dir, settings, database: database.as_deref(), tokens: &tokens };
+    start_edge(planes, &mut admin, &targets).await?;
+    let auditor = targets.lake_target("AUDITOR")?;
     let lake = || ready::check_accepts_queries(&auditor, PeerRole::Lake);
     ready::poll_until("the lake's SQL", || planes.check_running(dir), lake).await?;
     let demo = args.demo.then(|| demo::spawn(dir)).transpose()?;
@@ -195,6 +184,66 @@ async fn start_services(
     run.save(dir)?;
     env::write_pg_service_file(&pg_service_file_path(dir), &targets.pg_service_entries()?)?;
     targets.build_env_file(run)?.write(dir)
+}
+
+/// Starts the edge, and waits until it serves each database.
+async fn start_edge(
+    planes: &mut StartedPlanes,
+    admin: &mut AdminClient,
+    targets: &SampleTargets<'_>,
+) -> Result<()> {
+    let SampleTargets { dir, settings, database: postgres, .. } = *targets;
+    let (is_sample, mysql) =
+        (settings.database_url.is_none(), mysql::find_database(dir, settings)?.map(|it| it.0));
+    let names: Vec<String> = postgres.map(str::to_owned).into_iter().chain(mysql.clone()).collect();
+    let edge = EdgeFile {
+        mysql_listen: mysql
+            .iter()
+            .map(|name| {
+                format!("{name}={}", settings.client_listen_addr(settings.edge_mysql_addr()))
+            })
+            .collect(),
+        always_watched: if is_sample { names.clone() } else { Vec::new() },
+        ..edge_config(dir, settings, join_token_for(admin, dir, Plane::Edge).await?)
+    };
+    state_files::write_toml(&config_path(dir, Plane::Edge), &edge)?;
+    planes.start(dir, Plane::Edge).await?;
+    print_progress(&format!("edge: classifying the columns of {}", names.join(" and ")));
+    let mut alive = || planes.check_running(dir);
+    if let Some(name) = &mysql {
+        ready::poll_until("the edge", &mut alive, || {
+            ready::check_database_reached(admin.clone(), name)
+        })
+        .await?;
+    }
+    // The roles of the other sample principals may not exist yet.
+    let administrator = targets.edge_target("ADMIN")?;
+    if is_sample
+        || (postgres.is_some()
+            && ready::poll_until("the edge", &mut alive, || ready::has_tables(&administrator))
+                .await?)
+    {
+        for name in names {
+            ready::poll_until("the edge", &mut alive, || {
+                ready::check_columns_classified(admin.clone(), name.clone())
+            })
+            .await?;
+        }
+    }
+    ready::poll_until("the edge", &mut alive, || {
+        ready::check_node_has_latest_epoch(admin.clone(), v1::NodeKind::Edge)
+    })
+    .await?;
+    if postgres.is_some() {
+        ready::poll_until("the edge", &mut alive, || {
+            ready::check_accepts_queries(&administrator, PeerRole::Edge)
+        })
+        .await?;
+    }
+    if is_sample {
+        set_up_limited_roles(&PrivatePostgres::new(dir, settings), &administrator).await?;
+    }
+    Ok(())
 }
 
 /// Sets up the restricted role and the writer role of the sample shop.
@@ -269,19 +318,6 @@ fn certificate_host_names() -> Vec<String> {
     HOST_NAMES.iter().map(|name| (*name).to_owned()).collect()
 }
 
-fn control_plane_url(choices: &DevSettings) -> String {
-    format!("https://{HOST}:{}", choices.control_plane_addr().port())
-}
-
-/// Returns the path of the connection service file that `psql service=NAME` reads.
-fn pg_service_file_path(dir: &Path) -> PathBuf {
-    dir.join("pg_service.conf")
-}
-
-fn ca_file(dir: &Path) -> PathBuf {
-    dir.join("control-plane/ca.pem")
-}
-
 fn lake_config(dir: &Path, choices: &DevSettings, join_token: Option<String>) -> LakeFile {
     LakeFile {
         name: LAKE_NAME.to_owned(),
@@ -335,12 +371,8 @@ fn edge_config(dir: &Path, choices: &DevSettings, join_token: Option<String>) ->
         credential_sources: Vec::new(),
         credential_hosts: Vec::new(),
         database_idle_seconds: None,
-        always_watched: choices
-            .database_url
-            .is_none()
-            .then(|| super::postgres::SHOP_DATABASE.to_owned())
-            .into_iter()
-            .collect(),
+        always_watched: Vec::new(),
+        mysql_listen: Vec::new(),
         trusted_proxies: Vec::new(),
         vault_address: None,
         vault_token_file: None,
@@ -355,198 +387,5 @@ fn edge_config(dir: &Path, choices: &DevSettings, join_token: Option<String>) ->
         mcp_key_file: None,
         mcp_plaintext: choices.in_container,
         console_url: Some(format!("http://{}", choices.console_addr())),
-    }
-}
-
-/// Builds the connection targets of the sample principals.
-struct SampleTargets<'a> {
-    dir: &'a Path,
-    settings: &'a DevSettings,
-    database: &'a str,
-    tokens: &'a [SampleTokens],
-}
-
-impl SampleTargets<'_> {
-    fn principal_and_tokens_for_role(
-        &self,
-        role: &str,
-    ) -> Result<(&SamplePrincipal, &SampleTokens)> {
-        let found =
-            SAMPLE_PRINCIPALS.iter().zip(self.tokens).find(|(sample, _)| sample.role == role);
-        found.ok_or_else(|| Failure::other(format!("no sample principal {role}")))
-    }
-
-    fn connection_target(
-        &self,
-        sample: &SamplePrincipal,
-        password: &str,
-        port: u16,
-        dbname: &str,
-    ) -> PgTarget {
-        PgTarget {
-            host: HOST.to_owned(),
-            port,
-            user: sample.id.rsplit(':').next().unwrap_or(sample.id).to_owned(),
-            password: password.to_owned(),
-            dbname: dbname.to_owned(),
-            ca: Some(ca_file(self.dir)),
-        }
-    }
-
-    fn edge_target(&self, role: &str) -> Result<PgTarget> {
-        let (sample, tokens) = self.principal_and_tokens_for_role(role)?;
-        Ok(self.connection_target(
-            sample,
-            &tokens.edge,
-            self.settings.edge_addr().port(),
-            self.database,
-        ))
-    }
-
-    fn lake_target(&self, role: &str) -> Result<PgTarget> {
-        let (sample, tokens) = self.principal_and_tokens_for_role(role)?;
-        let password = tokens.lake.as_deref();
-        let password =
-            password.ok_or_else(|| Failure::other(format!("{role} has no token for the lake")))?;
-        Ok(self.connection_target(
-            sample,
-            password,
-            self.settings.lake_sql_addr().port(),
-            LAKE_DATABASE,
-        ))
-    }
-
-    /// Returns the connection services: one per sample principal for the edge, named after its
-    /// role, and one for the auditor at the lake.
-    fn pg_service_entries(&self) -> Result<Vec<(String, PgTarget)>> {
-        let edge = |sample: &SamplePrincipal| {
-            Ok((sample.role.to_lowercase(), self.edge_target(sample.role)?))
-        };
-        let mut services = SAMPLE_PRINCIPALS.iter().map(edge).collect::<Result<Vec<_>>>()?;
-        services.push(("lake".to_owned(), self.lake_target("AUDITOR")?));
-        Ok(services)
-    }
-
-    fn build_env_file(&self, run: RunFile) -> Result<EnvFile> {
-        let Self { dir, settings, .. } = self;
-        let mut env = EnvFile::default();
-        env.set("WRIT_CONTROL_PLANE", control_plane_url(settings));
-        env.set("WRIT_CONSOLE", format!("http://{}", settings.console_addr()));
-        env.set("WRIT_API_URL", format!("http://{}/api/v1", settings.http_addr()));
-        env.set("WRIT_MCP_URL", format!("http://{}/mcp", settings.mcp_addr()));
-        env.set("WRIT_EDGE", format!("{HOST}:{}", settings.edge_addr().port()));
-        env.set("WRIT_LAKE", format!("{HOST}:{}", settings.lake_sql_addr().port()));
-        env.set("WRIT_CA", ca_file(dir).display());
-        let direct = match &settings.database_url {
-            Some(url) => url.clone(),
-            None => PrivatePostgres::new(dir, settings).app_role_target()?.url(),
-        };
-        env.set("WRIT_DIRECT_URL", direct);
-        env.set("PGSERVICEFILE", pg_service_file_path(dir).display());
-        for (sample, tokens) in SAMPLE_PRINCIPALS.iter().zip(self.tokens) {
-            env.set(format!("WRIT_TOKEN_{}", sample.role), &tokens.control_plane);
-            env.set(format!("WRIT_URL_{}", sample.role), self.edge_target(sample.role)?.url());
-        }
-        env.set("WRIT_LAKE_URL", self.lake_target("AUDITOR")?.url());
-        env.set("WRIT_LAKE_DIR", dir.join("lake").display());
-        env.set("WRIT_DATA_DIR", dir.display());
-        env.set(
-            "WRIT_METRICS",
-            Plane::ALL.map(|plane| settings.metrics_addr(plane).to_string()).join(","),
-        );
-        if let Some(pid) = run.identity_provider {
-            env.set("WRIT_OIDC_ISSUER", oidc::issuer_url(settings));
-            env.set("WRIT_SCIM_URL", format!("http://{}/scim/v2", settings.http_addr()));
-            env.set("WRIT_SCIM_TOKEN", oidc::scim_secret(dir)?);
-            env.set("WRIT_PID_OIDC", pid);
-        }
-        let mut run = run;
-        for plane in [Plane::ControlPlane, Plane::Edge, Plane::Lake] {
-            if let Some(pid) = *run.pid_mut(plane) {
-                env.set(pid_variable_name(plane), pid);
-            }
-        }
-        Ok(env)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn dev_env_contains_every_expected_variable() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let choices = resolve_settings(dir.path(), Some(9000), None).expect("chosen");
-        let tokens = |sample: &SamplePrincipal| SampleTokens {
-            control_plane: format!("token-of-{}", sample.role),
-            edge: format!("password-of-{}", sample.role),
-            lake: Some(format!("lake-password-of-{}", sample.role)),
-        };
-        let tokens: Vec<SampleTokens> = SAMPLE_PRINCIPALS.iter().map(tokens).collect();
-        let targets = SampleTargets {
-            dir: dir.path(),
-            settings: &choices,
-            database: "shop",
-            tokens: &tokens,
-        };
-        let run =
-            RunFile { control_plane: Some(1), edge: Some(2), lake: Some(3), ..RunFile::default() };
-        targets.build_env_file(run).expect("made").write(dir.path()).expect("written");
-        let text = std::fs::read_to_string(dir.path().join("dev.env")).expect("read");
-        let mut names = vec![
-            "WRIT_CONTROL_PLANE",
-            "WRIT_CONSOLE",
-            "WRIT_MCP_URL",
-            "WRIT_EDGE",
-            "WRIT_LAKE",
-            "WRIT_CA",
-            "WRIT_DIRECT_URL",
-            "WRIT_LAKE_URL",
-            "PGSERVICEFILE",
-            "WRIT_PID_CONTROL_PLANE",
-            "WRIT_PID_EDGE",
-            "WRIT_PID_LAKE",
-        ]
-        .into_iter()
-        .map(str::to_owned)
-        .collect::<Vec<_>>();
-        for role in ["DEVELOPER", "ADMIN", "DBA1", "DBA2", "AUDITOR", "ANALYST", "AGENT"] {
-            names.extend([format!("WRIT_TOKEN_{role}"), format!("WRIT_URL_{role}")]);
-        }
-        for name in names {
-            assert!(
-                text.lines().any(|line| line.starts_with(&format!("{name}='"))),
-                "{name} in {text}"
-            );
-        }
-        let agent = targets.edge_target("AGENT").expect("a target").url();
-        assert!(
-            agent.starts_with(
-                "postgresql://copilot:password-of-AGENT@localhost:9001/shop?sslmode=verify-full"
-            ),
-            "{agent}"
-        );
-    }
-    #[test]
-    fn the_pg_service_file_has_the_logins_and_mode_0600() {
-        use std::os::unix::fs::PermissionsExt;
-        let dir = tempfile::tempdir().expect("a directory");
-        let path = pg_service_file_path(dir.path());
-        let target = PgTarget {
-            host: "localhost".into(),
-            port: 7401,
-            user: "dana".into(),
-            password: "a.b-c".into(),
-            dbname: "shop".into(),
-            ca: Some("/some dir/ca.pem".into()),
-        };
-        env::write_pg_service_file(&path, &[("developer".into(), target)]).expect("written");
-        let mode = std::fs::metadata(&path).expect("there").permissions().mode();
-        assert_eq!(mode & 0o777, 0o600);
-        let text = std::fs::read_to_string(&path).expect("read");
-        let wanted = "[developer]\nhost=localhost\nport=7401\nuser=dana\npassword=a.b-c\ndbname=shop\n\
-                      sslmode=verify-full\nsslrootcert=/some dir/ca.pem\n\n";
-        assert_eq!(text, wanted);
     }
 }

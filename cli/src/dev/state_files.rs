@@ -17,7 +17,7 @@ pub(super) const SECRETS_DIRECTORY: &str = "secrets";
 /// The default first port.
 pub(super) const PORT_BASE: u16 = 7400;
 /// Maximum number of consecutive ports used.
-const PORT_COUNT: u16 = 10;
+const PORT_COUNT: u16 = 12;
 
 /// The contents of `dev.toml`: settings that are chosen at the first start and reused afterwards.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +31,9 @@ pub(super) struct DevSettings {
     /// True once the directory has been started with `--oidc`.
     #[serde(default)]
     pub(super) oidc: bool,
+    /// True once the directory has been started with `--mysql`.
+    #[serde(default)]
+    pub(super) mysql: bool,
     /// A superuser's URL for the server that holds the sample shop, if it is not a private one.
     pub(super) sample_server: Option<String>,
     /// True if the planes listen on all addresses.
@@ -82,6 +85,17 @@ impl DevSettings {
     pub(super) fn mcp_addr(&self) -> SocketAddr {
         self.addr_at_port_offset(9)
     }
+    pub(super) fn edge_mysql_addr(&self) -> SocketAddr {
+        self.addr_at_port_offset(10)
+    }
+    pub(super) fn mariadb_addr(&self) -> SocketAddr {
+        self.addr_at_port_offset(11)
+    }
+
+    /// Returns false if the only database is an external MySQL one.
+    pub(super) fn has_postgres(&self) -> bool {
+        !self.database_url.as_deref().is_some_and(is_mysql_url)
+    }
 
     /// Fails if one of the planes' ports is in use, and names the first such port.
     pub(super) fn check_ports_free(&self) -> Result<()> {
@@ -95,6 +109,7 @@ impl DevSettings {
         planes
             .into_iter()
             .chain(self.oidc.then(|| [self.oidc_addr(), self.http_addr()]).into_iter().flatten())
+            .chain((self.mysql || !self.has_postgres()).then(|| self.edge_mysql_addr()))
             .try_for_each(check_port_free)
     }
 }
@@ -145,6 +160,7 @@ pub(super) fn resolve_settings(
             database_url: database_url.map(str::to_owned),
             postgres_dir: super::postgres::data_dir(dir)?,
             oidc: false,
+            mysql: false,
             sample_server: None,
             in_container: false,
         },
@@ -158,6 +174,10 @@ pub(super) fn resolve_settings(
     }
     write_toml(&path, &choices)?;
     Ok(choices)
+}
+
+pub(super) fn is_mysql_url(url: &str) -> bool {
+    url.starts_with("mysql://") || url.starts_with("mariadb://")
 }
 
 fn url_without_password(url: &str) -> String {

@@ -2,7 +2,7 @@
 
 use tokio_postgres::Client;
 use writ_model::config::BEHIND_POOLER_REASON;
-use writ_model::config::{LoginKind, is_environment_protected};
+use writ_model::config::{DatabaseEngine, LoginKind, is_environment_protected};
 use writ_model::database_reference::qualified_name;
 use writ_proto::v1;
 
@@ -10,8 +10,8 @@ use super::Report;
 use crate::commands::auth::connect_to_edge;
 use crate::commands::harden::RoleState;
 use crate::failure::Result;
-use crate::pg_client;
 use crate::settings::ClientSettings;
+use crate::{client, pg_client};
 
 const REACHABILITY_CHECK: &str = "databases";
 const ROLE: &str = "database role";
@@ -83,13 +83,20 @@ pub(super) async fn check_reachability_and_roles(
     let mut is_complete = served.len() == databases.len();
     for (database, edge) in &served {
         let name = qualified_name(&database.environment, &database.name);
-        if let Err(failure) = check_roles(report, settings, database, edge).await {
+        let checked = match client::engine_of(database) {
+            Ok(DatabaseEngine::Postgresql) => check_roles(report, settings, database, edge).await,
+            Ok(DatabaseEngine::Mysql) => check_mysql_database(report, settings, database).await,
+            Err(failure) => Err(failure),
+        };
+        if let Err(failure) = checked {
             is_complete = false;
             let fix = format!("Check that `writ connect {name}` works from this machine.");
             report.warn(ROLE, format!("{name} was not checked: {failure}"), fix);
         }
     }
-    if is_complete {
+    if is_complete
+        && databases.iter().any(|it| client::engine_of(it).is_ok_and(|it| it.is_postgresql()))
+    {
         report.pass_if_no_findings(ROLE, "can read every table, and has no dangerous attribute");
         report.pass_if_no_findings(
             LoginKind::Restricted.as_str(),
@@ -120,7 +127,7 @@ fn check_edges_reach_database<'a>(
     for edge in edges().filter(|it| it.unreachable_databases.contains(&database.name)) {
         let fix = match edge.behind_pooler.contains(&database.name) {
             true => format!("Use the address of PostgreSQL itself: {BEHIND_POOLER_REASON}."),
-            false => "Check the host, the password file, `tls` and pg_hba.conf.".to_owned(),
+            false => "Check the host, the password file, `tls`, and that the server accepts the edge's address (pg_hba.conf).".to_owned(),
         };
         let cause = edge
             .database_errors
@@ -132,6 +139,31 @@ fn check_edges_reach_database<'a>(
     edges()
         .find(|it| !it.draining && !it.unreachable_databases.contains(&database.name))
         .map(|it| it.address.as_str())
+}
+
+async fn check_mysql_database(
+    report: &mut Report,
+    settings: &ClientSettings,
+    database: &v1::Database,
+) -> Result<()> {
+    let v1::Database { name, environment, username, .. } = database;
+    if !client::has_edge_port(&mut client::connect(settings).await?, environment, name).await? {
+        report.fail(
+            "MySQL ports",
+            format!("no edge has a port for {}", qualified_name(environment, name)),
+            client::mysql_port_hint(name),
+        );
+    }
+    report.pass_if_no_findings("MySQL ports", "every MySQL database has a port on an edge");
+    report.warn(
+        ROLE,
+        format!(
+            "all sessions of {} use the account {username}, so the edge is the only barrier",
+            qualified_name(environment, name)
+        ),
+        "Give that account privileges on your own databases only, and none ON *.*.",
+    );
+    Ok(())
 }
 
 async fn check_roles(

@@ -149,6 +149,9 @@ pub(crate) struct EdgeFile {
     pub(crate) data_dir: PathBuf,
     /// The listen address for PostgreSQL clients.
     pub(crate) listen: SocketAddr,
+    /// The listen address for the clients of each MySQL database, as `NAME=ADDRESS`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) mysql_listen: Vec<String>,
     /// The host names and addresses at which clients reach the edge.
     pub(crate) host_names: Vec<String>,
     /// The control plane's URL, as `https://host:port`.

@@ -167,20 +167,18 @@ pub(super) async fn start_edge(file: EdgeFile) -> Result<RunningPlane> {
     use writ_edge_proxy::app::{EdgePorts, EdgeProcessConfig, RestartConfig, start};
     use writ_edge_proxy::telemetry::TracingSettings;
     use writ_edge_proxy::upstream::{CredentialAllowList, CredentialsConfig};
-    let (mcp, vault) = (mcp_config(&file)?, vault_config(&file)?);
+    let (mcp, vault, transport) =
+        (mcp_config(&file)?, vault_config(&file)?, client_transport(&file)?);
     let name = |text: &str| Failure::usage(format!("invalid name `{text}`"));
     let variable = |name: &str| std::env::var(name).ok();
     let traces = TracingSettings::from_env(file.otlp_endpoint, file.otlp_people, variable)
         .map_err(|problem| Failure::usage(format!("traces: {problem}")))?;
     let allowed = CredentialAllowList::new(file.credential_sources, &file.credential_hosts)
         .map_err(Failure::usage)?;
-    let proxies = writ_node::client_address::ProxyNetworks::parse(
-        "proxy_protocol_networks",
-        &file.proxy_protocol_networks,
-    );
     let config = EdgeProcessConfig {
         traces,
         mcp,
+        transport,
         name: file.name.parse().map_err(|_| name(&file.name))?,
         environment: file.environment.parse().map_err(|_| name(&file.environment))?,
         data_dir: file.data_dir,
@@ -192,10 +190,6 @@ pub(super) async fn start_edge(file: EdgeFile) -> Result<RunningPlane> {
         lake_ingest: file.lake_ingest,
         spool_bytes_max: file.spool_bytes_max,
         metrics_listen: file.metrics_listen,
-        transport: writ_edge_proxy::ClientTransport {
-            plaintext: file.plaintext,
-            proxies: proxies.map_err(Failure::usage)?,
-        },
         sessions_max: file.sessions_max,
         restart: RestartConfig {
             take_over: file.take_over,
@@ -226,6 +220,30 @@ pub(super) async fn start_edge(file: EdgeFile) -> Result<RunningPlane> {
     };
     let running = start(config, ports).await.map_err(|e| Failure::other(format!("edge: {e}")))?;
     Ok(RunningPlane::Edge(Box::new(running)))
+}
+
+#[cfg(feature = "edge")]
+fn client_transport(file: &EdgeFile) -> Result<writ_edge_proxy::ClientTransport> {
+    let proxies = writ_node::client_address::ProxyNetworks::parse(
+        "proxy_protocol_networks",
+        &file.proxy_protocol_networks,
+    );
+    let mysql_port = |text: &String| {
+        let parsed = text
+            .split_once('=')
+            .and_then(|(name, address)| name.parse().ok().zip(address.parse().ok()));
+        parsed.ok_or_else(|| {
+            Failure::usage(format!(
+                "invalid mysql_listen `{text}`; use NAME=ADDRESS, such as shop=0.0.0.0:3306"
+            ))
+        })
+    };
+    Ok(writ_edge_proxy::ClientTransport {
+        plaintext: file.plaintext,
+        proxies: proxies.map_err(Failure::usage)?,
+        mysql_listen: file.mysql_listen.iter().map(mysql_port).collect::<Result<_>>()?,
+        console_url: file.console_url.as_ref().map(|it| it.trim_end_matches('/').to_owned()),
+    })
 }
 
 #[cfg(feature = "edge")]

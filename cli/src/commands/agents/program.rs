@@ -6,6 +6,7 @@ use std::process::ExitStatus;
 
 use futures::{FutureExt, StreamExt};
 use tokio::process::Command;
+use writ_model::config::DatabaseEngine;
 use writ_model::database_reference::qualified_name;
 use writ_node::platform::{self, StopSignal};
 use writ_proto::v1;
@@ -43,8 +44,36 @@ pub(super) async fn run(settings: &ClientSettings, args: &RunAgent) -> Result<Co
     let _announcer =
         announce::spawn_approval_announcer(settings, move |request| request.delegation == own);
     let ran = async {
+        let mut databases = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
+        databases.retain(|database| database.environment == delegation.environment);
+        let of_engine = |engine| {
+            databases
+                .iter()
+                .filter(|it| client::engine_of(it).is_ok_and(|it| it == engine))
+                .cloned()
+                .collect::<Vec<_>>()
+        };
+        let postgres = of_engine(DatabaseEngine::Postgresql);
         let mut variables =
-            connection_env_vars(settings, &mut admin, &delegation, args.edge.clone()).await?;
+            connection_env_vars(settings, &mut admin, (&delegation, &postgres), args.edge.clone())
+                .await?;
+        let (mysql, mut options) = (of_engine(DatabaseEngine::Mysql), None);
+        if !mysql.is_empty() {
+            let dir = options
+                .insert(tempfile::tempdir().map_err(|it| {
+                    Failure::other(format!("could not create a temporary directory: {it}"))
+                })?)
+                .path();
+            variables.extend(
+                super::mysql::connection_env_vars(
+                    settings,
+                    &mysql,
+                    (name_without_kind(agent), &reply.token),
+                    dir,
+                )
+                .await?,
+            );
+        }
         variables
             .extend([("WRIT_TOKEN", reply.token.clone()), ("PGPASSWORD", reply.token.clone())]);
         supervise_child_process(&args.command, variables, std::future::pending()).await.map_err(
@@ -69,11 +98,11 @@ pub(super) async fn run(settings: &ClientSettings, args: &RunAgent) -> Result<Co
     exit_with_status(settings, status).await
 }
 
-/// Returns the variables that tell the program where to connect.
+/// Returns the variables that tell the program where to connect, with those for its PostgreSQL `databases`.
 async fn connection_env_vars(
     settings: &ClientSettings,
     admin: &mut AdminClient,
-    delegation: &v1::Delegation,
+    (delegation, databases): (&v1::Delegation, &[v1::Database]),
     edge: Option<String>,
 ) -> Result<Vec<(&'static str, String)>> {
     let ca = std::path::absolute(settings.ca_path()?).unwrap_or_default().display().to_string();
@@ -88,9 +117,7 @@ async fn connection_env_vars(
     if let Ok(url) = find_mcp_url(admin, Some(&delegation.environment)).await {
         variables.push(("WRIT_MCP_URL", url));
     }
-    let mut databases = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
-    databases.retain(|database| database.environment == delegation.environment);
-    if let [only] = databases.as_slice() {
+    if let [only] = databases {
         variables.push(("PGDATABASE", only.name.clone()));
     }
     let edge = match (edge, databases.first()) {

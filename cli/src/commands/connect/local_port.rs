@@ -1,4 +1,4 @@
-//! A local PostgreSQL port for tools that store a password. It checks the local password, logs in
+//! A local port for tools that store a password. It checks the local password, logs in
 //! at the edge with the current token, and then copies bytes in both directions.
 
 use std::sync::Arc;
@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::client::TlsStream;
+use writ_model::config::DatabaseEngine;
 use writ_node::peer::PeerRole;
 
 use super::route::EdgeRoute;
@@ -38,6 +39,18 @@ pub(super) struct LocalAccess {
     pub(super) was_used: Arc<AtomicBool>,
 }
 
+pub(super) const OTHER_USER_MESSAGE: &str = "this port accepts only the user who runs `writ connect`; \
+    to accept other users of this machine, add --any-local-user";
+pub(super) const WRONG_PASSWORD_MESSAGE: &str =
+    "wrong local password; use the one that `writ connect` printed";
+
+impl LocalAccess {
+    /// Returns true if the user of this machine who has connected may use the port.
+    pub(super) async fn admits(&self, client: &TcpStream) -> bool {
+        self.allows_any_user || writ_node::platform::is_this_user_or_root(client).await
+    }
+}
+
 /// Serves clients for ever, and keeps the route's token fresh.
 pub(super) async fn serve(listener: TcpListener, route: Arc<EdgeRoute>, access: LocalAccess) {
     let access = Arc::new(access);
@@ -64,19 +77,30 @@ async fn relay_client_to_edge(
     access: Arc<LocalAccess>,
 ) {
     let _ = client.set_nodelay(true);
-    let login =
-        tokio::time::timeout(LOGIN_TIMEOUT, run_startup_handshake(&mut client, &route, &access))
-            .await;
-    match login {
-        Ok(Ok(Some(mut edge))) => {
-            let _ = tokio::io::copy_bidirectional(&mut client, &mut edge).await;
+    let login = async {
+        match route.engine {
+            DatabaseEngine::Postgresql => {
+                log_in_postgres_client(&mut client, &route, &access).await
+            }
+            DatabaseEngine::Mysql => super::mysql::log_in(&mut client, &route, &access).await,
         }
-        Ok(Err(failure)) => {
-            _ = write_message(&mut client, b"E", &fatal_error_body("08006", &failure.to_string()))
-                .await
-        }
-        Ok(Ok(None)) | Err(_) => {}
+    };
+    if let Ok(Some(mut edge)) = tokio::time::timeout(LOGIN_TIMEOUT, login).await {
+        let _ = tokio::io::copy_bidirectional(&mut client, &mut edge).await;
     }
+}
+
+async fn log_in_postgres_client(
+    client: &mut TcpStream,
+    route: &EdgeRoute,
+    access: &LocalAccess,
+) -> Option<TlsStream<TcpStream>> {
+    let failure = match run_startup_handshake(client, route, access).await {
+        Ok(edge) => return edge,
+        Err(failure) => failure,
+    };
+    let _ = write_message(client, b"E", &fatal_error_body("08006", &failure.to_string())).await;
+    None
 }
 
 /// Runs the startup exchange. Returns the connection to the edge, or `None` if the client has been
@@ -88,17 +112,17 @@ async fn run_startup_handshake(
 ) -> Result<Option<TlsStream<TcpStream>>> {
     let mut startup = read_message(client).await?;
     while startup == SSL_REQUEST || startup == GSS_REQUEST {
-        client.write_u8(b'N').await.map_err(connection_lost_error)?;
+        client.write_u8(b'N').await.map_err(Failure::connection_lost)?;
         startup = read_message(client).await?;
     }
     if startup.starts_with(&CANCEL_REQUEST) {
         let mut edge = connect_to_edge(route).await?;
         return write_message(&mut edge, b"", &startup).await.map(|()| Some(edge));
     }
-    if !access.allows_any_user && !writ_node::platform::is_this_user_or_root(client).await {
-        let error = "this port accepts only the user who runs `writ connect`; \
-            to accept other users of this machine, add --any-local-user";
-        return write_message(client, b"E", &fatal_error_body("28000", error)).await.map(|()| None);
+    if !access.admits(client).await {
+        return write_message(client, b"E", &fatal_error_body("28000", OTHER_USER_MESSAGE))
+            .await
+            .map(|()| None);
     }
     let mut edge = connect_to_edge(route).await?;
     write_message(
@@ -109,8 +133,10 @@ async fn run_startup_handshake(
     .await?;
     // The edge may negotiate the protocol version, or refuse, before it asks for the password.
     loop {
-        let (tag, body) =
-            (edge.read_u8().await.map_err(connection_lost_error)?, read_message(&mut edge).await?);
+        let (tag, body) = (
+            edge.read_u8().await.map_err(Failure::connection_lost)?,
+            read_message(&mut edge).await?,
+        );
         write_message(client, &[tag], &body).await?;
         match tag {
             b'R' if body == CLEARTEXT_PASSWORD => break,
@@ -119,14 +145,11 @@ async fn run_startup_handshake(
         }
     }
     let (tag, given) =
-        (client.read_u8().await.map_err(connection_lost_error)?, read_message(client).await?);
+        (client.read_u8().await.map_err(Failure::connection_lost)?, read_message(client).await?);
     let expected = [access.password.as_bytes(), b"\0"].concat();
     if tag != b'p' || aws_lc_rs::constant_time::verify_slices_are_equal(&given, &expected).is_err()
     {
-        let error = fatal_error_body(
-            "28P01",
-            "wrong local password; use the one that `writ connect` printed",
-        );
+        let error = fatal_error_body("28P01", WRONG_PASSWORD_MESSAGE);
         return write_message(client, b"E", &error).await.map(|()| None);
     }
     access.was_used.store(true, Ordering::Relaxed);
@@ -137,9 +160,9 @@ async fn run_startup_handshake(
 
 async fn connect_to_edge(route: &EdgeRoute) -> Result<TlsStream<TcpStream>> {
     let (address, mut stream) = route.connect().await?;
-    stream.set_nodelay(true).map_err(connection_lost_error)?;
+    stream.set_nodelay(true).map_err(Failure::connection_lost)?;
     write_message(&mut stream, b"", &SSL_REQUEST).await?;
-    if stream.read_u8().await.map_err(connection_lost_error)? != b'S' {
+    if stream.read_u8().await.map_err(Failure::connection_lost)? != b'S' {
         return Err(Failure::other(format!(
             "{address} does not offer TLS, so it is not a Writ edge"
         )));
@@ -172,10 +195,10 @@ fn rewrite_startup_packet(startup: &[u8], user: &str, database: &str) -> Result<
 
 /// Reads a length and the body that follows it.
 async fn read_message(stream: &mut (impl AsyncRead + Unpin)) -> Result<Vec<u8>> {
-    let length = stream.read_u32().await.map_err(connection_lost_error)?;
+    let length = stream.read_u32().await.map_err(Failure::connection_lost)?;
     let size = length.checked_sub(4).filter(|size| *size <= MESSAGE_BYTES_MAX);
     let mut body = vec![0; size.ok_or_else(|| Failure::other("invalid message length"))? as usize];
-    stream.read_exact(&mut body).await.map_err(connection_lost_error)?;
+    stream.read_exact(&mut body).await.map_err(Failure::connection_lost)?;
     Ok(body)
 }
 
@@ -186,18 +209,13 @@ async fn write_message(
     body: &[u8],
 ) -> Result<()> {
     let length = u32::try_from(body.len() + 4).unwrap_or(u32::MAX).to_be_bytes();
-    stream.write_all(&[tag, &length, body].concat()).await.map_err(connection_lost_error)?;
-    stream.flush().await.map_err(connection_lost_error)
+    stream.write_all(&[tag, &length, body].concat()).await.map_err(Failure::connection_lost)?;
+    stream.flush().await.map_err(Failure::connection_lost)
 }
 
 /// Returns the body of an `ErrorResponse`.
 fn fatal_error_body(sqlstate: &str, message: &str) -> Vec<u8> {
     format!("SFATAL\0VFATAL\0C{sqlstate}\0M{message}\0\0").into_bytes()
-}
-
-#[expect(clippy::needless_pass_by_value, reason = "passed to `map_err`")]
-fn connection_lost_error(error: std::io::Error) -> Failure {
-    Failure::other(format!("the connection was lost: {error}"))
 }
 
 #[cfg(test)]

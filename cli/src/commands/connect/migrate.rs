@@ -137,8 +137,11 @@ impl OwnRequest {
 pub(crate) async fn run(settings: &ClientSettings, args: &MigrateArgs) -> Result<CommandOutcome> {
     let deployment_json = serde_json::to_string(&deployment_from_args(args)?).unwrap_or_default();
     let mut admin = client::connect(settings).await?;
-    let v1::Database { environment, name: database, .. } =
-        client::find_database(&mut admin, &args.database).await?;
+    let entry = client::find_database(&mut admin, &args.database).await?;
+    if !client::engine_of(&entry)?.is_postgresql() {
+        return Err(crate::commands::auth::postgres_only_error(&entry.name));
+    }
+    let v1::Database { environment, name: database, .. } = entry;
     let reference = qualified_name(&environment, &database);
     // Nobody is asked to approve a run that cannot connect.
     match &args.edge {

@@ -1,7 +1,8 @@
-//! `writ connect`: finds an edge, and then runs psql or opens a local port.
+//! `writ connect`: finds an edge, and then runs the database's client or opens a local port.
 
 mod local_port;
 pub(crate) mod migrate;
+mod mysql;
 mod route;
 
 use std::io::Write;
@@ -13,6 +14,7 @@ use aws_lc_rs::hmac;
 use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
+use writ_model::config::DatabaseEngine;
 use writ_node::platform;
 
 use self::local_port::LocalAccess;
@@ -28,16 +30,32 @@ use crate::settings::{ClientSettings, path_beside_saved_login, read_or_create_se
 
 /// Runs `writ connect`.
 pub(crate) async fn run(settings: &ClientSettings, args: &ConnectArgs) -> Result<CommandOutcome> {
-    let route = Arc::new(EdgeRoute::find(settings, &args.database, args.edge.as_deref()).await?);
+    let route = Arc::new(
+        EdgeRoute::find(settings, (&args.database, args.engine), args.edge.as_deref()).await?,
+    );
     if let Some(port) = args.listen {
         return serve_local_port(settings, route, port, args.any_local_user).await;
+    }
+    if route.engine == DatabaseEngine::Mysql {
+        let user = name_without_kind(&route.principal).to_owned();
+        return run_through_local_port(route, |port, password| {
+            let mut client = mysql::client_command(&user, port, password);
+            client.args(&args.client_arguments);
+            client
+        })
+        .await;
     }
     let mut psql = Command::new("psql");
     psql.env("PGUSER", name_without_kind(&route.principal))
         .env("PGDATABASE", &route.database)
-        .args(&args.psql);
+        .args(&args.client_arguments);
     if settings.is_federated() {
-        return run_psql_through_local_port(psql, route).await;
+        return run_through_local_port(route, |port, password| {
+            psql.env("PGHOST", "127.0.0.1").env("PGPORT", port.to_string());
+            psql.env("PGPASSWORD", password).env("PGSSLMODE", "disable");
+            psql
+        })
+        .await;
     }
     let edge = route.current_edge();
     let (host, port) = split_edge_address(&edge)?;
@@ -46,12 +64,18 @@ pub(crate) async fn run(settings: &ClientSettings, args: &ConnectArgs) -> Result
         .env("PGPASSWORD", route.valid_token().await?)
         .env("PGSSLMODE", "verify-full")
         .env("PGSSLROOTCERT", settings.ca_path()?);
-    Err(psql_start_error(&platform::exec(&mut psql)))
+    Err(client_start_error(route.engine, &platform::exec(&mut psql)))
 }
 
-fn psql_start_error(error: &std::io::Error) -> Failure {
+fn client_start_error(engine: DatabaseEngine, error: &std::io::Error) -> Failure {
+    let (program, packages) = match engine {
+        DatabaseEngine::Postgresql => ("psql", "Debian: postgresql-client; Homebrew: libpq"),
+        DatabaseEngine::Mysql => {
+            ("mariadb or mysql", "Debian: mariadb-client; Homebrew: mysql-client")
+        }
+    };
     Failure::other(format!(
-        "could not run psql: {error}; install it (Debian: postgresql-client; Homebrew: libpq), or use --listen"
+        "could not run {program}: {error}; install it ({packages}), or use --listen"
     ))
 }
 
@@ -115,23 +139,22 @@ async fn stop_local_port(server: JoinHandle<()>) {
     let _ = server.await;
 }
 
-/// Runs psql against a private local port, and exits with psql's status. A federated token lasts
-/// only minutes, and psql could not reconnect with it later.
-async fn run_psql_through_local_port(
-    mut psql: Command,
+/// Runs a client against a private local port, and exits with its status. It can then connect again after its first token
+/// has expired. `command` gets the port and its password.
+async fn run_through_local_port(
     route: Arc<EdgeRoute>,
+    command: impl FnOnce(u16, &str) -> Command,
 ) -> Result<CommandOutcome> {
     let (listener, port) = bind_local_port(0).await?;
     let password = hex::encode(rand::random::<[u8; 16]>());
-    psql.env("PGHOST", "127.0.0.1").env("PGPORT", port.to_string());
-    psql.env("PGPASSWORD", &password).env("PGSSLMODE", "disable");
+    let (engine, mut client) =
+        (route.engine, tokio::process::Command::from(command(port, &password)));
     // Nobody else can have this password, because it is new.
     let access = LocalAccess { password, allows_any_user: true, was_used: Arc::default() };
     let server = tokio::spawn(local_port::serve(listener, route, access));
-    // Ctrl-C is for psql, which then cancels its statement through this process.
+    // Ctrl-C is for the client, which then cancels its statement through this process.
     let _ignored = platform::ignore_interrupts();
-    let status =
-        tokio::process::Command::from(psql).status().await.map_err(|e| psql_start_error(&e))?;
+    let status = client.status().await.map_err(|e| client_start_error(engine, &e))?;
     stop_local_port(server).await;
     std::process::exit(status.code().unwrap_or(1))
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use tokio::net::TcpStream;
+use writ_model::config::DatabaseEngine;
 use writ_proto::v1;
 
 use crate::commands::auth::split_edge_address;
@@ -27,6 +28,7 @@ pub(super) struct EdgeRoute {
     /// The database as the user named it, possibly with its environment.
     pub(super) reference: String,
     pub(super) database: String,
+    pub(super) engine: DatabaseEngine,
     pub(super) principal: String,
     /// True if the user chose the edge. Otherwise another one is found when it fails.
     is_pinned: bool,
@@ -44,14 +46,20 @@ fn store_in_mutex(cell: &Mutex<String>, value: &str) {
 }
 
 impl EdgeRoute {
-    /// Gets a token for `database`, and asks the control plane for an edge unless one is given.
+    /// Gets a token for `database`, and asks the control plane for an edge unless one is given. `engine`
+    /// applies if the user has only an edge's token, with which the control plane cannot be asked.
     pub(super) async fn find(
         settings: &ClientSettings,
-        database: &str,
+        (database, engine): (&str, DatabaseEngine),
         edge: Option<&str>,
     ) -> Result<Self> {
         edge.map(split_edge_address).transpose()?;
         let credentials = token_exchange::for_database(settings, database).await?;
+        let engine = credentials.engine.unwrap_or(engine);
+        // The variable names an edge's PostgreSQL port.
+        let edge = edge.filter(|it| {
+            engine.is_postgresql() || !std::env::var("WRIT_EDGE").is_ok_and(|own| own == *it)
+        });
         let address = match edge {
             Some(edge) => edge.to_owned(),
             None => find_fastest_edge(settings, database).await?,
@@ -60,6 +68,7 @@ impl EdgeRoute {
             settings: settings.clone(),
             reference: database.to_owned(),
             database: credentials.database,
+            engine,
             principal: credentials.principal,
             is_pinned: edge.is_some(),
             renews_token: true,
@@ -79,7 +88,12 @@ impl EdgeRoute {
             Some(edge) => edge.to_owned(),
             None => find_fastest_edge(settings, database).await?,
         };
-        let route = Self::find(&settings.with_token(token), database, Some(&address)).await?;
+        let route = Self::find(
+            &settings.with_token(token),
+            (database, DatabaseEngine::Postgresql),
+            Some(&address),
+        )
+        .await?;
         Ok(Self {
             settings: settings.clone(),
             is_pinned: edge.is_some(),
@@ -152,7 +166,7 @@ pub(crate) async fn find_fastest_edge(settings: &ClientSettings, database: &str)
     let mut addresses = reply.into_inner().addresses;
     if addresses.is_empty() {
         return Err(Failure::other(format!(
-            "no edge of {database} is connected to the control plane; start an edge in its environment, or pass an address with --edge"
+            "no edge of {database} is connected to the control plane; start an edge in its environment (with mysql_listen for a MySQL database), or pass an address with --edge"
         )));
     }
     // A random sample spreads the clients over a large fleet.

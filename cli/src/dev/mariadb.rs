@@ -1,0 +1,149 @@
+//! The private MariaDB server with the sample shop, for `writ dev --mysql`.
+
+use std::fs::File;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use super::mysql::MysqlTarget;
+use super::postgres::{
+    SHOP_DATABASE, create_server_directory, run_checked_command, unprivileged_command,
+};
+use super::state_files::{DevSettings, SECRETS_DIRECTORY, check_port_free};
+use super::{launch, print_progress, process, ready};
+use crate::failure::{Failure, Result, file_error};
+use crate::settings::{read_or_create_secret, write_private};
+
+/// The account that the edge logs in with. It has all privileges on the shop, and none on the server.
+const APP_ACCOUNT: &str = "shop_app";
+const SHOP_SQL: &str = include_str!("../../assets/shop.mariadb.sql");
+/// The options of every run. The redo log is small, because creating it takes most of the first start.
+const SERVER_OPTIONS: [&str; 2] = ["--skip-name-resolve", "--innodb-log-file-size=16M"];
+
+/// Returns a command for one of MariaDB's programs, which reads no option file.
+fn mariadb_command(name: &str, data_dir: &Path) -> Result<Command> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let mut programs =
+        std::env::split_paths(&path).chain(["/usr/sbin".into()]).map(|dir| dir.join(name));
+    let program = programs.find(|it| it.exists()).ok_or_else(|| {
+        Failure::other("MariaDB is not installed; run `deploy/install-deps mariadb-server-core mariadb-client`, or give --database-url mysql://…")
+    })?;
+    let mut command = unprivileged_command(&program)?;
+    command
+        .arg("--no-defaults")
+        .arg(format!("--datadir={}", data_dir.display()))
+        .args(SERVER_OPTIONS);
+    Ok(command)
+}
+
+/// The private MariaDB server of one `writ dev` directory.
+pub(super) struct PrivateMariadb<'a> {
+    pub(super) dir: &'a Path,
+    pub(super) settings: &'a DevSettings,
+}
+
+impl PrivateMariadb<'_> {
+    /// It is beside PostgreSQL's data, where an unprivileged user can reach it.
+    fn home(&self) -> PathBuf {
+        self.settings.postgres_dir.join("mariadb")
+    }
+
+    fn data_dir(&self) -> PathBuf {
+        self.home().join("data")
+    }
+
+    /// Returns the target for a direct connection to the shop.
+    pub(super) fn app_target(&self) -> Result<MysqlTarget> {
+        let address = self.settings.mariadb_addr();
+        Ok(MysqlTarget {
+            host: address.ip().to_string(),
+            port: address.port(),
+            user: APP_ACCOUNT.to_owned(),
+            password: read_or_create_secret(
+                &self.dir.join(SECRETS_DIRECTORY).join("mariadb.password"),
+            )?,
+            dbname: SHOP_DATABASE.to_owned(),
+            tls: Some(writ_proto::v1::UpstreamTls::Disable),
+            ca: None,
+        })
+    }
+
+    /// Creates the server if needed, and starts it unless it is running.
+    pub(super) async fn start(&self) -> Result<()> {
+        if !self.data_dir().exists() {
+            print_progress("MariaDB: creating a private server with the sample shop");
+            self.create()?;
+        }
+        if self.running_pid().is_some() {
+            return Ok(());
+        }
+        let (address, log) = (self.settings.mariadb_addr(), self.dir.join("log/mariadb.log"));
+        check_port_free(address)?;
+        print_progress(&format!("MariaDB: starting on port {}", address.port()));
+        let mut command = mariadb_command("mariadbd", &self.data_dir())?;
+        // The relative paths are in the data directory.
+        command.args([
+            "--socket=./mariadb.sock",
+            "--pid-file=mariadb.pid",
+            "--max-allowed-packet=64M",
+            "--character-set-server=utf8mb4",
+        ]);
+        command.args([
+            format!("--bind-address={}", address.ip()),
+            format!("--port={}", address.port()),
+        ]);
+        launch::detach_from_terminal(&mut command, &log)?;
+        let mut server =
+            command.spawn().map_err(|error| Failure::other(format!("mariadbd: {error}")))?;
+        let is_alive = || match server.try_wait() {
+            Ok(None) => Ok(()),
+            Ok(Some(_)) | Err(_) => Err(launch::early_exit_error("MariaDB", &log)),
+        };
+        let target = self.app_target()?;
+        ready::poll_until("MariaDB", is_alive, || target.read_greeting()).await.map(drop)
+    }
+
+    /// Fills a temporary directory and renames it, so that a partial server is never mistaken for a complete one.
+    fn create(&self) -> Result<()> {
+        let (fresh, script) =
+            (self.home().join("new"), self.dir.join(SECRETS_DIRECTORY).join("mariadb.sql"));
+        let _ = std::fs::remove_dir_all(&fresh);
+        create_server_directory(&self.home())?;
+        create_server_directory(&fresh)?;
+        let mut install = mariadb_command("mariadb-install-db", &fresh)?;
+        install.arg("--skip-test-db");
+        run_checked_command(install, "mariadb-install-db")?;
+        let MysqlTarget { user, host, password, .. } = self.app_target()?;
+        let account = format!("{user}@'{host}'");
+        let grant = format!(
+            "FLUSH PRIVILEGES;\nCREATE USER {account} IDENTIFIED BY '{password}';\nGRANT ALL ON {SHOP_DATABASE}.* TO {account};\n"
+        );
+        write_private(&script, &format!("{SHOP_SQL}{grant}"))?;
+        let mut load = mariadb_command("mariadbd", &fresh)?;
+        load.arg("--bootstrap")
+            .stdin(File::open(&script).map_err(|error| file_error(&script, error))?);
+        let _ = std::fs::remove_file(&script);
+        run_checked_command(load, "loading the sample shop")?;
+        std::fs::rename(&fresh, self.data_dir()).map_err(|error| file_error(&fresh, error))
+    }
+
+    /// Process IDs are reused, so the process must also have this data directory among its arguments.
+    fn is_own_server(&self, pid: u32) -> bool {
+        let (line, data_dir) =
+            (std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default(), self.data_dir());
+        line.split(|byte| *byte == 0)
+            .any(|it| it.strip_prefix(b"--datadir=") == Some(data_dir.as_os_str().as_bytes()))
+    }
+
+    fn running_pid(&self) -> Option<u32> {
+        let text = std::fs::read_to_string(self.data_dir().join("mariadb.pid")).ok()?;
+        text.trim().parse().ok().filter(|pid| self.is_own_server(*pid))
+    }
+
+    /// Stops the server if it is running.
+    pub(super) fn stop(&self) {
+        if let Some(pid) = self.running_pid() {
+            process::terminate_while(pid, || self.is_own_server(pid));
+        }
+    }
+}
