@@ -12,7 +12,7 @@ import zipfile, zlib
 KNOWN_SQL = "72be6c0630ede81780f95bd90c10da9924b0904daaeb9087c1b9d9859456bf3c"
 EARLIER_SQL = ("95893bc2cd100a6904d962410e068798a646a497519a0db4d33172a05e5b0c22", "6602f1f32efeab926ee88771fe89c81f96aa42b51bf5e8e60070af5e87985bab",
                "b99b2ba5ee6bd1210dfbaf5cb64eb09cf11faa738113c271d60c4dcb1e5aa464", "75deeec35af3aca6cd9160e1aae715c978ef3ce7b5fe5d60796af3f80c698028",
-               "53b9e01d4a61d9dc0913963a220eedca026f950922b1b0d9782072eceb136faf")
+               "53b9e01d4a61d9dc0913963a220eedca026f950922b1b0d9782072eceb136faf", "72be6c0630ede81780f95bd90c10da9924b0904daaeb9087c1b9d9859456bf3c")
 EPOCH, LAST_SHOWN_US, COUNT_MAX, PART_BYTES_MAX = datetime.datetime(1970, 1, 1), 9_214_646_399_999_999, 1 << 50, 1 << 29
 KINDS = """select insert update delete merge truncate copy_in copy_out copy_server_file copy_program create alter drop grant role
  set_role set transaction cursor prepare explain notify lock maintenance do call discard server empty unknown alter_new""".split()

@@ -155,6 +155,8 @@ pub struct Evidence {
     pub(crate) events_missing: Option<(u64, u64)>,
     /// Databases whose connection counter was not read after the period ended.
     uncounted_databases: BTreeSet<String>,
+    /// Databases that have no connection counter.
+    mysql_databases: BTreeSet<String>,
     pub(crate) roots: BTreeMap<u64, MerkleHash>,
 }
 
@@ -188,6 +190,7 @@ impl Evidence {
             first_record,
             events_missing,
             uncounted_databases,
+            mysql_databases,
         } = folded;
         let can_run = |check: &&TestDefinition| {
             options.leavers.is_some() || !LEAVER_TESTS.contains(&check.id)
@@ -195,6 +198,7 @@ impl Evidence {
         let integrity_errors =
             checkpoints.integrity_errors(&roots, size, &streams, &options.settings);
         let is_reconciled = uncounted_databases.is_empty()
+            && mysql_databases.is_empty()
             && tables
                 .server_sessions
                 .iter()
@@ -231,6 +235,7 @@ impl Evidence {
             first_record,
             events_missing,
             uncounted_databases,
+            mysql_databases,
             roots,
         }
     }
@@ -301,6 +306,10 @@ impl Evidence {
             list(
                 &self.uncounted_databases,
                 "a connection counter has not been read since the period ended",
+            ),
+            list(
+                &self.mysql_databases,
+                "direct connections and database accounts were not tested for MySQL",
             ),
         ];
         missing.into_iter().flatten().collect()

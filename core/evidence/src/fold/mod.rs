@@ -102,6 +102,7 @@ pub(crate) struct FoldOutput {
     pub(crate) first_record: Option<Moment>,
     pub(crate) events_missing: Option<(u64, u64)>,
     pub(crate) uncounted_databases: BTreeSet<String>,
+    pub(crate) mysql_databases: BTreeSet<String>,
 }
 
 /// Consumes the lines of `records.jsonl.gz` in order.
@@ -323,9 +324,11 @@ impl<'s> RecordFold<'s> {
             let known = days::DailyHistory { accounts: lives, sessions, streams: &streams, edges };
             known.daily_results(&tables, &mut names)
         });
+        let mysql_databases = servers::mysql_databases(&events, settings.period_start);
+        let unread = servers.databases_without_final_reading(&tables.sessions, settings.period_end);
         FoldOutput {
-            uncounted_databases: servers
-                .databases_without_final_reading(&tables.sessions, settings.period_end),
+            uncounted_databases: &unread - &mysql_databases,
+            mysql_databases,
             tables,
             days: days.unwrap_or_default(),
             streams: streams.into_totals(),

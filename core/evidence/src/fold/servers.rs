@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use writ_audit::{ServerRoles, ServerSessions};
 
+use super::{TimedEvent, json_str_at};
 use crate::moment::{DAY_US, Moment};
 use crate::tables::{PeriodSettings, ServerDay, ServerRole, SessionRow};
 use crate::text::StringInterner;
@@ -154,6 +155,29 @@ impl ServerFold {
         }
         rows
     }
+}
+
+/// Returns the names of the MySQL databases, except those that were removed before `start`. Their servers have no
+/// connection counter for each database.
+pub(super) fn mysql_databases(events: &[TimedEvent], start: Moment) -> BTreeSet<String> {
+    let (mut mysql, mut all) = (BTreeSet::new(), BTreeSet::new());
+    for event in events {
+        if event.body.kind == "database_set" {
+            let payload = event.payload();
+            let [engine, environment, name] = ["engine", "environment", "name"]
+                .map(|it| json_str_at(&payload, &format!("/database/{it}")).to_owned());
+            mysql.extend((engine == "mysql").then(|| (name.clone(), environment.clone())));
+            all.insert((name, environment));
+        } else if event.body.kind == "database_removed" && event.at < start {
+            // A removal has the environment only if another environment already had the name.
+            let key = json_str_at(&event.payload(), "/name").to_owned();
+            let is_unique = all.iter().filter(|(name, _)| *name == key).count() == 1;
+            mysql.retain(|(name, environment)| {
+                key != format!("{environment}/{name}") && !(is_unique && key == *name)
+            });
+        }
+    }
+    mysql.into_iter().map(|(name, _)| name).collect()
 }
 
 /// Returns the `host:port` part of `host:port/database`.

@@ -218,6 +218,40 @@ fn the_bypass_test_passes_only_if_the_whole_period_was_counted() {
 }
 
 #[test]
+fn the_bypass_test_does_not_pass_while_there_is_a_mysql_database() {
+    for (removed_at, other_environment, expected) in [
+        ("2026-03-31T22:00", "prod", TestStatus::NoExceptions),
+        ("2026-04-01", "prod", TestStatus::Inconclusive),
+        // The removal is that of a PostgreSQL database with the same name.
+        ("2026-03-31T22:00", "staging", TestStatus::Inconclusive),
+    ] {
+        let mut rig = Rig::new();
+        for (environment, engine) in [(other_environment, "postgresql"), ("prod", "mysql")] {
+            let database = serde_json::json!({"name": "billing", "environment": environment, "engine": engine});
+            rig.lake.add_event(
+                "database_set",
+                "user:ada",
+                serde_json::json!({"database": database}),
+            );
+        }
+        rig.lake.advance_to(removed_at);
+        rig.lake.add_event("database_removed", "user:ada", serde_json::json!({"name": "billing"}));
+        for day in 0..=91 {
+            rig.add_reading(
+                &hours_after("2026-04-01", 24 * day).to_string(),
+                (EDGE, Some(100), 0, 10, 10),
+            );
+        }
+        let (pack, evidence) = rig.export_pack();
+        assert_eq!(evidence.result("nobody-went-around").map(|test| test.status), Some(expected));
+        let says_so = pack.read_text("results.json").contains("not tested for MySQL (billing)");
+        assert_eq!(says_so, expected == TestStatus::Inconclusive);
+        let (code, text) = run_script(&pack, &[]);
+        assert_eq!(code, 0, "{text}");
+    }
+}
+
+#[test]
 fn a_final_reading_does_not_count_for_a_database_of_the_same_name() {
     let staging = ServerDatabase {
         environment: "staging".parse().expect("a name"),
