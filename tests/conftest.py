@@ -14,7 +14,7 @@ from testkit.dev import COMPUTES_ON_MASKS, CREATES_TABLES, ON_MAIN_LOGIN, WritDe
 from testkit.leftovers import Leftovers
 from testkit.paths import DEBUG_BINARY
 
-LANES = {"edge", "control", "lake", "evidence"}
+LANES = {"edge", "mysql", "control", "lake", "evidence"}
 # The modules that use the shared instance, in the order in which they run. The audit and tracing tests examine the
 # records and logs of all earlier tests. The last two modules leave the instance unusable for the others.
 SHARED_ORDER = """

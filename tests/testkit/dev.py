@@ -178,7 +178,7 @@ class WritDev:
         return self.writ(*args, token=token, env=env) if "to get the secret" in waiting.stderr else None
 
     def spare_port(self, number):
-        """Returns one of ten reserved ports (0 to 9) that `writ dev` does not use."""
+        """Returns one of ten reserved ports (0 to 9). `writ dev` uses the first two, but only for MySQL."""
         return self.port_base + 10 + number
 
     def log_tails(self):

@@ -10,17 +10,20 @@ use crate::shell::{Outcome, capture_stdout, file_error, target_directory};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Lane {
     Edge,
+    Mysql,
     Control,
     Lake,
     Evidence,
 }
 
 impl Lane {
-    pub(crate) const ALL: [Self; 4] = [Self::Edge, Self::Control, Self::Lake, Self::Evidence];
+    pub(crate) const ALL: [Self; 5] =
+        [Self::Edge, Self::Mysql, Self::Control, Self::Lake, Self::Evidence];
 
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Edge => "edge",
+            Self::Mysql => "mysql",
             Self::Control => "control",
             Self::Lake => "lake",
             Self::Evidence => "evidence",
@@ -41,10 +44,14 @@ impl FromStr for Lane {
 /// Path prefixes and the lanes that they affect. The first match wins. Any other path affects
 /// every lane, so a new directory is tested in full until it is listed here.
 const LANES_BY_PATH: &[(&str, &[Lane])] = &[
-    ("edge-proxy/", &[Lane::Edge]),
+    ("edge-proxy/mysql/", &[Lane::Mysql]),
+    ("edge-proxy/postgres/", &[Lane::Edge]),
+    ("edge-proxy/", &[Lane::Edge, Lane::Mysql]),
+    ("core/mysql/", &[Lane::Mysql]),
     ("core/sql", &[Lane::Edge]),
-    ("core/decision/", &[Lane::Edge]),
-    ("core/classify/", &[Lane::Edge]),
+    ("core/decision/", &[Lane::Edge, Lane::Mysql]),
+    ("core/classify/", &[Lane::Edge, Lane::Mysql]),
+    ("tests/mysql/", &[Lane::Mysql]),
     ("control-plane/", &[Lane::Control]),
     // The console reads the lake through this crate.
     ("audit-lake/client/", &[Lane::Control, Lane::Lake, Lane::Evidence]),
@@ -73,6 +80,7 @@ const LANES_BY_PATH: &[(&str, &[Lane])] = &[
     ("README.md", &[Lane::Edge]),
     ("docs/guides/api.md", &[Lane::Control]),
     ("docs/guides/agents.md", &[Lane::Edge]),
+    ("docs/guides/mysql.md", &[Lane::Mysql]),
     ("docs/guides/policy", &[Lane::Edge]),
     ("docs/guides/install.md", &[Lane::Control]),
     ("docs/guides/evidence.md", &[Lane::Evidence]),

@@ -20,7 +20,7 @@ Commands:
   lint             Check formatting, and run clippy with warnings denied
   tidy             Check the crate graph and the size limits
   test             Run the unit tests and a short whole-path test
-  lane LANE...     Run end-to-end lanes: edge, control, lake, evidence
+  lane LANE...     Run end-to-end lanes: edge, mysql, control, lake, evidence
   ci               Run lint, unit tests, docs, and the lanes affected since the last green run
   long [SUITE...]  Run the named long suites, or everything, which takes hours
   docs             Regenerate the CLI reference, build the book and check its links

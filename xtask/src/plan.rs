@@ -146,7 +146,7 @@ mod tests {
 
     #[test]
     fn ci_omits_only_the_long_tests_of_the_affected_lanes() {
-        let all = "(edge or control or lake or evidence or quick) and not long";
+        let all = "(edge or mysql or control or lake or evidence or quick) and not long";
         let both =
             |selected| [format!("{selected} and not alone"), format!("{selected} and alone")];
         assert_eq!(pytest_marker_filters(&Lane::ALL.into()), both(all));

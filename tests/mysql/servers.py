@@ -1,0 +1,104 @@
+"""Private MariaDB and MySQL servers, and `writ dev` in front of them."""
+
+import json
+import os
+import re
+import time
+
+from testkit import tools
+from testkit.dev import until
+
+from .wire import Connection, ServerError
+
+# The first two spare ports are those of `writ dev --mysql`.
+SERVER_PORT = 2
+PASSWORD = "not-a-secret"
+
+
+def install_mariadb():
+    tools.debian("mariadb-server-core", "mariadb-client")
+
+
+def mysql_programs():
+    """Returns the directory of MySQL's own server and clients."""
+    return tools.conda("mysql-8.4", "mysql-server=8.4", "mysql-client=8.4")
+
+
+class Server:
+    """A server with the database `app`, and an account of that name with all privileges on it. `kind` is "mariadb" or "mysql"."""
+
+    def __init__(self, dev, kind):
+        self.kind, port, data = kind, dev.spare_port(SERVER_PORT), dev.work / kind
+        options = ["--no-defaults", f"--datadir={data}", *(["--user=root"] if os.geteuid() == 0 else [])]
+        if kind == "mariadb":
+            install_mariadb()
+            options += ["--innodb-log-file-size=16M"]
+            dev.run(["mariadb-install-db", *options, "--skip-test-db", "--auth-root-authentication-method=normal"])
+            self.command = ["/usr/sbin/mariadbd", *options]
+        else:
+            self.command = [mysql_programs() / "mysqld", *options, "--mysqlx=0", "--skip-log-bin"]
+            dev.run([*self.command, "--initialize-insecure"], timeout=300)
+        self.command += [f"--port={port}", "--bind-address=127.0.0.1", f"--socket={dev.work}/{kind}.sock", "--innodb-flush-log-at-trx-commit=0",
+                         "--innodb-stats-auto-recalc=0"]
+        self.dev, self.root_url, self.url = dev, f"mysql://root@127.0.0.1:{port}/", f"mysql://app:{PASSWORD}@127.0.0.1:{port}/app"
+        self.start()
+        with Connection(self.root_url) as root:
+            for statement in ("CREATE DATABASE app CHARACTER SET utf8mb4", f"CREATE USER app IDENTIFIED BY '{PASSWORD}'", "GRANT ALL ON app.* TO app"):
+                root.query(statement).ok()
+
+    def start(self):
+        self.process = self.dev.spawn(self.kind, *self.command)
+        until("the server", lambda: Connection(self.root_url), 120, ignore=(OSError, ServerError)).socket.close()
+
+
+def connect(dev, who="DEVELOPER", **options):
+    """Connects a sample principal to the MySQL database. "DIRECT" bypasses the edge."""
+    return Connection(url_of(dev, who), **options)
+
+
+def url_of(dev, who):
+    return dev.env["WRIT_MYSQL_DIRECT_URL" if who == "DIRECT" else f"WRIT_MYSQL_URL_{who}"]
+
+
+def direct(dev, *statements):
+    """Runs statements without the edge, and returns the rows of the last one."""
+    with connect(dev, "DIRECT") as session:
+        return [session.rows(it) for it in statements][-1]
+
+
+def login_error(url, **options):
+    """Returns the error of a login, or `None` if it succeeds."""
+    try:
+        Connection(url, **options).socket.close()
+    except ServerError as error:
+        return error
+    return None
+
+
+def apply_policy(dev, text):
+    """Replaces the custom policy, and waits until the edge enforces it. A marker rule stays, and keeps DBA1 from connecting."""
+    name, path = f"marker.{time.monotonic_ns()}", dev.dir / "guardrails.cedar"
+    marker = f'@id("{name}") @reason("{name}")\nforbid (principal == User::"dbora", action == Action::"Connect", resource);\n'
+    path.write_text(text + marker, encoding="utf-8")
+    dev.writ("policy", "apply", "--allow-unknown", path, token="ADMIN")
+    until("the policy", lambda: name in str(login_error(url_of(dev, "DBA1"))))
+
+
+def wait_until_classified(dev, database, *columns):
+    """Waits until each `SCHEMA.TABLE.COLUMN` has a tag from its values or its name."""
+    def tagged():
+        rows = json.loads(dev.writ("databases", "classify", database, "--json", token="ADMIN").stdout)
+        return {row["column"] for row in rows if row["holds"] != "unclassified"}
+    until("the classification", lambda: tagged() >= set(columns), interval=0.2)
+
+
+def approve(dev, reply):
+    """Approves the request that an error names, and returns its ID."""
+    dev.writ("approvals", "approve", request_id(reply), token="DBA1")
+    return request_id(reply)
+
+
+def request_id(reply):
+    """Returns the ID of the approval request that an error names."""
+    assert reply.error and reply.error.number == 1227, reply
+    return re.search(r"apr-\w+", reply.error.message)[0]
