@@ -66,6 +66,18 @@ def direct(dev, *statements):
         return [session.rows(it) for it in statements][-1]
 
 
+def connect_directly_as(dev, account, password_file):
+    """Connects a limited account without the edge."""
+    password = (dev.dir / "secrets" / password_file).read_text(encoding="utf-8").strip()
+    return Connection(re.sub("//.*@", f"//{account}:{password}@", url_of(dev, "DIRECT")))
+
+
+def as_writer(dev, sql):
+    """Runs a statement as the sample shop's writer account, which sees and may stop the connections of masked sessions."""
+    with connect_directly_as(dev, "shop_writer", "mariadb.shop_writer.password") as session:
+        return session.rows(sql)
+
+
 def login_error(url, **options):
     """Returns the error of a login, or `None` if it succeeds."""
     try:

@@ -13,7 +13,7 @@ import pytest
 from testkit import tools
 from testkit.dev import SSN, until
 
-from .servers import direct, login_error, mysql_programs, url_of
+from .servers import as_writer, direct, login_error, mysql_programs, url_of
 from .wire import Connection
 
 pytestmark = pytest.mark.mysql
@@ -78,7 +78,7 @@ def test_a_held_command_runs_after_its_approval(dev, programs):
 
 def test_ctrl_c_cancels_the_statement(dev, programs):
     def is_running():
-        return direct(dev, "SELECT id FROM information_schema.processlist WHERE info LIKE 'SELECT count(*), sleep%'")
+        return as_writer(dev, "SELECT id FROM information_schema.processlist WHERE info LIKE 'SELECT count(*), sleep%'")
 
     client = subprocess.Popen([*programs[0], "-e", "SELECT count(*), sleep(100) FROM products"], env={**dev.env, **login_variables(dev)}, stderr=subprocess.PIPE, text=True)
     until("the statement", is_running)

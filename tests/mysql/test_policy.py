@@ -9,7 +9,7 @@ import pytest
 
 from testkit.dev import SSN, until
 
-from .servers import apply_policy, approve, connect, direct, login_error, request_id, url_of, wait_until_classified
+from .servers import apply_policy, approve, as_writer, connect, direct, login_error, request_id, url_of, wait_until_classified
 from .wire import EXECUTE, LOCAL_FILES, MULTI_STATEMENTS, QUERY, Connection, ServerError
 
 pytestmark = pytest.mark.mysql
@@ -38,7 +38,7 @@ def recorded(dev, condition, columns="*", table="statements"):
 
 
 def running(dev, text):
-    return direct(dev, f"SELECT id FROM information_schema.processlist WHERE info LIKE '{text}'")
+    return as_writer(dev, f"SELECT id FROM information_schema.processlist WHERE info LIKE '{text}'")
 
 
 # ---- masks ---------------------------------------------------------------------------------------------------------
@@ -240,7 +240,7 @@ def test_the_lake_has_the_statements_and_columns_of_both_engines(dev, dana):
     dana.binary("SELECT ssn AS audited FROM customers WHERE email IS NOT NULL AND id = ?", 31337).ok()
     dana.query("UPDATE customers SET loyalty_tier = 'x' WHERE ssn = '999-88-7777'")
     dev.psql("DEVELOPER", "SELECT ssn FROM customers LIMIT 1")
-    assert recorded(dev, "statement_text LIKE '%AS audited%'", "actor_user, decision, effect") == [{"actor_user": "user:dana", "decision": "allow", "effect": "forwarded"}]
+    assert recorded(dev, "statement_text LIKE '%AS audited%'", "actor_user, decision, effect") == [{"actor_user": "user:dana", "decision": "mask", "effect": "forwarded"}]
     assert "999-88" not in str(recorded(dev, "statement_text LIKE 'UPDATE customers SET loyalty_tier%'"))
     read = "SELECT DISTINCT database FROM access WHERE column_name = 'ssn' AND masked ORDER BY 1"
     until("both databases", lambda: [row["database"] for row in dev.lake(read)] == ["shop", "shop-mysql"], interval=0.3)
@@ -291,7 +291,7 @@ def test_a_server_connection_that_dies_in_a_result_gives_an_error_and_a_record(d
     server_id = dana.value("SELECT CONNECTION_ID()")
     dana.send(QUERY, "SELECT repeat('x', 9000) AS dying, sleep(id > 20) FROM orders ORDER BY id")
     dana.read()
-    direct(dev, f"KILL CONNECTION {server_id}")
+    as_writer(dev, f"KILL CONNECTION {server_id}")
     dana.read_list()
     rows, end = dana.read_list()
     assert 0 < len(rows) < 2000 and ServerError(end).number in (1158, 1927)

@@ -81,9 +81,8 @@ pub(super) struct DatabaseSpec {
     port: Option<u16>,
     dbname: Option<String>,
     username: String,
-    password_file: Option<String>,
-    password_variable: Option<String>,
-    password_from: Option<String>,
+    #[serde(flatten)]
+    password: PasswordSpec,
     restricted: Option<LoginSpec>,
     writer: Option<LoginSpec>,
     client_certificate: Option<ClientCertificateSpec>,
@@ -106,9 +105,18 @@ pub(super) struct DatabaseSpec {
 #[serde(deny_unknown_fields)]
 struct LoginSpec {
     username: String,
-    password_file: Option<String>,
-    password_variable: Option<String>,
-    password_from: Option<String>,
+    #[serde(flatten)]
+    password: PasswordSpec,
+}
+
+#[derive(Debug, Default, Deserialize)]
+struct PasswordSpec {
+    #[serde(rename = "password_file")]
+    file: Option<String>,
+    #[serde(rename = "password_variable")]
+    variable: Option<String>,
+    #[serde(rename = "password_from")]
+    from: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -264,12 +272,14 @@ fn parse_optional<T: FromStr<Err: ToString>>(
     value.map_err(|error: T::Err| Failure::usage(format!("invalid {key}: {}", error.to_string())))
 }
 
-fn check_single_password_source(sources: [&Option<String>; 3]) -> Result<()> {
-    match sources.into_iter().flatten().count() {
-        0 | 1 => Ok(()),
-        _ => Err(Failure::usage(
-            "set only one of password_file, password_variable and password_from",
-        )),
+impl PasswordSpec {
+    fn check_single_source(&self) -> Result<()> {
+        match [&self.file, &self.variable, &self.from].into_iter().flatten().count() {
+            0 | 1 => Ok(()),
+            _ => Err(Failure::usage(
+                "set only one of password_file, password_variable and password_from",
+            )),
+        }
     }
 }
 
@@ -279,33 +289,25 @@ impl DatabaseSpec {
         let [restricted, writer] =
             [&self.restricted, &self.writer].map(|it| it.as_ref().unwrap_or(&no_role));
         for login in [restricted, writer] {
-            check_single_password_source([
-                &login.password_file,
-                &login.password_variable,
-                &login.password_from,
-            ])?;
+            login.password.check_single_source()?;
         }
         Ok(LimitedLogins {
             restricted_username: self.restricted.as_ref().map(|it| it.username.clone()),
-            restricted_password_file: restricted.password_file.clone(),
-            restricted_password_variable: restricted.password_variable.clone(),
+            restricted_password_file: restricted.password.file.clone(),
+            restricted_password_variable: restricted.password.variable.clone(),
             restricted_password_from: parse_optional(
                 "password_from",
-                restricted.password_from.as_ref(),
+                restricted.password.from.as_ref(),
             )?,
             writer_username: self.writer.as_ref().map(|it| it.username.clone()),
-            writer_password_file: writer.password_file.clone(),
-            writer_password_variable: writer.password_variable.clone(),
-            writer_password_from: parse_optional("password_from", writer.password_from.as_ref())?,
+            writer_password_file: writer.password.file.clone(),
+            writer_password_variable: writer.password.variable.clone(),
+            writer_password_from: parse_optional("password_from", writer.password.from.as_ref())?,
         })
     }
 
     pub(super) fn to_model(&self, environment: &str, name: &str) -> Result<Database> {
-        check_single_password_source([
-            &self.password_file,
-            &self.password_variable,
-            &self.password_from,
-        ])?;
+        self.password.check_single_source()?;
         let roles =
             self.roles.iter().filter_map(|rule| parse_optional("role", Some(rule)).transpose());
         let options = AddDatabase {
@@ -322,9 +324,9 @@ impl DatabaseSpec {
             .unwrap_or_default(),
             dbname: self.dbname.clone(),
             username: self.username.clone(),
-            password_file: self.password_file.clone(),
-            password_variable: self.password_variable.clone(),
-            password_from: parse_optional("password_from", self.password_from.as_ref())?,
+            password_file: self.password.file.clone(),
+            password_variable: self.password.variable.clone(),
+            password_from: parse_optional("password_from", self.password.from.as_ref())?,
             login: self.restricted_and_writer_logins()?,
             files: TlsFiles {
                 tls_ca_file: self.tls_ca_file.clone(),

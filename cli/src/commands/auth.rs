@@ -254,7 +254,7 @@ pub(crate) async fn connect_to_edge(
 }
 
 /// Returns the error for a command that was given a MySQL database.
-pub(super) fn postgres_only_error(database: &str) -> Failure {
+fn postgres_only_error(database: &str) -> Failure {
     Failure::usage(format!(
         "{database} is a MySQL database, and this command supports only PostgreSQL so far"
     ))

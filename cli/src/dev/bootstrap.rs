@@ -73,9 +73,14 @@ pub(super) async fn run(
     let name = databases.first().map(|it| it.name.clone());
     if let Some(found) = super::mysql::find_database(dir, choices)? {
         let entry = super::mysql::build_entry(dir, found).await?;
+        // Accounts are created only in the private MariaDB.
+        let logins = super::mariadb::PrivateMariadb { dir, settings: choices }.limited_logins();
+        let [restricted, writer] = logins.map(|it| choices.database_url.is_none().then_some(it));
         databases.push(v1::Database {
             environment: ENVIRONMENT.to_owned(),
             owner: OWNER.to_owned(),
+            restricted,
+            writer,
             ..entry
         });
     }

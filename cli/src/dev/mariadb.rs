@@ -5,6 +5,10 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use writ_decision::hardening::mysql::{grant_object, quote_account, setup_statements};
+use writ_model::config::LoginKind;
+use writ_proto::v1;
+
 use super::mysql::MysqlTarget;
 use super::postgres::{
     SHOP_DATABASE, create_server_directory, run_checked_command, unprivileged_command,
@@ -16,6 +20,9 @@ use crate::settings::{read_or_create_secret, write_private};
 
 /// The account that the edge logs in with. It has all privileges on the shop, and none on the server.
 const APP_ACCOUNT: &str = "shop_app";
+/// The accounts of masked sessions.
+const LIMITED_ACCOUNTS: [(LoginKind, &str); 2] =
+    [(LoginKind::Restricted, "shop_restricted"), (LoginKind::Writer, "shop_writer")];
 const SHOP_SQL: &str = include_str!("../../assets/shop.mariadb.sql");
 /// The options of every run. The redo log is small, because creating it takes most of the first start.
 const SERVER_OPTIONS: [&str; 2] = ["--skip-name-resolve", "--innodb-log-file-size=16M"];
@@ -68,6 +75,22 @@ impl PrivateMariadb<'_> {
         })
     }
 
+    fn password_file(&self, account: &str) -> PathBuf {
+        self.dir.join(SECRETS_DIRECTORY).join(format!("mariadb.{account}.password"))
+    }
+
+    /// Returns the restricted account and the writer account.
+    pub(super) fn limited_logins(&self) -> [v1::LimitedLogin; 2] {
+        LIMITED_ACCOUNTS.map(|(_, name)| {
+            let from =
+                v1::credential_ref::From::File(self.password_file(name).display().to_string());
+            v1::LimitedLogin {
+                username: name.to_owned(),
+                credential: Some(v1::CredentialRef { from: Some(from) }),
+            }
+        })
+    }
+
     /// Creates the server if needed, and starts it unless it is running.
     pub(super) async fn start(&self) -> Result<()> {
         if !self.data_dir().exists() {
@@ -115,9 +138,18 @@ impl PrivateMariadb<'_> {
         run_checked_command(install, "mariadb-install-db")?;
         let MysqlTarget { user, host, password, .. } = self.app_target()?;
         let account = format!("{user}@'{host}'");
-        let grant = format!(
+        let mut grant = format!(
             "FLUSH PRIVILEGES;\nCREATE USER {account} IDENTIFIED BY '{password}';\nGRANT ALL ON {SHOP_DATABASE}.* TO {account};\n"
         );
+        for (kind, name) in LIMITED_ACCOUNTS {
+            let password = read_or_create_secret(&self.password_file(name))?;
+            let unlock = format!(
+                "ALTER USER {} IDENTIFIED BY '{password}' ACCOUNT UNLOCK",
+                quote_account(name)
+            );
+            let statements = setup_statements(kind, name, &[grant_object(SHOP_DATABASE, false)]);
+            grant.extend(statements.into_iter().chain([unlock]).map(|it| it + ";\n"));
+        }
         write_private(&script, &format!("{SHOP_SQL}{grant}"))?;
         let mut load = mariadb_command("mariadbd", &fresh)?;
         load.arg("--bootstrap")

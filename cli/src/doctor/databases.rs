@@ -1,6 +1,7 @@
 //! The checks that query each database through an edge, as the caller. The lake records them.
 
 use tokio_postgres::Client;
+use writ_decision::hardening::mysql::{AccountProblem, AccountReport};
 use writ_model::config::BEHIND_POOLER_REASON;
 use writ_model::config::{DatabaseEngine, LoginKind, is_environment_protected};
 use writ_model::database_reference::qualified_name;
@@ -9,6 +10,7 @@ use writ_proto::v1;
 use super::Report;
 use crate::commands::auth::connect_to_edge;
 use crate::commands::harden::RoleState;
+use crate::commands::harden::mysql::read_account_report;
 use crate::failure::Result;
 use crate::settings::ClientSettings;
 use crate::{client, pg_client};
@@ -147,22 +149,43 @@ async fn check_mysql_database(
     database: &v1::Database,
 ) -> Result<()> {
     let v1::Database { name, environment, username, .. } = database;
+    let reference = qualified_name(environment, name);
     if !client::has_edge_port(&mut client::connect(settings).await?, environment, name).await? {
         report.fail(
             "MySQL ports",
-            format!("no edge has a port for {}", qualified_name(environment, name)),
+            format!("no edge has a port for {reference}"),
             client::mysql_port_hint(name),
         );
+        return Ok(());
     }
     report.pass_if_no_findings("MySQL ports", "every MySQL database has a port on an edge");
-    report.warn(
-        ROLE,
-        format!(
-            "all sessions of {} use the account {username}, so the edge is the only barrier",
-            qualified_name(environment, name)
-        ),
-        "Give that account privileges on your own databases only, and none ON *.*.",
-    );
+    let AccountReport { main, limited, .. } =
+        read_account_report(settings, (&reference, None)).await?;
+    let list = |problems: &[AccountProblem]| {
+        let lines: Vec<String> = problems
+            .iter()
+            .map(|it| format!("{} {} on {}", it.account, it.description, it.object))
+            .collect();
+        format!("{reference}: {}", abbreviate_list(&lines, "; "))
+    };
+    if !main.is_empty() {
+        report.warn(
+            ROLE,
+            list(&main),
+            format!("Give {username} all privileges on your own databases, and none ON *.*."),
+        );
+    }
+    let (check, fix) =
+        (LoginKind::Writer.as_str(), format!("Run `writ databases harden {reference} --apply`."));
+    if !limited.is_empty() {
+        report.fail(check, list(&limited), fix);
+    } else if database.writer.is_none() {
+        report.warn(
+            check,
+            format!("{reference} has none, so masked sessions use the account {username}"),
+            fix,
+        );
+    }
     Ok(())
 }
 

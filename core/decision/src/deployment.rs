@@ -25,16 +25,40 @@ pub(crate) fn apply_deployment_guard(
     else {
         return answer;
     };
+    let effects = writ_sql::guarded_effects(text, request.catalog, request.names, &terms.allowance);
+    let effects = effects.map_err(|why| why.detail().to_string()).map(|it| UnapprovedEffects {
+        destroyed: it.destroyed.0.into_values().collect(),
+        changes_privileges: it.changes_privileges,
+        is_unbounded: it.is_unbounded,
+    });
+    hold_unapproved_effects(terms, effects, allowed)
+}
+
+/// The effects of a statement that its deployment's request does not name.
+pub(crate) struct UnapprovedEffects {
+    /// The names of the tables and columns that lose their data.
+    pub(crate) destroyed: Vec<String>,
+    pub(crate) changes_privileges: bool,
+    /// True if it changes the server, or drops objects that cannot be listed.
+    pub(crate) is_unbounded: bool,
+}
+
+/// Returns a hold if there are such effects, or if they are unknown for the given reason.
+pub(crate) fn hold_unapproved_effects(
+    terms: &DeploymentTerms,
+    effects: Result<UnapprovedEffects, String>,
+    allowed: Decision,
+) -> Decision {
     let mut holds = Vec::new();
-    match writ_sql::guarded_effects(text, request.catalog, request.names, &terms.allowance) {
+    match effects {
         Err(why) => holds.push((
             UNBOUNDED_RULE,
-            format!("the deployment's guard cannot read the statement: {}", why.detail()),
+            format!("the deployment's guard cannot read the statement: {why}"),
         )),
         Ok(effects) => {
             let names: Vec<&str> =
-                effects.destroyed.0.values().take(NAMES_SHOWN_MAX).map(String::as_str).collect();
-            let more = if effects.destroyed.0.len() > NAMES_SHOWN_MAX { " and more" } else { "" };
+                effects.destroyed.iter().take(NAMES_SHOWN_MAX).map(String::as_str).collect();
+            let more = if effects.destroyed.len() > NAMES_SHOWN_MAX { " and more" } else { "" };
             let drops = format!(
                 "the deployment destroys data that its request did not name with --may-drop: {}{more}",
                 names.join(", ")

@@ -22,12 +22,14 @@ pub mod simulation;
 mod undefined_objects;
 mod untrusted;
 mod unverified_calls;
+mod visible_columns;
 
 pub use classified_catalog::{ClassifiedCatalog, SensitiveColumns, masks_for_principal};
 pub use labels::needs_only_label_rewrite;
 pub use recent_renames::{OLD_NAME_RETENTION, RecentRenames};
 pub use request::{DecisionOutcome, DecisionRequest, MaskingEffect, opaque_facts};
 pub use untrusted::tags_read_by_statement;
+pub use visible_columns::{VisibleColumn, visible_columns};
 pub use writ_policy::session::{
     PolicyContext, SessionRules, authorize_connection, builtin_denial, mapped_role,
 };

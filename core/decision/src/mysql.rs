@@ -8,11 +8,13 @@ use writ_model::{
     Verdict,
 };
 use writ_mysql::catalog::MysqlCatalog;
-use writ_mysql::{NameScope, SERVER_DATA_COLUMN, StatementAnalysis};
-use writ_policy::RequestContext;
+use writ_mysql::{DiscardedData, NameScope, SERVER_DATA_COLUMN, StatementAnalysis, quote_name};
+use writ_policy::session::deployment::DROP_RULE;
 use writ_policy::session::{PolicyContext, builtin_denial};
+use writ_policy::{ColumnSensitivity, RequestContext};
 
 use crate::classified_catalog::SensitiveColumns;
+use crate::deployment::{UnapprovedEffects, hold_unapproved_effects};
 use crate::mask_computations::computation_refusal;
 use crate::observe::apply_observe_mode;
 use crate::renames::{explain_override_change, renamed_column_ref};
@@ -61,6 +63,23 @@ impl ClassifiedMysqlCatalog {
     }
 }
 
+impl MysqlOutcome {
+    /// Returns true if the result has masks in place of values.
+    #[must_use]
+    pub fn reads_masked_values(&self, masks: &ColumnMasks) -> bool {
+        self.analysis.masked_sql.is_some() && reads_masked_column(&self.analysis.facts, masks)
+    }
+}
+
+/// Returns true if a statement reads a column that has a mask.
+#[must_use]
+pub fn reads_masked_column(facts: &StatementFacts, masks: &ColumnMasks) -> bool {
+    facts.reads.iter().any(|read| {
+        let of_table = masks.masks_of_relation(&read.schema, &read.name);
+        of_table.is_some_and(|masks| read.columns.iter().any(|it| masks.contains_key(it)))
+    })
+}
+
 /// All inputs of a decision except the SQL (E5).
 #[derive(Debug, Clone, Copy)]
 pub struct MysqlRequest<'a> {
@@ -83,6 +102,8 @@ pub struct MysqlOutcome {
     pub decision: Arc<Decision>,
     /// The SQLSTATE of a refusal.
     pub sqlstate: SqlState,
+    /// A query that returns 0 if a deployment's held statement discards no data, and so needs no approval.
+    pub data_check: Option<String>,
 }
 
 impl MysqlRequest<'_> {
@@ -115,7 +136,64 @@ impl MysqlRequest<'_> {
             }
             (_, None) => {}
         }
-        MysqlOutcome { analysis, decision, sqlstate: code }
+        let data_check = self.apply_deployment_guard(&analysis, &mut decision);
+        MysqlOutcome { analysis, decision, sqlstate: code, data_check }
+    }
+
+    /// Holds a deployment's statement if it has effects that the request does not name. Returns its data check.
+    fn apply_deployment_guard(
+        &self,
+        analysis: &StatementAnalysis,
+        decision: &mut Arc<Decision>,
+    ) -> Option<String> {
+        use StatementKind as K;
+        let terms =
+            self.policy.context.deployment().filter(|_| decision.verdict == Verdict::Allow)?;
+        let (facts, allowance) = (&analysis.facts, &terms.allowance);
+        let discards = analysis.discards.iter();
+        let discards: Vec<&DiscardedData> = discards
+            .filter(|it| !allowance.allows_drop(&it.schema, &it.table, it.column.as_deref()))
+            .collect();
+        let name = |it: &&DiscardedData| {
+            [&it.schema, &it.table]
+                .into_iter()
+                .chain(&it.column)
+                .map(String::as_str)
+                .collect::<Vec<_>>()
+                .join(".")
+        };
+        let only_uses_rows = facts
+            .kinds
+            .iter()
+            .all(|it| matches!(it, K::Select | K::Insert | K::Update | K::Delete));
+        let unknown = facts
+            .opaque
+            .iter()
+            .find(|it| matches!(it, OpaqueReason::UnknownNode(_)) && !only_uses_rows);
+        let effects = UnapprovedEffects {
+            destroyed: discards.iter().map(name).collect(),
+            changes_privileges: !allowance.may_grant
+                && facts.kinds.iter().any(|it| matches!(it, K::Grant | K::Role)),
+            is_unbounded: facts.kinds.contains(&K::Server),
+        };
+        let effects = unknown.map_or(Ok(effects), |why| Err(why.detail().to_string()));
+        *decision = Arc::new(hold_unapproved_effects(terms, effects, Decision::clone(decision)));
+        // A locking read sees the latest rows, also in a transaction that has an older snapshot.
+        let has_data = |it: &&DiscardedData| {
+            let condition =
+                it.column.iter().map(|it| format!(" WHERE {} IS NOT NULL", quote_name(it)));
+            let (schema, table) = (quote_name(&it.schema), quote_name(&it.table));
+            format!(
+                "EXISTS (SELECT 1 FROM {schema}.{table}{} LOCK IN SHARE MODE)",
+                condition.collect::<String>()
+            )
+        };
+        (decision.rules.iter().map(|it| it.as_str()).eq([DROP_RULE])).then(|| {
+            format!(
+                "SELECT {} LIMIT 1",
+                discards.iter().map(has_data).collect::<Vec<_>>().join(" OR ")
+            )
+        })
     }
 
     /// Applies policy and the session's rules to a statement's facts.
@@ -124,54 +202,11 @@ impl MysqlRequest<'_> {
         let sensitive = &self.database.sensitive;
         let used = sensitive.used_by_statement(facts);
         let decision = self.policy.evaluate(facts, &used);
-        if let Some((rules, feature)) = self.find_missing_feature(facts, &decision) {
-            let reason = format!(
-                "a rule for this statement needs {feature}, which Writ does not have for MySQL"
-            );
-            let denial = Denial { reason, next_step: MISSING_FEATURE_HINT.to_owned() };
-            let mut refusal = builtin_denial(MISSING_FEATURE_RULE, denial, decision.epoch);
-            refusal.rules.extend(rules);
+        if let Some(refusal) = missing_feature_refusal(&self.policy, (facts, &used), &decision) {
             return refusal;
         }
         let decision = apply_observe_mode((&self.policy, self.masks), sensitive, facts, decision);
         self.policy.apply_session_rules(decision, facts, "")
-    }
-
-    /// Returns the rules that would be skipped for lack of a feature, and that feature.
-    fn find_missing_feature(
-        &self,
-        facts: &StatementFacts,
-        decision: &Decision,
-    ) -> Option<(Vec<writ_model::RuleId>, &'static str)> {
-        use StatementKind as K;
-        let PolicyContext { policies, context, .. } = self.policy;
-        match &decision.verdict {
-            Verdict::Deny(_) => return None,
-            Verdict::Hold(terms) if terms.dry_run && policies.demands_dry_run(&decision.rules) => {
-                return Some((decision.rules.clone(), "a dry run"));
-            }
-            Verdict::Hold(_) | Verdict::Allow => {}
-        }
-        let has_plan = facts
-            .kinds
-            .iter()
-            .all(|it| matches!(it, K::Select | K::Insert | K::Update | K::Delete));
-        if !(has_plan && policies.needs_row_estimates())
-            || (facts.reads.is_empty() && facts.writes.is_empty())
-        {
-            return None;
-        }
-        // The estimate matters if some order of magnitude would give another decision.
-        let used = self.database.sensitive.used_by_statement(facts);
-        let mut estimates =
-            [u64::MAX, 0].into_iter().chain((0..10).map(|exponent| 5 * 10_u64.pow(exponent)));
-        estimates.find_map(|rows| {
-            let context = RequestContext { rows_expected: Some(rows), ..context.clone() };
-            let other = PolicyContext { context: &context, ..self.policy }.evaluate(facts, &used);
-            let rules = other.rules.into_iter().filter(|it| !decision.rules.contains(it));
-            ((&other.verdict, &other.limits) != (&decision.verdict, &decision.limits))
-                .then(|| (rules.collect(), "a row estimate"))
-        })
     }
 
     /// Lets a statement be approved although it calls stored code, if its author asks for that.
@@ -224,4 +259,53 @@ impl MysqlRequest<'_> {
 
 fn has_untrusted_call(facts: &StatementFacts) -> bool {
     facts.opaque.iter().any(|it| matches!(it, OpaqueReason::UntrustedFunction(_)))
+}
+
+/// Returns a refusal if `decision` would skip a rule, because Writ lacks a feature for this engine.
+pub(crate) fn missing_feature_refusal(
+    policy: &PolicyContext<'_>,
+    statement: (&StatementFacts, &[ColumnSensitivity]),
+    decision: &Decision,
+) -> Option<Decision> {
+    let (rules, feature) = find_missing_feature(policy, statement, decision)?;
+    let reason =
+        format!("a rule for this statement needs {feature}, which Writ does not have for MySQL");
+    let denial = Denial { reason, next_step: MISSING_FEATURE_HINT.to_owned() };
+    let mut refusal = builtin_denial(MISSING_FEATURE_RULE, denial, decision.epoch);
+    refusal.rules.extend(rules);
+    Some(refusal)
+}
+
+/// Returns the rules that would be skipped for lack of a feature, and that feature.
+fn find_missing_feature(
+    policy: &PolicyContext<'_>,
+    (facts, used): (&StatementFacts, &[ColumnSensitivity]),
+    decision: &Decision,
+) -> Option<(Vec<writ_model::RuleId>, &'static str)> {
+    use StatementKind as K;
+    let PolicyContext { policies, context, .. } = *policy;
+    match &decision.verdict {
+        Verdict::Deny(_) => return None,
+        Verdict::Hold(terms) if terms.dry_run && policies.demands_dry_run(&decision.rules) => {
+            return Some((decision.rules.clone(), "a dry run"));
+        }
+        Verdict::Hold(_) | Verdict::Allow => {}
+    }
+    let has_plan =
+        facts.kinds.iter().all(|it| matches!(it, K::Select | K::Insert | K::Update | K::Delete));
+    if !(has_plan && policies.needs_row_estimates())
+        || (facts.reads.is_empty() && facts.writes.is_empty())
+    {
+        return None;
+    }
+    // The estimate matters if some order of magnitude would give another decision.
+    let mut estimates =
+        [u64::MAX, 0].into_iter().chain((0..10).map(|exponent| 5 * 10_u64.pow(exponent)));
+    estimates.find_map(|rows| {
+        let context = RequestContext { rows_expected: Some(rows), ..context.clone() };
+        let other = PolicyContext { context: &context, ..*policy }.evaluate(facts, used);
+        let rules = other.rules.into_iter().filter(|it| !decision.rules.contains(it));
+        ((&other.verdict, &other.limits) != (&decision.verdict, &decision.limits))
+            .then(|| (rules.collect(), "a row estimate"))
+    })
 }

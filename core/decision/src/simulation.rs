@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use writ_model::config::{
-    ColumnClassification, CredentialRef, Database, UpstreamTls, is_environment_protected,
+    ColumnClassification, CredentialRef, Database, DatabaseEngine, UpstreamTls,
+    is_environment_protected,
 };
 use writ_model::role::RoleRule;
 use writ_model::{
@@ -13,9 +14,12 @@ use writ_model::{
     DelegationAmounts, Denial, EnvironmentName, Epoch, Function, ImplicitCode, Limits,
     PrincipalKind, Relation, SessionChannel, StatementFacts, Timestamp, Verdict, sqlstate,
 };
+use writ_mysql::NameScope;
+use writ_mysql::catalog::{CatalogListing, TextRow};
 use writ_policy::{ColumnSensitivity, Policies, PolicySubject, RequestContext};
 use writ_sql::{DefaultSearchPath, NameContext};
 
+use crate::mysql::{ClassifiedMysqlCatalog, MysqlRequest, missing_feature_refusal};
 use crate::sensitivity::{KnownColumns, sensitive_columns};
 use crate::{
     ClassifiedCatalog, DecisionOutcome, DecisionRequest, PolicyContext, RecentRenames,
@@ -24,6 +28,16 @@ use crate::{
 
 /// The call with which an administrator asks an edge for a [`CatalogSnapshot`], as JSON.
 pub const CATALOG_SNAPSHOT_QUERY: &str = "SELECT * FROM writ.catalog_snapshot()";
+
+/// The catalog has function bodies and figures from the server's statistics, so only this group may read it.
+const CATALOG_READER_GROUP: &str = "admins";
+
+/// Returns true if `actor` may ask an edge for a [`CatalogSnapshot`].
+#[must_use]
+pub fn may_read_catalog(actor: &Actor) -> bool {
+    let mut all = std::iter::once(&actor.principal).chain(&actor.chain);
+    all.all(|principal| principal.groups.iter().any(|group| group.as_str() == CATALOG_READER_GROUP))
+}
 
 /// A database's catalog in a form that can be stored. It contains definitions, and no rows.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -40,6 +54,9 @@ pub struct CatalogSnapshot {
     pub functions: Vec<Function>,
     /// Function bodies, triggers, constraints and other code that statements run implicitly.
     pub implicit_code: ImplicitCode,
+    /// The definitions of a MySQL database, from which the other fields were derived.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mysql: Option<CatalogListing>,
 }
 
 impl CatalogSnapshot {
@@ -53,7 +70,21 @@ impl CatalogSnapshot {
             relations: catalog.relations().to_vec(),
             functions: catalog.functions().to_vec(),
             implicit_code: catalog.implicit_code().clone(),
+            mysql: None,
         }
+    }
+
+    /// Describes a MySQL database. Returns `None` if the rows are malformed.
+    #[must_use]
+    pub fn of_mysql(
+        listing: CatalogListing,
+        estimates: &[TextRow],
+        database: &Database,
+    ) -> Option<Self> {
+        let catalog = listing.to_catalog(estimates, None)?.shared;
+        let shared =
+            Self::new(&catalog, &database.username, std::slice::from_ref(&database.dbname));
+        Some(Self { mysql: Some(listing), ..shared })
     }
 }
 
@@ -63,6 +94,8 @@ impl CatalogSnapshot {
 pub struct DatabaseProfile {
     pub name: DatabaseName,
     pub environment: EnvironmentName,
+    #[serde(default, skip_serializing_if = "DatabaseEngine::is_postgresql")]
+    pub engine: DatabaseEngine,
     pub owner: String,
     pub tags: BTreeMap<String, String>,
     pub roles: Vec<RoleRule>,
@@ -82,10 +115,10 @@ pub struct SimulatedDatabase {
 
 impl From<DatabaseProfile> for SimulatedDatabase {
     fn from(profile: DatabaseProfile) -> Self {
-        let DatabaseProfile { name, environment, owner, tags, roles, protected } = profile;
+        let DatabaseProfile { name, environment, engine, owner, tags, roles, protected } = profile;
         let is_protected = is_environment_protected(environment.as_str(), protected);
         let entry = Database {
-            engine: writ_model::config::DatabaseEngine::Postgresql,
+            engine,
             name,
             environment,
             owner,
@@ -110,7 +143,16 @@ impl From<DatabaseProfile> for SimulatedDatabase {
 
 /// A catalog with its classification, indexed for decisions.
 #[derive(Debug)]
-pub struct SimulatedCatalog {
+pub struct SimulatedCatalog(EngineCatalog);
+
+#[derive(Debug)]
+enum EngineCatalog {
+    Postgresql(Box<PostgresCatalog>),
+    Mysql(Box<ClassifiedMysqlCatalog>, NameScope),
+}
+
+#[derive(Debug)]
+struct PostgresCatalog {
     catalog: Catalog,
     known: KnownColumns,
     sensitive: SensitiveColumns,
@@ -129,7 +171,21 @@ impl SimulatedCatalog {
             relations,
             functions,
             implicit_code,
+            mysql,
         } = snapshot;
+        if let Some(listing) = mysql {
+            let estimate = |it: &Relation| {
+                vec![it.schema.clone(), it.name.clone(), format!("{:.0}", it.row_estimate)]
+            };
+            let estimates: Vec<TextRow> = relations.iter().map(estimate).collect();
+            // Without a catalog, every table is unknown, and so every statement on one is refused.
+            let catalog = Arc::new(listing.to_catalog(&estimates, None).unwrap_or_default());
+            let tables =
+                ClassifiedMysqlCatalog::new(catalog, KnownColumns::new(classifications, &[]));
+            let names =
+                NameScope { database: search_path.into_iter().next(), ..NameScope::default() };
+            return Self(EngineCatalog::Mysql(Box::new(tables), names));
+        }
         let catalog =
             Catalog::new(server_version, relations, functions).with_implicit_code(implicit_code);
         let known =
@@ -138,7 +194,14 @@ impl SimulatedCatalog {
         let default_path =
             Arc::new(DefaultSearchPath { schemas: search_path.clone(), missing: Vec::new() });
         let names = NameContext { search_path, role, default_path, ..NameContext::default() };
-        Self { catalog, known, sensitive, renames: RecentRenames::default(), names }
+        let renames = RecentRenames::default();
+        Self(EngineCatalog::Postgresql(Box::new(PostgresCatalog {
+            catalog,
+            known,
+            sensitive,
+            renames,
+            names,
+        })))
     }
 }
 
@@ -213,7 +276,15 @@ impl<'a> SimulatedSession<'a> {
     /// Decides a statement from its facts. `used` lists the sensitive columns among them.
     #[must_use]
     pub fn decide_facts(&self, facts: &StatementFacts, used: &[ColumnSensitivity]) -> Decision {
-        self.policy_context().decide(facts, used, self.role.as_deref().unwrap_or_default())
+        let policy = self.policy_context();
+        let decision = policy.evaluate(facts, used);
+        let refusal = match self.subject.database.engine {
+            DatabaseEngine::Postgresql => None,
+            DatabaseEngine::Mysql => missing_feature_refusal(&policy, (facts, used), &decision),
+        };
+        refusal.unwrap_or_else(|| {
+            policy.apply_session_rules(decision, facts, self.role.as_deref().unwrap_or_default())
+        })
     }
 
     /// Returns the session's masks on these columns.
@@ -223,6 +294,12 @@ impl<'a> SimulatedSession<'a> {
 
     /// Returns all of the session's masks in a database.
     pub fn masks(&self, database: &SimulatedCatalog) -> Result<ColumnMasks, Denial> {
+        let database = match &database.0 {
+            EngineCatalog::Postgresql(database) => database,
+            EngineCatalog::Mysql(tables, _) => {
+                return self.masks_for_columns(tables.sensitive.list());
+            }
+        };
         crate::masks_for_principal(
             self.policies,
             &self.subject,
@@ -256,7 +333,15 @@ impl<'a> SimulatedSession<'a> {
                 );
             }
         };
-        let SimulatedCatalog { catalog, known, sensitive, renames, names } = database;
+        let PostgresCatalog { catalog, known, sensitive, renames, names } = match &database.0 {
+            EngineCatalog::Postgresql(database) => &**database,
+            EngineCatalog::Mysql(database, names) => {
+                return decide_for_mysql(
+                    &MysqlRequest { policy: self.policy_context(), database, names, masks },
+                    sql,
+                );
+            }
+        };
         let names = &NameContext {
             role: self.role.clone().unwrap_or_else(|| names.role.clone()),
             ..names.clone()
@@ -265,4 +350,20 @@ impl<'a> SimulatedSession<'a> {
         DecisionRequest { policy: self.policy_context(), names, catalog, sensitive, masks, shared }
             .decide(sql)
     }
+}
+
+fn decide_for_mysql(request: &MysqlRequest<'_>, sql: &str) -> DecisionOutcome {
+    let decided = request.decide(sql.as_bytes(), |facts| Arc::new(request.evaluate_policy(facts)));
+    let is_precaution = !decided.reads_masked_values(request.masks);
+    let mut outcome = DecisionOutcome::new(
+        decided.analysis.facts,
+        Arc::unwrap_or_clone(decided.decision),
+        decided.sqlstate,
+    );
+    if !matches!(outcome.decision.verdict, Verdict::Deny(_)) {
+        outcome.rewritten =
+            decided.analysis.masked_sql.map(|it| String::from_utf8_lossy(&it).into_owned());
+        outcome.masking.is_precaution = is_precaution;
+    }
+    outcome
 }

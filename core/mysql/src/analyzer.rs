@@ -9,7 +9,7 @@ use crate::catalog::{MysqlCatalog, MysqlTable, SYSTEM_SCHEMAS};
 use crate::syntax::lexer::Tokens;
 use crate::syntax::scan::{QueryScan, TableReference};
 use crate::syntax::tokens::ObjectName;
-use crate::{NameScope, SessionEffects};
+use crate::{DiscardedData, NameScope, SessionEffects};
 
 /// The tables of `information_schema` that hold only definitions. The others can show values or other sessions' SQL.
 const DEFINITION_TABLES: [&str; 25] = [
@@ -82,6 +82,7 @@ pub(crate) struct StatementAnalyzer<'a> {
     pub(crate) names: &'a NameScope,
     pub(crate) facts: StatementFacts,
     pub(crate) session: SessionEffects,
+    pub(crate) discards: BTreeSet<DiscardedData>,
     pub(crate) scan: QueryScan,
     pub(crate) tables: Vec<UsedTable<'a>>,
     pub(crate) indirect: Vec<IndirectUse<'a>>,
@@ -140,6 +141,7 @@ impl<'a> StatementAnalyzer<'a> {
                 ..StatementFacts::default()
             },
             session: SessionEffects::default(),
+            discards: BTreeSet::new(),
             scan: QueryScan::default(),
             tables: Vec::new(),
             indirect: Vec::new(),

@@ -43,6 +43,46 @@ pub struct KillStatement {
     pub ends_session: bool,
 }
 
+/// A query that the edge answers itself, written as `SELECT * FROM writ.NAME()`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum EdgeCall {
+    /// Returns the server's definitions.
+    CatalogSnapshot,
+    /// Returns the problems with the privileges of the edge's accounts.
+    AccountReport,
+    /// Returns the kind and the name of the session's account.
+    SessionLogin,
+}
+
+impl EdgeCall {
+    const ALL: [Self; 3] = [Self::CatalogSnapshot, Self::AccountReport, Self::SessionLogin];
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::CatalogSnapshot => "catalog_snapshot",
+            Self::AccountReport => "account_report",
+            Self::SessionLogin => "session_login",
+        }
+    }
+
+    /// Returns the query. The result has one column, whose rows are the parts of one JSON document.
+    #[must_use]
+    pub fn query(self) -> String {
+        format!("SELECT * FROM writ.{}()", self.name())
+    }
+}
+
+/// A table, or one column of it, whose data DDL discards.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct DiscardedData {
+    /// The table's database.
+    pub schema: String,
+    /// The table's name.
+    pub table: String,
+    /// The column, or `None` for whole rows.
+    pub column: Option<String>,
+}
+
 /// The effects of a statement on its own session.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SessionEffects {
@@ -56,6 +96,10 @@ pub struct SessionEffects {
     pub reads_earlier_values: bool,
     /// The request, if it is a `KILL`.
     pub kill: Option<KillStatement>,
+    /// The call, if the edge answers it.
+    pub call: Option<EdgeCall>,
+    /// True after `LOCK TABLES`, and false after `UNLOCK TABLES`.
+    pub has_table_locks: Option<bool>,
 }
 
 /// The result of analyzing one statement for one principal.
@@ -71,6 +115,8 @@ pub struct StatementAnalysis {
     pub is_unmaskable: bool,
     /// The columns with a constant mask that the statement filters, joins, groups or computes on (E10).
     pub computed_on: Vec<ColumnRef>,
+    /// The tables and columns that it drops or truncates.
+    pub discards: BTreeSet<DiscardedData>,
     /// The effects on the session.
     pub session: SessionEffects,
     /// The positions of the literals in `sql`, or `None` if the SQL could not be read.

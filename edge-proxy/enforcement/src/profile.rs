@@ -199,3 +199,14 @@ pub fn touched_columns(profile: &StatementProfile) -> Vec<TouchedColumn> {
     all.extend(side(&profile.reads, false));
     all
 }
+
+/// Returns true if a deployment may send sensitive values that it has read to a column that has no tag yet.
+#[must_use]
+pub fn may_copy_sensitive(decision: &writ_model::Decision, facts: &StatementFacts) -> bool {
+    use writ_model::StatementKind as K;
+    writ_policy::session::deployment::is_deployment_decision(decision)
+        && facts
+            .kinds
+            .iter()
+            .any(|it| matches!(it, K::Select | K::Insert | K::Update | K::Delete | K::Merge))
+}

@@ -146,6 +146,8 @@ pub trait Gateway: Send + Sync {
     /// Returns the database that a call uses if it names none: the only one there is, or else the only
     /// one that the caller may connect to.
     fn default_database(&self, caller: &Caller) -> Option<String>;
+    /// Returns the engine of a database. An unknown one counts as PostgreSQL, whose login explains the problem.
+    fn engine(&self, database: &str) -> writ_model::config::DatabaseEngine;
     /// Returns up to `count` readable tables that match a search, best first, and whether there are
     /// more.
     async fn tables(

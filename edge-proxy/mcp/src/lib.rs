@@ -1,6 +1,6 @@
 //! The MCP server through which agents use databases.
 //!
-//! The server is a PostgreSQL client of the edge that it runs in, and logs in with the agent's token.
+//! The server is a database client of the edge that it runs in, and logs in with the agent's token.
 //! It therefore decides nothing about statements: policy, masks, approvals, budgets and audit
 //! records are the session's, as for any other client.
 
@@ -17,7 +17,7 @@ mod tools;
 use std::time::Duration;
 
 pub use http::{ServerSettings, serve};
-pub use output::ResultRows;
+pub use output::{QUERY_ROWS_MAX, ResultRows};
 pub use refusal::Refusal;
 
 /// The longest that a call waits for a statement or an approval. Clients give up after 60 seconds,

@@ -13,6 +13,8 @@ pub(crate) const RESULT_CHARS_MAX: usize = 30_000;
 pub(crate) const LIST_CHARS_MAX: usize = RESULT_CHARS_MAX - 4_000;
 /// The maximum number of rows in a result.
 pub(crate) const ROWS_MAX: usize = 500;
+/// The most rows that the tool `query` asks for. The last one shows that there are more.
+pub const QUERY_ROWS_MAX: usize = ROWS_MAX + 1;
 /// The maximum number of notices in a result, and the length of each in characters.
 const NOTICES_MAX: usize = 3;
 const NOTICE_CHARS_MAX: usize = 300;

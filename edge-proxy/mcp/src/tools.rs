@@ -14,7 +14,7 @@ use writ_model::{DelegationId, DurationMs, SessionChannel, Timestamp, sqlstate};
 use crate::changes::{ChangeKey, ChangeState, Changes, Handle};
 use crate::gateway::{Caller, Gateway, RefusedCall, SessionRequest};
 use crate::gateway::{Failed, GatewaySession};
-use crate::output::{LIST_CHARS_MAX, ROWS_MAX, ToolOutput, serialized_size_in_result};
+use crate::output::{LIST_CHARS_MAX, QUERY_ROWS_MAX, ToolOutput, serialized_size_in_result};
 use crate::refusal::truncate_text;
 use crate::{CALL_TIME_MAX, Refusal};
 
@@ -303,7 +303,9 @@ impl Tools {
             has_more = true;
         }
         let (tables, is_cut) = truncate_to_fit(tables);
-        let output = ToolOutput(json!({ "tables": tables, "truncated": has_more || is_cut }));
+        let output = ToolOutput(
+            json!({ "engine": self.gateway.engine(&database), "tables": tables, "truncated": has_more || is_cut }),
+        );
         let advice = json!({ "next_step": "this is only a part; narrow the search" });
         Ok(if has_more || is_cut { output.with_fields(advice) } else { output })
     }
@@ -326,8 +328,8 @@ impl Tools {
                     .await?
             }
         };
-        // One more row shows whether there are more. The budget is not charged for the rest.
-        let result = connection.run(sql, i32::try_from(ROWS_MAX + 1).unwrap_or(0), &|_| {}).await;
+        // The budget is not charged for the other rows.
+        let result = connection.run(sql, i32::try_from(QUERY_ROWS_MAX).unwrap_or(0), &|_| {}).await;
         // A session gives some notices only once, such as the one about a filter on a masked column.
         // Every call needs them.
         if !connection.had_notice() {

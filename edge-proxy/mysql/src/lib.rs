@@ -15,3 +15,6 @@ pub use gate::MysqlGate;
 pub use gate::state::{MysqlDatabaseState, MysqlStateSource};
 pub use outbox::{MysqlEffect, MysqlOutbox, MysqlStep};
 pub use session::MysqlSession;
+pub use writ_decision::hardening::mysql as accounts;
+pub use writ_decision::simulation::CatalogSnapshot;
+pub use writ_mysql::EdgeCall;

@@ -1,9 +1,11 @@
 //! The output of a session: bytes for its two peers, and effects for the shell to perform.
 
 use bytes::BytesMut;
-use writ_enforcement::{AdmissionEvent, EndReason, Journal};
+use writ_enforcement::{AdmissionEvent, DiagnosticMessage, EndReason, Journal};
 use writ_model::{DurationMs, Timestamp};
-use writ_mysql::KillStatement;
+use writ_mysql::{EdgeCall, KillStatement};
+
+use crate::settings::ReaderSettings;
 
 /// An action that a session needs from the shell.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,6 +29,14 @@ pub enum MysqlEffect {
     CancelStatement,
     /// Stop a session of the same principal, and then call `on_kill_result`.
     Kill(KillStatement),
+    /// Answer this call, and then call `on_call_result`.
+    Call(EdgeCall),
+    /// Open a connection of the main login, and exchange the next packets on it. Then call `on_main_login`.
+    UseMainLogin(Box<ReaderSettings>),
+    /// Close that connection, and return to the session's own.
+    LeaveMainLogin,
+    /// Pass an error or a notice to a client inside the edge.
+    Report(Box<DiagnosticMessage>),
     /// Close both connections.
     End(EndReason),
 }

@@ -6,7 +6,9 @@ use writ_model::sqlstate;
 
 /// Selects the settings. The server converts no binary string, and `LIMIT` overrides `sql_select_limit`.
 pub const SETTINGS_QUERY: &str = "SELECT CAST(@@session.sql_mode AS BINARY), CAST(@@session.character_set_client AS BINARY), \
-    CAST(@@session.character_set_results AS BINARY), CAST(@@session.collation_connection AS BINARY), CAST(DATABASE() AS BINARY) LIMIT 1";
+    CAST(@@session.character_set_results AS BINARY), CAST(@@session.collation_connection AS BINARY), CAST(DATABASE() AS BINARY), \
+    CAST(@@session.time_zone AS BINARY), @@session.foreign_key_checks + 0, @@session.lock_wait_timeout, \
+    @@session.explicit_defaults_for_timestamp + 0 LIMIT 1";
 
 /// Makes the server refuse every write of a session.
 pub const READ_ONLY_STATEMENT: &str = "SET SESSION TRANSACTION READ ONLY";
@@ -42,6 +44,10 @@ const SUPPORTED_SQL_MODES: [&str; 27] = [
     "",
 ];
 
+/// The numeric session variables that DDL depends on.
+const DDL_VARIABLES: [&str; 3] =
+    ["foreign_key_checks", "lock_wait_timeout", "explicit_defaults_for_timestamp"];
+
 const UTF8_CHARACTER_SETS: [&str; 3] = ["utf8mb4", "utf8mb3", "utf8"];
 
 /// The result of [`SETTINGS_QUERY`].
@@ -54,20 +60,24 @@ pub struct ReaderSettings {
     collation: String,
     /// The default database.
     pub database: Option<String>,
+    /// The time zone, and the values of [`DDL_VARIABLES`].
+    ddl: (String, [u64; 3]),
 }
 
 impl ReaderSettings {
     /// Reads the row of [`SETTINGS_QUERY`], in which NULL is an empty string.
     #[must_use]
     pub fn from_row(row: Vec<String>) -> Option<Self> {
-        let [sql_mode, client_charset, results_charset, collation, database] =
-            <[String; 5]>::try_from(row).ok()?;
+        let [sql_mode, client_charset, results_charset, collation, database, zone, numbers @ ..] =
+            <[String; 9]>::try_from(row).ok()?;
+        let [checks, timeout, defaults] = numbers.map(|it| it.parse().ok());
         Some(Self {
             sql_mode,
             client_charset,
             results_charset,
             collation,
             database: Some(database).filter(|it| !it.is_empty()),
+            ddl: (zone, [checks?, timeout?, defaults?]),
         })
     }
 
@@ -102,9 +112,30 @@ impl ReaderSettings {
         }
     }
 
+    /// Returns the statement that prepares another connection to run DDL as the session's own would. `own` has the
+    /// settings of that connection. Some servers cannot change every variable, so only differences are set.
+    #[must_use]
+    pub fn copying_statement(&self, own: &Self) -> String {
+        let zone: String = self
+            .ddl
+            .0
+            .chars()
+            .filter(|it| it.is_ascii_alphanumeric() || "+-:/_".contains(*it))
+            .collect();
+        let numbers = DDL_VARIABLES
+            .into_iter()
+            .zip(self.ddl.1)
+            .zip(own.ddl.1)
+            .filter(|((_, wanted), own)| wanted != own);
+        let numbers: String =
+            numbers.map(|((name, value), _)| format!(", {name} = {value}")).collect();
+        format!("{}, autocommit = 1, time_zone = '{zone}'{numbers}", self.restoring_statement())
+    }
+
     /// Returns the statement that sets the variables to these values, which must have passed [`Self::check`].
     pub(crate) fn restoring_statement(&self) -> String {
-        let Self { sql_mode, client_charset, results_charset, collation, database: _ } = self;
+        let Self { sql_mode, client_charset, results_charset, collation, database: _, ddl: _ } =
+            self;
         // One SQL mode reads an empty string as NULL.
         let mode = if sql_mode.is_empty() { "0".to_owned() } else { format!("'{sql_mode}'") };
         let results = if results_charset.is_empty() {

@@ -223,20 +223,11 @@ async fn start_accepting_clients(
     }
     for (database, listener, _) in sockets.mysql {
         let mysql = Arc::new(MysqlAcceptor::new(Arc::clone(&acceptor), database));
-        tasks.spawn(listener.run(
-            mysql,
-            MysqlAcceptor::serve_connection,
-            Arc::clone(&workers),
-            stopped.clone(),
-        ));
+        let (serve, workers) = (MysqlAcceptor::serve_connection, Arc::clone(&workers));
+        tasks.spawn(listener.run(mysql, serve, workers, stopped.clone()));
     }
-    let postgres = Arc::clone(&acceptor);
-    tasks.spawn(sockets.clients.run(
-        postgres,
-        ClientAcceptor::serve_connection,
-        Arc::clone(&workers),
-        stopped,
-    ));
+    let (postgres, serve) = (Arc::clone(&acceptor), ClientAcceptor::serve_connection);
+    tasks.spawn(sockets.clients.run(postgres, serve, Arc::clone(&workers), stopped));
     let (retired, retired_seen) = watch::channel(false);
     let retiring = RetirementTask {
         server: Arc::new(TakeoverServer::new(

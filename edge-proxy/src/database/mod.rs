@@ -112,7 +112,7 @@ pub type ColumnClassifierFn =
 
 /// An error while reading a database. The messages are meant for operators.
 #[derive(Debug, thiserror::Error)]
-enum DatabaseReadError {
+pub(crate) enum DatabaseReadError {
     #[error(transparent)]
     Connect(#[from] ConnectError),
     #[error("the catalog could not be read: {0}")]

@@ -5,6 +5,7 @@ use std::time::Duration;
 use writ_model::config::{CredentialRef, Database, LimitedLogin, UpstreamTls};
 use writ_model::credential::CloudCredential;
 
+use super::mysql::accounts;
 use super::{DatabaseReadError, READER_CONNECT_LIMITS, open_internal_connection};
 use crate::upstream::{ConnectTarget, CredentialSources, QueryError, read_password};
 
@@ -20,6 +21,21 @@ pub enum RoleSetupError {
     /// Anything else.
     #[error("{0}")]
     Failed(String),
+}
+
+/// Does the same as [`set_up_roles`] for a MySQL database.
+pub async fn set_up_accounts(
+    admin: &Database,
+    credentials: &CredentialSources,
+    statements: &[String],
+    logins: &[&LimitedLogin],
+) -> Result<(), RoleSetupError> {
+    accounts::set_up_accounts((admin, credentials), statements, logins).await.map_err(|error| {
+        match accounts::is_access_denied(&error) {
+            true => RoleSetupError::NotPermitted(error.to_string()),
+            false => RoleSetupError::Failed(error.to_string()),
+        }
+    })
 }
 
 /// Runs `script` as the login of `admin`, and gives each role the password that its credential source has.

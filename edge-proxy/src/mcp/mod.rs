@@ -1,6 +1,7 @@
 //! Connects the MCP server to the rest of the edge. Each statement from a tool runs in an ordinary
 //! session, over a stream inside this process.
 
+mod mysql_client;
 mod postgres_client;
 
 use std::net::SocketAddr;
@@ -16,22 +17,27 @@ use writ_edge_mcp::gateway::{
     Caller, ColumnDescription, Gateway, GatewaySession, HeldRequest, RefusedCall, RequestStage,
     SessionRequest, TableDescription, TemplateTool,
 };
-use writ_edge_mcp::{CALL_TIME_MAX, Refusal};
+use writ_edge_mcp::{CALL_TIME_MAX, QUERY_ROWS_MAX, Refusal};
+use writ_edge_mysql::MysqlGate;
 use writ_edge_postgres::SessionNames;
 use writ_edge_postgres::auth::scram::ChannelBindingData;
 use writ_edge_postgres::policy_gate::{PolicyGate, VisibleColumn};
 use writ_edge_postgres::wire::startup::{ProtocolVersion, StartupMessage};
 use writ_enforcement::ApprovedTemplate;
 use writ_model::approval::{BASIS_CHANGED_REASON, MORE_ROWS_REASON};
+use writ_model::config::DatabaseEngine;
 use writ_model::delegation::DelegationUsage;
-use writ_model::{Relation, Secret, SessionChannel, SessionId, Timestamp, sqlstate};
+use writ_model::{Catalog, Relation, Secret, SessionChannel, SessionId, Timestamp, sqlstate};
 use writ_node::http_listener::{HttpConfig, HttpListener};
 use writ_node::token::TokenError;
 use writ_proto::v1::{self, ApprovalStatus};
 
 use crate::accept::acceptor::ClientAcceptor;
+use crate::accept::mysql::MysqlAcceptor;
+use crate::accept::mysql::session_start::LocalLogin;
 use crate::database::registry::DatabaseHandle;
 use crate::login::delegation::{ClientOrigin, describe_client_for_policy};
+use crate::mcp::mysql_client::MysqlClient;
 use crate::mcp::postgres_client::PostgresClient;
 use crate::refusal::{ClientRefusal, no_config_refusal};
 use crate::start_error::StartError;
@@ -107,22 +113,91 @@ fn to_mcp_refusal(ClientRefusal { code, reason, hint }: ClientRefusal) -> Refusa
     Refusal::from_sqlstate(code.0, reason, hint)
 }
 
+/// The gate that a caller would get in a database of either engine.
+enum CallerGate {
+    Postgresql(Box<PolicyGate>),
+    Mysql(Box<MysqlGate>, Timestamp),
+}
+
+impl CallerGate {
+    fn catalog(&self) -> &Catalog {
+        match self {
+            Self::Postgresql(gate) => gate.catalog(),
+            Self::Mysql(gate, _) => &gate.state().tables.catalog.shared,
+        }
+    }
+
+    fn visible_columns<'a>(&self, relation: &'a Relation) -> Option<Vec<VisibleColumn<'a>>> {
+        match self {
+            Self::Postgresql(gate) => gate.visible_columns(relation),
+            Self::Mysql(gate, now) => gate.visible_columns(relation, *now),
+        }
+    }
+
+    fn usable_templates(&self) -> Vec<Arc<ApprovedTemplate>> {
+        match self {
+            Self::Postgresql(gate) => gate.usable_templates(),
+            Self::Mysql(..) => Vec::new(),
+        }
+    }
+}
+
 impl EdgeGateway {
+    fn find_database(&self, name: &str) -> Option<Arc<DatabaseHandle>> {
+        self.acceptor.login.databases.get(&name.parse().ok()?)
+    }
+
+    async fn connect_to_mysql(
+        &self,
+        caller: &Caller,
+        (database, origin): (Arc<DatabaseHandle>, ClientOrigin),
+    ) -> Result<MysqlClient, Refusal> {
+        let is_query = origin.channel == SessionChannel::Query;
+        let login = LocalLogin {
+            user: caller.agent.name().to_owned(),
+            token: caller.token.clone(),
+            application: MCP_APPLICATION_NAME,
+            origin,
+            rows_max: is_query.then_some(QUERY_ROWS_MAX),
+        };
+        let acceptor =
+            MysqlAcceptor::new(Arc::clone(&self.acceptor), database.database().name.clone());
+        let ((ours, theirs), (report, reports)) =
+            (tokio::io::duplex(STREAM_BUFFER_BYTES), tokio::sync::mpsc::unbounded_channel());
+        let (answer, answered) = tokio::sync::oneshot::channel();
+        let stopping = || Refusal::unavailable("the edge is shutting down");
+        let session =
+            acceptor.serve_local_client(login, ClientStream::Local(theirs, report), answer);
+        self.workers.upgrade().ok_or_else(stopping)?.spawn(session);
+        let key = answered.await.map_err(|_| stopping())?.map_err(to_mcp_refusal)?;
+        let services = Arc::clone(&self.acceptor.login.services);
+        Ok(MysqlClient::new((ours, reports), (services, key), is_query.then_some(CALL_TIME_MAX)))
+    }
+
     /// Returns the gate that a `query` of the caller would get. It has no database connection.
     fn gate_for_caller(
         &self,
         caller: &Caller,
         database: Arc<DatabaseHandle>,
-    ) -> Result<PolicyGate, Refusal> {
+    ) -> Result<CallerGate, Refusal> {
         let facts = (&caller.agent, caller.authentication.as_ref(), Some(&caller.delegation));
         let client = describe_client_for_policy(
             facts,
             (caller.address, SessionChannel::Query),
             MCP_APPLICATION_NAME,
         );
-        PolicyGate::connect(database, client, SessionNames::default(), self.now()).map_err(
-            |denial| Refusal::from_sqlstate(sqlstate::REFUSED.0, denial.reason, denial.next_step),
-        )
+        let now = self.now();
+        let gate = match database.database().engine {
+            DatabaseEngine::Postgresql => {
+                PolicyGate::connect(database, client, SessionNames::default(), now)
+                    .map(|it| CallerGate::Postgresql(Box::new(it)))
+            }
+            DatabaseEngine::Mysql => MysqlGate::connect(database, client, now)
+                .map(|it| CallerGate::Mysql(Box::new(it.0), now)),
+        };
+        gate.map_err(|denial| {
+            Refusal::from_sqlstate(sqlstate::REFUSED.0, denial.reason, denial.next_step)
+        })
     }
 
     fn to_held_request(&self, approval: v1::Approval) -> HeldRequest {
@@ -217,6 +292,10 @@ impl Gateway for EdgeGateway {
         names.pop().filter(|_| names.is_empty())
     }
 
+    fn engine(&self, database: &str) -> DatabaseEngine {
+        self.find_database(database).map(|it| it.database().engine).unwrap_or_default()
+    }
+
     async fn tables(
         &self,
         caller: &Caller,
@@ -227,7 +306,7 @@ impl Gateway for EdgeGateway {
             caller,
             self.acceptor
                 .login
-                .wait_for_ready_database(database, writ_model::config::DatabaseEngine::Postgresql)
+                .wait_for_ready_database(database, self.engine(database))
                 .await
                 .map_err(to_mcp_refusal)?,
         )?;
@@ -269,6 +348,13 @@ impl Gateway for EdgeGateway {
         request: SessionRequest<'_>,
     ) -> Result<Box<dyn GatewaySession>, Refusal> {
         let SessionRequest { database, channel, session } = request;
+        let origin =
+            ClientOrigin { address: caller.address, is_tls: self.is_tls, channel, session };
+        if let Some(served) =
+            self.find_database(database).filter(|it| it.database().engine == DatabaseEngine::Mysql)
+        {
+            return Ok(Box::new(self.connect_to_mysql(caller, (served, origin)).await?));
+        }
         let timeout = CALL_TIME_MAX.as_millis().to_string();
         let parameters = [
             ("user", caller.agent.name()),
@@ -286,9 +372,7 @@ impl Gateway for EdgeGateway {
             requested: ProtocolVersion::OLDEST,
             unknown_options: Vec::new(),
         };
-        let (address, bound_to) = (caller.address, ChannelBindingData::Unbound);
-        let origin =
-            Box::new((ClientOrigin { address, is_tls: self.is_tls, channel, session }, bound_to));
+        let (address, origin) = (caller.address, Box::new((origin, ChannelBindingData::Unbound)));
         let (acceptor, (ours, theirs)) =
             (Arc::clone(&self.acceptor), tokio::io::duplex(STREAM_BUFFER_BYTES));
         let (report, reports) = tokio::sync::mpsc::unbounded_channel();
@@ -356,7 +440,7 @@ fn relation_search_rank(relation: &Relation, search: &str) -> Option<u8> {
     (0..).zip(matches).find_map(|(rank, is_match)| is_match.then_some(rank))
 }
 
-fn describe_table(gate: &PolicyGate, relation: &Relation) -> Option<TableDescription> {
+fn describe_table(gate: &CallerGate, relation: &Relation) -> Option<TableDescription> {
     let catalog = gate.catalog();
     let references = |number: i16| {
         let mut keys = catalog.constraints(relation.oid).filter(|key| key.relation == relation.oid);

@@ -28,7 +28,7 @@ const FRAME_HEADER_BYTES: usize = 5;
 const BOOLEAN_OID: u32 = 16;
 const INTEGER_OIDS: [u32; 3] = [20, 21, 23];
 /// The largest integer that every JSON parser reads exactly.
-const EXACT_INTEGER_MAX: u64 = 1 << 53;
+pub(super) const EXACT_INTEGER_MAX: u64 = 1 << 53;
 
 /// A logged-in session. Dropping it cancels its statement and ends it.
 pub(crate) struct PostgresClient {
@@ -50,7 +50,7 @@ impl Drop for PostgresClient {
     }
 }
 
-fn session_ended_refusal() -> Refusal {
+pub(super) fn session_ended_refusal() -> Refusal {
     Refusal::unavailable("the session ended unexpectedly")
 }
 

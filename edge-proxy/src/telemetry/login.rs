@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use writ_audit::SessionProfile;
 use writ_model::Timestamp;
+use writ_model::config::DatabaseEngine;
 use writ_model::sqlstate::SqlState;
 
 use super::spans::{FinishedOperation, LoginSpanData, PhaseKind, TimeInterval, TimedPhase};
@@ -29,6 +30,7 @@ pub struct LoginTrace {
 }
 
 struct SampledLogin {
+    engine: DatabaseEngine,
     telemetry: Telemetry,
     ids: SpanIds,
     client: IpAddr,
@@ -47,6 +49,7 @@ impl LoginTrace {
             let (telemetry, client) = (telemetry.clone(), client.ip());
             let phases = Vec::new();
             Some(Box::new(SampledLogin {
+                engine: DatabaseEngine::Postgresql,
                 telemetry,
                 ids,
                 client,
@@ -79,6 +82,12 @@ impl LoginTrace {
         trace.last = now;
     }
 
+    /// Marks the login as that of a MySQL client.
+    pub(crate) fn for_mysql(mut self) -> Self {
+        self.trace.iter_mut().for_each(|it| it.engine = DatabaseEngine::Mysql);
+        self
+    }
+
     /// Ends the trace of a successful login.
     pub fn finish_successful_login(&mut self, profile: &SessionProfile, method: &str, tls: bool) {
         self.finish_trace(|facts| {
@@ -98,12 +107,13 @@ impl LoginTrace {
 
     fn finish_trace(&mut self, how: impl FnOnce(&mut LoginSpanData)) {
         let Some(trace) = self.trace.take() else { return };
-        let SampledLogin { telemetry, ids, client, started_at, phases, .. } = *trace;
+        let SampledLogin { engine, telemetry, ids, client, started_at, phases, .. } = *trace;
         let interval = TimeInterval { from: started_at, to: telemetry.now() };
         let mut facts = LoginSpanData {
             ids,
             client,
             session: None,
+            engine,
             method: None,
             tls: false,
             sqlstate: None,

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use writ_audit::{IntentRef, OutcomeRef, ProtocolKind, SessionProfile, StatementEffect};
 use writ_edge_postgres::trace_context;
 use writ_model::Timestamp;
+use writ_model::config::DatabaseEngine;
 use writ_model::server::ServerAddress;
 
 use super::spans::{
@@ -35,6 +36,8 @@ pub struct SessionWaits {
 pub struct SessionTrace {
     telemetry: Telemetry,
     session: Arc<SessionSpanData>,
+    /// The engine of the session's database.
+    pub(crate) engine: DatabaseEngine,
     server: Option<Arc<ServerSpanData>>,
     pending: VecDeque<PendingStatementSpan>,
     /// The time since which client input has been waiting.
@@ -67,6 +70,7 @@ impl Telemetry {
         SessionTrace {
             telemetry: self.clone(),
             session: Arc::new(profile.into()),
+            engine: DatabaseEngine::Postgresql,
             server: None,
             pending: VecDeque::new(),
             arrived_at: None,
@@ -156,6 +160,7 @@ impl SessionTrace {
             StatementSpanData {
                 ids: open.ids,
                 session: Arc::clone(&self.session),
+                engine: self.engine,
                 server: self.server.clone(),
                 id: open.id,
                 interval: TimeInterval { from: open.arrived_at, to: at },

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use writ_audit::{ProtocolKind, SessionProfile, StatementEffect};
+use writ_model::config::DatabaseEngine;
 use writ_model::{PrincipalId, Timestamp};
 use writ_proto::otlp::any_value::Value;
 use writ_proto::otlp::span::Kind;
@@ -109,6 +110,7 @@ pub(super) struct ServerSpanData {
 pub(super) struct StatementSpanData {
     pub(super) ids: SpanIds,
     pub(super) session: Arc<SessionSpanData>,
+    pub(super) engine: DatabaseEngine,
     pub(super) server: Option<Arc<ServerSpanData>>,
     pub(super) id: String,
     pub(super) interval: TimeInterval,
@@ -133,6 +135,7 @@ pub(super) struct LoginSpanData {
     pub(super) client: IpAddr,
     /// `None` if the login was refused.
     pub(super) session: Option<Arc<SessionSpanData>>,
+    pub(super) engine: DatabaseEngine,
     pub(super) method: Option<String>,
     pub(super) tls: bool,
     pub(super) sqlstate: Option<&'static str>,
@@ -183,7 +186,7 @@ fn statement_spans(
     mut id: impl FnMut() -> [u8; 8],
 ) -> Vec<Span> {
     let operation = command_tag_without_counts(&facts.tag);
-    let mut attributes = database_attributes(&facts.session.database, operation);
+    let mut attributes = database_attributes(facts.engine, &facts.session.database, operation);
     attributes.extend(session_attributes(&facts.session, people));
     if let Some(server) = &facts.server {
         attributes.extend(server_attributes(server));
@@ -216,7 +219,7 @@ fn statement_spans(
         if part.kind == PhaseKind::Database {
             let dbname = facts.server.as_ref().map_or("", |server| server.dbname.as_str());
             span.kind = Kind::Client.into();
-            span.attributes = database_attributes(dbname, operation);
+            span.attributes = database_attributes(facts.engine, dbname, operation);
             span.attributes.extend(facts.server.as_deref().into_iter().flat_map(server_attributes));
             span.attributes.extend(error_attributes(sqlstate));
             span.status = error_status(sqlstate);
@@ -228,7 +231,7 @@ fn statement_spans(
 
 fn login_spans(facts: LoginSpanData, people: bool, mut id: impl FnMut() -> [u8; 8]) -> Vec<Span> {
     let mut attributes =
-        vec![text_attr("db.system.name", "postgresql"), bool_attr("writ.tls", facts.tls)];
+        vec![text_attr("db.system.name", facts.engine.as_str()), bool_attr("writ.tls", facts.tls)];
     match &facts.session {
         Some(session) => {
             attributes.push(text_attr("db.namespace", session.database.clone()));
@@ -274,9 +277,13 @@ fn unix_nanos(at: Timestamp) -> u64 {
     u64::try_from(at.0).unwrap_or(0).saturating_mul(1_000)
 }
 
-fn database_attributes(namespace: &str, operation: Option<&str>) -> Vec<KeyValue> {
+fn database_attributes(
+    engine: DatabaseEngine,
+    namespace: &str,
+    operation: Option<&str>,
+) -> Vec<KeyValue> {
     let mut attributes =
-        vec![text_attr("db.system.name", "postgresql"), text_attr("db.namespace", namespace)];
+        vec![text_attr("db.system.name", engine.as_str()), text_attr("db.namespace", namespace)];
     attributes.extend(operation.map(|operation| text_attr("db.operation.name", operation)));
     attributes
 }

@@ -6,7 +6,8 @@ import django
 from django.conf import settings
 
 login = dict(HOST="127.0.0.1", PORT=os.environ["MYSQL_TCP_PORT"], USER=os.environ["MYSQL_USER"], PASSWORD=os.environ["MYSQL_PWD"], NAME="app")
-settings.configure(DATABASES={"default": dict(login, ENGINE="django.db.backends.mysql", OPTIONS={"ssl": {"ca": os.environ["WRIT_CA"]}})},
+ca = os.environ["WRIT_CA"]
+settings.configure(DATABASES={"default": dict(login, ENGINE="django.db.backends.mysql", OPTIONS={"ssl": {"ca": ca}} if ca else {})},
                    INSTALLED_APPS=[f"django.contrib.{it}" for it in ("contenttypes", "auth", "sessions")], SECRET_KEY="test", USE_TZ=True)
 django.setup()
 

@@ -15,6 +15,7 @@ use writ_model::DurationMs;
 use writ_model::approval::deployment::{
     COMMAND_FAILED, COMMAND_SUCCEEDED, DeploymentAllowance, DeploymentReport, RequestedDeployment,
 };
+use writ_model::config::DatabaseEngine;
 use writ_model::database_reference::qualified_name;
 use writ_proto::v1::{self, ApprovalStatus};
 
@@ -138,13 +139,12 @@ pub(crate) async fn run(settings: &ClientSettings, args: &MigrateArgs) -> Result
     let deployment_json = serde_json::to_string(&deployment_from_args(args)?).unwrap_or_default();
     let mut admin = client::connect(settings).await?;
     let entry = client::find_database(&mut admin, &args.database).await?;
-    if !client::engine_of(&entry)?.is_postgresql() {
-        return Err(crate::commands::auth::postgres_only_error(&entry.name));
-    }
+    let engine = client::engine_of(&entry)?;
+    let edge = super::route::edge_for_engine(args.edge.as_deref(), engine);
     let v1::Database { environment, name: database, .. } = entry;
     let reference = qualified_name(&environment, &database);
     // Nobody is asked to approve a run that cannot connect.
-    match &args.edge {
+    match edge {
         Some(edge) => drop(split_edge_address(edge)?),
         None => drop(find_fastest_edge(settings, &reference).await?),
     }
@@ -171,7 +171,7 @@ pub(crate) async fn run(settings: &ClientSettings, args: &MigrateArgs) -> Result
         DurationMs(args.duration_ms).describe()
     ));
     let was_used = Arc::new(AtomicBool::new(false));
-    let route = EdgeRoute::for_deployment(settings, &reference, args.edge.as_deref(), token).await;
+    let route = EdgeRoute::for_deployment(settings, (&reference, engine), edge, token).await;
     let route = route.map(Arc::new);
     let used_route = route.as_ref().ok().cloned();
     let status =
@@ -203,7 +203,7 @@ async fn finish_deployment(own: &mut OwnRequest, outcome: &str, used_edge: Optio
     }
     let Some(edge) = used_edge else {
         return print_note(
-            "writ: the command did not connect through Writ; it must use DATABASE_URL or the PG* variables",
+            "writ: the command did not connect through Writ; it must use DATABASE_URL, or the PG* or MYSQL_* variables",
         );
     };
     if connect_tcp(edge).await.is_err() {
@@ -241,7 +241,12 @@ async fn run_migration_tool(
 ) -> Result<ExitStatus> {
     let (listener, port) = super::bind_local_port(0).await?;
     let password = hex::encode(rand::random::<[u8; 16]>());
-    let variables = connection_env_vars(port, &route.database, &password);
+    let variables = match route.engine {
+        DatabaseEngine::Postgresql => connection_env_vars(port, &route.database, &password),
+        DatabaseEngine::Mysql => {
+            super::mysql::connection_env_vars(port, &route.database, &password)
+        }
+    };
     let id = own.id.clone();
     let _announcer = announce::spawn_approval_announcer(&route.settings, move |request| {
         request.delegation == id

@@ -18,6 +18,7 @@ use writ_model::config::DatabaseEngine;
 use writ_node::platform;
 
 use self::local_port::LocalAccess;
+pub(crate) use self::mysql::call_mysql_edge;
 use self::route::EdgeRoute;
 pub(crate) use self::route::find_fastest_edge;
 use super::auth::{name_without_kind, split_edge_address};

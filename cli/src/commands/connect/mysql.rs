@@ -1,4 +1,4 @@
-//! The login of a MySQL client at a local port, and the command that runs such a client.
+//! Logs in to an edge's MySQL port: for a client at a local port, or for the command's own calls.
 
 use std::process::Command;
 use std::sync::atomic::Ordering;
@@ -6,11 +6,15 @@ use std::time::Duration;
 
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
+use writ_edge_mysql::EdgeCall;
+use writ_edge_mysql::wire::command;
 use writ_edge_mysql::wire::error::ErrorPacket;
 use writ_edge_mysql::wire::handshake::{
     CACHING_SHA2_PASSWORD, FAST_AUTHENTICATION, FULL_AUTHENTICATION, Greeting, LoginRequest,
-    TLS_REQUEST_BYTES, caching_sha2_response, capability,
+    TLS_REQUEST_BYTES, UTF8MB4_COLLATION, caching_sha2_response, capability,
 };
+use writ_edge_mysql::wire::reply::{ReplyPart, ReplyReader, parse_text_row};
+use writ_model::config::DatabaseEngine;
 use writ_node::peer::PeerRole;
 
 use super::local_port::{LocalAccess, OTHER_USER_MESSAGE, WRONG_PASSWORD_MESSAGE};
@@ -19,6 +23,7 @@ use crate::commands::auth::{name_without_kind, split_edge_address};
 use crate::failure::{Failure, Result};
 use crate::mysql_packets::LoginStream;
 use crate::pg_client;
+use crate::settings::ClientSettings;
 
 /// The time in which an edge must greet. It may wait for a database that was idle.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(50);
@@ -71,49 +76,125 @@ async fn relay_login(
     if !access.admits(client.stream).await {
         return Err(Failure::other(OTHER_USER_MESSAGE));
     }
-    let (address, stream) = route.connect().await?;
-    stream.set_nodelay(true).map_err(Failure::connection_lost)?;
-    let mut plain = LoginStream::new(stream);
-    let silent = || {
-        Failure::other(format!(
-            "{address} sent no greeting, so it is not the MySQL port of an edge"
-        ))
-    };
-    let mut greeting = tokio::time::timeout(GREETING_TIMEOUT, plain.read_greeting())
-        .await
-        .map_err(|_| silent())??;
+    let (edge, mut greeting) = GreetedEdge::connect(route).await?;
     // The edge is not verified yet, so it must not choose the challenge for the local password.
     greeting.challenge.nonce = hex::encode(rand::random::<[u8; 10]>()).into_bytes();
     greeting.capabilities &= capability::OFFERED & !capability::SSL | capability::MYSQL;
-    let mut request = check_local_password(client, &greeting, &access.password).await?;
+    let request = check_local_password(client, &greeting, &access.password).await?;
     access.was_used.store(true, Ordering::Relaxed);
-    request.capabilities |= capability::SSL;
-    (request.user, request.method) =
-        (name_without_kind(&route.principal).to_owned(), CACHING_SHA2_PASSWORD.to_owned());
-    // The edge needs only to see that there is a password.
-    request.response.fill(1);
-    let payload = request.encode();
-    plain.write(payload.get(..TLS_REQUEST_BYTES).unwrap_or_default()).await?;
-    let tls = pg_client::start_tls(
-        plain.stream,
-        split_edge_address(&address)?.0,
-        route.settings.ca_path()?,
-        PeerRole::Edge,
-    )
-    .await?;
-    let mut edge = LoginStream { stream: tls, sequence: plain.sequence };
-    edge.write(&payload).await?;
-    let mut answer = edge.read().await?;
-    if answer == FULL_AUTHENTICATION {
-        edge.write(&[route.valid_token().await?.as_bytes(), b"\0"].concat()).await?;
-        answer = edge.read().await?;
-    }
-    if let Some(error) = ErrorPacket::parse(&answer) {
-        return Err(Failure::other(error.message));
-    }
+    let (edge, answer) = edge.log_in(route, request).await?;
     client.write(&FAST_AUTHENTICATION).await?;
     client.write(&answer).await?;
     Ok(edge.stream)
+}
+
+/// A connection to an edge that has sent its greeting.
+struct GreetedEdge {
+    address: String,
+    plain: LoginStream<TcpStream>,
+}
+
+impl GreetedEdge {
+    async fn connect(route: &EdgeRoute) -> Result<(Self, Greeting)> {
+        let (address, stream) = route.connect().await?;
+        stream.set_nodelay(true).map_err(Failure::connection_lost)?;
+        let mut plain = LoginStream::new(stream);
+        let silent = |_| {
+            Failure::other(format!(
+                "{address} sent no greeting, so it is not the MySQL port of an edge"
+            ))
+        };
+        let greeting = tokio::time::timeout(GREETING_TIMEOUT, plain.read_greeting())
+            .await
+            .map_err(silent)??;
+        Ok((Self { address, plain }, greeting))
+    }
+
+    /// Logs in with the route's token. Also returns the edge's OK packet.
+    async fn log_in(
+        mut self,
+        route: &EdgeRoute,
+        mut request: LoginRequest,
+    ) -> Result<(LoginStream<TlsStream<TcpStream>>, Vec<u8>)> {
+        request.capabilities |= capability::SSL;
+        (request.user, request.method) =
+            (name_without_kind(&route.principal).to_owned(), CACHING_SHA2_PASSWORD.to_owned());
+        // The edge needs only to see that there is a password.
+        request.response = vec![1; 32];
+        let payload = request.encode();
+        self.plain.write(payload.get(..TLS_REQUEST_BYTES).unwrap_or_default()).await?;
+        let host = split_edge_address(&self.address)?.0;
+        let tls = pg_client::start_tls(
+            self.plain.stream,
+            host,
+            route.settings.ca_path()?,
+            PeerRole::Edge,
+        )
+        .await?;
+        let mut edge = LoginStream { stream: tls, sequence: self.plain.sequence };
+        edge.write(&payload).await?;
+        let mut answer = edge.read().await?;
+        if answer == FULL_AUTHENTICATION {
+            edge.write(&[route.valid_token().await?.as_bytes(), b"\0"].concat()).await?;
+            answer = edge.read().await?;
+        }
+        match ErrorPacket::parse(&answer) {
+            Some(error) => Err(Failure::other(error.message)),
+            None => Ok((edge, answer)),
+        }
+    }
+}
+
+/// Makes a call in a session of the logged-in principal, and returns the edge's answer.
+pub(crate) async fn call_mysql_edge<T: serde::de::DeserializeOwned>(
+    settings: &ClientSettings,
+    (database, edge): (&str, Option<&str>),
+    call: EdgeCall,
+) -> Result<T> {
+    let route = EdgeRoute::find(settings, (database, DatabaseEngine::Mysql), edge).await?;
+    let request = LoginRequest {
+        capabilities: capability::REQUIRED | capability::MYSQL,
+        collation: UTF8MB4_COLLATION,
+        attributes: vec![("program_name".to_owned(), "writ".to_owned())],
+        ..LoginRequest::default()
+    };
+    let (mut edge, _) = GreetedEdge::connect(&route).await?.0.log_in(&route, request).await?;
+    edge.sequence = 0;
+    edge.write(&[&[command::QUERY], call.query().as_bytes()].concat()).await?;
+    let (mut reader, mut document) = (ReplyReader::Result, String::new());
+    let unreadable =
+        || Failure::other("the edge's answer cannot be read; use the edge's version of writ");
+    while reader != ReplyReader::Done {
+        let payload = edge.read().await?;
+        match reader.advance(&payload).ok_or_else(unreadable)? {
+            ReplyPart::Row => document.extend(parse_text_row(&payload).ok_or_else(unreadable)?),
+            ReplyPart::Error => {
+                return Err(Failure::other(
+                    ErrorPacket::parse(&payload).ok_or_else(unreadable)?.message,
+                ));
+            }
+            _ => {}
+        }
+    }
+    edge.sequence = 0;
+    edge.write(&[command::QUIT]).await?;
+    serde_json::from_str(&document).map_err(|_| unreadable())
+}
+
+/// Returns the variables that tell a migration tool where to connect. The local port replaces the user's name.
+pub(super) fn connection_env_vars(
+    port: u16,
+    database: &str,
+    password: &str,
+) -> Vec<(&'static str, String)> {
+    let place = format!("127.0.0.1:{port}/{database}");
+    vec![
+        ("DATABASE_URL", format!("mysql://writ:{password}@{place}")),
+        ("JDBC_DATABASE_URL", format!("jdbc:mysql://{place}?user=writ&password={password}")),
+        ("MYSQL_HOST", "127.0.0.1".to_owned()),
+        ("MYSQL_TCP_PORT", port.to_string()),
+        ("MYSQL_PWD", password.to_owned()),
+    ]
 }
 
 /// Greets the client, and returns its request if it proves that it knows `password`.

@@ -45,6 +45,13 @@ fn store_in_mutex(cell: &Mutex<String>, value: &str) {
     value.clone_into(&mut cell.lock().unwrap_or_else(PoisonError::into_inner));
 }
 
+/// Returns the edge that the user chose, unless it comes from `WRIT_EDGE`, which names a PostgreSQL port.
+pub(super) fn edge_for_engine(edge: Option<&str>, engine: DatabaseEngine) -> Option<&str> {
+    edge.filter(|it| {
+        engine.is_postgresql() || !std::env::var("WRIT_EDGE").is_ok_and(|own| own == *it)
+    })
+}
+
 impl EdgeRoute {
     /// Gets a token for `database`, and asks the control plane for an edge unless one is given. `engine`
     /// applies if the user has only an edge's token, with which the control plane cannot be asked.
@@ -56,10 +63,7 @@ impl EdgeRoute {
         edge.map(split_edge_address).transpose()?;
         let credentials = token_exchange::for_database(settings, database).await?;
         let engine = credentials.engine.unwrap_or(engine);
-        // The variable names an edge's PostgreSQL port.
-        let edge = edge.filter(|it| {
-            engine.is_postgresql() || !std::env::var("WRIT_EDGE").is_ok_and(|own| own == *it)
-        });
+        let edge = edge_for_engine(edge, engine);
         let address = match edge {
             Some(edge) => edge.to_owned(),
             None => find_fastest_edge(settings, database).await?,
@@ -80,7 +84,7 @@ impl EdgeRoute {
     /// Makes the route use a deployment's token, which is never replaced by one of the user's own.
     pub(super) async fn for_deployment(
         settings: &ClientSettings,
-        database: &str,
+        (database, engine): (&str, DatabaseEngine),
         edge: Option<&str>,
         token: String,
     ) -> Result<Self> {
@@ -88,12 +92,8 @@ impl EdgeRoute {
             Some(edge) => edge.to_owned(),
             None => find_fastest_edge(settings, database).await?,
         };
-        let route = Self::find(
-            &settings.with_token(token),
-            (database, DatabaseEngine::Postgresql),
-            Some(&address),
-        )
-        .await?;
+        let route =
+            Self::find(&settings.with_token(token), (database, engine), Some(&address)).await?;
         Ok(Self {
             settings: settings.clone(),
             is_pinned: edge.is_some(),

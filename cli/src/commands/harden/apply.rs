@@ -12,12 +12,11 @@ use writ_model::config::{CredentialRef, Database, LimitedLogin};
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
-use super::{ChosenRole, PROBLEM_COLUMNS, problem_rows, read_role_states};
+use super::{ChosenRole, SetupOptions, SetupScript};
 use crate::client;
-use crate::commands::auth::connect_to_edge;
 use crate::commands::databases::wait_until_edge_serves;
-use crate::failure::{CommandOutcome, Failure, Result};
-use crate::output::{print_note, print_rows_wrapped};
+use crate::failure::{Failure, Result};
+use crate::output::print_note;
 use crate::settings::{ClientSettings, read_or_create_secret};
 use crate::setup::layout;
 
@@ -72,15 +71,14 @@ fn entry_with_limited_roles(
     entry
 }
 
-/// Sets up `roles` with `script`. The last argument has `--credentials-dir`, and the name and password
-/// variable of the role that runs the script.
-pub(super) async fn run(
+/// Sets up `roles` with `script`, and makes the edges use them.
+pub(super) async fn apply_script(
     settings: &ClientSettings,
-    (entry, name, edge): (v1::Database, &str, &str),
+    (entry, name): (v1::Database, &str),
     roles: &[ChosenRole],
-    script: &str,
-    (dir, administrator): (Option<PathBuf>, Option<(String, String)>),
-) -> Result<CommandOutcome> {
+    script: SetupScript<'_>,
+    (dir, administrator): SetupOptions,
+) -> Result<()> {
     if entry.username.is_empty() {
         return Err(Failure::other("only an administrator can set up a database's roles"));
     }
@@ -116,22 +114,13 @@ pub(super) async fn run(
             login.iter().for_each(|it| print_note(&format!("  {key}: {}", login_as_yaml(it))));
         }
     }
-    let problems = problem_rows(
-        &read_role_states(&connect_to_edge(settings, edge, name).await?, roles).await?,
-    );
-    print_rows_wrapped(
-        settings.format,
-        &PROBLEM_COLUMNS,
-        &problems,
-        "PostgreSQL now protects the masked columns too",
-    );
-    Ok(CommandOutcome::Done)
+    Ok(())
 }
 
 async fn create_roles(
     entry: &v1::Database,
     dir: PathBuf,
-    script: &str,
+    script: SetupScript<'_>,
     administrator: Option<(String, String)>,
 ) -> Result<()> {
     let database =
@@ -157,9 +146,19 @@ async fn create_roles(
     let credentials =
         CredentialSources::new(CredentialsConfig { dir, vault: vault_cli_config(), allowed })
             .map_err(Failure::usage)?;
-    role_setup::set_up_roles(&connecting, &credentials, script, &logins).await.map_err(|error| match error {
+    let (done, rights) = match script {
+        SetupScript::Postgresql(sql) => (
+            role_setup::set_up_roles(&connecting, &credentials, sql, &logins).await,
+            "create roles and owns the tables",
+        ),
+        SetupScript::Mysql(sql) => (
+            role_setup::set_up_accounts(&connecting, &credentials, sql, &logins).await,
+            "create users and grant privileges",
+        ),
+    };
+    done.map_err(|error| match error {
         RoleSetupError::NotPermitted(said) => Failure::other(format!(
-            "{} may not set up the roles: {said}. Name a role that may create roles and owns the tables: \
+            "{} may not set up the roles: {said}. Name a role that may {rights}: \
              WRIT_CREDENTIAL_ADMIN=PASSWORD writ databases harden {} --apply --admin-username ROLE --admin-password-variable WRIT_CREDENTIAL_ADMIN",
             connecting.username, database.name
         )),

@@ -2,13 +2,16 @@
 
 #[cfg(feature = "edge")]
 mod apply;
+pub(crate) mod mysql;
 
 use serde_json::{Value, json};
 use tokio_postgres::Client;
 use writ_decision::hardening::{ReadableColumns, RolePlan, RolePrivileges, RoleProblem};
-use writ_model::config::LoginKind;
+use writ_model::config::{DatabaseEngine, LoginKind};
 use writ_proto::v1;
 
+#[cfg(feature = "edge")]
+use self::apply::apply_script;
 use super::auth::connect_to_edge;
 use super::databases::LoginOptions;
 use crate::args::HardenArgs;
@@ -134,6 +137,14 @@ pub(crate) async fn run(settings: &ClientSettings, args: HardenArgs) -> Result<C
     // Only administrators receive an entry's login roles.
     let entry = client::find_database(&mut admin, &name).await?;
     let mut roles = resolve_limited_roles(&entry, LoginOptions::from_args(login))?;
+    let setup = (credentials_dir, admin_username.zip(admin_password_variable));
+    if client::engine_of(&entry)? == DatabaseEngine::Mysql {
+        let place = (name.as_str(), edge.as_deref());
+        return match check {
+            true => mysql::check(settings, place, &roles).await,
+            false => mysql::set_up(settings, (entry, place), &roles, apply.then_some(setup)).await,
+        };
+    }
     let edge = match edge {
         Some(edge) => edge,
         None => super::connect::find_fastest_edge(settings, &name).await?,
@@ -148,14 +159,50 @@ pub(crate) async fn run(settings: &ClientSettings, args: HardenArgs) -> Result<C
     }
     let script = RoleState::setup_script(&states);
     if apply {
-        let setup = (credentials_dir, admin_username.zip(admin_password_variable));
-        #[cfg(feature = "edge")]
-        return apply::run(settings, (entry, &name, &edge), &roles, &script, setup).await;
-        #[cfg(not(feature = "edge"))]
-        return Err(setup).map_err(|_| {
-            Failure::usage("this build has no edge; run --apply on an edge's machine")
-        });
+        apply_script(settings, (entry, &name), &roles, SetupScript::Postgresql(&script), setup)
+            .await?;
+        let states =
+            read_role_states(&connect_to_edge(settings, &edge, &name).await?, &roles).await?;
+        let none = "PostgreSQL now protects the masked columns too";
+        crate::output::print_rows_wrapped(
+            settings.format,
+            &PROBLEM_COLUMNS,
+            &problem_rows(&states),
+            none,
+        );
+    } else {
+        print_script(settings, (&entry, &name), &roles, &script);
     }
+    Ok(CommandOutcome::Done)
+}
+
+/// The SQL that sets up the limited roles.
+#[cfg_attr(not(feature = "edge"), expect(dead_code, reason = "only --apply uses it"))]
+enum SetupScript<'a> {
+    Postgresql(&'a str),
+    Mysql(&'a [String]),
+}
+
+/// The values of `--credentials-dir`, and the name and the password variable of the role that runs the script.
+type SetupOptions = (Option<std::path::PathBuf>, Option<(String, String)>);
+
+#[cfg(not(feature = "edge"))]
+async fn apply_script(
+    _: &ClientSettings,
+    _: (v1::Database, &str),
+    _: &[ChosenRole],
+    _: SetupScript<'_>,
+    _: SetupOptions,
+) -> Result<()> {
+    Err(Failure::usage("this build has no edge; run --apply on an edge's machine"))
+}
+
+fn print_script(
+    settings: &ClientSettings,
+    (entry, name): (&v1::Database, &str),
+    roles: &[ChosenRole],
+    script: &str,
+) {
     match settings.format {
         OutputFormat::Json => println!(
             "{}",
@@ -168,7 +215,6 @@ pub(crate) async fn run(settings: &ClientSettings, args: HardenArgs) -> Result<C
             "note: nothing was changed. To set up both roles and use them, run `writ databases harden {name} --apply`"
         ));
     }
-    Ok(CommandOutcome::Done)
 }
 
 fn problem_rows(roles: &[RoleState]) -> Vec<Value> {
@@ -206,6 +252,11 @@ pub(super) async fn query_session_role_and_masking(
     settings: &ClientSettings,
     database: &str,
 ) -> Result<(String, String)> {
+    if crate::token_exchange::for_database(settings, database).await?.engine
+        == Some(DatabaseEngine::Mysql)
+    {
+        return mysql::query_session_account(settings, database).await;
+    }
     let edge = match std::env::var("WRIT_EDGE") {
         Ok(edge) => edge,
         Err(_) => super::connect::find_fastest_edge(settings, database).await?,

@@ -3,14 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use writ_decision::simulation::{CATALOG_SNAPSHOT_QUERY, CatalogSnapshot, DatabaseProfile};
-use writ_model::config::ColumnClassification;
+use writ_edge_mysql::EdgeCall;
+use writ_model::config::{ColumnClassification, DatabaseEngine};
 use writ_model::database_reference::qualified_name;
 use writ_model::{Principal, PrincipalId};
 use writ_proto::v1;
 
 use crate::client::AdminClient;
 use crate::commands::auth::connect_to_edge;
-use crate::commands::connect::find_fastest_edge;
+use crate::commands::connect::{call_mysql_edge, find_fastest_edge};
 use crate::failure::{Failure, Result};
 use crate::pg_client;
 use crate::settings::ClientSettings;
@@ -46,7 +47,9 @@ pub(super) async fn fetch_databases(admin: &mut AdminClient) -> Result<Vec<Datab
         .chain(own)
         .map(|it| (qualified_name(&it.environment, &it.name), it))
         .collect();
-    let profile = |v1::Database { name, environment, owner, tags, roles, .. }| {
+    let profile = |entry: v1::Database| {
+        let engine = crate::client::engine_of(&entry)?;
+        let v1::Database { name, environment, owner, tags, roles, .. } = entry;
         let setting = environments.iter().find(|it| it.name == environment).map(|it| it.protected);
         Ok(DatabaseProfile {
             protected: setting.unwrap_or(Some(true)),
@@ -58,6 +61,7 @@ pub(super) async fn fetch_databases(admin: &mut AdminClient) -> Result<Vec<Datab
                 .collect::<Result<_>>()?,
             tags: tags.into_iter().collect(),
             owner,
+            engine,
         })
     };
     by_name.into_values().map(profile).collect()
@@ -94,6 +98,12 @@ pub(super) async fn fetch_catalog(
     database: &DatabaseProfile,
 ) -> Result<CatalogSnapshot> {
     let name = qualified_database_name(database);
+    if database.engine == DatabaseEngine::Mysql {
+        let snapshot = call_mysql_edge(settings, (&name, None), EdgeCall::CatalogSnapshot).await;
+        return snapshot.map_err(|error| {
+            Failure::other(format!("could not read the schema of {name}: {error}"))
+        });
+    }
     let session =
         connect_to_edge(settings, &find_fastest_edge(settings, &name).await?, &name).await?;
     let rows = pg_client::query_rows(&session, CATALOG_SNAPSHOT_QUERY).await.map_err(|error| {

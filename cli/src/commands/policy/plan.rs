@@ -104,6 +104,7 @@ impl TrafficReplayer<'_> {
             protected: sibling.map_or(Some(true), |it| it.protected),
             name,
             environment,
+            engine: Default::default(),
             owner: String::new(),
             tags: BTreeMap::new(),
             roles: Vec::new(),

@@ -71,6 +71,7 @@ impl SchemaSnapshot {
         Ok(serde_json::to_string(self)
             .map_err(installation::decode_error)?
             .replace("},{\"", "},\n{\"")
+            .replace("\"],[\"", "\"],\n[\"")
             .replace("},\n{\"number\"", "},{\"number\"")
             + "\n")
     }
@@ -115,6 +116,7 @@ impl SchemaSnapshot {
                     &debug_string_set(&it.catalog.functions) | &debug_string_set(&code.functions),
                 ),
                 ("triggers", debug_string_set(&code.hooks)),
+                ("definitions", debug_string_set(&it.catalog.mysql)),
             ]
         };
         parts(self)

@@ -206,10 +206,6 @@ fn check_engine_settings(database: &Database) -> Result<(), Refusal> {
             (database.session_attrs != Default::default(), "--target-session-attrs"),
             (database.label != Default::default(), "--label"),
             (!database.roles.is_empty(), "--role"),
-            (
-                database.restricted.is_some() || database.writer.is_some(),
-                "a restricted role or a writer role",
-            ),
         ],
     };
     match unsupported.into_iter().find(|(is_set, _)| *is_set) {

@@ -87,7 +87,12 @@ pub fn catalog_queries(version: ServerVersion) -> [String; CATALOG_QUERY_COUNT] 
             ", 3",
         ),
         select("table_schema", "table_name, view_definition", "views", ""),
-        select("routine_schema", "routine_name, routine_type", "routines", ", 3"),
+        select(
+            "routine_schema",
+            "routine_name, routine_type, MD5(routine_definition)",
+            "routines",
+            ", 3",
+        ),
     ]
 }
 
@@ -334,7 +339,7 @@ impl MysqlCatalog {
             table.row_estimate = row.first().and_then(|it| it.parse().ok()).unwrap_or(0)
         });
         for row in routines {
-            if let [schema, name, kind] = row.as_slice()
+            if let [schema, name, kind, ..] = row.as_slice()
                 && kind == "FUNCTION"
             {
                 catalog

@@ -1,10 +1,12 @@
 //! The tables, views and routines of a server. A schema here is what MySQL calls a database.
 
+mod listing;
 mod load;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
+pub use listing::CatalogListing;
 pub use load::{
     CATALOG_QUERY_COUNT, CatalogRows, ROW_ESTIMATES_QUERY, SERVER_QUERY, TextRow, catalog_queries,
 };
@@ -185,6 +187,11 @@ impl MysqlCatalog {
     #[must_use]
     pub fn has_schema(&self, schema: &str) -> bool {
         self.tables.contains_key(&self.normalize_name(schema))
+    }
+
+    /// Returns the schemas that have a table.
+    pub fn schemas(&self) -> impl Iterator<Item = &str> {
+        self.tables.keys().map(String::as_str)
     }
 
     pub(crate) fn tables_of(&self, schema: &str) -> impl Iterator<Item = &MysqlTable> + use<'_> {

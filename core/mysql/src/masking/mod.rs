@@ -61,7 +61,7 @@ pub(crate) fn apply_masks(
     let computed_on = if masker.edits.is_empty() { Vec::new() } else { masker.computed_columns() };
     let StatementMasker { edits, approvable, .. } = masker;
     let masked_sql = (!edits.is_empty()).then(|| splice(&analyzer.tokens.sql, edits));
-    let StatementAnalyzer { mut facts, session, .. } = analyzer;
+    let StatementAnalyzer { mut facts, session, discards, .. } = analyzer;
     let is_unmaskable = refusal.is_some();
     facts.opaque.extend(refusal.into_iter().chain(approvable));
     StatementAnalysis {
@@ -69,6 +69,7 @@ pub(crate) fn apply_masks(
         masked_sql,
         is_unmaskable,
         computed_on,
+        discards,
         session,
         ..StatementAnalysis::default()
     }

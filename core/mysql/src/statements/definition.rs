@@ -89,7 +89,7 @@ impl<'a> StatementAnalyzer<'a> {
         }
     }
 
-    fn skip_existence_test(&self, at: usize) -> usize {
+    pub(super) fn skip_existence_test(&self, at: usize) -> usize {
         self.tokens
             .skip_phrase(self.tokens.skip_phrase(at, &["if", "exists"]), &["if", "not", "exists"])
     }
@@ -129,6 +129,9 @@ impl<'a> StatementAnalyzer<'a> {
             ResolvedName::Table(table) => {
                 self.define(kind, self.full_name(name));
                 merge_use(&mut self.facts.writes, relation_use(table, BTreeSet::new()));
+                if self.discards_named_tables() {
+                    self.discard(table, None);
+                }
                 return Ok(Some(table));
             }
             // A table that the catalog lacks could have masked columns.
@@ -257,6 +260,7 @@ impl<'a> StatementAnalyzer<'a> {
         let (tokens, name) = (self.tokens, self.name_at(at)?);
         let body = name.tokens.end..tokens.len();
         let table = self.define_table(StatementKind::Alter, &name)?;
+        table.into_iter().for_each(|it| self.find_discards_of_alter(it, body.clone()));
         self.read_table_body(&name, body.clone())?;
         let renames = body.clone().any(|at| tokens.keyword(at) == "rename");
         let Some(table) = table else {
@@ -401,6 +405,7 @@ impl<'a> StatementAnalyzer<'a> {
         if verb == StatementKind::Drop || self.facts.kinds.contains(&StatementKind::Drop) {
             for table in self.catalog.tables_of(&name) {
                 self.facts.writes.insert(relation_use(table, BTreeSet::new()));
+                self.discard(table, None);
             }
         }
         self.define(verb, (name, String::new()));

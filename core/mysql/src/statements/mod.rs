@@ -2,6 +2,7 @@
 
 mod change;
 mod definition;
+mod discards;
 mod session;
 
 use std::collections::BTreeSet;
@@ -62,6 +63,7 @@ impl StatementAnalyzer<'_> {
         );
         match tokens.keyword(0) {
             _ if tokens.len() == 0 => self.add_kind(StatementKind::Empty),
+            "select" if self.read_edge_call() => {}
             _ if self.starts_query_or_change(0) => self.read_query_or_change(0),
             "do" => self.read_expressions(StatementKind::Select, 1),
             "analyze" | "optimize" | "check" | "repair" if is_table_maintenance => {

@@ -7,9 +7,9 @@ use writ_model::facts::{MYSQL_BUILT_IN_SCHEMA, SessionEffect};
 use writ_model::{OpaqueReason, StatementKind};
 
 use super::ReadResult;
-use crate::KillStatement;
 use crate::analyzer::{ResolvedName, StatementAnalyzer, merge_use, relation_use};
 use crate::syntax::lexer::{TokenKind, syntax_error};
+use crate::{EdgeCall, KillStatement};
 
 /// The variables that change how the server reads SQL or encodes results. The edge checks their new values.
 const CHECKED_VARIABLES: [&str; 5] = [
@@ -117,6 +117,7 @@ impl StatementAnalyzer<'_> {
         if !matches!(tokens.keyword(1), "table" | "tables") {
             return Err(self.unsupported(1));
         }
+        self.session.has_table_locks = Some(tokens.keyword(0) == "lock");
         if tokens.keyword(0) == "unlock" {
             self.add_kind(StatementKind::Transaction);
             return if tokens.len() == 2 { Ok(()) } else { Err(self.unsupported(1)) };
@@ -249,6 +250,24 @@ impl StatementAnalyzer<'_> {
         }
         self.read_expressions(StatementKind::Select, filter);
         Ok(())
+    }
+
+    /// Returns true if the statement is a call that the edge answers.
+    pub(super) fn read_edge_call(&mut self) -> bool {
+        let tokens = self.tokens;
+        let is_call = tokens.len() == 8
+            && [(0, "select"), (2, "from")].iter().all(|(at, word)| tokens.keyword(*at) == *word)
+            && [(1, b'*'), (4, b'.'), (6, b'('), (7, b')')]
+                .iter()
+                .all(|(at, it)| tokens.is_symbol(*at, *it))
+            && tokens.identifier(3) == Some("writ");
+        let call =
+            EdgeCall::ALL.into_iter().find(|it| is_call && tokens.identifier(5) == Some(it.name()));
+        let Some(call) = call else { return false };
+        self.session.call = Some(call);
+        self.add_kind(StatementKind::Select);
+        self.facts.functions.insert(format!("writ.{}", call.name()));
+        true
     }
 
     pub(super) fn read_kill(&mut self) -> ReadResult {

@@ -8,8 +8,8 @@ use writ_audit::{EncodedInputs, EncodedStatement};
 use writ_decision::mysql::{MysqlOutcome, MysqlRequest};
 use writ_decision::sensitivity::needs_result_screening;
 use writ_enforcement::profile::{
-    may_involve_sensitive_columns, new_statement_profile, statement_text_for_record,
-    touched_columns,
+    may_copy_sensitive, may_involve_sensitive_columns, new_statement_profile,
+    statement_text_for_record, touched_columns,
 };
 use writ_enforcement::screening::{
     VERBATIM_COMMENT, ValueDetector, looks_redacted, masked_detector_tags,
@@ -30,6 +30,8 @@ pub struct MysqlDecision {
     masked_sql: Option<Vec<u8>>,
     is_masked: bool,
     pub(crate) session: SessionEffects,
+    /// See [`MysqlOutcome::data_check`].
+    pub(crate) data_check: Option<String>,
     pub(crate) screening: Option<ScreenedColumns>,
     /// True if the statement replaces text that the principal sees only screened.
     replaces_screened: bool,
@@ -111,14 +113,9 @@ impl MysqlDecision {
         details: FactDetails,
         request: &MysqlRequest<'_>,
     ) -> Self {
-        let MysqlOutcome { analysis, decision: policy, sqlstate } = outcome;
+        let is_masked = outcome.reads_masked_values(request.masks);
+        let MysqlOutcome { analysis, decision: policy, sqlstate, data_check } = outcome;
         let (facts, masks) = (&analysis.facts, request.masks);
-        let reads_mask = |it: &RelationUse| {
-            masks
-                .masks_of_relation(&it.schema, &it.name)
-                .is_some_and(|masked| it.columns.iter().any(|it| masked.contains_key(it)))
-        };
-        let is_masked = analysis.masked_sql.is_some() && facts.reads.iter().any(reads_mask);
         let tags_of = |column: &ColumnRef| request.database.sensitive.tags(column);
         let mut profile = new_statement_profile(
             facts,
@@ -131,8 +128,10 @@ impl MysqlDecision {
         // An account statement has its password after IDENTIFIED BY, or as a hash.
         let names_accounts =
             [StatementKind::Role, StatementKind::Grant].iter().any(|it| facts.kinds.contains(it));
-        let redact_binds =
-            redacts_record || names_accounts || may_involve_sensitive_columns(&touched, facts);
+        let redact_binds = redacts_record
+            || names_accounts
+            || may_copy_sensitive(&policy, facts)
+            || may_involve_sensitive_columns(&touched, facts);
         if !redacts_record {
             profile.text = statement_text_for_record(text, facts, redact_binds, || {
                 analysis.sql_without_literals()
@@ -158,6 +157,7 @@ impl MysqlDecision {
             masked_sql: analysis.masked_sql,
             is_masked,
             session: analysis.session,
+            data_check,
             screening: details.screening,
             replaces_screened,
         }

@@ -1,21 +1,25 @@
 //! Decides the statements of one session, under the latest configuration and catalog.
 
 pub mod decision;
+mod login_choice;
 pub mod state;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
-use writ_decision::mysql::{MISSING_FEATURE_HINT, MysqlOutcome, MysqlRequest};
-use writ_decision::{OLD_NAME_RETENTION, builtin_denial, tags_read_by_statement};
+use writ_decision::mysql::{MISSING_FEATURE_HINT, MysqlOutcome, MysqlRequest, reads_masked_column};
+use writ_decision::{
+    OLD_NAME_RETENTION, VisibleColumn, builtin_denial, tags_read_by_statement, visible_columns,
+};
 use writ_enforcement::profile::encode_decision_inputs;
 use writ_enforcement::{Authorization, ConnectingClient, DecisionVersion, EngineDecision};
-use writ_model::config::{StaleConfigAction, policy_digest};
+use writ_model::config::{LoginKind, StaleConfigAction, policy_digest};
 use writ_model::limits::SessionTerms;
 use writ_model::sqlstate::{self, SqlState};
 use writ_model::{
-    BasisDigest, ColumnMasks, ColumnRef, Decision, Denial, StatementFacts, StatementKind, Timestamp,
+    BasisDigest, ColumnMasks, ColumnRef, Decision, Denial, Relation, SessionChannel,
+    StatementFacts, StatementKind, Timestamp,
 };
 use writ_mysql::{NameScope, StatementAnalysis};
 use writ_policy::RequestContext;
@@ -43,6 +47,8 @@ pub struct MysqlGate {
     state: Arc<MysqlDatabaseState>,
     authorization: Authorization,
     masks: ColumnMasks,
+    /// The account that the session connects with (E9).
+    login: LoginKind,
     timed: TimedInputs,
     /// Increases whenever an input to decisions changes.
     version: u64,
@@ -79,13 +85,6 @@ impl MysqlGate {
         let state = source.latest_state().ok_or_else(database_removed_denial)?;
         let authorization =
             Authorization::connect(state.policy_inputs(), client, source.usage_ledger(), now)?;
-        if authorization.deployment().is_some() {
-            let next_step = "run the migration tool as a service; each destructive statement then needs its own approval";
-            return Err(Denial {
-                reason: "`writ migrate` does not support MySQL databases yet".into(),
-                next_step: next_step.into(),
-            });
-        }
         let terms = state.policies.session_terms(
             &state.policy_inputs().subject(authorization.actor()),
             &authorization.request_context(now),
@@ -101,11 +100,13 @@ impl MysqlGate {
             state,
             authorization,
             masks,
+            login: LoginKind::Main,
             timed: TimedInputs::default(),
             version: 0,
             by_facts: HashMap::default(),
         };
         gate.timed = gate.timed_inputs(&gate.state, now);
+        gate.login = gate.least_privileged_login(now);
         Ok((gate, terms))
     }
 
@@ -171,7 +172,7 @@ impl MysqlGate {
             evaluate_masks(&self.state, &self.authorization, now).map_err(|it| it.reason)?;
         (self.timed, self.version) = (timed, self.version + 1);
         self.by_facts.clear();
-        Ok(())
+        self.check_login(now)
     }
 
     fn request<'a>(
@@ -267,7 +268,7 @@ impl MysqlGate {
         analysis.facts = facts;
         let decision = Arc::new(builtin_denial("protocol", denial, self.state.config.epoch));
         let (context, names) = (self.authorization.request_context(now), NameScope::default());
-        let outcome = MysqlOutcome { analysis, decision, sqlstate };
+        let outcome = MysqlOutcome { analysis, decision, sqlstate, data_check: None };
         Arc::new(MysqlDecision::new(
             format!("/* {description} */").as_bytes(),
             outcome,
@@ -278,7 +279,9 @@ impl MysqlGate {
 
     /// Tells the delegation, if there is one, which tags a statement reads.
     pub(crate) fn note_tags_read(&self, facts: &StatementFacts, now: Timestamp) {
-        if self.authorization.client().delegated.is_some() {
+        if self.authorization.client().delegated.is_some()
+            && self.authorization.deployment().is_none()
+        {
             self.authorization.accounts().note_tags_read(
                 &tags_read_by_statement(facts, &self.state.tables.sensitive, &self.masks),
                 now,
@@ -299,11 +302,31 @@ impl MysqlGate {
     }
 
     pub(crate) fn reads_masked_column(&self, facts: &StatementFacts) -> bool {
-        facts.reads.iter().any(|read| {
-            self.masks
-                .masks_of_relation(&read.schema, &read.name)
-                .is_some_and(|masks| read.columns.iter().any(|it| masks.contains_key(it)))
+        reads_masked_column(facts, &self.masks)
+    }
+
+    /// Returns the readable columns of a table, or `None` if policy does not let the principal read it.
+    #[must_use]
+    pub fn visible_columns<'a>(
+        &self,
+        table: &'a Relation,
+        now: Timestamp,
+    ) -> Option<Vec<VisibleColumn<'a>>> {
+        let context = self.authorization.request_context(now);
+        let policy = self.authorization.policy_context(self.state.policy_inputs(), &context, None);
+        let masks = self.masks.masks_of_relation(&table.schema, &table.name);
+        visible_columns(&policy, &self.state.tables.sensitive, table, |name| {
+            Some(masks?.get(name)?.tag.clone())
         })
+    }
+
+    /// Returns true if the client is the edge's own MCP server.
+    pub(crate) fn has_local_client(&self) -> bool {
+        self.authorization
+            .client()
+            .delegated
+            .as_ref()
+            .is_some_and(|it| it.channel != SessionChannel::Postgres)
     }
 
     pub(crate) fn is_masked(&self, column: &ColumnRef) -> bool {

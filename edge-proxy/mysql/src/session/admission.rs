@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use writ_audit::ProtocolKind;
+use writ_decision::simulation::may_read_catalog;
 use writ_enforcement::screening::redacted_write_back_denial;
 use writ_enforcement::{
     AdmissionEvent, AdmissionKind, AdmissionOutcome, ApprovalPurpose, ApprovalSubmission,
@@ -21,22 +22,26 @@ use writ_model::{
     ApprovalStep, BasisDigest, DurationMs, JointDigest, OpaqueReason, StatementKind, Timestamp,
     Verdict, sqlstate,
 };
-use writ_mysql::quote_name;
+use writ_mysql::{EdgeCall, quote_name};
 
+use super::exchange::Exchange;
 use super::{MysqlSession, RequestForm, Run, SessionPhase, StatementRequest};
 use crate::estimate::{RowEstimate, RowEstimateQuery};
 use crate::gate::decision::MysqlDecision;
 use crate::gate::digest_parts;
 use crate::gate::state::DdlProgress;
 use crate::outbox::{MysqlEffect, MysqlStep};
-use crate::wire::error::{NEEDS_PREPARE, NOT_OWN_SESSION};
+use crate::wire::error::NEEDS_PREPARE;
 use crate::wire::parameters::BoundValues;
-use crate::wire::reply::ok_packet;
+use crate::wire::reply::IN_TRANSACTION;
 
 /// The time for which a repeated statement waits for its approval to reach this edge.
 const APPROVAL_DELIVERY_WAIT: DurationMs = DurationMs(1_500);
 /// The interval at which it looks for that approval.
 const APPROVAL_POLL_INTERVAL: DurationMs = DurationMs(50);
+
+/// The time for which a held statement waits while its session may have locks.
+const HOLD_TIMEOUT_WITH_LOCKS: DurationMs = DurationMs::from_seconds(30);
 
 /// The state of a statement whose request an earlier run has already made.
 #[derive(Debug, Default)]
@@ -109,6 +114,14 @@ impl MysqlSession {
             self.start_prepare(request, permit);
             return true;
         }
+        if let Some(query) = &decision.data_check
+            && request.data_check.as_ref().is_none_or(|it| it.0 != *query)
+            && !self.enforcer.admission.is_pending()
+        {
+            request.data_check = Some((query.clone(), false));
+            self.phase = Exchange::for_data_check(request);
+            return true;
+        }
         self.continue_deferred_wait(&mut request, &decision, cx);
         match try_admit_statement(&mut self.engine(&request, cx), &decision) {
             AdmissionOutcome::Wait => {
@@ -118,10 +131,15 @@ impl MysqlSession {
             AdmissionOutcome::Refuse(run) => self.refuse(run, cx),
             AdmissionOutcome::Go(permit, run) => {
                 self.enforcer.throttle.end_request();
-                match decision.session.kill {
-                    Some(kill) => {
-                        cx.out.effects.push(MysqlEffect::Kill(kill));
-                        self.phase = SessionPhase::Killing(Box::new(run));
+                match decision
+                    .session
+                    .kill
+                    .map(MysqlEffect::Kill)
+                    .or(decision.session.call.map(MysqlEffect::Call))
+                {
+                    Some(effect) => {
+                        cx.out.effects.push(effect);
+                        self.phase = SessionPhase::Answering(Box::new(run));
                     }
                     None => self.start_statement(request, (permit, run), cx),
                 }
@@ -136,7 +154,7 @@ impl MysqlSession {
     }
 
     pub(super) fn reload_catalog(&mut self, cx: &mut MysqlStep<'_>) {
-        self.is_reloading = true;
+        self.waits_for_shell = true;
         cx.out.effects.push(MysqlEffect::ReloadCatalog);
     }
 
@@ -179,10 +197,37 @@ impl MysqlSession {
             let denial = redacted_write_back_denial();
             return error(sqlstate::REFUSED, &denial.reason, &denial.next_step);
         }
-        let names = &self.server.names;
+        let (names, effects) = (&self.server.names, &decision.session);
+        let moves = self.gate.moves_to_main_login(&decision.facts);
         match &request.form {
-            RequestForm::Prepare if decision.session.kill.is_some() => {
-                error(sqlstate::NOT_SUPPORTED, "KILL cannot be prepared", "send it as a query")
+            RequestForm::Prepare | RequestForm::Execute(..)
+                if moves || effects.kill.is_some() || effects.call.is_some() =>
+            {
+                error(
+                    sqlstate::NOT_SUPPORTED,
+                    "this statement cannot be prepared in this session",
+                    "send it as a plain query",
+                )
+            }
+            _ if moves
+                && (self.server.has_table_locks
+                    || effects.uses_variables
+                    || effects.reads_earlier_values) =>
+            {
+                error(
+                    sqlstate::NOT_SUPPORTED,
+                    "this statement runs on a separate connection, which lacks this session's table locks, variables and temporary tables",
+                    "run UNLOCK TABLES first, and write values into the statement; or use `writ migrate`",
+                )
+            }
+            _ if effects.call.is_some_and(|it| it != EdgeCall::SessionLogin)
+                && !may_read_catalog(self.gate.authorization().actor()) =>
+            {
+                error(
+                    sqlstate::REFUSED,
+                    "only a member of admins may make this call",
+                    "ask an administrator",
+                )
             }
             RequestForm::Execute(id, _)
                 if self.prepared.get(id).is_some_and(|it| {
@@ -213,7 +258,7 @@ impl MysqlSession {
         }
     }
 
-    fn refuse(&mut self, mut run: Run, cx: &mut MysqlStep<'_>) -> bool {
+    pub(super) fn refuse(&mut self, mut run: Run, cx: &mut MysqlStep<'_>) -> bool {
         self.enforcer.throttle.end_request();
         if let Some(error) = run.refusal.as_deref_mut() {
             self.explain_retry(error, &run.decision);
@@ -247,7 +292,7 @@ impl MysqlSession {
     /// Returns the source of the row count for a new approval request, if the statement can have one.
     #[must_use]
     pub fn row_estimate(&self, submission: &ApprovalSubmission) -> Option<RowEstimate> {
-        let (SessionPhase::Admitting(request), ApprovalPurpose::Ahead(_)) =
+        let (SessionPhase::Admitting(request), ApprovalPurpose::Ahead(_) | ApprovalPurpose::Waits) =
             (&self.phase, &submission.purpose)
         else {
             return None;
@@ -297,7 +342,10 @@ impl MysqlSession {
             {
                 request.wait.deferred = Some(number);
             }
-            (_, update) => drop(self.enforcer.admission.on_approval(number, update)),
+            (_, update) => {
+                let notice = self.enforcer.admission.on_approval(number, update);
+                cx.out.effects.extend(notice.map(|it| MysqlEffect::Report(Box::new(it))));
+            }
         }
     }
 
@@ -322,28 +370,6 @@ impl MysqlSession {
             return;
         }
         request.wait.deferred = None;
-    }
-
-    /// Answers a `KILL`. `was_found` is false if the id is not that of one of the principal's own sessions.
-    pub fn on_kill_result(&mut self, was_found: bool, cx: &mut MysqlStep<'_>) {
-        let SessionPhase::Killing(run) = &mut self.phase else { return };
-        if !was_found {
-            let reason = "you have no session with this id on this edge";
-            let error = DiagnosticMessage::error(
-                NOT_OWN_SESSION,
-                reason,
-                "an operator can end any session with `writ edges kill`",
-            );
-            run.refusal = Some(Box::new(error));
-        }
-        let SessionPhase::Killing(run) = std::mem::replace(&mut self.phase, SessionPhase::Idle)
-        else {
-            return;
-        };
-        if was_found {
-            self.send_to_client(&ok_packet(self.server.status), cx);
-        }
-        self.refuse(*run, cx);
     }
 }
 
@@ -402,7 +428,10 @@ impl<'s> Engine for CurrentStatement<'s, '_> {
     }
 
     fn emit(&mut self, event: AdmissionEvent) {
-        self.cx.out.effects.push(MysqlEffect::Admission(event));
+        self.cx.out.effects.push(match event {
+            AdmissionEvent::Notice(notice) => MysqlEffect::Report(notice),
+            other => MysqlEffect::Admission(other),
+        });
     }
 
     /// A statement that would reveal something about masked values needs an approval, so there is no budget for it.
@@ -419,6 +448,10 @@ impl<'s> Engine for CurrentStatement<'s, '_> {
 
     /// C4: an approver cannot see a session's variables and temporary tables, and a later run can have others.
     fn can_hold(&mut self, decision: &MysqlDecision) -> HoldCheck {
+        if matches!(&self.request.data_check, Some((query, true)) if Some(query) == decision.data_check.as_ref())
+        {
+            return HoldCheck::DropsNoData;
+        }
         if !decision.session.uses_variables && !decision.session.reads_earlier_values {
             return HoldCheck::Hold;
         }
@@ -434,7 +467,14 @@ impl<'s> Engine for CurrentStatement<'s, '_> {
     }
 
     fn plan_hold(&mut self, decision: &MysqlDecision, may_reuse: bool) -> HoldPlan {
+        // `writ migrate` and the MCP server tell their users about the request, so their statements can wait.
+        let gate = &self.session.gate;
+        let waits = gate.authorization().deployment().is_some() || gate.has_local_client();
+        let server = &self.session.server;
+        let blocks_others =
+            waits && (server.has_table_locks || server.status & IN_TRANSACTION != 0);
         let purpose = match self.find_approval(decision).filter(|_| may_reuse) {
+            _ if waits => ApprovalPurpose::Waits,
             Some(change) => ApprovalPurpose::Approved { change, position: 0, following_count: 0 },
             None => ApprovalPurpose::Ahead(Box::new(PreApproval {
                 statements: DigestList(vec![self.approval_digest(decision)]),
@@ -452,7 +492,11 @@ impl<'s> Engine for CurrentStatement<'s, '_> {
             None => sql,
         };
         let values = self.request.values().map(BoundValues::describe).unwrap_or_default();
-        HoldPlan { purpose, approver_view: ApproverView { statement, values }, expires_after: None }
+        HoldPlan {
+            purpose,
+            approver_view: ApproverView { statement, values },
+            expires_after: blocks_others.then_some(HOLD_TIMEOUT_WITH_LOCKS),
+        }
     }
 
     fn basis(&self, decision: &MysqlDecision) -> BasisDigest {

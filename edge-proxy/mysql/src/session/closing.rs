@@ -25,6 +25,7 @@ impl Exchange {
                 self.is_awaiting(ExchangeStep::EnableAutocommit) && run.error_code().is_none()
             }
             UndoScope::Savepoint => false,
+            UndoScope::None if self.is_awaiting(ExchangeStep::Commit) => true,
             UndoScope::None => {
                 self.permit.is_none()
                     && (facts.may_write() || ends_transaction || !facts.opaque.is_empty())
@@ -60,7 +61,7 @@ impl MysqlSession {
             }
             SessionPhase::Idle
             | SessionPhase::Exchanging(_)
-            | SessionPhase::Killing(_)
+            | SessionPhase::Answering(_)
             | SessionPhase::Ended => {}
         }
     }
@@ -154,13 +155,13 @@ impl MysqlSession {
 
     /// Ends the session now, with an error for the client.
     pub fn end(&mut self, error: &DiagnosticMessage, reason: EndReason, cx: &mut MysqlStep<'_>) {
-        let mut error = error.clone();
+        let mut error = DiagnosticMessage { severity: "FATAL", ..error.clone() };
         match std::mem::replace(&mut self.phase, SessionPhase::Ended) {
             SessionPhase::Ended => return,
             // The client reads the error as the reply to its next command.
             SessionPhase::Idle if reason != EndReason::Protocol => self.sequence = 1,
             SessionPhase::Idle | SessionPhase::Admitting(_) => {}
-            SessionPhase::Killing(run) => self.record_outcome(&run, true, cx),
+            SessionPhase::Answering(run) => self.record_outcome(&run, true, cx),
             SessionPhase::Exchanging(mut exchange) => {
                 if exchange.is_awaiting(ExchangeStep::Statement)
                     && reason != EndReason::UpstreamGone

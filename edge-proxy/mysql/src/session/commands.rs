@@ -138,6 +138,7 @@ impl MysqlSession {
         self.prepared.clear();
         self.server.names.temporary_tables.clear();
         self.server.retained_columns.clear();
+        self.server.has_table_locks = false;
         let read_only =
             self.gate.authorization().is_read_only().then_some(ExchangeStep::MakeReadOnly);
         let steps = [ExchangeStep::Command(command::RESET_CONNECTION)].into_iter().chain(read_only);

@@ -44,8 +44,14 @@ pub(super) enum ExchangeStep {
     MakeReadOnly,
     ReadSettings,
     RestoreSettings,
-    /// Needs no reply from the server.
+    /// Finds out whether a deployment's statement would discard data.
+    CheckData,
+    /// Commits as the statement would, which runs on another connection.
+    Commit,
+    /// This and the following steps need no reply from the server.
     ReloadCatalog,
+    UseMainLogin,
+    LeaveMainLogin,
 }
 
 /// The way in which a change can be undone.
@@ -88,14 +94,26 @@ pub(super) struct Exchange {
     pub(super) has_restored_settings: bool,
     pub(super) has_sent_packets: bool,
     pub(super) is_cancelled: bool,
-    /// True if the statement was rolled back, and policy holds its next run.
+    /// True if the statement is admitted again afterwards: after its data check, or after a rollback that policy holds.
     pub(super) runs_again: bool,
+    /// The status of the session's own connection, if the statement runs on one of the main login.
+    pub(super) own_status: Option<u16>,
 }
 
 impl Exchange {
     pub(super) fn without_statement(steps: impl IntoIterator<Item = ExchangeStep>) -> SessionPhase {
         SessionPhase::Exchanging(Box::new(Self {
             steps: steps.into_iter().collect(),
+            ..Self::default()
+        }))
+    }
+
+    pub(super) fn for_data_check(request: Box<StatementRequest>) -> SessionPhase {
+        let steps = [ExchangeStep::CheckData].into();
+        SessionPhase::Exchanging(Box::new(Self {
+            request: Some(request),
+            steps,
+            runs_again: true,
             ..Self::default()
         }))
     }
@@ -131,9 +149,17 @@ impl MysqlSession {
         {
             exchange.steps.push_back(ExchangeStep::PrepareAgain);
         }
+        let moves = self.gate.moves_to_main_login(facts);
+        if moves {
+            exchange.steps.extend([
+                ExchangeStep::ReadSettings,
+                ExchangeStep::Commit,
+                ExchangeStep::UseMainLogin,
+            ]);
+        }
         if self.enforcer.usage.needs_meter(facts, &decision.policy.limits, None) {
             self.enforcer.start_meter(&run, None, self.gate.authorization().accounts(), cx.now);
-            if changes_rows(facts) && !facts.uncounted_changes {
+            if changes_rows(facts) && !facts.uncounted_changes && !moves {
                 exchange.steps.push_back(ExchangeStep::Savepoint);
             }
         }
@@ -190,7 +216,7 @@ impl MysqlSession {
         input: &mut BytesMut,
         cx: &mut MysqlStep<'_>,
     ) -> Result<bool, SessionFailure> {
-        while !self.is_reloading {
+        while !self.waits_for_shell {
             let Some(awaited) = &exchange.awaited else {
                 let Some(step) = exchange.steps.front().copied() else { return Ok(true) };
                 if self.cancels_in_flight > 0 {
@@ -241,11 +267,12 @@ impl MysqlSession {
         cx: &mut MysqlStep<'_>,
     ) -> Result<(), SessionFailure> {
         // C4: no statement starts and nothing commits after the session has lost its access.
-        if let Some(closing) = self
-            .closing
-            .as_deref()
-            .filter(|_| matches!(step, ExchangeStep::Statement | ExchangeStep::EnableAutocommit))
-        {
+        if let Some(closing) = self.closing.as_deref().filter(|_| {
+            matches!(
+                step,
+                ExchangeStep::Statement | ExchangeStep::EnableAutocommit | ExchangeStep::Commit
+            )
+        }) {
             return Err(closing.clone());
         }
         let query = |sql: &[u8]| [&[command::QUERY], sql].concat();
@@ -270,9 +297,15 @@ impl MysqlSession {
             ExchangeStep::RestoreSettings => {
                 query(self.server.settings.restoring_statement().as_bytes())
             }
-            ExchangeStep::ReloadCatalog => {
-                cx.out.effects.push(MysqlEffect::RunningDdl(false));
-                self.reload_catalog(cx);
+            ExchangeStep::CheckData => {
+                let check = exchange.request.as_ref().and_then(|it| it.data_check.as_ref());
+                query(check.ok_or_else(invalid_reply_failure)?.0.as_bytes())
+            }
+            ExchangeStep::Commit => query(b"COMMIT AND NO CHAIN NO RELEASE"),
+            ExchangeStep::ReloadCatalog
+            | ExchangeStep::UseMainLogin
+            | ExchangeStep::LeaveMainLogin => {
+                self.start_shell_step(step, exchange, cx);
                 return Ok(());
             }
         };
@@ -285,6 +318,37 @@ impl MysqlSession {
             sequence,
         });
         Ok(())
+    }
+
+    fn start_shell_step(
+        &mut self,
+        step: ExchangeStep,
+        exchange: &mut Exchange,
+        cx: &mut MysqlStep<'_>,
+    ) {
+        if step == ExchangeStep::UseMainLogin {
+            (exchange.own_status, self.waits_for_shell) = (Some(self.server.status), true);
+            cx.out.effects.push(MysqlEffect::UseMainLogin(Box::new(self.server.settings.clone())));
+        } else if step == ExchangeStep::LeaveMainLogin {
+            self.server.status = exchange.own_status.unwrap_or(self.server.status);
+            cx.out.effects.push(MysqlEffect::LeaveMainLogin);
+        } else {
+            cx.out.effects.push(MysqlEffect::RunningDdl(false));
+            self.reload_catalog(cx);
+        }
+    }
+
+    /// Reports that the connection of the main login is in use, or why it could not be opened.
+    pub fn on_main_login(&mut self, result: Result<(), String>) {
+        self.waits_for_shell = false;
+        if let (SessionPhase::Exchanging(exchange), Err(reason)) = (&mut self.phase, result) {
+            let reason = format!(
+                "the statement did not run, because the database's main login failed: {reason}"
+            );
+            let error = DiagnosticMessage::error(sqlstate::UNAVAILABLE, reason, "run it again");
+            exchange.steps.clear();
+            exchange.run.iter_mut().for_each(|run| run.refusal = Some(Box::new(error.clone())));
+        }
     }
 
     /// Returns the packet that runs the statement. This consumes its permit (E1).
@@ -308,13 +372,15 @@ impl MysqlSession {
     }
 
     fn finish_exchange(&mut self, exchange: Exchange, cx: &mut MysqlStep<'_>) {
-        let Exchange { request, run, last_packet, undo, is_cancelled, runs_again, .. } = exchange;
+        let Exchange {
+            request, run, last_packet, undo, is_cancelled, runs_again, own_status, ..
+        } = exchange;
         let request = request.filter(|_| runs_again && self.closing.is_none());
         match (run.as_ref().and_then(|it| it.refusal.as_deref()), last_packet) {
             _ if request.is_some() => {}
             (Some(error), _) => self.send_error(error, cx),
             (None, Some(mut packet)) => {
-                if undo == UndoScope::OwnTransaction {
+                if undo == UndoScope::OwnTransaction || own_status.is_some() {
                     set_transaction_flags(&mut packet, self.server.status);
                 }
                 self.send_to_client(&packet, cx);

@@ -2,6 +2,7 @@
 //! (`admission`), and exchanged with the server (`exchange`).
 
 mod admission;
+mod answers;
 mod closing;
 mod commands;
 mod exchange;
@@ -20,7 +21,7 @@ use writ_mysql::NameScope;
 use self::exchange::Exchange;
 use crate::gate::MysqlGate;
 use crate::gate::decision::MysqlDecision;
-use crate::outbox::MysqlStep;
+use crate::outbox::{MysqlEffect, MysqlStep};
 use crate::settings::ReaderSettings;
 use crate::wire::error::ErrorPacket;
 use crate::wire::packet::{PACKET_BYTES_MAX, put_packet};
@@ -50,6 +51,8 @@ struct StatementRequest {
     rows_undone: Option<u64>,
     /// True once the catalog was read again for its sake.
     has_reloaded: bool,
+    /// The data check that has run for it, and whether it found no data.
+    data_check: Option<(String, bool)>,
     wait: admission::ApprovalWait,
 }
 
@@ -61,6 +64,7 @@ impl StatementRequest {
             decided: None,
             rows_undone: None,
             has_reloaded: false,
+            data_check: None,
             wait: admission::ApprovalWait::default(),
         }
     }
@@ -90,8 +94,8 @@ enum SessionPhase {
     /// Waiting for a command.
     Idle,
     Admitting(Box<StatementRequest>),
-    /// The shell is stopping another session.
-    Killing(Box<Run>),
+    /// The shell is performing a `KILL` or an edge call.
+    Answering(Box<Run>),
     Exchanging(Box<Exchange>),
     Ended,
 }
@@ -106,6 +110,8 @@ struct ServerSideState {
     status: u16,
     /// True if the edge's own COMMIT came after the client's last statement.
     has_own_commit: bool,
+    /// True from `LOCK TABLES` until `UNLOCK TABLES`.
+    has_table_locks: bool,
     /// The columns whose real values may be in user variables or temporary tables.
     retained_columns: BTreeSet<ColumnRef>,
     /// The detector tags that were hidden in any statement so far.
@@ -124,7 +130,8 @@ pub struct MysqlSession {
     /// The URL of the console, for links to approval requests.
     console_url: Option<Arc<str>>,
     packet_bytes_max: usize,
-    is_reloading: bool,
+    /// True while the shell reads the catalog or opens a connection.
+    waits_for_shell: bool,
     /// The number of cancel requests on their way to the server. One could hit the next statement.
     cancels_in_flight: u32,
     /// The end of a session that waits for the outcome of its last statement.
@@ -142,8 +149,8 @@ impl MysqlSession {
         console_url: Option<Arc<str>>,
     ) -> Self {
         let mut session = Self {
+            enforcer: Enforcer::new(profile, gate.authorization().deployment()),
             gate,
-            enforcer: Enforcer::new(profile, None),
             phase: SessionPhase::Idle,
             prepared: HashMap::new(),
             server: ServerSideState {
@@ -154,7 +161,7 @@ impl MysqlSession {
             sequence: 1,
             console_url,
             packet_bytes_max: PACKET_BYTES_MAX,
-            is_reloading: false,
+            waits_for_shell: false,
             cancels_in_flight: 0,
             closing: None,
         };
@@ -176,14 +183,14 @@ impl MysqlSession {
         from_server: &mut BytesMut,
         cx: &mut MysqlStep<'_>,
     ) {
-        while !self.is_reloading {
+        while !self.waits_for_shell {
             let has_advanced = match std::mem::replace(&mut self.phase, SessionPhase::Idle) {
                 SessionPhase::Idle => self.read_command(from_client, cx),
                 SessionPhase::Admitting(request) => self.admit(request, cx),
                 SessionPhase::Exchanging(exchange) => {
                     self.advance_exchange(exchange, from_server, cx)
                 }
-                waiting @ (SessionPhase::Killing(_) | SessionPhase::Ended) => {
+                waiting @ (SessionPhase::Answering(_) | SessionPhase::Ended) => {
                     self.phase = waiting;
                     false
                 }
@@ -198,6 +205,12 @@ impl MysqlSession {
     #[must_use]
     pub fn profile(&self) -> &SessionProfile {
         self.enforcer.recorder.profile()
+    }
+
+    /// Returns the session's gate.
+    #[must_use]
+    pub fn gate(&self) -> &MysqlGate {
+        &self.gate
     }
 
     /// Returns the tables under which statements are decided.
@@ -231,7 +244,7 @@ impl MysqlSession {
     /// Returns true if the session waits for the server's reply.
     #[must_use]
     pub fn wants_reply(&self) -> bool {
-        !self.is_reloading && matches!(self.phase, SessionPhase::Exchanging(_))
+        !self.waits_for_shell && matches!(self.phase, SessionPhase::Exchanging(_))
     }
 
     /// Returns true if a statement is held for approval.
@@ -243,7 +256,7 @@ impl MysqlSession {
     fn running_statement(&self) -> Option<&Run> {
         match &self.phase {
             SessionPhase::Exchanging(exchange) => exchange.run.as_ref(),
-            SessionPhase::Killing(run) => Some(run),
+            SessionPhase::Answering(run) => Some(run),
             SessionPhase::Idle | SessionPhase::Admitting(_) | SessionPhase::Ended => {
                 self.enforcer.admission.statement_awaiting_durability().map(|it| it.1)
             }
@@ -273,7 +286,7 @@ impl MysqlSession {
 
     /// Reports that the catalog was read again, or that this failed. Statements are refused once it is too old.
     pub fn on_catalog_reloaded(&mut self) {
-        self.is_reloading = false;
+        self.waits_for_shell = false;
     }
 
     /// Reports that a timer has elapsed.
@@ -291,6 +304,9 @@ impl MysqlSession {
     }
 
     fn send_error(&mut self, error: &DiagnosticMessage, cx: &mut MysqlStep<'_>) {
+        if self.gate.has_local_client() {
+            cx.out.effects.push(MysqlEffect::Report(Box::new(error.clone())));
+        }
         self.send_to_client(&ErrorPacket::from(error).encode(), cx);
     }
 

@@ -109,6 +109,8 @@ impl MysqlSession {
                 note_server_error(exchange, &payload);
                 exchange.last_packet = Some(payload.into_owned());
             }
+            // The table may then have data, so the statement is held.
+            (ExchangeStep::CheckData, ReplyPart::Error) => {}
             (_, ReplyPart::Error) => return Err(own_statement_failure(&payload)),
             (_, ReplyPart::Row) => exchange.own_row = parse_text_row(&payload),
             (_, ReplyPart::End { .. }) => self.finish_own_step(step, exchange)?,
@@ -174,6 +176,14 @@ impl MysqlSession {
             ExchangeStep::Savepoint => exchange.undo = UndoScope::Savepoint,
             ExchangeStep::DisableAutocommit => exchange.undo = UndoScope::OwnTransaction,
             ExchangeStep::EnableAutocommit => self.server.has_own_commit = true,
+            ExchangeStep::CheckData => {
+                let is_empty = exchange.own_row.take().is_some_and(|row| row == ["0"]);
+                exchange
+                    .request
+                    .iter_mut()
+                    .flat_map(|it| &mut it.data_check)
+                    .for_each(|it| it.1 = is_empty);
+            }
             ExchangeStep::ReadSettings => {
                 let settings = exchange
                     .own_row
@@ -254,6 +264,10 @@ impl MysqlSession {
         self.check_changed_rows(exchange, cx);
         let Some(run) = &exchange.run else { return };
         let (decision, has_failed) = (&run.decision, run.error_code().is_some());
+        exchange.steps.extend(exchange.own_status.map(|_| ExchangeStep::LeaveMainLogin));
+        if let Some(has_locks) = decision.session.has_table_locks.filter(|_| !has_failed) {
+            self.server.has_table_locks = has_locks;
+        }
         exchange.steps.extend(match exchange.undo {
             UndoScope::OwnTransaction if has_failed => {
                 &[ExchangeStep::Rollback, ExchangeStep::EnableAutocommit][..]

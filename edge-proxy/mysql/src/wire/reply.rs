@@ -11,6 +11,26 @@ const MORE_RESULTS: u16 = 1 << 3;
 /// The status flags that describe the transaction: the two above, and that of a read-only one.
 const TRANSACTION_FLAGS: u16 = IN_TRANSACTION | AUTOCOMMIT | 1 << 13;
 
+/// Returns the packets of a result with one text column. Its rows are the parts of `document`.
+#[must_use]
+pub fn document_packets(mut document: &str, status: u16) -> Vec<Vec<u8>> {
+    /// The size of a part, in bytes.
+    const PART_BYTES: usize = 32 * 1024;
+    // The names, and then a MEDIUMTEXT in utf8mb4.
+    let column = b"\x03def\0\0\0\x08document\0\x0c\x2d\0\xff\xff\xff\0\xfc\0\0\0\0\0";
+    let end = [&[0xfe, 0, 0][..], &(status & TRANSACTION_FLAGS).to_le_bytes()].concat();
+    let mut packets = vec![vec![1], column.to_vec(), end.clone()];
+    while !document.is_empty() {
+        let (part, mut row);
+        ((part, document), row) =
+            (document.split_at(document.floor_char_boundary(PART_BYTES)), Vec::new());
+        super::packet::put_counted(&mut row, part.as_bytes());
+        packets.push(row);
+    }
+    packets.push(end);
+    packets
+}
+
 /// Returns an OK packet without a count.
 #[must_use]
 pub fn ok_packet(status: u16) -> Vec<u8> {

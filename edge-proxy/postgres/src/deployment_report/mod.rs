@@ -22,11 +22,11 @@ use crate::used_columns::UsedColumns;
 pub const OBJECTS_QUERY: &str = include_str!("objects.sql");
 
 /// The number of rows that are sampled from a table.
-const SAMPLE_ROWS: usize = 2_000;
+pub const SAMPLE_ROWS: usize = 2_000;
 /// The most tables that are sampled.
 const SAMPLED_TABLES_MAX: usize = 2_000;
 /// Shorter values, such as small numbers, are equal in unrelated columns.
-const VALUE_CHARS_MIN: usize = 4;
+pub const VALUE_CHARS_MIN: usize = 4;
 /// One common value, such as `admin`, does not make a column a copy.
 const COMMON_VALUES_MIN: usize = 2;
 /// The number of values by which a possible copy is judged.
@@ -192,23 +192,35 @@ impl DatabaseSnapshot {
         let limited = LoginKind::LIMITED.map(|kind| {
             state.database.limited_login(kind).map(|it| format!("role {}", it.username))
         });
-        let objects = rows.iter().filter_map(|row| {
+        let rows = rows
+            .iter()
+            .filter_map(|row| row.iter().map(printable_text).collect::<Vec<_>>().try_into().ok());
+        let rows = rows.filter(|[_, _, owner, ..]: &[String; 6]| {
+            !limited.iter().flatten().any(|it| it == owner)
+        });
+        Self::from_objects(&state.catalog, state.sensitive_columns(), rows)
+    }
+
+    /// Creates a snapshot without samples for any engine. Each object has the values of a row of [`OBJECTS_QUERY`].
+    #[must_use]
+    pub fn from_objects(
+        catalog: &Arc<Catalog>,
+        sensitive: &[writ_policy::ColumnSensitivity],
+        objects: impl IntoIterator<Item = [String; 6]>,
+    ) -> Self {
+        let objects = objects.into_iter().map(|row| {
             let [identity, name, owner, is_code, display_text, digest] =
-                row.iter().map(printable_text).collect::<Vec<_>>().try_into().ok()?;
-            let is_managed = limited.iter().flatten().any(|it| *it == owner);
-            (!is_managed).then(|| {
-                (
-                    identity,
-                    ObjectDefinition { name, owner, is_code: is_code == "t", display_text, digest },
-                )
-            })
+                row.map(|it| printable_text(&Some(it)));
+            (
+                identity,
+                ObjectDefinition { name, owner, is_code: is_code == "t", display_text, digest },
+            )
         });
         let (tagged, unclassified): (Vec<_>, Vec<_>) =
-            state.sensitive_columns().iter().partition(|it| it.tag.as_str() != UNCLASSIFIED);
+            sensitive.iter().partition(|it| it.tag.as_str() != UNCLASSIFIED);
         Self {
-            catalog: Arc::clone(&state.catalog),
-            columns: state
-                .catalog
+            catalog: Arc::clone(catalog),
+            columns: catalog
                 .relations()
                 .iter()
                 .filter(is_user_table)

@@ -3,20 +3,10 @@
 
 use std::sync::Arc;
 
-use writ_model::{Column, ColumnRef, Relation, RelationUse, StatementFacts, Tag, Verdict};
+use writ_decision::{VisibleColumn, visible_columns};
+use writ_model::Relation;
 
 use super::PolicyGate;
-
-/// A column as one principal sees it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct VisibleColumn<'a> {
-    /// The column.
-    pub column: &'a Column,
-    /// The tag because of which the column is masked, or `None` if it is not masked.
-    pub mask_tag: Option<Tag>,
-    /// True if outsiders write the column.
-    pub is_untrusted: bool,
-}
 
 impl PolicyGate {
     /// Collects the columns that this session uses, for its deployment's report.
@@ -32,49 +22,14 @@ impl PolicyGate {
             self.evaluator.scope.masks.as_ref().ok()?,
             relation,
         );
-        let (schema, name) = (relation.schema.clone(), relation.name.clone());
-        let table = RelationUse {
-            oid: relation.oid,
-            schema,
-            name,
-            columns: [].into(),
-            through_view: false,
-        };
         let context = self.evaluator.authorization.request_context(self.evaluator.now);
-        let subject =
-            self.evaluator.state.policy_inputs().subject(self.evaluator.authorization.actor());
-        let may_read = |columns: &[Column]| {
-            let facts = StatementFacts::for_plain_select(RelationUse {
-                columns: columns.iter().map(|it| it.name.clone()).collect(),
-                ..table.clone()
-            });
-            !matches!(
-                self.evaluator
-                    .state
-                    .policies
-                    .decide(
-                        &subject,
-                        &context,
-                        &facts,
-                        &self.evaluator.sensitive_columns().used_by_statement(&facts)
-                    )
-                    .verdict,
-                Verdict::Deny(_)
-            )
-        };
-        let visible = |column: &'a Column| {
-            let (schema, relation) = (relation.schema.clone(), relation.name.clone());
-            let place = ColumnRef { schema, relation, column: column.name.clone() };
-            let mask_tag = masks.get(&column.name).map(|mask| mask.tag.clone());
-            VisibleColumn {
-                column,
-                mask_tag,
-                is_untrusted: self.evaluator.sensitive_columns().holds_untrusted_text(&place),
-            }
-        };
-        let has_all = may_read(&relation.columns);
-        let readable =
-            relation.columns.iter().filter(|it| has_all || may_read(std::slice::from_ref(it)));
-        (has_all || may_read(&[])).then(|| readable.map(visible).collect())
+        let policy = self.evaluator.authorization.policy_context(
+            self.evaluator.state.policy_inputs(),
+            &context,
+            None,
+        );
+        visible_columns(&policy, self.evaluator.sensitive_columns(), relation, |name| {
+            Some(masks.get(name)?.tag.clone())
+        })
     }
 }

@@ -1,13 +1,11 @@
 //! Chooses the database login of a session (E9).
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use writ_decision::DecisionRequest;
-use writ_decision::hardening::{is_maintenance, masks_all_sensitive, needs_main_login};
+use writ_decision::hardening::{ddl_probes, is_maintenance, masks_all_sensitive, needs_main_login};
 use writ_model::config::LoginKind;
-use writ_model::facts::{DdlFacts, WriteExtent};
-use writ_model::{ColumnMasks, Decision, StatementFacts, StatementKind, Verdict};
+use writ_model::{ColumnMasks, Decision, StatementFacts, Verdict};
 
 use super::PolicyGate;
 use super::state::ScopeKey;
@@ -16,8 +14,6 @@ use crate::policy_gate::StatementEvaluator;
 
 /// The rule in the refusal of a statement that the session's role cannot run correctly.
 const ROLE_RULE: &str = "database-role";
-/// The most schemas in which policy is asked about DDL. Any error is on the side of the writer role.
-const SCHEMAS_MAX: usize = 32;
 
 impl PolicyGate {
     /// Returns the login that the session connects with.
@@ -71,34 +67,11 @@ impl StatementEvaluator {
         }
         let no_masks = ColumnMasks::default();
         let question = self.decision_request(&context, &no_masks);
-        // Policy treats all schemas alike that no rule names.
-        let is_named = |schema: &&str| {
-            self.state.config.policies.iter().any(|file| file.text.contains(schema))
-        };
         let known =
             self.state.roles.privileges.values().flat_map(|it| &it.schemas).map(String::as_str);
-        let schemas: BTreeSet<&str> =
-            known.filter(is_named).take(SCHEMAS_MAX).chain(["public", "any_schema"]).collect();
-        schemas.into_iter().any(|schema| {
-            [StatementKind::Create, StatementKind::Alter, StatementKind::Drop].into_iter().any(
-                |kind| {
-                    let ddl = DdlFacts {
-                        schemas: [Some(schema.to_owned())].into(),
-                        kinds: ["table".to_owned()].into(),
-                        ..DdlFacts::default()
-                    };
-                    let facts = StatementFacts {
-                        kinds: [kind].into(),
-                        statements: 1,
-                        defines: [format!("{schema}.any_table")].into(),
-                        extent: WriteExtent::Bounded,
-                        ddl,
-                        ..StatementFacts::default()
-                    };
-                    question.apply_session_rules(&facts, question.evaluate_policy(&facts)).0.verdict
-                        == Verdict::Allow
-                },
-            )
+        ddl_probes(&self.state.config.policies, known, "public").iter().any(|facts| {
+            question.apply_session_rules(facts, question.evaluate_policy(facts)).0.verdict
+                == Verdict::Allow
         })
     }
 

@@ -6,12 +6,10 @@ use writ_audit::{EncodedStatement, StatementProfile};
 use writ_decision::{DecisionOutcome, SensitiveColumns};
 use writ_enforcement::StatementDecision;
 use writ_enforcement::profile::{
-    may_involve_sensitive_columns, new_statement_profile, relations_for_audit_record,
-    statement_text_for_record, touched_columns,
+    may_copy_sensitive, may_involve_sensitive_columns, new_statement_profile,
+    relations_for_audit_record, statement_text_for_record, touched_columns,
 };
-use writ_model::{
-    ColumnMasks, ColumnRef, Decision, OpaqueReason, RelationUse, StatementFacts, StatementKind,
-};
+use writ_model::{ColumnMasks, ColumnRef, OpaqueReason, RelationUse, StatementFacts};
 
 use crate::gate::{LazyAsciiSql, PostgresDecision};
 
@@ -65,16 +63,6 @@ pub(super) fn build_decision(
             redact_binds,
         },
     }
-}
-
-/// Returns true if a deployment may send sensitive values that it has read to a column that has no tag yet.
-fn may_copy_sensitive(decision: &Decision, facts: &StatementFacts) -> bool {
-    use StatementKind as K;
-    writ_policy::session::deployment::is_deployment_decision(decision)
-        && facts
-            .kinds
-            .iter()
-            .any(|it| matches!(it, K::Select | K::Insert | K::Update | K::Delete | K::Merge))
 }
 
 fn redact_profile(profile: &mut StatementProfile, facts: &StatementFacts) {

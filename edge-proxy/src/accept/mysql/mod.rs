@@ -1,44 +1,40 @@
 //! Accepts the clients of one MySQL database. The server speaks first in this protocol, so each database has its own port.
 
 mod handshake;
+pub(crate) mod session_start;
 
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use tokio::net::TcpStream;
-use writ_edge_mysql::settings::{READ_ONLY_STATEMENT, ReaderSettings, SETTINGS_QUERY};
+use writ_edge_mysql::MysqlStateSource;
 use writ_edge_mysql::wire::error::ErrorPacket;
 use writ_edge_mysql::wire::handshake::{Greeting, LoginRequest};
 use writ_edge_mysql::wire::reply::ok_packet;
-use writ_edge_mysql::{MysqlGate, MysqlSession, MysqlStateSource};
 use writ_enforcement::DiagnosticMessage;
 use writ_model::config::DatabaseEngine;
 use writ_model::{DatabaseName, SessionChannel, sqlstate};
 
 use self::handshake::{ClientPackets, new_greeting, read_login_request, read_password};
+use self::session_start::{OpenedSession, SessionStart};
 use super::acceptor::ClientAcceptor;
 use super::authentication::{LoginAttempt, authentication_timeout_refusal, disconnected_refusal};
 use super::handshake::close_after_last_message;
 use super::proxy_protocol::read_client_address;
-use crate::database::registry::DatabaseHandle;
 use crate::database::session_connection::unreachable_refusal;
 use crate::identity::verified::VerifiedIdentity;
 use crate::login::RecordedSession;
-use crate::login::delegation::{ClientOrigin, describe_client_for_policy};
+use crate::login::delegation::ClientOrigin;
 use crate::refusal::ClientRefusal;
 use crate::session::mysql::MysqlTask;
 use crate::session::mysql::connection_ids::ConnectionIds;
 use crate::stream::ClientStream;
 use crate::telemetry::{LoginTrace, LoginTraceStep};
-use crate::upstream::ConnectError;
-use crate::upstream::mysql::MysqlConnection;
 use crate::upstream::mysql::packets::PacketStream;
 
 /// The length to which the password prompt of the `mysql` program cuts its input, in bytes.
 const PROMPT_BYTES_MAX: usize = 79;
-/// The most of a client's program name that is recorded, in bytes. PostgreSQL has the same limit.
-const APPLICATION_NAME_BYTES_MAX: usize = 63;
 
 /// Handles the new connections of one port.
 pub(crate) struct MysqlAcceptor {
@@ -56,9 +52,6 @@ struct GreetedClient {
     request: LoginRequest,
     origin: ClientOrigin,
 }
-
-/// Builds the task of a session once its client has been told that the login has succeeded.
-type SessionStarter = Box<dyn FnOnce(ClientStream) -> Box<MysqlTask> + Send>;
 
 impl MysqlAcceptor {
     pub(crate) fn new(shared: Arc<ClientAcceptor>, database: DatabaseName) -> Self {
@@ -84,7 +77,7 @@ impl MysqlAcceptor {
         peer: SocketAddr,
     ) -> Option<(Box<MysqlTask>, RecordedSession)> {
         let login = &self.shared.login;
-        let mut trace = LoginTrace::begin(login.services.journal.telemetry(), peer);
+        let mut trace = LoginTrace::begin(login.services.journal.telemetry(), peer).for_mysql();
         let permit = login.handshake_permits.try_acquire().ok()?;
         let greeted =
             tokio::time::timeout(login.limits.login_timeout(), self.greet(tcp, peer)).await;
@@ -99,7 +92,7 @@ impl MysqlAcceptor {
         };
         trace.finish_step(LoginTraceStep::Tls);
         match self.admit(&mut client, &mut trace).await {
-            Ok((start, recorded)) => Some((start(client.packets.stream), recorded)),
+            Ok(opened) => Some(((opened.build_task)(client.packets.stream), opened.recorded)),
             Err(refusal) => {
                 trace.finish_refused_login(refusal.code, client.origin.is_tls);
                 self.refuse(client.packets, (client.origin.address, client.request.user), refusal)
@@ -221,7 +214,7 @@ impl MysqlAcceptor {
         &self,
         client: &mut GreetedClient,
         trace: &mut LoginTrace,
-    ) -> Result<(SessionStarter, RecordedSession), ClientRefusal> {
+    ) -> Result<OpenedSession, ClientRefusal> {
         let login = &self.shared.login;
         if !client.origin.is_tls {
             let hint = "connect with --ssl-mode=VERIFY_IDENTITY (MariaDB: --ssl-verify-server-cert) and --ssl-ca, or use `writ connect`";
@@ -237,114 +230,15 @@ impl MysqlAcceptor {
         let identity = identity.unwrap_or_else(|_| Err(authentication_timeout_refusal()))?;
         trace.finish_step(LoginTraceStep::Authentication);
         let GreetedClient { packets, greeting, request, origin } = client;
-        let admitted = login
-            .admit(
-                reserved,
-                identity,
-                (self.database.as_str(), DatabaseEngine::Mysql),
-                origin.channel,
-            )
-            .await?;
-        let (identity, database) = (&admitted.identity, Arc::clone(&admitted.database));
-        let application: String = request
-            .application_name()
-            .chars()
-            .filter(|it| matches!(it, ' '..='~'))
-            .take(APPLICATION_NAME_BYTES_MAX)
-            .collect();
-        let facts =
-            (identity.principal(), identity.sso_authentication_facts(), identity.delegation());
-        let described =
-            describe_client_for_policy(facts, (origin.address, origin.channel), &application);
-        let (gate, terms) = MysqlGate::connect(
-            Arc::clone(&database) as Arc<dyn MysqlStateSource>,
-            described,
-            (login.services.clock)(),
-        )
-        .map_err(|denial| ClientRefusal::new(sqlstate::REFUSED, denial.reason, denial.next_step))?;
-        let profile = admitted.session_profile(
+        let start = SessionStart {
+            request,
             origin,
-            gate.authorization().actor(),
-            application,
-            database.database().username.clone(),
-        );
-        let attributes = [
-            ("program_name", profile.application_name.clone()),
-            ("writ_principal", profile.principal.to_string()),
-            ("writ_session", profile.session.to_string()),
-        ];
-        let attributes = attributes.map(|(name, value)| (name.to_owned(), value)).to_vec();
-        let forwarded = LoginRequest { attributes, ..request.clone() };
-        let (server, settings) =
-            connect_to_server(&database, forwarded, gate.authorization().is_read_only()).await?;
-        trace.finish_step(LoginTraceStep::Connection);
-        let registered = login.register_session(&admitted, &profile, CANCEL_KEY_BYTES)?;
-        let ids = self.ids.register(
-            [greeting.connection_id, server.greeting.connection_id],
-            registered.registration.process_id,
-        );
-        packets.write(&ok_packet(server.status)).await.map_err(disconnected_refusal)?;
-        let (rate, epoch) = (admitted.slot.rate_limiter(), gate.state().config.epoch);
-        let (recorded, supervisor) =
-            login.open_session((admitted, registered), &profile, (&terms, epoch), true, trace);
-        let mut session =
-            MysqlSession::new(gate, profile, (settings, server.status), self.console_url.clone());
-        session.set_rate(rate);
-        Ok((
-            Box::new(move |client| {
-                MysqlTask::new(session, (client, server), (database, ids), supervisor)
-            }),
-            recorded,
-        ))
+            greeting_id: Some(greeting.connection_id),
+            setup: None,
+        };
+        let opened = self.open_session((reserved, identity), start, trace).await?;
+        // If the client has gone, its session finds that out.
+        let _ = packets.write(&ok_packet(opened.status)).await;
+        Ok(opened)
     }
-}
-
-/// The size of the key for PostgreSQL's cancel requests. A MySQL session has one too, which nobody is told.
-const CANCEL_KEY_BYTES: usize = 32;
-
-/// Opens the session's connection to the server, and checks that the edge reads SQL as the server does there.
-async fn connect_to_server(
-    served: &DatabaseHandle,
-    mut request: LoginRequest,
-    is_read_only: bool,
-) -> Result<(MysqlConnection, ReaderSettings), ClientRefusal> {
-    let entry = served.database();
-    let failed = |reason: &dyn std::fmt::Display| {
-        tracing::warn!(database = %entry.name, %reason, "could not connect a session to the database");
-        unreachable_refusal(entry.name.as_str())
-    };
-    let is_alias = request.database == entry.name.as_str()
-        && served.latest_state().is_some_and(|it| !it.tables.catalog.has_schema(&request.database));
-    if request.database.is_empty() || is_alias {
-        request.database.clone_from(&entry.dbname);
-    }
-    let mut server =
-        MysqlConnection::open(served.main_login_target(), &request).await.map_err(|error| {
-            match error {
-                // The server does not have the database, or does not let the edge's account use it.
-                ConnectError::Server(it)
-                    if it.sqlstate == "42000" && request.database != entry.dbname =>
-                {
-                    let hint = format!("connect to the database {}, or to none", entry.dbname);
-                    ClientRefusal::new(
-                        sqlstate::UNKNOWN_DATABASE,
-                        format!("unknown database {:?}", request.database),
-                        hint,
-                    )
-                }
-                other => failed(&other),
-            }
-        })?;
-    if is_read_only {
-        server.query(READ_ONLY_STATEMENT).await.map_err(|it| failed(&it))?;
-    }
-    let row = server.query(SETTINGS_QUERY).await.map_err(|it| failed(&it))?.pop();
-    let settings = row
-        .and_then(ReaderSettings::from_row)
-        .ok_or_else(|| failed(&"the settings query returned no row"))?;
-    if let Err(error) = settings.check(true) {
-        server.close().await;
-        return Err(error.into());
-    }
-    Ok((server, settings))
 }

@@ -10,17 +10,19 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use tonic::Code;
+use writ_edge_mysql::MysqlStateSource;
 use writ_edge_postgres::deployment_report::{
     DatabaseSnapshot, OBJECTS_QUERY, role_hardening_problems, sample_query,
 };
 use writ_edge_postgres::policy_gate::DatabaseStateSource;
 use writ_edge_postgres::used_columns::UsedColumns;
 use writ_model::approval::deployment::DeploymentReport;
-use writ_model::config::PrincipalLookup;
+use writ_model::config::{DatabaseEngine, PrincipalLookup};
 use writ_model::{Delegation, DelegationId};
 use writ_node::atomic_file::{self, FileAccess};
 use writ_proto::v1;
 
+use super::mysql_deployments;
 use super::{ApprovalClient, RETRY_BACKOFF, call_with_timeout};
 use crate::database::APPLICATION_NAME;
 use crate::database::registry::{DatabaseHandle, DatabaseRegistry};
@@ -128,6 +130,7 @@ impl FollowedDeployment {
 
     /// Returns once another client waits for a lock of the deployment, or `None` if that cannot be checked.
     async fn wait_until_blocking_others(&self) -> Option<()> {
+        self.database.database().engine.is_postgresql().then_some(())?;
         let mut connection = open_connection(&self.database).await.ok()?;
         loop {
             let query = format!(
@@ -205,7 +208,9 @@ impl ApprovalClient {
             for deployment in std::mem::take(&mut waiting) {
                 let served =
                     deployment.deployment.as_ref().and_then(|it| databases.get(&it.database));
-                match served.filter(|it| it.state().is_some()) {
+                match served.filter(|it| {
+                    it.state().is_some() || MysqlStateSource::latest_state(&**it).is_some()
+                }) {
                     // After a takeover, the earlier process may have reported it.
                     _ if !self.deployments.state_path(&deployment.id).exists() => {}
                     Some(it)
@@ -308,6 +313,12 @@ async fn build_report(
     before: &DatabaseSnapshot,
     followed: &FollowedDeployment,
 ) -> Result<DeploymentReport, String> {
+    if served.database().engine == DatabaseEngine::Mysql {
+        let after =
+            read_definitions_and_samples(served, Some(before), &followed.used_columns).await?;
+        let problems = mysql_deployments::read_account_problems(served).await?;
+        return Ok(after.report_changes(before, &followed.used_columns, problems));
+    }
     followed.terminate_backends(served).await?;
     let after = read_definitions_and_samples(served, Some(before), &followed.used_columns).await?;
     let problems = || served.state().and_then(|state| role_hardening_problems(&state));
@@ -335,6 +346,9 @@ async fn read_definitions_and_samples(
         };
         // A column stays masked until it is classified, so the report need not wait longer.
         let _ = tokio::time::timeout(CLASSIFICATION_WAIT_MAX, classified).await;
+    }
+    if served.database().engine == DatabaseEngine::Mysql {
+        return mysql_deployments::read_definitions_and_samples(served, before).await;
     }
     let state = served
         .refresh()

@@ -21,6 +21,7 @@ use crate::open_sessions::mailbox::EventSender;
 use crate::open_sessions::registry::SessionEvent;
 
 pub(crate) mod deployments;
+mod mysql_deployments;
 mod request;
 pub(crate) mod templates;
 

@@ -1,6 +1,7 @@
 //! Reads the catalog of a MySQL or MariaDB server. The server has no cheap fingerprint of its definitions, so each poll
 //! reads all of them.
 
+pub(crate) mod accounts;
 pub(crate) mod estimate;
 mod sample;
 
@@ -8,12 +9,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use writ_edge_mysql::CatalogSnapshot;
 use writ_edge_mysql::gate::state::ServerDescription;
 use writ_model::Catalog;
 use writ_model::config::Database;
 use writ_mysql::ServerVersion;
 use writ_mysql::catalog::{
-    CatalogRows, MysqlCatalog, ROW_ESTIMATES_QUERY, SERVER_QUERY, TextRow, catalog_queries,
+    CatalogListing, ROW_ESTIMATES_QUERY, SERVER_QUERY, TextRow, catalog_queries,
 };
 use writ_node::Clock;
 
@@ -29,7 +31,7 @@ const PAUSE_PER_POLL_DURATION: u32 = 20;
 /// The interval at which the tables' sizes are compared with those in the catalog.
 const SIZE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The time limit of a query that reads definitions, in seconds.
-const CATALOG_TIMEOUT_SECONDS: u32 = 15;
+pub(crate) const CATALOG_TIMEOUT_SECONDS: u32 = 15;
 /// The warnings with which `information_schema` leaves out a table that is locked or being altered.
 const SKIPPED_TABLE_WARNINGS: [&str; 2] = ["1205", "1684"];
 
@@ -37,7 +39,7 @@ const SKIPPED_TABLE_WARNINGS: [&str; 2] = ["1205", "1684"];
 const CONNECTION_LIMIT_QUERY: &str = "SELECT IF(@@max_user_connections > 0, LEAST(@@max_user_connections, @@max_connections), @@max_connections)";
 
 /// Opens a connection whose statements have a time limit, and that no global setting of the server affects.
-async fn open_reader(
+pub(crate) async fn open_reader(
     target: ConnectTarget<'_>,
     database: &str,
     timeout_seconds: u32,
@@ -57,8 +59,7 @@ async fn open_reader(
 /// Everything that a catalog is built from.
 #[derive(Default, PartialEq, Eq)]
 struct CatalogInputs {
-    server: TextRow,
-    definitions: CatalogRows,
+    listing: CatalogListing,
     /// The name of each table, and the binary logarithm of its rows. Smaller changes do not cause a new catalog.
     magnitudes: Vec<(TextRow, u32)>,
 }
@@ -94,6 +95,32 @@ async fn read_definitions(
     Ok(rows)
 }
 
+/// Reads all definitions on a connection from [`open_reader`].
+pub(crate) async fn read_listing(
+    connection: &mut MysqlConnection,
+) -> Result<CatalogListing, DatabaseReadError> {
+    let server = connection.query(SERVER_QUERY).await?.pop().ok_or(DatabaseReadError::Shape)?;
+    let text = server.first().ok_or(DatabaseReadError::Shape)?;
+    let version = ServerVersion::parse(text).filter(|it| it.is_supported());
+    let version = version.ok_or_else(|| DatabaseReadError::UnsupportedVersion(text.clone()))?;
+    let mut listing = CatalogListing { server, ..CatalogListing::default() };
+    for (rows, sql) in listing.definitions.iter_mut().zip(catalog_queries(version)) {
+        *rows = read_definitions(connection, &sql).await?;
+    }
+    Ok(listing)
+}
+
+/// Reads the definitions and the sizes of the tables now, for `writ policy`.
+pub(crate) async fn read_catalog_snapshot(
+    target: ConnectTarget<'_>,
+) -> Result<CatalogSnapshot, DatabaseReadError> {
+    let mut connection = open_reader(target, "", CATALOG_TIMEOUT_SECONDS).await?;
+    let (listing, estimates) =
+        (read_listing(&mut connection).await?, connection.query(ROW_ESTIMATES_QUERY).await?);
+    connection.close().await;
+    CatalogSnapshot::of_mysql(listing, &estimates, target.database).ok_or(DatabaseReadError::Shape)
+}
+
 impl MysqlCatalogSource {
     async fn refresh_view(&mut self) -> Result<Arc<DatabaseView>, DatabaseReadError> {
         if let Some(connection) = self.connection.take() {
@@ -120,18 +147,11 @@ impl MysqlCatalogSource {
         mut connection: MysqlConnection,
     ) -> Result<Arc<DatabaseView>, DatabaseReadError> {
         let (asked, started) = ((self.clock)(), Instant::now());
-        let server = connection.query(SERVER_QUERY).await?.pop().ok_or(DatabaseReadError::Shape)?;
-        let text = server.first().ok_or(DatabaseReadError::Shape)?;
-        let version = ServerVersion::parse(text).filter(|it| it.is_supported());
-        let version = version.ok_or_else(|| DatabaseReadError::UnsupportedVersion(text.clone()))?;
-        let mut inputs = CatalogInputs { server, ..CatalogInputs::default() };
-        for (rows, sql) in inputs.definitions.iter_mut().zip(catalog_queries(version)) {
-            *rows = read_definitions(&mut connection, &sql).await?;
-        }
+        let inputs =
+            CatalogInputs { listing: read_listing(&mut connection).await?, magnitudes: Vec::new() };
         self.poll_duration = started.elapsed();
-        let is_redefined = self.known.as_ref().is_none_or(|(_, known)| {
-            (&known.server, &known.definitions) != (&inputs.server, &inputs.definitions)
-        });
+        let is_redefined =
+            self.known.as_ref().is_none_or(|(_, known)| known.listing != inputs.listing);
         if is_redefined || self.sizes_checked_at.elapsed() >= SIZE_CHECK_INTERVAL {
             self.rebuild_if_changed(&mut connection, inputs).await?;
         }
@@ -162,9 +182,7 @@ impl MysqlCatalogSource {
         let (inputs, before) =
             (Arc::new(inputs), self.known.as_ref().map(|(it, _)| Arc::clone(&it.catalog)));
         let rows = Arc::clone(&inputs);
-        let build = move || {
-            MysqlCatalog::from_rows(&rows.server, &rows.definitions, &estimates, before.as_deref())
-        };
+        let build = move || rows.listing.to_catalog(&estimates, before.as_deref());
         let catalog = tokio::task::spawn_blocking(build)
             .await
             .ok()

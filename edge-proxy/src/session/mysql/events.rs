@@ -109,6 +109,10 @@ impl MysqlTask {
                 let was_found = self.stop_own_session(kill);
                 self.step(|session, cx| session.on_kill_result(was_found, cx));
             }
+            MysqlEffect::Call(call) => self.start_call(call),
+            MysqlEffect::UseMainLogin(settings) => self.open_main_login(*settings),
+            MysqlEffect::LeaveMainLogin => self.leave_main_login(),
+            MysqlEffect::Report(message) => self.client.stream.report_to_local_client(*message),
             MysqlEffect::End(reason) => self.supervisor.end_reason = Some(reason),
         }
     }
@@ -123,7 +127,7 @@ impl MysqlTask {
             AdmissionEvent::CancelApproval { reason, .. } => {
                 self.supervisor.withdraw_approval_request(reason)
             }
-            // The protocol has no notice, and the engine no dry run.
+            // The session reports a notice itself, and the engine has no dry run.
             AdmissionEvent::Notice(_) | AdmissionEvent::AbandonDryRun => {}
         }
     }
@@ -162,10 +166,12 @@ impl MysqlTask {
     }
 
     fn cancel_on_server(&self) {
-        let (database, id, events) =
-            (Arc::clone(&self.database), self.server_id, self.supervisor.events.clone());
+        let (database, events) = (Arc::clone(&self.database), self.supervisor.events.clone());
+        let (id, login) = (self.server.connection_id, self.server.login);
         self.supervisor.services.background_runtime.spawn(async move {
-            if let Err(reason) = kill_query(database.main_login_target(), id).await {
+            if let Some(target) = database.connect_target_for_login(login)
+                && let Err(reason) = kill_query(target, id).await
+            {
                 tracing::warn!(%reason, "could not cancel a statement");
             }
             // Sending fails only if the session has ended.

@@ -2,11 +2,13 @@
 
 pub(crate) mod connection_ids;
 mod events;
+pub(crate) mod server_link;
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::BytesMut;
+use futures::future::BoxFuture;
 use tokio::io::AsyncWriteExt;
 use writ_edge_mysql::wire::command;
 use writ_edge_mysql::wire::packet::put_packet;
@@ -14,6 +16,7 @@ use writ_edge_mysql::{MysqlOutbox, MysqlSession, MysqlStep};
 use writ_enforcement::EndReason;
 
 use self::connection_ids::SessionIds;
+use self::server_link::{FinishedWork, ServerLink};
 use crate::database::ddl_tracker::DdlGuard;
 use crate::database::registry::DatabaseHandle;
 use crate::open_sessions::registry::SessionEvent;
@@ -23,7 +26,6 @@ use crate::supervision::{
     DRAINED_MESSAGE, FINAL_FLUSH_TIMEOUT, SessionSummary, SessionSupervisor, shutdown_error,
 };
 use crate::telemetry::SessionWaits;
-use crate::upstream::UpstreamStream;
 use crate::upstream::buffering::buffer_pool::{acquire_buffer, release_buffer};
 use crate::upstream::buffering::buffered_peer::{BACKLOG_BYTES_MAX, BufferedPeer};
 use crate::upstream::mysql::MysqlConnection;
@@ -32,9 +34,11 @@ use crate::upstream::mysql::MysqlConnection;
 pub(crate) struct MysqlTask {
     session: MysqlSession,
     client: BufferedPeer<ClientStream>,
-    server: BufferedPeer<UpstreamStream>,
-    /// The id that the server gave the connection.
-    server_id: u32,
+    server: ServerLink,
+    /// The session's own connection, while a statement runs on one of the main login.
+    parked: Option<Box<ServerLink>>,
+    /// The work that the session waits for.
+    pending: Option<BoxFuture<'static, FinishedWork>>,
     ids: SessionIds,
     outbox: MysqlOutbox,
     supervisor: SessionSupervisor,
@@ -51,12 +55,15 @@ impl MysqlTask {
         (database, ids): (Arc<DatabaseHandle>, SessionIds),
         supervisor: SessionSupervisor,
     ) -> Box<Self> {
+        let mut journal = supervisor.services.journal.for_session(session.profile());
+        journal.trace().into_iter().for_each(|it| it.engine = database.database().engine);
         Box::new(Self {
-            journal: supervisor.services.journal.for_session(session.profile()),
+            journal,
+            server: ServerLink::new(server, session.gate().login_kind()),
             session,
             client: BufferedPeer::new(client, BytesMut::new()),
-            server: BufferedPeer::new(server.packets.stream, server.packets.inbox),
-            server_id: server.greeting.connection_id,
+            parked: None,
+            pending: None,
             ids,
             outbox: MysqlOutbox::default(),
             supervisor,
@@ -108,13 +115,18 @@ impl MysqlTask {
                     .then_some(SessionEvent::SyncFailed),
             );
         }
+        if let Some(Poll::Ready(finished)) = self.pending.as_mut().map(|it| it.as_mut().poll(cx)) {
+            self.pending = None;
+            self.on_work_finished(finished);
+            return Poll::Ready(None);
+        }
         if self.poll_io(cx) {
             return Poll::Ready(None);
         }
         // Sessions are idle most of the time, so return empty buffers to the pool.
         [
             &mut self.client.inbox,
-            &mut self.server.inbox,
+            &mut self.server.peer.inbox,
             &mut self.outbox.to_client,
             &mut self.outbox.to_server,
         ]
@@ -125,7 +137,7 @@ impl MysqlTask {
 
     /// Writes to both peers and reads from them. Returns true if the core may be able to continue.
     fn poll_io(&mut self, cx: &mut Context<'_>) -> bool {
-        let Self { session, client, server, outbox, .. } = self;
+        let Self { session, client, server: ServerLink { peer: server, .. }, outbox, .. } = self;
         let (ended_before, was_backlogged) =
             ((client.eof, server.eof), outbox.to_client.len() >= BACKLOG_BYTES_MAX);
         if matches!(client.poll_send(&mut outbox.to_client, cx), Poll::Ready(Err(_))) {
@@ -150,12 +162,12 @@ impl MysqlTask {
     /// Feeds buffered input to the core and executes its effects, until it has none.
     fn process_input(&mut self) {
         let (statements, now) = (self.session.statement_count(), self.supervisor.now());
-        let unread = self.client.inbox.len() + self.server.inbox.len();
+        let unread = self.client.inbox.len() + self.server.peer.inbox.len();
         acquire_buffer(&mut self.outbox.to_client);
         acquire_buffer(&mut self.outbox.to_server);
         loop {
             let mut cx = MysqlStep { now, journal: &mut self.journal, out: &mut self.outbox };
-            self.session.advance(&mut self.client.inbox, &mut self.server.inbox, &mut cx);
+            self.session.advance(&mut self.client.inbox, &mut self.server.peer.inbox, &mut cx);
             if self.outbox.effects.is_empty() {
                 self.close_if_due();
             }
@@ -166,7 +178,7 @@ impl MysqlTask {
                 break;
             }
         }
-        if unread != self.client.inbox.len() + self.server.inbox.len() {
+        if unread != self.client.inbox.len() + self.server.peer.inbox.len() {
             self.supervisor.reset_idle_timeout(now);
         }
         let held = self.session.is_held();
@@ -183,7 +195,7 @@ impl MysqlTask {
 
     /// Ends the session if one of its connections has ended, or if it is idle during a drain.
     fn close_if_due(&mut self) {
-        if self.server.eof {
+        if self.server.peer.eof {
             self.step(MysqlSession::on_server_closed);
         } else if self.client.eof && self.supervisor.closing.is_none() {
             let unread = self.client.inbox.split();
@@ -198,9 +210,10 @@ impl MysqlTask {
         let others = self.client.inbox.capacity()
             + self.outbox.to_client.capacity()
             + self.outbox.to_server.capacity();
-        let (limit, error) = self
-            .supervisor
-            .charge_buffers(self.server.inbox.capacity(), others + self.session.stored_bytes());
+        let (limit, error) = self.supervisor.charge_buffers(
+            self.server.peer.inbox.capacity(),
+            others + self.session.stored_bytes(),
+        );
         self.session.set_packet_size_limit(limit);
         if let Some(error) = error {
             self.step(|session, cx| session.end(&error, EndReason::Unavailable, cx));
@@ -211,7 +224,7 @@ impl MysqlTask {
     async fn flush_and_close(&mut self) {
         // E1: a statement that was not sent completely is not sent at all. Nothing may follow its first part.
         let is_between_packets = self.outbox.to_server.is_empty();
-        let (client, server) = (&mut self.client.stream, &mut self.server.stream);
+        let (client, server) = (&mut self.client.stream, &mut self.server.peer.stream);
         let to_client = async {
             client.write_all(&self.outbox.to_client).await?;
             client.shutdown().await

@@ -1,0 +1,231 @@
+//! The limited accounts of a MySQL database (E9). They can use rows, and cannot change definitions or the server.
+//!
+//! They can read masked columns, because `SELECT *` and `INSERT` fail under MySQL's column privileges.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use writ_model::config::LoginKind;
+use writ_model::{StatementFacts, StatementKind};
+use writ_mysql::quote_name;
+
+/// Lists the privileges of the current account. A line can have the hash of its password.
+pub const GRANTS_QUERY: &str = "SHOW GRANTS";
+
+const READ_PRIVILEGES: [&str; 4] = ["SELECT", "SHOW VIEW", "LOCK TABLES", "EXECUTE"];
+const WRITE_PRIVILEGES: [&str; 4] = ["INSERT", "UPDATE", "DELETE", "CREATE TEMPORARY TABLES"];
+/// The privileges on the server with which the main login could read data around the edge's analysis.
+const DANGEROUS_PRIVILEGES: [&str; 4] =
+    ["ALL PRIVILEGES", "FILE", "SUPER", "SYSTEM_VARIABLES_ADMIN"];
+/// Without these, `information_schema` hides a table's triggers and a view's query from the edge.
+const CATALOG_PRIVILEGES: [&str; 2] = ["TRIGGER", "SHOW VIEW"];
+
+/// Something that is wrong with an account.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccountProblem {
+    /// The account's name.
+    pub account: String,
+    /// The object of the privilege, such as `*.*`.
+    pub object: String,
+    /// What is wrong.
+    pub description: String,
+}
+
+/// The state of a database's accounts, as an edge finds it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccountReport {
+    /// Each database that the main login can use, as the object of a `GRANT`.
+    pub objects: Vec<String>,
+    /// The problems of the main login.
+    pub main: Vec<AccountProblem>,
+    /// The problems of the limited accounts.
+    pub limited: Vec<AccountProblem>,
+}
+
+/// Returns a database as the object of a `GRANT`. Its name is a pattern there, unless the server has partial revokes.
+#[must_use]
+pub fn grant_object(schema: &str, has_partial_revokes: bool) -> String {
+    let pattern = schema.replace('\\', "\\\\").replace('_', "\\_").replace('%', "\\%");
+    format!("{}.*", quote_name(if has_partial_revokes { schema } else { &pattern }))
+}
+
+fn allowed_privileges(kind: LoginKind) -> Vec<&'static str> {
+    let writes = WRITE_PRIVILEGES.into_iter().filter(|_| kind != LoginKind::Restricted);
+    READ_PRIVILEGES.into_iter().chain(writes).collect()
+}
+
+/// One line of [`GRANTS_QUERY`].
+struct GrantLine<'a> {
+    privileges: Vec<&'a str>,
+    /// `None` for the grant of a role.
+    object: Option<&'a str>,
+    can_grant: bool,
+}
+
+impl<'a> GrantLine<'a> {
+    /// Returns `None` for a line that gives no privilege on the server or on a user's database.
+    fn parse(line: &'a str) -> Option<Self> {
+        let (granted, grantee) = line.strip_prefix("GRANT ")?.split_once(" TO ")?;
+        let (privileges, object) =
+            granted.split_once(" ON ").map_or((granted, None), |it| (it.0, Some(it.1)));
+        // A new MariaDB server lets every account use these databases.
+        if grantee == "PUBLIC" && matches!(object, Some("`test`.*" | "`test\\_%`.*")) {
+            return None;
+        }
+        let privileges = privileges.split(',').map(str::trim).filter(|it| *it != "USAGE").collect();
+        Some(Self { privileges, object, can_grant: grantee.contains("WITH GRANT OPTION") })
+    }
+
+    fn has(&self, privilege: &str) -> bool {
+        self.privileges.iter().any(|it| [privilege, "ALL PRIVILEGES"].contains(it))
+    }
+}
+
+/// The privileges of one account.
+pub struct AccountGrants<'a> {
+    account: &'a str,
+    lines: Vec<GrantLine<'a>>,
+}
+
+impl<'a> AccountGrants<'a> {
+    /// Reads the rows of [`GRANTS_QUERY`].
+    #[must_use]
+    pub fn new(account: &'a str, rows: &'a [Vec<String>]) -> Self {
+        Self {
+            account,
+            lines: rows.iter().flatten().filter_map(|it| GrantLine::parse(it)).collect(),
+        }
+    }
+
+    fn problem(&self, object: &str, description: String) -> AccountProblem {
+        AccountProblem { account: self.account.to_owned(), object: object.to_owned(), description }
+    }
+
+    /// Returns the privileges that a limited account must not have. The edge does not use an account that has any.
+    #[must_use]
+    pub fn excess_privileges(&self, kind: LoginKind) -> Vec<AccountProblem> {
+        let allowed = allowed_privileges(kind);
+        let of_line = |line: &GrantLine<'_>| {
+            let Some(object) = line.object else {
+                return Some(
+                    self.problem("roles", format!("has the role {}", line.privileges.join(", "))),
+                );
+            };
+            let name = object.trim_start_matches("FUNCTION ").trim_start_matches("PROCEDURE ");
+            let is_of_server = [
+                "*.",
+                "`%`.",
+                "`mysql`.",
+                "`sys`.",
+                "`performance_schema`.",
+                "`performance\\_schema`.",
+            ]
+            .iter()
+            .any(|it| name.starts_with(it));
+            let excess =
+                line.privileges.iter().copied().filter(|it| is_of_server || !allowed.contains(it));
+            let excess: Vec<&str> =
+                excess.chain(line.can_grant.then_some("GRANT OPTION")).collect();
+            (!excess.is_empty()).then(|| self.problem(object, format!("has {}", excess.join(", "))))
+        };
+        self.lines.iter().filter_map(of_line).collect()
+    }
+
+    /// Returns the privileges that a limited account lacks on these results of [`grant_object`].
+    #[must_use]
+    pub fn missing_privileges(&self, kind: LoginKind, objects: &[String]) -> Vec<AccountProblem> {
+        let of_object = |object: &String| {
+            let plain = object.replace('\\', "");
+            let lines = || {
+                self.lines
+                    .iter()
+                    .filter(|it| it.object == Some(object) || it.object == Some(&plain))
+            };
+            let mut missing = allowed_privileges(kind);
+            missing.retain(|privilege| !lines().any(|it| it.has(privilege)));
+            (!missing.is_empty())
+                .then(|| self.problem(object, format!("lacks {}", missing.join(", "))))
+        };
+        objects.iter().filter_map(of_object).collect()
+    }
+
+    /// Returns the problems of the main login.
+    #[must_use]
+    pub fn main_login_problems(&self) -> Vec<AccountProblem> {
+        let of_server =
+            self.lines.iter().filter(|it| it.object == Some("*.*")).flat_map(|it| &it.privileges);
+        let dangerous: BTreeSet<&str> =
+            of_server.copied().filter(|it| DANGEROUS_PRIVILEGES.contains(it)).collect();
+        let excess = dangerous.into_iter().map(|it| self.problem("*.*", format!("has {it}")));
+        let missing = CATALOG_PRIVILEGES
+            .into_iter()
+            .filter(|privilege| !self.lines.iter().any(|it| it.has(privilege)));
+        excess
+            .chain(missing.map(|it| self.problem("its databases", format!("lacks {it}"))))
+            .collect()
+    }
+}
+
+/// Returns an account's name as SQL.
+#[must_use]
+pub fn quote_account(name: &str) -> String {
+    format!("{}@'%'", quote_name(name))
+}
+
+/// Returns the statements that create an account, or reset its privileges. A new one is locked until it has a password.
+#[must_use]
+pub fn setup_statements(kind: LoginKind, name: &str, objects: &[String]) -> Vec<String> {
+    let (account, privileges) = (quote_account(name), allowed_privileges(kind).join(", "));
+    let start = [
+        format!("CREATE USER IF NOT EXISTS {account} ACCOUNT LOCK"),
+        format!("REVOKE ALL PRIVILEGES, GRANT OPTION FROM {account}"),
+    ];
+    start
+        .into_iter()
+        .chain(objects.iter().map(|it| format!("GRANT {privileges} ON {it} TO {account}")))
+        .collect()
+}
+
+/// Returns true if the writer account lacks the privileges for a statement. Each such statement commits implicitly.
+#[must_use]
+pub fn needs_main_login(facts: &StatementFacts) -> bool {
+    super::needs_main_login(facts)
+        && !facts.rows.upserts
+        && !facts.kinds.contains(&StatementKind::Lock)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn excess(kind: LoginKind, line: &str) -> Vec<String> {
+        let rows = [
+            vec!["GRANT USAGE ON *.* TO `w`@`%` IDENTIFIED BY PASSWORD '*AB'".to_owned()],
+            vec![line.to_owned()],
+        ];
+        let problems = AccountGrants::new("w", &rows).excess_privileges(kind);
+        problems.into_iter().map(|it| format!("{} {}", it.object, it.description)).collect()
+    }
+
+    #[test]
+    fn only_the_listed_privileges_on_a_users_database_are_accepted() {
+        let own =
+            setup_statements(LoginKind::Writer, "w", &[grant_object("my_shop", false)]).remove(2);
+        assert!(own.ends_with(r"ON `my\_shop`.* TO `w`@'%'"), "{own}");
+        assert_eq!(excess(LoginKind::Writer, &own), [""; 0]);
+        assert_eq!(
+            excess(LoginKind::Restricted, "GRANT SELECT, UPDATE ON `a`.* TO `w`@`%`"),
+            ["`a`.* has UPDATE"]
+        );
+        for (line, problem) in [
+            ("GRANT SELECT, DROP ON `a`.`t` TO `w`@`%`", "`a`.`t` has DROP"),
+            ("GRANT FILE ON *.* TO `w`@`%`", "*.* has FILE"),
+            ("GRANT SELECT ON `mysql`.* TO `w`@`%`", "`mysql`.* has SELECT"),
+            ("GRANT SELECT ON `a`.* TO `w`@`%` WITH GRANT OPTION", "`a`.* has GRANT OPTION"),
+            ("GRANT `dba`@`%` TO `w`@`%`", "roles has the role `dba`@`%`"),
+            ("GRANT ALTER ON `a`.* TO PUBLIC", "`a`.* has ALTER"),
+        ] {
+            assert_eq!(excess(LoginKind::Writer, line), [problem]);
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! A server's definitions in a form that can be stored and compared.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{CatalogRows, MysqlCatalog, TextRow};
+
+/// The rows from which a catalog is built. They have no values of any table.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CatalogListing {
+    /// The row of [`super::SERVER_QUERY`].
+    pub server: TextRow,
+    /// The rows of [`super::catalog_queries`].
+    pub definitions: CatalogRows,
+}
+
+impl CatalogListing {
+    /// Returns each object as its identity, its name, the identity of its table, `t` for code and `f` otherwise, a
+    /// short description, and the rest of its definition. MySQL identifies an object only by its name.
+    #[must_use]
+    pub fn objects(&self) -> Vec<[String; 6]> {
+        let [
+            tables,
+            columns,
+            indexes,
+            checks,
+            keys,
+            actions,
+            partitions,
+            triggers,
+            views,
+            routines,
+        ] = &self.definitions;
+        // Each entry has the kind, the rows, and the number of their values that are the name.
+        let parts = [
+            ("table", tables, 2),
+            ("table", partitions, 2),
+            ("column", columns, 3),
+            ("index", indexes, 3),
+            ("constraint", checks, 3),
+            ("constraint", keys, 3),
+            ("constraint", actions, 3),
+            ("trigger", triggers, 3),
+            ("view", views, 2),
+            ("routine", routines, 2),
+        ];
+        let is_of_view = |row: &TextRow| views.iter().any(|view| view.get(..2) == row.get(..2));
+        let mut objects = BTreeMap::<String, [String; 6]>::new();
+        for (kind, rows, length) in parts {
+            let is_code = matches!(kind, "trigger" | "view" | "routine");
+            for row in rows.iter().filter(|row| is_code || !is_of_view(row)) {
+                let Some((path, details)) = row.split_at_checked(length) else { continue };
+                let name = format!("{kind} {}", path.join("."));
+                let table = path.get(..2).filter(|_| length == 3 && !is_code);
+                let entry = objects.entry(name.clone()).or_insert_with(|| {
+                    let owner =
+                        table.map(|it| format!("table {}", it.join("."))).unwrap_or_default();
+                    let shown =
+                        details.first().filter(|_| kind == "column").cloned().unwrap_or_default();
+                    [
+                        name.clone(),
+                        name,
+                        owner,
+                        if is_code { "t" } else { "f" }.to_owned(),
+                        shown,
+                        String::new(),
+                    ]
+                });
+                entry[5].push_str(&format!("{details:?}"));
+            }
+        }
+        objects.into_values().collect()
+    }
+
+    /// Builds the catalog. `estimates` has the rows of [`super::ROW_ESTIMATES_QUERY`].
+    #[must_use]
+    pub fn to_catalog(
+        &self,
+        estimates: &[TextRow],
+        before: Option<&MysqlCatalog>,
+    ) -> Option<MysqlCatalog> {
+        MysqlCatalog::from_rows(&self.server, &self.definitions, estimates, before)
+    }
+}

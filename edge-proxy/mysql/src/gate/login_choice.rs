@@ -1,0 +1,69 @@
+//! Chooses the account of a session (E9).
+
+use std::sync::Arc;
+
+use writ_decision::hardening::ddl_probes;
+use writ_decision::hardening::mysql::needs_main_login;
+use writ_model::config::LoginKind;
+use writ_model::{StatementFacts, Timestamp, Verdict};
+use writ_mysql::NameScope;
+
+use super::MysqlGate;
+
+impl MysqlGate {
+    /// Returns the account that the session connects with.
+    #[must_use]
+    pub fn login_kind(&self) -> LoginKind {
+        self.login
+    }
+
+    /// Returns the name of that account.
+    #[must_use]
+    pub fn account_name(&self) -> &str {
+        let database = &self.state.database;
+        database.limited_login(self.login).map_or(&database.username, |it| &it.username)
+    }
+
+    /// Returns true if a statement runs on a connection of its own, because the session's account may not run it.
+    pub(crate) fn moves_to_main_login(&self, facts: &StatementFacts) -> bool {
+        self.login == LoginKind::Writer && needs_main_login(facts)
+    }
+
+    /// Returns the account with the fewest privileges that suffice for what the principal may do without an approval.
+    pub(super) fn least_privileged_login(&self, now: Timestamp) -> LoginKind {
+        let database = &self.state.database;
+        if !self.has_masked_data() {
+            LoginKind::Main
+        } else if database.restricted.is_some() && self.authorization.is_read_only() {
+            LoginKind::Restricted
+        } else if database.writer.is_some() && !self.may_run_ddl_without_approval(now) {
+            LoginKind::Writer
+        } else {
+            LoginKind::Main
+        }
+    }
+
+    /// Returns an error if the session's account now has more privileges than its principal needs.
+    pub(super) fn check_login(&self, now: Timestamp) -> Result<(), String> {
+        match self.login == LoginKind::Main && self.least_privileged_login(now) != LoginKind::Main {
+            true => Err("your access has changed, and this session's database account has too many privileges for it".to_owned()),
+            false => Ok(()),
+        }
+    }
+
+    fn may_run_ddl_without_approval(&self, now: Timestamp) -> bool {
+        let mut context = self.authorization.request_context(now);
+        // What an agent reads changes from statement to statement, and must not end its session.
+        if let Some(delegated) = &mut context.delegated {
+            Arc::make_mut(delegated).has_read.clear();
+        }
+        let (names, state) = (NameScope::default(), &self.state);
+        let request = self.request(&context, &names);
+        let probes = ddl_probes(
+            &state.config.policies,
+            state.tables.catalog.schemas(),
+            &state.database.dbname,
+        );
+        probes.iter().any(|facts| request.evaluate_policy(facts).verdict == Verdict::Allow)
+    }
+}

@@ -1,0 +1,238 @@
+//! Opens the session of an authenticated client, which can also be the edge's own MCP server.
+
+use std::sync::Arc;
+
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use writ_edge_mysql::accounts::{AccountGrants, GRANTS_QUERY};
+use writ_edge_mysql::settings::{READ_ONLY_STATEMENT, ReaderSettings};
+use writ_edge_mysql::wire::handshake::{LoginRequest, UTF8MB4_COLLATION, capability};
+use writ_edge_mysql::{MysqlGate, MysqlSession, MysqlStateSource};
+use writ_enforcement::CancelRequest;
+use writ_model::config::{DatabaseEngine, LoginKind};
+use writ_model::{Secret, sqlstate};
+
+use super::MysqlAcceptor;
+use crate::accept::authentication::LoginAttempt;
+use crate::database::registry::DatabaseHandle;
+use crate::database::session_connection::unreachable_refusal;
+use crate::identity::verified::VerifiedIdentity;
+use crate::login::RecordedSession;
+use crate::login::delegation::{ClientOrigin, describe_client_for_policy};
+use crate::refusal::ClientRefusal;
+use crate::session::mysql::MysqlTask;
+use crate::session::mysql::server_link::read_settings;
+use crate::stream::ClientStream;
+use crate::telemetry::{LoginTrace, LoginTraceStep};
+use crate::upstream::ConnectError;
+use crate::upstream::mysql::MysqlConnection;
+
+/// The most of a client's program name that is recorded, in bytes. PostgreSQL has the same limit.
+const APPLICATION_NAME_BYTES_MAX: usize = 63;
+/// The size of the key with which a client inside the edge cancels a statement, in bytes.
+const CANCEL_KEY_BYTES: usize = 32;
+
+/// The parts of a login that a session is opened with.
+pub(super) struct SessionStart<'a> {
+    pub(super) request: &'a LoginRequest,
+    pub(super) origin: &'a ClientOrigin,
+    /// The connection id that the client was greeted with.
+    pub(super) greeting_id: Option<u32>,
+    /// A statement that runs before the client's first one.
+    pub(super) setup: Option<String>,
+}
+
+/// A session that is recorded as open, and that lacks only its client's stream.
+pub(super) struct OpenedSession {
+    pub(super) build_task: Box<dyn FnOnce(ClientStream) -> Box<MysqlTask> + Send>,
+    pub(super) recorded: RecordedSession,
+    /// The server's status flags.
+    pub(super) status: u16,
+    cancel: CancelRequest,
+}
+
+/// The login of the edge's own MCP server.
+pub(crate) struct LocalLogin {
+    pub(crate) user: String,
+    pub(crate) token: Secret<String>,
+    pub(crate) application: &'static str,
+    pub(crate) origin: ClientOrigin,
+    /// The most rows of a query that has no LIMIT.
+    pub(crate) rows_max: Option<usize>,
+}
+
+impl MysqlAcceptor {
+    /// Serves a client inside the edge. `answer` gets the key that cancels its statements, or the refusal.
+    pub(crate) async fn serve_local_client(
+        self,
+        local: LocalLogin,
+        stream: ClientStream,
+        answer: oneshot::Sender<Result<CancelRequest, ClientRefusal>>,
+    ) {
+        let login = &self.shared.login;
+        match Box::pin(self.admit_local_client(&local)).await {
+            Ok(OpenedSession { build_task, recorded, cancel, .. }) => {
+                // If the caller has gone, the stream is closed, which ends the session.
+                let _ = answer.send(Ok(cancel));
+                login.close_session(recorded, build_task(stream).run().await);
+            }
+            Err(refusal) => {
+                let _ = answer.send(Err(ClientRefusal::new(
+                    refusal.code,
+                    &refusal.reason,
+                    &refusal.hint,
+                )));
+                login.record_refusal(
+                    local.origin.address,
+                    [local.user, self.database.to_string()],
+                    refusal,
+                );
+            }
+        }
+    }
+
+    async fn admit_local_client(&self, local: &LocalLogin) -> Result<OpenedSession, ClientRefusal> {
+        let (login, origin) = (&self.shared.login, &local.origin);
+        let mut trace =
+            LoginTrace::begin(login.services.journal.telemetry(), origin.address).for_mysql();
+        let (reserved, current_config) =
+            (login.reserve_session_permit()?, &|| login.databases.config());
+        let attempt = LoginAttempt {
+            authenticator: &self.shared.authenticator,
+            user: &local.user,
+            current_config,
+            address: origin.address.ip(),
+        };
+        let identity = attempt.verify_clear_password(&local.token).await?;
+        let request = &LoginRequest {
+            capabilities: capability::FOUND_ROWS | capability::MULTI_RESULTS,
+            collation: UTF8MB4_COLLATION,
+            attributes: vec![("program_name".to_owned(), local.application.to_owned())],
+            ..LoginRequest::default()
+        };
+        let limit = local.rows_max.map_or(u64::MAX, |it| it as u64);
+        let setup = Some(format!("SET autocommit = 1, sql_select_limit = {limit}"));
+        self.open_session(
+            (reserved, identity),
+            SessionStart { request, origin, greeting_id: None, setup },
+            &mut trace,
+        )
+        .await
+    }
+
+    pub(super) async fn open_session(
+        &self,
+        (reserved, identity): (OwnedSemaphorePermit, VerifiedIdentity),
+        SessionStart { request, origin, greeting_id, setup }: SessionStart<'_>,
+        trace: &mut LoginTrace,
+    ) -> Result<OpenedSession, ClientRefusal> {
+        let (login, served) = (&self.shared.login, (self.database.as_str(), DatabaseEngine::Mysql));
+        let admitted = login.admit(reserved, identity, served, origin.channel).await?;
+        let (identity, database) = (&admitted.identity, Arc::clone(&admitted.database));
+        let application = request.application_name().chars().filter(|it| matches!(it, ' '..='~'));
+        let application: String = application.take(APPLICATION_NAME_BYTES_MAX).collect();
+        let facts =
+            (identity.principal(), identity.sso_authentication_facts(), identity.delegation());
+        let described =
+            describe_client_for_policy(facts, (origin.address, origin.channel), &application);
+        let (source, now) =
+            (Arc::clone(&database) as Arc<dyn MysqlStateSource>, (login.services.clock)());
+        let (gate, terms) = MysqlGate::connect(source, described, now).map_err(|denial| {
+            ClientRefusal::new(sqlstate::REFUSED, denial.reason, denial.next_step)
+        })?;
+        login.begin_deployment(identity, &database).await?;
+        let account = gate.account_name().to_owned();
+        let profile =
+            admitted.session_profile(origin, gate.authorization().actor(), application, account);
+        let attributes = [
+            ("program_name", profile.application_name.clone()),
+            ("writ_principal", profile.principal.to_string()),
+            ("writ_session", profile.session.to_string()),
+        ];
+        let attributes = attributes.map(|(name, value)| (name.to_owned(), value)).to_vec();
+        let read_only = gate.authorization().is_read_only().then(|| READ_ONLY_STATEMENT.to_owned());
+        let forwarded = LoginRequest { attributes, ..request.clone() };
+        let (server, settings) =
+            connect_to_server((&database, gate.login_kind()), forwarded, [setup, read_only])
+                .await?;
+        trace.finish_step(LoginTraceStep::Connection);
+        let registered = login.register_session(&admitted, &profile, CANCEL_KEY_BYTES)?;
+        let (process_id, server_id) =
+            (registered.registration.process_id, server.greeting.connection_id);
+        let ids = self.ids.register([greeting_id.unwrap_or(server_id), server_id], process_id);
+        let cancel = CancelRequest { process_id, key: registered.cancel_key.clone() };
+        let (rate, epoch, status) =
+            (admitted.slot.rate_limiter(), gate.state().config.epoch, server.status);
+        let (recorded, supervisor) =
+            login.open_session((admitted, registered), &profile, (&terms, epoch), true, trace);
+        let mut session =
+            MysqlSession::new(gate, profile, (settings, status), self.console_url.clone());
+        session.set_rate(rate);
+        let build_task = Box::new(move |client| {
+            MysqlTask::new(session, (client, server), (database, ids), supervisor)
+        });
+        Ok(OpenedSession { build_task, recorded, status, cancel })
+    }
+}
+
+/// Opens the session's connection to the server, and checks that the edge reads SQL as the server does there.
+async fn connect_to_server(
+    (served, login): (&DatabaseHandle, LoginKind),
+    mut request: LoginRequest,
+    setup: [Option<String>; 2],
+) -> Result<(MysqlConnection, ReaderSettings), ClientRefusal> {
+    let entry = served.database();
+    let failed = |reason: &dyn std::fmt::Display| {
+        tracing::warn!(database = %entry.name, login = login.as_str(), %reason, "could not connect a session to the database");
+        unreachable_refusal(entry.name.as_str())
+    };
+    let is_alias = request.database == entry.name.as_str()
+        && served.latest_state().is_some_and(|it| !it.tables.catalog.has_schema(&request.database));
+    if request.database.is_empty() || is_alias {
+        request.database.clone_from(&entry.dbname);
+    }
+    let target = served
+        .connect_target_for_login(login)
+        .ok_or_else(|| failed(&"the account is not configured"))?;
+    let mut server =
+        MysqlConnection::open(target, &request).await.map_err(|error| match error {
+            // The server does not have the database, or does not let the edge's account use it.
+            ConnectError::Server(it)
+                if it.sqlstate == "42000" && request.database != entry.dbname =>
+            {
+                let hint = format!("connect to the database {}, or to none", entry.dbname);
+                ClientRefusal::new(
+                    sqlstate::UNKNOWN_DATABASE,
+                    format!("unknown database {:?}", request.database),
+                    hint,
+                )
+            }
+            other => failed(&other),
+        })?;
+    let mut refusal = None;
+    if login != LoginKind::Main {
+        let (account, rows) = (
+            &target.database.username,
+            server.query(GRANTS_QUERY).await.map_err(|it| failed(&it))?,
+        );
+        refusal = AccountGrants::new(account, &rows).excess_privileges(login).pop().map(|it| {
+            let reason = format!(
+                "the account {account} has too many privileges: it {} on {}",
+                it.description, it.object
+            );
+            let hint = format!(
+                "ask an administrator to run `writ databases harden {} --apply`",
+                entry.name
+            );
+            ClientRefusal::new(sqlstate::UNAVAILABLE, reason, hint)
+        });
+    }
+    for statement in setup.into_iter().flatten() {
+        server.query(statement).await.map_err(|it| failed(&it))?;
+    }
+    let settings = read_settings(&mut server).await.map_err(|it| failed(&it))?;
+    if let Some(refusal) = refusal.or_else(|| settings.check(true).err().map(Into::into)) {
+        server.close().await;
+        return Err(refusal);
+    }
+    Ok((server, settings))
+}

@@ -1,0 +1,97 @@
+//! Creates and checks the limited accounts of a MySQL database (E9).
+
+use writ_edge_mysql::accounts::{
+    AccountGrants, AccountProblem, AccountReport, GRANTS_QUERY, grant_object, quote_account,
+};
+use writ_model::config::{CredentialRef, Database, LimitedLogin, LoginKind};
+
+use crate::database::DatabaseReadError;
+use crate::upstream::mysql::{MysqlConnection, MysqlQueryError};
+use crate::upstream::{ConnectTarget, CredentialSources, read_password};
+
+/// Selects the databases of users that the current account can see.
+const SCHEMAS_QUERY: &str = "SELECT schema_name FROM information_schema.schemata \
+    WHERE schema_name NOT IN ('information_schema', 'mysql', 'performance_schema', 'sys') ORDER BY 1";
+/// The errors of a statement for which the account lacks a privilege.
+const ACCESS_DENIED_ERRORS: [u16; 6] = [1044, 1045, 1142, 1227, 1269, 1410];
+
+/// Logs in with each of the database's accounts, and checks its privileges.
+pub(crate) async fn read_account_report(
+    main: ConnectTarget<'_>,
+) -> Result<AccountReport, DatabaseReadError> {
+    let mut connection = MysqlConnection::open_internal(main, "").await?;
+    let revokes = connection.query("SHOW GLOBAL VARIABLES LIKE 'partial_revokes'").await?;
+    let has_partial_revokes = revokes.iter().any(|row| row.last().is_some_and(|it| it == "ON"));
+    let (schemas, grants) =
+        (connection.query(SCHEMAS_QUERY).await?, connection.query(GRANTS_QUERY).await?);
+    connection.close().await;
+    let mut report = AccountReport {
+        objects: schemas.iter().flatten().map(|it| grant_object(it, has_partial_revokes)).collect(),
+        main: AccountGrants::new(&main.database.username, &grants).main_login_problems(),
+        limited: Vec::new(),
+    };
+    for kind in LoginKind::LIMITED {
+        let Some(login) = main.database.limited_login(kind) else { continue };
+        match read_grants(ConnectTarget { database: &main.database.with_login(login), ..main })
+            .await
+        {
+            Ok(rows) => {
+                let grants = AccountGrants::new(&login.username, &rows);
+                report.limited.extend(grants.excess_privileges(kind));
+                report.limited.extend(grants.missing_privileges(kind, &report.objects));
+            }
+            Err(error) => report.limited.push(AccountProblem {
+                account: login.username.clone(),
+                object: "login".to_owned(),
+                description: format!("cannot log in: {error}"),
+            }),
+        }
+    }
+    Ok(report)
+}
+
+async fn read_grants(target: ConnectTarget<'_>) -> Result<Vec<Vec<String>>, DatabaseReadError> {
+    let mut connection = MysqlConnection::open_internal(target, "").await?;
+    let rows = connection.query(GRANTS_QUERY).await?;
+    connection.close().await;
+    Ok(rows)
+}
+
+/// Returns true if the server has refused a statement for lack of a privilege.
+pub(crate) fn is_access_denied(error: &DatabaseReadError) -> bool {
+    matches!(error, DatabaseReadError::Mysql(MysqlQueryError::Server(it)) if ACCESS_DENIED_ERRORS.contains(&it.number))
+}
+
+/// Runs `statements` as the login of `admin`, and gives each account the password that its credential source has.
+pub(crate) async fn set_up_accounts(
+    (admin, credentials): (&Database, &CredentialSources),
+    statements: &[String],
+    logins: &[&LimitedLogin],
+) -> Result<(), DatabaseReadError> {
+    let mut connection =
+        MysqlConnection::open_internal(ConnectTarget { database: admin, credentials }, "").await?;
+    connection.query("SET sql_mode = 'NO_BACKSLASH_ESCAPES'").await?;
+    for statement in statements {
+        connection.query(statement).await?;
+    }
+    for login in logins {
+        let target = ConnectTarget { database: &admin.with_login(login), credentials };
+        let password = match login.credential {
+            // The cloud provider's plugin authenticates such an account.
+            CredentialRef::Cloud(_) => String::new(),
+            _ => format!(
+                " IDENTIFIED BY '{}'",
+                read_password(target).await?.expose().replace('\'', "''")
+            ),
+        };
+        connection
+            .query(format!(
+                "ALTER USER {}{password} ACCOUNT UNLOCK",
+                quote_account(&login.username)
+            ))
+            .await?;
+        read_grants(target).await?;
+    }
+    connection.close().await;
+    Ok(())
+}

@@ -1,0 +1,136 @@
+"""Masked sessions use the accounts of `writ databases harden` (E9), and deployments use the main login."""
+
+import json
+import subprocess
+
+import pytest
+
+from testkit.dev import SSN, until
+
+from .servers import PASSWORD, approve, connect, connect_directly_as, direct, login_error, url_of, wait_until_classified
+from .test_clients import PROGRAMS, python_drivers
+from .wire import Connection
+
+pytestmark = pytest.mark.mysql
+
+
+@pytest.fixture(scope="module")
+def dev(server):
+    with Connection(server.url) as app:
+        app.rows("CREATE TABLE people (id int PRIMARY KEY, ssn varchar(11), full_name varchar(40), visits int)")
+        app.rows("INSERT INTO people VALUES " + ", ".join(f"({n}, '113-17-{1000 + n}', 'Liam {chr(65 + n)}ston', {n})" for n in range(26)))
+    with Connection(server.root_url) as root:
+        root.rows(f"CREATE USER operator IDENTIFIED BY '{PASSWORD}'")
+        root.rows("GRANT ALL ON *.* TO operator WITH GRANT OPTION")
+    dev = server.dev.start("--database-url", server.url)
+    wait_until_classified(dev, "app", "app.people.ssn")
+    assert account_of(dev, "DEVELOPER") == "app", "control: a database has no limited accounts at first"
+    assert "do not use this account" in harden(dev, "--check", check=False).stdout
+    assert "--admin-username" in harden(dev, "--apply", check=False).stderr
+    apply(dev)
+    return dev
+
+
+def harden(dev, *options, **more):
+    return dev.writ("databases", "harden", "app", *options, token="ADMIN", **more)
+
+
+def apply(dev):
+    options = ["--admin-username", "operator", "--admin-password-variable", "WRIT_CREDENTIAL_ADMIN"]
+    return harden(dev, "--apply", *options, env={"WRIT_CREDENTIAL_ADMIN": PASSWORD})
+
+
+def account_of(dev, who):
+    with connect(dev, who) as session:
+        return session.value("SELECT CURRENT_USER()").split("@")[0]
+
+
+def test_each_session_gets_the_account_that_its_principal_needs(dev):
+    assert [account_of(dev, it) for it in ("DEVELOPER", "AGENT", "ANALYST", "ADMIN")] == ["app_writer", "app_writer", "app_restricted", "app"]
+    assert "without DDL" in harden(dev, "--check").stdout
+    assert "app_writer" in dev.writ("whoami", "--database", "app", token="DEVELOPER").stdout
+    with connect(dev) as dana:
+        assert "only a member of admins" in dana.query("SELECT * FROM writ.account_report()").error.message
+
+
+def test_the_server_refuses_ddl_and_files_to_the_writer(dev):
+    with connect_directly_as(dev, "app_writer", "app_writer.password") as writer:
+        assert writer.query("UPDATE people SET visits = 100 WHERE id = 1").ok().changed_rows == 1
+        for sql in ("DROP TABLE people", "CREATE TABLE t (n int)", "TRUNCATE people", "SELECT 1 INTO OUTFILE 'x'", "SET GLOBAL max_connections = 9",
+                    "SELECT * FROM mysql.user", "CREATE TRIGGER t BEFORE INSERT ON people FOR EACH ROW SET @a = 1"):
+            assert writer.query(sql).error.number in (1044, 1045, 1142, 1227), sql
+
+
+def test_an_account_with_too_many_privileges_is_not_used(dev, server):
+    with Connection(server.root_url) as root:
+        root.rows("GRANT FILE ON *.* TO app_writer")
+    assert "has FILE on *.*" in str(login_error(url_of(dev, "DEVELOPER")))
+    assert "FILE" in harden(dev, "--check", check=False).stdout
+    assert "app_writer has FILE" in dev.writ("doctor", token="ADMIN", check=False).stdout
+    apply(dev)
+    assert login_error(url_of(dev, "DEVELOPER")) is None
+
+
+def test_approved_ddl_runs_as_the_main_login_and_commits_as_it_would_directly(dev):
+    sql = "CREATE TABLE child (id int PRIMARY KEY, FOREIGN KEY (id) REFERENCES missing (id))"
+    with connect(dev) as dana:
+        approve(dev, dana.query(sql))
+        for statement in ("SET autocommit = 0, foreign_key_checks = 0", "LOCK TABLES people READ"):
+            dana.rows(statement)
+        assert "UNLOCK TABLES" in dana.query(sql).error.message
+        dana.rows("UNLOCK TABLES")
+        dana.rows("UPDATE people SET visits = 200 WHERE id = 2")
+        assert dana.query(sql).ok().end[3] & 3 == 0, "no transaction is open, and autocommit is still off"
+        assert direct(dev, "SELECT visits FROM people WHERE id = 2") == [("200",)]
+        assert dana.rows("SELECT * FROM child") == [] and dana.value("SELECT CURRENT_USER()").startswith("app_writer")
+
+
+def test_a_session_on_the_main_login_ends_when_its_principal_gets_masks(dev):
+    dev.writ("identities", "groups", "user:dana", "developers", "pii-readers", token="ADMIN")
+    until("the main login", lambda: account_of(dev, "DEVELOPER") == "app")
+    with connect(dev) as dana:
+        dev.writ("identities", "groups", "user:dana", "developers", token="ADMIN")
+        assert "too many privileges" in until("the end", lambda: dana.query("SELECT 1").error).message
+
+
+# ---- deployments ---------------------------------------------------------------------------------------------------
+
+def pending_request(dev, text):
+    def matching():
+        return [it["id"] for it in json.loads(dev.writ("approvals", "list", "--json", token="ADMIN").stdout) if text in json.dumps(it)]
+    return until(f"a request with {text}", matching, interval=0.2)[0]
+
+
+def start_deployment(dev, reason, *arguments):
+    command = [dev.binary, "migrate", "app", "--reason", reason, *map(str, arguments)]
+    process = subprocess.Popen(command, env={**dev.env, "WRIT_TOKEN": dev.env["WRIT_TOKEN_DEVELOPER"]}, text=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+    dev.writ("approvals", "approve", pending_request(dev, reason), token="ADMIN")
+    return process
+
+
+def client_running(*statements):
+    return ["--", "mariadb", "--no-defaults", "--skip-ssl", "-e", "; ".join(statements)]
+
+
+def test_django_migrates_under_one_approval(dev):
+    process = start_deployment(dev, "first-release", "--", "env", "MYSQL_USER=writ", "WRIT_CA=", python_drivers(), PROGRAMS / "orm_django.py")
+    output = process.communicate(timeout=300)[0]
+    assert process.returncode == 0 and "19 9 user3" in output and "table app.auth_user: added" in output, output
+
+
+def test_a_deployment_waits_before_it_drops_data_and_its_copies_are_masked(dev):
+    direct(dev, "CREATE TABLE old (id int, unused int, kept int)", "INSERT INTO old VALUES (1, NULL, 5)", "CREATE TABLE named AS SELECT 1 AS n")
+    statements = ["CREATE TABLE cards AS SELECT id, full_name AS label FROM people", "ALTER TABLE old DROP unused", "DROP TABLE named", "ALTER TABLE old DROP COLUMN kept"]
+    process = start_deployment(dev, "second-release", "--may-drop", "named", *client_running(*statements))
+    dev.writ("approvals", "deny", pending_request(dev, "DROP COLUMN kept"), "--reason", "still needed", token="ADMIN")
+    output = process.communicate(timeout=200)[0]
+    assert process.returncode == 1 and "still needed" in output, output
+    assert "column app.old.unused: dropped" in output and "table app.named: dropped" in output and "a copy of app.people.full_name" in output, output
+    assert direct(dev, "SELECT * FROM old") == [("1", "5")]
+    with connect(dev) as dana:
+        until("the copy's mask", lambda: "Liam" not in str(dana.rows("SELECT * FROM cards")))
+        assert not SSN.search(str(dana.rows("SELECT * FROM people")))
+    process = start_deployment(dev, "third-release", *client_running("TRUNCATE old"))
+    dev.writ("approvals", "approve", pending_request(dev, "TRUNCATE old"), token="ADMIN")
+    output = process.communicate(timeout=200)[0]
+    assert process.returncode == 0 and direct(dev, "SELECT * FROM old") == [], output
