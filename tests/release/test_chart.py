@@ -40,10 +40,17 @@ def test_proxies_and_the_public_address_of_the_lake_reach_the_configuration():
         assert line in manifests
 
 
+def test_each_mysql_database_gets_a_port_of_the_edges_service():
+    manifests = run(programs() / "helm", "template", "writ", CHART, "--kube-version=1.34.0", BUCKET,
+                    "--set=environments.prod.mysqlPorts.orders=3306,environments.prod.mysqlPorts.wiki=3307").stdout
+    for line in 'mysql_listen = ["orders=0.0.0.0:3306","wiki=0.0.0.0:3307"]', "{name: mysql-3307, port: 3307}", "{name: mysql-3307, containerPort: 3307}":
+        assert line in manifests
+
+
 def test_install_upgrade_and_roll_back(cluster):
     everything = [BUCKET, "--set=serviceMonitor.enabled=true,edge.persistence.enabled=false,edge.maskKeySecret=mask,environments.staging.replicas=1",
                   "--set=controlPlane.console.url=https://writ.example.com,controlPlane.console.existingSecret=tls",
-                  "--set=environments.prod.mcpUrl=https://mcp.example.com/mcp,edge.options.spool_bytes_max=4000000000"]
+                  "--set=environments.prod.mcpUrl=https://mcp.example.com/mcp,edge.options.spool_bytes_max=4000000000,environments.prod.mysqlPorts.orders=3306"]
     regions = [[f"--values={CHART}/examples/three-regions.yaml", f"--values={CHART}/examples/{region}.yaml", "--set=multiRegion.caCertificate=PEM"]
                for region in ("east", "central", "west")]
     validate = ["apply", "--dry-run=server", "--validate=strict", "--warnings-as-errors", "--filename=-"]

@@ -21,6 +21,8 @@ environments:
     hostNames: []
     # The public URL of the MCP server, behind a proxy that terminates TLS. Empty turns it off.
     mcpUrl: ""
+    # The port of each MySQL database, by its name in Writ, such as `{orders: 3306}`.
+    mysqlPorts: {}
     service: {type: ClusterIP, annotations: {}}
 
 # The settings of all edges.
