@@ -29,7 +29,8 @@ class Server:
 
     def __init__(self, dev, kind):
         self.kind, port, data = kind, dev.spare_port(SERVER_PORT), dev.work / kind
-        options = ["--no-defaults", f"--datadir={data}", *(["--user=root"] if os.geteuid() == 0 else [])]
+        # A server that starts deletes the temporary tables of any other server in its tmpdir.
+        options = ["--no-defaults", f"--datadir={data}", f"--tmpdir={dev.work}", *(["--user=root"] if os.geteuid() == 0 else [])]
         if kind == "mariadb":
             install_mariadb()
             options += ["--innodb-log-file-size=16M"]

@@ -17,13 +17,14 @@ pytestmark = pytest.mark.mysql
 @pytest.fixture(scope="module")
 def dev(server):
     with Connection(server.url) as app:
-        app.rows("CREATE TABLE people (id int PRIMARY KEY, ssn varchar(11), full_name varchar(40), visits int)")
-        app.rows("INSERT INTO people VALUES " + ", ".join(f"({n}, '113-17-{1000 + n}', 'Liam {chr(65 + n)}ston', {n})" for n in range(26)))
+        app.rows("CREATE TABLE people (id int PRIMARY KEY, ssn varchar(11), nickname varchar(40), visits int)")
+        app.rows("INSERT INTO people VALUES " + ", ".join(f"({n}, '113-17-{1000 + n}', 'plum-{n}', {n})" for n in range(26)))
     with Connection(server.root_url) as root:
         root.rows(f"CREATE USER operator IDENTIFIED BY '{PASSWORD}'")
         root.rows("GRANT ALL ON *.* TO operator WITH GRANT OPTION")
     dev = server.dev.start("--database-url", server.url)
     wait_until_classified(dev, "app", "app.people.ssn")
+    dev.writ("databases", "classify", "app", "app.people.nickname", "--set", "pii.name", "--reason", "test", token="ADMIN")
     assert account_of(dev, "DEVELOPER") == "app", "control: a database has no limited accounts at first"
     assert "do not use this account" in harden(dev, "--check", check=False).stdout
     assert "--admin-username" in harden(dev, "--apply", check=False).stderr
@@ -74,9 +75,9 @@ def test_an_account_with_too_many_privileges_is_not_used(dev, server):
 def test_approved_ddl_runs_as_the_main_login_and_commits_as_it_would_directly(dev):
     sql = "CREATE TABLE child (id int PRIMARY KEY, FOREIGN KEY (id) REFERENCES missing (id))"
     with connect(dev) as dana:
+        dana.rows("SET autocommit = 0, foreign_key_checks = 0")
         approve(dev, dana.query(sql))
-        for statement in ("SET autocommit = 0, foreign_key_checks = 0", "LOCK TABLES people READ"):
-            dana.rows(statement)
+        dana.rows("LOCK TABLES people READ")
         assert "UNLOCK TABLES" in dana.query(sql).error.message
         dana.rows("UNLOCK TABLES")
         dana.rows("UPDATE people SET visits = 200 WHERE id = 2")
@@ -91,6 +92,21 @@ def test_a_session_on_the_main_login_ends_when_its_principal_gets_masks(dev):
     with connect(dev) as dana:
         dev.writ("identities", "groups", "user:dana", "developers", token="ADMIN")
         assert "too many privileges" in until("the end", lambda: dana.query("SELECT 1").error).message
+
+
+def test_a_trigger_is_in_a_masked_dump_and_a_rule_can_permit_it(dev, server):
+    with Connection(server.root_url + "app") as root:
+        root.rows("CREATE TABLE counters (id int PRIMARY KEY, n int)")
+        root.rows("CREATE TRIGGER doubles BEFORE INSERT ON counters FOR EACH ROW SET NEW.n = NEW.n * 2")
+    with connect(dev) as dana:
+        until("the trigger", lambda: "app.doubles" in str(dana.query("INSERT INTO counters VALUES (0, 0)").error))
+        dana.rows("LOCK TABLES counters READ")
+        assert dana.value("SHOW TRIGGERS LIKE 'counters'") == dana.value("SHOW CREATE TRIGGER doubles") == "doubles"
+        dana.rows("UNLOCK TABLES")
+        path = dev.work / "trigger.cedar"
+        path.write_text('@id("doubles") permit (principal, action == Action::"Call", resource == Function::"app/app/doubles");', encoding="utf-8")
+        dev.writ("policy", "apply", path, token="ADMIN")
+        until("the rule", lambda: not dana.query("INSERT INTO counters VALUES (1, 4)").error)
 
 
 # ---- deployments ---------------------------------------------------------------------------------------------------
@@ -120,15 +136,15 @@ def test_django_migrates_under_one_approval(dev):
 
 def test_a_deployment_waits_before_it_drops_data_and_its_copies_are_masked(dev):
     direct(dev, "CREATE TABLE old (id int, unused int, kept int)", "INSERT INTO old VALUES (1, NULL, 5)", "CREATE TABLE named AS SELECT 1 AS n")
-    statements = ["CREATE TABLE cards AS SELECT id, full_name AS label FROM people", "ALTER TABLE old DROP unused", "DROP TABLE named", "ALTER TABLE old DROP COLUMN kept"]
+    statements = ["CREATE TABLE cards AS SELECT id, nickname AS label FROM people", "ALTER TABLE old DROP unused", "DROP TABLE named", "ALTER TABLE old DROP COLUMN kept"]
     process = start_deployment(dev, "second-release", "--may-drop", "named", *client_running(*statements))
     dev.writ("approvals", "deny", pending_request(dev, "DROP COLUMN kept"), "--reason", "still needed", token="ADMIN")
     output = process.communicate(timeout=200)[0]
     assert process.returncode == 1 and "still needed" in output, output
-    assert "column app.old.unused: dropped" in output and "table app.named: dropped" in output and "a copy of app.people.full_name" in output, output
+    assert "column app.old.unused: dropped" in output and "table app.named: dropped" in output and "a copy of app.people.nickname" in output, output
     assert direct(dev, "SELECT * FROM old") == [("1", "5")]
     with connect(dev) as dana:
-        until("the copy's mask", lambda: "Liam" not in str(dana.rows("SELECT * FROM cards")))
+        until("the copy's mask", lambda: "plum" not in str(dana.rows("SELECT * FROM cards")))
         assert not SSN.search(str(dana.rows("SELECT * FROM people")))
     process = start_deployment(dev, "third-release", *client_running("TRUNCATE old"))
     dev.writ("approvals", "approve", pending_request(dev, "TRUNCATE old"), token="ADMIN")

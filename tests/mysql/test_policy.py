@@ -145,6 +145,17 @@ def test_an_approval_covers_the_parameters_and_only_one_of_several_sessions(dev,
         assert sorted(pool.map(run, range(4))) == [False, False, False, True]
 
 
+def test_an_approval_covers_the_settings_that_change_a_statement(dev, dana):
+    sql = "UPDATE products SET stock = 4242 WHERE id = 0 || 1"
+    dana.rows("SET sql_mode = 'PIPES_AS_CONCAT', time_zone = '+01:00'")
+    shown = dev.writ("approvals", "show", approve(dev, dana.query(sql)), token="DBA1").stdout
+    assert "PIPES_AS_CONCAT" in shown and "+01:00" in shown, shown
+    with connect(dev) as other:
+        request_id(other.query(sql))
+    assert dana.query(sql).ok().changed_rows == 1
+    assert "an approver cannot see" in refusal(dana.query("UPDATE products SET stock = LAST_INSERT_ID()"))
+
+
 @pytest.mark.parametrize("begin", ["DO 0", "BEGIN"])
 def test_a_large_change_is_rolled_back_and_held(dev, dana, begin):
     sql, changed = f"UPDATE order_items SET quantity = {len(begin) * 100} WHERE order_id < 900", f"SELECT count(*) FROM order_items WHERE quantity = {len(begin) * 100}"
@@ -155,6 +166,23 @@ def test_a_large_change_is_rolled_back_and_held(dev, dana, begin):
     assert dana.query(sql).ok().changed_rows == 1799
     dana.rows("COMMIT")
     assert direct(dev, changed) == [("1799",)]
+
+
+def test_a_large_cascade_stays_held_after_a_rollback_has_lowered_the_estimates(dev, dana):
+    direct(dev, "CREATE TABLE parents (id int PRIMARY KEY)", "INSERT INTO parents VALUES (1), (2)",
+           "CREATE TABLE children (id int PRIMARY KEY, parent int, FOREIGN KEY (parent) REFERENCES parents (id) ON DELETE CASCADE) SELECT seq AS id, 1 AS parent FROM seq_1_to_5000",
+           "ANALYZE TABLE parents, children")
+    until("the tables", lambda: not dana.query("SELECT 1 FROM children LIMIT 1").error)
+    request_id(dana.query("DELETE FROM parents WHERE id = 1"))
+    with connect(dev, "DIRECT") as other:
+        other.rows("BEGIN")
+        other.rows("DELETE FROM children")
+        assert int(other.value("SELECT table_rows FROM information_schema.tables WHERE table_name = 'children'")) < 1000, "control: the estimate has fallen"
+        # The edge reads the sizes again when it finds a new table.
+        direct(dev, "CREATE TABLE later (id int)")
+        until("the new table", lambda: not dana.query("SELECT 1 FROM later").error)
+        other.rows("ROLLBACK")
+    request_id(dana.query("DELETE FROM parents WHERE id = 1"))
 
 
 def test_stored_code_and_ddl_need_an_approval(dev, dana):
@@ -171,12 +199,22 @@ def test_stored_code_and_ddl_need_an_approval(dev, dana):
 def test_read_rules_and_row_limits_apply_and_a_missing_feature_refuses(dev, dana, policy):
     policy('''@id("no-payments") forbid (principal, action == Action::"Read", resource == Table::"shop-mysql/shop/payments");
               @id("few-rows") @max_rows("10") permit (principal == User::"dana", action == Action::"WithoutApproval", resource);
-              @id("dry") @dry_run @approvers("dba") forbid (principal, action == Action::"WithoutApproval", resource) when { context.kinds.contains("insert") };''')
+              @id("dry") @dry_run @approvers("dba") forbid (principal, action == Action::"WithoutApproval", resource) when { context.kinds.contains("insert") };
+              @id("margin") @row_margin("0") @approvers("dba") forbid (principal, action == Action::"WithoutApproval", resource) when { context.kinds.contains("delete") };''')
     assert "no-payments" in refusal(dana.query("SELECT 1 FROM orders WHERE id IN (SELECT order_id FROM payments)"))
     cut = dana.query("SELECT id FROM orders")
     assert len(cut.rows) == 10 and "few-rows" in refusal(cut)
     assert "does not have for MySQL" in refusal(dana.query("INSERT INTO order_items VALUES (1, 9, 1, 1)"))
+    assert "does not have for MySQL" in refusal(dana.query("DELETE FROM order_items WHERE order_id = 1"))
     assert dana.value("SELECT 1") == "1"
+
+
+def test_an_export_rule_refuses_the_query_of_a_dump(dev, dana, policy):
+    dump = "SELECT /*!40001 SQL_NO_CACHE */ * FROM `payments`"
+    dana.rows(dump)
+    policy('@id("no-exports") forbid (principal, action == Action::"Export", resource == Table::"shop-mysql/shop/payments");')
+    assert "no-exports" in refusal(dana.query(dump))
+    dana.rows("SELECT * FROM payments LIMIT 1")
 
 
 # ---- logins and sessions -------------------------------------------------------------------------------------------
@@ -196,6 +234,7 @@ def test_logins_are_refused_with_a_reason_and_recorded(dev):
         assert expected in str(login_error(attempt))
     assert "requires TLS" in str(login_error(url, tls=False))
     assert "character set gbk" in str(login_error(url, collation=28))
+    assert "use utf8mb4" in str(login_error(url, collation=35)), "ucs2"
     for database in ("", "shop", "shop-mysql"):
         with Connection(with_login(url, database=database)) as session:
             assert session.value("SELECT DATABASE()") == "shop"
@@ -240,7 +279,7 @@ def test_the_lake_has_the_statements_and_columns_of_both_engines(dev, dana):
     dana.binary("SELECT ssn AS audited FROM customers WHERE email IS NOT NULL AND id = ?", 31337).ok()
     dana.query("UPDATE customers SET loyalty_tier = 'x' WHERE ssn = '999-88-7777'")
     dev.psql("DEVELOPER", "SELECT ssn FROM customers LIMIT 1")
-    assert recorded(dev, "statement_text LIKE '%AS audited%'", "actor_user, decision, effect") == [{"actor_user": "user:dana", "decision": "mask", "effect": "forwarded"}]
+    assert recorded(dev, "statement_text LIKE '%AS audited%' AND effect = 'forwarded' AND ended_at IS NOT NULL", "actor_user, decision, command_tag") == [{"actor_user": "user:dana", "decision": "mask", "command_tag": "SELECT 0"}]
     assert "999-88" not in str(recorded(dev, "statement_text LIKE 'UPDATE customers SET loyalty_tier%'"))
     read = "SELECT DISTINCT database FROM access WHERE column_name = 'ssn' AND masked ORDER BY 1"
     until("both databases", lambda: [row["database"] for row in dev.lake(read)] == ["shop", "shop-mysql"], interval=0.3)
@@ -255,7 +294,7 @@ def test_unsupported_input_is_refused_and_the_session_continues(dev):
         assert not session.offered & LOCAL_FILES
         for sql in (f"SELECT 1; {marker}", f"SELECT 1 /*!50000 ; {marker} */", "/*!50000 /*!50000 SELECT 1 */ */", "SELECT 'open", b"SELECT \0",
                     "LOAD DATA LOCAL INFILE '/etc/passwd' INTO TABLE products", "SET NAMES gbk", "SET sql_mode = 'ANSI_QUOTES'", "SET sql_mode = ORACLE",
-                    "SET character_set_client = latin1", "SET GLOBAL max_connections = 1", "SELECT 1 INTO OUTFILE '/tmp/x'"):
+                    "SET character_set_client = latin1", "SET character_set_results = utf16", "SET GLOBAL max_connections = 1", "SELECT 1 INTO OUTFILE '/tmp/x'"):
             assert session.query(sql).error.number in (1227, 1064, 1235), sql
             assert session.rows('SELECT "a", @@character_set_client') == [("a", "utf8mb4")], sql
         for command, body in [(0x11, b"root\0"), (0x04, b"customers\0"), (0x1B, b"\0\0"), (0x12, bytes(10)), (EXECUTE, b"\1"), (EXECUTE, bytes(9))]:

@@ -39,6 +39,8 @@ fn mariadb_command(name: &str, data_dir: &Path) -> Result<Command> {
     command
         .arg("--no-defaults")
         .arg(format!("--datadir={}", data_dir.display()))
+        // A server that starts deletes the temporary tables of any other server in this directory.
+        .arg(format!("--tmpdir={}", data_dir.display()))
         .args(SERVER_OPTIONS);
     Ok(command)
 }

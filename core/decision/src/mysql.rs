@@ -202,6 +202,10 @@ impl MysqlRequest<'_> {
         let sensitive = &self.database.sensitive;
         let used = sensitive.used_by_statement(facts);
         let decision = self.policy.evaluate(facts, &used);
+        // A deployment's approval replaces policy and the session's rules.
+        if self.policy.context.deployment().is_some() {
+            return decision;
+        }
         if let Some(refusal) = missing_feature_refusal(&self.policy, (facts, &used), &decision) {
             return refusal;
         }

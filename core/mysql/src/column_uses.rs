@@ -56,11 +56,16 @@ pub(crate) fn qualifier(tokens: &Tokens, at: usize) -> Option<&str> {
 impl<'a> StatementAnalyzer<'a> {
     /// Returns the identifier at `at` if it can be a column whose value is read.
     pub(crate) fn column_token(&self, at: usize) -> Option<&'a str> {
+        let is_name =
+            matches!(self.scan.place(at).clause, Clause::TableName | Clause::InsertColumns);
+        self.possible_column(at).filter(|_| !is_name)
+    }
+
+    /// Returns the identifier at `at` unless its neighbors show that it is no column. This uses nothing that the finder computed.
+    pub(crate) fn possible_column(&self, at: usize) -> Option<&'a str> {
         let tokens = self.tokens;
-        let is_value =
-            !matches!(self.scan.place(at).clause, Clause::TableName | Clause::InsertColumns)
-                && !matches!(tokens.kind(at + 1), TokenKind::Symbol(b'(' | b'.'))
-                && tokens.keyword(before(at)) != "as";
+        let is_value = !matches!(tokens.kind(at + 1), TokenKind::Symbol(b'(' | b'.'))
+            && tokens.keyword(before(at)) != "as";
         tokens.identifier(at).filter(|_| is_value)
     }
 
@@ -154,6 +159,7 @@ impl<'a> StatementAnalyzer<'a> {
             }
             let Some(name) = tokens.object_name(at) else { continue };
             let is_column = name.schema.is_none()
+                && !matches!(tokens.keyword(before(at)), "join" | "straight_join" | "table")
                 && self.tables.iter().any(|it| it.table.column(word).is_some());
             if is_column || matches!(tokens.kind(name.tokens.end), TokenKind::Symbol(b'(' | b'.')) {
                 continue;

@@ -19,6 +19,7 @@ use writ_model::{ColumnMasks, ColumnRef, OpaqueReason, StatementFacts};
 use crate::analyzer::StatementAnalyzer;
 use crate::catalog::MysqlCatalog;
 pub use crate::masking::{SERVER_DATA_COLUMN, masks_user_data};
+pub use crate::statements::BEHAVIOR_VARIABLES;
 pub use crate::syntax::lexer::ServerVersion;
 use crate::syntax::lexer::{TokenKind, tokenize};
 pub use crate::syntax::tokens::quote_name;
@@ -92,10 +93,14 @@ pub struct SessionEffects {
     pub drops: Vec<(String, String)>,
     /// True if it names a user variable.
     pub uses_variables: bool,
+    /// True if it reads a system variable, or a value such as `LAST_INSERT_ID()`.
+    pub reads_session_values: bool,
     /// True if it can return values that an earlier statement has read: from a temporary table or as a warning.
     pub reads_earlier_values: bool,
     /// The request, if it is a `KILL`.
     pub kill: Option<KillStatement>,
+    /// True for `SHOW TRIGGERS` and `SHOW CREATE TRIGGER`.
+    pub shows_triggers: bool,
     /// The call, if the edge answers it.
     pub call: Option<EdgeCall>,
     /// True after `LOCK TABLES`, and false after `UNLOCK TABLES`.
@@ -188,7 +193,7 @@ pub fn qualify_tables(text: &[u8], version: ServerVersion, database: &str) -> Op
     };
     let edits = scan.tables.iter().filter(is_plain).map(|it| {
         let start = tokens.span(it.name.tokens.clone()).start;
-        (start..start, format!(" {}.", quote_name(database)))
+        (start..start, format!(" {}. ", quote_name(database)))
     });
     Some(masking::splice(&tokens.sql, edits.collect()))
 }

@@ -94,7 +94,7 @@ when {
 @approvers("dba")
 @quorum("1")
 @expires("5m")
-@reason("changed rows cannot be counted inside WITH, EXPLAIN ANALYZE or a query string with BEGIN or COMMIT: send the change by itself, or wait for a DBA")
+@reason("changed rows cannot be counted inside WITH, EXPLAIN ANALYZE or a query string with BEGIN or COMMIT, or undone in a table without transactions: send the change by itself, or wait for a DBA")
 forbid (principal is User, action == Action::"WithoutApproval", resource)
 when {
   context.protected && !context.bounded && !context.countable && !context.delegation.isAgent

@@ -174,11 +174,12 @@ impl Policies {
         self.rules.values().any(|rule| rule.strict && rules.contains(&rule.id))
     }
 
-    /// Returns true if one of `rules` has `@dry_run`.
+    /// Returns true if one of `rules` has `@dry_run`, or `@row_margin`, which applies to the counts of a dry run.
     #[must_use]
     pub fn demands_dry_run(&self, rules: &[RuleId]) -> bool {
-        let demands =
-            |rule: &&CompiledRule| rule.hold.as_ref().is_some_and(|it| it.dry_run == Some(true));
+        let demands = |rule: &&CompiledRule| {
+            rule.hold.as_ref().is_some_and(|it| it.dry_run.unwrap_or(it.terms.row_margin.is_some()))
+        };
         self.rules.values().filter(demands).any(|rule| rules.contains(&rule.id))
     }
 

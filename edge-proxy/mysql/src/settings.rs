@@ -1,14 +1,23 @@
 //! The session variables that determine how the server reads SQL. A client can set them to any expression, so the edge
 //! asks the server for their values (E1).
 
+use std::sync::LazyLock;
+
 use writ_enforcement::DiagnosticMessage;
 use writ_model::sqlstate;
+use writ_mysql::BEHAVIOR_VARIABLES;
 
 /// Selects the settings. The server converts no binary string, and `LIMIT` overrides `sql_select_limit`.
-pub const SETTINGS_QUERY: &str = "SELECT CAST(@@session.sql_mode AS BINARY), CAST(@@session.character_set_client AS BINARY), \
-    CAST(@@session.character_set_results AS BINARY), CAST(@@session.collation_connection AS BINARY), CAST(DATABASE() AS BINARY), \
-    CAST(@@session.time_zone AS BINARY), @@session.foreign_key_checks + 0, @@session.lock_wait_timeout, \
-    @@session.explicit_defaults_for_timestamp + 0 LIMIT 1";
+pub static SETTINGS_QUERY: LazyLock<String> = LazyLock::new(|| {
+    let names =
+        ["sql_mode", "character_set_client", "character_set_results", "collation_connection"];
+    let values: String = names
+        .iter()
+        .chain(&BEHAVIOR_VARIABLES)
+        .map(|it| format!(", CAST(@@session.{it} AS BINARY)"))
+        .collect();
+    format!("SELECT CAST(DATABASE() AS BINARY){values} LIMIT 1")
+});
 
 /// Makes the server refuse every write of a session.
 pub const READ_ONLY_STATEMENT: &str = "SET SESSION TRANSACTION READ ONLY";
@@ -44,10 +53,6 @@ const SUPPORTED_SQL_MODES: [&str; 27] = [
     "",
 ];
 
-/// The numeric session variables that DDL depends on.
-const DDL_VARIABLES: [&str; 3] =
-    ["foreign_key_checks", "lock_wait_timeout", "explicit_defaults_for_timestamp"];
-
 const UTF8_CHARACTER_SETS: [&str; 3] = ["utf8mb4", "utf8mb3", "utf8"];
 
 /// The result of [`SETTINGS_QUERY`].
@@ -60,24 +65,23 @@ pub struct ReaderSettings {
     collation: String,
     /// The default database.
     pub database: Option<String>,
-    /// The time zone, and the values of [`DDL_VARIABLES`].
-    ddl: (String, [u64; 3]),
+    /// The values of [`BEHAVIOR_VARIABLES`].
+    behavior: Box<[String; BEHAVIOR_VARIABLES.len()]>,
 }
 
 impl ReaderSettings {
     /// Reads the row of [`SETTINGS_QUERY`], in which NULL is an empty string.
     #[must_use]
     pub fn from_row(row: Vec<String>) -> Option<Self> {
-        let [sql_mode, client_charset, results_charset, collation, database, zone, numbers @ ..] =
-            <[String; 9]>::try_from(row).ok()?;
-        let [checks, timeout, defaults] = numbers.map(|it| it.parse().ok());
+        let [database, sql_mode, client_charset, results_charset, collation, behavior @ ..] =
+            <[String; 5 + BEHAVIOR_VARIABLES.len()]>::try_from(row).ok()?;
         Some(Self {
             sql_mode,
             client_charset,
             results_charset,
             collation,
             database: Some(database).filter(|it| !it.is_empty()),
-            ddl: (zone, [checks?, timeout?, defaults?]),
+            behavior: Box::new(behavior),
         })
     }
 
@@ -112,29 +116,45 @@ impl ReaderSettings {
         }
     }
 
+    /// Returns an assignment for each variable that affects what a statement does.
+    pub(crate) fn behavior_assignments(&self) -> impl Iterator<Item = String> {
+        let all = BEHAVIOR_VARIABLES.into_iter().zip(self.behavior.iter());
+        [("sql_mode", &self.sql_mode), ("collation_connection", &self.collation)]
+            .into_iter()
+            .chain(all)
+            .map(|(name, value)| {
+                let value: String = value
+                    .chars()
+                    .filter(|it| it.is_ascii_alphanumeric() || "+-:/_,".contains(*it))
+                    .collect();
+                match value.bytes().all(|it| it.is_ascii_digit()) {
+                    true => format!("{name} = {value:0>1}"),
+                    false => format!("{name} = '{value}'"),
+                }
+            })
+    }
+
+    /// Returns those of [`Self::behavior_assignments`] that `other` does not have.
+    pub(crate) fn differences_from(&self, other: &Self) -> Vec<String> {
+        self.behavior_assignments()
+            .zip(other.behavior_assignments())
+            .filter(|(own, other)| own != other)
+            .map(|it| it.0)
+            .collect()
+    }
+
     /// Returns the statement that prepares another connection to run DDL as the session's own would. `own` has the
     /// settings of that connection. Some servers cannot change every variable, so only differences are set.
     #[must_use]
     pub fn copying_statement(&self, own: &Self) -> String {
-        let zone: String = self
-            .ddl
-            .0
-            .chars()
-            .filter(|it| it.is_ascii_alphanumeric() || "+-:/_".contains(*it))
-            .collect();
-        let numbers = DDL_VARIABLES
-            .into_iter()
-            .zip(self.ddl.1)
-            .zip(own.ddl.1)
-            .filter(|((_, wanted), own)| wanted != own);
-        let numbers: String =
-            numbers.map(|((name, value), _)| format!(", {name} = {value}")).collect();
-        format!("{}, autocommit = 1, time_zone = '{zone}'{numbers}", self.restoring_statement())
+        [vec![self.restoring_statement(), "autocommit = 1".to_owned()], self.differences_from(own)]
+            .concat()
+            .join(", ")
     }
 
     /// Returns the statement that sets the variables to these values, which must have passed [`Self::check`].
     pub(crate) fn restoring_statement(&self) -> String {
-        let Self { sql_mode, client_charset, results_charset, collation, database: _, ddl: _ } =
+        let Self { sql_mode, client_charset, results_charset, collation, database: _, behavior: _ } =
             self;
         // One SQL mode reads an empty string as NULL.
         let mode = if sql_mode.is_empty() { "0".to_owned() } else { format!("'{sql_mode}'") };

@@ -31,6 +31,10 @@ print(*run("SELECT id, ssn, birth_date FROM customers WHERE id = %s AND created_
 print(run("UPDATE products SET title = %s WHERE id = %s", "it's \\ ü 🙂", 5), run("SELECT title FROM products WHERE id = 5")[0][0])
 connection.rollback()
 print(run("SELECT title FROM products WHERE id = 5")[0][0])
+if driver == "connector-pure":
+    # This driver cuts a binary row after 16 MB, also without a proxy.
+    assert run("SELECT length(%s)", "x" * 17_000_000) == [(17_000_000,)]
+    options = {}
 print(len(run("SELECT %s", "x" * 17_000_000)[0][0]))
 try:
     run("SELECT * FROM mysql.user")

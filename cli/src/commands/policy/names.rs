@@ -93,6 +93,9 @@ impl KnownNames {
         for function in &catalog.functions {
             self.add(Kind::Function, entity_id(&[name, &function.schema, &function.name]));
         }
+        for (schema, code) in catalog.mysql.iter().flat_map(|it| it.code_names()) {
+            self.add(Kind::Function, entity_id(&[name, schema, &code]));
+        }
         let schemas = catalog.functions.iter().map(|it| &it.schema).chain(&catalog.search_path);
         schemas
             .collect::<BTreeSet<_>>()

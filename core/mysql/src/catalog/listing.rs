@@ -73,6 +73,15 @@ impl CatalogListing {
         objects.into_values().collect()
     }
 
+    /// Returns the schema and the name of each routine and trigger, as a rule that permits it writes them.
+    pub fn code_names(&self) -> impl Iterator<Item = (&String, String)> {
+        let [.., triggers, _, routines] = &self.definitions;
+        let triggers = triggers.iter().filter_map(|row| Some((row.first()?, row.get(2)?.clone())));
+        triggers.chain(
+            routines.iter().filter_map(|row| Some((row.first()?, row.get(1)?.to_lowercase()))),
+        )
+    }
+
     /// Builds the catalog. `estimates` has the rows of [`super::ROW_ESTIMATES_QUERY`].
     #[must_use]
     pub fn to_catalog(

@@ -9,7 +9,7 @@ use super::{StatementMasker, TableMasks, ignore_index_hint, refusal};
 use crate::analyzer::UsedTable;
 use crate::catalog::MysqlTable;
 use crate::column_uses::columns_named;
-use crate::syntax::scan::ChangeVerb;
+use crate::syntax::scan::{ChangeVerb, Clause};
 
 impl StatementMasker<'_, '_> {
     pub(super) fn check_change(
@@ -24,9 +24,14 @@ impl StatementMasker<'_, '_> {
         if change.verb == ChangeVerb::Replace {
             return Err(refusal(table, "REPLACE would overwrite them"));
         }
-        // An assignment counts too: `Changed: 0` would confirm a guess. No qualifier is trusted here.
+        // An assignment counts too: `Changed: 0` would confirm a guess. No qualifier and no alias is trusted here.
+        let tables: BTreeSet<usize> =
+            analyzer.tables.iter().flat_map(|it| it.reference.name.tokens.clone()).collect();
         let named = (0..tokens.len())
-            .filter_map(|at| analyzer.column_token(at))
+            .filter(|at| {
+                !tables.contains(at) && analyzer.scan.place(*at).clause != Clause::InsertColumns
+            })
+            .filter_map(|at| analyzer.possible_column(at))
             .flat_map(|name| columns_named(table, name));
         if let Some(column) = named.chain(&used.columns).find(|it| masks.contains_key(*it)) {
             return Err(refusal(table, &format!("a change to its rows cannot use {column}")));

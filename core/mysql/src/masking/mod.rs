@@ -160,7 +160,7 @@ impl<'m> StatementMasker<'m, '_> {
         }
     }
 
-    fn check_indirect_use(&self, used: &IndirectUse<'_>) -> Result<(), OpaqueReason> {
+    fn check_indirect_use(&mut self, used: &IndirectUse<'_>) -> Result<(), OpaqueReason> {
         let (IndirectUse::View(_, table, _)
         | IndirectUse::Columns(table, _)
         | IndirectUse::Whole(_, table)) = used;
@@ -172,17 +172,21 @@ impl<'m> StatementMasker<'m, '_> {
                 Err(refusal(table, "the definition names one of them"))
             }
             IndirectUse::Columns(..) => Ok(()),
-            IndirectUse::View(view, _, columns) => {
-                let indexed = table.indexes.iter().flat_map(|it| &it.columns);
-                match columns.iter().chain(indexed).chain(&table.partition_columns).any(is_masked) {
-                    true => Err(refusal(
-                        table,
-                        &format!(
-                            "the view {view} would show their values or their order; query the table"
-                        ),
-                    )),
-                    false => Ok(()),
+            IndirectUse::View(view, _, columns) if columns.iter().any(is_masked) => {
+                Err(refusal(table, &format!("the view {view} reads them; query the table")))
+            }
+            // A hint cannot keep a view from returning its rows in the order of an index.
+            IndirectUse::View(view, ..) => {
+                if table
+                    .indexes
+                    .iter()
+                    .flat_map(|it| &it.columns)
+                    .chain(&table.partition_columns)
+                    .any(is_masked)
+                {
+                    self.approvable.push(OpaqueReason::Comparison(view.clone()));
                 }
+                Ok(())
             }
         }
     }

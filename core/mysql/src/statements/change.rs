@@ -5,10 +5,13 @@ use std::collections::BTreeSet;
 use writ_model::facts::{ValueRetention, WriteExtent};
 use writ_model::{OpaqueReason, RelationUse, StatementKind};
 
-use crate::analyzer::{IndirectUse, StatementAnalyzer, UsedTable, merge_use, relation_use};
+use crate::analyzer::{
+    IndirectUse, ResolvedName, StatementAnalyzer, UsedTable, merge_use, relation_use,
+};
 use crate::catalog::MysqlTable;
 use crate::column_uses::{columns_named, qualifier};
 use crate::extent::ConditionReader;
+use crate::syntax::lexer::syntax_error;
 use crate::syntax::scan::{CHANGE_QUERY, ChangeParts, ChangeVerb, TableReference};
 
 /// The deepest chain of foreign key actions that InnoDB follows.
@@ -47,6 +50,17 @@ impl<'a> StatementAnalyzer<'a> {
             .for_each(|(used, is_target)| used.is_target = is_target);
         for used in self.tables.clone().iter().filter(|it| it.is_target) {
             self.write_table(change, used);
+        }
+        let is_temporary =
+            |it: &TableReference| matches!(self.resolve(&it.name), ResolvedName::Temporary);
+        if self.facts.writes.is_empty()
+            && self.facts.opaque.is_empty()
+            && !self.facts.kinds.contains(&StatementKind::Server)
+            && !self.own_references().any(is_temporary)
+        {
+            self.facts
+                .opaque
+                .insert(syntax_error("the table or the column to change was not found"));
         }
         self.forget_unread_targets(change);
         self.facts.extent = self.find_extent(change);

@@ -89,7 +89,13 @@ impl<'a> StatementAnalyzer<'a> {
         }
     }
 
-    pub(super) fn skip_existence_test(&self, at: usize) -> usize {
+    /// Returns the position of the column's name in the action of `ALTER TABLE` that starts at `at`.
+    pub(super) fn column_after(&self, at: usize) -> usize {
+        self.tokens
+            .skip_qualifiers(self.skip_existence_test(self.tokens.skip_phrase(at + 1, &["column"])))
+    }
+
+    fn skip_existence_test(&self, at: usize) -> usize {
         self.tokens
             .skip_phrase(self.tokens.skip_phrase(at, &["if", "exists"]), &["if", "not", "exists"])
     }
@@ -159,11 +165,15 @@ impl<'a> StatementAnalyzer<'a> {
     fn read_table_body(&mut self, table: &ObjectName, range: Range<usize>) -> ReadResult {
         let tokens = self.tokens;
         // A column can be named `engine`, but its definition is in parentheses or follows one of these words.
-        let is_column = |at: usize| {
-            matches!(
-                tokens.keyword(before(at)),
-                "add" | "column" | "modify" | "change" | "drop" | "after" | "alter" | "to"
-            )
+        let is_column = |at: usize| match tokens.keyword(before(at)) {
+            _ if at == range.start => false,
+            "add" | "column" | "change" | "drop" | "alter" => true,
+            // This word is not reserved, so it can also be the value of an option.
+            "modify" => {
+                tokens.keyword(0) == "alter"
+                    && (at - 1 == range.start || tokens.is_symbol(at - 2, b','))
+            }
+            _ => false,
         };
         let in_columns = range.start
             ..if tokens.is_symbol(range.start, b'(')
@@ -177,7 +187,7 @@ impl<'a> StatementAnalyzer<'a> {
             let value = at + 1 + usize::from(tokens.is_symbol(at + 1, b'='));
             let is_option = !in_columns.contains(&at)
                 && !is_column(at)
-                && !matches!(tokens.kind(at + 1), TokenKind::Symbol(b',' | b')'));
+                && !matches!(tokens.kind(at + 1), TokenKind::Symbol(b',' | b')') | TokenKind::End);
             match tokens.keyword(at) {
                 "engine"
                     if is_option
@@ -291,9 +301,9 @@ impl<'a> StatementAnalyzer<'a> {
         let (mut new_name, mut columns) =
             ((table.schema.clone(), table.name.clone()), BTreeMap::new());
         for at in tokens.top_level(body) {
-            let column = self.skip_existence_test(tokens.skip_phrase(at + 1, &["column"]));
+            let column = self.column_after(at);
             let new_column = match (tokens.keyword(at), tokens.keyword(at + 1)) {
-                ("change", _) => column + 1,
+                ("change", _) => tokens.skip_qualifiers(column + 1),
                 ("rename", "column") => column + 2,
                 ("rename", "index" | "key") => continue,
                 ("rename", _) => {

@@ -10,11 +10,11 @@ use crate::catalog::MysqlTable;
 use crate::column_uses::columns_named;
 
 impl StatementAnalyzer<'_> {
-    /// Returns true for `TRUNCATE`, `DROP TABLE` and `CREATE OR REPLACE TABLE`, once the kind is known.
+    /// Returns true for `TRUNCATE`, and for `DROP` and `CREATE OR REPLACE` of a table or a sequence, once the kind is known.
     pub(super) fn discards_named_tables(&self) -> bool {
         let kinds = &self.facts.kinds;
         kinds.contains(&StatementKind::Truncate)
-            || (kinds.contains(&StatementKind::Drop) && self.facts.ddl.kinds.contains("table"))
+            || (kinds.contains(&StatementKind::Drop) && !self.facts.ddl.kinds.contains("index"))
     }
 
     pub(super) fn discard(&mut self, table: &MysqlTable, column: Option<&String>) {
@@ -43,7 +43,7 @@ impl StatementAnalyzer<'_> {
                     "index" | "key" | "primary" | "foreign" | "check" | "constraint" | "default",
                 ) => {}
                 ("drop", _) => {
-                    let name = self.skip_existence_test(tokens.skip_phrase(at + 1, &["column"]));
+                    let name = self.column_after(at);
                     for column in columns_named(table, tokens.identifier(name).unwrap_or_default())
                     {
                         self.discard(table, Some(column));

@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use writ_model::facts::{SessionEffect, ValueRetention, WriteExtent};
 use writ_model::{OpaqueReason, StatementKind};
 
+pub use self::session::BEHAVIOR_VARIABLES;
 use crate::analyzer::{IndirectUse, StatementAnalyzer, mark_unknown};
 use crate::syntax::lexer::{TokenKind, syntax_error};
 
@@ -26,6 +27,16 @@ pub(crate) fn analyze_statement(analyzer: &mut StatementAnalyzer<'_>) {
     analyzer.facts.parameters = u32::try_from(count(TokenKind::Symbol(b'?'))).unwrap_or(u32::MAX);
     analyzer.session.uses_variables =
         count(TokenKind::UserVariable) > 0 && analyzer.facts.ddl.kinds.is_empty();
+    let is_session_function =
+        |name| matches!(name, "last_insert_id" | "found_rows" | "row_count" | "lastval");
+    analyzer.session.reads_session_values = analyzer.facts.ddl.code.is_empty()
+        && (count(TokenKind::SystemVariable) > 0
+            || analyzer
+                .facts
+                .functions
+                .iter()
+                .filter_map(|it| it.rsplit('.').next())
+                .any(is_session_function));
     if count(TokenKind::UserVariable) > 0 && !analyzer.facts.reads.is_empty() {
         analyzer.facts.rows.retention = ValueRetention::Kept;
     }
@@ -113,6 +124,10 @@ impl StatementAnalyzer<'_> {
         match self.scan.change.clone() {
             Some(change) => self.read_change(&change),
             None => self.add_kind(StatementKind::Select),
+        }
+        // MySQL has no COPY. Its dump tools read each table with this option, which has no other effect.
+        if self.tokens.has_keywords(0, &["select", "sql_no_cache"]) && !self.tables.is_empty() {
+            self.add_kind(StatementKind::CopyOut);
         }
     }
 

@@ -20,22 +20,29 @@ const CHECKED_VARIABLES: [&str; 5] = [
     "collation_connection",
 ];
 
-/// The other session variables that a client may set.
-const HARMLESS_VARIABLES: [&str; 32] = [
+/// The variables that change what a statement does. An approval is for their values.
+pub const BEHAVIOR_VARIABLES: [&str; 12] = [
     "auto_increment_increment",
     "auto_increment_offset",
-    "autocommit",
-    "cte_max_recursion_depth",
     "div_precision_increment",
     "explicit_defaults_for_timestamp",
     "foreign_key_checks",
     "group_concat_max_len",
-    "information_schema_stats_expiry",
-    "innodb_lock_wait_timeout",
     "innodb_strict_mode",
-    "interactive_timeout",
     "lc_time_names",
     "lock_wait_timeout",
+    "sql_auto_is_null",
+    "time_zone",
+    "unique_checks",
+];
+
+/// The other session variables that a client may set.
+const HARMLESS_VARIABLES: [&str; 20] = [
+    "autocommit",
+    "cte_max_recursion_depth",
+    "information_schema_stats_expiry",
+    "innodb_lock_wait_timeout",
+    "interactive_timeout",
     "max_execution_time",
     "max_join_size",
     "max_recursive_iterations",
@@ -43,16 +50,13 @@ const HARMLESS_VARIABLES: [&str; 32] = [
     "net_read_timeout",
     "net_write_timeout",
     "note_verbosity",
-    "sql_auto_is_null",
     "sql_big_selects",
     "sql_notes",
     "sql_quote_show_create",
     "sql_safe_updates",
     "sql_select_limit",
-    "time_zone",
     "transaction_isolation",
     "tx_isolation",
-    "unique_checks",
     "wait_timeout",
 ];
 
@@ -202,7 +206,7 @@ impl StatementAnalyzer<'_> {
             }
             // The edge does not offer session tracking, so these have no effect.
             _ if HARMLESS_VARIABLES.contains(&name) || name.starts_with("session_track_") => {}
-            _ if CHECKED_VARIABLES.contains(&name) => {
+            _ if CHECKED_VARIABLES.contains(&name) || BEHAVIOR_VARIABLES.contains(&name) => {
                 self.facts.session.insert(SessionEffect::Names);
             }
             _ => return Err(OpaqueReason::UnknownNode(format!("the variable {name}"))),
@@ -248,6 +252,9 @@ impl StatementAnalyzer<'_> {
             }
             _ => return Err(self.unsupported(at + 1)),
         }
+        self.session.shows_triggers = filter == tokens.len()
+            && (tokens.keyword(at) == "triggers"
+                || tokens.has_keywords(at, &["create", "trigger"]));
         self.read_expressions(StatementKind::Select, filter);
         Ok(())
     }

@@ -13,7 +13,7 @@ use super::scan::{
     TokenPlace,
 };
 use super::tokens::{ObjectName, before};
-use super::words::starts_select_list;
+use super::words::{is_never_a_name, starts_select_list};
 
 /// The reserved words that can follow a table. Any other word there is its alias.
 const WORDS_AFTER_TABLE: [&str; 28] = [
@@ -53,6 +53,8 @@ struct Frame {
     /// True if `FROM` starts a table list here, and is not part of a call such as `EXTRACT`.
     is_query: bool,
     expects_table: bool,
+    /// True if the parenthesis stands in the place of a table, so that an alias can follow it.
+    is_table: bool,
 }
 
 /// Reads the tokens from `start` to the end.
@@ -67,14 +69,17 @@ pub(crate) fn find_tables(
         tokens,
         version,
         scan: QueryScan { start, ..QueryScan::default() },
-        frame: Frame { place, is_query: false, expects_table: false },
+        frame: Frame { place, is_query: false, expects_table: false, is_table: false },
         outer: Vec::new(),
         last_query: CHANGE_QUERY,
     };
     while finder.position() < tokens.len() {
         finder.read_next()?;
     }
-    Ok(finder.scan)
+    match finder.outer.is_empty() {
+        true => Ok(finder.scan),
+        false => Err(syntax_error("a parenthesis was not closed")),
+    }
 }
 
 struct TableFinder<'t> {
@@ -189,7 +194,9 @@ impl TableFinder<'_> {
                 self.enter(Clause::GroupBy, at + 2)
             }
             "where" | "group" | "having" | "limit" | "into" => self.enter(Clause::Other, at + 1),
-            "window" if tokens.keyword(at + 2) == "as" => self.enter(Clause::Other, at + 2),
+            "window" if tokens.identifier(at + 1).is_some() && tokens.keyword(at + 2) == "as" => {
+                self.enter(Clause::Other, at + 2)
+            }
             "returning" if is_in_change && self.version.is_mariadb => {
                 self.frame.place.query = CHANGE_QUERY;
                 self.enter(Clause::Other, at + 1);
@@ -265,7 +272,8 @@ impl TableFinder<'_> {
         self.advance();
         self.outer.push(Frame { expects_table: false, ..outer });
         let place = TokenPlace { clause, output, ..outer.place };
-        self.frame = Frame { place, is_query: false, expects_table: clause == Clause::TableList };
+        let is_table = clause == Clause::TableList;
+        self.frame = Frame { place, is_query: false, expects_table: is_table, is_table };
     }
 
     fn close_frame(&mut self) -> Result<(), OpaqueReason> {
@@ -278,12 +286,10 @@ impl TableFinder<'_> {
             Clause::Start => {
                 (self.frame.place.query, self.frame.is_query) = (inner.place.query, inner.is_query)
             }
-            Clause::TableList if inner.place.output != QueryOutput::Existence => {
+            Clause::TableList if inner.is_table && inner.is_query => {
                 let alias = tokens.skip_phrase(at + 1, &["as"]);
-                let has_columns = tokens.is_symbol(alias + 1, b'(')
-                    && (alias > at + 1
-                        || !super::words::can_precede_parenthesis(tokens.keyword(alias)));
-                if inner.is_query && self.is_alias(alias) && has_columns {
+                if self.is_alias(alias) && tokens.is_symbol(alias + 1, b'(') {
+                    self.check_name(alias)?;
                     self.scan.renames_columns = true;
                     self.advance_to(alias + 1, Clause::TableName);
                     self.skip_name_list(Clause::TableName)?;
@@ -300,16 +306,30 @@ impl TableFinder<'_> {
         self.tokens.identifier(at).is_some() && !WORDS_AFTER_TABLE.contains(&word) && !is_clause
     }
 
+    /// A reserved word in the place of a name shows that the server reads the statement in another way.
+    fn check_name(&self, at: usize) -> Result<(), OpaqueReason> {
+        match self.tokens.keyword(at) {
+            word if is_never_a_name(word) => Err(syntax_error(&format!(
+                "a name was expected, but {} is a reserved word",
+                word.to_uppercase()
+            ))),
+            _ => Ok(()),
+        }
+    }
+
     fn read_cte_name(&mut self, at: usize) -> Result<(), OpaqueReason> {
         let name =
             self.tokens.exact_identifier(at).ok_or_else(|| syntax_error("WITH needs a name"))?;
+        self.check_name(at)?;
         self.scan.cte_names.push(name);
         self.enter(Clause::With, at + 1);
         if self.tokens.is_symbol(at + 1, b'(') {
             self.scan.renames_columns = true;
-            self.skip_name_list(Clause::TableName)
-        } else {
-            Ok(())
+            self.skip_name_list(Clause::TableName)?;
+        }
+        match self.tokens.keyword(self.position()) {
+            "as" => Ok(()),
+            _ => Err(syntax_error("the name of a CTE needs AS")),
         }
     }
 
@@ -331,6 +351,7 @@ impl TableFinder<'_> {
         let (at, tokens) = (self.position(), self.tokens);
         let name =
             tokens.object_name(at).ok_or_else(|| syntax_error("a table's name was expected"))?;
+        self.check_name(at)?;
         self.frame.expects_table = false;
         self.advance_to(name.tokens.end, Clause::TableName);
         let partition = self.read_partitions()?;
@@ -340,6 +361,7 @@ impl TableFinder<'_> {
             alias = tokens
                 .exact_identifier(alias_at)
                 .ok_or_else(|| syntax_error("an alias was expected"))?;
+            self.check_name(alias_at)?;
             self.advance_to(alias_at + 1, Clause::TableName);
         }
         let hints_start = self.position();
@@ -401,10 +423,7 @@ impl TableFinder<'_> {
     /// Starts an assignment, whose column is named at `at`.
     fn read_assignment_target(&mut self, at: usize) {
         self.enter(Clause::Assignments, at);
-        let mut column = at;
-        while self.tokens.is_symbol(column + 1, b'.') {
-            column += 2;
-        }
+        let column = self.tokens.skip_qualifiers(at);
         let Some(change) =
             self.scan.change.as_mut().filter(|_| self.tokens.identifier(column).is_some())
         else {
@@ -433,8 +452,15 @@ impl TableFinder<'_> {
             assigned: Vec::new(),
             is_upsert: false,
         };
-        let next = tokens
-            .skip_keywords(at + 1, &["low_priority", "high_priority", "quick", "ignore", "into"]);
+        // QUICK is not reserved, so after any other verb it is a table.
+        let modifiers: &[&str] = match verb {
+            ChangeVerb::Insert | ChangeVerb::Replace => {
+                &["low_priority", "delayed", "high_priority", "ignore", "into"]
+            }
+            ChangeVerb::Update => &["low_priority", "ignore"],
+            ChangeVerb::Delete => &["low_priority", "quick", "ignore"],
+        };
+        let next = tokens.skip_keywords(at + 1, modifiers);
         self.frame.place.query = CHANGE_QUERY;
         match verb {
             ChangeVerb::Update => self.enter(Clause::TableList, next),

@@ -73,6 +73,14 @@ impl Tokens {
         Some(unquote_name(&self.text(at..at + 1)).into_owned())
     }
 
+    /// Returns the position of the last part of a name such as `table.column`, which starts at `at`.
+    pub(crate) fn skip_qualifiers(&self, mut at: usize) -> usize {
+        while self.is_symbol(at + 1, b'.') {
+            at += 2;
+        }
+        at
+    }
+
     /// Reads `name` or `schema.name`.
     pub(crate) fn object_name(&self, at: usize) -> Option<ObjectName> {
         let first = self.exact_identifier(at)?;

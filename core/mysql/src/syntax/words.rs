@@ -80,6 +80,12 @@ const RESERVED_WORDS: &str = "\
     values varbinary varchar varcharacter varying virtual when where while window with write xor year_month \
     zerofill";
 
+/// The reserved words that MariaDB accepts as names.
+const RESERVED_ONLY_BY_MYSQL: &str = "\
+    cume_dist database dense_rank empty first_value function generated get grouping groups io_after_gtids \
+    io_before_gtids json_table lag last_value lateral lead nth_value ntile of optimizer_costs option percent_rank rank \
+    row schema stored system virtual window";
+
 type WordSet = LazyLock<HashSet<&'static str>>;
 
 pub(crate) fn is_harmless_function(name: &str) -> bool {
@@ -95,6 +101,12 @@ pub(crate) fn can_precede_parenthesis(word: &str) -> bool {
 pub(crate) fn is_reserved(word: &str) -> bool {
     static WORDS: WordSet = LazyLock::new(|| RESERVED_WORDS.split(' ').collect());
     WORDS.contains(word)
+}
+
+/// Returns true if no server accepts this word as the name of a table or an alias.
+pub(crate) fn is_never_a_name(word: &str) -> bool {
+    static WORDS: WordSet = LazyLock::new(|| RESERVED_ONLY_BY_MYSQL.split(' ').collect());
+    is_reserved(word) && !WORDS.contains(word)
 }
 
 /// Returns true for `SELECT` and the options that can follow it.

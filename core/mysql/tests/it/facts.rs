@@ -37,6 +37,14 @@ fn statements_list_the_columns_that_they_read_and_write() {
             "orders(total) people(id)",
             "orders(total)",
         ),
+        ("INSERT DELAYED orders (id) VALUES (1)", "", "orders(id)"),
+        (
+            "WITH quick AS (SELECT 1) UPDATE quick JOIN people SET tier = ssn",
+            "people(ssn,tier)",
+            "people(tier)",
+        ),
+        ("SELECT 1 FROM people JOIN orders ON (SELECT 1) MOD (ssn)", "orders() people(ssn)", ""),
+        ("SELECT (window) AS w FROM people", "people()", ""),
         ("DELETE FROM orders WHERE id = 1", "orders(id)", "lines() orders()"),
     ] {
         let facts = facts(sql);
@@ -87,6 +95,11 @@ fn statements_that_are_not_listed_are_opaque() {
         "SET GLOBAL general_log = 1",
         "SET optimizer_trace = 'enabled=on'",
         "CREATE TABLE t (n int) ENGINE = FEDERATED",
+        "CREATE TABLE after ENGINE CSV SELECT 1",
+        "ALTER TABLE orders TABLESPACE modify ENGINE CSV",
+        "WITH `left` AS (SELECT 1) SELECT 1 FROM left",
+        "SELECT (WITH a AS (SELECT 1) (SELECT 1) ORDER BY 1, ssn) FROM people",
+        "WITH a AS (SELECT 1 n) UPDATE a, orders SET n = 1",
         "CREATE TEMPORARY TABLE people (n int)",
         "CREATE TRIGGER t BEFORE INSERT ON orders FOR EACH ROW SET @n = 1",
     ] {
@@ -98,4 +111,28 @@ fn statements_that_are_not_listed_are_opaque() {
 fn a_change_to_a_table_without_transactions_cannot_be_counted() {
     assert!(facts("DELETE FROM log WHERE n > 1").uncounted_changes);
     assert!(!facts("DELETE FROM people WHERE id > 1").uncounted_changes);
+}
+
+#[test]
+fn ddl_lists_the_data_that_it_discards() {
+    for (sql, expected) in [
+        ("DROP TABLE IF EXISTS log, missing", "log"),
+        ("TRUNCATE orders", "orders"),
+        ("CREATE OR REPLACE SEQUENCE orders", "orders"),
+        ("DROP DATABASE shop", "lines log orders people"),
+        (
+            "ALTER TABLE orders DROP shop.orders.code, DROP COLUMN IF EXISTS TOTAL",
+            "orders.code orders.total",
+        ),
+        ("ALTER TABLE orders TRUNCATE PARTITION old", "orders"),
+        ("ALTER TABLE orders DROP INDEX code, ALTER total DROP DEFAULT", ""),
+        ("DROP INDEX by_code ON orders", ""),
+        ("DROP VIEW codes", ""),
+    ] {
+        let discards = analyze_in_shop(sql.as_bytes(), false).discards.into_iter();
+        let names: Vec<_> = discards
+            .map(|it| Vec::from_iter([it.table].into_iter().chain(it.column)).join("."))
+            .collect();
+        assert_eq!(names.join(" "), expected, "{sql}");
+    }
 }

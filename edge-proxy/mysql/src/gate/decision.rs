@@ -163,6 +163,24 @@ impl MysqlDecision {
         }
     }
 
+    /// Returns the summary of a result in PostgreSQL's form, which the lake's questions and the console read.
+    pub(crate) fn command_tag(&self, rows: u64) -> String {
+        use StatementKind as K;
+        let mut words = self.sql.split(|it| !it.is_ascii_alphabetic()).filter(|it| !it.is_empty());
+        let verb = String::from_utf8_lossy(words.next().unwrap_or_default()).to_uppercase();
+        let has = |kind| self.facts.kinds.contains(&kind);
+        match (verb.as_str(), self.facts.ddl.kinds.first()) {
+            (_, Some(object)) => format!("{verb} {}", object.to_uppercase()),
+            ("TRUNCATE", _) => "TRUNCATE TABLE".to_owned(),
+            _ if has(K::Explain) || has(K::Set) => verb,
+            _ if has(K::Insert) => format!("INSERT 0 {rows}"),
+            _ if has(K::Update) => format!("UPDATE {rows}"),
+            _ if has(K::Delete) => format!("DELETE {rows}"),
+            _ if has(K::Select) => format!("SELECT {rows}"),
+            _ => verb,
+        }
+    }
+
     /// Returns true if the statement would store screened text over the real text (E3). An ORM that saves a whole row
     /// writes back what it was shown.
     pub(crate) fn writes_back_redacted_text(&self, values: &[Option<Vec<u8>>]) -> bool {

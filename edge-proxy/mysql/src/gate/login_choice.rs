@@ -5,10 +5,11 @@ use std::sync::Arc;
 use writ_decision::hardening::ddl_probes;
 use writ_decision::hardening::mysql::needs_main_login;
 use writ_model::config::LoginKind;
-use writ_model::{StatementFacts, Timestamp, Verdict};
+use writ_model::{Timestamp, Verdict};
 use writ_mysql::NameScope;
 
 use super::MysqlGate;
+use super::decision::MysqlDecision;
 
 impl MysqlGate {
     /// Returns the account that the session connects with.
@@ -25,8 +26,14 @@ impl MysqlGate {
     }
 
     /// Returns true if a statement runs on a connection of its own, because the session's account may not run it.
-    pub(crate) fn moves_to_main_login(&self, facts: &StatementFacts) -> bool {
-        self.login == LoginKind::Writer && needs_main_login(facts)
+    pub(crate) fn moves_to_main_login(&self, decision: &MysqlDecision) -> bool {
+        match self.login {
+            LoginKind::Main => false,
+            // The privilege to see triggers is also that to create them. Without it, a dump would silently have none.
+            _ if decision.session.shows_triggers => true,
+            LoginKind::Writer => needs_main_login(&decision.facts),
+            LoginKind::Restricted => false,
+        }
     }
 
     /// Returns the account with the fewest privileges that suffice for what the principal may do without an approval.

@@ -1,6 +1,6 @@
 //! Admits a statement: applies the rate limit, decides it, and waits for its approval and its record.
 //!
-//! The protocol has no notice, so a client cannot be told to wait. A held statement therefore waits only briefly, and its
+//! The protocol has no notice, so the edge cannot ask a client to wait. A held statement therefore waits only briefly, and its
 //! approval is for one later run by the same principal (C4).
 
 use std::sync::Arc;
@@ -198,7 +198,7 @@ impl MysqlSession {
             return error(sqlstate::REFUSED, &denial.reason, &denial.next_step);
         }
         let (names, effects) = (&self.server.names, &decision.session);
-        let moves = self.gate.moves_to_main_login(&decision.facts);
+        let moves = self.gate.moves_to_main_login(decision);
         match &request.form {
             RequestForm::Prepare | RequestForm::Execute(..)
                 if moves || effects.kill.is_some() || effects.call.is_some() =>
@@ -210,6 +210,7 @@ impl MysqlSession {
                 )
             }
             _ if moves
+                && !effects.shows_triggers
                 && (self.server.has_table_locks
                     || effects.uses_variables
                     || effects.reads_earlier_values) =>
@@ -384,12 +385,15 @@ impl CurrentStatement<'_, '_> {
         };
         let database =
             self.session.default_database(self.request).map_or("", String::as_str).as_bytes();
+        let settings =
+            self.session.server.settings.behavior_assignments().collect::<Vec<_>>().join(";");
         digest_parts([
             &b"writ mysql statement v1"[..],
             &*decision.text,
             values.as_ref().map_or(&[][..], BindValues::as_bytes),
             database,
             encoding,
+            settings.as_bytes(),
             &basis.0,
         ])
     }
@@ -452,10 +456,12 @@ impl<'s> Engine for CurrentStatement<'s, '_> {
         {
             return HoldCheck::DropsNoData;
         }
-        if !decision.session.uses_variables && !decision.session.reads_earlier_values {
+        let effects = &decision.session;
+        if !(effects.uses_variables || effects.reads_earlier_values || effects.reads_session_values)
+        {
             return HoldCheck::Hold;
         }
-        let reason = "the statement needs an approval, but an approver cannot see its user variables or temporary tables";
+        let reason = "the statement needs an approval, but an approver cannot see the variables, temporary tables or earlier results that it uses";
         HoldCheck::Refuse(
             DiagnosticMessage::error(
                 sqlstate::REFUSED,
@@ -483,6 +489,10 @@ impl<'s> Engine for CurrentStatement<'s, '_> {
         };
         // An executable comment looks like an ordinary one, so approvers see the SQL without any.
         let sql = String::from_utf8_lossy(&decision.sql).trim().to_owned();
+        let sql = match server.settings.differences_from(&server.first_settings).join(", ") {
+            changed if changed.is_empty() => sql,
+            changed => format!("SET {changed};\n{sql}"),
+        };
         let statement = match self
             .session
             .default_database(self.request)

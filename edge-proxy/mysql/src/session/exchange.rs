@@ -149,13 +149,12 @@ impl MysqlSession {
         {
             exchange.steps.push_back(ExchangeStep::PrepareAgain);
         }
-        let moves = self.gate.moves_to_main_login(facts);
+        let moves = self.gate.moves_to_main_login(&decision);
         if moves {
-            exchange.steps.extend([
-                ExchangeStep::ReadSettings,
-                ExchangeStep::Commit,
-                ExchangeStep::UseMainLogin,
-            ]);
+            exchange
+                .steps
+                .extend((!decision.session.shows_triggers).then_some(ExchangeStep::Commit));
+            exchange.steps.push_back(ExchangeStep::UseMainLogin);
         }
         if self.enforcer.usage.needs_meter(facts, &decision.policy.limits, None) {
             self.enforcer.start_meter(&run, None, self.gate.authorization().accounts(), cx.now);
@@ -387,7 +386,10 @@ impl MysqlSession {
             }
             (None, None) => {}
         }
-        if let Some(run) = run {
+        if let Some(mut run) = run {
+            if run.error_code().is_none() {
+                run.note_command_tag(run.decision.command_tag(run.rows).as_bytes(), 0);
+            }
             self.record_outcome(&run, is_cancelled, cx);
         }
         self.phase = request.map_or(SessionPhase::Idle, SessionPhase::Admitting);

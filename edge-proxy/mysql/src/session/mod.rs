@@ -104,6 +104,8 @@ enum SessionPhase {
 #[derive(Debug, Default)]
 struct ServerSideState {
     settings: ReaderSettings,
+    /// The settings at login.
+    first_settings: ReaderSettings,
     names: NameScope,
     allows_latin1: bool,
     /// The status flags of the last reply.
@@ -155,6 +157,7 @@ impl MysqlSession {
             prepared: HashMap::new(),
             server: ServerSideState {
                 allows_latin1: settings.is_latin1(),
+                first_settings: settings.clone(),
                 status,
                 ..ServerSideState::default()
             },

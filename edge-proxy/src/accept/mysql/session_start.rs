@@ -206,6 +206,13 @@ async fn connect_to_server(
                     hint,
                 )
             }
+            ConnectError::Server(it) if it.message.contains("character_set_client") => {
+                ClientRefusal::new(
+                    sqlstate::NOT_SUPPORTED,
+                    "the database does not accept this character set",
+                    "use utf8mb4",
+                )
+            }
             other => failed(&other),
         })?;
     let mut refusal = None;

@@ -3,6 +3,7 @@
 
 pub(crate) mod accounts;
 pub(crate) mod estimate;
+mod row_peaks;
 mod sample;
 
 use std::sync::Arc;
@@ -19,6 +20,7 @@ use writ_mysql::catalog::{
 };
 use writ_node::Clock;
 
+use self::row_peaks::RowPeaks;
 use super::sampler_task::TableSamplerHandle;
 use super::view_publisher::ViewPublisher;
 use super::watch::{CatalogSource, DatabaseWatch, ServerObservations};
@@ -72,6 +74,7 @@ struct MysqlCatalogSource {
     /// The latest description, and its inputs.
     known: Option<(ServerDescription, Arc<CatalogInputs>)>,
     sizes_checked_at: Instant,
+    peaks: RowPeaks,
     poll_duration: Duration,
     views: ViewPublisher,
     observations: Arc<ServerObservations>,
@@ -170,8 +173,9 @@ impl MysqlCatalogSource {
         connection: &mut MysqlConnection,
         mut inputs: CatalogInputs,
     ) -> Result<(), DatabaseReadError> {
-        let estimates = connection.query(ROW_ESTIMATES_QUERY).await?;
+        let mut estimates = connection.query(ROW_ESTIMATES_QUERY).await?;
         self.sizes_checked_at = Instant::now();
+        self.peaks.raise_estimates(&mut estimates, self.sizes_checked_at);
         let magnitude = |row: &TextRow| {
             Some((row.get(..2)?.to_vec(), row.get(2)?.parse::<u64>().ok()?.checked_ilog2()?))
         };
@@ -239,6 +243,7 @@ impl DatabaseWatch {
             connection: None,
             known: None,
             sizes_checked_at: Instant::now(),
+            peaks: RowPeaks::default(),
             poll_duration: Duration::ZERO,
             views: ViewPublisher::new(sampler, views),
             observations,

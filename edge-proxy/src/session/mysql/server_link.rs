@@ -49,7 +49,7 @@ pub(super) enum FinishedWork {
 pub(crate) async fn read_settings(
     connection: &mut MysqlConnection,
 ) -> Result<ReaderSettings, String> {
-    let row = connection.query(SETTINGS_QUERY).await.map_err(|it| it.to_string())?.pop();
+    let row = connection.query(&*SETTINGS_QUERY).await.map_err(|it| it.to_string())?.pop();
     row.and_then(ReaderSettings::from_row)
         .ok_or_else(|| "the settings query returned no row".to_owned())
 }
