@@ -340,7 +340,9 @@ fn vote_form(
             @else if request.joint_digest.is_empty() { "The requester can run the change after your approval." }
             @else { "The statement runs as soon as you approve it." }
             @if request.impact().is_some_and(|it| it.measured().is_some()) { " It is rolled back if it changes more rows than the limit." }
-            @else if request.rows_estimate.is_some() { " Row counts are estimates, not limits." }
+            @else if let Some(rows) = request.rows_estimate {
+                " The database expects about " (pluralize(rows as u64, "row")) ". Row counts are estimates, not limits."
+            }
             @if request.step_up { " You will be asked to log in at your identity provider again." }
         }
     }
