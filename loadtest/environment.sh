@@ -56,7 +56,7 @@ release_without_lake() {
   (cd "$here" && cargo build --release --workspace --bin writ --bin writ-fleet --no-default-features --features writ/edge,writ/control-plane --quiet)
 }
 
-environment() { # NAME PORT_BASE
+environment() { # NAME PORT_BASE [OPTION...]
   "$here/deploy/install-deps" >&2
   [ -n "${WRIT:-}" ] || (cd "$here" && cargo build --workspace --quiet)
   if [ -z "${EDGE:-}" ]; then
@@ -65,7 +65,7 @@ environment() { # NAME PORT_BASE
   fi
   dir=$(mktemp -d "${TMPDIR:-/tmp}/writ-$1-XXXXXX")
   trap end_environment EXIT
-  "$writ" dev --data-dir "$dir" --port-base "$2" --separate --detach >&2
+  "$writ" dev --data-dir "$dir" --port-base "$2" --separate --detach "${@:3}" >&2
   set -a; . "$dir/dev.env"; set +a
   if [ -n "${LAKE:-}" ]; then
     stop "$WRIT_PID_LAKE"
