@@ -2,7 +2,7 @@
 FROM scratch
 ARG VERSION
 LABEL org.opencontainers.image.title="Writ" \
-      org.opencontainers.image.description="An identity-aware gateway for PostgreSQL" \
+      org.opencontainers.image.description="An identity-aware gateway for PostgreSQL and MySQL" \
       org.opencontainers.image.licenses="Apache-2.0" \
       org.opencontainers.image.version="$VERSION"
 COPY rootfs/ /

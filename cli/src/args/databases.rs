@@ -24,7 +24,7 @@ pub(crate) enum DatabasesCommand {
         /// Name of the database, or ENVIRONMENT/NAME
         name: String,
     },
-    /// Set up the roles with which PostgreSQL itself protects masked columns
+    /// Set up the limited roles or accounts that masked sessions use
     ///
     /// The restricted role reads unmasked columns. The writer role also changes rows. Without --apply
     /// or --check, this prints the SQL and changes nothing. The roles are named NAME_restricted and

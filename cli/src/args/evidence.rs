@@ -91,7 +91,7 @@ pub(crate) struct Export {
     /// Organization named on page 1 of the report [default: "Not stated"]
     #[arg(long, value_name = "NAME")]
     pub(crate) organization: Option<String>,
-    /// System named on page 1 of the report [default: "PostgreSQL databases accessed through Writ"]
+    /// System named on page 1 of the report [default: "Databases accessed through Writ"]
     #[arg(long, value_name = "NAME")]
     pub(crate) system: Option<String>,
     /// Preparer named on page 1 of the report [default: the signed-in user]

@@ -54,7 +54,7 @@ pub(crate) use tokens::TokenCommand;
 /// The heading under which `--help` lists the global options.
 const GLOBAL_OPTIONS_HEADING: &str = "Global options";
 
-/// An identity-aware gateway for PostgreSQL.
+/// An identity-aware gateway for PostgreSQL and MySQL.
 #[derive(Debug, Parser)]
 #[command(name = "writ", version, about, propagate_version = true, arg_required_else_help = true)]
 pub(crate) struct Cli {

@@ -1,6 +1,6 @@
 apiVersion: v2
 name: writ
-description: An identity-aware gateway for PostgreSQL
+description: An identity-aware gateway for PostgreSQL and MySQL
 type: application
 version: 0.1.0
 appVersion: "0.1.0"

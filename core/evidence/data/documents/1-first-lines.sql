@@ -12,7 +12,7 @@ INSERT INTO pieces
 SELECT '', NULL, 'This report tests the controls over access to the databases in scope. It was generated from the audit log of Writ, a gateway '
     || 'that authorizes and records each database statement. It is evidence for an audit, not an auditor''s opinion.'
 UNION ALL SELECT 'Organization', NULL, coalesce(organization, 'Not stated') FROM pack
-UNION ALL SELECT 'System', NULL, coalesce(system, 'PostgreSQL databases accessed through Writ') FROM pack
+UNION ALL SELECT 'System', NULL, coalesce(system, 'Databases accessed through Writ') FROM pack
 UNION ALL SELECT 'Period', NULL, period || ' (UTC, end exclusive)' FROM pack;
 
 WITH databases AS (SELECT database FROM sessions UNION SELECT database FROM server_sessions EXCEPT SELECT '' ORDER BY 1)

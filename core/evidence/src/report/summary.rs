@@ -22,7 +22,7 @@ pub(super) fn report_identification_fields(evidence: &Evidence) -> Vec<SummaryFi
         format_count_with_noun(tables.sessions.len(), "client session", "client sessions"),
         format_count_with_noun(tables.statements.len(), "SQL statement", "SQL statements"),
     );
-    let system = setup.system.as_deref().unwrap_or("PostgreSQL databases accessed through Writ");
+    let system = setup.system.as_deref().unwrap_or("Databases accessed through Writ");
     let preparer = setup.preparer.as_deref().unwrap_or("Not stated");
     vec![
         ("Organization", plain_text(setup.organization.as_deref().unwrap_or("Not stated"))),

@@ -49,7 +49,7 @@ fn the_sample_quarter_reports_exactly_its_planted_exceptions() {
     for words in [
         "2026-04-01 to 2026-07-01",
         "<dt>Organization</dt><dd>Acme, Inc.</dd>",
-        "<dt>System</dt><dd>PostgreSQL databases accessed through Writ</dd>",
+        "<dt>System</dt><dd>Databases accessed through Writ</dd>",
         "<dt>Prepared by</dt><dd>user:erin, on 2026-07-02</dd>",
         "Exceptions noted.</span> Testing found 6 exceptions in 6 of 11 control tests.",
         "Databases: shop. Activity: 4 accounts",
