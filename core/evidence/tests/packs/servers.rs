@@ -221,7 +221,7 @@ fn the_bypass_test_passes_only_if_the_whole_period_was_counted() {
 fn the_bypass_test_does_not_pass_while_there_is_a_mysql_database() {
     for (removed_at, other_environment, expected) in [
         ("2026-03-31T22:00", "prod", TestStatus::NoExceptions),
-        ("2026-04-01", "prod", TestStatus::Inconclusive),
+        ("2026-04-01T01:00", "prod", TestStatus::Inconclusive),
         // The removal is that of a PostgreSQL database with the same name.
         ("2026-03-31T22:00", "staging", TestStatus::Inconclusive),
     ] {
@@ -234,9 +234,15 @@ fn the_bypass_test_does_not_pass_while_there_is_a_mysql_database() {
                 serde_json::json!({"database": database}),
             );
         }
-        rig.lake.advance_to(removed_at);
-        rig.lake.add_event("database_removed", "user:ada", serde_json::json!({"name": "billing"}));
         for day in 0..=91 {
+            if day == i64::from(removed_at > "2026-04-01") {
+                rig.lake.advance_to(removed_at);
+                rig.lake.add_event(
+                    "database_removed",
+                    "user:ada",
+                    serde_json::json!({"name": "billing"}),
+                );
+            }
             rig.add_reading(
                 &hours_after("2026-04-01", 24 * day).to_string(),
                 (EDGE, Some(100), 0, 10, 10),

@@ -122,8 +122,18 @@ impl MysqlSession {
             self.phase = Exchange::for_data_check(request);
             return true;
         }
-        self.continue_deferred_wait(&mut request, &decision, cx);
-        match try_admit_statement(&mut self.engine(&request, cx), &decision) {
+        self.try_start(request, &decision, cx)
+    }
+
+    /// Starts a statement once it has its approval and its record. Returns false while it waits for them.
+    fn try_start(
+        &mut self,
+        mut request: Box<StatementRequest>,
+        decision: &Arc<MysqlDecision>,
+        cx: &mut MysqlStep<'_>,
+    ) -> bool {
+        self.continue_deferred_wait(&mut request, decision, cx);
+        match try_admit_statement(&mut self.engine(&request, cx), decision) {
             AdmissionOutcome::Wait => {
                 request.wait.deadline.get_or_insert(cx.now.plus(APPROVAL_DELIVERY_WAIT));
                 self.keep_admitting(request)
@@ -197,8 +207,48 @@ impl MysqlSession {
             let denial = redacted_write_back_denial();
             return error(sqlstate::REFUSED, &denial.reason, &denial.next_step);
         }
-        let (names, effects) = (&self.server.names, &decision.session);
-        let moves = self.gate.moves_to_main_login(decision);
+        let names = &self.server.names;
+        match &request.form {
+            RequestForm::Execute(id, _)
+                if self.prepared.get(id).is_some_and(|it| {
+                    it.sent.forwarded_text() != decision.forwarded_text()
+                        && it.scope != (names.database.clone(), names.is_latin1)
+                }) =>
+            {
+                error(
+                    NEEDS_PREPARE,
+                    "the statement's masks have changed since it was prepared in another database",
+                    "prepare it again",
+                )
+            }
+            // E10: the server would report the rows of the edge's own statement.
+            _ if self.server.has_own_commit
+                && decision
+                    .facts
+                    .functions
+                    .contains(&format!("{MYSQL_BUILT_IN_SCHEMA}.row_count")) =>
+            {
+                error(
+                    sqlstate::NOT_SUPPORTED,
+                    "ROW_COUNT() is not known, because Writ counted the rows of the last change before it committed them",
+                    "use the row count that the driver reports, or run the change in a transaction",
+                )
+            }
+            RequestForm::Query | RequestForm::Prepare | RequestForm::Execute(..) => {
+                self.find_routing_obstacle(request, decision)
+            }
+        }
+    }
+
+    /// Does the same for the statements that the edge answers itself, or runs on the main login.
+    fn find_routing_obstacle(
+        &self,
+        request: &StatementRequest,
+        decision: &MysqlDecision,
+    ) -> Option<DiagnosticMessage> {
+        let error =
+            |code, reason: &str, hint: &str| Some(DiagnosticMessage::error(code, reason, hint));
+        let (effects, moves) = (&decision.session, self.gate.moves_to_main_login(decision));
         match &request.form {
             RequestForm::Prepare | RequestForm::Execute(..)
                 if moves || effects.kill.is_some() || effects.call.is_some() =>
@@ -228,31 +278,6 @@ impl MysqlSession {
                     sqlstate::REFUSED,
                     "only a member of admins may make this call",
                     "ask an administrator",
-                )
-            }
-            RequestForm::Execute(id, _)
-                if self.prepared.get(id).is_some_and(|it| {
-                    it.sent.forwarded_text() != decision.forwarded_text()
-                        && it.scope != (names.database.clone(), names.is_latin1)
-                }) =>
-            {
-                error(
-                    NEEDS_PREPARE,
-                    "the statement's masks have changed since it was prepared in another database",
-                    "prepare it again",
-                )
-            }
-            // E10: the server would report the rows of the edge's own statement.
-            _ if self.server.has_own_commit
-                && decision
-                    .facts
-                    .functions
-                    .contains(&format!("{MYSQL_BUILT_IN_SCHEMA}.row_count")) =>
-            {
-                error(
-                    sqlstate::NOT_SUPPORTED,
-                    "ROW_COUNT() is not known, because Writ counted the rows of the last change before it committed them",
-                    "use the row count that the driver reports, or run the change in a transaction",
                 )
             }
             RequestForm::Query | RequestForm::Prepare | RequestForm::Execute(..) => None,
