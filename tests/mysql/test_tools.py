@@ -44,7 +44,7 @@ def test_a_query_cannot_write_or_keep_state(agent, sql, rule):
 def test_a_change_runs_at_once_or_after_its_approval(dev, agent):
     assert propose(agent, "UPDATE products SET stock = 41 WHERE id = 9")["status"] == "done"
     assert direct(dev, "SELECT stock FROM products WHERE id = 9") == [("41",)]
-    for sql, decision, status in [("DELETE FROM payments", "deny", "not_run"), ("UPDATE products SET stock = 42", "approve", "done"),
+    for sql, decision, status in [("DELETE FROM order_items", "deny", "not_run"), ("UPDATE products SET stock = 42", "approve", "done"),
                                   ("UPDATE orders SET total_cents = 43 WHERE id < 300", "approve", "done")]:
         change = propose(agent, sql)
         assert change["status"] == "waiting", change
@@ -52,7 +52,7 @@ def test_a_change_runs_at_once_or_after_its_approval(dev, agent):
         if dev.pending():
             dev.writ("approvals", decision, change["request"], "--reason", "checked", token="DBA1")
         assert agent.outcome(change)["status"] == status
-    assert direct(dev, "SELECT (SELECT count(*) > 0 FROM payments), (SELECT min(stock) FROM products), sum(total_cents = 43) FROM orders") == [("1", "42", "299")]
+    assert direct(dev, "SELECT (SELECT count(*) > 0 FROM order_items), (SELECT min(stock) FROM products), sum(total_cents = 43) FROM orders") == [("1", "42", "299")]
 
 
 def test_explain_agrees_with_the_edge(dev):

@@ -256,6 +256,15 @@ impl MysqlRequest<'_> {
                 denial.next_step = "check its name and its database".to_owned();
                 sqlstate::UNDEFINED_TABLE
             }
+            // No choice of columns helps with a plan, or with the server's own tables.
+            (true, Some(OpaqueReason::Rewrite(_)), Verdict::Deny(denial))
+                if facts.kinds.contains(&StatementKind::Explain)
+                    || facts.reads.iter().chain(&facts.writes).all(|it| it.oid == 0)
+                        && facts.ddl.kinds.is_empty() =>
+            {
+                denial.next_step = "this needs a session without masks; request one with `writ access request`, or ask someone who has it".to_owned();
+                sqlstate::REFUSED
+            }
             _ => sqlstate::REFUSED,
         }
     }

@@ -142,6 +142,10 @@ impl StatementAnalysis {
     }
 }
 
+/// The query with which the `mysql` program finds out whether a server has dollar-quoted strings. It fails on every
+/// server. Refusing it would put a refusal into the audit log for each start of the program.
+const DOLLAR_QUOTE_PROBE: &[u8] = b"select $$";
+
 /// Analyzes one statement, and applies `masks` to it. The analysis never fails: whatever it cannot determine is listed
 /// in `facts.opaque`.
 #[must_use]
@@ -151,6 +155,12 @@ pub fn analyze(
     names: &NameScope,
     masks: &ColumnMasks,
 ) -> StatementAnalysis {
+    if text == DOLLAR_QUOTE_PROBE {
+        let kinds = [writ_model::StatementKind::Select].into();
+        let facts = StatementFacts { statements: 1, kinds, ..StatementFacts::default() };
+        let literals = Some(Vec::new());
+        return StatementAnalysis { facts, sql: text.to_vec(), literals, ..Default::default() };
+    }
     let tokens = match tokenize(text, catalog.version, names.is_latin1) {
         Ok(tokens) => tokens,
         Err(reason) => return unreadable_statement(text, reason, masks),

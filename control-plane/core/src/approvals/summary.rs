@@ -101,8 +101,8 @@ pub fn describe_effect(request: &ApprovalRequest) -> String {
         return format!("{kind} up to {}{others}", pluralize(rows, "row"));
     }
     match (&request.pre_approval, estimated_row_change(request)) {
-        (Some(_), _) => "allow this change".to_owned(),
-        (None, Some((kind, rows))) => {
+        (Some(_), None) => "allow this change".to_owned(),
+        (_, Some((kind, rows))) => {
             format!(
                 "{kind} about {} {}{}",
                 format_thousands(rows),
@@ -195,7 +195,7 @@ fn dry_run_row_change<'r>(
 fn estimated_row_change(request: &ApprovalRequest) -> Option<(&str, u64)> {
     let [kind] = request.kinds.as_slice() else { return None };
     let is_simple = matches!(kind.as_str(), "insert" | "update" | "delete")
-        && request.pre_approval.is_none()
+        && request.pre_approval.as_ref().is_none_or(|it| it.statements.0.len() == 1)
         && table_names(request, true).len() == 1;
     Some((kind.as_str(), request.rows_estimate.filter(|_| is_simple)?))
 }

@@ -123,10 +123,11 @@ impl<'a> StatementAnalyzer<'a> {
     fn write_table(&mut self, change: &ChangeParts, used: &UsedTable<'a>) {
         let (table, assigned) = (used.table, self.columns_at(used, &change.assigned));
         let columns = match (change.verb, &change.inserted) {
-            (ChangeVerb::Delete, _) => BTreeSet::new(),
             (ChangeVerb::Update, _) => assigned.clone(),
             (ChangeVerb::Insert, Some(inserted)) => &self.columns_at(used, inserted) | &assigned,
-            (ChangeVerb::Insert, None) | (ChangeVerb::Replace, _) => table.column_names(),
+            (ChangeVerb::Insert, None) | (ChangeVerb::Replace | ChangeVerb::Delete, _) => {
+                table.column_names()
+            }
         };
         merge_use(&mut self.facts.writes, relation_use(table, columns));
         self.facts.uncounted_changes |= !table.is_transactional;

@@ -136,6 +136,7 @@ impl<'a> StatementAnalyzer<'a> {
                 self.define(kind, self.full_name(name));
                 merge_use(&mut self.facts.writes, relation_use(table, BTreeSet::new()));
                 if self.discards_named_tables() {
+                    merge_use(&mut self.facts.writes, relation_use(table, table.column_names()));
                     self.discard(table, None);
                 }
                 return Ok(Some(table));
@@ -154,11 +155,28 @@ impl<'a> StatementAnalyzer<'a> {
         Ok(None)
     }
 
+    fn named_columns(&self, table: &MysqlTable, range: Range<usize>) -> BTreeSet<String> {
+        let names = range.filter_map(|at| self.tokens.identifier(at));
+        names.flat_map(|name| columns_named(table, name)).cloned().collect()
+    }
+
     /// Records that DDL looks at the columns of `table` that these tokens name.
     fn use_named_columns(&mut self, table: &'a MysqlTable, range: Range<usize>) {
-        let names = range.filter_map(|at| self.tokens.identifier(at));
-        let columns = names.flat_map(|name| columns_named(table, name)).cloned().collect();
-        self.indirect.push(IndirectUse::Columns(table, columns));
+        self.indirect.push(IndirectUse::Columns(table, self.named_columns(table, range)));
+    }
+
+    /// Records the columns that `ALTER TABLE` can copy or test: in a generated column, a default, a check or a partition.
+    fn read_expressions_of_alter(&mut self, table: &MysqlTable, body: Range<usize>) {
+        let tokens = self.tokens;
+        let starts_expression =
+            |at: &usize| matches!(tokens.keyword(*at), "as" | "default" | "check" | "partition");
+        for item in tokens.split_at_commas(body) {
+            let Some(start) = item.clone().find(starts_expression) else { continue };
+            let columns = self.named_columns(table, start..item.end);
+            if !columns.is_empty() {
+                merge_use(&mut self.facts.reads, relation_use(table, columns));
+            }
+        }
     }
 
     /// Checks the column definitions and options of `table`, which are in `range`.
@@ -280,6 +298,7 @@ impl<'a> StatementAnalyzer<'a> {
                 Ok(())
             };
         };
+        self.read_expressions_of_alter(table, body.clone());
         let only_adds = |item: &Range<usize>| match (
             tokens.keyword(item.start),
             tokens.keyword(item.start + 1),
@@ -414,7 +433,7 @@ impl<'a> StatementAnalyzer<'a> {
         );
         if verb == StatementKind::Drop || self.facts.kinds.contains(&StatementKind::Drop) {
             for table in self.catalog.tables_of(&name) {
-                self.facts.writes.insert(relation_use(table, BTreeSet::new()));
+                self.facts.writes.insert(relation_use(table, table.column_names()));
                 self.discard(table, None);
             }
         }

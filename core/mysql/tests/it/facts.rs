@@ -45,7 +45,14 @@ fn statements_list_the_columns_that_they_read_and_write() {
         ),
         ("SELECT 1 FROM people JOIN orders ON (SELECT 1) MOD (ssn)", "orders() people(ssn)", ""),
         ("SELECT (window) AS w FROM people", "people()", ""),
-        ("DELETE FROM orders WHERE id = 1", "orders(id)", "lines() orders()"),
+        ("DELETE FROM orders WHERE id = 1", "orders(id)", "lines() orders(code,id,total)"),
+        ("TRUNCATE orders", "", "orders(code,id,total)"),
+        (
+            "ALTER TABLE orders ADD twice int AS (2 * total), ADD KEY (code)",
+            "orders(total)",
+            "orders()",
+        ),
+        ("select $$", "", ""),
     ] {
         let facts = facts(sql);
         assert_eq!(
