@@ -18,7 +18,7 @@ CREATE VIEW directory AS SELECT id, ssn AS code FROM people;
 CREATE VIEW ranks AS SELECT id FROM badges;
 CREATE VIEW zones AS SELECT id, zone FROM cities;
 CREATE FUNCTION first_ssn() RETURNS varchar(11) READS SQL DATA RETURN (SELECT ssn FROM people WHERE id = 1);
-CREATE FUNCTION `count`(n int) RETURNS varchar(11) READS SQL DATA RETURN (SELECT ssn FROM people WHERE id = n);
+CREATE FUNCTION `bit_or`(n int) RETURNS varchar(11) READS SQL DATA RETURN (SELECT ssn FROM people WHERE id = n);
 CREATE PROCEDURE list_people() SELECT ssn FROM people
 """.split(";")
 # Overrides, so that the test does not depend on the classifier.
@@ -89,7 +89,7 @@ WRITTEN = [case if isinstance(case, list) else [case] for case in [
     "SELECT hex(password_hash), weight_string(email) FROM people",
     "SELECT * FROM directory",
     "SELECT first_ssn()",
-    "SELECT count (1)",
+    "SELECT bit_or (1)",
     "CALL list_people()",
     # Errors and warnings.
     "SELECT ssn + 0 > 1000 FROM people WHERE id = 1",

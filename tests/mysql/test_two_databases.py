@@ -51,7 +51,8 @@ def observe(session, protocol, case):
         while reply.end[:1] == b"\xfe" and reply.end[3] & 8:  # More results follow.
             seen.append(reply)
             reply = session.reply(binary=True)
-        reply.end = re.sub(rb"(#sql|statement=)[-\w.]+", b"", reply.end)
+        # A refusal names the configuration's epoch, which advances whenever the edge reports a classification.
+        reply.end = re.sub(rb"(#sql|statement=|epoch=)[-\w.]+", b"", reply.end)
         seen += [reply, session.query("SHOW WARNINGS").rows if has_own_warnings(reply) else []]
     if may_write:
         session.query("ROLLBACK")
@@ -105,8 +106,10 @@ def test_generated_cases_give_the_same_replies(dev, count, pytestconfig):
     one, other = observe_both(dev, run)
     for protocol in PROTOCOLS:
         # The servers order ties by memory addresses, so some replies vary for the same data. A leak follows the data.
-        suspects = [case for case, a, b in zip(cases, one[protocol], other[protocol]) if a != b]
-        assert len(suspects) < count * 0.02
+        differences = [(case, a, b) for case, a, b in zip(cases, one[protocol], other[protocol]) if a != b]
+        if len(differences) >= count * 0.02:
+            assert_none(differences, "differ, which is more than ties explain")
+        suspects = [case for case, _, _ in differences]
         rounds = [observe_both(dev, lambda: run_all("DEVELOPER", protocol, suspects)) for _ in range(REPEATS if suspects else 0)]
         replies = [[[it[version][at] for it in rounds] for version in (0, 1)] for at in range(len(suspects))]
         assert_none([(case, a[0], b[0]) for case, (a, b) in zip(suspects, replies) if a[0] != b[0] and a == a[:1] * REPEATS and b == b[:1] * REPEATS], "leak")
