@@ -370,6 +370,7 @@ impl AppComponents {
             publisher,
             store: Arc::clone(&self.store),
             data_dir: self.config.data_dir.as_path().into(),
+            console_url: self.config.console_url(),
             own_host_names: if self.config.shares_host {
                 Vec::new()
             } else {

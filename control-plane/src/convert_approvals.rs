@@ -324,6 +324,12 @@ pub(crate) fn session_approval_to_proto(approval: &Approval, seat: &Waiter) -> v
     }
 }
 
+/// Converts a denied approval for an edge that reports the denial to a later session.
+pub(crate) fn denial_to_proto(approval: &Approval) -> v1::Approval {
+    let ended_reason = strip_reason_prefix(approval.status, &approval.ended_reason).to_owned();
+    v1::Approval { request: None, ended_reason, ..approval_to_proto(approval) }
+}
+
 /// Strips from `reason` the prefix that the edge adds itself: "denied by …", or "it was revoked".
 fn strip_reason_prefix(status: ApprovalStatus, reason: &str) -> &str {
     let rest = match status {
@@ -335,6 +341,11 @@ fn strip_reason_prefix(status: ApprovalStatus, reason: &str) -> &str {
         _ => None,
     };
     rest.unwrap_or(reason)
+}
+
+/// Returns the URL of an approval's page, or an empty string if there is no console.
+pub(crate) fn approval_link(console_url: Option<&str>, approval: &Approval) -> String {
+    console_url.map(|url| format!("{url}/approvals/{}", approval.id)).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use crate::takeover::{TakeOverError, control_socket};
 pub enum StartError {
     /// Binding a listener failed.
     #[error(
-        "cannot listen on {address}: {source}; check whether another process uses it, or choose another port in `listen`, `metrics_listen` or `mcp_listen`"
+        "cannot listen on {address}: {source}; check whether another process uses it, or choose another port in `listen`, `mysql_listen`, `metrics_listen` or `mcp_listen`"
     )]
     Listen {
         /// The address to bind.

@@ -6,6 +6,8 @@ use writ_model::approval::deployment::{
 };
 use writ_model::approval::impact::Impact;
 use writ_model::approval::template::Template;
+use writ_model::config::DatabaseEngine;
+use writ_model::facts::MYSQL_BUILT_IN_SCHEMA;
 use writ_model::ids::IdError;
 use writ_model::pre_approval::DigestList;
 use writ_model::{ApprovalStep, DurationMs, Timestamp};
@@ -244,13 +246,20 @@ impl v1::Approval {
         })
     }
 
+    /// Returns true if the statements of a session show which of them were rolled back. On MySQL they do not: many
+    /// statements commit implicitly, and some tables have no transactions.
+    #[must_use]
+    pub fn has_transactional_history(&self) -> bool {
+        self.engine == DatabaseEngine::Postgresql.as_str()
+    }
+
     /// Returns a query for the lake that lists the first `rows_max` statements of this deployment, without plain reads.
     #[must_use]
     pub fn deployment_statements_query(&self, rows_max: usize) -> String {
         format!(
             "SELECT lake_index, session_id, statement_text, command_tag, sqlstate, duration_us, ended_at FROM statements \
              WHERE delegation_id = '{}' AND time >= to_timestamp({}) \
-             AND (statement_kinds NOT IN ('select', 'set') OR replace(functions, 'pg_catalog.', '') LIKE '%.%') \
+             AND (statement_kinds NOT IN ('select', 'set') OR replace(replace(functions, 'pg_catalog.', ''), '{MYSQL_BUILT_IN_SCHEMA}.', '') LIKE '%.%') \
              ORDER BY time, lake_index LIMIT {rows_max}",
             self.id.replace('\'', "''"),
             // The edge's clock may be behind.

@@ -83,13 +83,19 @@ def test_a_prepared_statement_follows_temporary_access(dev, dana):
     def is_real():
         return b"113-17-1017" in dana.execute(statement, 1).ok().rows[0]
 
+    def ssn_in_new_session():
+        with connect(dev) as session:
+            return session.value("SELECT ssn FROM customers WHERE id = 1")
+
     assert not is_real()
     dev.writ("identities", "groups", "user:dana", "developers", "pii-readers", token="ADMIN")
     until("real values", is_real)
     with connect(dev) as keeper:
         keeper.rows("SELECT ssn INTO @kept FROM customers WHERE id = 1")
         dev.writ("identities", "groups", "user:dana", "developers", token="ADMIN")
-        until("masks", lambda: not is_real())
+        # A session ends if it is reading real values at that moment, so other sessions wait for the change.
+        until("masks", lambda: ssn_in_new_session() == "***-**-****", ignore=ServerError)
+        assert not is_real()
         assert "is now masked" in refusal(keeper.query("SELECT @kept"))
 
 
@@ -130,6 +136,21 @@ def test_an_approved_statement_runs_once_from_a_new_connection(dev, dana):
         assert again.query(sql).ok().changed_rows == 120
         assert request_id(again.query(sql)) != request_id(held), "a second run"
     assert total() == before + 120
+
+
+def test_a_request_to_delete_shows_the_rows_and_the_sensitive_columns(dev, dana):
+    shown = dev.writ("approvals", "show", request_id(dana.query("DELETE FROM payments")), token="DBA1").stdout
+    assert "DELETE about" in shown and "card_number" in shown and "payment.card" in shown, shown
+
+
+def test_the_run_after_a_denial_reports_it(dev, dana):
+    sql = "UPDATE products SET stock = stock + 7"
+    first = dana.query(sql)
+    assert "denied" not in refusal(first)
+    dev.writ("approvals", "deny", request_id(first), "--reason", "count the stock first", token="DBA1")
+    second = dana.query(sql)
+    assert request_id(second) != request_id(first)
+    assert f"{request_id(first)} was denied by user:dbora: count the stock first" in refusal(second)
 
 
 def test_an_approval_covers_the_parameters_and_only_one_of_several_sessions(dev, dana):
@@ -209,6 +230,21 @@ def test_read_rules_and_row_limits_apply_and_a_missing_feature_refuses(dev, dana
     assert dana.value("SELECT 1") == "1"
 
 
+@pytest.mark.parametrize(("action", "statements"), [
+    ("Write", ["UPDATE products SET stock = 1 WHERE id = 1", "DELETE FROM products WHERE id = 1", "TRUNCATE products", "DROP TABLE products"]),
+    ("Read", ["SELECT stock FROM products", "DELETE FROM products WHERE stock = 1", "ALTER TABLE products ADD CONSTRAINT few CHECK (stock < 9)"]),
+])
+def test_a_rule_about_a_column_refuses_the_same_statements_on_both_engines(dev, policy, action, statements):
+    def refusals(sql):
+        answers = [dev.writ("policy", "explain", "user:ada", database, sql, "--json", token="ADMIN", check=False).stdout for database in ("shop", "shop-mysql")]
+        return ["test.stock" in json.loads(it)["rules"] for it in answers]
+
+    policy(f'''@id("test.stock") @reason("test") forbid (principal, action == Action::"{action}", resource)
+        when {{ context.columns.containsAny(["public.products.stock", "shop.products.stock"]) }};\n''')
+    assert {sql: refusals(sql) for sql in statements} == dict.fromkeys(statements, [True, True])
+    assert refusals("UPDATE products SET price_cents = 1 WHERE id = 1") == [False, False]
+
+
 def test_an_export_rule_refuses_the_query_of_a_dump(dev, dana, policy):
     dump = "SELECT /*!40001 SQL_NO_CACHE */ * FROM `payments`"
     dana.rows(dump)
@@ -264,6 +300,7 @@ def test_kill_stops_only_a_session_of_the_same_principal(dev, dana):
         own.rows(f"KILL {server_id}")
         assert "ended by user:dana" in str(ServerError(dana.read()))
     assert len(recorded(dev, "actor_user = 'user:ada' AND statement_text LIKE 'KILL%' AND sqlstate = '42704' HAVING count(*) = 2", "count(*)")) == 1
+    recorded(dev, "actor_user = 'user:ada' AND statement_text LIKE '%KILL%' AND decision = 'deny'")
 
 
 def test_disabling_a_principal_ends_its_running_statement(dev):
@@ -301,6 +338,7 @@ def test_unsupported_input_is_refused_and_the_session_continues(dev):
             session.send(command, body)
             assert session.reply().error.number in (1047, 1835, 1243), command
         assert session.value("SELECT stock >= 0 FROM products WHERE id = 2") == "1"
+    recorded(dev, "reason LIKE '%the character set gbk' AND decision = 'deny'")
     recorded(dev, "statement_text LIKE '%command 17%' AND decision = 'deny'")
     recorded(dev, "statement_text LIKE 'LOAD DATA LOCAL%' AND decision = 'deny'")
 

@@ -15,6 +15,8 @@ import textwrap
 import pytest
 
 from docs.test_readme_tour import commands_in, missing_lines
+from mysql.servers import Server, mysql_programs
+from mysql.wire import Connection
 from testkit import install_guide
 from testkit.dev import PATIENCE_SECONDS, until
 from testkit.paths import ROOT, VERIFY_EVIDENCE
@@ -254,10 +256,38 @@ def evidence(page, site):
     assert "dana" in page.run(audrey, "sample")
 
 
+def mysql(page, site):
+    server, edge, dana, port = Server(site.dev, "mysql"), site("writ"), site("dana"), site.block + 12
+    with Connection(server.root_url) as root:
+        account = page.block("sql").replace("…", "s3cret").strip(";\n").split(";")
+        for statement in ["CREATE DATABASE orders", *account, "CREATE USER operator IDENTIFIED BY 'PASSWORD'", "GRANT ALL ON *.* TO operator WITH GRANT OPTION",
+                          "CREATE TABLE orders.customers (id int PRIMARY KEY, full_name text, ssn text)", "INSERT INTO orders.customers VALUES (1, 'Ann Lee', '113-17-1000')"]:
+            root.rows(statement)
+    edge.output("umask 077; printf s3cret >root/etc/writ/credentials/orders.password")
+    page.run(site("ada"), "databases add", {"db.example.com": f"{server.url.split('@')[1].split('/')[0]} --tls require"})
+    settings = edge.home / "root/etc/writ/edge.toml"
+    settings.write_text(page.block("toml").replace("0.0.0.0:3306", f"{edge.host}:{port}") + settings.read_text())
+    edge.services["edge"].terminate()
+    edge.services["edge"].wait()
+    edge.start(edge.services["edge"].args)
+    edge.output("writ join", site("cp1").output("writ identities invite user:ada"))
+    page.run(edge, "harden", {"root": "operator"})
+    dana.env["PATH"] = f"{mysql_programs()}:{dana.env['PATH']}"
+    shows(dana, page.take("connect shop-mysql", {"shop-mysql": "orders"})[0], "***-**-****")
+    token = "$(writ token issue --for edge/prod)"
+    client = page.take("MYSQL_PWD", {"TOKEN": token, "writ.example.com": f"writ.example.org --port {port}"})[0]
+    assert "orders_writer" in dana.output(client, "SELECT CURRENT_USER()")
+    held = dana.run(client, "UPDATE customers SET id = id + 1").stderr
+    assert f"/approvals/{request_id(held)}" in held, held
+    site("dora").output(f"writ approvals approve {request_id(held)}")
+    dana.output(client, "UPDATE customers SET id = id + 1")
+
+
 PAGES = {
     "guides/connecting": connecting, "guides/database-roles": database_roles, "guides/approving": approving,
     "guides/migrations": migrations, "guides/templates": templates, "guides/temporary-access": temporary_access,
     "guides/agents": agents, "reference/questions": audit, "guides/policy": policy, "guides/evidence": evidence,
+    "guides/mysql": mysql,
 }
 
 

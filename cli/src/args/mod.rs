@@ -333,7 +333,7 @@ pub(crate) struct ConnectArgs {
     #[arg(long, env = "WRIT_EDGE", value_name = "HOST:PORT")]
     pub(crate) edge: Option<String>,
     /// Engine of the database, if you have only a token for an edge: postgresql or mysql
-    #[arg(long, default_value = "postgresql", hide_default_value = true, requires = "edge")]
+    #[arg(long, default_value = "postgresql", hide_default_value = true)]
     pub(crate) engine: writ_model::config::DatabaseEngine,
     /// Accept connections on this local port instead of running a client
     ///

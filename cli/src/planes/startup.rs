@@ -242,7 +242,6 @@ fn client_transport(file: &EdgeFile) -> Result<writ_edge_proxy::ClientTransport>
         plaintext: file.plaintext,
         proxies: proxies.map_err(Failure::usage)?,
         mysql_listen: file.mysql_listen.iter().map(mysql_port).collect::<Result<_>>()?,
-        console_url: file.console_url.as_ref().map(|it| it.trim_end_matches('/').to_owned()),
     })
 }
 

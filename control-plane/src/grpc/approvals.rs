@@ -13,7 +13,8 @@ use writ_proto::v1;
 use crate::auth::caller::Caller;
 use crate::convert::{parse_id, require_field, to_model, to_status, to_strings};
 use crate::convert_approvals::{
-    approval_with_sessions_to_proto, session_approval_to_proto, truncated_approval_to_proto,
+    approval_link, approval_with_sessions_to_proto, session_approval_to_proto,
+    truncated_approval_to_proto,
 };
 use crate::grpc::admin_handler::{AdminHandler, not_found_error};
 use crate::operations::{APPROVAL_READERS, READERS};
@@ -228,12 +229,10 @@ impl AdminHandler {
                 .map_or(0, |it| it.until.0),
             summary: summary::describe_request(&request) + &replacing.unwrap_or_default(),
             consequence: summary::describe_effect(&request),
-            link: self
-                .notifier
-                .console_url
-                .iter()
-                .map(|url| format!("{url}/approvals/{}", approval.id))
-                .next()
+            link: approval_link(self.notifier.console_url.as_deref(), approval),
+            engine: state
+                .database_in_environment(&request.environment, &request.database)
+                .map(|(_, it)| it.engine.as_str().to_owned())
                 .unwrap_or_default(),
             cannot_vote_reason: refusal.map(|refusal| refusal.to_string()).unwrap_or_default(),
             ..wire

@@ -40,6 +40,7 @@ pub(crate) struct EdgeHandler {
     pub(crate) store: Arc<RaftStore>,
     pub(crate) data_dir: Arc<std::path::Path>,
     pub(crate) own_host_names: Vec<String>,
+    pub(crate) console_url: Option<String>,
     pub(crate) ids: IdGenerator,
     pub(crate) stop: CancellationToken,
 }
@@ -294,6 +295,10 @@ impl EdgeService for EdgeHandler {
             id: approval.id.to_string(),
             expires_at_micros: approval.expires_at.0,
             knows_steps: true,
+            link: convert_approvals::approval_link(self.console_url.as_deref(), approval),
+            denied_before: state
+                .find_preceding_denial(approval)
+                .map(convert_approvals::denial_to_proto),
         }))
     }
 

@@ -18,6 +18,4 @@ pub struct ClientTransport {
     pub proxies: writ_node::client_address::ProxyNetworks,
     /// The address on which the clients of each MySQL database connect.
     pub mysql_listen: Vec<(writ_model::DatabaseName, std::net::SocketAddr)>,
-    /// The console's URL, for the links that MySQL clients get in errors.
-    pub console_url: Option<String>,
 }

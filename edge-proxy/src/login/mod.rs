@@ -213,7 +213,9 @@ impl LoginService {
             let (reason, hint) = match engine {
                 DatabaseEngine::Postgresql => (
                     "is a MySQL database",
-                    format!("connect with a MySQL client, such as `writ connect {name}`"),
+                    format!(
+                        "connect with a MySQL client, such as `writ connect {name} --engine mysql`"
+                    ),
                 ),
                 DatabaseEngine::Mysql => (
                     "is a PostgreSQL database",

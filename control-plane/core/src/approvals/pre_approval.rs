@@ -63,6 +63,21 @@ impl ControlState {
         })
     }
 
+    /// Returns the principal's previous request for the same change as `approval`, if that one was denied.
+    #[must_use]
+    pub fn find_preceding_denial(&self, approval: &Approval) -> Option<&Approval> {
+        let request = &approval.request;
+        request.pre_approval.as_ref()?;
+        let earlier = self.approvals.values().filter(|other| {
+            other.id != approval.id
+                && other.request.principal == request.principal
+                && other.request.database == request.database
+                && other.request.environment == request.environment
+                && other.request.pre_approval == request.pre_approval
+        });
+        earlier.max_by_key(|it| it.requested_at).filter(|it| it.status == ApprovalStatus::Denied)
+    }
+
     /// Returns the pre-approved changes that may run in `environment`.
     pub fn approved_changes(
         &self,

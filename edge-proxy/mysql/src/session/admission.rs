@@ -19,8 +19,7 @@ use writ_model::approval::impact::{DryRunResult, Impact, WriteCause, WrittenTabl
 use writ_model::facts::MYSQL_BUILT_IN_SCHEMA;
 use writ_model::pre_approval::{DigestList, PreApproval};
 use writ_model::{
-    ApprovalStep, BasisDigest, DurationMs, JointDigest, OpaqueReason, StatementKind, Timestamp,
-    Verdict, sqlstate,
+    BasisDigest, DurationMs, JointDigest, OpaqueReason, StatementKind, Timestamp, sqlstate,
 };
 use writ_mysql::{EdgeCall, quote_name};
 
@@ -292,27 +291,6 @@ impl MysqlSession {
         }
         self.record_outcome(&run, false, cx);
         true
-    }
-
-    /// Rewords the error of a statement whose request stays open.
-    fn explain_retry(&self, error: &mut DiagnosticMessage, decision: &MysqlDecision) {
-        let id = error
-            .decision
-            .as_ref()
-            .and_then(|it| it.request.as_ref())
-            .filter(|_| error.code == sqlstate::REFUSED);
-        let (Some(id), Verdict::Hold(terms)) = (id, &decision.policy.verdict) else { return };
-        let link = self.console_url.as_ref().map_or_else(
-            || format!("writ approvals show {id}"),
-            |url| format!("{url}/approvals/{id}"),
-        );
-        let needed = match (terms.confirm, ApprovalStep::describe_all(&terms.steps())) {
-            (true, _) => "a confirmation by the responsible user".to_owned(),
-            (false, approvers) => format!("an approval by {approvers}"),
-        };
-        error.message = format!("the statement did not run, because it needs {needed}: {link}");
-        error.hint =
-            format!("run it again, unchanged, once it is approved. Reason: {}", terms.reason);
     }
 
     /// Returns the source of the row count for a new approval request, if the statement can have one.

@@ -23,6 +23,10 @@ impl MysqlSession {
             was_found.then(|| vec![ok_packet(self.server.status)]).ok_or_else(not_found),
             cx,
         );
+        // The statement's own record has policy's decision, which was made before the session was looked up.
+        if !was_found {
+            self.record_denial("KILL", &not_found(), cx);
+        }
     }
 
     /// Answers an edge call with a JSON document, or with the reason why there is none.

@@ -80,11 +80,19 @@ impl MysqlSession {
         cx: &mut MysqlStep<'_>,
     ) -> DiagnosticMessage {
         let error = DiagnosticMessage::error(code, &reason, hint);
-        let decision = self.gate.refuse_command(
-            description,
-            (code, Denial { reason, next_step: hint.to_owned() }),
-            cx.now,
-        );
+        self.record_denial(description, &error, cx);
+        error
+    }
+
+    /// Records a refusal that is not policy's. `description` stands for the SQL in the record.
+    pub(super) fn record_denial(
+        &mut self,
+        description: &str,
+        error: &DiagnosticMessage,
+        cx: &mut MysqlStep<'_>,
+    ) {
+        let denial = Denial { reason: error.message.clone(), next_step: error.hint.clone() };
+        let decision = self.gate.refuse_command(description, (error.code, denial), cx.now);
         let request = StatementRequest::new(Arc::default(), RequestForm::Query);
         let run = writ_enforcement::record_unrunnable_statement(
             &mut self.engine(&request, cx),
@@ -92,7 +100,6 @@ impl MysqlSession {
             error.clone(),
         );
         self.record_outcome(&run, false, cx);
-        error
     }
 
     fn start_command(

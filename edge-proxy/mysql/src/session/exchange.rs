@@ -391,6 +391,10 @@ impl MysqlSession {
                 run.note_command_tag(run.decision.command_tag(run.rows).as_bytes(), 0);
             }
             self.record_outcome(&run, is_cancelled, cx);
+            // The statement's own record has policy's decision, which was made before the new values were known.
+            if let Some(error) = run.refusal.as_deref().filter(|_| exchange.has_restored_settings) {
+                self.record_denial("SET", error, cx);
+            }
         }
         self.phase = request.map_or(SessionPhase::Idle, SessionPhase::Admitting);
         if let Some(closing) = self.closing.take() {

@@ -7,6 +7,7 @@ mod closing;
 mod commands;
 mod exchange;
 mod replies;
+mod retry;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -19,6 +20,7 @@ use writ_model::{ColumnRef, Timestamp};
 use writ_mysql::NameScope;
 
 use self::exchange::Exchange;
+pub use self::retry::RequestDetails;
 use crate::gate::MysqlGate;
 use crate::gate::decision::MysqlDecision;
 use crate::outbox::{MysqlEffect, MysqlStep};
@@ -129,8 +131,7 @@ pub struct MysqlSession {
     server: ServerSideState,
     /// The sequence number of the next packet to the client.
     sequence: u8,
-    /// The URL of the console, for links to approval requests.
-    console_url: Option<Arc<str>>,
+    latest_request: Option<Box<RequestDetails>>,
     packet_bytes_max: usize,
     /// True while the shell reads the catalog or opens a connection.
     waits_for_shell: bool,
@@ -148,7 +149,6 @@ impl MysqlSession {
         gate: MysqlGate,
         profile: SessionProfile,
         (settings, status): (ReaderSettings, u16),
-        console_url: Option<Arc<str>>,
     ) -> Self {
         let mut session = Self {
             enforcer: Enforcer::new(profile, gate.authorization().deployment()),
@@ -162,7 +162,7 @@ impl MysqlSession {
                 ..ServerSideState::default()
             },
             sequence: 1,
-            console_url,
+            latest_request: None,
             packet_bytes_max: PACKET_BYTES_MAX,
             waits_for_shell: false,
             cancels_in_flight: 0,

@@ -41,8 +41,6 @@ pub(crate) struct MysqlAcceptor {
     shared: Arc<ClientAcceptor>,
     database: DatabaseName,
     ids: Arc<ConnectionIds>,
-    /// The URL of the console, for links to approval requests.
-    console_url: Option<Arc<str>>,
 }
 
 /// A client that has answered the greeting.
@@ -55,12 +53,7 @@ struct GreetedClient {
 
 impl MysqlAcceptor {
     pub(crate) fn new(shared: Arc<ClientAcceptor>, database: DatabaseName) -> Self {
-        Self {
-            console_url: shared.transport.console_url.as_deref().map(Into::into),
-            shared,
-            database,
-            ids: Arc::default(),
-        }
+        Self { shared, database, ids: Arc::default() }
     }
 
     /// Serves one connection until it closes.

@@ -164,8 +164,7 @@ impl MysqlAcceptor {
             (admitted.slot.rate_limiter(), gate.state().config.epoch, server.status);
         let (recorded, supervisor) =
             login.open_session((admitted, registered), &profile, (&terms, epoch), true, trace);
-        let mut session =
-            MysqlSession::new(gate, profile, (settings, status), self.console_url.clone());
+        let mut session = MysqlSession::new(gate, profile, (settings, status));
         session.set_rate(rate);
         let build_task = Box::new(move |client| {
             MysqlTask::new(session, (client, server), (database, ids), supervisor)

@@ -8,6 +8,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{OnceCell, watch};
 use tokio_stream::StreamExt;
 use tonic::{Code, Status, Streaming};
+use writ_edge_mysql::RequestDetails;
 use writ_enforcement::{ApprovalSubmission, ApprovalUpdate};
 use writ_model::{ApprovalId, BindingDigest, DurationMs, Epoch, Timestamp};
 use writ_node::idempotent_retry::RetryingChannel;
@@ -73,6 +74,16 @@ impl ApprovalNotifier {
     fn notify(&self, news: ApprovalUpdate) {
         // Sending fails only if the session has ended.
         let _ = self.events.send(SessionEvent::Approval(self.number, news));
+    }
+
+    fn describe(&self, ticket: v1::ApprovalTicket) {
+        let earlier_denial = ticket.denied_before.and_then(|it| match approval_progress(&it) {
+            ApprovalProgress::Ended(reason) => Some(format!("{} was {reason}", it.id)),
+            ApprovalProgress::Nothing | ApprovalProgress::Granted | ApprovalProgress::Used => None,
+        });
+        let link = Some(ticket.link).filter(|it| !it.is_empty());
+        let details = RequestDetails { id: ticket.id, link, earlier_denial };
+        let _ = self.events.send(SessionEvent::RequestDetails(Box::new(details)));
     }
 }
 
@@ -240,6 +251,9 @@ impl ApprovalClient {
         let ticket = self.submit(request).await?;
         let id = parse_approval_id(&ticket.id)?;
         let expires = self.time_until(ticket.expires_at_micros);
+        if for_later {
+            news.describe(ticket);
+        }
         news.notify(ApprovalUpdate::Pending { id: id.clone(), expires });
         let deadline = tokio::time::sleep(Duration::from_millis(expires.0) + DEADLINE_GRACE);
         let at_once = tokio::time::sleep(BLOCKING_HOLD_TIME_MAX);

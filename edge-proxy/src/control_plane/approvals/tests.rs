@@ -77,6 +77,7 @@ impl EdgeService for Fake {
             id: "apr-1".into(),
             expires_at_micros: i64::MAX,
             knows_steps: true,
+            ..Default::default()
         }))
     }
 

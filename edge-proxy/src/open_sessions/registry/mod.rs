@@ -41,6 +41,8 @@ pub enum SessionEvent {
     CancelSent,
     /// An update on the approval request for the statement with this number.
     Approval(u64, ApprovalUpdate),
+    /// The link and the history of a request for a later run. It precedes the request's first update.
+    RequestDetails(Box<writ_edge_mysql::RequestDetails>),
     /// The database's catalog was reloaded.
     DatabaseFresh,
     /// Reloading the database's catalog failed.

@@ -49,6 +49,7 @@ impl MysqlTask {
             SessionEvent::Approval(number, update) => {
                 self.step(|session, cx| session.on_approval(number, update, cx))
             }
+            SessionEvent::RequestDetails(details) => self.session.on_request_details(details),
             SessionEvent::TimeLimit => {
                 let (state, now) = (self.session.activity(0).state, self.supervisor.now());
                 if let Some((error, reason)) = self.supervisor.check_time_limits(&state, now) {

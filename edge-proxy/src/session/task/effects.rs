@@ -132,7 +132,7 @@ impl SessionTask {
             SessionEvent::RollbackOverdue if self.session.is_transaction_failed() => {
                 self.begin_closing(unrecorded_commit_error(), EndReason::Unavailable)
             }
-            SessionEvent::RollbackOverdue => {}
+            SessionEvent::RollbackOverdue | SessionEvent::RequestDetails(_) => {}
             SessionEvent::Drain => self.supervisor.draining = true,
             SessionEvent::Resume => self.supervisor.draining = false,
             SessionEvent::Kill if self.supervisor.closing.is_some() => {

@@ -1,0 +1,49 @@
+//! Words the error of a held statement, which its client must run again after the approval.
+
+use writ_enforcement::DiagnosticMessage;
+use writ_model::{ApprovalStep, Verdict, sqlstate};
+
+use super::MysqlSession;
+use crate::gate::decision::MysqlDecision;
+
+/// The facts about an approval request that only the control plane knows.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RequestDetails {
+    /// The request's id.
+    pub id: String,
+    /// The URL of its page, if there is a console.
+    pub link: Option<String>,
+    /// The denial of the previous request for the same statement, such as "apr-1 was denied by user:dora: too broad".
+    pub earlier_denial: Option<String>,
+}
+
+impl MysqlSession {
+    /// Delivers the details of the approval request that the session has just made.
+    pub fn on_request_details(&mut self, details: Box<RequestDetails>) {
+        self.latest_request = Some(details);
+    }
+
+    /// Rewords the error of a statement whose request stays open.
+    pub(super) fn explain_retry(&self, error: &mut DiagnosticMessage, decision: &MysqlDecision) {
+        let id = error
+            .decision
+            .as_ref()
+            .and_then(|it| it.request.as_ref())
+            .filter(|_| error.code == sqlstate::REFUSED);
+        let (Some(id), Verdict::Hold(terms)) = (id, &decision.policy.verdict) else { return };
+        let details = self.latest_request.as_ref().filter(|it| it.id == id.as_str());
+        let link = details.and_then(|it| it.link.clone());
+        let link = link.unwrap_or_else(|| format!("writ approvals show {id}"));
+        let needed = match (terms.confirm, ApprovalStep::describe_all(&terms.steps())) {
+            (true, _) => "a confirmation by the responsible user".to_owned(),
+            (false, approvers) => format!("an approval by {approvers}"),
+        };
+        error.message = format!("the statement did not run, because it needs {needed}: {link}");
+        error.hint = match details.and_then(|it| it.earlier_denial.as_ref()) {
+            Some(denial) => format!("this is a new request, because {denial}"),
+            None => {
+                format!("run it again, unchanged, once it is approved. Reason: {}", terms.reason)
+            }
+        };
+    }
+}
