@@ -76,6 +76,14 @@ impl ApprovalNotifier {
         let _ = self.events.send(SessionEvent::Approval(self.number, news));
     }
 
+    /// Reports a new request. The details of `ticket` arrive first, so that the session has them when it answers.
+    fn announce(&self, id: ApprovalId, expires: DurationMs, ticket: Option<v1::ApprovalTicket>) {
+        if let Some(ticket) = ticket {
+            self.describe(ticket);
+        }
+        self.notify(ApprovalUpdate::Pending { id, expires });
+    }
+
     fn describe(&self, ticket: v1::ApprovalTicket) {
         let earlier_denial = ticket.denied_before.and_then(|it| match approval_progress(&it) {
             ApprovalProgress::Ended(reason) => Some(format!("{} was {reason}", it.id)),
@@ -251,10 +259,7 @@ impl ApprovalClient {
         let ticket = self.submit(request).await?;
         let id = parse_approval_id(&ticket.id)?;
         let expires = self.time_until(ticket.expires_at_micros);
-        if for_later {
-            news.describe(ticket);
-        }
-        news.notify(ApprovalUpdate::Pending { id: id.clone(), expires });
+        news.announce(id.clone(), expires, for_later.then_some(ticket));
         let deadline = tokio::time::sleep(Duration::from_millis(expires.0) + DEADLINE_GRACE);
         let at_once = tokio::time::sleep(BLOCKING_HOLD_TIME_MAX);
         tokio::pin!(deadline, at_once);
