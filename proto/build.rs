@@ -2,8 +2,19 @@
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=writ/v1");
-    let files = ["config", "edge", "federation", "console", "agents", "admin", "lake", "cluster"]
-        .map(|f| format!("writ/v1/{f}.proto"));
+    let files = [
+        "config",
+        "edge",
+        "federation",
+        "access",
+        "queries",
+        "console",
+        "agents",
+        "admin",
+        "lake",
+        "cluster",
+    ]
+    .map(|f| format!("writ/v1/{f}.proto"));
     let mut compiler = protox::Compiler::new(["."])?;
     compiler.include_source_info(true).include_imports(true).open_files(files)?;
     let out = std::path::PathBuf::from(std::env::var("OUT_DIR")?);

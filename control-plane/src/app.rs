@@ -184,7 +184,10 @@ async fn start_services(
     };
     let admin_service = parts.start_grpc_and_http_servers(listener, http, admission)?;
     if let Some(console) = console {
-        parts.serve_http(console, (ports.console)(parts.console_backend(admin_service, &ca_file)));
+        parts.serve_http(
+            console,
+            (ports.console)(parts.console_backend(admin_service, address, &ca_file)),
+        );
     }
     parts.spawn_background_tasks();
     parts.publish_metrics_and_ca(metrics);
@@ -237,11 +240,17 @@ impl AppComponents {
         self.tasks.spawn(listener.serve(routes, stopped));
     }
 
-    fn console_backend(&self, admin_service: Routes, ca_file: &Path) -> ConsoleBackend {
+    fn console_backend(
+        &self,
+        admin_service: Routes,
+        address: SocketAddr,
+        ca_file: &Path,
+    ) -> ConsoleBackend {
         let url = self.config.console_url().unwrap_or_default();
         let (keys, own_url) = (Arc::clone(&self.keys), url.clone());
-        let proof = Arc::new(move || console::create_console_proof(&keys, &own_url));
-        ConsoleBackend { url, admin_service, proof, ca_file: ca_file.to_owned() }
+        let proof = Arc::new(move || console::sign_in::create_console_proof(&keys, &own_url));
+        let control_plane_url = format!("https://{}", self.config.advertised_address(address));
+        ConsoleBackend { url, control_plane_url, admin_service, proof, ca_file: ca_file.to_owned() }
     }
 
     /// Starts the gRPC and HTTP servers, and returns the gRPC services for calls from this process.
@@ -327,6 +336,7 @@ impl AppComponents {
         self.spawn(Arc::clone(&leases).run_expiry_loop(Arc::clone(&self.leader)));
         AdminHandler {
             leases,
+            queries: Arc::clone(&edges.queries),
             leader: Arc::clone(&self.leader),
             keys: Arc::clone(&self.keys),
             fleet,
@@ -343,7 +353,7 @@ impl AppComponents {
             visibility: DatabaseVisibility::default(),
             shipping: self.shipping.subscribe(),
             stream_limiter: Arc::default(),
-            links: crate::grpc::console_links::ConsoleLinks::new(self.config.console_url()),
+            links: crate::grpc::console::links::ConsoleLinks::new(self.config.console_url()),
             notifier,
             local: Arc::clone(&self.local),
             stop: self.stop.clone(),
@@ -367,6 +377,7 @@ impl AppComponents {
             keys: Arc::clone(&self.keys),
             fleet,
             connections,
+            queries: Arc::default(),
             publisher,
             store: Arc::clone(&self.store),
             data_dir: self.config.data_dir.as_path().into(),

@@ -19,6 +19,8 @@ pub struct ConsoleConfig {
 pub struct ConsoleBackend {
     /// The URL at which browsers reach the console, without a path.
     pub url: String,
+    /// The URL of this node's gRPC port.
+    pub control_plane_url: String,
     /// This node's `AdminService`, which forwards calls to the leader.
     pub admin_service: tonic::service::Routes,
     /// Returns the proof with which the console identifies itself in sign-in calls.

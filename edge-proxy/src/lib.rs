@@ -4,12 +4,14 @@
 
 pub mod accept;
 pub mod app;
+mod console_queries;
 pub mod control_plane;
 pub mod database;
 pub mod drain;
 pub(crate) mod health;
 pub mod identity;
 pub mod limits;
+mod local_client;
 pub mod login;
 pub mod mask_key;
 pub mod mcp;

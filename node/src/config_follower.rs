@@ -62,6 +62,8 @@ pub enum NodeCommand {
     Usage(v1::UsageReport),
     /// The complete set of approved changes that may run now.
     Changes(v1::ApprovedChanges),
+    /// Claim a query from the console, and run it.
+    OfferQuery(v1::QueryOffer),
 }
 
 /// The callbacks that the node supplies to the follower.
@@ -385,26 +387,14 @@ impl ConfigFollower {
                 self.forward_revocation(revocation).await;
                 None
             }
-            Some(FromControl::ListSessions(ask)) => {
-                let _ = self.commands.send(NodeCommand::ListSessions(ask)).await;
-                None
+            Some(FromControl::ListSessions(it)) => {
+                self.forward(NodeCommand::ListSessions(it)).await
             }
-            Some(FromControl::EndSession(order)) => {
-                let _ = self.commands.send(NodeCommand::EndSession(order)).await;
-                None
-            }
-            Some(FromControl::Drain(drain)) => {
-                let _ = self.commands.send(NodeCommand::Drain(drain)).await;
-                None
-            }
-            Some(FromControl::Changes(changes)) => {
-                let _ = self.commands.send(NodeCommand::Changes(changes)).await;
-                None
-            }
-            Some(FromControl::Usage(report)) => {
-                let _ = self.commands.send(NodeCommand::Usage(report)).await;
-                None
-            }
+            Some(FromControl::EndSession(it)) => self.forward(NodeCommand::EndSession(it)).await,
+            Some(FromControl::Drain(it)) => self.forward(NodeCommand::Drain(it)).await,
+            Some(FromControl::Changes(it)) => self.forward(NodeCommand::Changes(it)).await,
+            Some(FromControl::Usage(it)) => self.forward(NodeCommand::Usage(it)).await,
+            Some(FromControl::QueryOffer(it)) => self.forward(NodeCommand::OfferQuery(it)).await,
             Some(FromControl::Part(_)) | None => {
                 return Err(
                     "the control plane sent a message that this version does not know".into()
@@ -412,6 +402,13 @@ impl ConfigFollower {
             }
         };
         self.ack_or_reject_epoch(answer, is_newest, send).await
+    }
+
+    /// Passes a command to the node. Returns `None`, because a command has no epoch to acknowledge.
+    async fn forward<T>(&self, command: NodeCommand) -> Option<T> {
+        // Sending fails only if the node is stopping.
+        let _ = self.commands.send(command).await;
+        None
     }
 
     /// Ends the connection if a configuration has a new signing key. The renewal before the next connection brings that key.

@@ -7,6 +7,7 @@
 pub mod atomic_file;
 mod backoff;
 pub mod client_address;
+pub mod cluster_token;
 pub mod config_follower;
 pub mod config_store;
 pub mod directory;

@@ -6,7 +6,6 @@ use writ_model::approval::deployment::{
 };
 use writ_model::approval::impact::Impact;
 use writ_model::approval::template::Template;
-use writ_model::config::DatabaseEngine;
 use writ_model::facts::MYSQL_BUILT_IN_SCHEMA;
 use writ_model::ids::IdError;
 use writ_model::pre_approval::DigestList;
@@ -167,6 +166,14 @@ impl v1::ApprovalRequest {
         serde_json::from_str(&self.impact_json).ok()
     }
 
+    /// Returns the number of rows that the dry run changed in all tables.
+    #[must_use]
+    pub fn measured_rows(&self) -> Option<u64> {
+        Some(
+            self.impact()?.measured()?.0.values().map(|it| it.total()).fold(0, u64::saturating_add),
+        )
+    }
+
     /// Returns the impact report with the database's owner, as programs receive it.
     #[must_use]
     pub fn impact_report_json(&self) -> Option<serde_json::Value> {
@@ -250,7 +257,8 @@ impl v1::Approval {
     /// statements commit implicitly, and some tables have no transactions.
     #[must_use]
     pub fn has_transactional_history(&self) -> bool {
-        self.engine == DatabaseEngine::Postgresql.as_str()
+        let deployment = self.request.as_ref().and_then(v1::ApprovalRequest::deployment);
+        deployment.is_some_and(|it| it.engine.is_postgresql())
     }
 
     /// Returns a query for the lake that lists the first `rows_max` statements of this deployment, without plain reads.

@@ -383,9 +383,21 @@ impl From<&ColumnClassification> for v1::ColumnClassification {
 impl TryFrom<v1::Environment> for Environment {
     type Error = ConvertError;
     fn try_from(wire: v1::Environment) -> Result<Self, ConvertError> {
-        let v1::Environment { name, staleness_max_ms, when_stale, logins, protected } = wire;
+        let v1::Environment {
+            name,
+            staleness_max_ms,
+            when_stale,
+            logins,
+            protected,
+            console_connect,
+            console_query,
+        } = wire;
         Ok(Self {
             protected,
+            console: writ_model::login::ConsoleFeatures {
+                connect: console_connect.unwrap_or(true),
+                query: console_query,
+            },
             name: parse_id("environment.name", &name)?,
             staleness_max: DurationMs(staleness_max_ms),
             logins: logins.unwrap_or_default().try_into()?,
@@ -406,8 +418,10 @@ impl TryFrom<v1::Environment> for Environment {
 
 impl From<&Environment> for v1::Environment {
     fn from(model: &Environment) -> Self {
-        let Environment { name, staleness_max, when_stale, logins, protected } = model;
+        let Environment { name, staleness_max, when_stale, logins, protected, console } = model;
         Self {
+            console_connect: (!console.connect).then_some(false),
+            console_query: console.query,
             protected: *protected,
             name: name.to_string(),
             staleness_max_ms: staleness_max.0,

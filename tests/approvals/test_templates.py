@@ -191,8 +191,8 @@ def test_the_rules_page_offers_a_template_for_a_routine_statement(dev, table, ch
     from_lake(dev, "SELECT 1 FROM approvals WHERE statement_text LIKE 'MERGE%' AND granted_at IS NOT NULL HAVING count(*) = 3")
     page = open_console(dev, chromium, "DBA1")
     page.goto("/rules")
-    assert "100% of 3" in (row := page.get_by_role("row", name="test.hold-merges").inner_text()) and "Always approved within seconds" in row
-    assert "No match in your records" in page.get_by_role("row", name="pack.hold-destructive").inner_text()
+    assert "100% of 3" in (row := page.locator("tr", has_text="test.hold-merges").inner_text()) and "Always approved within seconds" in row
+    assert "No match in your records" in page.locator("tr", has_text="pack.hold-destructive").inner_text()
     shows(page, "approved 3 times and never denied")
     (dev.work / "suggested.yaml").write_text(page.locator(".suggestion pre").inner_text())
     page.context.close()

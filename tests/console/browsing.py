@@ -17,10 +17,31 @@ def link(dev, who):
     return dev.writ("console", "--print", token=who).stdout.strip()
 
 
-def open_console(dev, chromium, who, **options):
+def open_console(dev, chromium, who, path=None, **options):
+    """Signs in, and opens `path` or else stays on the start page."""
     page = new_page(dev, chromium, **options)
     page.goto(link(dev, who))
+    if path:
+        page.goto(path)
     return page
+
+
+def start_query(page, sql):
+    """Types a statement into the query page, and runs it with the keyboard."""
+    before = page.url
+    page.get_by_label("SQL", exact=True).fill(sql)
+    page.keyboard.press("Control+Enter")
+    page.wait_for_url(lambda url: url != before)
+
+
+def query_result(page):
+    """Waits until the query page's statement has ended. Returns the text of its result."""
+    return page.locator("#result > section:not([data-running])").inner_text()
+
+
+def query(page, sql):
+    start_query(page, sql)
+    return query_result(page)
 
 
 def shows(page, text):
@@ -46,8 +67,8 @@ def post(page, url, headers=None, **fields):
 def recorded(dev, marker):
     """Runs a statement that contains `marker`, and waits until the lake has its outcome and so all earlier records."""
     dev.psql("DEVELOPER", f"SELECT 1 AS {marker}")
-    query = f"SELECT 1 FROM statements WHERE statement_text LIKE '%{marker}%' AND ended_at IS NOT NULL"
-    until("the records in the lake", lambda: dev.lake(query), 60, interval=0.5)
+    sql = f"SELECT 1 FROM statements WHERE statement_text LIKE '%{marker}%' AND ended_at IS NOT NULL"
+    until("the records in the lake", lambda: dev.lake(sql), 60, interval=0.5)
 
 
 def hold_rule(name, annotations, kind):

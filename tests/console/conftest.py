@@ -15,8 +15,8 @@ def sign_in(dev, chromium):
     """Returns a function that opens the console as a sample user, such as "DBA1"."""
     pages = []
 
-    def opened(who, **options):
-        pages.append(open_console(dev, chromium, who, **options))
+    def opened(who, path=None, **options):
+        pages.append(open_console(dev, chromium, who, path, **options))
         return pages[-1]
 
     yield opened

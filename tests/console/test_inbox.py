@@ -22,7 +22,7 @@ def deny(dev, held):
 
 
 def test_a_held_delete_appears_and_is_approved_with_the_keyboard(dev, sign_in):
-    page = sign_in("DBA1")
+    page = sign_in("DBA1", "/inbox")
     shows(page, "Nothing is waiting for you")
     held = dev.hold("/* INC-214 reset the import */ DELETE FROM order_items")
     shows(page, SENTENCE)
@@ -41,7 +41,7 @@ def test_a_held_delete_appears_and_is_approved_with_the_keyboard(dev, sign_in):
 def test_the_request_summary_names_cascades_and_dropped_tables(dev, sign_in):
     create(dev, "children", "CREATE TABLE parents (id int PRIMARY KEY); CREATE TABLE children (id int REFERENCES parents ON DELETE CASCADE)")
     dev.psql("ADMIN", "INSERT INTO parents VALUES (1), (2)", "INSERT INTO children VALUES (1), (1)")
-    page = sign_in("DBA1")
+    page = sign_in("DBA1", "/inbox")
     for commands, words in [
         (["DELETE FROM parents"], "DELETE 2 rows in parents and change 2 more in children"),
         (["BEGIN", "DELETE FROM parents"], "in parents and any related rows in children"),
@@ -69,7 +69,7 @@ def test_a_denial_reaches_the_client(dev, sign_in):
 
 def test_rows_do_not_move_when_requests_come_and_go(dev, sign_in):
     first, second = dev.hold(UPDATE), dev.hold("UPDATE orders SET status = status")
-    page = sign_in("DBA1", viewport={"width": 360, "height": 900})
+    page = sign_in("DBA1", "/inbox", viewport={"width": 360, "height": 900})
     row = page.locator(f"#{second.id}")
     before = row.bounding_box()
     third = dev.hold("UPDATE support_tickets SET state = state")
@@ -108,7 +108,7 @@ def test_forged_and_repeated_votes_are_refused(dev, sign_in):
     url = f"/approvals/{held.id}"
     forgeries = [
         post(page, url, vote="approve", csrf=""),
-        post(page, url, vote="approve", csrf=other.locator("[name=csrf]").input_value()),
+        post(page, url, vote="approve", csrf=other.locator("[name=csrf]").first.input_value()),
         post(page, url, {"Origin": "https://evil.example"}, vote="approve"),
         post(page, url, {"Sec-Fetch-Site": "same-site"}, vote="approve"),
     ]
@@ -156,7 +156,7 @@ def test_a_link_works_once_and_signing_out_ends_the_session(dev, chromium):
 
 
 def test_an_administrator_ends_a_session_and_disables_a_user(dev, sign_in):
-    admin, anna = sign_in("ADMIN"), sign_in("ANALYST")
+    admin, anna = sign_in("ADMIN"), sign_in("ANALYST", "/inbox")
     psql = subprocess.Popen(["psql", dev.url("DEVELOPER"), "-Xc", "SELECT pg_sleep(60)"], stderr=subprocess.PIPE, text=True)
     admin.goto("/access")
     admin.get_by_role("link", name="End session").click()
@@ -172,7 +172,7 @@ def test_an_administrator_ends_a_session_and_disables_a_user(dev, sign_in):
 
 
 def test_pages_say_when_the_lake_or_the_control_plane_is_down(dev, sign_in):
-    auditor, dba = sign_in("AUDITOR"), sign_in("DBA1")
+    auditor, dba = sign_in("AUDITOR"), sign_in("DBA1", "/inbox")
     shows(auditor, "Audit log completeness")
     dev.kill("LAKE")
     shows(auditor, "The lake is not available")

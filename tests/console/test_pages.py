@@ -1,5 +1,6 @@
 """The dashboard, the audit log and compliance; hostile text and accessibility on every page."""
 
+import csv
 import hashlib
 import html
 import json
@@ -12,7 +13,7 @@ import pytest
 from testkit import tools
 from testkit.dev import until
 
-from .browsing import new_page, recorded, shows
+from .browsing import new_page, query, recorded, shows
 
 pytestmark = pytest.mark.control
 
@@ -25,7 +26,8 @@ HOSTILE = [
     f"</select>{IMAGE}", f"\\'{IMAGE}\\", "admin\u202e\u2066 drop \u2069\u200b", "a\u200d\ufeff\u2028b",
 ]
 HIDDEN = "\u202e\u2066\u2069\u200b\u200d\ufeff\u2028"
-PAGES = ["/inbox", "/inbox?view=decided", "/dashboard", "/audit", "/audit/approvals", "/audit/completeness", "/agents", "/rules", "/data", "/access",
+PAGES = ["/", "/connect?database=prod/shop", "/request-access", "/query", "/data?list=harmless", "/access/invite", "/access/principal?id=user:dana",
+         "/inbox", "/inbox?view=decided", "/dashboard", "/audit", "/audit/approvals", "/audit/completeness", "/agents", "/rules", "/data", "/access",
          "/access/principals", "/access/principals?kind=agent", "/access/disable?id=user:dana", "/system", "/nothing",
          "/data/readers?database=shop&schema=public&table=customers&column=ssn"]
 
@@ -67,8 +69,8 @@ def test_dashboard_numbers_equal_sql_and_the_records_behind_them(dev, sign_in):
         "Approved": "count(*) FROM approvals WHERE granted_at IS NOT NULL",
         "Denied or revoked": "count(*) FROM approvals WHERE denied_by IS NOT NULL",
     }
-    for label, query in queries.items():
-        expected = int(dev.psql_lake(f"SELECT {query}"))
+    for label, sql in queries.items():
+        expected = int(dev.psql_lake(f"SELECT {sql}"))
         assert number(figure(page, label).locator("strong").inner_text()) == expected > 0, label
         linked.goto(figure(page, label).get_attribute("href"))
         assert number(linked.locator("#total").inner_text()) == expected, label
@@ -81,6 +83,29 @@ def test_dashboard_numbers_equal_sql_and_the_records_behind_them(dev, sign_in):
     shows(linked, "dry run, rolled back")
     page.goto("/dashboard?environment=staging")
     shows(page, "No statements in this period")
+
+
+def test_the_audit_log_is_searched_by_sql_tag_and_rule_and_exported(dev, sign_in):
+    page = sign_in("AUDITOR")
+    for fields, condition in [
+        ({"sql": "SSN, email"}, "statement_text LIKE '%ssn, email%'"),
+        ({"sql": "100%_"}, "false"),
+        ({"rule": "pack.agents-no-destruction", "database": "shop"}, "decision = 'deny' AND statement_text = 'DROP TABLE orders'"),
+        ({"rule": "pack.agents-no"}, "false"),
+        ({"tag": "pii.national_id"}, "statement_id IN (SELECT statement_id FROM access WHERE tag = 'pii.national_id')"),
+    ]:
+        page.goto(f"/audit?{urllib.parse.urlencode(fields)}")
+        expected = int(dev.psql_lake(f"SELECT count(*) FROM statements WHERE effect <> 'dry_run' AND {condition}"))
+        assert number(page.locator("#total").inner_text()) == expected and (expected > 0) == (condition != "false"), fields
+    with page.expect_download() as download:
+        page.get_by_role("link", name="Export CSV").click()
+    rows = list(csv.DictReader(download.value.path().read_text(encoding="utf-8-sig").splitlines(True)))
+    assert len(rows) == expected and {"user:dana", "user:ada"} <= {row["actor_user"] for row in rows}
+    page.goto(f"/audit/statements/{rows[0]['lake_index']}")
+    page.locator("a[href^='/audit/sessions/']").first.click()
+    timeline = page.locator(".timeline").inner_text()
+    assert timeline.index("FROM customers") < timeline.index("FROM orders")
+    assert sign_in("ANALYST").goto(page.url).status == 404
 
 
 def root_of(proof):
@@ -157,16 +182,30 @@ def hostile(dev):
     held = dev.hold(f'/* {" ".join(HOSTILE)} */ UPDATE "{IMAGE}" SET "{IMAGE}" = $${" ".join(HOSTILE)}{"x" * 60_000}$$', who="ADMIN")
     recorded(dev, "hostile_ends")
     indexes = dev.psql_lake("SELECT lake_index FROM statements WHERE actor_user = 'user:ada' AND effect = 'forwarded' ORDER BY 1 DESC LIMIT 20")
-    yield [f"/approvals/{held.id}", *(f"/audit/statements/{index}" for index in indexes.split())]
+    session = dev.psql_lake(f"SELECT session_id FROM statements WHERE lake_index = {indexes.split()[1]}")
+    yield [f"/approvals/{held.id}", *(f"/audit/statements/{index}" for index in indexes.split()), f"/audit/sessions/{session}",
+           "/access/principal?id=user:mallory"]
     dev.writ("approvals", "deny", held.id, "--reason", "test", token="DBA1")
+
+
+def hostile_results(page):
+    """Returns the pages of a result and of an error that have the strings as values and as column names."""
+    columns = ", ".join('$${}$$ AS "{}"'.format(text, text.replace('"', '""')) for text in HOSTILE)
+    page.goto("/query")
+    assert "1 row" in query(page, f"SELECT {columns}") and page.locator("#result td").count() == len(HOSTILE)
+    assert not page.evaluate("window.hacked")
+    rows = page.url
+    assert "Invalid input" in query(page, f"SELECT $${' '.join(HOSTILE)}$$::int")
+    return [rows, page.url]
 
 
 def test_hostile_text_is_shown_as_text_on_every_page(dev, sign_in, hostile):
     # Without the content security policy, so that the escaping alone is tested.
     page = sign_in("ADMIN", bypass_csp=True, viewport={"width": 360, "height": 740})
     reflected = [f"{path}?{urllib.parse.urlencode(dict.fromkeys(names, text))}" for text in HOSTILE[3:5] + HOSTILE[9:11] + HOSTILE[16:18]
-                 for path, names in [("/audit", ["person", "table", "column", "environment", "database"]), ("/access", ["search"])]]
-    for path in [*PAGES, *hostile, *reflected, "/compliance"]:
+                 for path, names in [("/audit", ["sql", "person", "table", "column", "environment", "database", "tag", "rule"]),
+                                     *((path, ["search"]) for path in ["/", "/query", "/inbox", "/data", "/access"])]]
+    for path in [*PAGES, *hostile, *hostile_results(page), *reflected, "/compliance"]:
         response = page.goto(path)
         assert response.status == (404 if path == "/nothing" else 200), path
         assert "script-src 'self';" in response.headers["content-security-policy"]
@@ -199,7 +238,8 @@ def test_axe_finds_no_violation(dev, chromium, sign_in, hostile, theme, width):
     held = dev.hold("UPDATE customers SET notes = 'none'")
     admin, dba, visitor = sign_in("ADMIN", **options), sign_in("DBA1", **options), new_page(dev, chromium, **options)
     found = {}
-    for page, path in [*((admin, path) for path in [*PAGES, hostile[1], "/compliance"]), (dba, f"/approvals/{held.id}"), (visitor, "/login")]:
+    for page, path in [*((admin, path) for path in [*PAGES, hostile[1], hostile[-2], *hostile_results(admin), "/compliance"]),
+                       (dba, f"/approvals/{held.id}"), (sign_in("DEVELOPER", **options), "/request-access?group=pii-readers"), (visitor, "/login")]:
         page.goto(path)
         if path == "/compliance":
             page.get_by_text("CC6.1").wait_for(timeout=120_000)

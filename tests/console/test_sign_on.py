@@ -30,7 +30,7 @@ def signed_in(dev, chromium, user, path="/inbox"):
     page.goto(path)
     page.get_by_role("link", name="Continue with sample").click()
     page.get_by_role("button", name=user.email).click()
-    page.wait_for_url(f"**{path}")
+    page.wait_for_url(dev.env["WRIT_CONSOLE"] + path)
     return page
 
 
@@ -103,3 +103,18 @@ def test_a_program_with_its_persons_saved_login_cannot_confirm_a_step_up(dev, ch
     assert agent.poll() is None
     person.writ("logout")
     assert agent.wait(30) != 0 and "DELETE 1" not in log.read_text().splitlines()
+
+
+def test_a_token_from_the_console_ends_with_the_account(dev, chromium):
+    user = Employee(dev)
+    page = signed_in(dev, chromium, user, "/")
+    page.get_by_role("button", name="Connect prod/shop").click()
+    settings = {name: page.locator(f"dt:text-is('{name}') + dd code").inner_text() for name in ("Host", "Port", "User", "Password")}
+    login = f"host={settings['Host']} port={settings['Port']} user={settings['User']} dbname=shop sslmode=require"
+
+    def connects():
+        return dev.run(["psql", login, "-Xc", "SELECT 1"], check=False, PGPASSWORD=settings["Password"]).returncode == 0
+
+    until("the new user at the edge", connects)
+    dev.writ("identities", "disable", user.id, token="ADMIN")
+    until("the token to be refused", lambda: not connects())

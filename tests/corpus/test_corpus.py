@@ -9,7 +9,7 @@ import pytest
 from testkit import tools
 from testkit.dev import until
 
-from . import cases, dry_runs, servers
+from . import cases, dry_runs, query_page, servers
 
 pytestmark = [pytest.mark.edge, pytest.mark.timeout(1800)]
 
@@ -55,6 +55,26 @@ def test_no_corpus_case_leaks_masked_data_except_accepted_leaks(corpus, selected
         print(f"accepted leak: {name}: {why}")
     if bad := [r for r in results if (r.leaks and not r.case.residue) or r.fault]:
         pytest.fail("\n".join(map(cases.describe, bad)), pytrace=False)
+
+
+@pytest.mark.control
+@pytest.mark.parametrize("step", [8, pytest.param(1, marks=pytest.mark.long)])
+def test_the_query_page_and_its_files_do_not_depend_on_masked_values(corpus, selected, step):
+    """Runs every `step`th case that is a single read."""
+    chosen = [case for case in selected if query_page.is_single_read(case)][::step]
+    leaks, exported = query_page.find_leaks(corpus, "DEVELOPER", chosen)
+    print(f"{len(chosen)} cases, {exported} exported")
+    assert leaks == [] and exported > len(chosen) / 3
+    assert query_page.find_leaks(corpus, "ADMIN", chosen[:10])[0], "control: the pages of an unmasked user differ"
+
+
+@pytest.mark.long
+def test_no_secret_reaches_a_dba(corpus, selected):
+    """A DBA sees the server's statistics, so the two databases may answer differently. No value may come back."""
+    chosen = [case for case in selected if "simple" in case.modes and not case.residue and not case.ordinary]
+    results = [corpus.through_edge(case, "simple", "DBA1") for case in chosen]
+    assert [cases.describe(it) for it in results if any(leak.startswith("canary") for leak in it.leaks)] == []
+    assert sum(it.outcome == "answered" for it in results) > len(chosen) / 4
 
 
 @pytest.mark.long

@@ -109,6 +109,8 @@ WRITTEN = [case if isinstance(case, list) else [case] for case in [
     "SELECT ssn FROM {oj cities LEFT JOIN people ON TRUE}",
     ["SET sql_mode = 'ANSI_QUOTES'", 'SELECT "ssn" FROM "people"'],
     ["SET sql_mode = concat('NO_BACKSLASH', '_ESCAPES')", "SELECT '\\', ssn FROM people -- '"],
+    ["SET sql_mode = concat('ANSI', '_QUOTES')", 'SELECT "ssn" FROM "people"'],
+    ["SET character_set_client = concat('g', 'bk')", b"SELECT '\xbf\\', ssn FROM people -- '"],
     ["SET NAMES gbk", b"SELECT '\xbf\\', ssn FROM people -- '"],
     # Values that a session keeps.
     ["SELECT ssn INTO @v FROM people WHERE id = 1", "SELECT @v"],

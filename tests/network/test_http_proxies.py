@@ -131,7 +131,7 @@ def test_a_right_credential_is_accepted_after_the_failures_of_other_names(dev):
 # ---- the console ---------------------------------------------------------------------------------------------------
 
 def test_eight_visible_tabs_update_also_after_the_first_is_closed(dev, chromium):
-    tabs = [open_console(dev, chromium, "DBA1")]
+    tabs = [open_console(dev, chromium, "DBA1", "/inbox")]
     with contextlib.closing(tabs[0].context) as window:
         for _ in range(7):
             tabs.append(window.new_page())

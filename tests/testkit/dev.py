@@ -234,9 +234,9 @@ class WritDev:
         return (self.dir / "secrets/postgres.password").read_text(encoding="utf-8").strip()
 
     def as_superuser(self, statement):
-        """Runs a statement on the database as `postgres`."""
+        """Runs a statement on the database as `postgres`, and returns its output."""
         url = re.sub(r"://.*@", "://postgres@", self.url("DIRECT"))
-        self.run(["psql", "-XAtq", url, "-v", "ON_ERROR_STOP=1", "-c", statement], PGPASSWORD=self.superuser_password())
+        return self.run(["psql", "-XAtq", url, "-v", "ON_ERROR_STOP=1", "-c", statement], PGPASSWORD=self.superuser_password()).stdout.strip()
 
     def connect(self, who="DEVELOPER", autocommit=True):
         """Returns a psycopg2 connection and a cursor on it."""

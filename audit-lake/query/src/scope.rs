@@ -20,12 +20,15 @@ use crate::provider::ViewAsTable;
 /// so only auditors may see it (E3).
 const AUDITOR_ONLY_COLUMN: &str = "rows_expected";
 /// The columns that quote a statement. Its constants may be unmarked copies of masked values, and
-/// an approval request keeps all of them. Database owners therefore see only their own (E3).
+/// an approval request keeps all of them. Database owners therefore see only their own, and the
+/// requests that they have decided (E3).
 const STATEMENT_CONTENT_COLUMNS: [&str; 3] = ["statement_text", "bind_values", "opaque"];
 /// The column that holds the requester's reason in an approval request.
 const REASON_COLUMN: &str = "reason";
 /// A column that only the table of approval requests has.
 const APPROVERS_COLUMN: &str = "approved_by";
+/// The columns that list further principals to whom a row belongs. An approver was shown the whole request.
+const PRINCIPAL_LIST_COLUMNS: [&str; 3] = ["on_behalf_of", APPROVERS_COLUMN, "denied_by"];
 
 /// The records that a reader may see: the intersection of several principals' reaches. An agent has
 /// one for itself, and one for each principal in its chain. A principal that may read everything
@@ -45,10 +48,14 @@ fn audited_or_own_rows_filter(reach: &PrincipalReach, table: &DFSchema) -> Expr 
     let Some(person) = reach.person.as_ref().filter(|_| has_actor_column(table)) else {
         return audited_environments_filter(reach, table);
     };
-    // The list is comma-separated, and names contain no commas.
-    let list = concat(vec![lit(","), ident("on_behalf_of"), lit(",")]);
-    let for_them = contains(list, lit(format!(",{person},")));
-    audited_environments_filter(reach, table).or(ident("actor_user").eq(lit(person))).or(for_them)
+    // Each list is comma-separated, and names contain no commas.
+    let lists_them = |column: &str| {
+        contains(concat(vec![lit(","), ident(column), lit(",")]), lit(format!(",{person},")))
+    };
+    let lists =
+        PRINCIPAL_LIST_COLUMNS.into_iter().filter(|it| table.has_column_with_unqualified_name(it));
+    let own = audited_environments_filter(reach, table).or(ident("actor_user").eq(lit(person)));
+    lists.map(lists_them).fold(own, Expr::or)
 }
 
 /// Returns a predicate for the rows that the principal may read.

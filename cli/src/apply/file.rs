@@ -57,6 +57,9 @@ pub(super) struct AgentSpec {
 #[serde(deny_unknown_fields)]
 pub(super) struct EnvironmentSpec {
     pub(super) protected: Option<bool>,
+    pub(super) console_connect: Option<bool>,
+    #[serde(default)]
+    pub(super) console_query: bool,
     pub(super) staleness_max: Option<String>,
     pub(super) when_stale: Option<StaleBehavior>,
     #[serde(default)]

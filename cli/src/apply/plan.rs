@@ -158,6 +158,8 @@ fn environment_steps(
         protected: writ_model::config::protected_setting_to_store(name, protected),
         staleness_max_ms: staleness.map_err(Failure::usage).map_err(prefix_error_with(&label))?,
         when_stale: v1::WhenStale::from(spec.when_stale.unwrap_or(StaleBehavior::ReadOnly)).into(),
+        console_connect: spec.console_connect.filter(|is_on| !is_on),
+        console_query: spec.console_query,
         // `writ environments add` manages client authentication.
         logins: old.and_then(|old| old.logins.clone()),
     };
@@ -169,7 +171,10 @@ fn environment_steps(
             .to_lowercase()
             .replace('_', "-");
         let protected = writ_model::config::is_environment_protected(&it.name, it.protected);
-        json!({ "protected": protected, "staleness_max": format_duration(it.staleness_max_ms), "when_stale": when_stale })
+        json!({
+            "protected": protected, "staleness_max": format_duration(it.staleness_max_ms), "when_stale": when_stale,
+            "console_connect": it.console_connect.unwrap_or(true), "console_query": it.console_query,
+        })
     };
     let mut steps = Vec::new();
     if old != Some(&new) {

@@ -23,6 +23,12 @@ pub(crate) struct AddEnvironment {
     /// Whether DDL and large changes need an approval under the default policy [default: true]
     #[arg(long, value_name = "BOOL")]
     pub(crate) protected: Option<bool>,
+    /// Whether the console issues tokens for database clients [default: true]
+    #[arg(long, value_name = "BOOL")]
+    pub(crate) console_connect: Option<bool>,
+    /// Whether the console runs SQL; results then pass through the control plane [default: false]
+    #[arg(long, value_name = "BOOL")]
+    pub(crate) console_query: Option<bool>,
     /// Maximum age of an edge's configuration before it counts as stale
     #[arg(long, value_name = "DURATION", value_parser = parse_duration_ms, default_value = "1h")]
     pub(crate) staleness_max: u64,

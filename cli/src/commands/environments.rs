@@ -33,6 +33,7 @@ async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
     let columns = [
         ("ENVIRONMENT", "name"),
         ("PROTECTED", "protected"),
+        ("CONSOLE", "console"),
         ("CONFIGURATION'S AGE", "age_max"),
         ("PAST THAT", "when_stale"),
         ("CERTIFICATES", "certificate_names"),
@@ -50,11 +51,22 @@ fn environment_row(environment: v1::Environment) -> Value {
         v1::WhenStale::GoOn => "go-on",
         v1::WhenStale::Unspecified => "unknown",
     };
-    let v1::Environment { name, staleness_max_ms, when_stale: _, logins, protected } = environment;
+    let v1::Environment {
+        name,
+        staleness_max_ms,
+        when_stale: _,
+        logins,
+        protected,
+        console_connect,
+        console_query,
+    } = environment;
+    let features = [("connect", console_connect.unwrap_or(true)), ("query", console_query)];
+    let features: Vec<&str> = features.iter().filter(|it| it.1).map(|it| it.0).collect();
     let v1::Logins { certificates, oauth } = logins.unwrap_or_default();
     let names = certificates.as_ref().map(cert_identity_field_label);
     json!({
         "protected": is_environment_protected(&name, protected),
+        "console": features,
         "name": name, "staleness_max_ms": staleness_max_ms, "age_max": format_duration(staleness_max_ms),
         "when_stale": when_stale, "certificate_names": names,
         "oauth_issuer": oauth.map(|issuer| issuer.url),
@@ -76,6 +88,8 @@ async fn add_or_replace_environment(
     let AddEnvironment {
         name,
         protected,
+        console_connect,
+        console_query,
         staleness_max,
         when_stale,
         client_ca,
@@ -88,7 +102,15 @@ async fn add_or_replace_environment(
         certificates: client_ca.map(|path| read_client_ca(&path, client_names)).transpose()?,
         oauth: oauth_issuer.map(|url| v1::OauthIssuer { url, scope: oauth_scope }),
     };
-    let environment = set_environment_command((name, protected), staleness_max, when_stale, logins);
+    let environment = set_environment_command(v1::Environment {
+        name,
+        staleness_max_ms: staleness_max,
+        when_stale: v1::WhenStale::from(when_stale).into(),
+        logins: Some(logins),
+        protected,
+        console_connect,
+        console_query: console_query.unwrap_or(false),
+    });
     let mut admin = client::connect(settings).await?;
     let reply = client::submit(&mut admin, environment).await?;
     print_submit_result(settings, &what, reply)
@@ -116,25 +138,17 @@ impl From<StaleBehavior> for v1::WhenStale {
 /// The default maximum age of an edge's configuration, in milliseconds.
 pub(crate) const STALENESS_MAX_MS: u64 = 3_600 * 1_000;
 
-/// Builds the command that adds an environment with the default settings.
-pub(crate) fn default_environment_command(name: &str) -> Command {
-    set_environment_command(
-        (name.to_owned(), None),
-        STALENESS_MAX_MS,
-        StaleBehavior::ReadOnly,
-        v1::Logins::default(),
-    )
+/// Returns an environment with the default settings.
+pub(crate) fn default_environment(name: &str) -> v1::Environment {
+    v1::Environment {
+        name: name.to_owned(),
+        staleness_max_ms: STALENESS_MAX_MS,
+        when_stale: v1::WhenStale::ReadOnly.into(),
+        ..v1::Environment::default()
+    }
 }
 
 /// Builds the command that adds or replaces an environment.
-fn set_environment_command(
-    (name, protected): (String, Option<bool>),
-    staleness_max_ms: u64,
-    when_stale: StaleBehavior,
-    logins: v1::Logins,
-) -> Command {
-    let when_stale = v1::WhenStale::from(when_stale).into();
-    let logins = Some(logins);
-    let environment = v1::Environment { name, staleness_max_ms, when_stale, logins, protected };
+pub(crate) fn set_environment_command(environment: v1::Environment) -> Command {
     Command::AddEnvironment(v1::AddEnvironment { environment: Some(environment) })
 }

@@ -12,7 +12,7 @@ use writ_proto::v1::command::Command;
 use super::postgres::{PrivatePostgres, RESTRICTED_ROLE, WRITER_ROLE};
 use super::state_files::{DevSettings, SECRETS_DIRECTORY};
 use crate::client::{AdminClient, submit};
-use crate::commands::environments::default_environment_command;
+use crate::commands::environments::{default_environment, set_environment_command};
 use crate::failure::{Failure, Result, file_error};
 use crate::pg_client::PgTarget;
 use crate::settings::write_private;
@@ -86,7 +86,9 @@ pub(super) async fn run(
     }
     let known = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
     if known.iter().all(|d| d.environment != ENVIRONMENT) {
-        submit_ignoring_conflict(admin, default_environment_command(ENVIRONMENT)).await?;
+        let environment =
+            v1::Environment { console_query: true, ..default_environment(ENVIRONMENT) };
+        submit_ignoring_conflict(admin, set_environment_command(environment)).await?;
     }
     let people = admin.list_identities(v1::Empty {}).await?.into_inner().principals;
     for sample in &SAMPLE_PRINCIPALS {

@@ -174,6 +174,8 @@ impl<'a> PrivatePostgres<'a> {
             let password = read_or_create_secret(&self.role_password_file(role))?;
             script.push_str(&format!("ALTER ROLE {role} PASSWORD '{password}';"));
         }
+        // DBAs use this role, and see all sessions with it.
+        script.push_str(&format!("GRANT pg_read_all_stats TO {WRITER_ROLE};"));
         shop.batch_execute(&script).await.map_err(|e| sample_db_error(&e))
     }
 

@@ -49,11 +49,11 @@ pub(super) fn console_factory(config: &ControlPlaneFile) -> Result<ConsoleFactor
     let program = std::env::current_exe().map_err(|error| file_error(Path::new("writ"), error))?;
     let export_dir = config.data_dir.join("console-exports");
     Ok(Arc::new(move |backend| {
-        let ConsoleBackend { url, admin_service, proof, ca_file } = backend;
+        let ConsoleBackend { url, control_plane_url, admin_service, proof, ca_file } = backend;
         let (lake, program, export_dir) = (lake.clone(), program.clone(), export_dir.clone());
         let (clock, random) = (Arc::new(super::startup::now), Arc::new(rand::random));
         writ_console::router(
-            ConsoleSettings { url, lake, ca_file, program, export_dir },
+            ConsoleSettings { url, control_plane_url, lake, ca_file, program, export_dir },
             ConsolePorts { admin_service, proof, clock, random },
         )
     }))

@@ -11,7 +11,7 @@ use super::machine::{self, PendingSetup};
 use super::token::{ClusterToken, IssuedToken};
 use crate::args::{InitArgs, JoinTokenArgs, MachineArgs, Plane};
 use crate::client;
-use crate::commands::environments::default_environment_command;
+use crate::commands::environments::{default_environment, set_environment_command};
 use crate::failure::{CommandOutcome, Failure, Result, file_error};
 use crate::login_key::{self, LoginKey};
 use crate::output::{now_micros, print_note, print_result};
@@ -165,7 +165,8 @@ async fn issue_join_token(
     let mut admin = client::connect(settings).await?;
     let known = admin.list_environments(v1::Empty {}).await?.into_inner().environments;
     if plane == Plane::Edge && known.iter().all(|it| it.name != environment) {
-        client::submit(&mut admin, default_environment_command(environment)).await?;
+        client::submit(&mut admin, set_environment_command(default_environment(environment)))
+            .await?;
     }
     let args = JoinTokenArgs {
         kinds: vec![plane],

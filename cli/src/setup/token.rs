@@ -1,22 +1,19 @@
 //! Tokens that also say where the cluster is and how to recognize it.
 //!
-//! The form is `SECRET.DETAILS`. `DETAILS` is a `TokenDetails` message and a checksum, in Base64. Only
-//! the secret is sent to the control plane, and only after its CA has matched the fingerprint.
+//! Only a token's secret is sent to the control plane, and only after its CA has matched the fingerprint.
 
 use std::path::Path;
 use std::sync::Arc;
 
 use aws_lc_rs::digest::{SHA256, digest};
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use clap::ValueEnum;
-use prost::Message;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::{DigitallySignedStruct, SignatureScheme};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use serde_json::{Value, json};
 use tonic::transport::{ClientTlsConfig, Endpoint};
+use writ_node::cluster_token;
 use writ_proto::v1;
 use writ_proto::v1::cluster_service_client::ClusterServiceClient;
 
@@ -28,15 +25,8 @@ use crate::{client, planes};
 
 /// The text before the details in a cluster's address, which has no secret.
 const ADDRESS_PREFIX: &str = "writ-cluster";
-/// The length of the checksum, in bytes. It detects a token that was truncated or mistyped.
-const CHECKSUM_BYTES: usize = 4;
 /// The end of a certificate in a PEM file.
 const PEM_END: &str = "-----END CERTIFICATE-----";
-
-fn checksum(secret: &str, details: &[u8]) -> Vec<u8> {
-    let hash = digest(&SHA256, &[secret.as_bytes(), details].concat());
-    hash.as_ref().iter().copied().take(CHECKSUM_BYTES).collect()
-}
 
 /// Appends `details` to `secret`. The URLs that the issuer used follow the nodes' own, because they may
 /// be those of a load balancer.
@@ -48,11 +38,7 @@ fn encode(issuer: &ClientSettings, secret: &str, mut details: v1::TokenDetails) 
             cluster.urls.push(url.to_owned());
         }
     }
-    let bytes = details.encode_to_vec();
-    format!(
-        "{secret}.{}",
-        URL_SAFE_NO_PAD.encode([bytes.clone(), checksum(secret, &bytes)].concat())
-    )
+    cluster_token::encode(secret, &details)
 }
 
 /// Returns the text with which a user of single sign-on finds the cluster.
@@ -194,13 +180,7 @@ pub(crate) struct ClusterToken {
 impl ClusterToken {
     pub(crate) fn parse(text: &str) -> Result<Self> {
         let decode = || {
-            let (secret, rest) = text.trim().split_once('.')?;
-            let bytes = URL_SAFE_NO_PAD.decode(rest).ok()?;
-            let (details, sum) =
-                bytes.split_at_checked(bytes.len().checked_sub(CHECKSUM_BYTES)?)?;
-            let details = v1::TokenDetails::decode(details)
-                .ok()
-                .filter(|_| checksum(secret, details) == sum)?;
+            let (secret, details) = cluster_token::decode(text)?;
             let v1::TokenDetails { cluster, kind, environment, replaces } = details;
             let plane =
                 (!kind.is_empty()).then(|| Plane::from_str(&kind, false)).transpose().ok()?;

@@ -20,12 +20,25 @@ function localize(root) {
   for (const element of root.querySelectorAll("time:not(.local)")) {
     const at = new Date(element.dateTime);
     const year = at.getFullYear() === new Date().getFullYear() ? {} : { year: "numeric" };
-    const utc = document.createElement("small");
-    const day = at.getDate() === at.getUTCDate() ? {} : DATE;
-    utc.textContent = `${at.toLocaleString(undefined, { ...day, ...TIME, timeZone: "UTC" })} UTC`;
-    const local = at.toLocaleString(undefined, { ...year, ...DATE, ...TIME });
-    element.replaceChildren(`${local} `, at.getTimezoneOffset() === 0 ? "UTC" : utc);
+    element.title = element.textContent;
+    element.textContent = at.toLocaleString(undefined, { ...year, ...DATE, ...TIME });
     element.classList.add("local");
+  }
+}
+
+// The server reads and writes search fields in UTC. They are shown in the same zone as every other time.
+function localizeFields() {
+  const zone = document.getElementById("time-zone");
+  if (zone) zone.textContent = `Times in ${Intl.DateTimeFormat().resolvedOptions().timeZone}`;
+  for (const field of document.querySelectorAll("input[type=datetime-local]")) {
+    const utc = field.defaultValue;
+    const at = new Date(`${utc}Z`);
+    if (utc) field.value = new Date(at - at.getTimezoneOffset() * 60_000).toISOString().slice(0, 19);
+    const shown = field.value;
+    field.labels[0].textContent = field.labels[0].textContent.replace(" (UTC)", "");
+    // An hour that daylight saving time repeats keeps its meaning unless it is edited.
+    const sent = () => (field.value === shown ? utc : field.value && new Date(field.value).toISOString().slice(0, 19));
+    field.form.addEventListener("formdata", ({ formData }) => formData.set(field.name, sent()));
   }
 }
 
@@ -34,7 +47,8 @@ function tick() {
     const seconds = Math.floor((Number(element.dataset.deadline) - Date.now() - clockOffsetMs) / 1000);
     const minutes = Math.floor(seconds / 60);
     if (seconds < 0) element.textContent = "time is up";
-    else if (minutes < 60) element.textContent = `${minutes}:${String(seconds % 60).padStart(2, "0")} left`;
+    else if (minutes < 1) element.textContent = `${seconds} s left`;
+    else if (minutes < 60) element.textContent = `${minutes} min left`;
     else element.textContent = `${Math.floor(minutes / 60)} h ${minutes % 60} min left`;
   }
 }
@@ -212,7 +226,7 @@ addEventListener("pageshow", (event) => event.persisted && location.reload());
 // A double click sends a form once.
 document.addEventListener("submit", (event) => {
   const form = event.target;
-  if (form.method !== "post" || "download" in form.dataset) return;
+  if (form.method !== "post" || "download" in form.dataset || "run" in form.dataset) return;
   if ("sent" in form.dataset) return event.preventDefault();
   form.dataset.sent = "";
   setTimeout(() => delete form.dataset.sent, STREAM_SILENCE_MS);
@@ -227,6 +241,30 @@ document.addEventListener("keydown", (event) => {
   next.querySelector("a").focus();
 });
 
+document.addEventListener("click", async ({ target }) => {
+  if (target.closest(".back")) history.back();
+  const button = target.closest(".copy");
+  if (!button) return;
+  const code = button.parentElement.querySelector("code");
+  getSelection().selectAllChildren(code);
+  await navigator.clipboard.writeText(code.textContent);
+  button.firstChild.textContent = "Copied";
+  announce("Copied");
+  setTimeout(() => { button.firstChild.textContent = "Copy"; }, 2000);
+});
+
+document.addEventListener("change", ({ target }) => {
+  if (target.matches("[data-submit-on-change] select")) target.form.requestSubmit();
+  if (target.matches(".select-all")) target.form.querySelectorAll("tbody [type=checkbox]").forEach((it) => { it.checked = target.checked; });
+});
+
+document.querySelectorAll(".copy, .back, .select-all").forEach((it) => { it.hidden = false; });
+document.querySelectorAll("[data-submit-on-change]:not(:has(input[type=search])) button").forEach((it) => { it.hidden = true; });
+// On a phone, the navigation scrolls sideways.
+const current = document.querySelector(".sidebar [aria-current]");
+if (current) current.parentElement.scrollLeft = current.offsetLeft - innerWidth / 3;
+
 localize(document);
+localizeFields();
 tick();
 schedule();

@@ -17,7 +17,7 @@ use crate::view::{Page, query_url};
 use crate::{Console, login};
 
 /// The maximum size of a form, in bytes.
-const FORM_BYTES_MAX: usize = 32 * 1024;
+const FORM_BYTES_MAX: usize = 256 * 1024;
 /// The name of the form field that holds the session's CSRF token.
 pub(crate) const CSRF_FIELD: &str = "csrf";
 

@@ -1,4 +1,4 @@
-//! The stylesheet, the script and the icon, which are part of the binary.
+//! The stylesheet, the scripts and the icon, which are part of the binary.
 
 use std::sync::LazyLock;
 
@@ -10,9 +10,10 @@ use sha2::{Digest, Sha256};
 use crate::error::PageError;
 
 /// The name, media type and content of each asset.
-const ASSETS: [(&str, &str, &str); 3] = [
+const ASSETS: [(&str, &str, &str); 4] = [
     ("console.css", "text/css; charset=utf-8", include_str!("../assets/console.css")),
     ("console.js", "text/javascript; charset=utf-8", include_str!("../assets/console.js")),
+    ("query.js", "text/javascript; charset=utf-8", include_str!("../assets/query.js")),
     ("icon.svg", "image/svg+xml", include_str!("../assets/icon.svg")),
 ];
 

@@ -4,6 +4,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use maud::{Markup, html};
 use tonic::Code;
+use writ_proto::approvals::APPROVAL_METADATA_KEY;
 
 use crate::view::Page;
 use crate::view::text::Message;
@@ -17,11 +18,13 @@ pub(crate) struct PageError {
     pub(crate) status: StatusCode,
     pub(crate) title: &'static str,
     pub(crate) message: String,
+    /// The id of the request that a second administrator must approve, if that is why a change was not made.
+    pub(crate) request: Option<String>,
 }
 
 impl PageError {
     pub(crate) fn new(status: StatusCode, title: &'static str, message: impl Into<String>) -> Self {
-        Self { status, title, message: message.into() }
+        Self { status, title, message: message.into(), request: None }
     }
 
     pub(crate) fn not_found(message: impl Into<String>) -> Self {
@@ -60,7 +63,12 @@ impl From<tonic::Status> for PageError {
             Code::PermissionDenied => Self::forbidden(message),
             Code::NotFound => Self::not_found(message),
             Code::InvalidArgument => Self::invalid(message),
-            Code::FailedPrecondition => Self::new(StatusCode::CONFLICT, "Refused", message),
+            Code::FailedPrecondition => {
+                let request =
+                    status.metadata().get(APPROVAL_METADATA_KEY).and_then(|it| it.to_str().ok());
+                let request = request.filter(|it| !it.is_empty()).map(str::to_owned);
+                Self { request, ..Self::new(StatusCode::CONFLICT, "Refused", message) }
+            }
             Code::ResourceExhausted => {
                 Self::new(StatusCode::TOO_MANY_REQUESTS, "Too many requests", message)
             }
@@ -82,7 +90,7 @@ impl IntoResponse for PageError {
             .empty.card {
                 h1 { (self.title) }
                 p { (Message(&self.message)) }
-                p { a.button href="/" { "Go to the console" } }
+                p.buttons { button.back type="button" hidden { "Go back" } a.button href="/" { "Go to the console" } }
             }
         };
         let refresh_seconds = (self.status == StatusCode::SERVICE_UNAVAILABLE).then_some(5);

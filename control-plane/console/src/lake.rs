@@ -35,11 +35,21 @@ pub(crate) fn sql_timestamp(micros: i64) -> String {
 }
 
 /// A row of a query's result. NULL reads as empty text or 0.
-pub(crate) struct LakeRow(SimpleQueryRow);
+pub(crate) struct LakeRow {
+    values: SimpleQueryRow,
+    /// Values that replace those of the lake, by column.
+    replaced: Vec<(&'static str, String)>,
+}
 
 impl LakeRow {
     pub(crate) fn text(&self, column: &str) -> &str {
-        self.0.try_get(column).ok().flatten().unwrap_or_default()
+        let replaced =
+            self.replaced.iter().find(|(name, _)| *name == column).map(|(_, it)| it.as_str());
+        replaced.or_else(|| self.values.try_get(column).ok().flatten()).unwrap_or_default()
+    }
+
+    pub(crate) fn set_text(&mut self, column: &'static str, text: &str) {
+        self.replaced.insert(0, (column, text.to_owned()));
     }
 
     pub(crate) fn number(&self, column: &str) -> u64 {
@@ -48,7 +58,7 @@ impl LakeRow {
 
     /// Returns a time in microseconds since the Unix epoch.
     pub(crate) fn time(&self, column: &str) -> Option<i64> {
-        columns::parse_timestamp(&self.0, column).ok().map(|at| at.0)
+        columns::parse_timestamp(&self.values, column).ok().map(|at| at.0)
     }
 }
 
@@ -171,7 +181,7 @@ impl LakeSession {
         let rows = self
             .with_reader(|reader| Box::pin(async move { reader.query_rows(&query).await }))
             .await?;
-        Ok(rows.into_iter().map(LakeRow).collect())
+        Ok(rows.into_iter().map(|values| LakeRow { values, replaced: Vec::new() }).collect())
     }
 
     /// Returns the first row of a query.

@@ -6,12 +6,16 @@
 
 mod access_control;
 mod assets;
+mod csv;
+mod database_ref;
+mod doctor;
 mod error;
 mod evidence_export;
 mod lake;
 mod login;
 mod oauth;
 mod pages;
+mod query_runs;
 mod session;
 mod user;
 mod view;
@@ -26,9 +30,6 @@ use writ_lake_client::SubtreeCache;
 use writ_model::Timestamp;
 
 use crate::error::PageError;
-use crate::pages::{
-    access, agents, audit, compliance, dashboard, data, inbox, request, rules, statement, system,
-};
 use crate::session::SessionStore;
 
 /// The settings of the console.
@@ -36,11 +37,13 @@ use crate::session::SessionStore;
 pub struct ConsoleSettings {
     /// The origin at which browsers reach the console, such as `https://writ.example.com`.
     pub url: String,
+    /// The URL of this node's gRPC port.
+    pub control_plane_url: String,
     /// The host and port of the lake's SQL endpoint. Without it, pages that need the lake say so.
     pub lake: Option<(String, u16)>,
     /// The file with the CA certificates that verify the lake.
     pub ca_file: PathBuf,
-    /// The `writ` binary, which exports evidence packs.
+    /// The `writ` binary, which exports evidence packs and checks the installation.
     pub program: PathBuf,
     /// A directory for exports in progress. The console creates it, and deletes its content.
     pub export_dir: PathBuf,
@@ -66,6 +69,10 @@ struct Console {
     subtrees: SubtreeCache,
     /// Limits the number of concurrent evidence exports.
     exports: Semaphore,
+    /// Lets one `writ doctor` run at a time.
+    doctor_runs: Semaphore,
+    /// One permit for each byte that the results of queries may occupy.
+    result_memory: Arc<Semaphore>,
 }
 
 impl Console {
@@ -89,38 +96,14 @@ pub fn router(settings: ConsoleSettings, ports: ConsolePorts) -> Router {
         sessions: SessionStore::default(),
         subtrees: SubtreeCache::default(),
         exports: Semaphore::new(evidence_export::CONCURRENT_EXPORTS_MAX),
+        doctor_runs: Semaphore::new(1),
+        result_memory: Arc::new(Semaphore::new(query_runs::RESULT_MEMORY_BYTES)),
     });
-    let signed_in = Router::new()
-        .route("/", get(pages::redirect_home))
-        .route("/inbox", get(inbox::show_inbox))
-        .route("/inbox/changes", get(inbox::stream_changes))
-        .route("/approvals/{id}", get(request::show_request).post(request::submit_vote))
-        .route("/approvals/{id}/end", post(pages::deployment::end_deployment))
-        .route("/dashboard", get(dashboard::show_dashboard))
-        .route("/audit", get(audit::show_statements))
-        .route("/audit/approvals", get(audit::show_approvals))
-        .route("/audit/completeness", get(audit::show_completeness))
-        .route("/audit/statements/{index}", get(statement::show_statement))
-        .route("/audit/statements/{index}/proof", get(statement::download_proof))
-        .route("/agents", get(agents::show_agents))
-        .route("/agents/stop", post(agents::stop_delegation))
+    let signed_in = pages::routes()
         .route(
             oauth::consent::AUTHORIZE_PATH,
             get(oauth::consent::show_consent).post(oauth::consent::submit_consent),
         )
-        .route("/rules", get(rules::show_rules))
-        .route("/data", get(data::show_columns))
-        .route("/data/readers", get(data::show_column_readers))
-        .route("/access", get(access::show_sessions))
-        .route("/access/principals", get(access::show_principals))
-        .route(
-            "/access/end-session",
-            get(access::show_end_session_dialog).post(access::end_session),
-        )
-        .route("/access/disable", get(access::show_disable_dialog).post(access::disable_principal))
-        .route("/compliance", get(compliance::show_compliance).post(compliance::restart_export))
-        .route("/compliance/pack", post(compliance::download_pack))
-        .route("/system", get(system::show_system))
         .fallback(async || PageError::not_found("There is no page at this address."))
         .layer(middleware::from_fn_with_state(
             Arc::clone(&console),

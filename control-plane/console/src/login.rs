@@ -1,4 +1,4 @@
-//! Signing in and out, and the fresh login that a `@step_up` vote needs.
+//! Signing in and out, and the fresh login that a `@step_up` vote or a token for database clients needs.
 
 use std::sync::Arc;
 
@@ -13,8 +13,9 @@ use writ_model::DurationMs;
 use writ_proto::v1;
 
 use crate::Console;
+use crate::database_ref::DatabaseRef;
 use crate::error::{PageError, PageResult};
-use crate::session::{BrowserSession, SESSION_COOKIE};
+use crate::session::SESSION_COOKIE;
 use crate::user::SignedInUser;
 use crate::view::{Page, query_url};
 
@@ -38,13 +39,40 @@ pub(crate) struct LoginQuery {
     error: String,
 }
 
-/// An approving vote or a confirmation that waits for its user to log in again.
-pub(crate) struct PendingVote {
+/// An action that needs a fresh login.
+pub(crate) enum StepUpAction {
+    /// An approving vote or a confirmation: the request's id, and the command to submit for it.
+    Vote(String, Box<v1::command::Command>),
+    /// A token for database clients.
+    Connect(DatabaseRef),
+}
+
+/// An action that waits for its user to log in again.
+pub(crate) struct PendingStepUp {
     login: v1::StartLoginReply,
     /// The value of the step-up cookie in the browser in which the button was pressed.
     step_up_cookie: String,
-    /// The request's id, and the command to submit for it.
-    vote: (String, v1::command::Command),
+    action: StepUpAction,
+}
+
+/// A token for database clients that only the browser with this step-up cookie may see.
+pub(crate) struct IssuedConnection {
+    step_up_cookie: String,
+    environment: String,
+    token: v1::ConnectionToken,
+}
+
+/// Returns the token for an environment that this browser's fresh login has brought. It is returned only once.
+pub(crate) fn take_issued_connection(
+    user: &SignedInUser,
+    headers: &HeaderMap,
+    environment: &str,
+) -> Option<v1::ConnectionToken> {
+    let cookie = user.console.read_cookie(headers, STEP_UP_COOKIE);
+    let is_own = |it: &mut IssuedConnection| {
+        cookie == Some(&it.step_up_cookie) && it.environment == environment
+    };
+    user.session.connection.lock().take_if(is_own).map(|it| it.token)
 }
 
 /// Redirects to a path of the console. The origin is always the console's own.
@@ -173,15 +201,15 @@ pub(crate) async fn handle_callback(
     Query(query): Query<LoginQuery>,
 ) -> PageResult<Response> {
     if let Some(session) = console.session_from_cookie(&headers) {
-        let pending = session.pending_vote.lock().take_if(|it| it.login.state == query.state);
+        let pending = session.step_up.lock().take_if(|it| it.login.state == query.state);
         if let Some(pending) = pending {
-            // C6: the thief of a session must not get its owner to complete the thief's vote.
+            // C6: the thief of a session must not get its owner to complete the thief's action.
             if console.read_cookie(&headers, STEP_UP_COOKIE) != Some(&pending.step_up_cookie) {
                 return Err(PageError::forbidden(
-                    "This approval was started in another browser, so nothing was approved. If you did not start it, sign out and tell an administrator.",
+                    "This login was started in another browser, so nothing was approved or issued. If you did not start it, sign out and tell an administrator.",
                 ));
             }
-            return finish_step_up_and_vote(&console, &session, pending, query).await;
+            return finish_step_up(&console, &headers, pending, query).await;
         }
     }
     let name = login_cookie_name(&query.state);
@@ -203,16 +231,19 @@ pub(crate) async fn handle_callback(
     Ok((cookies, redirect(&console, &decode(next))).into_response())
 }
 
-/// Sends the user to the identity provider, and casts `vote` when the user returns.
+/// Sends the user to the identity provider, and carries out `action` when the user returns.
 pub(crate) async fn start_step_up_login(
     user: &SignedInUser,
-    vote: (String, v1::command::Command),
+    action: StepUpAction,
 ) -> PageResult<Response> {
     let login = start_login(&user.console, &user.session.provider, true).await?;
     let content = html! {
         .empty.card {
             h1 { "Confirm that it is you" }
-            p { "Your approval counts after you log in at your identity provider again." }
+            p { @match action {
+                StepUpAction::Vote(..) => "Your approval counts after you log in at your identity provider again.",
+                StepUpAction::Connect(_) => "You get your token after you log in at your identity provider again.",
+            } }
             p { a.button.primary href=(login.url) { "Continue to your identity provider" } }
         }
     };
@@ -223,33 +254,53 @@ pub(crate) async fn start_step_up_login(
         header::SET_COOKIE,
         user.console.set_cookie_header(STEP_UP_COOKIE, &step_up_cookie, LOGIN_COOKIE_LIFETIME),
     );
-    *user.session.pending_vote.lock() = Some(PendingVote { login, step_up_cookie, vote });
+    *user.session.step_up.lock() = Some(PendingStepUp { login, step_up_cookie, action });
     Ok(([refresh, cookie], Page::new("Confirm that it is you", content)).into_response())
 }
 
-/// Casts the vote with the token of the fresh login. The session does not keep that token, so a
+/// Carries out the action with the token of the fresh login. The session does not keep that token, so a
 /// stolen cookie gains nothing from it.
-async fn finish_step_up_and_vote(
-    console: &Console,
-    session: &BrowserSession,
-    PendingVote { login, vote: (id, command), .. }: PendingVote,
+async fn finish_step_up(
+    console: &Arc<Console>,
+    headers: &HeaderMap,
+    PendingStepUp { login, step_up_cookie, action }: PendingStepUp,
     query: LoginQuery,
 ) -> PageResult<Response> {
     let fresh = finish_login(console, &login.attempt, query).await?;
-    if fresh.principal != session.principal {
-        let (own, other) = (&session.principal, &fresh.principal);
+    let user = SignedInUser::authenticate(console, headers).await?;
+    if fresh.principal != user.session.principal {
+        let (own, other) = (&user.session.principal, &fresh.principal);
         let message = format!(
-            "You are signed in as {own}, but you logged in as {other}. Nothing was approved. This request needs an approver who signs in to Writ with single sign-on, and logs in again with the same account."
+            "You are signed in as {own}, but you logged in as {other}. Nothing was approved or issued. Sign in to Writ with single sign-on, and log in again with the same account."
         );
         return Err(PageError::new(StatusCode::FORBIDDEN, "That is another account", message));
     }
-    let (page, command) = (format!("/approvals/{id}"), Some(command));
-    console.control_plane_client(&fresh.token).submit(v1::Command { command }).await?;
-    Ok(redirect(console, &page))
+    match action {
+        StepUpAction::Vote(id, command) => {
+            console
+                .control_plane_client(&fresh.token)
+                .submit(v1::Command { command: Some(*command) })
+                .await?;
+            Ok(redirect(console, &format!("/approvals/{id}")))
+        }
+        StepUpAction::Connect(database) => {
+            let token = user.issue_connection_token(&database.environment, fresh.token).await?;
+            let token = token.ok_or_else(|| {
+                PageError::forbidden(
+                    "Your identity provider did not report a recent login, so no token was issued.",
+                )
+            })?;
+            let environment = database.environment.clone();
+            *user.session.connection.lock() =
+                Some(IssuedConnection { step_up_cookie, environment, token });
+            Ok(redirect(console, &database.url("/connect")))
+        }
+    }
 }
 
 pub(crate) async fn sign_out(State(console): State<Arc<Console>>, headers: HeaderMap) -> Response {
     if let Some(session) = console.end_session(&headers) {
+        session.queries.lock().cancel_all();
         session.log_out(&console).await;
     }
     let cookie = console.set_cookie_header(SESSION_COOKIE, "", DurationMs(0));

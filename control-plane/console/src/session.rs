@@ -11,11 +11,13 @@ use writ_model::{DurationMs, Timestamp};
 use writ_proto::v1;
 
 use crate::Console;
+use crate::doctor::DoctorRun;
 use crate::error::PageResult;
 use crate::evidence_export::EvidenceExport;
 use crate::lake::LakePool;
-use crate::login::PendingVote;
-use crate::pages::impact::RecentUsersLookup;
+use crate::login::{IssuedConnection, PendingStepUp};
+use crate::pages::request::impact::RecentUsersLookup;
+use crate::query_runs::QueryHistory;
 
 /// The maximum lifetime of a session.
 pub(crate) const SESSION_LIFETIME: DurationMs = DurationMs::from_seconds(12 * 60 * 60);
@@ -47,12 +49,16 @@ pub(crate) struct BrowserSession {
     pub(crate) provider: String,
     /// The token that every form of this session must contain.
     pub(crate) csrf: String,
-    started_at: Timestamp,
+    pub(crate) started_at: Timestamp,
     tokens: Arc<tokio::sync::Mutex<SessionTokens>>,
     pub(crate) lake: LakePool,
     /// The recent users of the tables in the request that was opened last.
     pub(crate) recent_users: Mutex<Option<RecentUsersLookup>>,
-    pub(crate) pending_vote: Mutex<Option<PendingVote>>,
+    pub(crate) step_up: Mutex<Option<PendingStepUp>>,
+    /// The token for database clients that a fresh login has brought, until its page is shown.
+    pub(crate) connection: Mutex<Option<IssuedConnection>>,
+    pub(crate) queries: Arc<Mutex<QueryHistory>>,
+    pub(crate) doctor: Mutex<Option<Arc<DoctorRun>>>,
     pub(crate) export: Mutex<Option<Arc<EvidenceExport>>>,
 }
 
@@ -121,12 +127,15 @@ impl Console {
         let session = BrowserSession {
             principal: login.principal.clone(),
             provider,
-            csrf: replaced.map_or_else(|| self.random_secret(), |it| it.csrf.clone()),
+            csrf: replaced.as_ref().map_or_else(|| self.random_secret(), |it| it.csrf.clone()),
             started_at: now,
             tokens: Arc::new(SessionTokens::new(login, now).into()),
             lake: LakePool::default(),
             recent_users: Mutex::default(),
-            pending_vote: Mutex::default(),
+            step_up: Mutex::default(),
+            connection: Mutex::default(),
+            queries: replaced.map(|it| Arc::clone(&it.queries)).unwrap_or_default(),
+            doctor: Mutex::default(),
             export: Mutex::default(),
         };
         let mut sessions = self.sessions.0.lock();

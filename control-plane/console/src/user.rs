@@ -9,6 +9,7 @@ use tonic::Status;
 use tonic::service::interceptor::InterceptedService;
 use tonic::service::{Interceptor, Routes};
 use writ_proto::v1::admin_service_client::AdminServiceClient;
+use writ_proto::v1::console_service_client::ConsoleServiceClient;
 use writ_proto::{GRPC_MESSAGE_BYTES_MAX, v1};
 
 use crate::Console;
@@ -82,6 +83,43 @@ impl SignedInUser {
 
     pub(crate) fn control_plane_client(&self) -> ControlPlaneClient {
         self.console.control_plane_client(&self.token)
+    }
+
+    /// Returns the user's token for the control plane, for a child process.
+    pub(crate) fn token(&self) -> &str {
+        &self.token
+    }
+
+    /// Returns a client for the calls that only the console makes.
+    pub(crate) fn console_client(
+        &self,
+    ) -> ConsoleServiceClient<InterceptedService<Routes, TokenInterceptor>> {
+        let service = self.console.ports.admin_service.clone();
+        ConsoleServiceClient::with_interceptor(service, TokenInterceptor(self.token.clone()))
+            .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
+    }
+
+    /// Returns the user's groups, with the temporary ones that have not ended.
+    pub(crate) fn current_groups(&self) -> std::collections::BTreeSet<String> {
+        let temporary = self.principal.temporary.iter().filter(|it| self.now() < it.until_micros);
+        self.principal.groups.iter().chain(temporary.map(|it| &it.group)).cloned().collect()
+    }
+
+    /// Returns a token for database clients, or `None` if the user must log in at the identity provider again.
+    pub(crate) async fn issue_connection_token(
+        &self,
+        environment: &str,
+        fresh_login_token: String,
+    ) -> PageResult<Option<v1::ConnectionToken>> {
+        let (console, environment) = ((self.console.ports.proof)(), environment.to_owned());
+        let request = v1::ConnectionTokenRequest { console, environment, fresh_login_token };
+        let reply = self.console_client().issue_connection_token(request).await?.into_inner();
+        Ok(Some(reply).filter(|it| !it.token.is_empty()))
+    }
+
+    /// Returns the databases that the user may connect to.
+    pub(crate) async fn databases(&self) -> PageResult<Vec<v1::Database>> {
+        Ok(self.control_plane_client().list_databases(v1::Empty {}).await?.into_inner().databases)
     }
 
     /// Returns the current time, in microseconds since the Unix epoch.

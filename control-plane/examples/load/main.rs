@@ -188,6 +188,8 @@ async fn populate_edge(
         staleness_max_ms: 3_600_000,
         when_stale: v1::WhenStale::Refuse.into(),
         protected: Some(true),
+        console_connect: None,
+        console_query: false,
         logins: None,
     };
     client

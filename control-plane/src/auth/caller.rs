@@ -53,6 +53,21 @@ impl Caller {
         )))
     }
 
+    /// Like [`Self::authenticate`], for a second token in a request's message.
+    pub(crate) fn from_token(
+        token: &str,
+        state: &ControlState,
+        leader: &LeaderHandle,
+    ) -> Result<Self, Status> {
+        let header = format!("Bearer {token}").parse();
+        let mut metadata = MetadataMap::new();
+        metadata.insert(
+            "authorization",
+            header.map_err(|_| Status::unauthenticated("the token is malformed"))?,
+        );
+        Self::authenticate(&metadata, state, leader)
+    }
+
     /// Like [`Self::authenticate`], but also accepts a delegation's token, which is for edges. C6: an edge
     /// could replay it, so the call must reveal nothing that the edge does not know.
     pub(super) fn authenticate_any_token(

@@ -2,6 +2,7 @@
 //! nodes report it repeatedly.
 
 pub(crate) mod edge_connections;
+pub(crate) mod query_relay;
 pub(crate) mod revocations;
 pub(crate) mod subscription;
 
@@ -78,6 +79,7 @@ impl ProcessReport {
             mcp_url,
             now_micros,
             audit_lag_ms,
+            serves_queries,
         } = newer.heartbeat.clone();
         let (this, rejects) = (self.heartbeat, newer.rejected_epoch >= self.rejected_epoch);
         Self {
@@ -99,6 +101,7 @@ impl ProcessReport {
                 port,
                 mysql_ports,
                 mcp_url,
+                serves_queries: this.serves_queries && serves_queries,
                 now_micros,
                 audit_lag_ms: this.audit_lag_ms.max(audit_lag_ms),
                 last_gap_micros: this.last_gap_micros.max(last_gap_micros),
@@ -222,7 +225,7 @@ impl FleetTracker {
         state: &ControlState,
         database: &v1::Database,
     ) -> Vec<String> {
-        let address = |(node, heartbeat): (&FleetNode, v1::EdgeHeartbeat)| {
+        let address = |(_, node, heartbeat): (_, &FleetNode, v1::EdgeHeartbeat)| {
             node.environment.as_ref().filter(|own| own.as_str() == database.environment)?;
             match writ_proto::convert::parse_engine(&database.engine).ok()? {
                 DatabaseEngine::Postgresql => postgres_listener_address(node, &heartbeat),
@@ -238,22 +241,39 @@ impl FleetTracker {
 
     /// Returns the MCP address of each connected edge that has one and accepts new sessions.
     pub(crate) fn mcp_endpoints(&self, state: &ControlState) -> Vec<v1::McpEndpoint> {
-        let endpoint = |(node, heartbeat): (&FleetNode, v1::EdgeHeartbeat)| {
+        let endpoint = |(_, node, heartbeat): (_, &FleetNode, v1::EdgeHeartbeat)| {
             let (environment, url) = (node.environment.as_ref()?.to_string(), heartbeat.mcp_url);
             (!url.is_empty()).then_some(v1::McpEndpoint { environment, url })
         };
         self.edges_accepting_sessions(state).into_iter().filter_map(endpoint).collect()
     }
 
+    /// Returns the edges that can run a query on `database`, the least busy first. Those that cannot reach it come last,
+    /// and explain the problem.
+    pub(crate) fn edges_for_query(
+        &self,
+        state: &ControlState,
+        database: &writ_model::config::Database,
+    ) -> Vec<EdgeId> {
+        let mut edges = self.edges_accepting_sessions(state);
+        edges.retain(|(_, node, it)| {
+            it.serves_queries && node.environment.as_ref() == Some(&database.environment)
+        });
+        edges.sort_by_key(|(.., it)| {
+            (it.unreached.iter().any(|name| name == database.name.as_str()), it.sessions)
+        });
+        edges.into_iter().map(|(name, ..)| name.clone()).collect()
+    }
+
     fn edges_accepting_sessions<'s>(
         &self,
         state: &'s ControlState,
-    ) -> Vec<(&'s FleetNode, v1::EdgeHeartbeat)> {
+    ) -> Vec<(&'s EdgeId, &'s FleetNode, v1::EdgeHeartbeat)> {
         let all = self.reports.lock();
-        let open = |(name, node): (&EdgeId, &'s FleetNode)| {
+        let open = |(name, node): (&'s EdgeId, &'s FleetNode)| {
             let live = all.get(name).filter(|live| !live.connections.is_empty())?;
             let heartbeat = live.merged_report().heartbeat;
-            (!heartbeat.draining && node.drain.is_none()).then_some((node, heartbeat))
+            (!heartbeat.draining && node.drain.is_none()).then_some((name, node, heartbeat))
         };
         state.nodes.iter().filter_map(open).collect()
     }

@@ -15,7 +15,8 @@ use crate::event_shipper::ShippingStatus;
 use crate::federation::FederationService;
 use crate::fleet::FleetTracker;
 use crate::fleet::edge_connections::EdgeConnections;
-use crate::grpc::console_links::ConsoleLinks;
+use crate::fleet::query_relay::QueryRelay;
+use crate::grpc::console::links::ConsoleLinks;
 use crate::grpc::stream_limits::EventStreamLimiter;
 use crate::grpc::visibility::DatabaseVisibility;
 use crate::ids::IdGenerator;
@@ -31,6 +32,7 @@ pub(crate) struct AdminHandler {
     pub(crate) keys: Arc<ControlPlaneKeys>,
     pub(crate) fleet: Arc<FleetTracker>,
     pub(crate) connections: Arc<EdgeConnections>,
+    pub(crate) queries: Arc<QueryRelay>,
     pub(crate) store: Arc<RaftStore>,
     pub(crate) ids: IdGenerator,
     pub(crate) token_valid: DurationMs,

@@ -452,6 +452,14 @@ impl AdminService for AdminRpcs {
         Ok(Response::new(v1::ListEnvironmentsReply { environments, databases }))
     }
 
+    async fn describe_access(
+        &self,
+        request: Request<v1::DescribeAccessRequest>,
+    ) -> Result<Response<v1::DescribeAccessReply>, Status> {
+        let caller = auth::caller(&request)?;
+        self.access_overview(&caller, request.into_inner()).await.map(Response::new)
+    }
+
     async fn list_identities(
         &self,
         _: Request<v1::Empty>,

@@ -173,6 +173,7 @@ impl AdminHandler {
         let approval =
             approval.ok_or_else(|| not_found_error("approval", &id, "writ approvals list"))?;
         let mut wire = approval_with_sessions_to_proto(approval);
+        wire.unmasks = self.tags_unmasked_by_request(&state, &approval.request).unwrap_or_default();
         let may_see_values = approval.request.principal == *caller.id()
             || state.is_member(caller.id(), &[GROUP_ADMINS]);
         if let Some(change) =
@@ -227,13 +228,13 @@ impl AdminHandler {
             access_ends_at_micros: state
                 .membership_granted_by(approval, at)
                 .map_or(0, |it| it.until.0),
-            summary: summary::describe_request(&request) + &replacing.unwrap_or_default(),
+            summary: match approval.status == ApprovalStatus::Pending {
+                true => summary::describe_request(&request) + &replacing.unwrap_or_default(),
+                false => summary::describe_past_request(&request),
+            },
+            danger: summary::describe_danger(&request).unwrap_or_default(),
             consequence: summary::describe_effect(&request),
             link: approval_link(self.notifier.console_url.as_deref(), approval),
-            engine: state
-                .database_in_environment(&request.environment, &request.database)
-                .map(|(_, it)| it.engine.as_str().to_owned())
-                .unwrap_or_default(),
             cannot_vote_reason: refusal.map(|refusal| refusal.to_string()).unwrap_or_default(),
             ..wire
         }

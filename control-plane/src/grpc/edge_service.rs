@@ -17,6 +17,7 @@ use writ_proto::v1::edge_service_server::EdgeService;
 use crate::auth::nodes::CallingNode;
 use crate::convert::{invalid_argument, parse_id, to_status};
 use crate::fleet::edge_connections::EdgeConnections;
+use crate::fleet::query_relay::QueryRelay;
 use crate::fleet::subscription::{Subscriber, Subscription, SubscriptionServices};
 use crate::fleet::{FleetTracker, not_enrolled_error};
 use crate::grpc::leader_forwarding::OriginalClient;
@@ -36,6 +37,7 @@ pub(crate) struct EdgeHandler {
     pub(crate) keys: Arc<ControlPlaneKeys>,
     pub(crate) fleet: Arc<FleetTracker>,
     pub(crate) connections: Arc<EdgeConnections>,
+    pub(crate) queries: Arc<QueryRelay>,
     pub(crate) publisher: Arc<ConfigPublisher>,
     pub(crate) store: Arc<RaftStore>,
     pub(crate) data_dir: Arc<std::path::Path>,
@@ -400,6 +402,16 @@ impl EdgeService for EdgeHandler {
             (auth::calling_node(&request)?.name, parse_id("id", &request.get_ref().id)?);
         self.submit(name, approvals::ApprovalCommand::SuspendTemplate { id }.into()).await?;
         Ok(Response::new(v1::SuspendTemplateReply {}))
+    }
+
+    type ServeQueryStream = WatchStream<v1::QueryJob>;
+
+    async fn serve_query(
+        &self,
+        request: Request<Streaming<v1::QueryUpdate>>,
+    ) -> Result<Response<Self::ServeQueryStream>, Status> {
+        let edge = auth::calling_node(&request)?.name;
+        self.queries.accept_claim(&edge, request.into_inner()).await.map(Response::new)
     }
 
     async fn find_approvals(

@@ -15,12 +15,14 @@ use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
 use writ_node::unauthenticated::UnauthenticatedConnections;
 use writ_proto::v1::admin_service_server::AdminServiceServer;
 use writ_proto::v1::cluster_service_server::ClusterServiceServer;
+use writ_proto::v1::console_service_server::ConsoleServiceServer;
 use writ_proto::v1::replication_service_server::ReplicationServiceServer;
 
 use crate::auth::{Authenticator, PresentedCredentials, RequestSender};
 use crate::grpc::admin_handler::AdminHandler;
 use crate::grpc::admin_service::AdminRpcs;
 use crate::grpc::cluster_service::ClusterHandler;
+use crate::grpc::console::ConsoleRpcs;
 use crate::grpc::edge_router;
 use crate::grpc::edge_service::EdgeHandler;
 use crate::grpc::leader_forwarding::{
@@ -150,6 +152,9 @@ impl AuthorizingService {
             (&*self.handlers, self.size.bytes());
         match self.operation.service {
             "AdminService" => AdminServiceServer::new(AdminRpcs(Arc::clone(admin)))
+                .max_decoding_message_size(bytes)
+                .call(request),
+            "ConsoleService" => ConsoleServiceServer::new(ConsoleRpcs(Arc::clone(admin)))
                 .max_decoding_message_size(bytes)
                 .call(request),
             "ClusterService" => ClusterServiceServer::from_arc(Arc::clone(cluster))

@@ -1,6 +1,7 @@
 //! The gRPC services for users, edges and control plane nodes, with their listener, authentication
 //! and leader forwarding.
 
+mod access_overview;
 pub(crate) mod admin_handler;
 pub(crate) mod admin_service;
 mod apply;
@@ -10,7 +11,6 @@ pub(crate) mod cluster_service;
 pub(crate) mod cluster_status;
 mod config_changes;
 pub(crate) mod console;
-pub(crate) mod console_links;
 pub(crate) mod delegations;
 pub(crate) mod edge_router;
 pub(crate) mod edge_service;

@@ -43,10 +43,8 @@ impl DatabaseVisibility {
             client_address: None,
             application_name: String::new(),
             authentication: caller.authentication_facts().cloned().map(Arc::new),
-            delegated: caller
-                .delegation()
-                .cloned()
-                .map(|it| Arc::new(DelegatedContext::new(it, SessionChannel::Postgres))),
+            delegated: caller.delegation().cloned().map(|it| Arc::new(DelegatedContext::new(it))),
+            channel: SessionChannel::Postgres,
             usage: Usage::default(),
             rows_expected: None,
             rows_undone: None,
@@ -62,14 +60,17 @@ impl DatabaseVisibility {
 
     /// Lists the rules in force.
     pub(crate) fn rules(&self, state: &ControlState) -> Result<v1::ListRulesReply, Status> {
-        let wire = |RuleSummary { id, effect, is_recorded }| v1::Rule {
+        let wire = |RuleSummary { id, effect, is_recorded, description, text, file }| v1::Rule {
+            description,
+            text,
+            file,
             id: id.to_string(),
             effect: effect.to_owned(),
             is_recorded,
         };
-        Ok(v1::ListRulesReply {
-            rules: self.compiled_policies(state)?.rule_summaries().into_iter().map(wire).collect(),
-        })
+        let files = writ_policy::with_default_pack(&state.policies);
+        let rules = self.compiled_policies(state)?.rule_summaries(&files);
+        Ok(v1::ListRulesReply { rules: rules.into_iter().map(wire).collect() })
     }
 
     /// Returns the compiled policy set.

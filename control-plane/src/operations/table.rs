@@ -47,6 +47,10 @@ const fn cluster_rpc(
     Operation { service: "ClusterService", ..admin_rpc(method, credential, groups) }
 }
 
+const fn console_rpc(method: &'static str) -> Operation {
+    Operation { service: "ConsoleService", ..admin_rpc(method, Token, ANY_GROUP) }
+}
+
 const fn edge_rpc(method: &'static str, credential: Credential) -> Operation {
     Operation { service: "EdgeService", ..admin_rpc(method, credential, NO_GROUPS) }
 }
@@ -131,11 +135,14 @@ pub static OPERATIONS: &[Operation] = &[
     admin_rpc("FindEdges", TokenOrDelegation, ANY_GROUP).with_http_routes(&[
         route("GET", "/databases/{database}/edges", "find_edges", "Get the addresses at which a database is served."),
     ]),
+    admin_rpc("DescribeAccess", Token, ANY_GROUP).with_http_routes(&[
+        route("GET", "/access", "describe_access", "Get what a principal may do in each database, and which access it may request."),
+    ]),
     admin_rpc("ShowClassification", Token, Some(&APPROVAL_READERS)).with_http_routes(&[
         route("GET", "/databases/{database}/columns", "list_columns", "List a database's columns with their tags.")
             .with_pagination("columns", &["schema", "relation", "column"]),
     ]),
-    admin_rpc("ShowPolicies", Token, Some(&READERS)).with_http_routes(&[
+    admin_rpc("ShowPolicies", Token, Some(&APPROVAL_READERS)).with_http_routes(&[
         route("GET", "/policy", "get_policy", "Get the policy's files."),
     ]),
     admin_rpc("ListRules", Token, Some(&APPROVAL_READERS)).with_http_routes(&[
@@ -149,7 +156,7 @@ pub static OPERATIONS: &[Operation] = &[
     admin_rpc("WhoAmI", TokenOrDelegation, ANY_GROUP).with_http_routes(&[
         route("GET", "/whoami", "whoami", "Get the principal of your token."),
     ]),
-    admin_rpc("ListIdentities", Token, Some(&READERS)).with_http_routes(&[
+    admin_rpc("ListIdentities", Token, Some(&APPROVAL_READERS)).with_http_routes(&[
         route("GET", "/principals", "list_principals", "List users, services and agents.").with_pagination("principals", &["id"]),
     ]),
     admin_rpc("ListPasswords", Token, Some(&READERS)).with_http_routes(&[
@@ -183,6 +190,8 @@ pub static OPERATIONS: &[Operation] = &[
     ]),
     admin_rpc("CreateConsoleLink", Token, ANY_GROUP),
     admin_rpc("RedeemConsoleLink", InMessage, NO_GROUPS),
+    console_rpc("IssueConnectionToken"),
+    console_rpc("RunQuery").with_routing(LeaderStream),
     admin_rpc("Scim", ScimToken, NO_GROUPS).with_size_limit(Medium),
     admin_rpc("ListTrusts", Token, Some(&READERS)).with_http_routes(&[
         route("GET", "/federation", "list_federation_settings", "List providers, mappings, SCIM tokens and workload rules.")
@@ -295,6 +304,7 @@ pub static OPERATIONS: &[Operation] = &[
     edge_rpc("FindApprovals", Edge),
     edge_rpc("SuspendTemplate", Edge),
     edge_rpc("ReportDeployment", Edge).with_size_limit(Large),
+    edge_rpc("ServeQuery", Edge).with_size_limit(Large).with_routing(LeaderStream),
     replication_rpc("Append").with_size_limit(Large),
     replication_rpc("Elect"),
     replication_rpc("HandOver"),

@@ -54,6 +54,7 @@ impl World {
             staleness_max: DurationMs(60_000),
             when_stale: StaleConfigAction::Refuse,
             protected: Some(true),
+            console: Default::default(),
             logins: writ_model::login::LoginOptions::default(),
         };
         world.run_as_admin(Command::Databases(databases::DatabaseCommand::SetEnvironment {

@@ -23,14 +23,14 @@ const ANYBODY: &str = "UseInvitation LogIn ListProviders StartLogin FinishLogin 
     RedeemConsoleLink ShowCa JoinCluster AdmitWorkload Enroll Renew";
 const DELEGATE: &str = "WhoAmI ListDatabases FindEdges ListDelegations";
 const USER: &str = "Submit ListEnvironments IssueToken ListTokens StartDelegation CreateConsoleLink ListApprovals \
-    ShowApproval WatchApprovals RequestAccess RequestDeployment RunDeployment ListSessions KillSession";
-const DBA: &str = "ShowClassification ListRules ListEdges";
-const AUDITOR: &str =
-    "ShowPolicies ListEvents ListIdentities ListPasswords ListTrusts ListChannels ClusterStatus";
+    ShowApproval WatchApprovals RequestAccess RequestDeployment RunDeployment ListSessions KillSession \
+    DescribeAccess IssueConnectionToken RunQuery";
+const DBA: &str = "ShowClassification ListRules ListEdges ShowPolicies ListIdentities";
+const AUDITOR: &str = "ListEvents ListPasswords ListTrusts ListChannels ClusterStatus";
 const ADMINISTRATOR: &str = "Apply Invite ChangeTrust ObserveService AddChannel RemoveChannel TestChannel ShowChannelSecret IssueJoinToken \
     PromoteNode RemoveNode LeadByNode FinalizeUpgrade RotateKeys RetireKeys SetAdministratorRule";
 const EDGE: &str = "Subscribe ReportClassification RequestApproval WatchApproval UseGrant CancelApproval FinishApproval \
-    FindApprovals SuspendTemplate ReportDeployment";
+    FindApprovals SuspendTemplate ReportDeployment ServeQuery";
 
 #[test]
 fn the_table_lists_each_method_and_command_once() {

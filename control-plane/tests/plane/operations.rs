@@ -94,6 +94,8 @@ async fn kill_reaches_every_edge_of_the_environment_that_claims_the_session() {
         staleness_max_ms: 60_000,
         when_stale: v1::WhenStale::Refuse.into(),
         protected: Some(true),
+        console_connect: None,
+        console_query: false,
         logins: None,
     };
     world.run(Command::AddEnvironment(v1::AddEnvironment { environment: Some(dev) })).await;

@@ -147,6 +147,8 @@ async fn trusting_a_client_ca_requires_a_second_administrator() {
         staleness_max_ms: 30_000,
         when_stale: v1::WhenStale::Refuse.into(),
         protected: Some(true),
+        console_connect: None,
+        console_query: false,
         logins: Some(v1::Logins { certificates: Some(certificates), oauth: None }),
     };
     let add = Command::AddEnvironment(v1::AddEnvironment { environment: Some(environment) });

@@ -169,6 +169,8 @@ impl World {
             staleness_max_ms: 60_000,
             when_stale: v1::WhenStale::Refuse.into(),
             protected: Some(true),
+            console_connect: None,
+            console_query: false,
             logins: None,
         };
         let environment = Some(environment);

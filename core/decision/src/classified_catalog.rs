@@ -107,9 +107,12 @@ pub fn masks_for_principal(
     catalog: &Catalog,
 ) -> Result<ColumnMasks, Denial> {
     let mut masks = policies.masks(subject, context, sensitive)?;
-    if masks.masks_non_system_column()
-        && !policies.masks(subject, context, &server_activity_columns())?.is_empty()
-    {
+    if masks.is_empty() {
+        return Ok(masks);
+    }
+    if policies.masks(subject, context, &server_activity_columns())?.is_empty() {
+        writ_sql::show_server_activity(&mut masks);
+    } else if masks.masks_non_system_column() {
         writ_sql::mask_server_activity(catalog, &mut masks);
     }
     Ok(masks)

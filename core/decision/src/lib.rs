@@ -5,6 +5,7 @@
 //! explains decisions also calls [`DecisionRequest::decide`], or [`PolicyContext::decide`] if only the facts in an
 //! audit record are available.
 
+pub mod access_summary;
 mod classified_catalog;
 mod deployment;
 pub mod hardening;

@@ -8,7 +8,10 @@ use writ_model::{
     Verdict,
 };
 use writ_mysql::catalog::MysqlCatalog;
-use writ_mysql::{DiscardedData, NameScope, SERVER_DATA_COLUMN, StatementAnalysis, quote_name};
+use writ_mysql::{
+    DiscardedData, NameScope, SERVER_COUNTERS_COLUMN, SERVER_DATA_COLUMN, StatementAnalysis,
+    quote_name,
+};
 use writ_policy::session::deployment::DROP_RULE;
 use writ_policy::session::{PolicyContext, builtin_denial};
 use writ_policy::{ColumnSensitivity, RequestContext};
@@ -47,16 +50,15 @@ impl ClassifiedMysqlCatalog {
     /// Determines the sensitive columns of `catalog`.
     #[must_use]
     pub fn new(catalog: Arc<MysqlCatalog>, known: KnownColumns) -> Self {
-        let (schema, relation, column) = SERVER_DATA_COLUMN;
-        let of_server = SYSTEM_SENSITIVE
-            .parse::<Tag>()
-            .map(|tag| column_sensitivity(schema, relation, column, &tag));
-        let all = add_sensitive_user_columns(
-            &catalog.shared,
-            &known,
-            |_| false,
-            of_server.into_iter().collect(),
-        );
+        let of_server = [
+            (SERVER_DATA_COLUMN, SYSTEM_SENSITIVE),
+            (SERVER_COUNTERS_COLUMN, writ_sql::SERVER_ACTIVITY_TAG),
+        ];
+        let of_server = of_server.into_iter().filter_map(|((schema, relation, column), tag)| {
+            Some(column_sensitivity(schema, relation, column, &tag.parse::<Tag>().ok()?))
+        });
+        let all =
+            add_sensitive_user_columns(&catalog.shared, &known, |_| false, of_server.collect());
         let sensitive =
             SensitiveColumns::new(all).with_untrusted_text_columns(&catalog.shared, &known);
         Self { catalog, known, sensitive }
@@ -119,6 +121,7 @@ impl MysqlRequest<'_> {
             analysis.facts.opaque.insert(OpaqueReason::Rewrite(reason));
             analysis.is_unmaskable = true;
         }
+        self.policy.context.channel.amend_facts(&mut analysis.facts);
         self.make_calls_approvable(text, &mut analysis.facts);
         let mut decision = evaluate(&analysis.facts);
         let computed = analysis.computed_on.iter().find(|it| !self.masks.may_compute_on_mask(it));

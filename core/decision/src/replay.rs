@@ -207,12 +207,18 @@ impl UnrecordedInputs {
         ) {
             context.delegated.as_mut().map(Arc::make_mut).map(change);
         }
+        let names_console = known.application_name == writ_model::channel::CONSOLE_APPLICATION_NAME;
         let (is_delegated, mut all) = (known.delegated.is_some(), vec![known]);
+        // Any client can use that name.
+        if names_console {
+            let is_export = facts.kinds.contains(&writ_model::StatementKind::CopyOut);
+            let channel =
+                if is_export { SessionChannel::ConsoleExport } else { SessionChannel::Console };
+            add_context_variants(&mut all, &[channel], |context, it| context.channel = *it);
+        }
         if is_delegated {
             let channels = [SessionChannel::Query, SessionChannel::ProposeChange];
-            add_context_variants(&mut all, &channels, |context, channel| {
-                update_delegation(context, |it| it.channel = *channel)
-            });
+            add_context_variants(&mut all, &channels, |context, it| context.channel = *it);
             add_context_variants(&mut all, &self.tags_read, |context, tags| {
                 update_delegation(context, |it| it.has_read.clone_from(tags))
             });

@@ -91,8 +91,13 @@ impl DecisionRequest<'_> {
     /// Analyzes and decides a query.
     #[must_use]
     pub fn decide(&self, text: &str) -> DecisionOutcome {
-        let analysis = writ_sql::analyze(text, self.catalog, self.names);
-        self.decide_analyzed(text, &analysis, |facts| self.evaluate_policy(facts))
+        self.decide_analyzed(text, &self.analyze(text), |facts| self.evaluate_policy(facts))
+    }
+
+    /// Analyzes a query of this session.
+    #[must_use]
+    pub fn analyze(&self, text: &str) -> Analysis {
+        writ_sql::analyze(text, self.catalog, self.names).for_channel(self.policy.context.channel)
     }
 
     /// Evaluates policy on a statement's facts.

@@ -12,7 +12,7 @@ use writ_model::role::RoleRule;
 use writ_model::{
     Actor, Catalog, ColumnMasks, DatabaseName, Decision, DelegatedContext, Delegation,
     DelegationAmounts, Denial, EnvironmentName, Epoch, Function, ImplicitCode, Limits,
-    PrincipalKind, Relation, SessionChannel, StatementFacts, Timestamp, Verdict, sqlstate,
+    PrincipalKind, Relation, StatementFacts, Timestamp, Verdict, sqlstate,
 };
 use writ_mysql::NameScope;
 use writ_mysql::catalog::{CatalogListing, TextRow};
@@ -207,10 +207,7 @@ impl SimulatedCatalog {
 
 /// Returns a delegation with the default budget, or `None` if `actor` is not an agent.
 #[must_use]
-pub fn default_agent_delegation(
-    actor: &Actor,
-    channel: SessionChannel,
-) -> Option<DelegatedContext> {
+pub fn default_agent_delegation(actor: &Actor) -> Option<DelegatedContext> {
     let person =
         actor.chain.first().filter(|_| actor.principal.id.kind() == PrincipalKind::Agent)?;
     let delegation = Delegation {
@@ -221,7 +218,7 @@ pub fn default_agent_delegation(
         expires_at: Timestamp(i64::MAX),
         deployment: None,
     };
-    Some(DelegatedContext::new(delegation, channel))
+    Some(DelegatedContext::new(delegation))
 }
 
 /// A session that policy has admitted.
@@ -256,9 +253,7 @@ impl<'a> SimulatedSession<'a> {
     }
 
     fn policy_context(&self) -> PolicyContext<'_> {
-        let is_query =
-            self.context.delegated.as_ref().is_some_and(|it| it.channel == SessionChannel::Query);
-        let read_only = self.limits.read_only || is_query;
+        let read_only = self.limits.read_only || self.context.channel.is_read_only();
         let session = SessionRules {
             limits: &self.limits,
             read_only,

@@ -11,6 +11,7 @@ use crate::ids::{
     ColumnRef, DatabaseName, EdgeId, EnvironmentName, Epoch, GroupName, PrincipalId, Tag,
 };
 use crate::label::LabelMode;
+use crate::login::ConsoleFeatures;
 use crate::login::LoginOptions;
 use crate::password::{KEY_BYTES, PasswordVerifiers};
 use crate::principal::{Actor, DELEGATION_DEPTH_MAX, Principal};
@@ -328,6 +329,9 @@ pub struct Environment {
     /// before this setting existed. See [`Environment::is_protected`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub protected: Option<bool>,
+    /// The ways in which the console gives access to the environment's databases.
+    #[serde(default, skip_serializing_if = "ConsoleFeatures::is_default")]
+    pub console: ConsoleFeatures,
 }
 
 impl Environment {

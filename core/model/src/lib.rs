@@ -5,6 +5,7 @@
 
 pub mod approval;
 pub mod catalog;
+pub mod channel;
 pub mod config;
 pub mod credential;
 pub mod database_reference;
@@ -31,8 +32,9 @@ pub mod time;
 
 pub use approval::{BasisDigest, BindingDigest, GrantBinding, JointDigest};
 pub use catalog::{Catalog, Column, Function, Relation, RelationKind};
+pub use channel::SessionChannel;
 pub use decision::{ApprovalStep, Decision, Denial, HoldTerms, Verdict};
-pub use delegation::{DelegatedContext, Delegation, DelegationAmounts, SessionChannel};
+pub use delegation::{DelegatedContext, Delegation, DelegationAmounts};
 pub use facts::{OpaqueReason, RelationUse, StatementFacts, StatementKind};
 pub use ids::{
     ApprovalId, ChannelName, ColumnRef, DatabaseKey, DatabaseName, DelegationId, EdgeId,

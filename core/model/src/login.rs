@@ -55,3 +55,26 @@ pub struct LoginOptions {
     /// OAUTHBEARER authentication. If `None`, it is not offered.
     pub oauth: Option<OauthIssuer>,
 }
+
+/// The ways in which the console gives access to an environment's databases.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConsoleFeatures {
+    /// The console issues tokens for database clients.
+    pub connect: bool,
+    /// The console runs SQL. The results pass through the control plane.
+    pub query: bool,
+}
+
+impl Default for ConsoleFeatures {
+    fn default() -> Self {
+        Self { connect: true, query: false }
+    }
+}
+
+impl ConsoleFeatures {
+    /// Returns true if no setting differs from its default.
+    #[must_use]
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+}

@@ -48,6 +48,9 @@ pub struct ColumnMasks {
     /// True if server activity statistics are hidden.
     #[serde(rename = "hides_work", default)]
     hides_activity: bool,
+    /// True if policy explicitly permits server activity statistics.
+    #[serde(default)]
+    shows_activity: bool,
     /// Whether the session connects as the database's restricted role or writer role.
     #[serde(default)]
     is_restricted: bool,
@@ -123,6 +126,17 @@ impl ColumnMasks {
         self.hides_activity
     }
 
+    /// Notes that policy permits server activity statistics, and with them the planner's estimates.
+    pub fn show_activity_stats(&mut self) {
+        self.shows_activity = true;
+    }
+
+    /// Returns true if [`Self::show_activity_stats`] was called.
+    #[must_use]
+    pub fn shows_activity_stats(&self) -> bool {
+        self.shows_activity
+    }
+
     /// Turns these into the masks of a session that connects as the restricted role or the writer role. Neither can read a
     /// masked column, so every mask becomes a constant, and no column can be matched.
     pub fn restrict_to_limited_role(&mut self) {
@@ -130,7 +144,7 @@ impl ColumnMasks {
         self.matched.clear();
         let relations = self.by_relation.values_mut().flat_map(BTreeMap::values_mut);
         for mask in relations.flat_map(BTreeMap::values_mut) {
-            if mask.kind != MaskKind::Null {
+            if !matches!(mask.kind, MaskKind::Null | MaskKind::SqlText) {
                 mask.kind = MaskKind::Redact;
             }
         }

@@ -60,6 +60,8 @@ pub enum MaskKind {
         /// The paths to mask. If empty, every string, number and boolean is masked.
         paths: BTreeSet<Vec<String>>,
     },
+    /// SQL text without its literals and comments. Policy cannot name this kind: Writ uses it for `pg_stat_activity.query`.
+    SqlText,
 }
 
 /// The part of a string that a `partial` mask leaves visible.
@@ -127,9 +129,12 @@ impl MaskKind {
     pub fn needs_mask_key(&self) -> bool {
         match self {
             Self::Hash { .. } | Self::Token | Self::Noise { .. } | Self::Shift { .. } => true,
-            Self::Redact | Self::Null | Self::Partial(_) | Self::Bucket(_) | Self::Json { .. } => {
-                false
-            }
+            Self::Redact
+            | Self::Null
+            | Self::Partial(_)
+            | Self::Bucket(_)
+            | Self::Json { .. }
+            | Self::SqlText => false,
         }
     }
 }

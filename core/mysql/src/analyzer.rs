@@ -90,6 +90,8 @@ pub(crate) struct StatementAnalyzer<'a> {
     pub(crate) system_tables: Vec<(TableReference, String)>,
     /// The first table or statement that can show values or other sessions' SQL.
     pub(crate) server_data: Option<String>,
+    /// The first table or command that shows only the server's counters.
+    pub(crate) server_counters: Option<String>,
     /// True if a change selects at most one row by its key.
     pub(crate) changes_one_row: bool,
 }
@@ -147,6 +149,7 @@ impl<'a> StatementAnalyzer<'a> {
             indirect: Vec::new(),
             system_tables: Vec::new(),
             server_data: None,
+            server_counters: None,
             changes_one_row: false,
         }
     }
@@ -188,6 +191,8 @@ impl<'a> StatementAnalyzer<'a> {
             self.facts
                 .opaque
                 .insert(OpaqueReason::UnknownNode(format!("the server's table mysql.{name}")));
+        } else if matches!(name, "global_status" | "session_status") {
+            self.server_counters.get_or_insert_with(|| format!("{schema}.{name}"));
         } else if schema != "information_schema" || !DEFINITION_TABLES.contains(&name) {
             self.server_data.get_or_insert_with(|| format!("{schema}.{name}"));
         }

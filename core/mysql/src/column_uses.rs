@@ -242,6 +242,7 @@ impl<'a> StatementAnalyzer<'a> {
             .any(|(_, it)| matches!(it.as_str(), "column_statistics" | "partitions"));
         self.server_data =
             self.server_data.take().or(inner.server_data).or(has_statistics.then(|| name.clone()));
+        self.server_counters = self.server_counters.take().or(inner.server_counters);
         self.facts.opaque.extend(inner.facts.opaque);
         self.facts.functions.extend(inner.facts.functions);
         for read in inner.facts.reads {

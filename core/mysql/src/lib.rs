@@ -18,8 +18,8 @@ use writ_model::{ColumnMasks, ColumnRef, OpaqueReason, StatementFacts};
 
 use crate::analyzer::StatementAnalyzer;
 use crate::catalog::MysqlCatalog;
-pub use crate::masking::{SERVER_DATA_COLUMN, masks_user_data};
-pub use crate::statements::BEHAVIOR_VARIABLES;
+pub use crate::masking::{SERVER_COUNTERS_COLUMN, SERVER_DATA_COLUMN, masks_user_data};
+pub use crate::statements::{BEHAVIOR_VARIABLES, SUPPORTED_SQL_MODES, UTF8_CHARACTER_SETS};
 pub use crate::syntax::lexer::ServerVersion;
 use crate::syntax::lexer::{TokenKind, tokenize};
 pub use crate::syntax::tokens::quote_name;

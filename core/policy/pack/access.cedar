@@ -4,6 +4,7 @@
 // the audit lake. An agent's request is also evaluated for every principal that it acts for, so an
 // agent never has more access than they have.
 
+// Developers, DBAs and administrators read and change data.
 @id("pack.people")
 permit (
   principal is User,
@@ -14,6 +15,7 @@ when {
   principal in Group::"developers" || principal in Group::"dba" || principal in Group::"admins"
 };
 
+// Services read and change data.
 @id("pack.services")
 permit (
   principal is Service,
@@ -21,6 +23,7 @@ permit (
   resource
 );
 
+// Agents read and change data, as far as the principals that they act for may.
 @id("pack.agents")
 permit (
   principal is Agent,
@@ -49,6 +52,6 @@ when {
 @id("pack.no-approval-needed")
 permit (principal, action == Action::"WithoutApproval", resource);
 
-// No default rule permits Administer (GRANT, roles, SET ROLE, server settings, COPY to programs and
-// server files). RunOpaque (DO, CALL, untrusted functions, statements that cannot be analyzed) is
-// also denied, with the exceptions in guardrails.cedar, which all require an approval.
+// Administer (GRANT, roles, SET ROLE, server settings, COPY to programs and server files) and RunOpaque
+// (DO, CALL, untrusted functions, statements that cannot be analyzed) are denied. The exceptions are in
+// guardrails.cedar, and they all require an approval.

@@ -70,11 +70,13 @@ when { context.has_read.contains("untrusted.text") && (context.writes || !contex
 // larger change is rolled back. If a user runs it again, it is held for approval. Services are not
 // counted, because their statements were reviewed as code.
 
+// A user changes up to 1,000 rows without approval in a protected environment.
 @id("pack.people-change-some")
 @max_rows_affected("1000")
 permit (principal is User, action == Action::"WithoutApproval", resource)
 when { context.protected && !context.bounded };
 
+// An agent changes up to 100 rows without approval in a protected environment.
 @id("pack.agents-change-few")
 @max_rows_affected("100")
 permit (principal is Agent, action == Action::"WithoutApproval", resource)
@@ -112,6 +114,7 @@ unless { context.channel == "propose_change" };
 // approval. Services and agents may not. None of this applies to a principal who sees those columns
 // unmasked.
 
+// Users can request a write whose constraint reveals something about masked values.
 @id("pack.people-may-probe-constraints")
 permit (principal is User, action == Action::"RunOpaque", resource)
 when {
@@ -142,6 +145,7 @@ when { context.opaque.contains("comparison") };
 // an approval from every author and in every environment. A principal that is exempt from
 // pack.hold-code has the rights of the database's owner.
 
+// Anybody can request a statement that stores code.
 @id("pack.anybody-may-propose-code")
 permit (principal, action == Action::"RunOpaque", resource)
 when { context.opaque == ["stored_code"] };
@@ -157,6 +161,7 @@ when { context.opaque.contains("stored_code") };
 // A view or an index over masked columns, a foreign table, or a table that takes another's name can
 // show masked data elsewhere. Services may also ask for an approval, because migrations need it.
 
+// Services can request a definition that reads masked columns.
 @id("pack.services-may-define-over-masks")
 permit (principal is Service, action == Action::"RunOpaque", resource)
 when { context.opaque.contains("replacement") && ["replacement", "stored_code"].containsAll(context.opaque) };
@@ -173,6 +178,7 @@ when { context.opaque.contains("replacement") };
 // comment /* writ:request-approval */. No mask applies inside the function, so its approver must be somebody
 // who may see the data unmasked.
 
+// Users and services can request a call of a function that Writ cannot verify.
 @id("pack.may-propose-unverified-calls")
 permit (principal, action == Action::"RunOpaque", resource)
 when {
@@ -187,3 +193,19 @@ when {
 @reason("Writ cannot verify a function that the statement runs; it can return masked data and change anything, so an administrator must approve it")
 forbid (principal, action == Action::"WithoutApproval", resource)
 when { context.opaque.contains("unverified_call") };
+
+// A privilege can open masked data to a database role that does not connect through Writ. Its approver
+// must therefore be somebody who may see the data unmasked.
+
+// DBAs can request GRANT, REVOKE and ALTER DEFAULT PRIVILEGES.
+@id("pack.dba-may-propose-grants")
+permit (principal is User in Group::"dba", action == Action::"Administer", resource)
+when { context.kinds == ["grant"] && !context.delegation.isAgent };
+
+@id("pack.hold-grants")
+@approvers("admins")
+@quorum("1")
+@expires("15m")
+@reason("a change of privileges can expose masked data outside Writ, so an administrator must approve it")
+forbid (principal is User in Group::"dba", action == Action::"WithoutApproval", resource)
+when { context.kinds.contains("grant") };

@@ -10,8 +10,14 @@
 // An agent sees a tag unmasked only if both the agent and every principal that it acts for are
 // permitted.
 
+// Administrators see all data unmasked.
 @id("pack.unmasked-admins")
 permit (principal in Group::"admins", action == Action::"Unmasked", resource);
+
+// DBAs see the server's statistics, plan estimates, and other sessions' SQL without its literals.
+@id("pack.dba-server-activity")
+permit (principal is User in Group::"dba", action == Action::"Unmasked", resource)
+when { resource.tag == "system.work" };
 
 // An agent cannot see what it would overwrite in a masked column. A new table's text columns are masked
 // until they are classified, and an agent may still insert into those.

@@ -1,18 +1,19 @@
-// Temporary access, which users request with `writ access request`. Members of `pii-readers` see
-// personal data unmasked. Developers can join that group for a few hours if a DBA approves.
+// Temporary access, which users request with `writ access request` or in the console.
 
+// Members of `pii-readers` see personal data unmasked.
 @id("pack.unmasked-pii-readers")
 permit (principal in Group::"pii-readers", action == Action::"Unmasked", resource)
 when { resource.tag like "pii.*" };
 
+// Developers and DBAs can request `pii-readers` for up to 4 hours. A DBA other than the requester approves.
 @id("pack.request-pii")
 @approvers("dba")
 @expires("1h")
 @max_duration("4h")
-permit (principal in Group::"developers", action == Action::"RequestAccess", resource == Group::"pii-readers");
+permit (principal, action == Action::"RequestAccess", resource == Group::"pii-readers")
+when { principal in Group::"developers" || principal in Group::"dba" };
 
-// In an emergency, members of `on-call` join at once. The approvers review the access afterwards.
-
+// In an emergency, members of `on-call` join `pii-readers` at once. The approvers review the access afterwards.
 @id("pack.break-glass-pii")
 @approvers("dba, admins")
 @max_duration("1h")
@@ -21,6 +22,7 @@ permit (principal in Group::"on-call", action == Action::"BreakGlass", resource 
 // `writ migrate` runs a migration tool with the access of the database's owner. It sees all data, so its
 // approver must be somebody who may see the data unmasked. Agents cannot ask.
 
+// Services, developers, DBAs and administrators can request a deployment. An administrator approves.
 @id("pack.request-deployment")
 @approvers("admins")
 @expires("1h")

@@ -1,9 +1,12 @@
 //! Decides requests for temporary access and for deployments.
 
+use std::collections::BTreeSet;
+
 use cedar_policy::{ActionConstraint, Authorizer, Effect, Entities, Policy};
 use writ_model::approval::access::{DURATION_MAX, RequestedAccess};
 use writ_model::{
-    Denial, DurationMs, HoldTerms, Principal, PrincipalKind, RuleId, StatementFacts, Timestamp,
+    Denial, DurationMs, GroupName, HoldTerms, Principal, PrincipalKind, RuleId, StatementFacts,
+    Timestamp,
 };
 
 use crate::compile::{CompiledRule, Policies};
@@ -14,6 +17,7 @@ use crate::entities::{
 use crate::evaluator::{AuthorizationResult, PolicyEvaluator};
 use crate::explain::{denial_from_build_error, denial_from_forbid_rules, evaluation_error_denial};
 use crate::holds;
+use crate::tokens::{CedarToken, tokenize};
 
 pub(crate) const SCHEMA: &str = include_str!("../pack/temporary.cedarschema");
 
@@ -93,6 +97,35 @@ impl Policies {
         let rule = rules.into_iter().min_by_key(|rule| rule.duration_max);
         rule.and_then(|rule| Some((rule.id.clone(), rule.hold.as_ref()?.terms.clone())))
             .ok_or_else(no_approvers_denial)
+    }
+
+    /// Returns the longest access of each kind that `user` may request, with its terms. `known` are the groups that exist.
+    pub fn access_offers<'g>(
+        &self,
+        user: &Principal,
+        known: impl Iterator<Item = &'g GroupName>,
+        login: (Timestamp, &[String]),
+    ) -> Vec<(RequestedAccess, HoldTerms)> {
+        let rules = || self.access.policies().filter_map(|it| self.rules.get(it.id()));
+        let durations: BTreeSet<DurationMs> = rules().map(|it| it.duration_max).collect();
+        let named = rules().flat_map(|it| tokenize(&it.source)).filter_map(|(_, it)| match it {
+            CedarToken::Text(name) => name.parse().ok(),
+            CedarToken::Word(_) | CedarToken::Sign(_) => None,
+        });
+        let mut groups: BTreeSet<GroupName> = known.cloned().collect();
+        // A group without permanent members exists only in the rules.
+        groups.extend(named.filter(|it: &GroupName| {
+            rules().any(|rule| rule.source.contains(&format!("Group::\"{it}\"")))
+        }));
+        let longest = |(group, emergency): (&GroupName, bool)| {
+            let decide = |duration| {
+                let access = RequestedAccess { group: group.clone(), duration, emergency };
+                let (_, terms) = self.decide_access_request(user, &access, login).ok()?;
+                Some((access, terms))
+            };
+            durations.iter().copied().map_while(decide).last()
+        };
+        groups.iter().flat_map(|it| [(it, false), (it, true)]).filter_map(longest).collect()
     }
 
     /// Decides whether a principal may request a deployment. Returns the rules that permit it, and terms that

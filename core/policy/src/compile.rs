@@ -14,8 +14,7 @@ use writ_model::{DurationMs, MaskKind, RuleId};
 use crate::depth::{self, DEPTH_MAX, DepthExceeded};
 use crate::holds::RuleHold;
 use crate::limits::{
-    LIMIT_ANNOTATIONS, RuleLimits, applies_to_action, applies_to_any_action,
-    missing_byte_budget_warning,
+    LIMIT_ANNOTATIONS, RuleLimits, applies_to_action, missing_byte_budget_warning,
 };
 use crate::{access, columns, holds, session_terms, tokens};
 
@@ -115,17 +114,6 @@ pub(crate) struct CompiledRule {
     pub(crate) redact_record: bool,
     pub(crate) limits: RuleLimits,
     pub(crate) session: writ_model::limits::SessionTerms,
-}
-
-/// One rule, as a list shows it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RuleSummary {
-    /// The rule's id.
-    pub id: RuleId,
-    /// `permit`, `forbid` or `hold`.
-    pub effect: &'static str,
-    /// False if audit records never name the rule, as for a rule about masks or connections.
-    pub is_recorded: bool,
 }
 
 /// A compiled policy set.
@@ -305,30 +293,6 @@ impl Policies {
             let place = place.or_else(|| Some((files.last()?, 0)));
             problems.extend(place.map(|(file, offset)| problem_at_offset(file, offset, &message)));
         }
-    }
-
-    /// Lists the rules, ordered by id.
-    #[must_use]
-    pub fn rule_summaries(&self) -> Vec<RuleSummary> {
-        let summary = |policy: &Policy| {
-            let rule = self.rules.get(policy.id())?;
-            let of_sessions = |action: &str| MASK_ACTIONS.contains(&action) || action == "Connect";
-            let effect = match policy.effect() {
-                _ if rule.hold.is_some() => "hold",
-                Effect::Permit => "permit",
-                Effect::Forbid => "forbid",
-            };
-            Some(RuleSummary {
-                id: rule.id.clone(),
-                effect,
-                is_recorded: applies_to_any_action(policy, |action| !of_sessions(action))
-                    && (effect == "hold" || !access::is_temporary_access_rule(policy)),
-            })
-        };
-        let all = self.set.policies().chain(self.access.policies());
-        let mut rules: Vec<RuleSummary> = all.filter_map(summary).collect();
-        rules.sort_by(|a, b| a.id.cmp(&b.id));
-        rules
     }
 
     /// Records which features the rules use. Some checks search the rule text, and so may give

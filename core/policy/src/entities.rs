@@ -10,7 +10,7 @@ use cedar_policy::{
 };
 use writ_model::{
     Actor, AuthenticationFacts, ColumnRef, DelegatedContext, Epoch, Principal, PrincipalKind,
-    RelationUse, StatementFacts, Tag, Timestamp, Usage,
+    RelationUse, SessionChannel, StatementFacts, Tag, Timestamp, Usage,
 };
 
 /// The actor and the target database of a request.
@@ -37,7 +37,9 @@ pub struct RequestContext {
     pub application_name: String,
     /// The facts of the login, if the client's token comes from single sign-on.
     pub authentication: Option<Arc<AuthenticationFacts>>,
-    /// The session's delegation, channel and earlier reads, if an agent runs under a delegation.
+    /// The way in which the session reaches the edge.
+    pub channel: SessionChannel,
+    /// The session's delegation and earlier reads, if an agent runs under a delegation.
     pub delegated: Option<Arc<DelegatedContext>>,
     /// The connected principal's usage in the last hour.
     pub usage: Usage,
@@ -63,6 +65,7 @@ impl RequestContext {
             client_address: None,
             application_name: String::new(),
             authentication: None,
+            channel: SessionChannel::default(),
             delegated: None,
             usage: Usage::default(),
             rows_expected: None,
@@ -327,7 +330,7 @@ pub(crate) fn build_context(
         ("engine", cedar_string(s.database.engine.as_str())),
         ("application", cedar_string(&c.application_name)),
         ("delegation", delegation_context(s.actor, delegated)?),
-        ("channel", cedar_string(delegated.map(|it| it.channel).unwrap_or_default().as_str())),
+        ("channel", cedar_string(c.channel.as_str())),
         ("has_read", string_set(delegated.iter().flat_map(|it| &it.has_read).map(Tag::as_str))),
         ("auth_time", RestrictedExpression::new_long(login.auth_time)),
         ("acr", cedar_string(&login.acr)),

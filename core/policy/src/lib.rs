@@ -21,16 +21,18 @@ mod masks;
 mod references;
 pub mod session;
 mod session_terms;
+mod summaries;
 mod tokens;
 
 pub use changed_files::changed_files;
-pub use compile::{Policies, PolicyError, PolicyProblem, RuleSummary, default_pack};
+pub use compile::{Policies, PolicyError, PolicyProblem, default_pack};
 pub use depth::DEPTH_MAX;
 pub use entities::{ColumnSensitivity, PolicySubject, RequestContext, entity_id};
 pub use limits::RuleLimits;
 pub use references::{
     PolicyReference, ReferenceKind, find_references, strings_in_rules_with_attributes,
 };
+pub use summaries::RuleSummary;
 pub use writ_model::config::PolicyFile;
 
 /// Returns the effective policy set: the default pack plus `files`. A file replaces the pack file

@@ -53,7 +53,8 @@ pub use routines::derived_columns::{DerivedColumn, derived_columns};
 pub use routines::fast_path::function_call_as_select;
 pub use routines::trigger_writes::trigger_writes;
 pub use side_channels::{
-    SERVER_ACTIVITY_COLUMN, SERVER_ACTIVITY_TAG, mask_server_activity, unclassified_builtins,
+    SERVER_ACTIVITY_COLUMN, SERVER_ACTIVITY_TAG, mask_server_activity, show_server_activity,
+    unclassified_builtins,
 };
 pub use sql_text::ascii::to_ascii_sql;
 pub use sql_text::escape_strings::convert_to_escape_strings;
@@ -324,6 +325,13 @@ const MASKED_DDL_IN_MULTI_STATEMENT: &str =
     "a definition over masked columns cannot be part of a multi-statement query; send it by itself";
 
 impl Analysis {
+    /// Adds the facts that follow from the session's channel.
+    #[must_use]
+    pub fn for_channel(mut self, channel: writ_model::SessionChannel) -> Self {
+        channel.amend_facts(&mut self.facts);
+        self
+    }
+
     /// Returns the statement facts.
     #[must_use]
     pub fn facts(&self) -> &StatementFacts {
@@ -517,6 +525,21 @@ impl Analysis {
         names: &NameContext,
         masks: &ColumnMasks,
     ) -> Result<RewriteOutcome, OpaqueReason> {
+        let constants = side_channels::masks_for_estimates(masks, &self.facts);
+        let with_estimates =
+            constants.and_then(|it| self.rewrite_with_masks(catalog, names, (&it, true)).ok());
+        match with_estimates.filter(|it| it.mask_computations.is_empty()) {
+            Some(outcome) => Ok(outcome),
+            None => self.rewrite_with_masks(catalog, names, (masks, false)),
+        }
+    }
+
+    fn rewrite_with_masks(
+        &self,
+        catalog: &Catalog,
+        names: &NameContext,
+        (masks, keeps_estimates): (&ColumnMasks, bool),
+    ) -> Result<RewriteOutcome, OpaqueReason> {
         let expects =
             self.reads_masked_columns(catalog, masks) || self.explains_prepared_statement(masks);
         let tells = side_channels::options_may_leak(catalog, masks, &self.facts);
@@ -569,7 +592,8 @@ impl Analysis {
             if self.is_shortened {
                 return Err(OpaqueReason::Limit(TOO_LONG_TO_REWRITE.to_owned()));
             }
-            let costs_disabled = side_channels::strip_leaking_options(&mut tree, tells, expects);
+            let costs_disabled =
+                side_channels::strip_leaking_options(&mut tree, tells, expects && !keeps_estimates);
             let write_backs = std::mem::take(&mut walk.rewriter.write_backs);
             let is_precaution = !expects && !tells && !writes_masked_columns(masks, &self.facts);
             let spliced =

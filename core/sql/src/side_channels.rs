@@ -26,6 +26,8 @@ const SYSTEM_RELATION_ALLOWLIST: &str = include_str!("known/relations.txt");
 pub const SERVER_ACTIVITY_TAG: &str = "system.work";
 /// The column that represents all server activity columns when policy is evaluated.
 pub const SERVER_ACTIVITY_COLUMN: SystemColumn = ("pg_catalog", "pg_stat_wal", "wal_bytes");
+/// The column with the SQL of each session.
+const SESSION_SQL_COLUMN: SystemColumn = ("pg_catalog", "pg_stat_activity", "query");
 /// The EXPLAIN options that report the plan and row counts, but no server activity.
 const SAFE_EXPLAIN_OPTIONS: [&str; 8] =
     ["analyze", "verbose", "costs", "settings", "generic_plan", "timing", "summary", "format"];
@@ -82,6 +84,49 @@ pub fn mask_server_activity(catalog: &Catalog, masks: &mut ColumnMasks) {
             masks.insert(&relation.schema, &relation.name, &column.name, mask);
         }
     }
+}
+
+/// Gives a principal that may see server activity the SQL of other sessions, without its literals. A mask other than the
+/// default one was chosen by a rule, and stays.
+pub fn show_server_activity(masks: &mut ColumnMasks) {
+    masks.show_activity_stats();
+    let (schema, relation, column) = SESSION_SQL_COLUMN;
+    let mask = masks.masks_of_relation(schema, relation).and_then(|it| it.get(column));
+    if let Some(mask) = mask.filter(|it| it.kind == MaskKind::Redact).cloned() {
+        masks.insert(schema, relation, column, ColumnMask { kind: MaskKind::SqlText, ..mask });
+    }
+}
+
+/// Returns masks under which an EXPLAIN may keep its estimates, or `None` if it must lose them.
+///
+/// The returned masks are constants that do not refer to their columns, so the planner never consults the statistics of a
+/// masked value. They apply only if they give the statement the same results as its own masks, apart from NULL.
+pub(crate) fn masks_for_estimates(
+    masks: &ColumnMasks,
+    facts: &StatementFacts,
+) -> Option<ColumnMasks> {
+    let explains_one_read = facts.statements == 1
+        && facts.kinds.contains(&StatementKind::Explain)
+        && facts.executes.is_empty()
+        && facts.writes.is_empty()
+        && !facts.may_write();
+    let is_constant = |read: &writ_model::RelationUse| {
+        let masked = masks.masks_of_relation(&read.schema, &read.name).into_iter().flatten();
+        // A system relation's mask always refers to its column.
+        let is_system = builtin_functions::is_system_schema(&read.schema);
+        masked
+            .filter(|(column, _)| read.columns.contains(*column))
+            .all(|(_, mask)| !is_system && matches!(mask.kind, MaskKind::Redact | MaskKind::Null))
+    };
+    let is_possible = masks.shows_activity_stats()
+        && explains_one_read
+        && !masks.may_match_any_column()
+        && facts.reads.iter().all(is_constant);
+    is_possible.then(|| {
+        let mut constants = masks.clone();
+        constants.restrict_to_limited_role();
+        constants
+    })
 }
 
 /// Returns a reason for each function in `facts` that reports server activity.

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 use writ_enforcement::DiagnosticMessage;
 use writ_model::sqlstate;
-use writ_mysql::BEHAVIOR_VARIABLES;
+use writ_mysql::{BEHAVIOR_VARIABLES, SUPPORTED_SQL_MODES, UTF8_CHARACTER_SETS};
 
 /// Selects the settings. The server converts no binary string, and `LIMIT` overrides `sql_select_limit`.
 pub static SETTINGS_QUERY: LazyLock<String> = LazyLock::new(|| {
@@ -21,39 +21,6 @@ pub static SETTINGS_QUERY: LazyLock<String> = LazyLock::new(|| {
 
 /// Makes the server refuse every write of a session.
 pub const READ_ONLY_STATEMENT: &str = "SET SESSION TRANSACTION READ ONLY";
-
-/// The SQL modes that do not change where a token, a string or a statement ends.
-const SUPPORTED_SQL_MODES: [&str; 27] = [
-    "ALLOW_INVALID_DATES",
-    "ERROR_FOR_DIVISION_BY_ZERO",
-    "HIGH_NOT_PRECEDENCE",
-    "IGNORE_BAD_TABLE_OPTIONS",
-    "IGNORE_SPACE",
-    "NO_AUTO_CREATE_USER",
-    "NO_AUTO_VALUE_ON_ZERO",
-    "NO_DIR_IN_CREATE",
-    "NO_ENGINE_SUBSTITUTION",
-    "NO_FIELD_OPTIONS",
-    "NO_KEY_OPTIONS",
-    "NO_TABLE_OPTIONS",
-    "NO_UNSIGNED_SUBTRACTION",
-    "NO_ZERO_DATE",
-    "NO_ZERO_IN_DATE",
-    "ONLY_FULL_GROUP_BY",
-    "PAD_CHAR_TO_FULL_LENGTH",
-    "PIPES_AS_CONCAT",
-    "REAL_AS_FLOAT",
-    "SIMULTANEOUS_ASSIGNMENT",
-    "STRICT_ALL_TABLES",
-    "STRICT_TRANS_TABLES",
-    "TIME_ROUND_FRACTIONAL",
-    "TIME_TRUNCATE_FRACTIONAL",
-    "TRADITIONAL",
-    "EMPTY_STRING_IS_NULL",
-    "",
-];
-
-const UTF8_CHARACTER_SETS: [&str; 3] = ["utf8mb4", "utf8mb3", "utf8"];
 
 /// The result of [`SETTINGS_QUERY`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use writ_audit::UNNUMBERED_ID_BYTES;
@@ -55,7 +55,7 @@ const SEGMENT_BYTES: u64 = 32 * 1024 * 1024;
 pub(super) struct EdgeComponents {
     pub(super) config: EdgeProcessConfig,
     ports: EdgePorts,
-    identity: watch::Sender<Arc<NodeIdentity>>,
+    pub(super) identity: watch::Sender<Arc<NodeIdentity>>,
     pub(super) metrics: Arc<EdgeMetrics>,
     pub(super) traces: Option<SpanExporter>,
     spools: SpoolDirectories,
@@ -144,6 +144,7 @@ impl EdgeComponents {
         &mut self,
         node: NodeConfig,
         sockets: &EdgeSockets,
+        queries: mpsc::Sender<v1::QueryOffer>,
     ) -> Result<watch::Receiver<Arc<EdgeConfig>>, StartError> {
         let Self { config, ports, databases, drain, .. } = &*self;
         let identity = NodeIdentity::clone(&self.identity.borrow());
@@ -168,7 +169,7 @@ impl EdgeComponents {
             Arc::clone(&self.sessions),
             Arc::clone(drain),
             usage,
-            self.stop_shipping.clone(),
+            (self.stop_shipping.clone(), queries),
         );
         self.tasks.spawn(commands);
         Ok(config_seen)
@@ -215,6 +216,7 @@ impl EdgeComponents {
                     mysql_ports: mysql_ports.iter().cloned().collect(),
                     mcp_url: mcp_url.clone(),
                     last_gap_micros: last_gap(),
+                    serves_queries: true,
                 }
             }),
         }

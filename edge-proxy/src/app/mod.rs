@@ -21,9 +21,11 @@ use self::components::EdgeComponents;
 use self::sockets::{EdgeSockets, publish_control_socket};
 use crate::accept::acceptor::ClientAcceptor;
 use crate::accept::mysql::MysqlAcceptor;
+use crate::console_queries::QueryRunner;
 use crate::database::registry::DatabaseRegistry;
 use crate::drain::DrainController;
 use crate::limits::LimitsConfig;
+use crate::local_client::LocalConnector;
 use crate::mask_key::MaskKey;
 use crate::mcp::McpConfig;
 use crate::spool::{Spool, backlog};
@@ -34,6 +36,9 @@ use crate::takeover::retire::RetirementTask;
 use crate::telemetry::metrics::{self, HealthSource};
 use crate::telemetry::{self, SpanExporter};
 use crate::upstream::CredentialsConfig;
+
+/// The most offers of the console's queries that wait to be claimed.
+const QUEUED_QUERY_OFFERS_MAX: usize = 64;
 
 /// The configuration of an edge process.
 #[derive(Debug, Clone)]
@@ -185,7 +190,8 @@ async fn start_services(
     let mask_key =
         MaskKey::open(config.mask_key_file.as_deref(), &config.data_dir, &*ports.random)?;
     let mut edge = EdgeComponents::open(config, ports, identity)?;
-    let pushed_config = edge.follow_control_plane(node, &sockets)?;
+    let (offer, offers) = tokio::sync::mpsc::channel(QUEUED_QUERY_OFFERS_MAX);
+    let pushed_config = edge.follow_control_plane(node, &sockets, offer)?;
     let login = edge.build_login_service(sockets.handover.offer.is_some());
     let acceptor = Arc::new(edge.build_postgres_acceptor(login, mask_key)?);
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
@@ -193,6 +199,12 @@ async fn start_services(
     let approvals = acceptor.login.services.approvals.clone();
     edge.tasks.spawn(approvals.run_background_tasks(Arc::clone(&edge.databases)));
     edge.start_auditing(pushed_config).await?;
+    let queries = QueryRunner {
+        connector: LocalConnector::new(&acceptor, &workers),
+        control_plane: edge.config.control_plane.clone(),
+        identity: edge.identity.subscribe(),
+    };
+    edge.tasks.spawn(queries.run(offers));
     start_accepting_clients(edge, sockets, acceptor, workers).await
 }
 
@@ -219,7 +231,11 @@ async fn start_accepting_clients(
     }
     if let Some(listener) = sockets.mcp {
         let edge = (config.name.to_string(), &*config.data_dir);
-        tasks.spawn(listener.serve(edge, (&acceptor, &workers), stopped.clone()));
+        tasks.spawn(listener.serve(
+            edge,
+            LocalConnector::new(&acceptor, &workers),
+            stopped.clone(),
+        ));
     }
     for (database, listener, _) in sockets.mysql {
         let mysql = Arc::new(MysqlAcceptor::new(Arc::clone(&acceptor), database));

@@ -5,12 +5,13 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use writ_model::Timestamp;
 use writ_model::config::EdgeConfig;
 use writ_node::{FollowerHandle, NodeCommand, NodeIdentity};
+use writ_proto::v1;
 
 use crate::control_plane::shared_usage::{SharedUsage, USAGE_REPORT_INTERVAL};
 use crate::database::registry::DatabaseRegistry;
@@ -36,7 +37,7 @@ pub(crate) async fn run_command_loop(
     sessions: Arc<SessionRegistry>,
     drain: Arc<DrainController>,
     usage: SharedUsage,
-    shipping: CancellationToken,
+    (shipping, queries): (CancellationToken, mpsc::Sender<v1::QueryOffer>),
 ) {
     let mut asked = JoinSet::new();
     let mut tell = tokio::time::interval(USAGE_REPORT_INTERVAL);
@@ -89,6 +90,8 @@ pub(crate) async fn run_command_loop(
                 Some(NodeCommand::EndSession(order)) => {
                     followed.replies.send_session_ended(listing::end_session(&sessions, order));
                 }
+                // If the queue is full, the control plane asks another edge.
+                Some(NodeCommand::OfferQuery(offer)) => drop(queries.try_send(offer)),
                 None => return,
             },
         }

@@ -200,6 +200,7 @@ mod tests {
             staleness_max: DurationMs(1),
             when_stale: StaleConfigAction::Refuse,
             protected: Some(true),
+            console: Default::default(),
             logins: LoginOptions { certificates, oauth: None },
         };
         EdgeConfig {

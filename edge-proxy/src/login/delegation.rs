@@ -47,7 +47,8 @@ pub(crate) fn describe_client_for_policy(
         address: Some(address.ip()),
         application_name: application_name.to_owned(),
         authentication: authentication.cloned().map(Arc::new),
-        delegated: delegation.map(|it| Arc::new(DelegatedContext::new(it.clone(), channel))),
+        channel,
+        delegated: delegation.map(|it| Arc::new(DelegatedContext::new(it.clone()))),
     }
 }
 

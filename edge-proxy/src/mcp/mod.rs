@@ -1,12 +1,11 @@
 //! Connects the MCP server to the rest of the edge. Each statement from a tool runs in an ordinary
 //! session, over a stream inside this process.
 
-mod mysql_client;
-mod postgres_client;
+mod session;
 
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::TcpListener;
@@ -18,42 +17,31 @@ use writ_edge_mcp::gateway::{
     SessionRequest, TableDescription, TemplateTool,
 };
 use writ_edge_mcp::{CALL_TIME_MAX, QUERY_ROWS_MAX, Refusal};
-use writ_edge_mysql::MysqlGate;
-use writ_edge_postgres::SessionNames;
-use writ_edge_postgres::auth::scram::ChannelBindingData;
-use writ_edge_postgres::policy_gate::{PolicyGate, VisibleColumn};
-use writ_edge_postgres::wire::startup::{ProtocolVersion, StartupMessage};
+use writ_edge_postgres::policy_gate::VisibleColumn;
 use writ_enforcement::ApprovedTemplate;
 use writ_model::approval::{BASIS_CHANGED_REASON, MORE_ROWS_REASON};
 use writ_model::config::DatabaseEngine;
 use writ_model::delegation::DelegationUsage;
-use writ_model::{Catalog, Relation, Secret, SessionChannel, SessionId, Timestamp, sqlstate};
+use writ_model::{Catalog, Relation, Secret, SessionChannel, SessionId, Timestamp};
 use writ_node::http_listener::{HttpConfig, HttpListener};
 use writ_node::token::TokenError;
 use writ_proto::v1::{self, ApprovalStatus};
 
+use self::session::{ToolSession, to_mcp_refusal};
 use crate::accept::acceptor::ClientAcceptor;
-use crate::accept::mysql::MysqlAcceptor;
 use crate::accept::mysql::session_start::LocalLogin;
 use crate::database::registry::DatabaseHandle;
+use crate::local_client::caller_gate::CallerGate;
+use crate::local_client::{LocalClient, LocalConnector};
 use crate::login::delegation::{ClientOrigin, describe_client_for_policy};
-use crate::mcp::mysql_client::MysqlClient;
-use crate::mcp::postgres_client::PostgresClient;
-use crate::refusal::{ClientRefusal, no_config_refusal};
+use crate::refusal::no_config_refusal;
 use crate::start_error::StartError;
-use crate::stream::ClientStream;
-use crate::supervision::workers::SessionWorkers;
-use crate::telemetry::LoginTrace;
 
 /// The maximum number of HTTP connections. A further one evicts the oldest.
 const CONNECTIONS_MAX: usize = 4_096;
 /// The time after a response at which a connection is closed. HTTP clients drop an idle connection
 /// well before, so a long call does not run into it.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(10 * 60);
-/// The capacity of a session's stream in each direction, in bytes.
-const STREAM_BUFFER_BYTES: usize = 64 * 1024;
-/// The maximum number of tables on which one `describe` evaluates policy.
-const TABLES_EXAMINED_MAX: usize = 2_000;
 /// The `application_name` of the tools' sessions.
 const MCP_APPLICATION_NAME: &str = "writ-mcp";
 
@@ -79,14 +67,14 @@ impl McpListener {
     pub(crate) fn serve(
         self,
         (name, data_dir): (String, &Path),
-        (acceptor, workers): (&Arc<ClientAcceptor>, &Arc<SessionWorkers>),
+        connector: LocalConnector,
         mut stopped: watch::Receiver<bool>,
     ) -> impl Future<Output = ()> + use<> {
         let gateway = EdgeGateway {
             name,
             is_tls: self.1.http.tls.is_some(),
-            acceptor: Arc::clone(acceptor),
-            workers: Arc::downgrade(workers),
+            acceptor: Arc::clone(&connector.acceptor),
+            connector,
         };
         let stop = async move { drop(stopped.wait_for(|stopped| *stopped).await) };
         writ_edge_mcp::serve(
@@ -105,76 +93,11 @@ struct EdgeGateway {
     /// True if the listener uses TLS.
     is_tls: bool,
     acceptor: Arc<ClientAcceptor>,
-    /// Weak, because dropping the workers is what ends the last sessions at shutdown.
-    workers: Weak<SessionWorkers>,
-}
-
-fn to_mcp_refusal(ClientRefusal { code, reason, hint }: ClientRefusal) -> Refusal {
-    Refusal::from_sqlstate(code.0, reason, hint)
-}
-
-/// The gate that a caller would get in a database of either engine.
-enum CallerGate {
-    Postgresql(Box<PolicyGate>),
-    Mysql(Box<MysqlGate>, Timestamp),
-}
-
-impl CallerGate {
-    fn catalog(&self) -> &Catalog {
-        match self {
-            Self::Postgresql(gate) => gate.catalog(),
-            Self::Mysql(gate, _) => &gate.state().tables.catalog.shared,
-        }
-    }
-
-    fn visible_columns<'a>(&self, relation: &'a Relation) -> Option<Vec<VisibleColumn<'a>>> {
-        match self {
-            Self::Postgresql(gate) => gate.visible_columns(relation),
-            Self::Mysql(gate, now) => gate.visible_columns(relation, *now),
-        }
-    }
-
-    fn usable_templates(&self) -> Vec<Arc<ApprovedTemplate>> {
-        match self {
-            Self::Postgresql(gate) => gate.usable_templates(),
-            Self::Mysql(..) => Vec::new(),
-        }
-    }
+    connector: LocalConnector,
 }
 
 impl EdgeGateway {
-    fn find_database(&self, name: &str) -> Option<Arc<DatabaseHandle>> {
-        self.acceptor.login.databases.get(&name.parse().ok()?)
-    }
-
-    async fn connect_to_mysql(
-        &self,
-        caller: &Caller,
-        (database, origin): (Arc<DatabaseHandle>, ClientOrigin),
-    ) -> Result<MysqlClient, Refusal> {
-        let is_query = origin.channel == SessionChannel::Query;
-        let login = LocalLogin {
-            user: caller.agent.name().to_owned(),
-            token: caller.token.clone(),
-            application: MCP_APPLICATION_NAME,
-            origin,
-            rows_max: is_query.then_some(QUERY_ROWS_MAX),
-        };
-        let acceptor =
-            MysqlAcceptor::new(Arc::clone(&self.acceptor), database.database().name.clone());
-        let ((ours, theirs), (report, reports)) =
-            (tokio::io::duplex(STREAM_BUFFER_BYTES), tokio::sync::mpsc::unbounded_channel());
-        let (answer, answered) = tokio::sync::oneshot::channel();
-        let stopping = || Refusal::unavailable("the edge is shutting down");
-        let session =
-            acceptor.serve_local_client(login, ClientStream::Local(theirs, report), answer);
-        self.workers.upgrade().ok_or_else(stopping)?.spawn(session);
-        let key = answered.await.map_err(|_| stopping())?.map_err(to_mcp_refusal)?;
-        let services = Arc::clone(&self.acceptor.login.services);
-        Ok(MysqlClient::new((ours, reports), (services, key), is_query.then_some(CALL_TIME_MAX)))
-    }
-
-    /// Returns the gate that a `query` of the caller would get. It has no database connection.
+    /// Returns the gate that a `query` of the caller would get.
     fn gate_for_caller(
         &self,
         caller: &Caller,
@@ -186,18 +109,7 @@ impl EdgeGateway {
             (caller.address, SessionChannel::Query),
             MCP_APPLICATION_NAME,
         );
-        let now = self.now();
-        let gate = match database.database().engine {
-            DatabaseEngine::Postgresql => {
-                PolicyGate::connect(database, client, SessionNames::default(), now)
-                    .map(|it| CallerGate::Postgresql(Box::new(it)))
-            }
-            DatabaseEngine::Mysql => MysqlGate::connect(database, client, now)
-                .map(|it| CallerGate::Mysql(Box::new(it.0), now)),
-        };
-        gate.map_err(|denial| {
-            Refusal::from_sqlstate(sqlstate::REFUSED.0, denial.reason, denial.next_step)
-        })
+        CallerGate::connect(database, client, self.now()).map_err(to_mcp_refusal)
     }
 
     fn to_held_request(&self, approval: v1::Approval) -> HeldRequest {
@@ -249,7 +161,7 @@ impl Gateway for EdgeGateway {
             .login
             .databases
             .config()
-            .ok_or_else(|| to_mcp_refusal(no_config_refusal()))?;
+            .ok_or_else(|| to_mcp_refusal(no_config_refusal().into()))?;
         let verified = self.acceptor.authenticator.verify_token(&config, token);
         let verified = verified.map_err(|error| match error {
             TokenError::Ended => Refusal::invalid_token("the delegation has ended: it was stopped, or its person logged out or was disabled"),
@@ -293,7 +205,7 @@ impl Gateway for EdgeGateway {
     }
 
     fn engine(&self, database: &str) -> DatabaseEngine {
-        self.find_database(database).map(|it| it.database().engine).unwrap_or_default()
+        self.connector.engine(database)
     }
 
     async fn tables(
@@ -302,24 +214,11 @@ impl Gateway for EdgeGateway {
         (database, search): (&str, &str),
         count: usize,
     ) -> Result<(Vec<TableDescription>, bool), Refusal> {
-        let gate = self.gate_for_caller(
-            caller,
-            self.acceptor
-                .login
-                .wait_for_ready_database(database, self.engine(database))
-                .await
-                .map_err(to_mcp_refusal)?,
-        )?;
-        let search = search.to_lowercase();
+        let database = self.connector.ready_database(database).await.map_err(to_mcp_refusal)?;
+        let (gate, search) = (self.gate_for_caller(caller, database)?, search.to_owned());
         let described = tokio::task::spawn_blocking(move || {
-            let tables = gate.catalog().relations().iter();
-            let mut found: Vec<_> =
-                tables.filter_map(|it| Some((relation_search_rank(it, &search)?, it))).collect();
-            found.sort_by_key(|(rank, it)| (*rank, &it.schema, &it.name));
-            let examined = found.iter().take(TABLES_EXAMINED_MAX);
-            let mut readable = examined.filter_map(|(_, it)| describe_table(&gate, it));
-            let shown: Vec<_> = readable.by_ref().take(count).collect();
-            (shown, readable.next().is_some() || found.len() > TABLES_EXAMINED_MAX)
+            let (tables, has_more) = gate.readable_tables(&search, count);
+            (tables.into_iter().map(|it| describe_table(gate.catalog(), it)).collect(), has_more)
         });
         described.await.map_err(|_| Refusal::unavailable("the edge is shutting down"))
     }
@@ -350,42 +249,24 @@ impl Gateway for EdgeGateway {
         let SessionRequest { database, channel, session } = request;
         let origin =
             ClientOrigin { address: caller.address, is_tls: self.is_tls, channel, session };
-        if let Some(served) =
-            self.find_database(database).filter(|it| it.database().engine == DatabaseEngine::Mysql)
-        {
-            return Ok(Box::new(self.connect_to_mysql(caller, (served, origin)).await?));
-        }
-        let timeout = CALL_TIME_MAX.as_millis().to_string();
-        let parameters = [
-            ("user", caller.agent.name()),
-            ("database", database),
-            ("application_name", MCP_APPLICATION_NAME),
-            ("client_encoding", "UTF8"),
-        ];
-        let of_query =
-            (channel == SessionChannel::Query).then_some(("statement_timeout", &*timeout));
-        let parameters = parameters.into_iter().chain(of_query);
-        let startup = StartupMessage {
-            parameters: parameters
-                .map(|(name, value)| (name.to_owned(), value.to_owned()))
-                .collect(),
-            requested: ProtocolVersion::OLDEST,
-            unknown_options: Vec::new(),
+        let is_query = channel == SessionChannel::Query;
+        let login = LocalLogin {
+            user: caller.agent.name().to_owned(),
+            token: caller.token.clone(),
+            application: MCP_APPLICATION_NAME,
+            origin,
+            rows_max: is_query.then_some(QUERY_ROWS_MAX),
         };
-        let (address, origin) = (caller.address, Box::new((origin, ChannelBindingData::Unbound)));
-        let (acceptor, (ours, theirs)) =
-            (Arc::clone(&self.acceptor), tokio::io::duplex(STREAM_BUFFER_BYTES));
-        let (report, reports) = tokio::sync::mpsc::unbounded_channel();
-        // Without workers the stream is closed, which the caller reports.
-        if let Some(workers) = self.workers.upgrade() {
-            workers.spawn(async move {
-                let login = LoginTrace::begin(acceptor.login.services.journal.telemetry(), address);
-                let stream = ClientStream::Local(theirs, report);
-                acceptor.run_session(stream, startup, origin, login).await;
-            });
-        }
-        let services = Arc::clone(&self.acceptor.login.services);
-        Ok(Box::new(PostgresClient::open(ours, reports, caller, services).await?))
+        let timeout = CALL_TIME_MAX.as_millis().to_string();
+        let timeout = is_query.then_some(("statement_timeout", &*timeout));
+        let client = self
+            .connector
+            .connect(database, login, timeout.as_slice())
+            .await
+            .map_err(to_mcp_refusal)?;
+        let time_limit =
+            (is_query && matches!(client, LocalClient::Mysql(_))).then_some(CALL_TIME_MAX);
+        Ok(Box::new(ToolSession { client, time_limit }))
     }
 
     async fn approval_requests(
@@ -421,27 +302,10 @@ impl Gateway for EdgeGateway {
     }
 }
 
-/// Returns how well a user's relation matches a lower-case search, best first, or `None` if it does
-/// not match.
-fn relation_search_rank(relation: &Relation, search: &str) -> Option<u8> {
-    if relation.is_system() || relation.schema.starts_with("pg_") || relation.columns.is_empty() {
-        return None;
-    }
-    let name = format!("{}.{}", relation.schema, relation.name).to_lowercase();
-    let words =
-        || search.split(|c: char| c.is_whitespace() || c == ',').filter(|it| !it.is_empty());
-    let has_column = |word| relation.columns.iter().any(|it| it.name.to_lowercase().contains(word));
-    let matches = [
-        search.trim().is_empty()
-            || words().any(|word| word == name || word == relation.name.to_lowercase()),
-        words().any(|word| name.contains(word)),
-        words().any(has_column),
-    ];
-    (0..).zip(matches).find_map(|(rank, is_match)| is_match.then_some(rank))
-}
-
-fn describe_table(gate: &CallerGate, relation: &Relation) -> Option<TableDescription> {
-    let catalog = gate.catalog();
+fn describe_table(
+    catalog: &Catalog,
+    (relation, columns): (&Relation, Vec<VisibleColumn<'_>>),
+) -> TableDescription {
     let references = |number: i16| {
         let mut keys = catalog.constraints(relation.oid).filter(|key| key.relation == relation.oid);
         let key = keys.find(|key| key.referenced != 0 && key.columns.contains(&number))?;
@@ -454,12 +318,9 @@ fn describe_table(gate: &CallerGate, relation: &Relation) -> Option<TableDescrip
         masked: masked.map(String::from),
         untrusted: is_untrusted,
     };
-    if relation.kind == writ_model::RelationKind::Sequence {
-        return None;
-    }
-    Some(TableDescription {
+    TableDescription {
         name: format!("{}.{}", relation.schema, relation.name),
         view: relation.definition.is_some(),
-        columns: gate.visible_columns(relation)?.into_iter().map(column).collect(),
-    })
+        columns: columns.into_iter().map(column).collect(),
+    }
 }

@@ -138,6 +138,7 @@ pub fn state_with(files: &[PolicyFile]) -> Arc<DatabaseState> {
             staleness_max: DurationMs(60_000),
             when_stale: StaleConfigAction::ReadOnly,
             protected: Some(true),
+            console: Default::default(),
             logins: writ_model::login::LoginOptions::default(),
         }),
         principals: principals.into_iter().map(|p| (p.id.clone(), p)).collect(),
@@ -170,6 +171,7 @@ pub fn gate_on(
         address: None,
         application_name: "psql".into(),
         authentication: None,
+        channel: Default::default(),
         delegated: None,
     };
     let names = SessionNames {

@@ -49,6 +49,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
         "writ-control-plane",
         &[
             "writ-model",
+            "writ-decision",
             "writ-policy",
             "writ-audit",
             "writ-proto",

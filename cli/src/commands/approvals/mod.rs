@@ -84,8 +84,14 @@ async fn list(
     let reply =
         admin.list_approvals(v1::ListApprovalsRequest { all, recent: 0 }).await?.into_inner();
     let now = now_micros();
-    let mut list: Vec<Value> = reply.approvals.into_iter().map(|a| approval_row(a, now)).collect();
-    for value in list.iter_mut().filter(|_| settings.format == OutputFormat::Table) {
+    let mut list: Vec<Value> =
+        reply.approvals.iter().map(|it| approval_row(it.clone(), now)).collect();
+    for (value, approval) in
+        list.iter_mut().zip(&reply.approvals).filter(|_| settings.format == OutputFormat::Table)
+    {
+        if let Some(rows) = approval.request.as_ref().and_then(v1::ApprovalRequest::measured_rows) {
+            value["rows_estimate"] = json!(rows);
+        }
         if value["awaits_confirmation"] == json!(true) {
             value["status"] = json!("unconfirmed");
         }

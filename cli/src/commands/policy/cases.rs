@@ -87,17 +87,25 @@ impl CaseContext {
         let time = self.time.as_deref().unwrap_or(DEFAULT_TIME);
         let time = OffsetDateTime::parse(time, &Rfc3339)
             .map_err(|_| format!("invalid time {time}; write it as {DEFAULT_TIME}"))?;
-        let channels =
-            [SessionChannel::Postgres, SessionChannel::Query, SessionChannel::ProposeChange];
-        let channel = channels
-            .into_iter()
-            .find(|it| self.channel.as_ref().is_none_or(|name| name == it.as_str()));
-        let delegated = default_agent_delegation(
-            actor,
-            channel.ok_or("the channel must be postgresql, query or propose_change")?,
-        );
-        if delegated.is_none() && (self.channel.is_some() || !self.has_read.is_empty()) {
-            return Err("only an agent has a channel and has_read".to_owned());
+        let delegated = default_agent_delegation(actor);
+        let channel = match (self.channel.as_deref(), delegated.is_some()) {
+            (None | Some("postgresql"), _) => SessionChannel::Postgres,
+            (Some("query"), true) => SessionChannel::Query,
+            (Some("propose_change"), true) => SessionChannel::ProposeChange,
+            (Some("console"), false) => SessionChannel::Console,
+            (_, true) => {
+                return Err(
+                    "an agent's channel must be postgresql, query or propose_change".to_owned()
+                );
+            }
+            (_, false) => {
+                return Err(
+                    "the channel of a user or a service must be postgresql or console".to_owned()
+                );
+            }
+        };
+        if delegated.is_none() && !self.has_read.is_empty() {
+            return Err("has_read applies only to an agent".to_owned());
         }
         let login = AuthenticationFacts {
             auth_time: time.unix_timestamp(),
@@ -105,6 +113,7 @@ impl CaseContext {
             amr: self.amr.clone(),
         };
         Ok(RequestContext {
+            channel,
             client_address: self.client,
             application_name: self.application.clone(),
             authentication: (!self.amr.is_empty()).then(|| login.into()),

@@ -2,18 +2,19 @@
 
 use serde_json::{Value, json};
 use writ_decision::DecisionOutcome;
+use writ_decision::access_summary;
 use writ_decision::simulation::{
     SimulatedCatalog, SimulatedDatabase, SimulatedSession, default_agent_delegation,
 };
 use writ_model::config::resolve_actor;
 use writ_model::{
-    Actor, ApprovalStep, BudgetWindow, ColumnMasks, Denial, Limits, SessionChannel, StatementFacts,
-    Timestamp, Verdict, sqlstate,
+    Actor, ApprovalStep, BudgetWindow, ColumnMasks, Denial, Limits, StatementFacts, Timestamp,
+    Verdict, sqlstate,
 };
 use writ_policy::{Policies, RequestContext};
 
 use super::snapshot::{self, SchemaSnapshot};
-use super::{files, installation, visibility};
+use super::{files, installation};
 use crate::args::ExplainArgs;
 use crate::client;
 use crate::failure::{CommandOutcome, Failure, Result};
@@ -92,7 +93,7 @@ impl SnapshotDatabase {
             masked.extend(read.map(|(column, mask)| {
                 (
                     format!("{}.{}.{column}", table.schema, table.name),
-                    visibility::describe_mask(mask),
+                    access_summary::describe_mask(mask),
                 )
             }));
         }
@@ -124,7 +125,7 @@ pub(super) async fn run(
     let actor = resolve_actor(&snapshot.principals(), who)
         .map_err(|error| Failure::other(error.to_string()))?
         .with_groups_at(now);
-    let delegated = default_agent_delegation(&actor, SessionChannel::Postgres).map(Into::into);
+    let delegated = default_agent_delegation(&actor).map(Into::into);
     let context = RequestContext { delegated, ..RequestContext::at_time(now) };
     let explained = SnapshotDatabase::new(&snapshot).explain(
         &files::compile(&files)?,
@@ -135,7 +136,7 @@ pub(super) async fn run(
     let mut value = explanation_json(&explained);
     if settings.format == crate::output::OutputFormat::Table {
         let masks =
-            explained.masked.iter().map(|(column, mask)| match visibility::mask_caveat(mask) {
+            explained.masked.iter().map(|(column, mask)| match access_summary::mask_caveat(mask) {
                 Some(caveat) => format!("{column}: {mask} ({caveat})"),
                 None => format!("{column}: {mask}"),
             });

@@ -10,7 +10,7 @@ use writ_decision::replay::{
 use writ_decision::simulation::{DatabaseProfile, SimulatedDatabase, default_agent_delegation};
 use writ_model::approval::SHOWN_TEXT_BYTES_MAX;
 use writ_model::config::{PolicyFile, policy_digest};
-use writ_model::{Actor, DurationMs, Principal, SessionChannel, Timestamp};
+use writ_model::{Actor, DurationMs, Principal, Timestamp};
 use writ_policy::{Policies, RequestContext, strings_in_rules_with_attributes, with_default_pack};
 use writ_proto::v1;
 
@@ -175,8 +175,8 @@ fn recorded_request_context(
     at: Timestamp,
 ) -> RequestContext {
     let address = group.column_text("client_address");
-    let mut delegated = default_agent_delegation(actor, SessionChannel::Postgres)
-        .filter(|_| group.column_text("delegated").starts_with('t'));
+    let mut delegated =
+        default_agent_delegation(actor).filter(|_| group.column_text("delegated").starts_with('t'));
     if let Some(delegated) = &mut delegated {
         group
             .column_text("purpose")

@@ -236,7 +236,7 @@ pub(super) async fn run(
     let in_force =
         files::compile(&files::fetch_active(&mut client::connect(settings).await?).await?)?;
     let holds = in_force
-        .rule_summaries()
+        .rule_summaries(&[])
         .into_iter()
         // An exemption from the hold on stored code gives the rights of the database's owner.
         .filter(|it| it.effect == "hold" && it.id.as_str() != "pack.hold-code")

@@ -4,24 +4,17 @@
 use std::path::PathBuf;
 
 use serde_json::{Value, json};
+use writ_decision::access_summary::{ColumnView, UNMASKED_LABEL, column_views};
 use writ_decision::simulation::{SimulatedDatabase, SimulatedSession, default_agent_delegation};
 use writ_model::config::{ColumnClassification, resolve_actor};
-use writ_model::mask::ColumnMask;
-use writ_model::{
-    Actor, ColumnMasks, Decision, MaskKind, PrincipalId, RelationUse, SessionChannel,
-    StatementFacts, Timestamp, Verdict,
-};
-use writ_policy::{ColumnSensitivity, Policies, RequestContext};
+use writ_model::{Actor, PrincipalId, Timestamp, Verdict};
+use writ_policy::{Policies, RequestContext};
 
 use super::{files, installation};
 use crate::client;
 use crate::failure::{CommandOutcome, Failure, Result};
 use crate::output::{now_micros, print_rows};
 use crate::settings::ClientSettings;
-
-const UNMASKED_LABEL: &str = "as it is";
-const REDACTED_LABEL: &str = "a mask";
-const NULL: &str = "NULL";
 
 /// The arguments of `writ policy sees`.
 pub(crate) struct VisibilityQuery {
@@ -51,8 +44,7 @@ pub(crate) async fn run(
     let actor = actor
         .map_err(|error| Failure::other(error.to_string()))?
         .with_groups_at(Timestamp(now_micros()));
-    let seen = VisibilityEvaluator { policies, actor, database: database.into() }
-        .column_visibility_rows(&known)?;
+    let seen = column_rows(&policies, (&actor, &database.into()), &known)?;
     let wanted = |row: &Value| match &column {
         Some(column) => row["column"] == json!(column),
         None => row["holds"] != json!("harmless") || row["sees"] != json!(UNMASKED_LABEL),
@@ -64,121 +56,29 @@ pub(crate) async fn run(
     Ok(if column.is_none() || all_seen { CommandOutcome::Done } else { CommandOutcome::No })
 }
 
-/// Evaluates one principal's read access to one database under a policy set.
-struct VisibilityEvaluator {
-    policies: Policies,
-    actor: Actor,
-    database: SimulatedDatabase,
-}
-
-impl VisibilityEvaluator {
-    /// Returns one row per column. Fails if the principal may not connect, or if its masks cannot
-    /// be determined.
-    fn column_visibility_rows(&self, known: &[ColumnClassification]) -> Result<Vec<Value>> {
-        let delegated =
-            default_agent_delegation(&self.actor, SessionChannel::Postgres).map(Into::into);
-        let context =
-            RequestContext { delegated, ..RequestContext::at_time(Timestamp(now_micros())) };
-        let session =
-            SimulatedSession::connect(&self.policies, (&self.actor, &self.database), &context)
-                .map_err(|refusal| {
-                    let reason = if let Verdict::Deny(denial) = &refusal.verdict {
-                        denial.reason.as_str()
-                    } else {
-                        ""
-                    };
-                    Failure::other(format!(
-                        "{} may not connect to {}: {reason}",
-                        self.actor.principal.id, self.database.entry.name
-                    ))
-                })?;
-        let tagged = |columns: &[ColumnClassification]| {
-            columns.iter().filter_map(column_sensitivity).collect::<Vec<_>>()
-        };
-        let masks = session
-            .masks_for_columns(&tagged(known))
-            .map_err(|denial| Failure::other(denial.reason))?;
-        let read = |columns: &[ColumnClassification]| {
-            session.decide_facts(&facts_for_plain_select(columns), &tagged(columns))
-        };
-        let mut rows = Vec::new();
-        for table in known.chunk_by(|a, b| {
-            (&a.column.schema, &a.column.relation) == (&b.column.schema, &b.column.relation)
-        }) {
-            // Most tables can be read as a whole, which saves a decision for each column.
-            let whole = Some(read(table)).filter(|it| it.verdict == Verdict::Allow);
-            rows.extend(table.iter().map(|it| {
-                visibility_row(
-                    it,
-                    &whole.clone().unwrap_or_else(|| read(std::slice::from_ref(it))),
-                    &masks,
-                )
-            }));
-        }
-        Ok(rows)
-    }
-}
-
-fn column_sensitivity(found: &ColumnClassification) -> Option<ColumnSensitivity> {
-    Some(ColumnSensitivity { column: found.column.clone(), tag: found.tag.clone()? })
-}
-
-/// Returns the facts of a plain SELECT of columns of one table.
-fn facts_for_plain_select(columns: &[ColumnClassification]) -> StatementFacts {
-    let (schema, name) = columns
-        .first()
-        .map(|it| (it.column.schema.clone(), it.column.relation.clone()))
-        .unwrap_or_default();
-    let columns = columns.iter().map(|it| it.column.column.clone()).collect();
-    StatementFacts::for_plain_select(RelationUse {
-        oid: 0,
-        schema,
-        name,
-        columns,
-        through_view: false,
-    })
-}
-
-fn visibility_row(found: &ColumnClassification, read: &Decision, masks: &ColumnMasks) -> Value {
-    let column = &found.column;
-    let mask = masks
-        .masks_of_relation(&column.schema, &column.relation)
-        .and_then(|columns| columns.get(&column.column));
-    let (sees, why) = match (&read.verdict, mask) {
-        (Verdict::Deny(denial), _) => ("nothing", denial.reason.clone()),
-        (Verdict::Hold(terms), _) => ("what is approved", terms.reason.clone()),
-        (Verdict::Allow, Some(mask)) => {
-            (describe_mask(mask), mask_caveat(describe_mask(mask)).unwrap_or_default().to_owned())
-        }
-        (Verdict::Allow, None) => (UNMASKED_LABEL, String::new()),
+/// Returns one row per column. Fails if the principal may not connect, or if its masks cannot be determined.
+fn column_rows(
+    policies: &Policies,
+    (actor, database): (&Actor, &SimulatedDatabase),
+    known: &[ColumnClassification],
+) -> Result<Vec<Value>> {
+    let delegated = default_agent_delegation(actor).map(Into::into);
+    let context = RequestContext { delegated, ..RequestContext::at_time(Timestamp(now_micros())) };
+    let session =
+        SimulatedSession::connect(policies, (actor, database), &context).map_err(|refusal| {
+            let reason =
+                if let Verdict::Deny(it) = &refusal.verdict { it.reason.as_str() } else { "" };
+            Failure::other(format!(
+                "{} may not connect to {}: {reason}",
+                actor.principal.id, database.entry.name
+            ))
+        })?;
+    let views = column_views(&session, known).map_err(|denial| Failure::other(denial.reason))?;
+    let row = |ColumnView { found, sees, reason, .. }| {
+        let holds = found.tag.as_ref().map_or("harmless", |tag| tag.as_str());
+        json!({ "column": found.column.to_string(), "holds": holds, "sees": sees, "why": reason })
     };
-    json!({
-        "column": format!("{}.{}.{}", column.schema, column.relation, column.column),
-        "holds": found.tag.as_ref().map_or("harmless", |tag| tag.as_str()),
-        "sees": sees,
-        "why": why,
-    })
-}
-
-/// Returns the exception to a description from [`describe_mask`]. Only an edge knows which login a session gets.
-pub(super) fn mask_caveat(shown: &str) -> Option<&'static str> {
-    (![REDACTED_LABEL, NULL].contains(&shown))
-        .then_some("a constant under the restricted role or the writer role")
-}
-
-/// Describes what a mask shows.
-pub(super) fn describe_mask(mask: &ColumnMask) -> &'static str {
-    match mask.kind {
-        MaskKind::Redact => REDACTED_LABEL,
-        MaskKind::Null => NULL,
-        MaskKind::Partial(_) => "a part",
-        MaskKind::Hash { .. } => "a hash",
-        MaskKind::Token => "a token",
-        MaskKind::Bucket(_) => "a range",
-        MaskKind::Noise { .. } => "about the value",
-        MaskKind::Shift { .. } => "another date",
-        MaskKind::Json { .. } => "parts of the document",
-    }
+    Ok(views.into_iter().map(row).collect())
 }
 
 #[cfg(test)]
@@ -226,13 +126,11 @@ mod tests {
             }),
             ..v1::Database::default()
         };
-        let reader = VisibilityEvaluator {
-            policies: policies.expect("they compile"),
-            actor: Actor { principal, chain: vec![] },
-            database: SimulatedDatabase {
-                entry: database.try_into().expect("a database"),
-                is_protected: true,
-            },
+        let (policies, actor) =
+            (policies.expect("they compile"), Actor { principal, chain: vec![] });
+        let database = SimulatedDatabase {
+            entry: database.try_into().expect("a database"),
+            is_protected: true,
         };
         let known = [
             column("customers", "email", Some("pii.email")),
@@ -240,7 +138,7 @@ mod tests {
             column("salaries", "amount", Some("pii.salary")),
         ];
         let text = |row: Value| format!("{} {}", row["column"], row["sees"]).replace('"', "");
-        Ok(reader.column_visibility_rows(&known)?.into_iter().map(text).collect())
+        Ok(column_rows(&policies, (&actor, &database), &known)?.into_iter().map(text).collect())
     }
 
     #[test]

@@ -7,14 +7,14 @@ use maud::{Markup, html};
 use serde::Deserialize;
 use writ_proto::v1;
 
-use super::audit::{
-    decision_cell, load_statements_page, render_voters, sql_excerpt, time_input,
-    with_default_period,
-};
-use super::audit_filter::AuditFilter;
 use crate::error::PageResult;
 use crate::lake::{LakeRow, sql_literal};
 use crate::login::redirect;
+use crate::pages::audit::filter::AuditFilter;
+use crate::pages::audit::{
+    decision_cell, load_statements_page, render_voters, rows_cell, sql_excerpt, time_input,
+    with_default_period,
+};
 use crate::user::{ADMINS, CurrentUser, SignedInUser};
 use crate::view::text::{self, Untrusted};
 use crate::view::{
@@ -85,7 +85,7 @@ fn render_delegation_row(user: &SignedInUser, delegation: &v1::Delegation) -> Ma
 async fn render_agent_statements(user: &SignedInUser, filter: &AuditFilter) -> PageResult<Markup> {
     let (of_agents, mut lake) =
         (AuditFilter { kind: "agent".to_owned(), ..filter.clone() }, user.lake_session().await?);
-    let columns = "purpose, command_tag, approval_id";
+    let columns = "purpose, rows";
     let (total, rows, older) =
         load_statements_page(&mut lake, &of_agents, columns, "/agents").await?;
     let held: Vec<String> = rows
@@ -111,14 +111,8 @@ async fn render_agent_statements(user: &SignedInUser, filter: &AuditFilter) -> P
                     a href={ "/audit/statements/" (row.number("lake_index")) } { (sql_excerpt(row.text("sql"))) }
                     @if !row.text("purpose").is_empty() { small { "Purpose: " (Untrusted(row.text("purpose"))) } }
                 }
-                td { (decision_cell(row)) }
-                td {
-                    @if row.text("effect") == "dry_run" { span.muted { "Dry run" } }
-                    @else if row.text("effect") != "forwarded" { span.muted { "Not run" } }
-                    @else if row.text("sqlstate").is_empty() { (Untrusted(row.text("command_tag"))) }
-                    @else { (badge(Tone::Neutral, "Failed")) small { "SQLSTATE " (Untrusted(row.text("sqlstate"))) } }
-                }
-                td { @if let Some(approval) = approval_of(row) { (render_voters(approval)) } }
+                td { (decision_cell(row)) @if let Some(approval) = approval_of(row) { small { (render_voters(approval)) } } }
+                td.number { (rows_cell(row)) }
             }
         }
     };
@@ -127,7 +121,7 @@ async fn render_agent_statements(user: &SignedInUser, filter: &AuditFilter) -> P
         section.card {
             h2 { (pluralize(total, "statement")) " by agents" }
             @if rows.is_empty() { (view::empty_state("No statement matches", "Write a name as `dana`, and check the period.")) }
-            @else { (view::table("Statements", &["Time", "Who", "Statement", "Decision", "Outcome", "People"], &body)) }
+            @else { (view::table("Statements", &["Time", "Who", "Statement", "Decision", "#Rows"], &body)) }
             @if let Some(url) = older { .pages { a.button href=(url) { "Older" } } }
         }
     })
@@ -136,12 +130,13 @@ async fn render_agent_statements(user: &SignedInUser, filter: &AuditFilter) -> P
 #[derive(Deserialize)]
 pub(crate) struct StopForm {
     id: String,
+    next: Option<String>,
 }
 
 pub(crate) async fn stop_delegation(
     Extension(user): CurrentUser,
-    Form(StopForm { id }): Form<StopForm>,
+    Form(StopForm { id, next }): Form<StopForm>,
 ) -> PageResult<Response> {
     user.submit_command(v1::command::Command::RevokeToken(v1::RevokeToken { id })).await?;
-    Ok(redirect(&user.console, "/agents"))
+    Ok(redirect(&user.console, next.as_deref().unwrap_or("/agents")))
 }

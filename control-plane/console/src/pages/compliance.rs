@@ -18,11 +18,11 @@ use writ_evidence::options::{DORMANT_DAYS_DEFAULT, LEAVER_HOURS_DEFAULT, REVIEW_
 use writ_evidence::{Framework, Moment};
 use writ_model::text::format_thousands;
 
-use super::audit::require_full_audit_access;
-use super::audit_filter::parse_time;
 use crate::error::{PageError, PageResult};
 use crate::evidence_export::{EvidenceExport, EvidencePack, PackOptions, TestOutcome};
 use crate::login::redirect;
+use crate::pages::audit::filter::parse_time;
+use crate::pages::audit::require_full_audit_access;
 use crate::user::{CurrentUser, SignedInUser};
 use crate::view::text::{Excerpt, Message, PrincipalName};
 use crate::view::{self, Page, Tone, badge, input, live_region, pluralize, query_url, time};

@@ -1,17 +1,21 @@
-//! The sensitive columns of each database, and who read them.
+//! The columns of each database with their tags, and who read the sensitive ones.
 
-use axum::Extension;
+use std::collections::BTreeSet;
+
 use axum::extract::Query;
+use axum::response::Response;
+use axum::{Extension, Form};
 use maud::{Markup, html};
 use serde::Deserialize;
 use writ_model::database_reference;
-use writ_proto::v1;
+use writ_proto::v1::{self, command::Command};
 
-use super::audit_filter::{AuditFilter, SENSITIVE_READ_CONDITION};
-use super::dashboard::{READ_COUNTS_SQL, render_read_count_cells};
 use crate::error::{PageError, PageResult};
 use crate::lake::LakeRow;
-use crate::user::{CurrentUser, OPERATORS, SignedInUser};
+use crate::pages::audit::filter::{AuditFilter, SENSITIVE_READ_CONDITION};
+use crate::pages::dashboard::{READ_COUNTS_SQL, render_read_count_cells};
+use crate::pages::{FormFields, field_value, field_values, redirect_after_change};
+use crate::user::{ADMINS, CurrentUser, OPERATORS, SignedInUser};
 use crate::view::text::{Excerpt, PrincipalName, Untrusted};
 use crate::view::{self, Page, Tone, badge, pluralize, query_url, time};
 
@@ -20,10 +24,28 @@ const READ_COUNT_PERIOD: i64 = 30 * time::DAY;
 /// The maximum number of readers that are listed for a column.
 const READERS_MAX: usize = 200;
 
+/// The tag of a column whose content the classifier could not judge.
+const UNCLASSIFIED: &str = "unclassified";
+/// The name of each list in URLs, and its label.
+const LISTS: [(&str, &str); 3] =
+    [("", "Sensitive"), (UNCLASSIFIED, "Unclassified"), ("harmless", "Harmless")];
+/// The tags that the form suggests, besides those that the database already has.
+const COMMON_TAGS: [&str; 8] = [
+    "pii.name",
+    "pii.email",
+    "pii.phone",
+    "pii.address",
+    "pii.national_id",
+    "pii.salary",
+    "payment.card",
+    "secret.key",
+];
+
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct DataQuery {
     database: String,
+    list: String,
     search: String,
     page: usize,
 }
@@ -42,7 +64,7 @@ fn database_filter(reference: &str, from: String) -> AuditFilter {
 fn heading() -> Markup {
     view::heading(
         "Data",
-        "The sensitive columns that Writ has found, and who read them in the last 30 days.",
+        "The columns that Writ has examined, and who read the sensitive ones in the last 30 days.",
     )
 }
 
@@ -60,70 +82,216 @@ fn no_databases_page(user: &SignedInUser) -> PageResult {
     ))
 }
 
+/// Returns the name of the list that a column is in.
+fn list_of(column: &v1::ColumnClassification) -> &'static str {
+    match column.tag.as_str() {
+        "" => "harmless",
+        UNCLASSIFIED => UNCLASSIFIED,
+        _ => "",
+    }
+}
+
 pub(crate) async fn show_columns(
     Extension(user): CurrentUser,
-    Query(query): Query<DataQuery>,
+    Query(mut query): Query<DataQuery>,
 ) -> PageResult {
     let databases = user.environments().await?.databases;
     let Some(first) = databases.first() else { return no_databases_page(&user) };
     let reference =
-        |it: &v1::Database| match databases.iter().filter(|other| other.name == it.name).count() {
-            1 => it.name.clone(),
-            _ => database_reference::qualified_name(&it.environment, &it.name),
-        };
+        |it: &v1::Database| database_reference::qualified_name(&it.environment, &it.name);
     let references: Vec<String> = databases.iter().map(reference).collect();
-    let database = if query.database.is_empty() { reference(first) } else { query.database };
-    let request = v1::ShowClassificationRequest { database: database.clone() };
-    let mut columns =
-        user.control_plane_client().show_classification(request).await?.into_inner().columns;
-    let (examined, search) = (columns.len() as u64, query.search.trim().to_lowercase());
-    let is_found = |it: &v1::ColumnClassification| {
-        format!("{}.{}.{} {}", it.schema, it.relation, it.column, it.tag)
-            .to_lowercase()
-            .contains(&search)
+    if query.database.is_empty() {
+        query.database = reference(first);
+    }
+    let request = v1::ShowClassificationRequest { database: query.database.clone() };
+    let all = user.control_plane_client().show_classification(request).await?.into_inner().columns;
+    let search = query.search.trim().to_lowercase();
+    let found = || {
+        all.iter().filter(|it| {
+            format!("{}.{}.{} {}", it.schema, it.relation, it.column, it.tag)
+                .to_lowercase()
+                .contains(&search)
+        })
     };
-    let untrusted: Vec<String> = columns
-        .iter()
-        .filter(|it| it.untrusted && is_found(it))
+    let untrusted: Vec<String> = found()
+        .filter(|it| it.untrusted)
         .map(|it| format!("{}.{}", it.relation, it.column))
         .collect();
-    columns.retain(|it| !it.tag.is_empty() && is_found(it));
-    let url = |page: &str| {
-        query_url("/data", &[("database", &database), ("search", &query.search), ("page", page)])
+    let url = |list: &str, page: &str| {
+        query_url(
+            "/data",
+            &[
+                ("database", &query.database),
+                ("list", list),
+                ("search", &query.search),
+                ("page", page),
+            ],
+        )
     };
-    let (shown, pages) = view::paginate(&columns, query.page, url);
-    let filter = database_filter(&database, period_start(&user));
-    let mut lake = user.lake_session().await?;
-    let reads = format!(
-        "SELECT schema_name, relation_name, column_name, count(DISTINCT actor_user) AS readers, {READ_COUNTS_SQL} \
-         FROM access WHERE {} AND {SENSITIVE_READ_CONDITION} GROUP BY 1, 2, 3",
-        filter.common_conditions()?
-    );
-    let reads = lake.query_rows(reads).await?;
-    let rows = html! {
-        @for column in shown {
-            @let names = [column.schema.as_str(), &column.relation, &column.column];
-            @let row = reads.iter().find(|row| ["schema_name", "relation_name", "column_name"].map(|it| row.text(it)) == names);
-            (render_column_row(column, row, &filter))
-        }
-    };
+    let tabs = LISTS.map(|(list, label)| {
+        (
+            format!("{label} ({})", found().filter(|it| list_of(it) == list).count()),
+            url(list, ""),
+            list == query.list,
+        )
+    });
+    let columns: Vec<_> = found().filter(|it| list_of(it) == query.list).collect();
+    let (shown, pages) = view::paginate(&columns, query.page, |page| url(&query.list, page));
+    let may_tag = user.is_in_any_group(&["admins", "dba"]);
     let content = html! {
         (heading())
-        form.filters action="/data" role="search" {
-            (view::select("Database", "database", &database, references.iter().map(|it| (it.as_str(), it.as_str()))))
+        form.filters action="/data" role="search" data-submit-on-change {
+            input type="hidden" name="list" value=(query.list);
+            (view::select("Database", "database", &query.database, references.iter().map(|it| (it.as_str(), it.as_str()))))
             (view::input("Table, column or tag", "search", "search", &query.search))
-            button.primary { "Search" }
+            button { "Search" }
         }
-        (view::render_record_scope_notice(lake.readable_record_scope()))
-        section.card {
-            h2 { (pluralize(columns.len() as u64, "sensitive column")) " " span.muted { "of " (pluralize(examined, "column")) " examined" } }
-            @if examined == 0 { (view::empty_state("This database is not classified yet", "An edge classifies it after it has connected. The System page shows whether an edge can reach it.")) }
-            @else if shown.is_empty() { (view::empty_state("No sensitive column matches", "To mark a column as sensitive by hand, run `writ databases classify`.")) }
-            @else { (view::table("Sensitive columns", &["Column", "Holds", "Classified", "#Readers", "#Masked reads", "#Unmasked reads"], &rows)) (pages) }
+        (view::tabs("Columns", &tabs))
+        form.card method="post" action="/data" {
+            (user.csrf_field())
+            input type="hidden" name="database" value=(query.database);
+            input type="hidden" name="next" value=(url(&query.list, &query.page.to_string()));
+            @match query.list.as_str() {
+                "" => {}
+                UNCLASSIFIED => p.muted { "Writ could not judge these columns, so it masks them. Tag them, or mark them as harmless." },
+                _ => p.muted { "Writ does not mask these columns. Tag any that hold sensitive data." },
+            }
+            @if all.is_empty() { (view::empty_state("This database is not classified yet", "An edge classifies it after it has connected. The System page shows whether an edge can reach it.")) }
+            @else if shown.is_empty() { (view::empty_state("No column matches", "Look in the other lists, or change the search.")) }
+            @else { (render_column_table(&user, &query, shown, may_tag).await?) (pages) @if may_tag { (render_tag_controls(&all)) } }
         }
-        @if !untrusted.is_empty() { (render_untrusted_columns(&untrusted)) }
+        @if !untrusted.is_empty() && query.list.is_empty() { (render_untrusted_columns(&untrusted)) }
     };
     Ok(Page::new("Data", content))
+}
+
+async fn render_column_table(
+    user: &SignedInUser,
+    query: &DataQuery,
+    columns: &[&v1::ColumnClassification],
+    may_tag: bool,
+) -> PageResult<Markup> {
+    let (filter, has_reads) =
+        (database_filter(&query.database, period_start(user)), query.list != "harmless");
+    let (mut reads, mut notice) = (Vec::new(), html! {});
+    if has_reads {
+        let mut lake = user.lake_session().await?;
+        let sql = format!(
+            "SELECT schema_name, relation_name, column_name, count(DISTINCT actor_user) AS readers, {READ_COUNTS_SQL} \
+             FROM access WHERE {} AND {SENSITIVE_READ_CONDITION} GROUP BY 1, 2, 3",
+            filter.common_conditions()?
+        );
+        reads = lake.query_rows(sql).await?;
+        notice = view::render_record_scope_notice(lake.readable_record_scope());
+    }
+    let rows = html! {
+        @for column in columns {
+            @let names = [column.schema.as_str(), &column.relation, &column.column];
+            @let row = reads.iter().find(|row| ["schema_name", "relation_name", "column_name"].map(|it| row.text(it)) == names);
+            (render_column_row(column, has_reads.then_some(row), &filter, may_tag))
+        }
+    };
+    let titles = ["Column", "Holds", "Classified", "#Readers", "#Masked reads", "#Unmasked reads"];
+    Ok(html! {
+        (notice)
+        @if may_tag { label.choice-inline { input.select-all type="checkbox" hidden; " Select all on this page" } }
+        (view::table("Columns", &titles[..if has_reads { 6 } else { 3 }], &rows))
+    })
+}
+
+fn render_tag_controls(columns: &[v1::ColumnClassification]) -> Markup {
+    let known = columns.iter().filter(|it| list_of(it).is_empty()).map(|it| it.tag.as_str());
+    let tags: BTreeSet<&str> = known.chain(COMMON_TAGS).collect();
+    html! {
+        .filters.tag-controls {
+            .field { label for="tag" { "Tag for the selected columns" } input #tag name="tag" list="tags" autocomplete="off" placeholder="pii.name"; }
+            datalist #tags { @for tag in tags { option value=(tag) {} } }
+            .field { label for="reason" { "Reason" } input #reason name="reason" required maxlength="500"; }
+            button.primary name="action" value="tag" { "Tag" }
+            button name="action" value="harmless" { "Mark as harmless" }
+            button name="action" value="reset" formnovalidate { "Undo manual tags" }
+        }
+    }
+}
+
+/// Tags the selected columns, marks them as harmless, or removes their overrides.
+pub(crate) async fn tag_columns(
+    Extension(user): CurrentUser,
+    Form(fields): Form<FormFields>,
+) -> PageResult<Response> {
+    let [database, action, tag, reason] =
+        ["database", "action", "tag", "reason"].map(|it| field_value(&fields, it).trim());
+    let change = |text: &str| {
+        let (schema, relation, column): (String, String, String) = serde_json::from_str(text)
+            .map_err(|_| PageError::invalid("Select columns from the list."))?;
+        let (label, database) = (format!("{relation}.{column}"), database.to_owned());
+        let command = match (action, tag) {
+            ("reset", _) => Command::ResetClassification(v1::ResetClassification {
+                database,
+                schema,
+                relation,
+                column,
+            }),
+            ("tag", "") => return Err(PageError::invalid("Enter a tag, such as `pii.name`.")),
+            ("tag" | "harmless", _) => {
+                let (tag, reason) =
+                    (if action == "tag" { tag } else { "" }.to_owned(), reason.to_owned());
+                Command::OverrideClassification(v1::OverrideClassification {
+                    database,
+                    schema,
+                    relation,
+                    column,
+                    tag,
+                    reason,
+                    allow_missing_column: false,
+                })
+            }
+            _ => return Err(PageError::invalid("Choose an action.")),
+        };
+        Ok((label, command))
+    };
+    let changes = field_values(&fields, "column").map(change).collect::<PageResult<Vec<_>>>()?;
+    if changes.is_empty() {
+        return Err(PageError::invalid("Select at least one column."));
+    }
+    redirect_after_change(
+        &user,
+        submit_tag_changes(&user, changes).await,
+        field_value(&fields, "next"),
+    )
+}
+
+/// An administrator's changes are one batch, which needs at most one approval. A DBA can only send single commands.
+async fn submit_tag_changes(
+    user: &SignedInUser,
+    changes: Vec<(String, Command)>,
+) -> PageResult<()> {
+    if user.is_in_any_group(ADMINS) {
+        let change = |(label, command)| v1::Change {
+            label,
+            change: Some(v1::change::Change::Command(v1::Command { command: Some(command) })),
+        };
+        let request =
+            v1::ApplyRequest { changes: changes.into_iter().map(change).collect(), dry_run: false };
+        user.control_plane_client().apply(request).await?;
+        return Ok(());
+    }
+    let total = changes.len();
+    for (done, (label, command)) in changes.into_iter().enumerate() {
+        if let Err(error) = user.submit_command(command).await {
+            let message = format!(
+                "Changed {done} of {}, and stopped at `{label}`: {}",
+                pluralize(total as u64, "column"),
+                error.message
+            );
+            return Err(PageError {
+                message,
+                request: error.request.filter(|_| total == 1),
+                ..error
+            });
+        }
+    }
+    Ok(())
 }
 
 fn render_untrusted_columns(untrusted: &[String]) -> Markup {
@@ -136,24 +304,29 @@ fn render_untrusted_columns(untrusted: &[String]) -> Markup {
     }
 }
 
+/// `reads` is `None` in a list without read counts.
 fn render_column_row(
     column: &v1::ColumnClassification,
-    reads: Option<&LakeRow>,
+    reads: Option<Option<&LakeRow>>,
     filter: &AuditFilter,
+    may_tag: bool,
 ) -> Markup {
     let (schema, table) = (column.schema.clone(), column.relation.clone());
     let filter = AuditFilter { schema, table, column: column.column.clone(), ..filter.clone() };
-    let readers = filter.url("/data/readers");
+    let (readers, name) = (filter.url("/data/readers"), render_qualified_column(&filter));
+    let key = serde_json::json!([column.schema, column.relation, column.column]);
     html! {
         tr {
-            th.wide scope="row" { a href=(readers) { (render_qualified_column(&filter)) } }
-            td { (badge(Tone::Info, &column.tag)) }
+            th.wide scope="row" { @if may_tag { label.choice-inline { input type="checkbox" name="column" value=(key); " " (name) } } @else { (name) } }
+            td { @if column.tag.is_empty() { (badge(Tone::Neutral, "harmless")) } @else { (badge(Tone::Info, &column.tag)) } }
             td.wide {
                 @if column.source() == v1::ClassificationSource::Override { "By hand" } @else { (column.confidence_percent) "% confidence" }
                 small { (Excerpt(&column.reason, 100)) }
             }
-            td.number { (view::count_link(reads.map_or(0, |row| row.number("readers")), &readers)) }
-            (render_read_count_cells(reads, &filter))
+            @if let Some(reads) = reads {
+                td.number { (view::count_link(reads.map_or(0, |row| row.number("readers")), &readers)) }
+                (render_read_count_cells(reads, &filter))
+            }
         }
     }
 }

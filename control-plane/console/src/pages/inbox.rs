@@ -1,5 +1,6 @@
 //! The inbox: the lists of approval requests, and the stream that keeps them current.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -13,8 +14,8 @@ use writ_proto::v1;
 
 use crate::error::PageResult;
 use crate::user::{CurrentUser, SignedInUser};
-use crate::view::text::{Excerpt, Untrusted};
-use crate::view::{self, Page, live_region, query_url, time};
+use crate::view::text::{Excerpt, PrincipalName, Untrusted};
+use crate::view::{self, Page, icons, live_region, query_url, time};
 
 /// The number of ended requests that the lists draw from, and the most rows in a history.
 const ENDED_REQUESTS_MAX: u32 = 200;
@@ -32,9 +33,97 @@ pub(crate) enum InboxView {
     Decided,
 }
 
-#[derive(Deserialize)]
+/// The list and its filters. An empty filter matches everything.
+#[derive(Default, Clone, Deserialize)]
+#[serde(default)]
 pub(crate) struct InboxQuery {
     pub(crate) view: Option<InboxView>,
+    kind: String,
+    environment: String,
+    search: String,
+}
+
+/// A kind of request, with its name in URLs, its label and its icon.
+type RequestKind = (&'static str, &'static str, &'static str);
+
+const STATEMENT: RequestKind = ("statement", "Statement", icons::QUERY);
+const ACCESS: RequestKind = ("access", "Access", icons::KEY);
+const EMERGENCY: RequestKind = ("emergency", "Emergency access", icons::WARNING);
+const TEMPLATE: RequestKind = ("template", "Template", icons::REPEAT);
+const DEPLOYMENT: RequestKind = ("deployment", "Deployment", icons::UPLOAD);
+const CONFIGURATION: RequestKind = ("configuration", "Configuration", icons::SLIDERS);
+const KINDS: [RequestKind; 6] = [STATEMENT, ACCESS, EMERGENCY, TEMPLATE, DEPLOYMENT, CONFIGURATION];
+
+fn kind_of(approval: &v1::Approval) -> RequestKind {
+    let Some(request) = &approval.request else { return STATEMENT };
+    match &request.access {
+        Some(access) if access.emergency => EMERGENCY,
+        Some(_) => ACCESS,
+        None if request.config.is_some() => CONFIGURATION,
+        None if request.template.is_some() => TEMPLATE,
+        None if request.has_statement() => STATEMENT,
+        None => DEPLOYMENT,
+    }
+}
+
+/// Renders the icon of a request's kind. It is red while a dangerous request is pending.
+pub(super) fn render_kind_icon(approval: &v1::Approval) -> Markup {
+    let (_, label, path) = kind_of(approval);
+    let is_dangerous = approval.status() == v1::ApprovalStatus::Pending
+        && (!approval.danger.is_empty() || approval.awaits_review());
+    html! { span.tile.bad[is_dangerous] role="img" aria-label=(label) title=(label) { (icons::icon(path)) } }
+}
+
+impl InboxQuery {
+    /// Returns the URL of `path` with these filters, in the list `view`.
+    pub(super) fn url(&self, path: &str, view: InboxView) -> String {
+        let Self { view: _, kind, environment, search } = self;
+        query_url(
+            path,
+            &[
+                ("view", view.slug_and_label().0),
+                ("kind", kind),
+                ("environment", environment),
+                ("search", search),
+            ],
+        )
+    }
+
+    fn is_filtering(&self) -> bool {
+        [&self.kind, &self.environment, &self.search].iter().any(|it| !it.is_empty())
+    }
+
+    fn matches(&self, approval: &v1::Approval) -> bool {
+        let search = self.search.trim().to_lowercase();
+        approval.request.as_ref().is_some_and(|it| {
+            let texts = [&approval.summary, &it.statement_text, &it.reason, &it.database];
+            // Access and configuration apply to every environment.
+            let is_everywhere = it.access.is_some() || it.config.is_some();
+            (self.kind.is_empty() || self.kind == kind_of(approval).0)
+                && (self.environment.is_empty()
+                    || self.environment == it.environment
+                    || is_everywhere)
+                && texts.iter().any(|text| text.to_lowercase().contains(&search))
+        })
+    }
+
+    fn render_form(&self, view: InboxView, approvals: &[v1::Approval]) -> Markup {
+        let requests = approvals.iter().filter_map(|it| it.request.as_ref());
+        let environments: BTreeSet<&str> = requests
+            .filter(|it| it.access.is_none() && it.config.is_none())
+            .map(|it| it.environment.as_str())
+            .collect();
+        let all = [("", "All")].into_iter();
+        html! {
+            form.filters action="/inbox" role="search" data-submit-on-change {
+                input type="hidden" name="view" value=(view.slug_and_label().0);
+                (view::select("Kind", "kind", &self.kind, all.clone().chain(KINDS.map(|(name, label, _)| (name, label)))))
+                (view::select("Environment", "environment", &self.environment, all.chain(environments.into_iter().map(|it| (it, it)))))
+                (view::input("Person, table or SQL", "search", "search", &self.search))
+                button { "Filter" }
+            }
+        }
+    }
 }
 
 /// Returns true if the signed-in user can vote on the request now.
@@ -117,10 +206,8 @@ pub(crate) async fn show_inbox(
     let only_asks = has(InboxView::Mine)
         && !has(InboxView::Waiting)
         && approvals.iter().all(|it| is_own_request(it, &user));
-    match query.view {
-        None if only_asks => Ok(render_page(&user, &approvals, InboxView::Mine, None)),
-        view => Ok(render_page(&user, &approvals, view.unwrap_or(InboxView::Waiting), None)),
-    }
+    let view = query.view.unwrap_or(if only_asks { InboxView::Mine } else { InboxView::Waiting });
+    Ok(render_page(&user, &approvals, (&query, view), None))
 }
 
 /// Returns the pending and the recently ended requests that the user may see, oldest first.
@@ -133,18 +220,20 @@ pub(super) async fn load_approvals(user: &SignedInUser) -> PageResult<Vec<v1::Ap
 pub(super) fn render_page(
     user: &SignedInUser,
     approvals: &[v1::Approval],
-    view: InboxView,
+    (query, view): (&InboxQuery, InboxView),
     open: Option<(&str, &Markup)>,
 ) -> Page {
-    let members = |view: InboxView| approvals.iter().filter(move |it| view.contains(it, user));
+    let members = |view: InboxView| {
+        approvals.iter().filter(move |it| view.contains(it, user) && query.matches(it))
+    };
     let tabs = InboxView::ALL.map(|tab| {
-        let (name, label) = tab.slug_and_label();
+        let label = tab.slug_and_label().1;
         let label =
             match members(tab).filter(|it| it.status() == v1::ApprovalStatus::Pending).count() {
                 0 => label.to_owned(),
                 count => format!("{label} ({count})"),
             };
-        (label, query_url("/inbox", &[("view", name)]), tab == view)
+        (label, query.url("/inbox", tab), tab == view)
     });
     // A queue grows at its end, so a new request moves no other. A history starts with the newest.
     let is_queue = matches!(view, InboxView::Waiting | InboxView::Others);
@@ -154,15 +243,19 @@ pub(super) fn render_page(
     let shown = if is_queue { rows.len() } else { ROWS_MAX };
     let open_id = open.as_ref().map(|(id, _)| *id);
     let content = html! {
-        (view::heading("Inbox", "Statements, templates, access and configuration changes that wait for approval."))
-        (live_region("inbox-tabs", &view::tabs("Lists", &tabs)))
+        .stack.inbox-top.has-request[open.is_some()] {
+            (view::heading("Inbox", "Statements, templates, access and configuration changes that wait for approval."))
+            (live_region("inbox-tabs", &view::tabs("Lists", &tabs)))
+            @if open.is_none() { (query.render_form(view, approvals)) }
+        }
         .inbox.split[open.is_some()] {
             section.card.list aria-label=(view.slug_and_label().1) {
                 ul #requests.requests data-queue[is_queue] {
-                    @for approval in rows.iter().take(shown) { (render_approval_row(approval, view, open_id, user.now())) }
+                    @for approval in rows.iter().take(shown) { (render_approval_row(approval, &query.url(&format!("/approvals/{}", approval.id), view), open_id, user.now())) }
                 }
                 (live_region("inbox-empty", &html! {
-                    @if rows.is_empty() { (view.render_empty_state()) }
+                    @if rows.is_empty() && query.is_filtering() { (view::empty_state("No request matches", "The filters may hide requests that wait for you.")) }
+                    @else if rows.is_empty() { (view.render_empty_state()) }
                     @if rows.len() > shown { p.hint.padded { "This list shows " (shown) " of " (rows.len()) " requests." } }
                 }))
             }
@@ -170,7 +263,7 @@ pub(super) fn render_page(
         }
     };
     let path = open_id.map_or_else(|| "/inbox".to_owned(), |id| format!("/approvals/{id}"));
-    let url = Some(query_url(&path, &[("view", view.slug_and_label().0)]));
+    let url = Some(query.url(&path, view));
     Page { url, follows_approvals: true, ..Page::new("Inbox", content) }
 }
 
@@ -183,17 +276,11 @@ fn without_leading_comment(sql: &str) -> &str {
         .map_or(sql, |(_, rest)| rest)
 }
 
-fn render_approval_row(
-    approval: &v1::Approval,
-    view: InboxView,
-    open: Option<&str>,
-    now: i64,
-) -> Markup {
+fn render_approval_row(approval: &v1::Approval, url: &str, open: Option<&str>, now: i64) -> Markup {
     let request = approval.request.clone().unwrap_or_default();
-    let url =
-        query_url(&format!("/approvals/{}", approval.id), &[("view", view.slug_and_label().0)]);
     let content = html! {
         a href=(url) aria-current=[(open == Some(&approval.id)).then_some("true")] {
+            (render_kind_icon(approval))
             span.summary { (Untrusted(&approval.summary)) }
             @let statement = writ_model::approval::settings_last(&request.statement_text);
             @let preview = if request.has_statement() { without_leading_comment(&statement) } else { &request.reason };
@@ -207,6 +294,12 @@ fn render_approval_row(
                 }
                 @if request.has_statement() { span { (Untrusted(&request.environment)) "/" (Untrusted(&request.database)) } }
                 (time::render_time(approval.requested_at_micros))
+            }
+            @if let Some(vote) = approval.votes.last().filter(|_| approval.status() != v1::ApprovalStatus::Pending) {
+                span.meta { span {
+                    @if vote.approve { "Approved by " } @else { "Denied by " } (PrincipalName(&vote.approver))
+                    @if !vote.reason.is_empty() { ": " q { (Excerpt(&vote.reason, 80)) } }
+                } }
             }
         }
     };

@@ -1,28 +1,101 @@
 //! The pages. Each handler gets its data as the signed-in user, and returns markup.
 
-pub(crate) mod access;
-pub(crate) mod agents;
-pub(crate) mod audit;
-mod audit_filter;
-pub(crate) mod compliance;
-pub(crate) mod dashboard;
-pub(crate) mod data;
-pub(crate) mod deployment;
-pub(crate) mod impact;
+mod access;
+mod agents;
+mod audit;
+mod compliance;
+mod dashboard;
+mod data;
+mod home;
 pub(crate) mod inbox;
+mod query;
 pub(crate) mod request;
-pub(crate) mod rules;
-pub(crate) mod statement;
-pub(crate) mod system;
+mod rules;
+mod system;
 
-use axum::Extension;
+use std::sync::Arc;
+
+use axum::Router;
 use axum::response::Response;
+use axum::routing::{get, post};
 
+use crate::Console;
+use crate::error::PageResult;
 use crate::login::redirect;
-use crate::user::CurrentUser;
+use crate::user::SignedInUser;
 
-/// Sends the user to their start page. An auditor decides nothing, and so starts at the dashboard.
-pub(crate) async fn redirect_home(Extension(user): CurrentUser) -> Response {
-    let only_audits = user.principal.groups == ["auditors"];
-    redirect(&user.console, if only_audits { "/dashboard" } else { "/inbox" })
+/// Returns the routes that need a signed-in user.
+pub(crate) fn routes() -> Router<Arc<Console>> {
+    Router::new()
+        .route("/", get(home::show_home))
+        .route("/connect", get(home::connect::show_settings).post(home::connect::issue_token))
+        .route("/connect/writ-ca.pem", get(home::connect::download_ca))
+        .route(
+            "/request-access",
+            get(home::request_access::show_form).post(home::request_access::submit_form),
+        )
+        .route("/query", get(query::show_editor).post(query::run_statement))
+        .route("/query/template", post(query::run_template))
+        .route("/query/runs/{id}", get(query::show_run))
+        .route("/query/runs/{id}/cancel", post(query::cancel_run))
+        .route("/query/runs/{id}/export", post(query::export_run))
+        .route("/query/runs/{id}/csv", get(query::download_csv))
+        .route("/inbox", get(inbox::show_inbox))
+        .route("/inbox/changes", get(inbox::stream_changes))
+        .route("/approvals/{id}", get(request::show_request).post(request::submit_vote))
+        .route("/approvals/{id}/end", post(request::end_request))
+        .route("/dashboard", get(dashboard::show_dashboard))
+        .route("/audit", get(audit::show_statements))
+        .route("/audit/csv", get(audit::download_statements))
+        .route("/audit/approvals", get(audit::show_approvals))
+        .route("/audit/completeness", get(audit::show_completeness))
+        .route("/audit/sessions/{id}", get(audit::session::show_timeline))
+        .route("/audit/statements/{index}", get(audit::statement::show_statement))
+        .route("/audit/statements/{index}/proof", get(audit::statement::download_proof))
+        .route("/agents", get(agents::show_agents))
+        .route("/agents/stop", post(agents::stop_delegation))
+        .route("/rules", get(rules::show_rules))
+        .route("/data", get(data::show_columns).post(data::tag_columns))
+        .route("/data/readers", get(data::show_column_readers))
+        .route("/access", get(access::show_sessions))
+        .route("/access/principals", get(access::show_principals))
+        .route("/access/principal", get(access::principal::show_principal))
+        .route("/access/groups", post(access::principal::set_groups))
+        .route("/access/enable", post(access::principal::enable_principal))
+        .route("/access/invite", get(access::invite::show_form).post(access::invite::submit_form))
+        .route(
+            "/access/end-session",
+            get(access::show_end_session_dialog).post(access::end_session),
+        )
+        .route("/access/disable", get(access::show_disable_dialog).post(access::disable_principal))
+        .route("/compliance", get(compliance::show_compliance).post(compliance::restart_export))
+        .route("/compliance/pack", post(compliance::download_pack))
+        .route("/system", get(system::show_system))
+        .route("/system/checks", post(system::restart_checks))
+}
+
+/// Goes to `next` after a change, or to the change's request if a second administrator must approve it.
+fn redirect_after_change<T>(
+    user: &SignedInUser,
+    result: PageResult<T>,
+    next: &str,
+) -> PageResult<Response> {
+    match result {
+        Ok(_) => Ok(redirect(&user.console, next)),
+        Err(error) => match &error.request {
+            Some(id) => Ok(redirect(&user.console, &format!("/approvals/{id}"))),
+            None => Err(error),
+        },
+    }
+}
+
+/// The fields of a form in which a name can occur several times.
+type FormFields = Vec<(String, String)>;
+
+fn field_values<'f>(fields: &'f FormFields, name: &'f str) -> impl Iterator<Item = &'f str> {
+    fields.iter().filter(move |(own, _)| own == name).map(|(_, value)| value.as_str())
+}
+
+fn field_value<'f>(fields: &'f FormFields, name: &'f str) -> &'f str {
+    field_values(fields, name).next().unwrap_or_default()
 }

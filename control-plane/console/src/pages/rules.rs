@@ -1,4 +1,4 @@
-//! The Rules page: how often each rule decides, and which holds only cause fatigue.
+//! The Rules page: what each rule says and how often it decides, the templates, and the holds that only cause fatigue.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -11,8 +11,8 @@ use writ_proto::v1::{self, ApprovalStatus};
 use crate::error::PageResult;
 use crate::lake::{LakeRow, sql_timestamp};
 use crate::user::CurrentUser;
-use crate::view::text::{Untrusted, sql_block};
-use crate::view::{self, Page, Tone, badge, pluralize, time};
+use crate::view::text::{Message, Untrusted, code_block, sql_block};
+use crate::view::{self, Page, Tone, badge, pluralize, query_url, time};
 
 const PERIOD_DAYS: i64 = 30;
 
@@ -33,6 +33,7 @@ struct RuleUsage {
     hits: u64,
     denied: usize,
     approved: usize,
+    waiting: usize,
     /// The time from each decided request to its decision, in microseconds.
     waits_us: Vec<i64>,
 }
@@ -42,6 +43,7 @@ impl RuleUsage {
         let (granted_at, is_denied) =
             (request.time("granted_at"), request.text("status") == "denied");
         self.approved += usize::from(granted_at.is_some());
+        self.waiting += usize::from(request.text("status") == "pending");
         self.denied += usize::from(is_denied);
         let decided_at = granted_at.or(request.time("last_event_at").filter(|_| is_denied));
         self.waits_us
@@ -95,25 +97,27 @@ pub(crate) async fn show_rules(Extension(user): CurrentUser) -> PageResult {
     let approvals =
         user.control_plane_client().list_approvals(listed).await?.into_inner().approvals;
     let is_complete = lake.readable_record_scope().is_none();
+    let from = time::format_iso(user.now() - PERIOD_DAYS * time::DAY);
     let unused = RuleUsage::default();
     let usage_of = |rule: &v1::Rule| usage.get(rule.id.as_str()).unwrap_or(&unused);
     rules.sort_by_key(|rule| {
         (rule.effect != "hold", !rule.is_recorded, std::cmp::Reverse(usage_of(rule).hits))
     });
-    let rows =
-        html! { @for rule in &rules { (render_rule_row(rule, usage_of(rule), is_complete)) } };
+    let rows = html! { @for rule in &rules { (render_rule_row(rule, usage_of(rule), (&from, is_complete))) } };
     let content = html! {
-        (view::heading("Rules", &format!("How often each rule decided in the last {PERIOD_DAYS} days, and how approvers answered.")))
+        (view::heading("Rules", &format!("The policy in force, and how often each rule decided in the last {PERIOD_DAYS} days.")))
         (view::render_record_scope_notice(lake.readable_record_scope()))
         @for (runs, template) in suggest_templates(&approvals) {
             section.card.suggestion {
                 h2 { "This statement was approved " (pluralize(runs as u64, "time")) " and never denied" }
                 p.muted { "Save this template, check its name, limits and groups, and run " code { "writ templates propose FILE" } ". Once approved, it runs without a hold." }
-                (sql_block(&template))
+                (code_block(&template))
             }
         }
+        (render_templates(&approvals))
         section.card {
-            (view::table("Rules", &["Rule", "Effect", "#Hits", "#Approved", "#Median time to decide", "Finding"], &rows))
+            h2 { (pluralize(rules.len() as u64, "rule")) }
+            (view::table("Rules", &["Rule", "Effect", "#Hits", "#Approved", "#Median wait", "Finding"], &rows))
             @if requests.len() == REQUESTS_MAX { p.hint { "Approval figures cover the newest " (format_thousands(REQUESTS_MAX as u64)) " requests." } }
         }
     };
@@ -121,21 +125,62 @@ pub(crate) async fn show_rules(Extension(user): CurrentUser) -> PageResult {
 }
 
 /// `is_complete` is false if the user may read only some records, so that a rule may have hits elsewhere.
-fn render_rule_row(rule: &v1::Rule, usage: &RuleUsage, is_complete: bool) -> Markup {
+fn render_rule_row(
+    rule: &v1::Rule,
+    usage: &RuleUsage,
+    (since, is_complete): (&str, bool),
+) -> Markup {
     let (decided, wait) = (usage.approved + usage.denied, usage.median_wait());
     html! {
         tr {
-            td { code { (Untrusted(&rule.id)) } }
+            td.rule {
+                details {
+                    summary { code { (Untrusted(&rule.id)) } @if !rule.description.is_empty() { small { (Message(&rule.description)) } } }
+                    (code_block(&rule.text))
+                    p.hint { "In " (Untrusted(&rule.file)) }
+                }
+            }
             td { @match rule.effect.as_str() { "hold" => "Holds", "forbid" => "Forbids", _ => "Permits" } }
-            td.number { @if rule.is_recorded { (format_thousands(usage.hits)) } }
+            td.number { @if rule.is_recorded { (view::count_link(usage.hits, &query_url("/audit", &[("rule", &rule.id), ("from", since)]))) } }
             td.number { @if decided > 0 { (usage.approved * 100 / decided) "% of " (format_thousands(decided as u64)) } }
             td.number { @if let Some(wait) = wait { (time::format_duration(wait)) } }
             td {
-                @if !rule.is_recorded { span.muted { "Not counted: audit records do not name it" } }
+                @if !rule.is_recorded { span.muted title="Audit records do not name this kind of rule." { "Not counted" } }
+                @else if usage.waiting > 0 { (badge(Tone::Warning, &format!("{} waiting", usage.waiting))) }
                 @else if usage.is_always_approved() && wait < Some(PLAUSIBLE_REVIEW_TIME_MIN) { (badge(Tone::Warning, "Always approved within seconds")) }
                 @else if usage.is_always_approved() { (badge(Tone::Info, "Always approved")) }
                 @else if usage.hits == 0 && decided == 0 { (badge(Tone::Neutral, if is_complete { "Never matched" } else { "No match in your records" })) }
             }
+        }
+    }
+}
+
+/// Renders the approved templates that have not ended.
+fn render_templates(approvals: &[v1::Approval]) -> Markup {
+    let granted = approvals.iter().filter(|it| it.status() == ApprovalStatus::Granted);
+    let templates: Vec<_> = granted
+        .filter_map(|it| Some((it, it.request.as_ref()?, it.request.as_ref()?.template.as_ref()?)))
+        .collect();
+    let rows = html! {
+        @for (approval, request, template) in &templates {
+            tr {
+                td.rule { details {
+                    summary { code { (Untrusted(&template.name)) } small { (Untrusted(&template.description)) } }
+                    (sql_block(&request.statement_text))
+                    p.hint { a href={ "/approvals/" (approval.id) } { "Approval request" } }
+                } }
+                td { (Untrusted(&request.database)) small { (Untrusted(&request.environment)) } }
+                td.name { (view::chips(template.groups.iter().chain(&template.principals))) }
+                td { (pluralize(template.rows_max, "row")) small { (pluralize(template.runs_per_hour.into(), "run")) " per hour" } }
+                td { (time::render_time(approval.expires_at_micros)) }
+            }
+        }
+    };
+    html! {
+        section.card {
+            h2 { (pluralize(templates.len() as u64, "template")) }
+            @if templates.is_empty() { p.muted { "A template is a statement that was approved once, and then runs without a hold. Propose one with " code { "writ templates propose" } "." } }
+            @else { (view::table("Templates", &["Template", "Database", "May use it", "Limits", "Ends"], &rows)) }
         }
     }
 }
@@ -177,7 +222,13 @@ fn generate_template_file(requests: &[&v1::ApprovalRequest]) -> Option<String> {
     (&first.database, &sql).hash(&mut hasher);
     let name = format!("{}_{:06x}", first.kinds.first()?, hasher.finish() & 0xff_ffff);
     let (sql, parameters) = (sql.trim().replace(['\n', '\r'], "\n  "), parameters.join(", "));
-    let limits = "max_rows: 100\nruns_per_hour: 10\nexpires_in: 30d\ngroups: [developers]";
+    let most_rows = requests
+        .iter()
+        .filter_map(|it| it.measured_rows().or(it.rows_estimate.map(|rows| rows as u64)))
+        .max();
+    let rows_max = most_rows.unwrap_or(0).saturating_mul(2).max(100);
+    let limits =
+        format!("max_rows: {rows_max}\nruns_per_hour: 10\nexpires_in: 30d\ngroups: [developers]");
     Some(format!(
         "name: {name}\ndatabase: {database}\nsql: |\n  {sql}\nparameters: [{parameters}]\n{limits}"
     ))

@@ -1,14 +1,18 @@
-//! The health of edges, lakes, control plane nodes and channels, and recent configuration changes.
+//! The health of databases, edges, lakes, control plane nodes and channels, and recent configuration changes.
 
 use axum::Extension;
+use axum::response::Response;
 use maud::{Markup, html};
 use serde_json::Value;
 use writ_model::text::format_thousands;
 use writ_proto::v1;
 
+use crate::database_ref::{DatabaseRef, engine_label};
+use crate::doctor::{DoctorRun, Finding};
 use crate::error::PageResult;
-use crate::user::{CurrentUser, READERS, SignedInUser};
-use crate::view::text::{Excerpt, PrincipalName, Untrusted};
+use crate::login::redirect;
+use crate::user::{ADMINS, CurrentUser, READERS, SignedInUser};
+use crate::view::text::{Excerpt, Message, PrincipalName, Untrusted};
 use crate::view::{self, Page, Tone, badge, live_region, pluralize, time};
 
 /// The kinds of event that change the configuration, with their labels and the JSON pointer to
@@ -39,7 +43,11 @@ const CONFIG_EVENT_KINDS: [(&str, &str, &str); 20] = [
 pub(crate) async fn show_system(Extension(user): CurrentUser) -> PageResult {
     let fleet = user.control_plane_client().list_edges(v1::Empty {}).await?.into_inner();
     let or_notice = |part: PageResult<Markup>| part.unwrap_or_else(|error| error.render_notice());
+    let doctor = user.is_in_any_group(ADMINS).then(|| DoctorRun::current(&user));
+    let is_checking = doctor.as_ref().is_some_and(|it| it.findings.get().is_none());
     let sections = html! {
+        @if let Some(run) = &doctor { (render_checks(&user, run)) }
+        section.card { h2 { "Databases" } (render_databases(&user.environments().await?, &fleet)) }
         section.card { h2 { "Edges " span.muted { "configuration epoch " (fleet.epoch) } } (render_nodes(&fleet, v1::NodeKind::Edge)) }
         section.card { h2 { "Lake" } (render_nodes(&fleet, v1::NodeKind::Lake)) }
         @if user.is_in_any_group(READERS) {
@@ -54,11 +62,95 @@ pub(crate) async fn show_system(Extension(user): CurrentUser) -> PageResult {
         (view::heading("System", "The health of Writ itself."))
         (live_region("system", &sections))
     };
-    Ok(Page::new("System", content).with_refresh(Some(10)))
+    Ok(Page::new("System", content).with_refresh(Some(if is_checking { 2 } else { 10 })))
+}
+
+pub(crate) async fn restart_checks(Extension(user): CurrentUser) -> Response {
+    user.session.doctor.lock().take();
+    redirect(&user.console, "/system")
+}
+
+/// Renders the results of `writ doctor`, with the problems first.
+fn render_checks(user: &SignedInUser, run: &DoctorRun) -> Markup {
+    let rows = |findings: &[Finding], status: &str, (tone, label): (Tone, &str)| {
+        html! {
+            @for it in findings.iter().filter(|it| it.status == status) {
+                li { span { (badge(tone, label)) } div { strong { (Untrusted(&it.check)) ": " } (Message(&it.message)) @if !it.fix.is_empty() { small { (Message(&it.fix)) } } } }
+            }
+        }
+    };
+    html! {
+        section.card {
+            .result-head {
+                h2 { "Checks " span.muted { code { "writ doctor" } " on " (time::render_time(run.started_at)) } }
+                form method="post" action="/system/checks" { (user.csrf_field()) button.small { "Check again" } }
+            }
+            @match run.findings.get() {
+                None => p { span.spinner {} "Checking…" },
+                Some(Err(error)) => p.notice.bad { strong { "The checks did not run. " } (Message(error)) },
+                Some(Ok(findings)) => {
+                    ul.rows.attention { (rows(findings, "fail", (Tone::Bad, "Failure"))) (rows(findings, "warn", (Tone::Warning, "Warning"))) }
+                    details #passed {
+                        summary { (pluralize(findings.iter().filter(|it| it.status == "ok").count() as u64, "check")) " passed" }
+                        ul.rows.attention { (rows(findings, "ok", (Tone::Good, "Passed"))) }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn render_databases(config: &v1::ListEnvironmentsReply, fleet: &v1::ListEdgesReply) -> Markup {
+    let row = |database: &v1::Database| {
+        let environment = config
+            .environments
+            .iter()
+            .find(|it| it.name == database.environment)
+            .cloned()
+            .unwrap_or_default();
+        let edges: Vec<_> = fleet
+            .edges
+            .iter()
+            .filter(|it| it.connected && it.environment == database.environment)
+            .collect();
+        let failing: Vec<_> =
+            edges.iter().filter(|it| it.unreachable_databases.contains(&database.name)).collect();
+        let features = [
+            ("Connect", environment.console_connect.unwrap_or(true)),
+            ("Query", environment.console_query),
+        ];
+        let features: Vec<&str> =
+            features.iter().filter(|(_, is_on)| *is_on).map(|(name, _)| *name).collect();
+        html! {
+            tr {
+                th.name scope="row" { a href=(DatabaseRef::from(database).url("/data")) { (Untrusted(&database.name)) } small { (engine_label(&database.engine)) } }
+                td.name {
+                    @if edges.is_empty() { (badge(Tone::Bad, "No edge")) }
+                    @else if failing.is_empty() { (badge(Tone::Good, "Reachable")) }
+                    @else { (badge(Tone::Bad, &format!("Unreachable from {} of {}", failing.len(), pluralize(edges.len() as u64, "edge")))) }
+                    @if let Some(error) = failing.iter().find_map(|it| it.database_errors.get(&database.name)) { small { (Excerpt(error, 200)) } }
+                }
+                td { (view::environment_badge(&database.environment, environment.protected == Some(true))) }
+                td { (Untrusted(&database.owner)) }
+                td { @if features.is_empty() { "Off" } @else { (features.join(", ")) } }
+            }
+        }
+    };
+    match config.databases.is_empty() {
+        true => view::empty_state(
+            "No databases yet",
+            "Add one with `writ databases add`, or in `writ.yaml`.",
+        ),
+        false => view::table(
+            "Databases",
+            &["Name", "State", "Environment", "Owner", "In the console"],
+            &html! { @for it in &config.databases { (row(it)) } },
+        ),
+    }
 }
 
 /// Returns the state of an edge or a lake, and its details.
-fn node_health(node: &v1::EdgeStatus, epoch: u64) -> (Tone, &'static str, String) {
+pub(super) fn node_health(node: &v1::EdgeStatus, epoch: u64) -> (Tone, &'static str, String) {
     match node {
         it if !it.connected => (Tone::Bad, "Not connected", String::new()),
         it if !it.diverged.is_empty() => (Tone::Bad, "Records rejected", it.diverged.clone()),
@@ -182,9 +274,15 @@ async fn render_config_changes(user: &SignedInUser) -> PageResult<Markup> {
             tr {
                 td { (time::render_optional_time(event.time("time"))) }
                 td.name { (PrincipalName(event.text("actor"))) }
-                td.wide { (label) @if let Some(subject) = payload.pointer(pointer).and_then(Value::as_str) { " " code.chip { (Excerpt(subject, 100)) } } }
+                td.wide { (label) @if let Some(subject) = payload.pointer(pointer).and_then(Value::as_str) { " " code.chip { (Excerpt(subject, 100)) } } (describe_trust(&payload["trust"])) }
             }
         }
     };
     Ok(view::table("Changes", &["Time", "By", "Change"], &rows))
+}
+
+/// Names the subject of a single sign-on setting, such as the groups of a mapping.
+fn describe_trust(trust: &Value) -> Markup {
+    let names = ["/name", "/provider", "/mapping/provider_group", "/mapping/group", "/user"];
+    html! { " " (view::chips(names.iter().filter_map(|it| trust.pointer(it)?.as_str()))) }
 }

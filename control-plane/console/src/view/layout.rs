@@ -5,7 +5,7 @@ use writ_model::Timestamp;
 use writ_proto::v1;
 
 use super::text::{PrincipalName, Untrusted};
-use super::{Page, live_region};
+use super::{Page, icons, live_region};
 use crate::assets;
 use crate::pages::inbox::can_vote_now;
 use crate::user::{OPERATORS, READERS, SignedInUser};
@@ -17,7 +17,6 @@ struct NavigationEntry {
     paths: &'static [&'static str],
     /// The groups that see the entry. Empty means everyone.
     groups: &'static [&'static str],
-    /// The outline of the icon, as an SVG path in a square of 20 units.
     icon: &'static str,
 }
 
@@ -30,26 +29,18 @@ const fn nav_entry(
     NavigationEntry { label, paths, groups, icon }
 }
 
-const NAVIGATION: [NavigationEntry; 9] = [
-    nav_entry("Inbox", &["/inbox", "/approvals"], &[], "M3 11l2-7h10l2 7v5H3zM3 11h4l1 2h4l1-2h4"),
-    nav_entry("Dashboard", &["/dashboard"], &[], "M3 17h14M5 14V9M10 14V3M15 14V7"),
-    nav_entry("Audit log", &["/audit"], &[], "M4 3h12v14H4zM7 7h6M7 10h6M7 13h3"),
-    nav_entry("Agents", &["/agents"], &[], "M4 7h12v9H4zM10 3v4M7.5 11v1M12.5 11v1"),
-    nav_entry("Rules", &["/rules"], OPERATORS, "M3 5h2M8 5h9M3 10h2M8 10h9M3 15h2M8 15h9"),
-    nav_entry("Data", &["/data"], OPERATORS, "M3 4h14v12H3zM3 8h14M8 4v12"),
-    nav_entry(
-        "Access",
-        &["/access"],
-        OPERATORS,
-        "M7 6.5a3 3 0 106 0 3 3 0 10-6 0M4 17c0-6 12-6 12 0",
-    ),
-    nav_entry(
-        "Compliance",
-        &["/compliance"],
-        READERS,
-        "M10 2.5l6 2.5v5c0 4-3 6-6 7.5C7 16 4 14 4 10V5zM7.5 10l2 2 3-4",
-    ),
-    nav_entry("System", &["/system"], OPERATORS, "M3 4h14v5H3zM3 11h14v5H3zM6 6.5h1M6 13.5h1"),
+const NAVIGATION: [NavigationEntry; 11] = [
+    nav_entry("Databases", &["/", "/connect", "/request-access"], &[], icons::DATABASE),
+    nav_entry("Query", &["/query"], &[], icons::QUERY),
+    nav_entry("Inbox", &["/inbox", "/approvals"], &[], icons::INBOX),
+    nav_entry("Dashboard", &["/dashboard"], &[], icons::CHART),
+    nav_entry("Audit log", &["/audit"], &[], icons::DOCUMENT),
+    nav_entry("Agents", &["/agents"], &[], icons::AGENT),
+    nav_entry("Rules", &["/rules"], OPERATORS, icons::LIST),
+    nav_entry("Data", &["/data"], OPERATORS, icons::TABLE),
+    nav_entry("Access", &["/access"], OPERATORS, icons::PERSON),
+    nav_entry("Compliance", &["/compliance"], READERS, icons::SHIELD),
+    nav_entry("System", &["/system"], OPERATORS, icons::SERVERS),
 ];
 
 fn render_document(page: &Page, title: &str, now: Timestamp, navigation: &Markup) -> Markup {
@@ -64,6 +55,7 @@ fn render_document(page: &Page, title: &str, now: Timestamp, navigation: &Markup
                 link rel="icon" href=(assets::versioned_url("icon.svg"));
                 link rel="stylesheet" href=(assets::versioned_url("console.css"));
                 script src=(assets::versioned_url("console.js")) defer {}
+                script src=(assets::versioned_url("query.js")) defer {}
             }
             body {
                 (navigation)
@@ -98,9 +90,9 @@ pub(crate) async fn render_signed_in(page: &Page, user: &SignedInUser, path: &st
             (render_brand())
             nav aria-label="Main" {
                 @for entry in NAVIGATION.iter().filter(|it| it.groups.is_empty() || user.is_in_any_group(it.groups)) {
-                    @let is_current = entry.paths.iter().any(|prefix| path.starts_with(prefix));
+                    @let is_current = entry.paths.iter().any(|it| path.strip_prefix(it).is_some_and(|rest| rest.is_empty() || rest.starts_with('/')));
                     a href=(entry.paths[0]) aria-current=[is_current.then_some("page")] {
-                        svg aria-hidden="true" viewBox="0 0 20 20" { path d=(entry.icon) {} }
+                        (icons::icon(entry.icon))
                         (entry.label)
                         @if entry.label == "Inbox" { (live_region("inbox-count", &count)) }
                     }
@@ -109,7 +101,8 @@ pub(crate) async fn render_signed_in(page: &Page, user: &SignedInUser, path: &st
             form.account method="post" action="/logout" {
                 div {
                     strong { (PrincipalName(&user.principal.id)) }
-                    span.muted { (Untrusted(&user.principal.groups.join(", "))) }
+                    span.muted { (Untrusted(&user.principal.shown_groups(user.now()).join(", "))) }
+                    span.muted #time-zone {}
                 }
                 (user.csrf_field())
                 button.small { "Sign out" }

@@ -1,7 +1,9 @@
 //! The parts that pages are made of. `maud` escapes every value, and nothing here bypasses that.
 
 pub(crate) mod chart;
+pub(crate) mod icons;
 pub(crate) mod layout;
+pub(crate) mod sql;
 pub(crate) mod text;
 pub(crate) mod time;
 
@@ -234,4 +236,29 @@ pub(crate) fn paginate<T>(rows: &[T], page: usize, url: impl Fn(&str) -> String)
         }
     };
     (&rows[first..end], links)
+}
+
+/// Renders an environment's name. A protected one stands out.
+pub(crate) fn environment_badge(name: &str, is_protected: bool) -> Markup {
+    badge(if is_protected { Tone::Warning } else { Tone::Neutral }, name)
+}
+
+/// Renders text with a button that copies it.
+pub(crate) fn copyable(name: &str, text: &str) -> Markup {
+    html! { .copyable { pre.sql tabindex="0" role="group" aria-label=(name) { code { (text) } } (copy_button(name)) } }
+}
+
+/// Renders a button that copies the `code` element beside it. The script shows it.
+pub(crate) fn copy_button(name: &str) -> Markup {
+    html! { button.small.copy type="button" hidden { span { "Copy" } span.hidden { " " (name) } } }
+}
+
+/// Renders a list of tags or groups.
+pub(crate) fn chips<T: AsRef<str>>(names: impl IntoIterator<Item = T>) -> Markup {
+    html! { @for name in names { code.chip { (Untrusted(name.as_ref())) } " " } }
+}
+
+/// Renders a page that asks before an action, or reports it.
+pub(crate) fn dialog(title: &str, content: &Markup) -> Page {
+    Page::new(title, html! { .card.dialog { h1 { (title) } (content) } })
 }

@@ -17,8 +17,11 @@ pub(crate) struct Untrusted<'t>(pub(crate) &'t str);
 /// The start of a long text, on one line.
 pub(crate) struct Excerpt<'t>(pub(crate) &'t str, pub(crate) usize);
 
-/// A whole statement, with its line breaks.
+/// A whole statement, with its line breaks and syntax colors.
 pub(crate) struct SqlText<'t>(pub(crate) &'t str);
+
+/// Other code, such as a rule, with its line breaks.
+pub(crate) struct CodeText<'t>(pub(crate) &'t str);
 
 /// A message from a server, shown as a sentence. Text in backticks is code.
 pub(crate) struct Message<'t>(pub(crate) &'t str);
@@ -70,25 +73,38 @@ impl Render for Excerpt<'_> {
 
 impl Render for SqlText<'_> {
     fn render_to(&self, out: &mut String) {
-        let is_space = |character| matches!(character, ' ' | '\t' | '\n');
         // PostgreSQL ends a `--` comment at a carriage return too.
-        let text = self.0.replace("\r\n", "\n").replace('\r', "\r\n");
-        let (mut rest, mut marks) = (text.as_str(), 0);
-        while !rest.is_empty() {
-            let (word, after) = rest.split_at(rest.find(is_space).unwrap_or(rest.len()));
-            let (gap, after) = after.split_at(after.find(|c| !is_space(c)).unwrap_or(after.len()));
-            append_marking_invisible(word, &mut marks, out);
-            let breaks = gap.matches('\n').count();
-            match (breaks, gap.len() - breaks) {
-                (..=LINE_BREAKS_MAX, ..=BLANKS_MAX) => gap.render_to(out),
-                (0, blanks) => html! { " " mark { (blanks) " blanks" } " " }.render_to(out),
-                (breaks, _) => {
-                    html! { "\n" mark { "white space with " (breaks) " line breaks" } "\n" }
-                        .render_to(out)
-                }
-            }
-            rest = after;
+        let (text, mut marks) = (self.0.replace("\r\n", "\n").replace('\r', "\r\n"), 0);
+        for (class, part) in super::sql::colored_parts(&text) {
+            out.extend(class.into_iter().flat_map(|class| ["<span class=\"", class, "\">"]));
+            append_shortening_gaps(part, &mut marks, out);
+            out.extend(class.map(|_| "</span>"));
         }
+    }
+}
+
+impl Render for CodeText<'_> {
+    fn render_to(&self, out: &mut String) {
+        append_shortening_gaps(&self.0.replace("\r\n", "\n").replace('\r', "\r\n"), &mut 0, out);
+    }
+}
+
+/// Appends `text`, with a mark in place of each hidden character and each long run of white space.
+fn append_shortening_gaps(text: &str, marks: &mut usize, out: &mut String) {
+    let is_space = |character| matches!(character, ' ' | '\t' | '\n');
+    let mut rest = text;
+    while !rest.is_empty() {
+        let (word, after) = rest.split_at(rest.find(is_space).unwrap_or(rest.len()));
+        let (gap, after) = after.split_at(after.find(|c| !is_space(c)).unwrap_or(after.len()));
+        append_marking_invisible(word, marks, out);
+        let breaks = gap.matches('\n').count();
+        match (breaks, gap.len() - breaks) {
+            (..=LINE_BREAKS_MAX, ..=BLANKS_MAX) => gap.render_to(out),
+            (0, blanks) => html! { " " mark { (blanks) " blanks" } " " }.render_to(out),
+            (breaks, _) => html! { "\n" mark { "white space with " (breaks) " line breaks" } "\n" }
+                .render_to(out),
+        }
+        rest = after;
     }
 }
 
@@ -96,10 +112,9 @@ impl Render for Message<'_> {
     fn render(&self) -> Markup {
         let mut text = self.0.trim_end().to_owned();
         // A sentence that starts with a name, such as `user:dana`, keeps its case.
-        let is_word = text
-            .split(' ')
-            .next()
-            .is_some_and(|word| word.bytes().all(|b| b.is_ascii_alphabetic()));
+        let is_word = text.split(' ').next().is_some_and(|word| {
+            word.trim_end_matches(',').bytes().all(|b| b.is_ascii_alphabetic())
+        });
         if let Some(first) = text.get_mut(..1).filter(|_| is_word) {
             first.make_ascii_uppercase();
         }
@@ -132,6 +147,11 @@ pub(crate) fn render_actor(id: &str, on_behalf_of: &str) -> Markup {
     }
 }
 
+/// Renders code that is not SQL.
+pub(crate) fn code_block(text: &str) -> Markup {
+    html! { pre.sql { code { (CodeText(text)) } } }
+}
+
 /// Renders a statement in full, with a warning if it may not mean what it looks like.
 pub(crate) fn sql_block(sql: &str) -> Markup {
     html! {
@@ -160,7 +180,7 @@ mod tests {
     #[test]
     fn a_carriage_return_cannot_hide_sql_in_a_comment() {
         assert_eq!(sql("-- a\rDROP TABLE t"), "-- a<mark>U+000D</mark>\nDROP TABLE t");
-        assert_eq!(sql("-- a\r\n  SELECT"), "-- a\n  SELECT");
+        assert_eq!(sql("-- a\r\n  b"), "<span class=\"comment\">-- a</span>\n  b");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Renders times in UTC. The script adds the browser's local time, and runs the countdowns.
+//! Renders times in UTC. The script converts them to the browser's time zone, and runs the countdowns.
 
 use maud::{Markup, html};
 use writ_evidence::Moment;

@@ -107,7 +107,7 @@ pub(super) fn validate_request(
     deployment: &RequestedDeployment,
     reason: &str,
 ) -> Result<(), Refusal> {
-    let RequestedDeployment { duration, allowance, command, commit, plan } = deployment;
+    let RequestedDeployment { duration, allowance, command, commit, plan, engine: _ } = deployment;
     check_length("the command", command)?;
     check_length("the commit", commit)?;
     let mut lines = allowance.may_drop.iter().map(String::as_str).chain([reason]);

@@ -16,19 +16,29 @@ const LISTED_NAMES_MAX: usize = 3;
 /// Returns a sentence such as "dana wants to DELETE about 12 of 4,001 rows in orders, in prod".
 #[must_use]
 pub fn describe_request(request: &ApprovalRequest) -> String {
+    describe_with_verbs(request, ("wants to", "wants"))
+}
+
+/// Returns the same sentence about a request that is no longer pending.
+#[must_use]
+pub fn describe_past_request(request: &ApprovalRequest) -> String {
+    describe_with_verbs(request, ("asked to", "asked for"))
+}
+
+fn describe_with_verbs(request: &ApprovalRequest, (wants_to, wants): (&str, &str)) -> String {
     let behalf =
         request.on_behalf_of.last().map(|id| format!(", acting for {},", principal_label(id)));
     let (who, behalf) = (principal_label(&request.principal), behalf.unwrap_or_default());
     if let Some(change) = &request.config {
         return format!(
-            "{who} wants to {}",
+            "{who} {wants_to} {}",
             format_truncated_name_list(change.actions.clone(), LISTED_NAMES_MAX)
         );
     }
     if let Some(deployment) = &request.deployment {
         let (database, duration) = (&request.database, deployment.duration.describe());
         return format!(
-            "{who} wants the owner's access to {database} for a migration of up to {duration}, in {}",
+            "{who} {wants} the owner's access to {database} for a migration of up to {duration}, in {}",
             request.environment
         );
     }
@@ -36,7 +46,7 @@ pub fn describe_request(request: &ApprovalRequest) -> String {
         Some(access) if request.is_for_observe_mode() => {
             let requester = request.on_behalf_of.last().map(principal_label).unwrap_or_default();
             format!(
-                "{requester} wants to put {who} in observe mode for {}",
+                "{requester} {wants_to} put {who} in observe mode for {}",
                 access.duration.describe()
             )
         }
@@ -46,12 +56,12 @@ pub fn describe_request(request: &ApprovalRequest) -> String {
             access.duration.describe()
         ),
         Some(access) => {
-            format!("{who} wants to join {} for {}", access.group, access.duration.describe())
+            format!("{who} {wants_to} join {} for {}", access.group, access.duration.describe())
         }
         None => {
             let unlimited = if has_no_row_limit(request) { ", with no row limit" } else { "" };
             format!(
-                "{who}{behalf} wants to {}, in {}{unlimited}",
+                "{who}{behalf} {wants_to} {}, in {}{unlimited}",
                 describe_action(request),
                 request.environment
             )
@@ -70,6 +80,34 @@ fn has_no_row_limit(request: &ApprovalRequest) -> bool {
     request.kinds.iter().any(changes_rows)
         && measured_row_counts(request).is_none()
         && request.template.is_none()
+}
+
+/// The number of changed rows from which a request is shown as dangerous.
+const MANY_ROWS: u64 = 1_000;
+
+/// Returns the reason why approving the request needs special care, or `None` if it does not.
+#[must_use]
+pub fn describe_danger(request: &ApprovalRequest) -> Option<String> {
+    let has = |kinds: &[&str]| request.kinds.iter().any(|it| kinds.contains(&it.as_str()));
+    let counts = measured_row_counts(request).into_iter().flat_map(|it| it.0.values());
+    let (deleted, updated) = counts.fold((0_u64, 0_u64), |(deleted, updated), it| {
+        (deleted.saturating_add(it.deleted), updated.saturating_add(it.updated))
+    });
+    let sentences = [
+        request
+            .deployment
+            .is_some()
+            .then(|| "The command can read and change all data.".to_owned()),
+        has(&["drop"]).then(|| "It drops objects, with any data in them.".to_owned()),
+        has(&["truncate"]).then(|| "It deletes all rows.".to_owned()),
+        has(&["alter"]).then(|| "It changes existing objects, which can discard data.".to_owned()),
+        has(&["grant", "role"])
+            .then(|| "It changes who can use the database without Writ.".to_owned()),
+        (deleted > 0).then(|| format!("It deletes {}.", pluralize(deleted, "row"))),
+        (updated >= MANY_ROWS).then(|| format!("It overwrites {}.", pluralize(updated, "row"))),
+        has_no_row_limit(request).then(|| "An approval has no row limit.".to_owned()),
+    ];
+    sentences.into_iter().flatten().reduce(|all, one| format!("{all} {one}"))
 }
 
 /// Returns the effect of granting the request, such as "delete about 12 rows".

@@ -37,7 +37,9 @@ use crate::scim::{ScimResource, ScimUser};
 ///
 /// Each release that adds an event kind or a field needs a new level. Otherwise earlier versions
 /// would silently ignore the addition and compute a different state.
-pub const LATEST_FORMAT_LEVEL: u32 = 18;
+pub const LATEST_FORMAT_LEVEL: u32 = 19;
+/// The level that added the console settings of environments, and the engine of deployments.
+const WORKPLACE_LEVEL: u32 = 19;
 /// The level that added MySQL databases.
 const ENGINE_LEVEL: u32 = 18;
 /// The level that added database credentials from cloud providers and from Vault's static roles.

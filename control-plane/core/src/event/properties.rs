@@ -6,7 +6,7 @@ use writ_model::config::{CredentialRef, Database, UpstreamTls};
 use super::{
     AGENT_LEVEL, CONFIG_CHANGE_LEVEL, CONSOLE_LEVEL, CREDENTIAL_LEVEL, ENGINE_LEVEL, Event,
     IMPACT_LEVEL, MIGRATION_LEVEL, OPEN_GROUPS_LEVEL, PROTECTED_ENVIRONMENT_LEVEL,
-    TWO_ADMIN_SETTING_LEVEL, WORKLOAD_ENROLLMENT_LEVEL, WRITER_ROLE_LEVEL,
+    TWO_ADMIN_SETTING_LEVEL, WORKLOAD_ENROLLMENT_LEVEL, WORKPLACE_LEVEL, WRITER_ROLE_LEVEL,
 };
 use crate::federation::trust::Trust;
 use crate::notifications::message::NotificationKind;
@@ -141,6 +141,9 @@ impl Event {
     /// Returns the level of the newest optional field that the event uses.
     fn format_level_of_fields(&self) -> u32 {
         match self {
+            Self::EnvironmentSet { environment } if !environment.console.is_default() => {
+                WORKPLACE_LEVEL
+            }
             Self::DatabaseSet { database, .. } if !database.engine.is_postgresql() => ENGINE_LEVEL,
             Self::DatabaseSet { database, .. } if needs_credential_format_level(database) => {
                 CREDENTIAL_LEVEL
@@ -310,6 +313,7 @@ fn format_level_of_request(request: &crate::ApprovalRequest) -> u32 {
     let has_terms =
         request.template.is_some() || request.access.is_some() || !request.earlier_steps.is_empty();
     let levels = [
+        (request.deployment.as_ref().is_some_and(|it| !it.engine.is_postgresql()), WORKPLACE_LEVEL),
         (request.config.as_ref().is_some_and(|it| it.proposal.is_some()), OPEN_GROUPS_LEVEL),
         (request.deployment.is_some() || has_limit, MIGRATION_LEVEL),
         (request.config.is_some(), CONFIG_CHANGE_LEVEL),

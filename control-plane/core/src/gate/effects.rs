@@ -359,8 +359,9 @@ fn effect_of_setting_database(state: &ControlState, new: &Database) -> Effect {
 fn effect_of_setting_environment(state: &ControlState, new: &Environment) -> Effect {
     let old = state.environments.get(&new.name);
     let value = |it: &Environment| {
-        let Environment { name: _, staleness_max, when_stale, protected: _, logins } = it;
-        json!({ "staleness_max_ms": staleness_max, "when_stale": when_stale, "protected": it.is_protected(), "logins": logins })
+        let Environment { name: _, staleness_max, when_stale, protected: _, logins, console } = it;
+        json!({ "staleness_max_ms": staleness_max, "when_stale": when_stale, "protected": it.is_protected(), "logins": logins,
+            "console_connect": console.connect, "console_query": console.query })
     };
     let mut effect = Effect::from_object_change(
         format!("environment {}", new.name),

@@ -236,6 +236,7 @@ pub(crate) fn environment(name: &str) -> Environment {
         staleness_max: DurationMs(60_000),
         when_stale: StaleConfigAction::Refuse,
         protected: None,
+        console: Default::default(),
         logins: writ_model::login::LoginOptions::default(),
     }
 }

@@ -70,7 +70,7 @@ impl AdminHandler {
         let permitted = PermittedDeployment {
             environment,
             database,
-            deployment,
+            deployment: RequestedDeployment { engine: target.engine, ..deployment },
             reason,
             rules,
             terms,

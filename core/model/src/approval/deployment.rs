@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use crate::config::DatabaseEngine;
 use crate::{ColumnRef, DatabaseName, DurationMs, GroupName, Tag, Timestamp};
 
 /// The longest deployment.
@@ -74,6 +75,9 @@ pub struct RequestedDeployment {
     pub commit: String,
     /// The SQL or the description of the migration. It may be empty.
     pub plan: String,
+    /// The engine of the database. The control plane sets it.
+    #[serde(default, skip_serializing_if = "DatabaseEngine::is_postgresql")]
+    pub engine: DatabaseEngine,
 }
 
 impl RequestedDeployment {

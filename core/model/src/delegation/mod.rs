@@ -156,37 +156,11 @@ impl DelegationUsage {
     }
 }
 
-/// The way in which a session's statements reach the edge. The edge sets it, not the client.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
-pub enum SessionChannel {
-    /// The PostgreSQL protocol.
-    #[default]
-    Postgres,
-    /// The MCP tool `query`.
-    Query,
-    /// The MCP tool `propose_change`.
-    ProposeChange,
-}
-
-impl SessionChannel {
-    /// Returns the value of `context.channel` in policy.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Postgres => "postgresql",
-            Self::Query => "query",
-            Self::ProposeChange => "propose_change",
-        }
-    }
-}
-
 /// The inputs to decisions that only the sessions of a delegation have.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct DelegatedContext {
     /// The delegation.
     pub delegation: Arc<Delegation>,
-    /// The session's channel.
-    pub channel: SessionChannel,
     /// The tags that the delegation has read so far, in any session.
     pub has_read: BTreeSet<Tag>,
 }
@@ -194,8 +168,8 @@ pub struct DelegatedContext {
 impl DelegatedContext {
     /// Returns the context of a session whose delegation has read nothing.
     #[must_use]
-    pub fn new(delegation: Delegation, channel: SessionChannel) -> Self {
-        Self { delegation: Arc::new(delegation), channel, has_read: BTreeSet::new() }
+    pub fn new(delegation: Delegation) -> Self {
+        Self { delegation: Arc::new(delegation), has_read: BTreeSet::new() }
     }
 }
 

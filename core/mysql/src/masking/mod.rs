@@ -19,7 +19,10 @@ use crate::syntax::lexer::TokenKind;
 use crate::syntax::scan::{Clause, QueryOutput, TableReference};
 use crate::syntax::tokens::quote_name;
 
-/// The column that stands for the server's statistics and its other sessions' SQL. If it is masked, they are closed.
+/// The column that stands for the server's counters. If it is masked, they are closed.
+pub const SERVER_COUNTERS_COLUMN: (&str, &str, &str) =
+    ("information_schema", "global_status", "variable_value");
+/// The column that stands for the server's other data, such as its sessions' SQL. If anything is masked, it is closed.
 pub const SERVER_DATA_COLUMN: (&str, &str, &str) = ("information_schema", "processlist", "info");
 
 /// The longest name of a result column, in bytes.
@@ -121,6 +124,13 @@ impl<'m> StatementMasker<'m, '_> {
         if let Some(source) = &analyzer.server_data {
             return Err(OpaqueReason::Rewrite(format!(
                 "{source} can show masked values or the SQL of other sessions"
+            )));
+        }
+        let (schema, relation, _) = SERVER_COUNTERS_COLUMN;
+        let hides_counters = self.masks.masks_of_relation(schema, relation).is_some();
+        if let Some(source) = analyzer.server_counters.as_ref().filter(|_| hides_counters) {
+            return Err(OpaqueReason::Rewrite(format!(
+                "{source} has counters that can reveal masked values"
             )));
         }
         analyzer.indirect.iter().try_for_each(|it| self.check_indirect_use(it))?;

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use writ_model::facts::{SessionEffect, ValueRetention, WriteExtent};
 use writ_model::{OpaqueReason, StatementKind};
 
-pub use self::session::BEHAVIOR_VARIABLES;
+pub use self::session::{BEHAVIOR_VARIABLES, SUPPORTED_SQL_MODES, UTF8_CHARACTER_SETS};
 use crate::analyzer::{IndirectUse, StatementAnalyzer, mark_unknown};
 use crate::syntax::lexer::{TokenKind, syntax_error};
 

@@ -20,6 +20,40 @@ const CHECKED_VARIABLES: [&str; 5] = [
     "collation_connection",
 ];
 
+/// The SQL modes that do not change where a token, a string or a statement ends.
+pub const SUPPORTED_SQL_MODES: [&str; 27] = [
+    "ALLOW_INVALID_DATES",
+    "ERROR_FOR_DIVISION_BY_ZERO",
+    "HIGH_NOT_PRECEDENCE",
+    "IGNORE_BAD_TABLE_OPTIONS",
+    "IGNORE_SPACE",
+    "NO_AUTO_CREATE_USER",
+    "NO_AUTO_VALUE_ON_ZERO",
+    "NO_DIR_IN_CREATE",
+    "NO_ENGINE_SUBSTITUTION",
+    "NO_FIELD_OPTIONS",
+    "NO_KEY_OPTIONS",
+    "NO_TABLE_OPTIONS",
+    "NO_UNSIGNED_SUBTRACTION",
+    "NO_ZERO_DATE",
+    "NO_ZERO_IN_DATE",
+    "ONLY_FULL_GROUP_BY",
+    "PAD_CHAR_TO_FULL_LENGTH",
+    "PIPES_AS_CONCAT",
+    "REAL_AS_FLOAT",
+    "SIMULTANEOUS_ASSIGNMENT",
+    "STRICT_ALL_TABLES",
+    "STRICT_TRANS_TABLES",
+    "TIME_ROUND_FRACTIONAL",
+    "TIME_TRUNCATE_FRACTIONAL",
+    "TRADITIONAL",
+    "EMPTY_STRING_IS_NULL",
+    "",
+];
+
+/// The names of UTF-8.
+pub const UTF8_CHARACTER_SETS: [&str; 3] = ["utf8mb4", "utf8mb3", "utf8"];
+
 /// The variables that change what a statement does. An approval is for their values.
 pub const BEHAVIOR_VARIABLES: [&str; 12] = [
     "auto_increment_increment",
@@ -83,9 +117,10 @@ const SHOWN_DEFINITIONS: [&str; 19] = [
     "plugins",
 ];
 
-/// The forms of `SHOW` that show the server's activity.
-const SHOWN_ACTIVITY: [&str; 9] =
-    ["processlist", "status", "engine", "open", "master", "binary", "replica", "slave", "replicas"];
+/// The forms of `SHOW` that show only counters and positions.
+const SHOWN_COUNTERS: [&str; 4] = ["status", "open", "master", "binary"];
+/// The other forms of `SHOW` that show the server's activity. They can quote statements and rows.
+const SHOWN_ACTIVITY: [&str; 5] = ["processlist", "engine", "replica", "slave", "replicas"];
 
 impl StatementAnalyzer<'_> {
     /// Returns true if the tokens from `start` are only names and commas.
@@ -191,6 +226,9 @@ impl StatementAnalyzer<'_> {
         }
         let name = tokens.identifier(at).unwrap_or_default();
         let is_assigned = matches!(tokens.kind(at + 1), TokenKind::Symbol(b'=' | b':'));
+        if let Some(value) = unsupported_literal(name, &tokens.text(at + 1..item.end)) {
+            return Err(OpaqueReason::UnknownNode(value));
+        }
         match name {
             "names" | "charset" | "character" if !is_assigned => {
                 self.facts.session.insert(SessionEffect::Names);
@@ -247,6 +285,9 @@ impl StatementAnalyzer<'_> {
                 if tokens.len() == at + 3
                     && (pattern.starts_with("like 'ssl_") || pattern == "like 'uptime'") => {}
             word if SHOWN_DEFINITIONS.contains(&word) => {}
+            word if SHOWN_COUNTERS.contains(&word) => {
+                self.server_counters = Some(format!("SHOW {}", word.to_uppercase()))
+            }
             word if SHOWN_ACTIVITY.contains(&word) => {
                 self.server_data = Some(format!("SHOW {}", word.to_uppercase()))
             }
@@ -289,5 +330,31 @@ impl StatementAnalyzer<'_> {
         self.add_kind(StatementKind::Select);
         self.facts.functions.insert(format!("{MYSQL_BUILT_IN_SCHEMA}.kill"));
         Ok(())
+    }
+}
+
+/// Describes the literal in `assignment` if the edge would refuse it as the value of `variable`. The edge checks the result
+/// of every other expression after it has run.
+fn unsupported_literal(variable: &str, assignment: &str) -> Option<String> {
+    let assignment = assignment.to_ascii_lowercase();
+    let value = assignment.trim_start_matches([' ', ':', '=']);
+    let value = value.strip_prefix("set ").unwrap_or(value).split(" collate ").next()?;
+    let value = value.trim_matches([' ', '\'', '"']);
+    let is_name = |it: char| it.is_ascii_alphanumeric() || matches!(it, '_' | ',');
+    let is_literal = value.starts_with(char::is_alphabetic) && value.chars().all(is_name);
+    match variable {
+        _ if !is_literal || matches!(value, "default" | "null") => None,
+        "sql_mode" => {
+            let mut modes = value.split(',').map(str::to_ascii_uppercase);
+            let mode = modes.find(|it| !SUPPORTED_SQL_MODES.contains(&it.as_str()))?;
+            Some(format!("the SQL mode {mode}"))
+        }
+        "character_set_results" if value == "binary" => None,
+        "names" | "charset" | "character" | "character_set_client" | "character_set_results" => {
+            let is_supported =
+                UTF8_CHARACTER_SETS.contains(&value) || matches!(value, "latin1" | "ascii");
+            (!is_supported).then(|| format!("the character set {value}"))
+        }
+        _ => None,
     }
 }

@@ -39,6 +39,9 @@ pub(crate) fn analyze_in_shop(sql: &[u8], is_masked: bool) -> StatementAnalysis 
     if is_masked {
         let tag = "pii.national_id".parse().expect("a tag");
         masks.insert("shop", "people", "ssn", ColumnMask { kind: MaskKind::Redact, tag });
+        let (schema, relation, column) = writ_mysql::SERVER_COUNTERS_COLUMN;
+        let tag = "system.work".parse().expect("a tag");
+        masks.insert(schema, relation, column, ColumnMask { kind: MaskKind::Redact, tag });
     }
     analyze(
         sql,

@@ -1,5 +1,6 @@
 //! The rules of a session that apply in addition to policy, whatever the database engine.
 
+mod channels;
 mod delegation;
 pub mod deployment;
 mod limit_checks;
@@ -58,20 +59,20 @@ impl PolicyContext<'_> {
         if let Some(delegated) = delegated {
             delegation::add_budget(&mut decision, self.subject.actor, delegated, facts);
         }
-        let channel = delegated.map(|it| it.channel).unwrap_or_default();
+        let channel = self.context.channel;
         let of_session = || {
             roles::role_change_denial(self.session.role, role, facts).or_else(|| {
                 limit_checks::session_limit_denial(facts, &decision.limits, self.session.read_only)
             })
         };
         let is_denied = matches!(decision.verdict, Verdict::Deny(_));
-        let refusal = delegation::mcp_tool_denial(channel, facts)
+        let refusal = channels::channel_denial(channel, facts)
             .or_else(|| if is_denied { None } else { of_session() });
         if let Some((rule, denial)) = refusal {
             decision.rules = rule.parse::<RuleId>().into_iter().collect();
             decision.verdict = Verdict::Deny(denial);
         }
-        delegation::deny_hold_in_mcp_query_tool(channel, &mut decision);
+        channels::deny_hold_in_mcp_query_tool(channel, &mut decision);
         decision
     }
 }

@@ -72,6 +72,7 @@ pub(crate) fn request() -> RequestContext {
         client_address: Some("10.1.2.3".parse().expect("an address")),
         application_name: "psql".to_owned(),
         authentication: None,
+        channel: Default::default(),
         delegated: None,
         usage: writ_model::Usage::default(),
         rows_expected: None,

@@ -136,6 +136,7 @@ fn mask_sql_for_kind(column: &MaskInput<'_>, kind: &MaskKind) -> Option<String> 
         MaskKind::Noise { percent } => hmac_masks::noise_mask_sql(column, *percent),
         MaskKind::Shift { days } => hmac_masks::date_shift_mask_sql(column, *days),
         MaskKind::Json { paths } => json_masks::json_mask_sql(column, paths),
+        MaskKind::SqlText => unkeyed_masks::sql_text_mask_sql(column),
     }
 }
 

@@ -137,3 +137,33 @@ pub(crate) fn redact_out_of_range_dates(column: &MaskInput<'_>, some: &str) -> S
         column.redacted_sql()
     )
 }
+
+/// Matches a number that is not part of a name or a parameter.
+const NUMBER_PATTERN: &str = r"(?<![\w$])\d[\w.]*";
+/// The patterns of everything else that can hold a value. PostgreSQL takes the leftmost, longest match, and only the groups
+/// are kept. Where the end of a string or a comment is in doubt, the rest of the text is dropped.
+const QUOTED_PATTERNS: [&str; 7] = [
+    // A quoted name is kept whole, so that a quote inside it starts no string.
+    r#"("[^"]*")"#,
+    r"(')(?:[^'\\]|'')*(')",
+    // A string with a backslash, or without an end because the server truncated the text.
+    r"(')(?:[^'\\]|'')*(?:\\.*|$)",
+    r"(\$)(?!\d).*",
+    r"--[^\n\r]*",
+    r"/\*(?:[^*]*[^*/])?\*/",
+    // A comment that may be nested.
+    r"(/\*)(?!(?:[^*]*[^*/])?\*/).*",
+];
+
+/// Returns the expression for SQL text without its literals and comments.
+pub(crate) fn sql_text_mask_sql(column: &MaskInput<'_>) -> Option<String> {
+    // An escape string means the same whatever `standard_conforming_strings` is.
+    let escaped = |text: &str| format!("E{}", quote_literal(&text.replace('\\', r"\\")));
+    let replace = |value: &str, pattern: &str, with: &str| {
+        format!("pg_catalog.regexp_replace({value}, {}, {}, 'g')", escaped(pattern), escaped(with))
+    };
+    // Numbers go first, because dropping a comment can join a number to the word before it.
+    let without_numbers = replace(&column.cast_to_text(), NUMBER_PATTERN, "?");
+    (column.base == "text")
+        .then(|| replace(&without_numbers, &QUOTED_PATTERNS.join("|"), r"\1\2\3\4\5\6"))
+}

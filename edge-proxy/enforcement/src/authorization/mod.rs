@@ -34,7 +34,9 @@ pub struct ConnectingClient {
     pub application_name: String,
     /// The facts of the login, if the client's token comes from single sign-on.
     pub authentication: Option<Arc<AuthenticationFacts>>,
-    /// The delegation and the channel, if the client's token is for a delegation.
+    /// The way in which the client reaches the edge.
+    pub channel: SessionChannel,
+    /// The delegation, if the client's token is for a delegation.
     pub delegated: Option<Arc<DelegatedContext>>,
 }
 
@@ -56,6 +58,7 @@ impl ConnectingClient {
             client_address: self.address,
             application_name: self.application_name.clone(),
             authentication: self.authentication.clone(),
+            channel: self.channel,
             delegated: self.delegated.clone(),
             usage,
             rows_expected: None,
@@ -150,8 +153,7 @@ impl Authorization {
         let (actor, limits) = client.check_may_connect(inputs, now, usage)?;
         let delegated = client.delegated.as_deref();
         let role = mapped_role(inputs.database, &actor, delegated)?;
-        let is_read_only =
-            limits.read_only || delegated.is_some_and(|it| it.channel == SessionChannel::Query);
+        let is_read_only = limits.read_only || client.channel.is_read_only();
         let mut accounts =
             UsageAccounts::new(ledger, delegated.map(|it| Arc::clone(&it.delegation)));
         accounts.open_accounts_for_chain(&actor, now);

@@ -86,11 +86,7 @@ impl Edge {
                 expires_at: NOW.plus(DurationMs(1_000)),
                 deployment: None,
             };
-            Arc::new(DelegatedContext {
-                delegation: delegation.into(),
-                channel: SessionChannel::default(),
-                has_read: [].into(),
-            })
+            Arc::new(DelegatedContext { delegation: delegation.into(), has_read: [].into() })
         });
         let principal =
             if delegated.is_some() { "agent:copilot".parse().expect("an id") } else { person };
@@ -110,6 +106,7 @@ impl Edge {
             address: None,
             application_name: String::new(),
             authentication: None,
+            channel: SessionChannel::default(),
             delegated,
         };
         let inputs = PolicyInputs {

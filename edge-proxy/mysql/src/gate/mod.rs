@@ -320,13 +320,9 @@ impl MysqlGate {
         })
     }
 
-    /// Returns true if the client is the edge's own MCP server.
+    /// Returns true if the client is inside the edge: its MCP server, or a query from the console.
     pub(crate) fn has_local_client(&self) -> bool {
-        self.authorization
-            .client()
-            .delegated
-            .as_ref()
-            .is_some_and(|it| it.channel != SessionChannel::Postgres)
+        self.authorization.client().channel != SessionChannel::Postgres
     }
 
     pub(crate) fn is_masked(&self, column: &ColumnRef) -> bool {

@@ -41,7 +41,7 @@ impl StatementEvaluator {
         if let Some(decision) = self.decide_call_answered_by_edge(text, &question, expected) {
             return decision;
         }
-        let analysis = writ_sql::analyze(text, question.catalog, question.names);
+        let analysis = question.analyze(text);
         let mut answered = DecisionSource::default();
         let decided = question.decide_analyzed(text, &analysis, |facts| {
             let (policy, from) = self.evaluate_policy(&question, facts);
@@ -291,7 +291,7 @@ impl StatementEvaluator {
         let text = format!("TABLE \"{schema}\".\"{name}\"");
         let context = self.authorization.request_context(self.now);
         let question = self.decision_request(&context, masks);
-        let analysis = writ_sql::analyze(&text, question.catalog, question.names);
+        let analysis = question.analyze(&text);
         question.evaluate_policy(analysis.facts()).verdict != Verdict::Allow
     }
 

@@ -60,6 +60,7 @@ impl Edge {
             staleness_max: DurationMs(1),
             when_stale: StaleConfigAction::Refuse,
             protected: Some(true),
+            console: Default::default(),
             logins: LoginOptions { certificates: None, oauth: Some(oauth) },
         };
         let config = EdgeConfig {

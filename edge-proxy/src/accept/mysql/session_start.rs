@@ -1,4 +1,4 @@
-//! Opens the session of an authenticated client, which can also be the edge's own MCP server.
+//! Opens the session of an authenticated client, which can also be inside the edge.
 
 use std::sync::Arc;
 
@@ -50,13 +50,13 @@ pub(super) struct OpenedSession {
     cancel: CancelRequest,
 }
 
-/// The login of the edge's own MCP server.
+/// The login of a client inside the edge.
 pub(crate) struct LocalLogin {
     pub(crate) user: String,
     pub(crate) token: Secret<String>,
     pub(crate) application: &'static str,
     pub(crate) origin: ClientOrigin,
-    /// The most rows of a query that has no LIMIT.
+    /// The most rows of a MySQL query that has no LIMIT.
     pub(crate) rows_max: Option<usize>,
 }
 

@@ -124,6 +124,15 @@ impl EdgeService for Fake {
         unimplemented_rpc()
     }
 
+    type ServeQueryStream = futures::stream::Empty<Result<v1::QueryJob, Status>>;
+
+    async fn serve_query(
+        &self,
+        _: Request<Streaming<v1::QueryUpdate>>,
+    ) -> Result<Response<Self::ServeQueryStream>, Status> {
+        Err(Status::unimplemented("not used by these tests"))
+    }
+
     async fn find_approvals(
         &self,
         _: Request<v1::FindApprovalsRequest>,

@@ -43,6 +43,7 @@ fn user_and_agent_gates() -> (PolicyGate, PolicyGate) {
             address: None,
             application_name: String::new(),
             authentication: None,
+            channel: Default::default(),
             delegated: None,
         };
         let names = SessionNames {

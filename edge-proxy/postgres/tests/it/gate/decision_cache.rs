@@ -44,6 +44,7 @@ impl Shop {
             address: None,
             application_name: "".into(),
             authentication: None,
+            channel: Default::default(),
             delegated: None,
         };
         let names = SessionNames {
@@ -201,6 +202,7 @@ fn allowed_connection_is_decided_again_for_another_client_or_second() {
             address: None,
             application_name: application.into(),
             authentication: None,
+            channel: Default::default(),
             delegated: None,
         };
         let source = Arc::new(Fixed(Arc::clone(&state), now));

@@ -72,6 +72,7 @@ fn replay_decision(
     };
     let usage = |count: Option<u64>| count.unwrap_or_default();
     let context = RequestContext {
+        channel: Default::default(),
         now: inputs.at.unwrap_or(NOW),
         client_address: None,
         application_name: intent.session.application_name.clone(),

@@ -325,6 +325,7 @@ fn a_session_ends_when_its_principal_becomes_read_only() {
         address: None,
         application_name: String::new(),
         authentication: None,
+        channel: Default::default(),
         delegated: None,
     };
     let shared = Arc::clone(&current) as Arc<dyn DatabaseStateSource>;
@@ -449,6 +450,7 @@ fn concurrent_reclassification_outdates_a_transactions_own_catalog() {
         address: None,
         application_name: String::new(),
         authentication: None,
+        channel: Default::default(),
         delegated: None,
     };
     let shared = Arc::clone(&current) as Arc<dyn DatabaseStateSource>;

@@ -5,7 +5,6 @@ use writ_audit::record::DecisionKind;
 use writ_decision::mapped_role;
 use writ_decision::simulation::default_agent_delegation;
 use writ_edge_testkit::gates::*;
-use writ_model::SessionChannel;
 use writ_model::approval::access::{OBSERVE_GROUP, TemporaryMembership};
 
 const SERVICE: &str = "service:app";
@@ -132,7 +131,7 @@ fn errors_quote_no_row_with_a_forbidden_column() {
 fn a_delegation_has_the_role_of_its_person() {
     let state = state();
     let agent = state.config.actor(&"agent:copilot".parse().expect("an id")).expect("an actor");
-    let delegation = default_agent_delegation(&agent, SessionChannel::Postgres);
+    let delegation = default_agent_delegation(&agent);
     let role = |rules: &[&str], delegation| {
         let roles = rules.iter().map(|rule| rule.parse().expect("a rule")).collect();
         mapped_role(&Database { roles, ..state.database.clone() }, &agent, delegation)

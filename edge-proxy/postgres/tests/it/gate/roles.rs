@@ -90,6 +90,7 @@ fn client(who: &str) -> ConnectingClient {
         address: None,
         application_name: String::new(),
         authentication: None,
+        channel: Default::default(),
         delegated: None,
     }
 }

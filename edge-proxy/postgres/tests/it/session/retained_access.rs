@@ -47,6 +47,7 @@ impl Real {
             address: None,
             application_name: String::new(),
             authentication: None,
+            channel: Default::default(),
             delegated: None,
         };
         let names = SessionNames {

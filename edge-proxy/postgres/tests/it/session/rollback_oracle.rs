@@ -216,6 +216,7 @@ fn a_person_and_its_agents_have_one_budget() {
             address: None,
             application_name: String::new(),
             authentication: None,
+            channel: Default::default(),
             delegated: None,
         };
         let names = SessionNames {

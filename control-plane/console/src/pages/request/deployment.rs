@@ -1,36 +1,20 @@
 //! The parts of a request's page that describe a deployment.
 
-use axum::Extension;
-use axum::extract::Path;
-use axum::response::Response;
 use maud::{Markup, html};
 use writ_model::approval::deployment::{
     ACCESS_WARNING, COMMAND_SUCCEEDED, GUARD_WARNING, RequestedDeployment,
 };
-use writ_proto::v1::command::Command;
 use writ_proto::v1::{self, ApprovalStatus};
 
-use super::inbox::is_own_request;
 use crate::error::PageResult;
 use crate::lake::LakeRow;
-use crate::login;
-use crate::user::{CurrentUser, SignedInUser};
+use crate::pages::inbox::is_own_request;
+use crate::user::SignedInUser;
 use crate::view::text::{Excerpt, Untrusted, sql_block};
 use crate::view::{Tone, badge, detail_entry, query_url, table, text_detail_entry, time};
 
 /// The most statements that the page lists.
 pub(super) const STATEMENTS_MAX: usize = 200;
-
-/// Ends a running deployment.
-pub(crate) async fn end_deployment(
-    Extension(user): CurrentUser,
-    Path(id): Path<String>,
-) -> PageResult<Response> {
-    let reason = "ended in the console".to_owned();
-    user.submit_command(Command::RevokeApproval(v1::RevokeApproval { id: id.clone(), reason }))
-        .await?;
-    Ok(login::redirect(&user.console, &format!("/approvals/{id}")))
-}
 
 pub(super) fn render_request(deployment: &RequestedDeployment) -> Markup {
     html! {

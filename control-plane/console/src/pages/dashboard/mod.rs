@@ -1,15 +1,17 @@
 //! The dashboard: one view of the activity in all environments. Every number links to its records.
 
+mod attention;
+
 use axum::Extension;
 use axum::extract::Query;
 use maud::{Markup, html};
 use serde::Deserialize;
 use writ_model::text::format_thousands;
 
-use super::audit::{STATUSES, render_environment_filter};
-use super::audit_filter::{AuditFilter, SENSITIVE_READ_CONDITION};
 use crate::error::{PageError, PageResult};
 use crate::lake::{LakeRow, LakeSession};
+use crate::pages::audit::filter::{AuditFilter, SENSITIVE_READ_CONDITION};
+use crate::pages::audit::{STATUSES, render_environment_filter};
 use crate::user::{CurrentUser, SignedInUser};
 use crate::view::chart::{self, ChartColumn};
 use crate::view::text::Untrusted;
@@ -104,24 +106,6 @@ impl StatementCounts {
     }
 }
 
-/// Warns of each service that is in observe mode.
-async fn observe_mode_warnings(user: &SignedInUser) -> PageResult<Markup> {
-    let request = writ_proto::v1::ListApprovalsRequest { all: true, recent: 0 };
-    let approvals =
-        user.control_plane_client().list_approvals(request).await?.into_inner().approvals;
-    let active =
-        approvals.iter().filter(|it| it.is_for_observe_mode() && it.access_ends_at_micros != 0);
-    Ok(html! {
-        @for approval in active {
-            p.notice.warning {
-                (badge(Tone::Warning, "Observe mode")) " "
-                a href={ "/approvals/" (approval.id) } { (Untrusted(approval.request.as_ref().map_or("", |it| &it.principal))) }
-                " runs statements that policy would hold, until " (time::render_time(approval.access_ends_at_micros)) "."
-            }
-        }
-    })
-}
-
 pub(crate) async fn show_dashboard(
     Extension(user): CurrentUser,
     Query(query): Query<DashboardQuery>,
@@ -139,10 +123,11 @@ pub(crate) async fn show_dashboard(
         ..AuditFilter::default()
     };
     let mut lake = user.lake_session().await?;
+    let attention = attention::render(&user, &mut lake, &filter).await?;
     let counts = StatementCounts::load(&mut lake, &filter, now).await?;
     let panels = html! {
+        (attention)
         (view::render_record_scope_notice(lake.readable_record_scope()))
-        (observe_mode_warnings(&user).await?)
         (render_totals(&counts, &filter))
         (render_timeline(&counts, &filter))
         .columns.even {
@@ -155,7 +140,7 @@ pub(crate) async fn show_dashboard(
     let content = html! {
         .toolbar {
             (view::heading("Dashboard", "Activity in all databases behind Writ."))
-            form.filters action="/dashboard" {
+            form.filters action="/dashboard" data-submit-on-change {
                 (view::select("Period", "period", period, PERIODS.map(|(name, label, _)| (name, label))))
                 (render_environment_filter(&user, &filter.environment).await?)
                 button { "Apply" }

@@ -1,20 +1,52 @@
 //! The audit log: searches over statements and approvals, and the log's own completeness.
 
+pub(super) mod filter;
+pub(super) mod session;
+pub(super) mod statement;
+
+use std::collections::BTreeSet;
+
 use axum::Extension;
 use axum::extract::Query;
+use axum::response::Response;
 use maud::{Markup, html};
 use writ_model::sqlstate;
 use writ_model::text::format_thousands;
 
-use super::audit_filter::AuditFilter;
+use crate::csv::{self, CsvFile};
 use crate::error::{PageError, PageResult};
-use crate::lake::{LakeRow, LakeSession};
+use crate::lake::{LakeRow, LakeSession, sql_literal};
+use crate::pages::audit::filter::AuditFilter;
 use crate::user::{CurrentUser, SignedInUser};
 use crate::view::text::{self, Excerpt, PrincipalName, Untrusted};
 use crate::view::{self, DECISIONS, PAGE_ROWS, Page, Tone, badge, input, pluralize, select, time};
 
 /// The period that a search covers by default.
 const DEFAULT_PERIOD: i64 = 7 * time::DAY;
+/// The most statements in a CSV file, and its columns.
+const CSV_ROWS_MAX: u64 = 10_000;
+const CSV_COLUMNS: [&str; 18] = [
+    "time",
+    "actor_user",
+    "on_behalf_of",
+    "environment",
+    "database",
+    "statement_text",
+    "decision",
+    "effect",
+    "rules",
+    "approval_id",
+    "masked_columns",
+    "rows",
+    "sqlstate",
+    "client_address",
+    "application_name",
+    "session_id",
+    "statement_id",
+    "lake_index",
+];
+/// The most characters of one statement in that file.
+const CSV_STATEMENT_CHARS_MAX: usize = 4_000;
 /// The filter values for approvals, with their labels and colours.
 pub(super) const STATUSES: [(&str, &str, Tone); 5] = [
     ("granted,used", "Approved", Tone::Good),
@@ -58,7 +90,8 @@ fn render_page(path: &str, filter: &AuditFilter, fields: &Markup, results: &Mark
 }
 
 pub(super) fn time_input(label: &str, name: &str, value: &str) -> Markup {
-    let value = super::audit_filter::parse_time(value).map(time::format_iso).unwrap_or_default();
+    let value =
+        crate::pages::audit::filter::parse_time(value).map(time::format_iso).unwrap_or_default();
     input(label, "datetime-local", name, &value)
 }
 
@@ -72,12 +105,30 @@ pub(super) async fn render_environment_filter(
     Ok(select("Environment", "environment", current, [("", "All")].into_iter().chain(options)))
 }
 
+/// Renders the database filter.
+async fn render_database_filter(user: &SignedInUser, current: &str) -> PageResult<Markup> {
+    let all = user.environments().await?.databases;
+    let databases = if all.is_empty() { user.databases().await? } else { all };
+    let names: BTreeSet<&str> = databases.iter().map(|it| it.name.as_str()).collect();
+    Ok(select(
+        "Database",
+        "database",
+        current,
+        [("", "All")].into_iter().chain(names.into_iter().map(|it| (it, it))),
+    ))
+}
+
 /// Renders a list of results with its total, and a link to the next page.
-fn render_results(lake: &LakeSession, total: &str, list: &Markup, older: Option<String>) -> Markup {
+fn render_results(
+    lake: &LakeSession,
+    (total, action): (&str, Markup),
+    list: &Markup,
+    older: Option<String>,
+) -> Markup {
     html! {
         (view::render_record_scope_notice(lake.readable_record_scope()))
         section.card aria-labelledby="total" {
-            h2 #total { (total) }
+            .result-head { h2 #total { (total) } (action) }
             (list)
             @if let Some(url) = older { .pages { a.button href=(url) { "Older" } } }
         }
@@ -105,7 +156,7 @@ pub(super) async fn load_statements_page(
         .map(|index| format!(" AND lake_index < {index}"))
         .unwrap_or_default();
     let query = format!(
-        "SELECT lake_index, time, actor_user, on_behalf_of, decision, effect, sqlstate, {columns}, \
+        "SELECT lake_index, time, actor_user, on_behalf_of, decision, effect, sqlstate, approval_id, {columns}, \
          left(statement_text, 400) AS sql FROM {source}{before} ORDER BY lake_index DESC LIMIT {}",
         PAGE_ROWS + 1
     );
@@ -115,7 +166,36 @@ pub(super) async fn load_statements_page(
             .url(path)
     });
     rows.truncate(PAGE_ROWS);
+    add_decided_sql(lake, &mut rows).await?;
     Ok((total, rows, older))
+}
+
+/// Fills in the `sql` of held statements that the reader sees only as their approver.
+pub(super) async fn add_decided_sql(
+    lake: &mut LakeSession,
+    rows: &mut [LakeRow],
+) -> PageResult<()> {
+    let is_hidden =
+        |row: &&mut LakeRow| row.text("sql").is_empty() && !row.text("approval_id").is_empty();
+    let hidden: Vec<_> = rows.iter_mut().filter(is_hidden).collect();
+    if hidden.is_empty() {
+        return Ok(());
+    }
+    let ids: Vec<String> = hidden.iter().map(|row| sql_literal(row.text("approval_id"))).collect();
+    // The approval of a template or a deployment has other SQL than the statements that use it.
+    let query = format!(
+        "SELECT approval_id, left(statement_text, 400) AS sql FROM approvals WHERE statement_id <> '' AND approval_id IN ({})",
+        ids.join(", ")
+    );
+    let requests = lake.query_rows(query).await?;
+    for row in hidden {
+        if let Some(request) =
+            requests.iter().find(|it| it.text("approval_id") == row.text("approval_id"))
+        {
+            row.set_text("sql", request.text("sql"));
+        }
+    }
+    Ok(())
 }
 
 pub(crate) async fn show_statements(
@@ -142,22 +222,56 @@ pub(crate) async fn show_statements(
         .chain(DECISIONS.map(|(name, label, _)| (name, label)))
         .chain([("dry_run", "Dry runs")]);
     let fields = html! {
+        (input("SQL contains", "search", "sql", &filter.sql))
         (input("Person", "text", "person", &filter.person))
+        (render_environment_filter(&user, &filter.environment).await?)
+        (render_database_filter(&user, &filter.database).await?)
         (input("Table", "text", "table", &filter.table))
         (input("Column", "text", "column", &filter.column))
+        (input("Tag", "text", "tag", &filter.tag))
+        (input("Rule", "text", "rule", &filter.rule))
         (select("Sensitive data", "sensitive", &filter.sensitive, [("", "Any"), ("masked", "Read masked"), ("unmasked", "Read unmasked")]))
         (select("Decision", "decision", &filter.decision, decisions))
-        (render_environment_filter(&user, &filter.environment).await?)
-        @for (label, name, value) in [("Database", "database", &filter.database), ("Schema", "schema", &filter.schema), ("Principal", "actor", &filter.actor), ("Kind", "kind", &filter.kind), ("Delegation", "delegation", &filter.delegation)] {
+        @for (label, name, value) in [("Schema", "schema", &filter.schema), ("Principal", "actor", &filter.actor), ("Kind", "kind", &filter.kind), ("Delegation", "delegation", &filter.delegation)] {
             @if !value.is_empty() { (input(label, "text", name, value)) }
         }
     };
-    Ok(render_page(
-        "/audit",
-        &filter,
-        &fields,
-        &render_results(&lake, &pluralize(total, "statement"), &list, older),
-    ))
+    let export = html! { @if total > 0 { a.button.small href=(AuditFilter { after: String::new(), ..filter.clone() }.url("/audit/csv")) { "Export CSV" } } };
+    let results = render_results(&lake, (&pluralize(total, "statement"), export), &list, older);
+    Ok(render_page("/audit", &filter, &fields, &results))
+}
+
+/// Returns all matching statements as a file, or refuses if there are too many.
+pub(crate) async fn download_statements(
+    Extension(user): CurrentUser,
+    Query(filter): Query<AuditFilter>,
+) -> PageResult<Response> {
+    let (source, mut lake) = (
+        with_default_period(&user, filter).statements_from_where_sql()?,
+        user.lake_session().await?,
+    );
+    let shortened = format!(
+        "CASE WHEN length(statement_text) > {CSV_STATEMENT_CHARS_MAX} THEN left(statement_text, {CSV_STATEMENT_CHARS_MAX}) || ' [truncated]' ELSE statement_text END AS statement_text"
+    );
+    let columns =
+        CSV_COLUMNS.map(|it| if it == "statement_text" { &shortened } else { it }).join(", ");
+    let rows = lake
+        .query_rows(format!(
+            "SELECT {columns} FROM {source} ORDER BY lake_index LIMIT {}",
+            CSV_ROWS_MAX + 1
+        ))
+        .await?;
+    if rows.len() as u64 > CSV_ROWS_MAX {
+        return Err(PageError::invalid(format!(
+            "More than {} statements match. Choose a shorter period, or export them with `writ audit sql`.",
+            format_thousands(CSV_ROWS_MAX)
+        )));
+    }
+    let mut file = CsvFile::new(CSV_COLUMNS);
+    rows.iter().for_each(|row| {
+        file.add_row(CSV_COLUMNS.map(|it| Some(row.text(it)).filter(|it| !it.is_empty())))
+    });
+    Ok(csv::download("writ-audit-log", file.into_bytes()))
 }
 
 fn render_statement_row(row: &LakeRow) -> Markup {
@@ -168,12 +282,15 @@ fn render_statement_row(row: &LakeRow) -> Markup {
             td.wide { a href={ "/audit/statements/" (row.number("lake_index")) } { (sql_excerpt(row.text("sql"))) } }
             td { (Untrusted(row.text("database"))) small { (Untrusted(row.text("environment"))) } }
             td { (decision_cell(row)) }
-            td.number {
-                @if row.text("effect") == "forwarded" && !row.text("sqlstate").is_empty() { (badge(Tone::Neutral, "Error")) }
-                @else if !row.text("rows").is_empty() && row.text("effect") == "forwarded" { (format_thousands(row.number("rows"))) }
-            }
+            td.number { (rows_cell(row)) }
         }
     }
+}
+
+/// Renders the number of rows that a statement returned or changed.
+pub(super) fn rows_cell(row: &LakeRow) -> Markup {
+    let has_result = row.text("effect") == "forwarded" && row.text("sqlstate").is_empty();
+    html! { @if has_result && !row.text("rows").is_empty() { (format_thousands(row.number("rows"))) } }
 }
 
 /// Returns the badge of a statement. A limit or a budget can stop a statement that policy has allowed.
@@ -187,6 +304,7 @@ pub(super) fn decision_badge(row: &LakeRow) -> Markup {
 pub(super) fn decision_cell(row: &LakeRow) -> Markup {
     html! {
         (decision_badge(row))
+        @if row.text("effect") == "forwarded" && !row.text("sqlstate").is_empty() { " " (badge(Tone::Neutral, "Error")) }
         @if row.text("decision") == "hold" { small { @if row.text("effect") == "forwarded" { "ran after approval" } @else if row.text("effect") == "dry_run" { "dry run, rolled back" } @else { "not run" } } }
     }
 }
@@ -207,7 +325,7 @@ pub(crate) async fn show_approvals(
     );
     let total = lake.count_rows(&source).await?;
     let query = format!(
-        "SELECT approval_id, time, status, actor_user, on_behalf_of, environment, database, confirmed_by, approved_by, denied_by, \
+        "SELECT approval_id, time, status, actor_user, on_behalf_of, environment, database, session_id, reason, confirmed_by, approved_by, denied_by, \
          left(statement_text, 400) AS sql FROM {source} ORDER BY time DESC, approval_id LIMIT {PAGE_ROWS} OFFSET {skipped}"
     );
     let rows = lake.query_rows(query).await?;
@@ -215,13 +333,15 @@ pub(crate) async fn show_approvals(
     let older = (shown < total).then(|| {
         AuditFilter { after: shown.to_string(), ..filter.clone() }.url("/audit/approvals")
     });
+    let listed = writ_proto::v1::ListApprovalsRequest { all: true, recent: 0 };
+    let known = user.control_plane_client().list_approvals(listed).await?.into_inner().approvals;
     let body = html! {
         @for row in &rows {
             tr {
                 td { (time::render_optional_time(row.time("time"))) }
                 td.name { (text::render_actor(row.text("actor_user"), row.text("on_behalf_of"))) }
-                td.wide { a href={ "/approvals/" (row.text("approval_id")) } { (sql_excerpt(row.text("sql"))) } }
-                td { (Untrusted(row.text("database"))) small { (Untrusted(row.text("environment"))) } }
+                td.wide { a href={ "/approvals/" (row.text("approval_id")) } { (describe_request(row, &known)) } }
+                td { @if row.text("database") != "all" || row.text("session_id") != "all" { (Untrusted(row.text("database"))) small { (Untrusted(row.text("environment"))) } } }
                 td { (view::status_badge(row.text("status"))) }
                 td { (render_voters(row)) }
             }
@@ -241,15 +361,31 @@ pub(crate) async fn show_approvals(
     let statuses = [("", "All")].into_iter().chain(STATUSES.map(|(name, label, _)| (name, label)));
     let fields = html! {
         (input("Person", "text", "person", &filter.person))
+        (input("SQL contains", "search", "sql", &filter.sql))
+        (input("Rule", "text", "rule", &filter.rule))
         (select("Status", "status", &filter.status, statuses))
         (render_environment_filter(&user, &filter.environment).await?)
+        (render_database_filter(&user, &filter.database).await?)
     };
     Ok(render_page(
         "/audit/approvals",
         &filter,
         &fields,
-        &render_results(&lake, &pluralize(total, "request"), &list, older),
+        &render_results(&lake, (&pluralize(total, "request"), html! {}), &list, older),
     ))
+}
+
+/// Describes a row of the `approvals` table. `known` are the requests that the control plane still has.
+fn describe_request(row: &LakeRow, known: &[writ_proto::v1::Approval]) -> Markup {
+    let approval = known.iter().find(|it| it.id == row.text("approval_id"));
+    let has_statement = row.text("session_id") != "all";
+    html! {
+        @match approval {
+            Some(approval) if !has_statement || row.text("sql").is_empty() => (Untrusted(&approval.summary)),
+            _ if has_statement => (sql_excerpt(row.text("sql"))),
+            _ => { "Access, a deployment or a configuration change" small { (Excerpt(row.text("reason"), 110)) } }
+        }
+    }
 }
 
 /// Renders the voters in a row of the `approvals` table.

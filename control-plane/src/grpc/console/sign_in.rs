@@ -11,7 +11,7 @@ use writ_proto::v1;
 
 use crate::auth::caller::Caller;
 use crate::grpc::admin_handler::AdminHandler;
-use crate::grpc::console_links::PendingLink;
+use crate::grpc::console::links::PendingLink;
 use crate::pki::keys::ControlPlaneKeys;
 
 /// The purpose under which a console's URL is sealed.
@@ -56,7 +56,7 @@ impl AdminHandler {
     }
 
     /// Returns a code that the console can exchange once for `token`, and the code's expiry time.
-    pub(super) fn issue_one_time_code(
+    pub(crate) fn issue_one_time_code(
         &self,
         caller: &Caller,
         (token, token_expires_at): (&str, Timestamp),

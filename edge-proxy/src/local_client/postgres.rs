@@ -7,28 +7,19 @@ use std::sync::Arc;
 use bytes::{Buf, BufMut, BytesMut};
 use futures::FutureExt;
 use postgres_protocol::message::frontend;
-use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, DuplexStream};
 use tokio::sync::mpsc::UnboundedReceiver;
-use writ_edge_mcp::Refusal;
-use writ_edge_mcp::gateway::{
-    Caller, CancelHandle, Completed, Failed, GatewaySession, HoldCallback,
-};
 use writ_edge_postgres::wire::write::DiagnosticFrame;
 use writ_enforcement::{CancelRequest, DiagnosticMessage, ReportedDecision};
 use writ_model::Secret;
 
+use super::results::{
+    CancelHandle, FailureKind, ROW_BYTES_MAX, RawValue, ResultSink, StatementError, ValueKind,
+};
 use crate::supervision::SessionServices;
 
-/// The part of a message that is kept, in bytes. No result has room for more.
-const MESSAGE_BYTES_MAX: u64 = 256 * 1024;
 /// The size of a message's tag and length, in bytes.
 const FRAME_HEADER_BYTES: usize = 5;
-/// The OIDs of `boolean`, and of `bigint`, `smallint` and `integer`.
-const BOOLEAN_OID: u32 = 16;
-const INTEGER_OIDS: [u32; 3] = [20, 21, 23];
-/// The largest integer that every JSON parser reads exactly.
-pub(super) const EXACT_INTEGER_MAX: u64 = 1 << 53;
 
 /// A logged-in session. Dropping it cancels its statement and ends it.
 pub(crate) struct PostgresClient {
@@ -50,18 +41,14 @@ impl Drop for PostgresClient {
     }
 }
 
-pub(super) fn session_ended_refusal() -> Refusal {
-    Refusal::unavailable("the session ended unexpectedly")
-}
-
 impl PostgresClient {
-    /// Logs in with the caller's token. The stream continues the protocol after the startup message.
+    /// Logs in with a token. The stream continues the protocol after the startup message.
     pub(crate) async fn open(
         stream: DuplexStream,
         reports: UnboundedReceiver<DiagnosticMessage>,
-        caller: &Caller,
+        token: &Secret<String>,
         services: Arc<SessionServices>,
-    ) -> Result<Self, Refusal> {
+    ) -> Result<Self, StatementError> {
         let mut connection = Self {
             stream: BufReader::new(stream),
             decisions: DecisionReports { incoming: reports, unmatched: Vec::new() },
@@ -70,16 +57,16 @@ impl PostgresClient {
             is_running: false,
             had_notice: false,
         };
-        connection.log_in(caller).await.map_err(|_| session_ended_refusal())??;
+        connection.log_in(token).await.map_err(|_| StatementError::session_ended())??;
         Ok(connection)
     }
 
-    async fn log_in(&mut self, caller: &Caller) -> io::Result<Result<(), Refusal>> {
+    async fn log_in(&mut self, token: &Secret<String>) -> io::Result<Result<(), StatementError>> {
         loop {
             match self.read_message().await? {
                 (b'R', request) if request != [0; 4] => {
                     let mut out = BytesMut::new();
-                    frontend::password_message(caller.token.expose().as_bytes(), &mut out)?;
+                    frontend::password_message(token.expose().as_bytes(), &mut out)?;
                     self.stream.write_all(&out).await?;
                 }
                 (b'K', body) => {
@@ -88,7 +75,7 @@ impl PostgresClient {
                         key: Secret::new(key.to_vec()),
                     })
                 }
-                (b'E', body) => return Ok(Err(Diagnostic(&body).to_refusal(None))),
+                (b'E', body) => return Ok(Err(Diagnostic(&body).to_error(None))),
                 (b'Z', _) => return Ok(Ok(())),
                 _ => {}
             }
@@ -99,7 +86,7 @@ impl PostgresClient {
     async fn read_message(&mut self) -> io::Result<(u8, Vec<u8>)> {
         let tag = self.stream.read_u8().await?;
         let length = u64::from(self.stream.read_u32().await?).saturating_sub(4);
-        let kept = length.min(MESSAGE_BYTES_MAX);
+        let kept = length.min(ROW_BYTES_MAX as u64);
         let mut body = vec![0; usize::try_from(kept).map_err(io::Error::other)?];
         self.stream.read_exact(&mut body).await?;
         if length > kept {
@@ -109,81 +96,67 @@ impl PostgresClient {
         Ok((tag, body))
     }
 
-    /// Sends messages that end with Sync, and adds the replies to `completed`.
-    async fn send_and_collect_replies(
+    /// Sends messages that end with Sync, and passes the replies to `sink`. Returns the command tag, if there is one.
+    async fn exchange(
         &mut self,
         messages: io::Result<BytesMut>,
-        mut completed: Completed,
-        on_held: impl Fn(&str),
-    ) -> io::Result<Result<Completed, Failed>> {
+        sink: &mut dyn ResultSink,
+    ) -> io::Result<Result<String, StatementError>> {
         self.stream.write_all(&messages?).await?;
-        let (mut types, mut error) = (Vec::new(), None);
+        let (mut command, mut error) = (String::new(), None);
         loop {
             let (tag, body) = self.read_message().await?;
             self.had_notice |= tag == b'N';
             match tag {
-                b'T' => {
-                    let names;
-                    (names, types) = parse_row_description(&body).into_iter().unzip();
-                    completed.rows.set_columns(names);
-                }
-                b'D' if completed.rows.has_room_for_rows() => {
-                    completed.rows.add_row(parse_data_row(&body, &types));
-                    completed.rows.truncated |= body.len() as u64 == MESSAGE_BYTES_MAX;
-                }
-                b'C' => completed.command = take_cstring(&mut &body[..]),
+                b'T' => sink.set_columns(parse_row_description(&body)),
+                b'D' => sink.add_row(&parse_data_row(&body)),
+                b'C' => command = take_cstring(&mut &body[..]),
                 b'N' => match self.decisions.take_for(&body).and_then(|it| it.request) {
-                    Some(request) => on_held(request.as_str()),
-                    None => completed.rows.add_notice(&Diagnostic(&body).field(b'M')),
+                    Some(request) => sink.note_hold(request.as_str()),
+                    None => sink.add_notice(&Diagnostic(&body).field(b'M')),
                 },
-                b'E' => match Diagnostic(&body).to_failure(self.decisions.take_for(&body).as_ref())
-                {
-                    lost @ Failed::Lost(_) => return Ok(Err(lost)),
+                b'E' => match Diagnostic(&body).to_error(self.decisions.take_for(&body)) {
+                    lost if lost.kind == FailureKind::Lost => return Ok(Err(lost)),
                     failed => error = error.or(Some(failed)),
                 },
+                // The start of COPY. Its data would be missing from the result.
+                b'G' | b'H' | b'W' => return Err(io::ErrorKind::Unsupported.into()),
                 // The transaction commits at Sync, so only now is the outcome certain.
-                b'Z' => return Ok(error.map_or(Ok(completed), Err)),
+                b'Z' => return Ok(error.map_or(Ok(command), Err)),
                 _ => {}
             }
         }
     }
-}
 
-#[async_trait::async_trait]
-impl GatewaySession for PostgresClient {
-    async fn run(
+    /// Runs one statement. The database stops after `rows_max` rows, unless that is 0.
+    pub(super) async fn run(
         &mut self,
         sql: &str,
         rows_max: i32,
-        on_held: &HoldCallback<'_>,
-    ) -> Result<Completed, Failed> {
+        sink: &mut dyn ResultSink,
+    ) -> Result<String, StatementError> {
         self.is_running = true;
         // Parse goes first, by itself. If it is refused, the other messages would each leave an audit
         // record too. Its Sync also releases the tables' locks before any wait for approval.
-        let result = match self
-            .send_and_collect_replies(encode_parse(sql), Completed::default(), &on_held)
-            .await
-        {
-            Ok(Ok(parsed)) => {
-                self.send_and_collect_replies(encode_execute(rows_max), parsed, &on_held).await
-            }
+        let result = match self.exchange(encode_parse(sql), sink).await {
+            Ok(Ok(_)) => self.exchange(encode_execute(rows_max), sink).await,
             failed => failed,
         };
-        let result = result.unwrap_or_else(|_| Err(Failed::Lost(session_ended_refusal())));
-        self.is_running = matches!(result, Err(Failed::Lost(_)));
+        let result = result.unwrap_or_else(|_| Err(StatementError::session_ended()));
+        self.is_running = result.as_ref().is_err_and(|it| it.kind == FailureKind::Lost);
         result
     }
 
-    fn is_usable(&mut self) -> bool {
+    pub(super) fn is_usable(&mut self) -> bool {
         // A session that has ended has sent the reason.
         !self.is_running && self.stream.fill_buf().now_or_never().is_none()
     }
 
-    fn had_notice(&self) -> bool {
+    pub(super) fn had_notice(&self) -> bool {
         self.had_notice
     }
 
-    fn cancel_handle(&self) -> CancelHandle {
+    pub(super) fn cancel_handle(&self) -> CancelHandle {
         let (services, key) = (Arc::clone(&self.services), self.key.clone());
         Arc::new(move || {
             if let Some(key) = &key {
@@ -219,35 +192,40 @@ fn take_cstring(body: &mut &[u8]) -> String {
     String::from_utf8_lossy(text).into_owned()
 }
 
-/// Returns the name and the type OID of each column in a RowDescription.
-fn parse_row_description(mut body: &[u8]) -> Vec<(String, u32)> {
+/// Returns the name and the kind of each column in a RowDescription.
+fn parse_row_description(mut body: &[u8]) -> Vec<(String, ValueKind)> {
     let count = body.try_get_u16().unwrap_or(0);
     let column = |_| {
         let name = take_cstring(&mut body);
         let (attributes, rest) = body.split_first_chunk::<18>()?;
         body = rest;
-        Some((name, (&attributes[6..]).get_u32()))
+        let kind = match (&attributes[6..]).get_u32() {
+            16 => ValueKind::Boolean,
+            // bigint, smallint and integer; real, double precision and numeric
+            20 | 21 | 23 => ValueKind::Integer,
+            700 | 701 | 1700 => ValueKind::Fraction,
+            _ => ValueKind::Other,
+        };
+        Some((name, kind))
     };
     (0..count).map_while(column).collect()
 }
 
 /// Converts a DataRow. If the message was cut, so are its last values.
-fn parse_data_row(mut body: &[u8], types: &[u32]) -> Vec<Value> {
-    let _count = body.try_get_u16();
-    let value = |oid: &u32| {
-        let Ok(length) = body.try_get_i32() else { return Value::from("…") };
-        let Ok(length) = usize::try_from(length) else { return Value::Null };
+fn parse_data_row(mut body: &[u8]) -> Vec<RawValue<'_>> {
+    let count = body.try_get_u16().unwrap_or(0);
+    let value = |_| {
+        let Ok(length) = body.try_get_i32() else {
+            return RawValue { bytes: Some(&[]), is_truncated: true };
+        };
+        let Ok(length) = usize::try_from(length) else {
+            return RawValue { bytes: None, is_truncated: false };
+        };
         let (bytes, rest) = body.split_at(length.min(body.len()));
         body = rest;
-        let text = String::from_utf8_lossy(bytes);
-        let integer = text.parse::<i64>().ok().filter(|it| it.unsigned_abs() <= EXACT_INTEGER_MAX);
-        match integer {
-            Some(integer) if INTEGER_OIDS.contains(oid) => Value::from(integer),
-            _ if *oid == BOOLEAN_OID => Value::from(text == "t"),
-            _ => Value::from(text),
-        }
+        RawValue { bytes: Some(bytes), is_truncated: bytes.len() < length }
     };
-    types.iter().map(value).collect()
+    (0..count).map(value).collect()
 }
 
 /// The body of an ErrorResponse or a NoticeResponse.
@@ -264,26 +242,19 @@ impl Diagnostic<'_> {
         [b'V', b'S'].iter().any(|code| matches!(self.field(*code).as_str(), "FATAL" | "PANIC"))
     }
 
-    fn to_refusal(&self, decision: Option<&ReportedDecision>) -> Refusal {
+    fn to_error(&self, decision: Option<ReportedDecision>) -> StatementError {
         let detail = self.field(b'D');
         let message = match decision.is_some() || detail.is_empty() {
             true => self.field(b'M'),
             false => format!("{}: {detail}", self.field(b'M')),
         };
-        let refusal = Refusal::from_sqlstate(&self.field(b'C'), message, self.field(b'H'));
-        match decision {
-            Some(decision) => refusal.with_deciding_rules(&decision.rules),
-            None => refusal,
-        }
-    }
-
-    fn to_failure(&self, decision: Option<&ReportedDecision>) -> Failed {
-        let refusal = self.to_refusal(decision);
-        match decision {
-            _ if self.ends_session() => Failed::Lost(refusal),
-            Some(ReportedDecision { holds_retry: true, .. }) => Failed::NeedsApproval(refusal),
-            _ => Failed::Rejected(refusal),
-        }
+        let kind = match decision {
+            _ if self.ends_session() => FailureKind::Lost,
+            Some(ReportedDecision { holds_retry: true, .. }) => FailureKind::NeedsApproval,
+            _ => FailureKind::Rejected,
+        };
+        let rules = decision.map(|it| it.rules);
+        StatementError { kind, sqlstate: self.field(b'C'), message, hint: self.field(b'H'), rules }
     }
 }
 
@@ -328,11 +299,14 @@ mod tests {
         let body = frame.split_off(FRAME_HEADER_BYTES);
         let (report, incoming) = tokio::sync::mpsc::unbounded_channel();
         let mut decisions = DecisionReports { incoming, unmatched: Vec::new() };
-        let mut read = || Diagnostic(&body).to_failure(decisions.take_for(&body).as_ref());
+        let mut read = || {
+            let error = Diagnostic(&body).to_error(decisions.take_for(&body));
+            (error.kind, error.rules)
+        };
 
-        assert!(matches!(read(), Failed::Rejected(it) if it.rule.is_empty()), "from the database");
+        assert_eq!(read(), (FailureKind::Rejected, None), "from the database");
         report.send(message).expect("a receiver");
-        assert!(matches!(read(), Failed::NeedsApproval(it) if it.rule == "pack.limit"));
-        assert!(matches!(read(), Failed::Rejected(_)), "a report counts once");
+        assert_eq!(read(), (FailureKind::NeedsApproval, Some("pack.limit".to_owned())));
+        assert_eq!(read(), (FailureKind::Rejected, None), "a report counts once");
     }
 }

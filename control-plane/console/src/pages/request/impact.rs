@@ -159,7 +159,7 @@ pub(super) fn render_report(request: &v1::ApprovalRequest, users: Option<&Markup
             h3 { "Impact" }
             @if !graph.arrows.is_empty() { (graph.render()) }
             dl.facts {
-                @for (title, lines) in impact.sections() {
+                @for (title, lines) in impact.sections().into_iter().filter(|(title, _)| !super::details::MEASURED_SECTIONS.contains(title)) {
                     (detail_entry(title, &html! { @for line in &lines { div { (Untrusted(line)) } } }))
                 }
                 (text_detail_entry("Owner", &request.database_owner))

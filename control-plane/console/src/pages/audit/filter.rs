@@ -9,7 +9,7 @@ use crate::lake::{sql_literal, sql_timestamp};
 use crate::view::query_url;
 
 /// The condition on `access` for sensitive data that the database returned.
-pub(super) const SENSITIVE_READ_CONDITION: &str =
+pub(in crate::pages) const SENSITIVE_READ_CONDITION: &str =
     "operation = 'read' AND effect = 'forwarded' AND tag IS NOT NULL";
 
 /// The query parameters of the audit log. An empty value matches everything.
@@ -17,31 +17,37 @@ pub(super) const SENSITIVE_READ_CONDITION: &str =
 #[serde(default)]
 pub(crate) struct AuditFilter {
     /// A principal's name or id. It also matches the agents that act for that principal.
-    pub(super) person: String,
+    pub(in crate::pages) person: String,
     /// An exact principal id.
-    pub(super) actor: String,
+    pub(in crate::pages) actor: String,
     /// `user`, `service` or `agent`.
-    pub(super) kind: String,
-    pub(super) delegation: String,
-    pub(super) environment: String,
-    pub(super) database: String,
-    pub(super) schema: String,
-    pub(super) table: String,
-    pub(super) column: String,
-    pub(super) decision: String,
+    pub(in crate::pages) kind: String,
+    pub(in crate::pages) delegation: String,
+    pub(in crate::pages) environment: String,
+    pub(in crate::pages) database: String,
+    pub(in crate::pages) schema: String,
+    pub(in crate::pages) table: String,
+    pub(in crate::pages) column: String,
+    pub(in crate::pages) decision: String,
+    /// A part of the SQL, in any case.
+    pub(in crate::pages) sql: String,
+    /// The tag of a column that the statement used, or its start up to a dot, such as `pii`.
+    pub(in crate::pages) tag: String,
+    /// The id of one of the deciding rules.
+    pub(in crate::pages) rule: String,
     /// `masked` or `unmasked`: the statement read a sensitive column in this way.
-    pub(super) sensitive: String,
+    pub(in crate::pages) sensitive: String,
     /// The comma-separated statuses of approvals.
-    pub(super) status: String,
+    pub(in crate::pages) status: String,
     /// The start and the exclusive end of the period, in UTC.
-    pub(super) from: String,
-    pub(super) to: String,
+    pub(in crate::pages) from: String,
+    pub(in crate::pages) to: String,
     /// The position after which a list continues.
-    pub(super) after: String,
+    pub(in crate::pages) after: String,
 }
 
 /// Parses a date or a time in UTC, into microseconds since the Unix epoch.
-pub(super) fn parse_time(text: &str) -> PageResult<i64> {
+pub(in crate::pages) fn parse_time(text: &str) -> PageResult<i64> {
     text.parse::<Moment>()
         .map(Moment::micros)
         .map_err(|error| PageError::invalid(error.to_string()))
@@ -68,7 +74,7 @@ fn qualified_name_condition(name: &str, columns: &[&str]) -> Option<String> {
 
 impl AuditFilter {
     /// Returns the URL of `path` with this filter.
-    pub(super) fn url(&self, path: &str) -> String {
+    pub(in crate::pages) fn url(&self, path: &str) -> String {
         let Self {
             person,
             actor,
@@ -80,6 +86,9 @@ impl AuditFilter {
             table,
             column,
             decision,
+            sql,
+            tag,
+            rule,
             sensitive,
             status,
             from,
@@ -99,6 +108,9 @@ impl AuditFilter {
                 ("table", table),
                 ("column", column),
                 ("decision", decision),
+                ("sql", sql),
+                ("tag", tag),
+                ("rule", rule),
                 ("sensitive", sensitive),
                 ("status", status),
                 ("from", from),
@@ -109,14 +121,14 @@ impl AuditFilter {
     }
 
     /// Returns the URL of the statements that match this filter after `change`.
-    pub(super) fn statements_url(&self, change: impl FnOnce(&mut Self)) -> String {
+    pub(in crate::pages) fn statements_url(&self, change: impl FnOnce(&mut Self)) -> String {
         let mut filter = self.clone();
         change(&mut filter);
         filter.url("/audit")
     }
 
     /// Returns the condition for the period, which every table with a `time` accepts.
-    pub(super) fn period_condition(&self) -> PageResult<String> {
+    pub(in crate::pages) fn period_condition(&self) -> PageResult<String> {
         let mut conditions = vec!["true".to_owned()];
         for (operator, text) in [(">=", &self.from), ("<", &self.to)] {
             if !text.is_empty() {
@@ -127,7 +139,7 @@ impl AuditFilter {
     }
 
     /// Returns the conditions that `statements`, `access` and `approvals` all accept.
-    pub(super) fn common_conditions(&self) -> PageResult<String> {
+    pub(in crate::pages) fn common_conditions(&self) -> PageResult<String> {
         let exact = [
             ("environment", &self.environment),
             ("database", &self.database),
@@ -148,7 +160,7 @@ impl AuditFilter {
     }
 
     /// Returns the conditions on `access`, beyond [`Self::common_conditions`].
-    pub(super) fn access_conditions(&self) -> PageResult<Vec<String>> {
+    pub(in crate::pages) fn access_conditions(&self) -> PageResult<Vec<String>> {
         let mut conditions: Vec<String> =
             equality_conditions(&[("schema_name", &self.schema)]).collect();
         conditions.extend(qualified_name_condition(&self.table, &["relation_name", "schema_name"]));
@@ -156,6 +168,10 @@ impl AuditFilter {
             &self.column,
             &["column_name", "relation_name", "schema_name"],
         ));
+        if !self.tag.trim().is_empty() {
+            let prefix = format!("{}.", self.tag.trim().trim_end_matches(['*', '.']));
+            conditions.push(format!("strpos(tag || '.', {}) = 1", sql_literal(&prefix)));
+        }
         match self.sensitive.as_str() {
             "" => {}
             "masked" => conditions.push(format!("{SENSITIVE_READ_CONDITION} AND masked")),
@@ -169,12 +185,25 @@ impl AuditFilter {
         Ok(conditions)
     }
 
+    /// Returns the conditions on the SQL and the rules, which `statements` and `approvals` accept.
+    fn text_conditions(&self) -> impl Iterator<Item = String> {
+        let (sql, rule) = (self.sql.trim(), self.rule.trim());
+        let in_sql = format!("strpos(lower(statement_text), lower({})) > 0", sql_literal(sql));
+        let in_rules =
+            format!("strpos(',' || rules || ',', {}) > 0", sql_literal(&format!(",{rule},")));
+        [(sql, in_sql), (rule, in_rules)]
+            .into_iter()
+            .filter(|(value, _)| !value.is_empty())
+            .map(|(_, it)| it)
+    }
+
     /// Returns the table and the WHERE clause for the matching statements.
-    pub(super) fn statements_from_where_sql(&self) -> PageResult<String> {
+    pub(in crate::pages) fn statements_from_where_sql(&self) -> PageResult<String> {
         let (common, access) = (self.common_conditions()?, self.access_conditions()?);
         let exact = [("actor_kind", &self.kind), ("delegation_id", &self.delegation)];
         let mut conditions: Vec<String> =
             [common.clone()].into_iter().chain(equality_conditions(&exact)).collect();
+        conditions.extend(self.text_conditions());
         // A dry run is a second record of a held statement, so it is listed only on request.
         if self.decision == "dry_run" {
             conditions.push("effect = 'dry_run'".to_owned());
@@ -195,13 +224,14 @@ impl AuditFilter {
     }
 
     /// Returns the table and the WHERE clause for the matching approvals.
-    pub(super) fn approvals_from_where_sql(&self) -> PageResult<String> {
+    pub(in crate::pages) fn approvals_from_where_sql(&self) -> PageResult<String> {
         let statuses: Vec<String> = self.status.split(',').map(sql_literal).collect();
         let status = if self.status.is_empty() {
             String::new()
         } else {
             format!(" AND status IN ({})", statuses.join(", "))
         };
-        Ok(format!("approvals WHERE {}{status}", self.common_conditions()?))
+        let texts: String = self.text_conditions().map(|it| format!(" AND {it}")).collect();
+        Ok(format!("approvals WHERE {}{status}{texts}", self.common_conditions()?))
     }
 }

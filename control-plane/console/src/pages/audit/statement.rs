@@ -13,9 +13,9 @@ use writ_audit::{Record, RecordBody, TextValue};
 use writ_lake_client::{LakeError, RecordProof};
 use writ_model::text::format_thousands;
 
-use super::audit::{render_voters, require_full_audit_access};
 use crate::error::{PageError, PageResult};
 use crate::lake::{LakeRow, LakeSession, sql_literal, sql_timestamp};
+use crate::pages::audit::{render_voters, require_full_audit_access};
 use crate::user::{CurrentUser, SignedInUser};
 use crate::view::text::{self, Excerpt, Message, Untrusted, sql_block};
 use crate::view::{
@@ -28,7 +28,7 @@ const PROOF_WAIT: Duration = Duration::from_secs(15);
 const COLUMNS_MAX: usize = 200;
 
 /// Renders the outcome of a forwarded statement as a sentence.
-pub(super) fn render_result(row: &LakeRow) -> Markup {
+pub(in crate::pages) fn render_result(row: &LakeRow) -> Markup {
     let duration = time::format_duration(i64::try_from(row.number("duration_us")).unwrap_or(0));
     html! {
         @match (row.time("ended_at"), row.text("sqlstate"), row.text("command_tag")) {
@@ -38,6 +38,20 @@ pub(super) fn render_result(row: &LakeRow) -> Markup {
             (_, code, _) => { "Failed with SQLSTATE " code { (Untrusted(code)) } " after " (duration) "." }
         }
     }
+}
+
+/// Renders a statement's SQL. Its approver may see only the copy in the request.
+fn render_sql(row: &LakeRow, approval: Option<&LakeRow>) -> Markup {
+    let request = approval.filter(|it| !it.text("statement_id").is_empty());
+    let sql = [row]
+        .into_iter()
+        .chain(request)
+        .map(|it| it.text("statement_text"))
+        .find(|it| !it.is_empty());
+    sql.map_or_else(
+        || html! { p.muted { "The SQL text is not shown to you, or was not recorded." } },
+        sql_block,
+    )
 }
 
 pub(crate) async fn show_statement(
@@ -63,7 +77,7 @@ pub(crate) async fn show_statement(
         "" => None,
         id => {
             lake.query_row(format!(
-                "SELECT status, confirmed_by, approved_by, denied_by FROM approvals WHERE approval_id = {}",
+                "SELECT status, confirmed_by, approved_by, denied_by, statement_id, statement_text FROM approvals WHERE approval_id = {}",
                 sql_literal(id)
             ))
             .await?
@@ -78,8 +92,7 @@ pub(crate) async fn show_statement(
         .columns {
             section.card {
                 h2 { "Statement" }
-                @if row.text("statement_text").is_empty() { p.muted { "The SQL text is not shown to you, or was not recorded." } }
-                @else { (sql_block(row.text("statement_text"))) }
+                (render_sql(&row, approval.as_ref()))
                 (render_statement_details(&row, approval.as_ref()))
             }
             .stack {
@@ -94,7 +107,7 @@ pub(crate) async fn show_statement(
 fn render_statement_details(row: &LakeRow, approval: Option<&LakeRow>) -> Markup {
     html! {
         dl.facts {
-            (detail_entry("Decision", &html! { (super::audit::decision_badge(row)) " " (Untrusted(row.text("reason"))) }))
+            (detail_entry("Decision", &html! { (crate::pages::audit::decision_badge(row)) " " (Untrusted(row.text("reason"))) }))
             (detail_entry("Rules", &html! { @for rule in row.text("rules").split(',').filter(|it| !it.is_empty()) { code.chip { (Untrusted(rule)) } " " } }))
             (detail_entry("Approval", &html! {
                 @if row.text("approval_id").is_empty() { "None" } @else {
@@ -112,7 +125,7 @@ fn render_statement_details(row: &LakeRow, approval: Option<&LakeRow>) -> Markup
             (text_detail_entry("Database role", row.text("database_role")))
             (text_detail_entry("Application", row.text("application_name")))
             (text_detail_entry("Client address", row.text("client_address")))
-            (text_detail_entry("Session", row.text("session_id")))
+            (detail_entry("Session", &html! { a href={ "/audit/sessions/" (row.text("session_id")) } { (Untrusted(row.text("session_id"))) } }))
             (text_detail_entry("Recorded by", &format!("{}, under configuration epoch {}", row.text("source"), row.text("epoch"))))
         }
     }

@@ -1,5 +1,8 @@
 //! Live sessions and principals, with the actions that end a session and disable a principal.
 
+pub(super) mod invite;
+pub(super) mod principal;
+
 use axum::extract::Query;
 use axum::{Extension, Form};
 use maud::{Markup, html};
@@ -8,7 +11,7 @@ use writ_model::text::format_thousands;
 use writ_proto::v1::{self, SessionState};
 
 use crate::error::{PageError, PageResult};
-use crate::user::{ADMINS, CurrentUser, READERS, SignedInUser};
+use crate::user::{ADMINS, CurrentUser, SignedInUser};
 use crate::view::text::{self, Excerpt, Message, PrincipalName, Untrusted};
 use crate::view::{
     self, Page, Tone, badge, detail_entry, live_region, pluralize, query_url, text_detail_entry,
@@ -35,18 +38,20 @@ fn render_page(user: &SignedInUser, query: &AccessQuery, kind: &str, list: &Mark
     let principals = PRINCIPAL_KIND_TABS.map(|(tab, label)| {
         (label.to_owned(), query_url("/access/principals", &[("kind", tab)]), tab == kind)
     });
-    let principals = principals.into_iter().filter(|_| user.is_in_any_group(READERS));
     let tabs: Vec<_> = [("Live sessions".to_owned(), "/access".to_owned(), kind.is_empty())]
         .into_iter()
         .chain(principals)
         .collect();
     let content = html! {
-        (view::heading("Access", "Who can reach your databases, and who is connected now."))
+        .toolbar {
+            (view::heading("Access", "Who can reach your databases, and who is connected now."))
+            @if user.is_in_any_group(ADMINS) { a.button.primary href="/access/invite" { "Invite a person" } }
+        }
         (view::tabs("Views", &tabs))
         form.filters role="search" {
             @if !kind.is_empty() { input type="hidden" name="kind" value=(kind); }
             (view::input(if kind.is_empty() { "Name or database" } else { "Name or group" }, "search", "search", &query.search))
-            button.primary { "Search" }
+            button { "Search" }
         }
         (live_region("access", list))
     };
@@ -123,7 +128,7 @@ fn render_session_row(edge: &str, session: &v1::LiveSession, may_end: bool) -> M
             th.name scope="row" { (text::render_actor(&session.principal, &session.on_behalf_of.join(","))) }
             td { (Untrusted(&session.database)) small { (Untrusted(edge)) } }
             td.name { (Excerpt(&session.application_name, 63)) small { (Untrusted(&session.client_address)) } }
-            td { (time::render_time(session.opened_at_micros)) }
+            td { a href={ "/audit/sessions/" (session.session) } { (time::render_time(session.opened_at_micros)) } }
             td.name {
                 (badge(tone, state))
                 @if !session.approval.is_empty() { " " a href={ "/approvals/" (session.approval) } { "Request" } }
@@ -165,8 +170,11 @@ pub(crate) async fn show_principals(
     let rows = html! {
         @for it in shown {
             tr {
-                th.name scope="row" { (text::render_actor(&it.id, &it.on_behalf_of)) small { (Excerpt(&it.display_name, 80)) } }
-                td.wide { @for group in &it.shown_groups(user.now()) { code.chip { (Untrusted(group)) } " " } }
+                th.name scope="row" {
+                    a href=(principal::url(&it.id)) { (text::render_actor(&it.id, &it.on_behalf_of)) }
+                    @if !it.id.ends_with(&it.display_name) { small { (Excerpt(&it.display_name, 80)) } }
+                }
+                td.wide { (view::chips(it.shown_groups(user.now()))) }
                 td { (if it.disabled { badge(Tone::Bad, "Disabled") } else { badge(Tone::Good, "Enabled") }) }
                 td.actions {
                     a.button.small href=(query_url("/audit", &[("person", &it.id)])) { "Activity" } " "
@@ -185,11 +193,6 @@ pub(crate) async fn show_principals(
     Ok(render_page(&user, &query, kind, &list))
 }
 
-/// Renders a page that asks before an action, or reports it.
-fn render_dialog(title: &str, content: &Markup) -> Page {
-    Page::new(title, html! { .card.dialog { h1 { (title) } (content) } })
-}
-
 pub(crate) async fn show_end_session_dialog(
     Extension(user): CurrentUser,
     Query(query): Query<AccessQuery>,
@@ -202,7 +205,7 @@ pub(crate) async fn show_end_session_dialog(
     let session = session.ok_or_else(|| {
         PageError::not_found("This session has already ended, or its edge is not answering.")
     })?;
-    Ok(render_dialog(
+    Ok(view::dialog(
         "End this session?",
         &html! {
             dl.facts {
@@ -234,7 +237,7 @@ pub(crate) async fn end_session(
         .into_inner()
         .session
         .unwrap_or_default();
-    Ok(render_dialog(
+    Ok(view::dialog(
         "Session ended",
         &html! {
             p { "The session of " (PrincipalName(&session.principal)) " on " (Untrusted(&session.database)) " has ended." }
@@ -250,7 +253,7 @@ pub(crate) async fn show_disable_dialog(
     let principal = load_principals(&user).await?.into_iter().find(|it| it.id == query.id);
     let principal = principal
         .ok_or_else(|| PageError::not_found("There is no such person, agent or service."))?;
-    Ok(render_dialog(
+    Ok(view::dialog(
         "Disable this account?",
         &html! {
             dl.facts {
@@ -258,7 +261,7 @@ pub(crate) async fn show_disable_dialog(
                 (text_detail_entry("Name", &principal.display_name))
                 (text_detail_entry("Groups", &principal.shown_groups(user.now()).join(", ")))
             }
-            p { "Its sessions end and its tokens are revoked at once. Agents that act for it stop too. An administrator can undo this with " code { "writ identities enable" } "." }
+            p { "Its sessions end and its tokens are revoked at once. Agents that act for it stop too. An administrator can enable it again." }
             form.buttons method="post" action="/access/disable" {
                 (user.csrf_field())
                 input type="hidden" name="id" value=(principal.id);
@@ -278,7 +281,7 @@ pub(crate) async fn disable_principal(
     let reply = user.submit_command(command).await?;
     let list =
         query_url("/access/principals", &[("kind", form.id.split(':').next().unwrap_or_default())]);
-    Ok(render_dialog(
+    Ok(view::dialog(
         "Account disabled",
         &html! {
             p { (PrincipalName(&form.id)) " can no longer connect." }

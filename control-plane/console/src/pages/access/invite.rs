@@ -1,0 +1,112 @@
+//! Adds a person, and issues the invitation with which they log in.
+
+use axum::extract::Query;
+use axum::{Extension, Form};
+use maud::html;
+use serde::Deserialize;
+use writ_node::cluster_token;
+use writ_proto::v1::{self, command::Command};
+
+use super::principal::{self, chosen_groups, render_group_choices};
+use crate::error::{PageError, PageResult};
+use crate::pages::{FormFields, field_value};
+use crate::user::{ADMINS, CurrentUser, SignedInUser};
+use crate::view::text::{PrincipalName, Untrusted};
+use crate::view::{self, Page, copyable, query_url, time};
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct InviteQuery {
+    /// The name of a user who exists.
+    name: String,
+}
+
+pub(crate) async fn show_form(
+    Extension(user): CurrentUser,
+    Query(InviteQuery { name }): Query<InviteQuery>,
+) -> PageResult {
+    if !user.is_in_any_group(ADMINS) {
+        return Err(PageError::forbidden("Members of `admins` can invite people."));
+    }
+    let mut client = user.control_plane_client();
+    let identities = client.list_identities(v1::Empty {}).await?.into_inner();
+    let providers = client.list_providers(v1::Empty {}).await?.into_inner().names;
+    let exists = identities.principals.iter().any(|it| it.id.strip_prefix("user:") == Some(&name));
+    let content = html! {
+        @if !providers.is_empty() {
+            p.notice.info { "People with an account at " (Untrusted(&providers.join(" or "))) " need no invitation. Send them the address " code { (user.console.settings.url) } "." }
+        }
+        form.stack method="post" action="/access/invite" {
+            (user.csrf_field())
+            @if exists {
+                input type="hidden" name="name" value=(name);
+                input type="hidden" name="exists" value="true";
+                p { "The person who uses the invitation logs in as " strong { (Untrusted(&name)) } "." }
+            } @else {
+                .field { label for="name" { "User name" } input #name name="name" required autocomplete="off" placeholder="dana"; }
+                .field { label for="full-name" { "Full name" } input #full-name name="display_name" autocomplete="off"; }
+                (render_group_choices(&identities.groups, &[]))
+            }
+            .buttons { button.primary { "Create the invitation" } a.button href="/access/principals" { "Cancel" } }
+        }
+    };
+    Ok(view::dialog("Invite a person", &content))
+}
+
+pub(crate) async fn submit_form(
+    Extension(user): CurrentUser,
+    Form(fields): Form<FormFields>,
+) -> PageResult {
+    let name = field_value(&fields, "name").trim().trim_start_matches("user:");
+    let id = format!("user:{name}");
+    let reply = match add_and_invite(&user, &id, &fields).await {
+        Ok(reply) => reply,
+        Err(error) => {
+            return error.request.as_deref().map(|it| render_waiting(name, it)).ok_or(error);
+        }
+    };
+    let cluster = reply.cluster.map(|it| v1::ClusterAddress {
+        urls: it.urls,
+        ca_sha256: it.ca_sha256,
+        ..Default::default()
+    });
+    let invitation = cluster_token::encode(
+        &reply.invitation,
+        &v1::TokenDetails { cluster, ..Default::default() },
+    );
+    let content = html! {
+        p { "Send this only to " (PrincipalName(&id)) ". It works once, until " (time::render_time(reply.expires_at_micros)) ", and is not shown again." }
+        (copyable("invitation", &invitation))
+        p { "They run " code { "writ join" } " and paste it. " code { "writ console" } " then signs them in here." }
+        p { a.button href=(principal::url(&id)) { "Done" } }
+    };
+    Ok(view::dialog("The invitation is ready", &content))
+}
+
+async fn add_and_invite(
+    user: &SignedInUser,
+    id: &str,
+    fields: &FormFields,
+) -> PageResult<v1::InviteReply> {
+    if field_value(fields, "exists").is_empty() {
+        let display_name = Some(field_value(fields, "display_name").trim())
+            .filter(|it| !it.is_empty())
+            .unwrap_or(id)
+            .to_owned();
+        let groups = chosen_groups(fields).into_iter().collect();
+        let principal =
+            v1::Principal { id: id.to_owned(), display_name, groups, ..Default::default() };
+        user.submit_command(Command::AddPrincipal(v1::AddPrincipal { principal: Some(principal) }))
+            .await?;
+    }
+    let request = v1::InviteRequest { principal: id.to_owned(), valid_ms: 0 };
+    Ok(user.control_plane_client().invite(request).await?.into_inner())
+}
+
+fn render_waiting(name: &str, request: &str) -> Page {
+    let content = html! {
+        p { "Another administrator must approve " a href={ "/approvals/" (request) } { "this request" } ". After that, invite " strong { (Untrusted(name)) } " again to get the invitation." }
+        p { a.button href=(query_url("/access/invite", &[("name", name)])) { "Invite again" } }
+    };
+    view::dialog("Waiting for a second administrator", &content)
+}

@@ -1,0 +1,130 @@
+//! The first panel of the dashboard: the things that somebody should act on.
+
+use maud::{Markup, html};
+use writ_proto::v1;
+
+use crate::error::PageResult;
+use crate::lake::LakeSession;
+use crate::pages::audit::filter::AuditFilter;
+use crate::pages::inbox::can_vote_now;
+use crate::pages::system::node_health;
+use crate::user::{OPERATORS, READERS, SignedInUser};
+use crate::view::text::{Excerpt, PrincipalName, Untrusted};
+use crate::view::{Tone, badge, pluralize, time};
+
+/// The most items that are listed.
+const ITEMS_MAX: usize = 8;
+/// The number of refusals from which a principal is listed.
+const REFUSALS_MIN: u64 = 10;
+
+/// One thing to act on.
+struct Item {
+    tone: Tone,
+    label: &'static str,
+    text: Markup,
+    url: String,
+}
+
+pub(super) async fn render(
+    user: &SignedInUser,
+    lake: &mut LakeSession,
+    filter: &AuditFilter,
+) -> PageResult<Markup> {
+    let mut items = request_items(user).await?;
+    items.extend(system_items(user).await?);
+    items.extend(audit_items(lake, filter).await?);
+    items.sort_by_key(|it| it.tone != Tone::Bad);
+    Ok(html! {
+        section.card #attention {
+            h2 { "Needs attention" }
+            @if items.is_empty() { p { (badge(Tone::Good, "All clear")) " " span.muted { "Nothing that you can see needs attention." } } } @else {
+                ul.rows.attention { @for it in items.iter().take(ITEMS_MAX) { li { span { (badge(it.tone, it.label)) } a href=(it.url) { (it.text) } } } }
+            }
+            @if items.len() > ITEMS_MAX { p.hint { "And " (items.len() - ITEMS_MAX) " more." } }
+        }
+    })
+}
+
+async fn request_items(user: &SignedInUser) -> PageResult<Vec<Item>> {
+    let request = v1::ListApprovalsRequest { all: true, recent: 0 };
+    let approvals =
+        user.control_plane_client().list_approvals(request).await?.into_inner().approvals;
+    let waiting =
+        approvals.iter().filter(|it| can_vote_now(it) && !it.awaits_review()).count() as u64;
+    let text = html! { (pluralize(waiting, "request")) " for you to decide" };
+    let inbox = (waiting > 0).then(|| Item {
+        tone: Tone::Warning,
+        label: "Waiting",
+        text,
+        url: "/inbox".to_owned(),
+    });
+    let item = |approval: &v1::Approval| {
+        let url = format!("/approvals/{}", approval.id);
+        if approval.awaits_review() {
+            return Some(Item {
+                tone: Tone::Bad,
+                label: "Needs review",
+                text: html! { (Untrusted(&approval.summary)) },
+                url,
+            });
+        }
+        let service = &approval.request.as_ref()?.principal;
+        let text = html! { (PrincipalName(service)) " runs statements that policy would hold, until " (time::render_time(approval.access_ends_at_micros)) };
+        let is_observed = approval.is_for_observe_mode() && approval.access_ends_at_micros != 0;
+        is_observed.then_some(Item { tone: Tone::Warning, label: "Observe mode", text, url })
+    };
+    Ok(inbox.into_iter().chain(approvals.iter().filter_map(item)).collect())
+}
+
+async fn system_items(user: &SignedInUser) -> PageResult<Vec<Item>> {
+    let (mut items, mut client, url) =
+        (Vec::new(), user.control_plane_client(), || "/system".to_owned());
+    if user.is_in_any_group(OPERATORS) {
+        let fleet = client.list_edges(v1::Empty {}).await?.into_inner();
+        for node in &fleet.edges {
+            // A node is behind for a moment after every change.
+            let (tone, label, details) = node_health(node, 0);
+            let text = html! { (Untrusted(&node.id)) @if !details.is_empty() { ": " (Excerpt(&details, 120)) } };
+            items.extend((tone != Tone::Good).then(|| Item { tone, label, text, url: url() }));
+        }
+    }
+    if user.is_in_any_group(READERS) {
+        let channels = client.list_channels(v1::Empty {}).await?.into_inner().channels;
+        items.extend(channels.iter().filter(|it| !it.problem.is_empty()).map(|it| {
+            let text = html! { (Untrusted(&it.name)) ": " (Excerpt(&it.problem, 120)) };
+            Item { tone: Tone::Warning, label: "Channel failing", text, url: url() }
+        }));
+    }
+    Ok(items)
+}
+
+async fn audit_items(lake: &mut LakeSession, filter: &AuditFilter) -> PageResult<Vec<Item>> {
+    let denied = AuditFilter { decision: "deny".to_owned(), ..filter.clone() };
+    let query = format!(
+        "SELECT actor_user, count(*) AS n FROM {} GROUP BY 1 HAVING count(*) >= {REFUSALS_MIN} ORDER BY n DESC, 1 LIMIT 3",
+        denied.statements_from_where_sql()?
+    );
+    let refusals = lake.query_rows(query).await?;
+    let mut items: Vec<Item> = refusals
+        .iter()
+        .map(|row| Item {
+            tone: Tone::Warning,
+            label: "Many refusals",
+            text: html! { (PrincipalName(row.text("actor_user"))) " was refused " (pluralize(row.number("n"), "time")) },
+            url: denied.statements_url(|it| row.text("actor_user").clone_into(&mut it.actor)),
+        })
+        .collect();
+    let gaps = lake
+        .count_rows(&format!("gaps WHERE kind = 'gap' AND {}", filter.period_condition()?))
+        .await?;
+    items.extend((gaps > 0).then(|| {
+        Item {
+            tone: Tone::Bad,
+            label: "Records lost",
+            text: html! { "The audit log has " (pluralize(gaps, "gap")) },
+            url: AuditFilter { from: filter.from.clone(), ..AuditFilter::default() }
+                .url("/audit/completeness"),
+        }
+    }));
+    Ok(items)
+}

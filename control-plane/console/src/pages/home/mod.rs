@@ -1,0 +1,242 @@
+//! The start page: the user's databases, temporary access and agents.
+
+pub(super) mod connect;
+pub(super) mod request_access;
+
+use axum::Extension;
+use axum::extract::Query;
+use axum::response::{IntoResponse, Response};
+use maud::{Markup, html};
+use serde::Deserialize;
+use writ_proto::v1::{self, Permission};
+
+use crate::database_ref::{DatabaseRef, engine_label};
+use crate::error::PageResult;
+use crate::login::redirect;
+use crate::pages::inbox::{can_vote_now, is_own_request};
+use crate::user::{ADMINS, CurrentUser, SignedInUser};
+use crate::view::icons::{self, icon};
+use crate::view::text::{Excerpt, PrincipalName, Untrusted};
+use crate::view::{self, Page, Tone, badge, detail_entry, live_region, pluralize, query_url, time};
+
+/// The number of databases from which the page has a search field.
+const SEARCH_DATABASES_MIN: u32 = 7;
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct HomeQuery {
+    search: String,
+    skip: u32,
+}
+
+/// Returns what a principal may do. An empty `principal` is the user.
+pub(super) async fn describe_access(
+    user: &SignedInUser,
+    request: v1::DescribeAccessRequest,
+) -> PageResult<v1::DescribeAccessReply> {
+    Ok(user.control_plane_client().describe_access(request).await?.into_inner())
+}
+
+pub(crate) async fn show_home(
+    Extension(user): CurrentUser,
+    Query(HomeQuery { search, skip }): Query<HomeQuery>,
+) -> PageResult<Response> {
+    let request = v1::DescribeAccessRequest { search: search.clone(), skip, ..Default::default() };
+    let access = describe_access(&user, request).await?;
+    let has_nothing = access.database_count == 0 && search.is_empty();
+    if has_nothing && access.offers.is_empty() && user.is_in_any_group(&["auditors"]) {
+        return Ok(redirect(&user.console, "/dashboard"));
+    }
+    let pending = user
+        .control_plane_client()
+        .list_approvals(v1::ListApprovalsRequest::default())
+        .await?
+        .into_inner()
+        .approvals;
+    let waiting = pending.iter().filter(|it| can_vote_now(it)).count() as u64;
+    let offered = |emergency| access.offers.iter().any(|it| it.emergency == emergency);
+    let regions = html! {
+        @if waiting > 0 { p.notice.warning { a href="/inbox" { strong { (pluralize(waiting, "request")) } } @if waiting == 1 { " waits" } @else { " wait" } " for your decision." } }
+        @if access.databases.is_empty() { .card { (render_empty_state(&user, has_nothing)) } }
+        .databases { @for database in &access.databases { (render_database(&user, database)) } }
+        (render_page_links(&access, skip, |skip| query_url("/", &[("search", &search), ("skip", skip)])))
+        .columns.even { (render_temporary_access(&user, &pending)) (render_agents(&user).await?) }
+    };
+    let content = html! {
+        .toolbar {
+            (view::heading("Databases", "The databases that you may use, and what you may do in each."))
+            .buttons {
+                @if offered(false) { a.button href="/request-access" { "Request access" } }
+                @if offered(true) { a.button href="/request-access?emergency=true" { "Break glass…" } }
+            }
+        }
+        @if access.database_count >= SEARCH_DATABASES_MIN || !search.is_empty() {
+            form.filters role="search" { (view::input("Name or environment", "search", "search", &search)) button { "Search" } }
+        }
+        (live_region("home", &regions))
+    };
+    let now = user.now();
+    let is_changing =
+        !pending.is_empty() || user.principal.temporary.iter().any(|it| now < it.until_micros);
+    Ok(Page::new("Databases", content).with_refresh(is_changing.then_some(10)).into_response())
+}
+
+/// Renders the links to the first and the next page of databases. `url` takes the number to skip.
+pub(super) fn render_page_links(
+    access: &v1::DescribeAccessReply,
+    skip: u32,
+    url: impl Fn(&str) -> String,
+) -> Markup {
+    let end = skip as usize + access.databases.len();
+    html! {
+        @if access.databases.len() < access.database_count as usize {
+            .pages {
+                span.muted { (u64::from(skip) + 1) " to " (end) " of " (access.database_count) }
+                @if skip > 0 { a.button href=(url("")) { "First" } }
+                @if end < access.database_count as usize { a.button href=(url(&end.to_string())) { "Next" } }
+            }
+        }
+    }
+}
+
+fn render_empty_state(user: &SignedInUser, has_nothing: bool) -> Markup {
+    match (has_nothing, user.is_in_any_group(ADMINS)) {
+        (false, _) => view::empty_state(
+            "No database matches",
+            "Search for a part of its name or of its environment.",
+        ),
+        (true, true) => view::empty_state(
+            "No databases yet",
+            "Add one with `writ databases add`, or in `writ.yaml`.",
+        ),
+        (true, false) => view::empty_state(
+            "You have no database yet",
+            "Your groups decide which databases you may use. Ask an administrator to add you to one, such as `developers` or `analysts`.",
+        ),
+    }
+}
+
+fn render_database(user: &SignedInUser, access: &v1::DatabaseAccess) -> Markup {
+    let database = DatabaseRef::new(&access.environment, &access.name);
+    let name = html! { span.hidden { " " (database) } };
+    html! {
+        section.card.database {
+            (render_database_title(access))
+            (render_permissions(access))
+            .buttons {
+                @if access.console_query { a.button.primary href=(database.url("/query")) { "Query" (name) } }
+                @if access.console_connect {
+                    form method="post" action=(database.url("/connect")) { (user.csrf_field()) button { "Connect" (name) } }
+                } @else { a.button href=(database.url("/connect")) { "How to connect" (name) } }
+            }
+        }
+    }
+}
+
+pub(super) fn render_database_title(access: &v1::DatabaseAccess) -> Markup {
+    html! {
+        header.titled {
+            span.tile { (icon(icons::DATABASE)) }
+            div { h2 { (Untrusted(&access.name)) } small { (engine_label(&access.engine)) } }
+            (view::environment_badge(&access.environment, access.is_protected))
+        }
+    }
+}
+
+/// Renders the answers of policy to ordinary work, and the tags that are masked.
+pub(super) fn render_permissions(access: &v1::DatabaseAccess) -> Markup {
+    let answers = [
+        ("Read", access.read()),
+        ("Export", access.export()),
+        ("Change rows", access.change_rows()),
+        ("Change schema", access.change_schema()),
+    ];
+    let tags = [("Masked", &access.masked_tags), ("Unmasked", &access.unmasked_tags)];
+    html! {
+        @if access.read() == Permission::Unspecified {
+            p.muted { "No edge has reported this database's tables yet." }
+        } @else {
+            dl.permissions { @for (title, answer) in answers { (detail_entry(title, &permission_badge(answer))) } }
+            @for (title, tags) in tags.into_iter().filter(|(_, tags)| !tags.is_empty()) {
+                .tags {
+                    p { strong { (title) } " " span.muted { (pluralize(tags.values().map(|it| u64::from(*it)).sum(), "column")) } }
+                    p { (view::chips(tags.keys())) }
+                }
+            }
+            @if tags.iter().all(|(_, tags)| tags.is_empty()) { p.muted { "No readable column is sensitive." } }
+        }
+    }
+}
+
+fn permission_badge(answer: Permission) -> Markup {
+    match answer {
+        Permission::Allowed => badge(Tone::Good, "Yes"),
+        Permission::SomeTables => badge(Tone::Info, "Some tables"),
+        Permission::NeedsApproval => badge(Tone::Warning, "With approval"),
+        Permission::Denied => badge(Tone::Neutral, "No"),
+        Permission::Unspecified => badge(Tone::Neutral, "Unknown"),
+    }
+}
+
+/// Renders a button that posts a form and returns to the start page.
+fn render_end_button(user: &SignedInUser, (url, id): (&str, &str), label: &str) -> Markup {
+    html! {
+        form method="post" action=(url) {
+            (user.csrf_field())
+            input type="hidden" name="next" value="/";
+            button.small name="id" value=(id) { (label) }
+        }
+    }
+}
+
+fn render_temporary_access(user: &SignedInUser, pending: &[v1::Approval]) -> Markup {
+    let active = user.principal.temporary.iter().filter(|it| user.now() < it.until_micros);
+    let requested = pending
+        .iter()
+        .filter(|it| is_own_request(it, user) && !it.awaits_review() && !it.is_for_observe_mode());
+    let end =
+        |id: &str, label| render_end_button(user, (&format!("/approvals/{id}/end"), id), label);
+    let rows = html! {
+        @for it in active {
+            li {
+                div { a href={ "/approvals/" (it.request) } { code { (Untrusted(&it.group)) } } " " (badge(Tone::Good, "Active")) small { "Ends " (time::render_time(it.until_micros)) } }
+                (end(&it.request, "End now"))
+            }
+        }
+        @for (approval, access) in requested.filter_map(|it| Some((it, it.requested_access()?))) {
+            li {
+                div { a href={ "/approvals/" (approval.id) } { code { (Untrusted(&access.group)) } } " " (badge(Tone::Warning, "Waiting")) small { "For " (Untrusted(&approval.waits_for.join(" or "))) } }
+                (end(&approval.id, "Withdraw"))
+            }
+        }
+    };
+    html! {
+        section.card {
+            h2 { "Your access" }
+            p { @if user.principal.groups.is_empty() { "You are in no group." } @else { span.muted { "Groups: " } (view::chips(&user.principal.groups)) } }
+            @if rows.0.is_empty() { p.muted { "You have no temporary access." } } @else { ul.rows { (rows) } }
+        }
+    }
+}
+
+async fn render_agents(user: &SignedInUser) -> PageResult<Markup> {
+    let mut own =
+        user.control_plane_client().list_delegations(v1::Empty {}).await?.into_inner().delegations;
+    own.retain(|it| it.person == user.principal.id);
+    Ok(html! {
+        section.card {
+            h2 { "Your agents" }
+            @if own.is_empty() { p.muted { "No AI agent acts for you now. To connect one, choose Connect on a database." } } @else {
+                ul.rows { @for it in own.iter().rev().take(view::PAGE_ROWS) {
+                    li {
+                        div {
+                            (PrincipalName(&it.agent)) " " a href=(query_url("/agents", &[("delegation", &it.id)])) { (Excerpt(&it.purpose, 80)) }
+                            small { "In " (Untrusted(&it.environment)) ". Ends " (time::render_time(it.expires_at_micros)) }
+                        }
+                        (render_end_button(user, ("/agents/stop", &it.id), "Stop"))
+                    }
+                } }
+            }
+        }
+    })
+}

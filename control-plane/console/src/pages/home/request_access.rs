@@ -1,0 +1,121 @@
+//! The forms that request temporary access and emergency access.
+
+use axum::extract::Query;
+use axum::response::{IntoResponse, Response};
+use axum::{Extension, Form};
+use maud::{Markup, html};
+use serde::Deserialize;
+use writ_model::DurationMs;
+use writ_proto::v1;
+
+use crate::error::{PageError, PageResult};
+use crate::login::redirect;
+use crate::user::{CurrentUser, SignedInUser};
+use crate::view::text::Untrusted;
+use crate::view::{self, Page};
+
+/// The durations that the form offers besides each group's longest, in minutes.
+const DURATION_MINUTES: [u64; 7] = [15, 30, 60, 2 * 60, 4 * 60, 8 * 60, 24 * 60];
+/// The duration that is selected at first, if it is permitted.
+const DEFAULT_DURATION_MS: u64 = 60 * 60 * 1_000;
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct AccessForm {
+    emergency: bool,
+    group: String,
+    duration_ms: u64,
+    reason: String,
+}
+
+pub(crate) async fn show_form(
+    Extension(user): CurrentUser,
+    Query(form): Query<AccessForm>,
+) -> PageResult {
+    // A link must not put words into the requester's mouth.
+    render_form(&user, &AccessForm { reason: String::new(), ..form }, None).await
+}
+
+pub(crate) async fn submit_form(
+    Extension(user): CurrentUser,
+    Form(form): Form<AccessForm>,
+) -> PageResult<Response> {
+    let access = v1::RequestedAccess {
+        group: form.group.clone(),
+        duration_ms: form.duration_ms,
+        emergency: form.emergency,
+    };
+    let request =
+        v1::RequestAccessRequest { access: Some(access), reason: form.reason.trim().to_owned() };
+    match user.control_plane_client().request_access(request).await {
+        Ok(reply) => Ok(redirect(&user.console, &format!("/approvals/{}", reply.get_ref().id))),
+        Err(status) => Ok(render_form(&user, &form, Some(status.into())).await?.into_response()),
+    }
+}
+
+async fn render_form(
+    user: &SignedInUser,
+    form: &AccessForm,
+    error: Option<PageError>,
+) -> PageResult {
+    let mut offers = super::describe_access(user, Default::default()).await?.offers;
+    offers.retain(|it| it.emergency == form.emergency);
+    let title = if form.emergency { "Break glass" } else { "Request access" };
+    let Some(longest) = offers.iter().map(|it| it.duration_max_ms).max() else {
+        let content = html! { p { "No rule lets you request such access. Ask an administrator." } p { a.button href="/" { "Back" } } };
+        return Ok(Page {
+            status: error.map_or_else(Default::default, |it| it.status),
+            ..view::dialog(title, &content)
+        });
+    };
+    let usual = DURATION_MINUTES.map(|it| it * 60_000).into_iter().filter(|it| *it < longest);
+    let durations: std::collections::BTreeSet<u64> =
+        usual.chain(offers.iter().map(|it| it.duration_max_ms)).collect();
+    let durations: Vec<_> =
+        durations.into_iter().map(|it| (it.to_string(), DurationMs(it).describe())).collect();
+    let chosen =
+        Some(form.duration_ms).filter(|it| *it > 0).unwrap_or(DEFAULT_DURATION_MS.min(longest));
+    let content = html! {
+        @if let Some(error) = &error { (error.render_notice()) }
+        @if form.emergency {
+            p.notice.bad { strong { "Use this only in an emergency. " } "The access starts at once. Its reviewers are notified, and review it afterwards." }
+        } @else { p.muted { "You join a group for a limited time, once the request is approved. The access applies in every environment." } }
+        form.stack method="post" action="/request-access" {
+            (user.csrf_field())
+            input type="hidden" name="emergency" value=(form.emergency);
+            fieldset.choices {
+                legend { "Group" }
+                @for offer in &offers { (render_offer(offer, offers.len() == 1 || offer.group == form.group)) }
+            }
+            (view::select("Duration", "duration_ms", &chosen.to_string(), durations.iter().map(|(value, label)| (value.as_str(), label.as_str()))))
+            .field {
+                label for="reason" { "Reason" }
+                input #reason name="reason" required maxlength="1000" value=(form.reason) placeholder="Such as a ticket, and what you need to see";
+            }
+            .buttons {
+                @if form.emergency { button.danger { "Take emergency access" } } @else { button.primary { "Send request" } }
+                a.button href="/" { "Cancel" }
+            }
+        }
+    };
+    Ok(Page {
+        status: error.map_or_else(Default::default, |it| it.status),
+        ..view::dialog(title, &content)
+    })
+}
+
+fn render_offer(offer: &v1::AccessOffer, is_chosen: bool) -> Markup {
+    html! {
+        label.choice {
+            input type="radio" name="group" value=(offer.group) required checked[is_chosen];
+            span {
+                strong { (Untrusted(&offer.group)) }
+                small {
+                    "Up to " (DurationMs(offer.duration_max_ms).describe()) ". "
+                    @if offer.emergency { "Reviewed by " } @else { "Approved by " } (Untrusted(&offer.approvers)) "."
+                }
+                @if !offer.unmasks.is_empty() { span.tags { "Unmasks " (view::chips(&offer.unmasks)) } }
+            }
+        }
+    }
+}

@@ -1,0 +1,258 @@
+//! The query page: an editor, the schema browser and the results of runs.
+
+mod result;
+mod schema;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::{ConnectInfo, Path, Query};
+use axum::response::Response;
+use axum::{Extension, Form};
+use maud::{Markup, html};
+use serde::Deserialize;
+use writ_proto::v1;
+
+use crate::csv;
+use crate::database_ref::DatabaseRef;
+use crate::error::{PageError, PageResult};
+use crate::login::redirect;
+use crate::pages::{FormFields, field_value, field_values};
+use crate::query_runs::{self, QueryRun, ResultData};
+use crate::user::{CurrentUser, SignedInUser};
+use crate::view::{self, Page, live_region, query_url};
+
+/// The longest that a page waits for a run. Most statements finish sooner, and need no second request.
+const RUN_WAIT: Duration = Duration::from_millis(700);
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct EditorQuery {
+    database: Option<DatabaseRef>,
+    /// The search in the schema browser.
+    search: String,
+    /// Set by the script: `result` or `schema`, the only part of the page that it needs.
+    part: String,
+}
+
+/// The fields of the forms that start or cancel a run.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct RunForm {
+    database: Option<DatabaseRef>,
+    sql: String,
+    nonce: String,
+    part: String,
+}
+
+/// Renders the hidden fields of a form that starts a run. Sending the same form twice starts one run.
+fn run_fields(user: &SignedInUser, database: &DatabaseRef) -> Markup {
+    html! {
+        (user.csrf_field())
+        input type="hidden" name="database" value=(database);
+        input type="hidden" name="nonce" value=(user.console.random_secret());
+    }
+}
+
+fn find_run(user: &SignedInUser, id: &str) -> PageResult<Arc<QueryRun>> {
+    user.session.queries.lock().find(id).ok_or_else(|| {
+        PageError::not_found("This session no longer has that run, and did not start it again. The audit log has its record.")
+    })
+}
+
+fn redirect_to_run(user: &SignedInUser, id: &str, part: &str) -> Response {
+    redirect(&user.console, &query_url(&format!("/query/runs/{id}"), &[("part", part)]))
+}
+
+pub(crate) async fn show_editor(
+    Extension(user): CurrentUser,
+    ConnectInfo(address): ConnectInfo<SocketAddr>,
+    Query(query): Query<EditorQuery>,
+) -> PageResult {
+    render_page(&user, address, query, None).await
+}
+
+pub(crate) async fn show_run(
+    Extension(user): CurrentUser,
+    ConnectInfo(address): ConnectInfo<SocketAddr>,
+    Path(id): Path<String>,
+    Query(query): Query<EditorQuery>,
+) -> PageResult {
+    let run = find_run(&user, &id)?;
+    run.wait_for_news(RUN_WAIT).await;
+    if query.part == "result" {
+        return Ok(Page::new("Query", result::render_result_and_history(&user, Some(&run)).await));
+    }
+    render_page(
+        &user,
+        address,
+        EditorQuery { database: Some(run.database.clone()), ..query },
+        Some(&run),
+    )
+    .await
+}
+
+pub(crate) async fn run_statement(
+    Extension(user): CurrentUser,
+    ConnectInfo(address): ConnectInfo<SocketAddr>,
+    Form(form): Form<RunForm>,
+) -> PageResult<Response> {
+    let database = form.database.ok_or_else(|| PageError::invalid("Choose a database."))?;
+    // A browser sends each line break of a form as two characters.
+    let statement = v1::QueryStatement { sql: form.sql.replace("\r\n", "\n"), is_export: false };
+    let id = query_runs::start_run(&user, &form.nonce, (database, address), statement)?;
+    Ok(redirect_to_run(&user, &id, &form.part))
+}
+
+/// Runs a template's SQL with the form's values. The edge decides whether an approved template covers the result.
+pub(crate) async fn run_template(
+    Extension(user): CurrentUser,
+    ConnectInfo(address): ConnectInfo<SocketAddr>,
+    Form(fields): Form<FormFields>,
+) -> PageResult<Response> {
+    let database = DatabaseRef::try_from(field_value(&fields, "database").to_owned())
+        .map_err(PageError::invalid)?;
+    let name = field_value(&fields, "template");
+    let templates = query_runs::load_schema(&user, (&database, address), name).await?.templates;
+    let template = templates.iter().find(|it| it.name == name);
+    let template = template
+        .ok_or_else(|| PageError::not_found("This template has ended, or you may not use it."))?;
+    let values: Vec<_> = field_values(&fields, "value").map(|it| Some(it.to_owned())).collect();
+    let sql = writ_sql::fill_template(&template.sql, &values)
+        .ok_or_else(|| PageError::invalid("Fill in every field."))?;
+    let statement = v1::QueryStatement { sql, is_export: false };
+    let id = query_runs::start_run(
+        &user,
+        field_value(&fields, "nonce"),
+        (database, address),
+        statement,
+    )?;
+    Ok(redirect_to_run(&user, &id, field_value(&fields, "part")))
+}
+
+pub(crate) async fn cancel_run(
+    Extension(user): CurrentUser,
+    Path(id): Path<String>,
+    Form(form): Form<RunForm>,
+) -> PageResult<Response> {
+    let run = find_run(&user, &id)?;
+    run.cancelled.cancel();
+    Ok(redirect_to_run(&user, &run.id, &form.part))
+}
+
+/// Runs a statement again as an export, so that policy decides it and the audit log records it as one.
+pub(crate) async fn export_run(
+    Extension(user): CurrentUser,
+    ConnectInfo(address): ConnectInfo<SocketAddr>,
+    Path(id): Path<String>,
+    Form(form): Form<RunForm>,
+) -> PageResult<Response> {
+    let run = find_run(&user, &id)?;
+    let statement = v1::QueryStatement { sql: run.statement.sql.clone(), is_export: true };
+    let id = query_runs::start_run(&user, &form.nonce, (run.database.clone(), address), statement)?;
+    Ok(redirect_to_run(&user, &id, &form.part))
+}
+
+pub(crate) async fn download_csv(
+    Extension(user): CurrentUser,
+    Path(id): Path<String>,
+) -> PageResult<Response> {
+    let run = find_run(&user, &id)?;
+    let Some(ResultData::Csv(content)) = run.data_for(&user) else {
+        return Err(PageError::not_found("This file is no longer kept. Export the result again."));
+    };
+    let time = view::time::format_iso(run.started_at).replace(':', "");
+    Ok(csv::download(&format!("writ-query-{time}"), content))
+}
+
+/// Returns the user's databases in which the page is on, and whether each is protected.
+async fn queryable_databases(user: &SignedInUser) -> PageResult<Vec<(v1::Database, bool)>> {
+    let environments = user.environments().await?.environments;
+    let with_protection = |database: v1::Database| {
+        let environment =
+            environments.iter().find(|it| it.name == database.environment && it.console_query)?;
+        Some((database, environment.protected == Some(true)))
+    };
+    Ok(user.databases().await?.into_iter().filter_map(with_protection).collect())
+}
+
+async fn render_page(
+    user: &SignedInUser,
+    address: SocketAddr,
+    query: EditorQuery,
+    run: Option<&Arc<QueryRun>>,
+) -> PageResult {
+    let databases = queryable_databases(user).await?;
+    let wanted = query
+        .database
+        .clone()
+        .or_else(|| user.session.queries.lock().runs().first().map(|it| it.database.clone()));
+    let chosen = databases.iter().find(|(it, _)| Some(DatabaseRef::from(it)) == wanted);
+    let Some((entry, is_protected)) =
+        chosen.or(databases.first().filter(|_| query.database.is_none()))
+    else {
+        let advice = "The page is off unless an administrator sets `console_query: true` for an environment, and it needs a database that you may use.";
+        let title = if query.database.is_some() {
+            "You cannot query this database here"
+        } else {
+            "You have no database to query here"
+        };
+        return Ok(Page::new(
+            "Query",
+            html! { h1 { "Query" } .card { (view::empty_state(title, advice)) } },
+        ));
+    };
+    let database = DatabaseRef::from(entry);
+    let tables = query_runs::load_schema(user, (&database, address), &query.search).await;
+    let table_list = live_region("tables", &schema::render_tables(user, entry, &tables));
+    if query.part == "schema" {
+        return Ok(Page::new("Query", table_list));
+    }
+    let names: Vec<String> =
+        databases.iter().map(|(it, _)| DatabaseRef::from(it).to_string()).collect();
+    let content = html! {
+        .toolbar {
+            header.heading { h1 { "Query " (view::environment_badge(&database.environment, *is_protected)) } }
+            form.filters action="/query" data-submit-on-change {
+                (view::select("Database", "database", &database.to_string(), names.iter().map(|it| (it.as_str(), it.as_str()))))
+                button { "Switch" }
+            }
+        }
+        .workbench {
+            .stack {
+                (render_editor(user, &database, run.map_or("", |it| &it.statement.sql)))
+                (result::render_result_and_history(user, run).await)
+            }
+            .stack {
+                @if let Ok(found) = &tables { (schema::render_templates(user, &database, &found.templates)) }
+                section.card.schema {
+                    h2 { "Tables" }
+                    form #table-search action="/query" role="search" {
+                        input type="hidden" name="database" value=(database);
+                        input type="search" name="search" value=(query.search) aria-label="Find a table or a column" placeholder="Find a table or a column";
+                    }
+                    (table_list)
+                }
+            }
+        }
+    };
+    Ok(Page::new("Query", content))
+}
+
+fn render_editor(user: &SignedInUser, database: &DatabaseRef, sql: &str) -> Markup {
+    html! {
+        form.card #editor method="post" action="/query" data-run {
+            (run_fields(user, database))
+            .editor data-keywords=(view::sql::KEYWORDS) {
+                pre aria-hidden="true" {}
+                // The parser drops one line break at the start.
+                textarea name="sql" aria-label="SQL" required spellcheck="false" autocapitalize="off" autocomplete="off" autofocus[sql.is_empty()] placeholder="SELECT …" { "\n" (sql) }
+            }
+            .buttons {
+                button.primary { "Run" }
+                span.hint { kbd { "Ctrl" } "+" kbd { "Enter" } " runs the selection, or all of the text. Each statement commits at once." }
+            }
+        }
+    }
+}

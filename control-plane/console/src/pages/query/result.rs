@@ -1,0 +1,215 @@
+//! The state and the result of one run, and the session's history.
+
+use std::sync::Arc;
+
+use maud::{Markup, html};
+use writ_model::sqlstate;
+use writ_model::text::format_thousands;
+use writ_proto::v1::{self, ApprovalStatus};
+
+use super::run_fields;
+use crate::query_runs::{QueryRun, ResultData, RunState};
+use crate::user::SignedInUser;
+use crate::view::text::{Excerpt, Message, Untrusted};
+use crate::view::{self, Tone, badge, live_region, pluralize, query_url, time};
+
+/// The length from which a value is folded, in bytes.
+const FOLDED_VALUE_BYTES_MIN: usize = 80;
+/// The SQLSTATE of a statement that was cancelled, or whose request ended without a grant.
+const CANCELLED: &str = "57014";
+
+/// Renders the two regions that change with each run.
+pub(super) async fn render_result_and_history(
+    user: &SignedInUser,
+    run: Option<&Arc<QueryRun>>,
+) -> Markup {
+    let result = match run {
+        Some(run) => render_run(user, run).await,
+        None => {
+            html! { .card { (view::empty_state("No result yet", "Write a statement, or choose a table to see its first rows. Your masks and approvals apply, and the audit log records each statement.")) } }
+        }
+    };
+    html! { (live_region("result", &result)) (live_region("history", &render_history(user))) }
+}
+
+async fn render_run(user: &SignedInUser, run: &QueryRun) -> Markup {
+    let (state, url) = (run.state(), format!("/query/runs/{}", run.id));
+    let body = match &state.outcome {
+        None => render_progress(user, run, &state).await,
+        Some((_, Err(error))) => {
+            render_error(error, run.cancelled.is_cancelled() && state.request.is_none())
+        }
+        Some((at, Ok(result))) => render_success(user, run, (result, &state), at - run.started_at),
+    };
+    html! {
+        section.card.result aria-label="Result" data-url=(url) data-running[state.outcome.is_none()] {
+            (body)
+            @if state.outcome.is_some() && !state.session.is_empty() {
+                p.hint {
+                    a href={ "/audit/sessions/" (state.session) } { "Audit record" }
+                    @if let Some(id) = &state.request { " · " a href={ "/approvals/" (id) } { "Approval request" } }
+                }
+            }
+        }
+    }
+}
+
+async fn render_progress(user: &SignedInUser, run: &QueryRun, state: &RunState) -> Markup {
+    let request = match state.request.clone() {
+        Some(id) => {
+            user.control_plane_client().show_approval(v1::ShowApprovalRequest { id }).await.ok()
+        }
+        None => None,
+    };
+    let request = request.map(tonic::Response::into_inner);
+    let pending = request.as_ref().filter(|it| it.status() == ApprovalStatus::Pending);
+    html! {
+        .result-head {
+            p.state { span.spinner {} strong {
+                @if run.cancelled.is_cancelled() { "Cancelling…" } @else if pending.is_some() { "Waiting for approval" } @else { "Running…" }
+            } }
+            .buttons {
+                noscript { a.button href={ "/query/runs/" (run.id) } { "Update" } }
+                form method="post" action={ "/query/runs/" (run.id) "/cancel" } data-run { (user.csrf_field()) button { "Cancel" } }
+            }
+        }
+        @if let Some(approval) = pending {
+            .notice.warning.stack {
+                p { strong { (Untrusted(&approval.summary)) } }
+                p { (Message(approval.request.as_ref().map_or("", |it| &it.reason))) }
+                p {
+                    "Nothing has changed yet. The statement runs as soon as " (Untrusted(&approval.waits_for.join(" or "))) " approves it, even if you close this tab. "
+                    a href={ "/approvals/" (approval.id) } { "Open the request" } " · " (time::countdown(approval.expires_at_micros, user.now()))
+                }
+            }
+        }
+    }
+}
+
+fn render_error(error: &v1::QueryError, is_cancelled_by_user: bool) -> Markup {
+    let (tone, title) = match error.sqlstate.as_str() {
+        _ if error.is_outcome_unknown => (Tone::Warning, "The outcome is unknown."),
+        CANCELLED if is_cancelled_by_user => (Tone::Neutral, "Cancelled."),
+        CANCELLED => (Tone::Neutral, "The statement did not finish."),
+        code if code == sqlstate::REFUSED.0 => (Tone::Bad, "Refused."),
+        _ => (Tone::Bad, "The statement failed."),
+    };
+    html! {
+        div class={ "notice stack " (tone.css_class()) } {
+            p.state { strong { (title) } " " (Message(&error.message)) }
+            @if error.is_outcome_unknown { p { "A change may have been committed. Check the audit log before you run it again." } }
+            @if !error.hint.is_empty() { p { (Message(&error.hint)) } }
+            @if error.hint.contains("unmasked") || error.hint.contains("writ access request") { p { a href="/request-access" { "Request access" } } }
+            @if !error.sqlstate.is_empty() {
+                p.hint { "SQLSTATE " (Untrusted(&error.sqlstate)) " " (view::chips(error.rules.split(',').filter(|it| !it.is_empty()))) }
+            }
+        }
+    }
+}
+
+/// Describes a result, such as "12 rows" or "DELETE 3".
+fn describe_result(result: &v1::QueryResult, row_count: usize) -> String {
+    let rows = pluralize(row_count as u64, "row");
+    match (is_read(result), result.has_more_rows) {
+        (true, true) => format!("First {rows}"),
+        (true, false) => rows,
+        (false, _) if result.command.is_empty() => "Done".to_owned(),
+        (false, _) => result.command.clone(),
+    }
+}
+
+fn is_read(result: &v1::QueryResult) -> bool {
+    let changes = ["INSERT", "UPDATE", "DELETE", "MERGE", "REPLACE"];
+    !result.columns.is_empty() && !changes.iter().any(|it| result.command.starts_with(it))
+}
+
+fn render_success(
+    user: &SignedInUser,
+    run: &QueryRun,
+    (result, state): (&v1::QueryResult, &RunState),
+    micros: i64,
+) -> Markup {
+    let data = run.data_for(user);
+    html! {
+        .result-head {
+            p.state {
+                @if !is_read(result) { (badge(Tone::Good, "Committed")) " " }
+                strong { (Untrusted(&describe_result(result, state.row_count))) }
+                @if state.request.is_none() { span.muted { " in " (time::format_duration(micros)) } } @else { span.muted { " after approval" } }
+            }
+            @if let Some(ResultData::Csv(_)) = data {
+                a.button.primary href={ "/query/runs/" (run.id) "/csv" } download { "Download CSV" }
+            } @else if is_read(result) {
+                form method="post" action={ "/query/runs/" (run.id) "/export" } data-run { (run_fields(user, &run.database)) button { "Export CSV" } }
+            }
+        }
+        @for notice in &result.notices { p.notice.info { (Message(notice)) } }
+        @match &data {
+            Some(ResultData::Rows(rows)) if !result.columns.is_empty() => (render_grid(&result.columns, rows)),
+            Some(ResultData::Csv(_)) => p.muted { "The file is ready. It has the same masks as this page." },
+            None if state.row_count > 0 => p.muted { "The rows are no longer kept, because they are old or your access has changed." },
+            Some(ResultData::Rows(_)) | None => {}
+        }
+        @if result.has_more_rows {
+            p.hint { "The statement has more rows than these " (format_thousands(state.row_count as u64)) "." @if is_read(result) { " Add a condition, or export them." } }
+        }
+    }
+}
+
+fn render_grid(columns: &[v1::QueryColumn], rows: &[v1::QueryRow]) -> Markup {
+    html! {
+        .scroll.grid role="group" aria-label="Rows" tabindex="0" {
+            table {
+                thead { tr { @for column in columns {
+                    th.number[column.is_number] scope="col" { @if column.name.is_empty() { "(no name)" } @else { (Untrusted(&column.name)) } }
+                } } }
+                tbody { @for row in rows {
+                    tr { @for (value, column) in row.values.iter().zip(columns) { td.number[column.is_number] { (render_value(value)) } } }
+                } }
+            }
+        }
+    }
+}
+
+fn render_value(value: &v1::QueryValue) -> Markup {
+    let Some(text) = &value.text else { return html! { span.null { "NULL" } } };
+    html! {
+        @if text.len() < FOLDED_VALUE_BYTES_MIN && !text.contains('\n') { (Untrusted(text)) }
+        @else { details { summary { (Excerpt(text, 50)) } (Untrusted(text)) } }
+        @if value.is_truncated { " " (badge(Tone::Warning, "Truncated")) }
+    }
+}
+
+fn render_history(user: &SignedInUser) -> Markup {
+    let runs = user.session.queries.lock().runs();
+    let state_badge = |state: RunState| match (&state.outcome, &state.request) {
+        (None, None) => badge(Tone::Info, "Running"),
+        (None, Some(_)) => badge(Tone::Warning, "Held"),
+        (Some((_, Ok(result))), _) => badge(Tone::Good, &describe_result(result, state.row_count)),
+        (Some((_, Err(error))), _) if error.is_outcome_unknown => badge(Tone::Warning, "Unknown"),
+        (Some((_, Err(error))), _) if error.sqlstate == CANCELLED => {
+            badge(Tone::Neutral, "Not finished")
+        }
+        (Some((_, Err(error))), _) if error.sqlstate == sqlstate::REFUSED.0 => {
+            badge(Tone::Bad, "Refused")
+        }
+        (Some((_, Err(_))), _) => badge(Tone::Bad, "Failed"),
+    };
+    html! {
+        @if !runs.is_empty() {
+            section.card {
+                h2 { "History" }
+                ul.rows.history { @for run in &runs {
+                    li {
+                        div {
+                            a href={ "/query/runs/" (run.id) } { code { (Excerpt(&run.statement.sql, 100)) } }
+                            small { (time::render_time(run.started_at)) " · " (Untrusted(&run.database.to_string())) @if run.statement.is_export { " · CSV export" } }
+                        }
+                        (state_badge(run.state()))
+                    }
+                } }
+                p.hint { "The " a href=(query_url("/audit", &[("actor", &user.principal.id)])) { "audit log" } " has your statements from earlier sessions." }
+            }
+        }
+    }
+}

@@ -1,0 +1,252 @@
+//! One approval request: its details, the vote, and the outcome.
+
+mod deployment;
+mod details;
+pub(crate) mod impact;
+mod outcome;
+
+use axum::extract::{Path, Query};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use axum::{Extension, Form};
+use maud::{Markup, html};
+use serde::Deserialize;
+use writ_proto::v1::command::Command;
+use writ_proto::v1::{self, ApprovalStatus};
+
+use crate::error::{PageError, PageResult};
+use crate::login::{self, StepUpAction};
+use crate::pages::inbox::{self, InboxQuery, InboxView, can_vote_now};
+use crate::user::{CurrentUser, SignedInUser};
+use crate::view::text::{Message, Untrusted, sql_block};
+use crate::view::{Page, live_region, pluralize, time};
+
+/// The time after the last vote during which the page keeps asking for the outcome.
+const OUTCOME_POLL_WINDOW: i64 = 10 * time::MINUTE;
+
+#[derive(Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum VoteChoice {
+    Confirm,
+    Approve,
+    Deny,
+}
+
+#[derive(Deserialize)]
+pub(crate) struct VoteForm {
+    vote: VoteChoice,
+    #[serde(default)]
+    reason: String,
+    /// C4: the number of waiting sessions that the button named.
+    #[serde(default)]
+    sessions: u32,
+}
+
+async fn load_approval(user: &SignedInUser, id: &str) -> PageResult<v1::Approval> {
+    let reply = user
+        .control_plane_client()
+        .show_approval(v1::ShowApprovalRequest { id: id.to_owned() })
+        .await;
+    reply.map(tonic::Response::into_inner).map_err(|status| match status.code() {
+        tonic::Code::NotFound | tonic::Code::InvalidArgument => PageError::not_found(
+            "This request does not exist, is too old for the inbox, or is not yours to see. Its requester, its approvers and auditors can open it.",
+        ),
+        _ => status.into(),
+    })
+}
+
+pub(crate) async fn show_request(
+    Extension(user): CurrentUser,
+    Path(id): Path<String>,
+    Query(query): Query<InboxQuery>,
+) -> PageResult {
+    render_page(&user, &id, &query, None).await
+}
+
+pub(crate) async fn submit_vote(
+    Extension(user): CurrentUser,
+    Path(id): Path<String>,
+    Query(query): Query<InboxQuery>,
+    Form(form): Form<VoteForm>,
+) -> PageResult<Response> {
+    let approval = load_approval(&user, &id).await?;
+    let (approve, reason) = (!matches!(form.vote, VoteChoice::Deny), form.reason.trim().to_owned());
+    let (id, lacks_reason) = (approval.id.clone(), reason.is_empty());
+    let command = match form.vote {
+        VoteChoice::Confirm => Command::ConfirmApproval(v1::ConfirmApproval { id: id.clone() }),
+        VoteChoice::Approve | VoteChoice::Deny => Command::VoteApproval(v1::VoteApproval {
+            id: id.clone(),
+            approve,
+            reason,
+            sessions: form.sessions,
+        }),
+    };
+    let needs_login =
+        can_vote_now(&approval) && approval.request.as_ref().is_some_and(|it| it.step_up);
+    let cast = if approve && needs_login {
+        login::start_step_up_login(&user, StepUpAction::Vote(id.clone(), Box::new(command))).await
+    } else if !approve && lacks_reason {
+        Err(PageError::invalid("Give a reason for the denial. The requester will see it."))
+    } else {
+        let next = query
+            .url(&format!("/approvals/{}", approval.id), query.view.unwrap_or(InboxView::Waiting));
+        let reply = user.submit_command(command).await;
+        reply.map(|_| login::redirect(&user.console, &next))
+    };
+    match cast {
+        Ok(response) => Ok(response),
+        // The vote may have been counted, so the page must not say otherwise.
+        Err(error) if error.status == StatusCode::SERVICE_UNAVAILABLE => Err(error),
+        Err(error) => Ok(render_page(&user, &id, &query, Some(error)).await?.into_response()),
+    }
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct EndForm {
+    next: Option<String>,
+}
+
+/// Withdraws a request, or ends the access or the deployment that it has granted.
+pub(crate) async fn end_request(
+    Extension(user): CurrentUser,
+    Path(id): Path<String>,
+    Form(form): Form<EndForm>,
+) -> PageResult<Response> {
+    let reason = "ended in the console".to_owned();
+    user.submit_command(Command::RevokeApproval(v1::RevokeApproval { id: id.clone(), reason }))
+        .await?;
+    Ok(login::redirect(&user.console, &form.next.unwrap_or_else(|| format!("/approvals/{id}"))))
+}
+
+/// `refusal` is the reason why the user's vote was just refused.
+async fn render_page(
+    user: &SignedInUser,
+    id: &str,
+    query: &InboxQuery,
+    refusal: Option<PageError>,
+) -> PageResult {
+    let approval = load_approval(user, id).await?;
+    let request = approval.request.clone().unwrap_or_default();
+    let view = query.view.unwrap_or_else(|| InboxView::for_approval(&approval, user));
+    let run = approval.deployment_run();
+    let runs = if approval.sessions_executed > 0 || run.is_some() {
+        outcome::load_executed_statements(user, &approval).await
+    } else {
+        Some(Ok(Vec::new()))
+    };
+    let is_known = matches!(&runs, Some(Ok(runs)) if runs.len() >= approval.sessions_executed.min(20) as usize && runs.iter().all(|run| run.time("ended_at").is_some()));
+    let is_recent = user.now() - outcome::decided_at(&approval) < OUTCOME_POLL_WINDOW;
+    let users = impact::render_recent_table_users(user, &approval).await;
+    let is_active = run
+        .as_ref()
+        .is_some_and(|it| it.ended_at.is_none_or(|at| user.now() - at.0 < 2 * time::MINUTE));
+    let refresh =
+        (is_active || runs.is_none() || users.is_none() || (!is_known && is_recent)).then_some(2);
+    let (own_runs, deployed) =
+        if run.is_some() { (Some(Ok(Vec::new())), runs) } else { (runs, None) };
+    let can_vote = can_vote_now(&approval);
+    let details = html! {
+        article.card.request aria-labelledby="summary" {
+            a.to-list href=(query.url("/inbox", view)) { "← Inbox" }
+            @if let Some(error) = &refusal {
+                p.notice.bad role="alert" { strong { "Your vote was not counted. " } (Message(&error.message)) }
+            }
+            (live_region("request-head", &html! {
+                (render_head(&approval, user.now()))
+                @if !can_vote { (outcome::render_outcome(user, &approval, own_runs)) }
+            }))
+            @if request.has_statement() { (sql_block(&request.statement_text)) }
+            @if !request.bind_summary.is_empty() { h3 { "Parameter values" } (sql_block(&request.bind_summary)) }
+            @if let Some(deployment) = request.deployment() { (deployment::render_request(&deployment)) }
+            @if let Some(change) = &request.config { (details::render_config_change(&approval.id, change)) }
+            (live_region("effect", &details::render_effect(&approval, &request)))
+            (live_region("impact", &impact::render_report(&request, users.as_ref())))
+            (live_region("details", &details::render_request_details(&approval, &request)))
+            (live_region("report", &deployment::render_report_and_statements(user, &approval, deployed)))
+            // A live update must not change what the button approves, so the form has one version.
+            @if can_vote {
+                @let url = query.url(&format!("/approvals/{}", approval.id), view);
+                div.live #decision data-version="form" { (vote_form(user, &approval, &request, &url)) }
+            } @else { (live_region("decision", &html! {})) }
+        }
+    };
+    let approvals = inbox::load_approvals(user).await?;
+    let page = inbox::render_page(user, &approvals, (query, view), Some((&approval.id, &details)));
+    let status = refusal.map_or(StatusCode::OK, |error| error.status);
+    Ok(Page { status, title: "Approval request".to_owned(), ..page }.with_refresh(refresh))
+}
+
+fn render_head(approval: &v1::Approval, now: i64) -> Markup {
+    let is_pending = approval.status() == ApprovalStatus::Pending;
+    html! {
+        header.titled.request-head {
+            (inbox::render_kind_icon(approval))
+            div {
+                h2 #summary { (Untrusted(&approval.summary)) }
+                p.muted {
+                    (inbox::status_badge(approval)) " "
+                    @if is_pending && !approval.awaits_review() { (time::countdown(approval.expires_at_micros, now)) }
+                    @else { "Requested " (time::render_time(approval.requested_at_micros)) }
+                }
+            }
+        }
+        @if is_pending && !approval.danger.is_empty() { p.notice.bad.danger-notice { strong { "Take care. " } (approval.danger) } }
+    }
+}
+
+fn vote_form(
+    user: &SignedInUser,
+    approval: &v1::Approval,
+    request: &v1::ApprovalRequest,
+    url: &str,
+) -> Markup {
+    let is_confirmation = approval.awaits_confirmation();
+    let (vote, label) =
+        if is_confirmation { ("confirm", "Confirm: ") } else { ("approve", "Approve: ") };
+    html! {
+        .decision {
+            form method="post" action=(url) {
+                (user.csrf_field())
+                input type="hidden" name="vote" value=(vote);
+                input type="hidden" name="sessions" value=(approval.sessions_waiting.max(1));
+                button.primary[approval.danger.is_empty()].danger[!approval.danger.is_empty()] {
+                    (label) (Untrusted(&approval.consequence))
+                    @if approval.sessions_waiting > 1 { ", in each of " (approval.sessions_waiting) " sessions" }
+                }
+            }
+            details {
+                summary.button { "Deny…" }
+                form method="post" action=(url) {
+                    (user.csrf_field())
+                    input type="hidden" name="vote" value="deny";
+                    .field { label for="reason" { "Reason, shown to the requester" } input #reason name="reason" required maxlength="1000"; }
+                    button { "Deny the request" }
+                }
+            }
+        }
+        p.hint {
+            @if is_confirmation {
+                "Data that your agent has read may have misled it, so read the statement itself. "
+                @if request.quorum == 0 { "It runs as soon as you confirm it." } @else { "The approvers are asked after you confirm it." }
+            }
+            @else if approval.awaits_review() { "The access started without an approval. Denying it also ends the access." }
+            @else if !request.earlier_steps.is_empty() { "The request needs " (Untrusted(&writ_model::ApprovalStep::describe_all(&request.steps()))) "." }
+            @else if request.access.is_some() { "The access starts once it is approved, and applies in every environment." }
+            @else if request.deployment().is_some() { "The command starts once the request is approved. You can end it at any time." }
+            @else if let Some(change) = &request.config {
+                "The change needs " (pluralize(request.quorum.into(), "approval"))
+                @if change.applies_on_approval { ", and then takes effect at once." } @else { ". Its author then has a day to get the secret." }
+            }
+            @else if request.template.is_some() { "Matching statements then run without a hold." }
+            @else if request.quorum > 1 { "The statement runs once " (request.quorum) " people have approved it." }
+            @else if request.joint_digest.is_empty() { "The requester can run the change after your approval." }
+            @else { "The statement runs as soon as you approve it." }
+            @if request.impact().is_some_and(|it| it.measured().is_some()) { " It is rolled back if it changes more rows than the limit." }
+            @else if let Some(rows) = request.rows_estimate {
+                " The database expects about " (pluralize(rows as u64, "row")) ". Row counts are estimates, not limits."
+            }
+            @if request.step_up { " You will be asked to log in at your identity provider again." }
+        }
+    }
+}

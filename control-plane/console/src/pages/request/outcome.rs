@@ -1,0 +1,181 @@
+//! The state of a request on which the user cannot vote: who decided it, and what came of it.
+
+use std::time::Duration;
+
+use maud::{Markup, html};
+use writ_proto::v1::{self, ApprovalStatus};
+
+use super::deployment;
+use crate::error::PageResult;
+use crate::lake::{LakeRow, sql_literal, sql_timestamp};
+use crate::pages::inbox::is_own_request;
+use crate::user::SignedInUser;
+use crate::view::text::{Message, PrincipalName, Untrusted};
+use crate::view::{Tone, pluralize, time};
+
+/// The longest that the page waits for the lake just after a vote. The next update shows a later answer.
+const LAKE_WAIT_MIN: Duration = Duration::from_millis(700);
+/// The same later on, and for a deployment that has its report. A busy lake would miss the short wait every time.
+const LAKE_WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// Returns the time of the last vote or of the confirmation, in microseconds.
+pub(super) fn decided_at(approval: &v1::Approval) -> i64 {
+    approval.votes.last().map_or(approval.confirmed_at_micros, |vote| vote.at_micros)
+}
+
+/// Returns the statements that ran under the approval, or `None` if the lake has not answered yet.
+pub(super) async fn load_executed_statements(
+    user: &SignedInUser,
+    approval: &v1::Approval,
+) -> Option<PageResult<Vec<LakeRow>>> {
+    let query = format!(
+        "SELECT lake_index, command_tag, sqlstate, duration_us, ended_at FROM statements \
+         WHERE approval_id = {} AND effect = 'forwarded' AND time >= {} ORDER BY lake_index LIMIT 20",
+        sql_literal(&approval.id),
+        sql_timestamp(approval.requested_at_micros - time::HOUR),
+    );
+    let query = if approval.run_json.is_empty() {
+        query
+    } else {
+        approval.deployment_statements_query(deployment::STATEMENTS_MAX)
+    };
+    // The task outlives the wait, so that the next update finds an open connection.
+    let (user, now) = (user.clone(), user.now());
+    let task = tokio::spawn(async move { user.lake_session().await?.query_rows(query).await });
+    let is_reported = approval.deployment_run().is_some_and(|run| run.report.is_some());
+    let age = Duration::from_micros((now - decided_at(approval)).try_into().unwrap_or(0));
+    let wait = age.clamp(LAKE_WAIT_MIN, LAKE_WAIT_MAX);
+    tokio::time::timeout(if is_reported { LAKE_WAIT_MAX } else { wait }, task).await.ok()?.ok()
+}
+
+/// Returns the color, the title and the explanation of a request's state.
+fn status_summary<'a>(
+    user: &SignedInUser,
+    approval: &'a v1::Approval,
+) -> (Tone, &'static str, &'a str) {
+    let has_voted = approval.votes.iter().any(|vote| vote.approver == user.principal.id);
+    if let Some(verdict) = approval
+        .config_change()
+        .and_then(|_| config_status_summary(user, approval))
+        .or(deployment::status_summary(user, approval))
+    {
+        return verdict;
+    }
+    let is_own = is_own_request(approval, user);
+    match approval.status() {
+        ApprovalStatus::Pending if approval.awaits_review() && !has_voted => (
+            Tone::Warning,
+            "Waiting for review.",
+            "Another person must review this emergency access.",
+        ),
+        ApprovalStatus::Pending if approval.requested_access().is_some() && is_own => {
+            (Tone::Warning, "Waiting for approval.", "The access starts once it is approved.")
+        }
+        ApprovalStatus::Used if approval.access_ends_at_micros != 0 => {
+            (Tone::Good, "Approved.", "The access is active.")
+        }
+        ApprovalStatus::Used if approval.requested_access().is_some() => {
+            (Tone::Good, "Approved.", "The access has ended.")
+        }
+        ApprovalStatus::Denied if approval.requested_access().is_some() => {
+            (Tone::Bad, "Denied.", "The requester does not have the access.")
+        }
+        ApprovalStatus::Pending if approval.awaits_confirmation() => {
+            (Tone::Warning, "Waiting for confirmation.", approval.cannot_vote_reason.as_str())
+        }
+        ApprovalStatus::Pending if !approval.confirmer.is_empty() && is_own => (
+            Tone::Warning,
+            "Your confirmation is recorded.",
+            "The statement runs once it is approved.",
+        ),
+        ApprovalStatus::Pending if is_own => (
+            Tone::Warning,
+            "Waiting for approval.",
+            "You cannot approve your own request. To withdraw it, cancel the statement in your client.",
+        ),
+        ApprovalStatus::Pending if has_voted => {
+            (Tone::Warning, "Your approval is recorded.", "The request needs another approver.")
+        }
+        ApprovalStatus::Pending => (
+            Tone::Neutral,
+            "You cannot vote on this request.",
+            approval.cannot_vote_reason.as_str(),
+        ),
+        ApprovalStatus::Granted => (Tone::Good, "Approved.", "The statement can now run."),
+        ApprovalStatus::Used => {
+            (Tone::Good, "Approved.", "The statement was sent to the database.")
+        }
+        ApprovalStatus::Denied => (Tone::Bad, "Denied.", "The statement did not run."),
+        ApprovalStatus::Revoked => (Tone::Bad, "Revoked.", approval.ended_reason.as_str()),
+        ApprovalStatus::Expired => (Tone::Neutral, "Expired.", approval.ended_reason.as_str()),
+        ApprovalStatus::Cancelled | ApprovalStatus::Unspecified => {
+            (Tone::Neutral, "Cancelled.", approval.ended_reason.as_str())
+        }
+    }
+}
+
+/// Like [`status_summary`], for the states in which a configuration change differs from a statement.
+fn config_status_summary(
+    user: &SignedInUser,
+    approval: &v1::Approval,
+) -> Option<(Tone, &'static str, &'static str)> {
+    Some(match approval.status() {
+        ApprovalStatus::Pending if is_own_request(approval, user) => (
+            Tone::Warning,
+            "Waiting for approval.",
+            "Nothing changes until another administrator approves it.",
+        ),
+        ApprovalStatus::Granted => {
+            (Tone::Good, "Approved.", "Its author can now repeat the action to get the secret.")
+        }
+        ApprovalStatus::Used => (Tone::Good, "Approved.", "The change was made."),
+        ApprovalStatus::Denied => (Tone::Bad, "Denied.", "Nothing was changed."),
+        _ => return None,
+    })
+}
+
+pub(super) fn render_outcome(
+    user: &SignedInUser,
+    approval: &v1::Approval,
+    runs: Option<PageResult<Vec<LakeRow>>>,
+) -> Markup {
+    let (tone, title, detail) = status_summary(user, approval);
+    html! {
+        div class={ "notice outcome " (tone.css_class()) } {
+            p { strong { (title) } " " (Message(detail)) }
+            @for vote in approval.votes.iter().filter(|_| approval.status() != ApprovalStatus::Pending) {
+                p {
+                    (PrincipalName(&vote.approver)) @if vote.approve { " approved it on " } @else { " denied it on " } (time::render_time(vote.at_micros))
+                    @if vote.reason.is_empty() { "." } @else { ": " q { (Untrusted(&vote.reason)) } }
+                }
+            }
+            @match runs {
+                Some(Ok(runs)) if runs.is_empty() && approval.sessions_executed > 0 => p { "Its result is not in the audit records that you can read, or not yet." },
+                Some(Ok(runs)) => @for run in &runs {
+                    p { (crate::pages::audit::statement::render_result(run)) " " a href={ "/audit/statements/" (run.number("lake_index")) } { "Audit record" } }
+                },
+                Some(Err(_)) => p { "Its result is unknown, because the lake is not available." },
+                None => p { "Looking up its result…" },
+            }
+            @if approval.sessions_executed > 1 { p { (pluralize(approval.sessions_executed.into(), "session")) " used this approval." } }
+            @if let Some(label) = end_action_label(user, approval) {
+                form method="post" action={ "/approvals/" (approval.id) "/end" } { (user.csrf_field()) button.small { (label) } }
+            }
+            @if !approval.follow_up.is_empty() {
+                p { "Sessions that arrived later wait in " a href={ "/approvals/" (approval.follow_up) } { "a new request" } "." }
+            }
+        }
+    }
+}
+
+/// Returns the label of the button with which the user can end a request that no session waits for.
+fn end_action_label(user: &SignedInUser, approval: &v1::Approval) -> Option<&'static str> {
+    let request = approval.request.as_ref()?;
+    let is_own = request.principal == user.principal.id;
+    let is_open = approval.status() == ApprovalStatus::Pending
+        && (request.access.is_some() || request.config.is_some());
+    if approval.access_ends_at_micros != 0 && (is_own || user.is_in_any_group(&["admins", "dba"])) {
+        return Some("End the access now");
+    }
+    (is_own && is_open && !approval.awaits_review()).then_some("Withdraw the request")
+}

@@ -1,0 +1,295 @@
+//! The statements that a browser session has run from the query page.
+//!
+//! A run is a task of its session, so it survives a reload or a closed tab. Its result stays in this node's memory for a
+//! few minutes, and is never written to disk.
+
+use std::collections::{BTreeSet, HashSet, VecDeque};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Bytes;
+use futures::{Stream, StreamExt, stream};
+use sha2::{Digest, Sha256};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+use writ_proto::v1::query_update::Update;
+use writ_proto::v1::{self, query_work::Work};
+
+use crate::csv::CsvFile;
+use crate::database_ref::DatabaseRef;
+use crate::error::{PageError, PageResult};
+use crate::user::SignedInUser;
+
+/// The memory for the results of all sessions, in bytes.
+pub(crate) const RESULT_MEMORY_BYTES: usize = 512 << 20;
+/// The time for which a result is kept.
+const RESULT_RETENTION: Duration = Duration::from_secs(10 * 60);
+/// The most finished runs in a session's history, and the most of them that keep their rows.
+const HISTORY_RUNS_MAX: usize = 30;
+const RESULTS_KEPT_MAX: usize = 3;
+/// The longest statement, in bytes.
+const SQL_BYTES_MAX: usize = 64 * 1024;
+/// The longest wait for the tables of a database.
+const SCHEMA_TIMEOUT: Duration = Duration::from_secs(12);
+
+/// The values that a statement returned.
+#[derive(Clone)]
+pub(crate) enum ResultData {
+    Rows(Arc<Vec<v1::QueryRow>>),
+    Csv(Bytes),
+}
+
+/// The state of a run.
+#[derive(Clone, Default)]
+pub(crate) struct RunState {
+    /// The id of its database session. Empty until an edge has started it.
+    pub(crate) session: String,
+    /// The id of its approval request, if it was held.
+    pub(crate) request: Option<String>,
+    /// The end time in microseconds, and the result without its rows.
+    pub(crate) outcome: Option<(i64, Result<v1::QueryResult, v1::QueryError>)>,
+    pub(crate) row_count: usize,
+    /// `None` before the end, and once the values are discarded.
+    data: Option<(ResultData, Arc<OwnedSemaphorePermit>)>,
+}
+
+/// One statement from the query page.
+pub(crate) struct QueryRun {
+    pub(crate) id: String,
+    pub(crate) database: DatabaseRef,
+    pub(crate) statement: v1::QueryStatement,
+    pub(crate) started_at: i64,
+    /// The user's groups at the start.
+    groups: BTreeSet<String>,
+    state: watch::Sender<RunState>,
+    pub(crate) cancelled: CancellationToken,
+    /// Ending the task ends its call, which cancels the statement.
+    _task: AbortOnDropHandle<()>,
+}
+
+/// The runs of one browser session.
+#[derive(Default)]
+pub(crate) struct QueryHistory {
+    /// The newest first.
+    runs: VecDeque<Arc<QueryRun>>,
+    /// The ids of all runs, including those that the history no longer lists.
+    started: HashSet<[u8; 12]>,
+}
+
+impl QueryHistory {
+    pub(crate) fn find(&self, id: &str) -> Option<Arc<QueryRun>> {
+        self.runs.iter().find(|it| it.id == id).cloned()
+    }
+
+    pub(crate) fn runs(&self) -> Vec<Arc<QueryRun>> {
+        self.runs.iter().cloned().collect()
+    }
+
+    pub(crate) fn cancel_all(&self) {
+        self.runs.iter().for_each(|it| it.cancelled.cancel());
+    }
+
+    fn add(&mut self, run: QueryRun) {
+        let mut finished = 0;
+        self.runs.retain(|run| {
+            if run.state.borrow().outcome.is_none() {
+                return true;
+            }
+            finished += 1;
+            if finished >= RESULTS_KEPT_MAX {
+                run.state.send_modify(|it| it.data = None);
+            }
+            finished < HISTORY_RUNS_MAX
+        });
+        self.runs.push_front(Arc::new(run));
+    }
+}
+
+impl QueryRun {
+    pub(crate) fn state(&self) -> RunState {
+        self.state.borrow().clone()
+    }
+
+    /// Returns the values, unless they were discarded or the user has since left a group that may have unmasked them.
+    pub(crate) fn data_for(&self, user: &SignedInUser) -> Option<ResultData> {
+        let data = self.state.borrow().data.as_ref().map(|(data, _)| data.clone());
+        data.filter(|_| self.groups.is_subset(&user.current_groups()))
+    }
+
+    /// Waits until the run has finished or is newly held, but at most for `patience`.
+    pub(crate) async fn wait_for_news(&self, patience: Duration) {
+        let (mut states, known) = (self.state.subscribe(), self.state.borrow().request.clone());
+        let news =
+            async { drop(states.wait_for(|it| it.outcome.is_some() || it.request != known).await) };
+        let _elapsed = tokio::time::timeout(patience, news).await;
+    }
+}
+
+fn query_request(
+    user: &SignedInUser,
+    (database, address): (&DatabaseRef, SocketAddr),
+    work: Work,
+) -> v1::QueryRequest {
+    v1::QueryRequest {
+        console: (user.console.ports.proof)(),
+        environment: database.environment.clone(),
+        database: database.name.clone(),
+        client_address: address.to_string(),
+        work: Some(v1::QueryWork { work: Some(work) }),
+    }
+}
+
+/// Returns the messages of one call. The second one cancels the statement.
+fn request_stream(
+    first: v1::QueryRequest,
+    cancelled: CancellationToken,
+) -> impl Stream<Item = v1::QueryRequest> {
+    let cancel = stream::once(cancelled.cancelled_owned()).map(|()| v1::QueryRequest::default());
+    stream::iter([first]).chain(cancel)
+}
+
+/// Returns the tables and templates that the user may use. `target` has the browser's address.
+pub(crate) async fn load_schema(
+    user: &SignedInUser,
+    target: (&DatabaseRef, SocketAddr),
+    search: &str,
+) -> PageResult<v1::QuerySchema> {
+    let request = query_request(
+        user,
+        target,
+        Work::Schema(v1::QuerySchemaSearch { text: search.to_owned() }),
+    );
+    let (ended, mut client) = (CancellationToken::new(), user.console_client());
+    let _end_call = ended.clone().drop_guard();
+    let call = async {
+        client.run_query(request_stream(request, ended)).await?.into_inner().message().await
+    };
+    let no_answer =
+        || tonic::Status::aborted("the edge did not answer; reload the page to try again");
+    match tokio::time::timeout(SCHEMA_TIMEOUT, call)
+        .await
+        .map_err(|_| no_answer())??
+        .and_then(|it| it.update)
+    {
+        Some(Update::Schema(schema)) => Ok(schema),
+        Some(Update::Error(error)) => Err(tonic::Status::failed_precondition(error.message).into()),
+        _ => Err(no_answer().into()),
+    }
+}
+
+/// Starts a statement, unless the same form has already started it. `nonce` identifies the form. Returns the run's id.
+pub(crate) fn start_run(
+    user: &SignedInUser,
+    nonce: &str,
+    (database, address): (DatabaseRef, SocketAddr),
+    statement: v1::QueryStatement,
+) -> PageResult<String> {
+    if statement.sql.trim().is_empty() || statement.sql.contains('\0') {
+        return Err(PageError::invalid("Enter a statement. It must not contain a NUL character."));
+    }
+    if statement.sql.len() > SQL_BYTES_MAX {
+        return Err(PageError::invalid(
+            "The statement is longer than 64 kB. Run it with a database client.",
+        ));
+    }
+    let digest = Sha256::digest(format!("{:?}", (nonce, &database, &statement)));
+    let key: [u8; 12] = digest.first_chunk().copied().unwrap_or_default();
+    let mut history = user.session.queries.lock();
+    if !history.started.insert(key) {
+        return Ok(hex::encode(key));
+    }
+    let (state, cancelled) = (watch::Sender::default(), CancellationToken::new());
+    let request = query_request(user, (&database, address), Work::Statement(statement.clone()));
+    let (mut client, clock) = (user.console_client(), Arc::clone(&user.console.ports.clock));
+    let (memory, is_export) = (Arc::clone(&user.console.result_memory), statement.is_export);
+    let (own_state, requests) = (state.clone(), request_stream(request, cancelled.clone()));
+    let ended = cancelled.clone();
+    // The task has no reference to the session, so that it ends with the session.
+    let task = tokio::spawn(async move {
+        let _end_call = ended.drop_guard();
+        let outcome = follow_updates(client.run_query(requests).await, &own_state).await;
+        store_outcome(&own_state, (clock().0, outcome), is_export, memory);
+        tokio::time::sleep(RESULT_RETENTION).await;
+        own_state.send_modify(|it| it.data = None);
+    });
+    history.add(QueryRun {
+        id: hex::encode(key),
+        database,
+        statement,
+        started_at: user.now(),
+        groups: user.current_groups(),
+        state,
+        cancelled,
+        _task: AbortOnDropHandle::new(task),
+    });
+    Ok(hex::encode(key))
+}
+
+async fn follow_updates(
+    call: Result<tonic::Response<tonic::Streaming<v1::QueryUpdate>>, tonic::Status>,
+    state: &watch::Sender<RunState>,
+) -> Result<v1::QueryResult, v1::QueryError> {
+    let failure = |message: &str, is_outcome_unknown| v1::QueryError {
+        message: message.to_owned(),
+        is_outcome_unknown,
+        ..v1::QueryError::default()
+    };
+    let mut updates = call.map(tonic::Response::into_inner).map_err(|status| {
+        use tonic::Code;
+        // After these refusals, no edge has received the statement.
+        let refusals = [
+            Code::PermissionDenied,
+            Code::NotFound,
+            Code::InvalidArgument,
+            Code::Unauthenticated,
+            Code::ResourceExhausted,
+            Code::Aborted,
+        ];
+        failure(status.message(), !refusals.contains(&status.code()))
+    })?;
+    loop {
+        match updates.message().await.ok().flatten().and_then(|it| it.update) {
+            Some(Update::Session(id)) => state.send_modify(|it| it.session = id),
+            Some(Update::Held(id)) => state.send_modify(|it| it.request = Some(id)),
+            Some(Update::Result(result)) => return Ok(result),
+            Some(Update::Error(error)) => return Err(error),
+            Some(Update::Claim(_) | Update::Schema(_)) | None => {
+                return Err(failure("the connection to the edge was lost", true));
+            }
+        }
+    }
+}
+
+fn store_outcome(
+    state: &watch::Sender<RunState>,
+    (now, mut outcome): (i64, Result<v1::QueryResult, v1::QueryError>),
+    is_export: bool,
+    memory: Arc<Semaphore>,
+) {
+    let (mut row_count, mut data) = (0, None);
+    if let Ok(result) = &mut outcome {
+        let rows = std::mem::take(&mut result.rows);
+        row_count = rows.len();
+        let (kept, bytes) = if is_export {
+            let mut file = CsvFile::new(result.columns.iter().map(|it| it.name.as_str()));
+            rows.iter()
+                .for_each(|row| file.add_row(row.values.iter().map(|it| it.text.as_deref())));
+            let file = file.into_bytes();
+            (ResultData::Csv(file.clone()), file.len())
+        } else {
+            let bytes = rows
+                .iter()
+                .flat_map(|it| &it.values)
+                .map(|it| it.text().len() + size_of_val(it))
+                .sum();
+            (ResultData::Rows(Arc::new(rows)), bytes)
+        };
+        let permit = memory.try_acquire_many_owned(u32::try_from(bytes).unwrap_or(u32::MAX));
+        data = permit.ok().map(|permit| (kept, Arc::new(permit)));
+    }
+    state.send_modify(|it| {
+        (it.outcome, it.row_count, it.data) = (Some((now, outcome)), row_count, data)
+    });
+}

@@ -1,0 +1,107 @@
+//! Finds the parts of SQL that get a color.
+//!
+//! An approver relies on the colors, so nothing that runs may look like a comment or a string. The scanner stops at the
+//! first construct that PostgreSQL and MySQL, or two settings of one server, could read differently. The rest has no color.
+
+/// The words that are shown as keywords. The editor's script gets the same list.
+pub(crate) const KEYWORDS: &str = "add all alter analyze and any as asc begin between by call cascade case cast check column \
+    commit conflict constraint copy create cross current_date default delete desc distinct do drop else end except exists \
+    explain false filter for foreign from full function grant group having if ilike in index inner insert intersect \
+    interval into is join lateral left like limit materialized merge not null offset on or order outer over partition \
+    primary references rename replace returning revoke right rollback schema select set show table then to trigger true \
+    truncate union unique update using values view when where with";
+
+/// The most colored parts in one text. It keeps the page small.
+const COLORED_PARTS_MAX: usize = 5_000;
+
+/// Splits `sql` into parts, each with its CSS class if it has a color.
+pub(super) fn colored_parts(sql: &str) -> Vec<(Option<&'static str>, &str)> {
+    let (mut parts, mut plain_start, mut at) = (Vec::new(), 0, 0);
+    while parts.len() < COLORED_PARTS_MAX
+        && let Some((class, length)) = next_token(&sql[at..])
+    {
+        if class.is_some() {
+            parts.extend([(None, &sql[plain_start..at]), (class, &sql[at..at + length])]);
+            plain_start = at + length;
+        }
+        at += length;
+    }
+    parts.push((None, &sql[plain_start..]));
+    parts
+}
+
+/// Returns the class and the length of the token at the start of `text`, or `None` if the scanner must stop.
+fn next_token(text: &str) -> Option<(Option<&'static str>, usize)> {
+    let is_word = |it: char| it.is_ascii_alphanumeric() || it == '_' || !it.is_ascii();
+    let first = text.chars().next()?;
+    if let Some(rest) = text.strip_prefix("--") {
+        let length = rest.find(['\n', '\r']).unwrap_or(rest.len());
+        let is_certain =
+            (length == 0 || rest.starts_with([' ', '\t'])) && !rest[length..].starts_with('\r');
+        return is_certain.then_some((Some("comment"), length + 2));
+    }
+    if let Some(rest) = text.strip_prefix("/*") {
+        let inner = rest.split_once("*/")?.0;
+        let is_certain =
+            !inner.starts_with(['!', '+', 'M']) && !inner.contains("/*") && !inner.ends_with('/');
+        return is_certain.then_some((Some("comment"), inner.len() + 4));
+    }
+    match first {
+        '\'' | '"' | '`' => {
+            let inner = text[1..].split_once(first)?.0;
+            let is_certain = !inner.contains('\\')
+                && (first != '`' || inner.chars().all(|it| is_word(it) || it == ' '));
+            is_certain.then_some(((first == '\'').then_some("string"), inner.len() + 2))
+        }
+        '$' if text[1..].starts_with(|it: char| it.is_ascii_digit()) => Some((None, 1)),
+        '$' | '#' | '\\' => None,
+        _ if is_word(first) => {
+            let word = &text[..text.find(|it| !is_word(it)).unwrap_or(text.len())];
+            let is_keyword = KEYWORDS.split(' ').any(|it| it.eq_ignore_ascii_case(word));
+            let is_number = word.bytes().all(|it| it.is_ascii_digit());
+            Some((is_keyword.then_some("keyword").or(is_number.then_some("literal")), word.len()))
+        }
+        _ => Some((None, 1)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn colored(sql: &str) -> String {
+        let parts = colored_parts(sql);
+        assert_eq!(parts.iter().map(|it| it.1).collect::<String>(), sql);
+        parts
+            .iter()
+            .filter_map(|(class, text)| Some(format!("{}:{text}", (*class)?)))
+            .collect::<Vec<_>>()
+            .join("|")
+    }
+
+    #[test]
+    fn keywords_strings_numbers_and_comments_get_a_color() {
+        let expected = "comment:/* why */|keyword:DELETE|keyword:from|keyword:WHERE|string:'é--'|keyword:OR|literal:12|comment:-- x";
+        assert_eq!(
+            colored("/* why */ DELETE from \"select\" WHERE a = 'é--' OR b1 = 12 -- x"),
+            expected
+        );
+    }
+
+    #[test]
+    fn sql_that_may_run_never_looks_like_a_comment_or_a_string() {
+        for sql in [
+            "'\\'', x; DROP TABLE t; --'",
+            "/*! DROP TABLE t */",
+            "/*M! DROP TABLE t */",
+            "/* /* */ ' */ DROP TABLE t --'",
+            "$$'$$; DROP TABLE t; --'",
+            "a--b; DROP TABLE t",
+            "-- a\rDROP TABLE t",
+            "# '\nDROP TABLE t -- '",
+            "`'`; DROP TABLE t; --'",
+        ] {
+            assert_eq!(colored(sql), "", "{sql}");
+        }
+    }
+}

@@ -1,0 +1,156 @@
+//! Relays the console's queries to edges.
+//!
+//! Edges need no inbound connection from the control plane. An edge learns of a query on its subscription, and claims it
+//! with a call of its own. Only the first claim gets the query, so it never runs twice.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, oneshot};
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
+use tonic::{Status, Streaming};
+use writ_model::{EdgeId, PrincipalId};
+use writ_proto::v1;
+use writ_proto::v1::control_to_edge::Message as ToEdge;
+
+use crate::fleet::edge_connections::EdgeConnections;
+
+/// The time that an edge has to claim a query before the next edge is asked as well.
+const CLAIM_WAIT: Duration = Duration::from_secs(2);
+/// The further wait after the last edge was asked.
+const LAST_CLAIM_WAIT: Duration = Duration::from_secs(6);
+/// The most edges that are asked.
+const OFFERS_MAX: usize = 3;
+/// The most unfinished queries of one user, and of all users. Each can bring a result of several megabytes.
+const QUERIES_PER_USER_MAX: usize = 8;
+const QUERIES_MAX: usize = 512;
+
+/// The two directions of an edge's call.
+type EdgeCall = (Streaming<v1::QueryUpdate>, mpsc::Sender<Result<v1::QueryJob, Status>>);
+
+struct OpenQuery {
+    user: PrincipalId,
+    /// The edges that may claim the query.
+    edges: Vec<EdgeId>,
+    /// `None` once an edge has claimed it.
+    claim: Option<oneshot::Sender<EdgeCall>>,
+}
+
+/// The unfinished queries, by their secret id.
+#[derive(Default)]
+pub(crate) struct QueryRelay(Mutex<HashMap<String, OpenQuery>>);
+
+/// A query's entry in the relay. Dropping it removes the entry.
+struct Registration(Arc<QueryRelay>, String);
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        self.0.0.lock().remove(&self.1);
+    }
+}
+
+/// A query whose edge waits for the job.
+pub(crate) struct ClaimedQuery {
+    call: EdgeCall,
+    registration: Registration,
+}
+
+impl QueryRelay {
+    /// Offers the query `id` to one of `edges` after the other, until one claims it. If this fails, nothing has run.
+    pub(crate) async fn find_edge(
+        self: &Arc<Self>,
+        connections: &EdgeConnections,
+        (id, user): (String, &PrincipalId),
+        mut edges: Vec<EdgeId>,
+    ) -> Result<ClaimedQuery, Status> {
+        edges.truncate(OFFERS_MAX);
+        let (claim, mut claimed) = oneshot::channel();
+        let query = OpenQuery { user: user.clone(), edges: edges.clone(), claim: Some(claim) };
+        let registration = self.register(id.clone(), query)?;
+        let offer = ToEdge::QueryOffer(v1::QueryOffer { id });
+        for (number, edge) in (1..).zip(&edges) {
+            connections.send_to_edge(edge, &offer);
+            let wait =
+                if number == edges.len() { CLAIM_WAIT + LAST_CLAIM_WAIT } else { CLAIM_WAIT };
+            if let Ok(Ok(call)) = tokio::time::timeout(wait, &mut claimed).await {
+                return Ok(ClaimedQuery { call, registration });
+            }
+        }
+        Err(Status::aborted(
+            "no edge of this environment is available; try again, or ask an operator",
+        ))
+    }
+
+    fn register(self: &Arc<Self>, id: String, query: OpenQuery) -> Result<Registration, Status> {
+        let mut open = self.0.lock();
+        if open.values().filter(|it| it.user == query.user).count() >= QUERIES_PER_USER_MAX {
+            return Err(Status::resource_exhausted(format!(
+                "you have {QUERIES_PER_USER_MAX} unfinished queries; wait for them, or cancel some"
+            )));
+        }
+        if open.len() >= QUERIES_MAX {
+            return Err(Status::resource_exhausted(
+                "the console is running too many queries; try again in a moment",
+            ));
+        }
+        open.insert(id.clone(), query);
+        Ok(Registration(Arc::clone(self), id))
+    }
+
+    /// Serves an edge's call, whose first message claims a query. Returns the messages for the edge.
+    pub(crate) async fn accept_claim(
+        &self,
+        edge: &EdgeId,
+        mut updates: Streaming<v1::QueryUpdate>,
+    ) -> Result<ReceiverStream<Result<v1::QueryJob, Status>>, Status> {
+        let taken = || Status::not_found("another edge has this query, or its user has gone");
+        let Some(v1::query_update::Update::Claim(id)) =
+            updates.message().await?.and_then(|it| it.update)
+        else {
+            return Err(Status::invalid_argument("the first message must claim a query"));
+        };
+        let claim = self
+            .0
+            .lock()
+            .get_mut(&id)
+            .filter(|it| it.edges.contains(edge))
+            .and_then(|it| it.claim.take());
+        let (jobs, stream) = mpsc::channel(2);
+        claim.ok_or_else(taken)?.send((updates, jobs)).map_err(|_| taken())?;
+        Ok(ReceiverStream::new(stream))
+    }
+}
+
+impl ClaimedQuery {
+    /// Sends the job to the edge, and returns the edge's updates. Any further request cancels the statement. So does the
+    /// end of the console's call.
+    pub(crate) fn run(
+        self,
+        job: v1::QueryJob,
+        mut requests: Streaming<v1::QueryRequest>,
+        stop: CancellationToken,
+    ) -> ReceiverStream<Result<v1::QueryUpdate, Status>> {
+        let Self { call: (mut updates, jobs), registration } = self;
+        let (console, stream) = mpsc::channel(1);
+        tokio::spawn(async move {
+            let _registration = registration;
+            let instruct = async {
+                // If the edge has gone, its updates end too.
+                let _ = jobs.send(Ok(job)).await;
+                let _ = requests.message().await;
+                let _ = jobs.send(Ok(v1::QueryJob::default())).await;
+                console.closed().await;
+            };
+            let forward = async {
+                while let Ok(Some(update)) = updates.message().await
+                    && console.send(Ok(update)).await.is_ok()
+                {}
+            };
+            tokio::select! { () = instruct => {}, () = forward => {}, () = stop.cancelled() => {} }
+        });
+        ReceiverStream::new(stream)
+    }
+}

@@ -1,0 +1,96 @@
+//! The statements that MCP tools and the console do not accept, whatever policy allows.
+
+use writ_model::{Decision, Denial, SessionChannel, StatementFacts, StatementKind, Verdict};
+
+/// A rule ID, the reason and the next step.
+type Refusal = (&'static str, &'static str, &'static str);
+
+/// Returns the rule ID and denial if the channel does not accept this kind of statement.
+pub(crate) fn channel_denial(
+    channel: SessionChannel,
+    facts: &StatementFacts,
+) -> Option<(&'static str, Denial)> {
+    let (rule, reason, next_step) = match channel {
+        SessionChannel::Postgres => None,
+        SessionChannel::Query | SessionChannel::ProposeChange => mcp_tool_refusal(channel, facts),
+        SessionChannel::Console | SessionChannel::ConsoleExport => console_refusal(channel, facts),
+    }?;
+    Some((rule, Denial { reason: reason.to_owned(), next_step: next_step.to_owned() }))
+}
+
+/// Each run has a session of its own. A `BEGIN` or a `SET` would seem to apply to the next run, and would not (E10).
+fn console_refusal(channel: SessionChannel, facts: &StatementFacts) -> Option<Refusal> {
+    use StatementKind as K;
+    let has = |kinds: &[K]| facts.kinds.iter().any(|it| kinds.contains(it));
+    let changes_session = has(&[K::SetRole, K::Transaction, K::Cursor, K::Prepare, K::Discard])
+        || !facts.settings.is_empty()
+        || has(&[K::Set]) && !facts.session.is_empty();
+    Some(match channel {
+        _ if facts.statements > 1 => (
+            "console.one-statement",
+            "the query page runs one statement at a time",
+            "select one statement, and run it",
+        ),
+        _ if changes_session => (
+            "console.no-session-state",
+            "settings, transactions and cursors are not available on the query page, because each statement has a session of its own and commits at once",
+            "qualify names with their schema, or use a database client",
+        ),
+        SessionChannel::Console if has(&[K::CopyIn, K::CopyOut]) => (
+            "console.no-copy",
+            "COPY is not available on the query page",
+            "run a SELECT and choose Export CSV, or use a database client",
+        ),
+        SessionChannel::ConsoleExport if facts.may_write() && !has(&[K::Unknown]) => (
+            "console.export-reads-only",
+            "an export runs its statement again, so the statement must not change anything",
+            "export a SELECT",
+        ),
+        _ => return None,
+    })
+}
+
+/// A call is one statement, and it leaves no state behind. Calls can therefore share a session.
+fn mcp_tool_refusal(channel: SessionChannel, facts: &StatementFacts) -> Option<Refusal> {
+    use StatementKind as K;
+    let is_stateful = |kind: &K| {
+        matches!(kind, K::Set | K::SetRole | K::Transaction | K::Cursor | K::Prepare | K::Discard)
+    };
+    Some(match channel {
+        _ if facts.statements > 1 => (
+            "mcp.one-statement",
+            "a call runs exactly one statement",
+            "send each statement in a call of its own, without BEGIN and COMMIT",
+        ),
+        _ if facts.kinds.iter().any(is_stateful)
+            || !facts.settings.is_empty()
+            || facts.affects_other_sessions() =>
+        {
+            (
+                "mcp.no-session-state",
+                "settings, transactions, cursors, locks and notifications are not available in a call",
+                "send the statement by itself, qualify names with their schema, and read a setting with current_setting()",
+            )
+        }
+        _ if facts.kinds.contains(&K::CopyIn) || facts.kinds.contains(&K::CopyOut) => {
+            ("mcp.no-copy", "COPY is not available in a call", "use SELECT or INSERT")
+        }
+        // Policy explains a statement that cannot be analyzed, such as one with a syntax error.
+        SessionChannel::Query if facts.may_write() && !facts.kinds.contains(&K::Unknown) => {
+            ("mcp.read-only", "the tool query is read-only", "send changes with propose_change")
+        }
+        _ => return None,
+    })
+}
+
+/// Turns a hold into a denial in the tool `query`, which returns no handle to wait on.
+pub(crate) fn deny_hold_in_mcp_query_tool(channel: SessionChannel, decision: &mut Decision) {
+    if let (SessionChannel::Query, Verdict::Hold(terms)) = (channel, &decision.verdict) {
+        decision.verdict = Verdict::Deny(Denial {
+            reason: format!("this query needs approval: {}", terms.reason),
+            next_step:
+                "send the same SQL with propose_change, which returns the rows after approval"
+                    .to_owned(),
+        });
+    }
+}

@@ -1,0 +1,335 @@
+//! Runs the queries of the console's query page. Each statement has an ordinary session of its own, with the user's token.
+
+mod collector;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Streaming;
+use writ_edge_postgres::policy_gate::VisibleColumn;
+use writ_model::channel::CONSOLE_APPLICATION_NAME;
+use writ_model::text::format_thousands;
+use writ_model::{Relation, Secret, SessionChannel, sqlstate};
+use writ_node::NodeIdentity;
+use writ_node::peer::PeerRole;
+use writ_node::token::VerifiedToken;
+use writ_proto::v1::edge_service_client::EdgeServiceClient;
+use writ_proto::v1::query_update::Update;
+use writ_proto::v1::{self, query_work::Work};
+
+use self::collector::{Progress, ResultCollector, ResultLimits, to_text};
+use crate::accept::mysql::session_start::LocalLogin;
+use crate::local_client::caller_gate::CallerGate;
+use crate::local_client::results::{FailureKind, RawValue, StatementError};
+use crate::local_client::{LocalClient, LocalConnector, first_keyword};
+use crate::login::delegation::{ClientOrigin, describe_client_for_policy};
+use crate::refusal::no_config_refusal;
+
+/// The most queries at once. Further offers are left to other edges.
+const QUERIES_MAX: usize = 64;
+/// The time after which a statement is cancelled, unless it was held.
+const RUN_TIME_MAX: Duration = Duration::from_secs(5 * 60);
+/// The same for a held statement, with its wait for approval.
+const HELD_TIME_MAX: Duration = Duration::from_secs(2 * 60 * 60);
+/// The interval at which a cancel request is repeated. One that arrives too early has no effect.
+const CANCEL_RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// The longest wait for the control plane, for a job and for the receipt of a result.
+const RELAY_TIMEOUT: Duration = Duration::from_secs(60);
+/// The most tables in the schema browser.
+const TABLES_MAX: usize = 100;
+/// The part of an error's text that is kept, in bytes. A database error can quote any value.
+const ERROR_BYTES_MAX: usize = 4_000;
+
+/// Claims and runs queries.
+#[derive(Clone)]
+pub(crate) struct QueryRunner {
+    pub(crate) connector: LocalConnector,
+    pub(crate) control_plane: String,
+    pub(crate) identity: watch::Receiver<Arc<NodeIdentity>>,
+}
+
+/// The edge's call to the control plane for one query.
+struct RelayCall {
+    updates: mpsc::Sender<v1::QueryUpdate>,
+    jobs: Streaming<v1::QueryJob>,
+}
+
+/// The user of a query.
+struct QueryUser {
+    token: Secret<String>,
+    verified: VerifiedToken,
+    address: SocketAddr,
+}
+
+/// The reason why the edge cancelled a statement.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum StopReason {
+    User,
+    TimeLimit,
+    ResultFull,
+}
+
+impl RelayCall {
+    async fn send(&mut self, update: Update) {
+        // If the call has ended, so have its jobs, which cancels the statement.
+        let _ = self.updates.send(v1::QueryUpdate { update: Some(update) }).await;
+    }
+
+    /// Reports holds until the statement must stop. `is_read` is true if stopping it loses only rows that would not be shown.
+    async fn wait_for_stop(
+        &mut self,
+        mut progress: watch::Receiver<Progress>,
+        is_read: bool,
+    ) -> StopReason {
+        let (started, mut reported) = (Instant::now(), None);
+        loop {
+            let deadline = started + if reported.is_some() { HELD_TIME_MAX } else { RUN_TIME_MAX };
+            tokio::select! {
+                _ = self.jobs.message() => return StopReason::User,
+                () = tokio::time::sleep_until(deadline) => return StopReason::TimeLimit,
+                Ok(()) = progress.changed() => {}
+            }
+            let Progress { request, is_full } = progress.borrow_and_update().clone();
+            if is_full && is_read {
+                return StopReason::ResultFull;
+            }
+            if let Some(id) = request.filter(|it| reported.as_ref() != Some(it)) {
+                self.send(Update::Held(reported.insert(id).clone())).await;
+            }
+        }
+    }
+}
+
+impl QueryRunner {
+    /// Serves the control plane's offers until the edge stops.
+    pub(crate) async fn run(self, mut offers: mpsc::Receiver<v1::QueryOffer>) {
+        let mut running = JoinSet::new();
+        while let Some(offer) = offers.recv().await {
+            while running.try_join_next().is_some() {}
+            let is_open = self.connector.acceptor.login.drain.check_accepting_sessions().is_ok();
+            if is_open && running.len() < QUERIES_MAX {
+                running.spawn(self.clone().serve(offer));
+            }
+        }
+    }
+
+    async fn serve(self, offer: v1::QueryOffer) {
+        let claimed = tokio::time::timeout(RELAY_TIMEOUT, self.claim(offer)).await;
+        let (mut call, job) = match claimed.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+            Ok(claimed) => claimed,
+            Err(error) => {
+                return tracing::debug!(%error, "could not claim a query from the console");
+            }
+        };
+        let last = self
+            .run_job(&mut call, job)
+            .await
+            .unwrap_or_else(|it| Update::Error(to_wire_error(it)));
+        call.send(last).await;
+        // Dropping the call at once would discard the result on its way.
+        let RelayCall { updates, mut jobs } = call;
+        drop(updates);
+        let received = async { while let Ok(Some(_)) = jobs.message().await {} };
+        let _ = tokio::time::timeout(RELAY_TIMEOUT, received).await;
+    }
+
+    async fn claim(
+        &self,
+        offer: v1::QueryOffer,
+    ) -> Result<(RelayCall, v1::QueryJob), tonic::codegen::StdError> {
+        let identity = Arc::clone(&self.identity.borrow());
+        let mut client =
+            EdgeServiceClient::new(identity.channel(&self.control_plane, PeerRole::ControlPlane)?);
+        let (updates, stream) = mpsc::channel(2);
+        updates.send(v1::QueryUpdate { update: Some(Update::Claim(offer.id)) }).await?;
+        let mut jobs = client.serve_query(ReceiverStream::new(stream)).await?.into_inner();
+        let job = jobs.message().await?.ok_or("the control plane sent no job")?;
+        Ok((RelayCall { updates, jobs }, job))
+    }
+
+    async fn run_job(
+        &self,
+        call: &mut RelayCall,
+        job: v1::QueryJob,
+    ) -> Result<Update, StatementError> {
+        let v1::QueryJob { token, database, client_address, work } = job;
+        let acceptor = &self.connector.acceptor;
+        let config = acceptor.login.databases.config().ok_or_else(no_config_refusal)?;
+        let verified = acceptor.authenticator.verify_token(&config, &token).map_err(|error| {
+            StatementError::rejected(sqlstate::AUTHENTICATION.0, error.to_string(), String::new())
+        })?;
+        let unknown =
+            || StatementError::unavailable("this edge does not understand the query; upgrade it");
+        let address = client_address.parse().map_err(|_| unknown())?;
+        let user = QueryUser { token: Secret::new(token), verified, address };
+        match work.and_then(|it| it.work).ok_or_else(unknown)? {
+            Work::Statement(statement) => {
+                self.run_statement(call, (user, &database), statement).await.map(Update::Result)
+            }
+            Work::Schema(search) => {
+                self.describe_schema(&user, &database, search.text).await.map(Update::Schema)
+            }
+        }
+    }
+
+    async fn run_statement(
+        &self,
+        call: &mut RelayCall,
+        (user, database): (QueryUser, &str),
+        v1::QueryStatement { sql, is_export }: v1::QueryStatement,
+    ) -> Result<v1::QueryResult, StatementError> {
+        let (channel, limits) = match is_export {
+            true => (SessionChannel::ConsoleExport, ResultLimits::EXPORT),
+            false => (SessionChannel::Console, ResultLimits::GRID),
+        };
+        let session = (self.connector.acceptor.login.new_session_id)();
+        call.send(Update::Session(session.to_string())).await;
+        let login = LocalLogin {
+            user: user.verified.principal().name().to_owned(),
+            token: user.token,
+            application: CONSOLE_APPLICATION_NAME,
+            // The console uses TLS everywhere but on loopback, and so does the relay.
+            origin: ClientOrigin { address: user.address, is_tls: true, channel, session },
+            // The last row shows that there are more.
+            rows_max: Some(limits.rows + 1),
+        };
+        let client = self.connector.connect(database, login, &[]).await;
+        let mut client =
+            client.map_err(|error| StatementError { kind: FailureKind::Rejected, ..error })?;
+        let result = run_until_stopped(&mut client, call, (&sql, is_export), limits).await?;
+        let is_partial = result.has_more_rows
+            || result.rows.iter().flat_map(|it| &it.values).any(|it| it.is_truncated);
+        // E10: a file that lacks rows would look complete.
+        if is_export && is_partial {
+            let rows = format_thousands(limits.rows as u64);
+            return Err(StatementError::rejected(
+                sqlstate::LIMIT_REACHED.0,
+                format!(
+                    "the result is too large to export: the limits are {rows} rows, 48 MB, and 4 MB in one row"
+                ),
+                "select fewer rows or columns, or export with a database client".to_owned(),
+            ));
+        }
+        Ok(result)
+    }
+
+    async fn describe_schema(
+        &self,
+        user: &QueryUser,
+        database: &str,
+        search: String,
+    ) -> Result<v1::QuerySchema, StatementError> {
+        let facts = (user.verified.principal(), user.verified.authentication(), None);
+        let client = describe_client_for_policy(
+            facts,
+            (user.address, SessionChannel::Console),
+            CONSOLE_APPLICATION_NAME,
+        );
+        let now = (self.connector.acceptor.login.services.clock)();
+        let gate =
+            CallerGate::connect(self.connector.ready_database(database).await?, client, now)?;
+        let described = tokio::task::spawn_blocking(move || {
+            let (tables, has_more_tables) = gate.readable_tables(&search, TABLES_MAX);
+            let templates = gate.usable_templates().into_iter().map(|it| v1::SchemaTemplate {
+                name: it.terms.name.clone(),
+                description: it.terms.description.clone(),
+                sql: it.sql.clone(),
+                parameters: it.terms.parameters.clone(),
+                rows_max: it.terms.rows_max,
+            });
+            v1::QuerySchema {
+                tables: tables.into_iter().map(describe_table).collect(),
+                has_more_tables,
+                templates: templates.collect(),
+            }
+        });
+        described.await.map_err(|_| StatementError::unavailable("the edge is shutting down"))
+    }
+}
+
+/// Runs a statement, and cancels it when its user asks, its time is up, or no further row of a read would be shown.
+async fn run_until_stopped(
+    client: &mut LocalClient,
+    call: &mut RelayCall,
+    (sql, is_export): (&str, bool),
+    limits: ResultLimits,
+) -> Result<v1::QueryResult, StatementError> {
+    let keyword = first_keyword(sql);
+    let is_read = is_export || matches!(&*keyword, "SELECT" | "TABLE" | "VALUES");
+    // A change that stopped at a limit would not report how many rows it changed.
+    let rows_max =
+        if is_read || keyword == "WITH" { i32::try_from(limits.rows + 1).unwrap_or(0) } else { 0 };
+    let (progress, seen) = watch::channel(Progress::default());
+    let (mut collector, mut stopped, cancel) =
+        (ResultCollector::new(limits, progress), None, client.cancel_handle());
+    let running = async {
+        match client.run(sql, rows_max, &mut collector).await {
+            // The first run was rolled back. The second one waits for approval.
+            Err(error) if error.kind == FailureKind::NeedsApproval => {
+                client.run(sql, rows_max, &mut collector).await
+            }
+            outcome => outcome,
+        }
+    };
+    let cancelling = async {
+        stopped = Some(call.wait_for_stop(seen, is_read).await);
+        loop {
+            // Most statements end by themselves just after their last row.
+            if stopped == Some(StopReason::ResultFull) {
+                tokio::time::sleep(CANCEL_RETRY_INTERVAL).await;
+            }
+            cancel();
+            tokio::time::sleep(CANCEL_RETRY_INTERVAL).await;
+        }
+    };
+    let outcome = tokio::select! { outcome = running => outcome, never = cancelling => never };
+    let is_cancelled =
+        |it: &StatementError| it.sqlstate == "57014" && it.kind == FailureKind::Rejected;
+    match (outcome, stopped) {
+        (Ok(command), _) => Ok(v1::QueryResult { command, ..collector.result }),
+        (Err(error), Some(StopReason::ResultFull)) if is_cancelled(&error) => Ok(collector.result),
+        (Err(error), Some(StopReason::TimeLimit)) if is_cancelled(&error) => Err(StatementError {
+            message: "the statement reached the time limit of the query page, and was cancelled"
+                .to_owned(),
+            hint: "make it faster, or use a database client".to_owned(),
+            ..error
+        }),
+        (Err(error), _) => Err(error),
+    }
+}
+
+fn describe_table((relation, columns): (&Relation, Vec<VisibleColumn<'_>>)) -> v1::SchemaTable {
+    let column = |VisibleColumn { column, mask_tag, .. }| v1::SchemaColumn {
+        name: column.name.clone(),
+        r#type: column.type_name.clone(),
+        mask_tag: mask_tag.map(String::from).unwrap_or_default(),
+    };
+    v1::SchemaTable {
+        schema: relation.schema.clone(),
+        name: relation.name.clone(),
+        is_view: relation.definition.is_some(),
+        columns: columns.into_iter().map(column).collect(),
+    }
+}
+
+fn to_wire_error(
+    StatementError { kind, sqlstate, message, hint, rules }: StatementError,
+) -> v1::QueryError {
+    let [message, hint] = [message, hint].map(|it| {
+        to_text(RawValue { bytes: Some(it.as_bytes()), is_truncated: false }, ERROR_BYTES_MAX)
+            .text
+            .unwrap_or_default()
+    });
+    v1::QueryError {
+        sqlstate,
+        message,
+        hint,
+        rules: rules.unwrap_or_default(),
+        is_outcome_unknown: kind == FailureKind::Lost,
+    }
+}

@@ -1,0 +1,150 @@
+//! A minimal MySQL client for a session of the same edge. It runs one statement at a time, in the text protocol.
+
+use std::io;
+use std::sync::Arc;
+
+use futures::FutureExt;
+use tokio::io::DuplexStream;
+use tokio::sync::mpsc::UnboundedReceiver;
+use writ_edge_mysql::wire::command;
+use writ_edge_mysql::wire::error::ErrorPacket;
+use writ_edge_mysql::wire::packet::FieldReader;
+use writ_edge_mysql::wire::reply::{ColumnDefinition, ReplyPart, ReplyReader};
+use writ_enforcement::{CancelRequest, DiagnosticMessage};
+
+use super::results::{
+    CancelHandle, FailureKind, ROW_BYTES_MAX, RawValue, ResultSink, StatementError, ValueKind,
+};
+use crate::supervision::SessionServices;
+use crate::upstream::mysql::packets::PacketStream;
+
+/// A logged-in session. Dropping it cancels its statement and ends it.
+pub(crate) struct MysqlClient {
+    packets: PacketStream<DuplexStream>,
+    /// The session's own errors and notices. They bypass the stream, so no database can imitate one.
+    reports: UnboundedReceiver<DiagnosticMessage>,
+    cancel: CancelHandle,
+    is_running: bool,
+}
+
+impl Drop for MysqlClient {
+    fn drop(&mut self) {
+        if self.is_running {
+            (self.cancel)();
+        }
+        // The command lets the session record a normal end.
+        self.packets.sequence = 0;
+        let _ = self.packets.write(&[command::QUIT]).now_or_never();
+    }
+}
+
+impl MysqlClient {
+    pub(crate) fn new(
+        (stream, reports): (DuplexStream, UnboundedReceiver<DiagnosticMessage>),
+        (services, key): (Arc<SessionServices>, CancelRequest),
+    ) -> Self {
+        let cancel = Arc::new(move || drop(services.sessions.cancel(&key, (services.clock)())));
+        Self { packets: PacketStream::new(stream, 0), reports, cancel, is_running: false }
+    }
+
+    async fn exchange(
+        &mut self,
+        sql: &str,
+        sink: &mut dyn ResultSink,
+    ) -> io::Result<Result<String, StatementError>> {
+        self.packets.sequence = 0;
+        self.packets.write(&[&[command::QUERY], sql.as_bytes()].concat()).await?;
+        let (mut reader, mut columns, mut count, mut own_error) =
+            (ReplyReader::Result, Vec::new(), 0, None);
+        while reader != ReplyReader::Done {
+            // The session reports an error before it sends the packet.
+            let payload = tokio::select! {
+                biased;
+                Some(report) = self.reports.recv() => {
+                    match (report.severity, report.decision.as_ref().and_then(|it| it.request.as_ref())) {
+                        ("NOTICE", request) => request.into_iter().for_each(|it| sink.note_hold(it.as_str())),
+                        ("FATAL", _) => return Ok(Err(report.into())),
+                        _ => own_error = Some(report),
+                    }
+                    continue;
+                }
+                payload = self.packets.read() => payload?,
+            };
+            match reader.advance(&payload).ok_or(io::ErrorKind::InvalidData)? {
+                ReplyPart::ColumnCount => (columns, count) = Default::default(),
+                ReplyPart::Column => {
+                    columns.push(parse_column(&payload).ok_or(io::ErrorKind::InvalidData)?)
+                }
+                ReplyPart::Metadata => sink.set_columns(columns.clone()),
+                ReplyPart::Row => {
+                    count += 1;
+                    sink.add_row(&parse_row(&payload, columns.len()));
+                }
+                ReplyPart::End { changed_rows, .. } => count += changed_rows,
+                ReplyPart::Error => {
+                    let own_error = own_error.or_else(|| self.reports.try_recv().ok());
+                    return Ok(Err(own_error.map_or_else(|| server_error(&payload), Into::into)));
+                }
+                ReplyPart::Prepared { .. } => return Err(io::ErrorKind::InvalidData.into()),
+            }
+        }
+        let verb = super::first_keyword(sql);
+        Ok(Ok(format!("{} {count}", if verb.is_empty() { "OK" } else { &verb })))
+    }
+
+    /// Runs one statement. The session has its row limit since its login.
+    pub(super) async fn run(
+        &mut self,
+        sql: &str,
+        sink: &mut dyn ResultSink,
+    ) -> Result<String, StatementError> {
+        self.is_running = true;
+        let result = self.exchange(sql, sink).await;
+        let result = result.unwrap_or_else(|_| Err(StatementError::session_ended()));
+        self.is_running = result.as_ref().is_err_and(|it| it.kind == FailureKind::Lost);
+        result
+    }
+
+    pub(super) fn is_usable(&mut self) -> bool {
+        // A session that has ended has sent the reason.
+        !self.is_running && self.packets.read().now_or_never().is_none()
+    }
+
+    pub(super) fn cancel_handle(&self) -> CancelHandle {
+        Arc::clone(&self.cancel)
+    }
+}
+
+fn parse_column(payload: &[u8]) -> Option<(String, ValueKind)> {
+    let column = ColumnDefinition::parse(payload)?;
+    let kind = match column.type_code {
+        // The integer types and YEAR; DECIMAL, FLOAT and DOUBLE.
+        1..=3 | 8 | 9 | 13 => ValueKind::Integer,
+        0 | 4 | 5 | 246 => ValueKind::Fraction,
+        _ => ValueKind::Other,
+    };
+    Some((String::from_utf8_lossy(column.name).into_owned(), kind))
+}
+
+fn parse_row(payload: &[u8], columns: usize) -> Vec<RawValue<'_>> {
+    let (mut fields, mut room) = (FieldReader(payload), ROW_BYTES_MAX);
+    let value = |_| {
+        let whole = fields.text_value().flatten();
+        let bytes = whole.map(|it| it.get(..room).unwrap_or(it));
+        room -= bytes.map_or(0, <[u8]>::len);
+        RawValue { bytes, is_truncated: bytes.map(<[u8]>::len) < whole.map(<[u8]>::len) }
+    };
+    (0..columns).map(value).collect()
+}
+
+fn server_error(payload: &[u8]) -> StatementError {
+    let Some(error) = ErrorPacket::parse(payload) else { return StatementError::session_ended() };
+    // Callers choose their advice by PostgreSQL's codes.
+    let state = match error.number {
+        1205 => "55P03",
+        1317 | 1969 | 3024 => "57014",
+        1044 | 1142 | 1227 => "42501",
+        _ => &error.sqlstate,
+    };
+    StatementError::rejected(state, error.to_string(), String::new())
+}
