@@ -11,10 +11,12 @@ pytestmark = [pytest.mark.control, pytest.mark.quick]
 RUN_BY_TEST_INSTALL = "guides/install"
 NOT_RUN = {
     "guides/containers": "It installs with the container image. See release/test_image.py.",
+    "guides/dba": "It has no commands to copy. See policy/test_dba_role.py.",
     "guides/drivers": "Its only command runs drivers/test_matrix.py.",
     "guides/kubernetes": "It installs with the Helm chart. See release/test_chart.py.",
     "guides/load-balancers": "It needs HAProxy and nginx. See network/test_load_balancers.py.",
     "guides/managed-databases": "It needs a cloud account or Vault. See credentials/.",
+    "guides/query-page": "It needs a browser. See console/test_query_page.py.",
     "guides/regions": "Its commands start their own cluster with deploy/regions. See e2e/test_regions.py.",
     "guides/tracing": "It has settings, but no commands. See e2e/test_tracing.py.",
 }
