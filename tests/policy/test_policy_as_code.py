@@ -281,7 +281,7 @@ def test_observe_mode_shows_in_the_console_and_in_evidence(dev, chromium):
     assert decision_at_edge(url, "DELETE FROM counters") == "ran"
     page = open_console(dev, chromium, "AUDITOR")
     page.goto("/dashboard")
-    shows(page, "service:counter runs statements that policy would hold")
+    shows(page, "counter service runs statements that policy would hold")
     pack, end = dev.work / "pack", now()
     dev.psql("DEVELOPER", "SELECT 1")
     export = "evidence", "export", "--framework", "soc2", "--from", begin, "--to", end, "--out", pack

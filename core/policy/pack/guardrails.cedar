@@ -207,5 +207,5 @@ when { context.kinds == ["grant"] && !context.delegation.isAgent };
 @quorum("1")
 @expires("15m")
 @reason("a change of privileges can expose masked data outside Writ, so an administrator must approve it")
-forbid (principal is User in Group::"dba", action == Action::"WithoutApproval", resource)
+forbid (principal is User, action == Action::"WithoutApproval", resource)
 when { context.kinds.contains("grant") };
