@@ -184,10 +184,8 @@ async fn start_services(
     };
     let admin_service = parts.start_grpc_and_http_servers(listener, http, admission)?;
     if let Some(console) = console {
-        parts.serve_http(
-            console,
-            (ports.console)(parts.console_backend(admin_service, address, &ca_file)),
-        );
+        let backend = parts.console_backend(admin_service, address, &ca_file);
+        parts.serve_http(console, (ports.console)(backend));
     }
     parts.spawn_background_tasks();
     parts.publish_metrics_and_ca(metrics);

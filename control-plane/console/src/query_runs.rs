@@ -17,6 +17,7 @@ use tokio_util::task::AbortOnDropHandle;
 use writ_proto::v1::query_update::Update;
 use writ_proto::v1::{self, query_work::Work};
 
+use crate::Console;
 use crate::csv::CsvFile;
 use crate::database_ref::DatabaseRef;
 use crate::error::{PageError, PageResult};
@@ -128,12 +129,12 @@ impl QueryRun {
 }
 
 fn query_request(
-    user: &SignedInUser,
+    console: &Console,
     (database, address): (&DatabaseRef, SocketAddr),
     work: Work,
 ) -> v1::QueryRequest {
     v1::QueryRequest {
-        console: (user.console.ports.proof)(),
+        console: (console.ports.proof)(),
         environment: database.environment.clone(),
         database: database.name.clone(),
         client_address: address.to_string(),
@@ -157,7 +158,7 @@ pub(crate) async fn load_schema(
     search: &str,
 ) -> PageResult<v1::QuerySchema> {
     let request = query_request(
-        user,
+        &user.console,
         target,
         Work::Schema(v1::QuerySchemaSearch { text: search.to_owned() }),
     );
@@ -201,7 +202,8 @@ pub(crate) fn start_run(
         return Ok(hex::encode(key));
     }
     let (state, cancelled) = (watch::Sender::default(), CancellationToken::new());
-    let request = query_request(user, (&database, address), Work::Statement(statement.clone()));
+    let request =
+        query_request(&user.console, (&database, address), Work::Statement(statement.clone()));
     let (mut client, clock) = (user.console_client(), Arc::clone(&user.console.ports.clock));
     let (memory, is_export) = (Arc::clone(&user.console.result_memory), statement.is_export);
     let (own_state, requests) = (state.clone(), request_stream(request, cancelled.clone()));

@@ -61,7 +61,7 @@ async fn developers_dbas_and_auditors_can_make_only_their_permitted_calls() {
             "{who}: auditors connect to none"
         );
         let got = code(client.list_identities(v1::Empty {}).await.map(|_| ()));
-        assert_eq!(got, is(may_read), "{who} identities");
+        assert_eq!(got, is(may_see_approvals), "{who} identities");
         let from_start = v1::ListEventsRequest { from: 1, follow: false };
         let got = code(client.list_events(from_start).await.map(|_| ()));
         assert_eq!(got, is(may_read), "{who} events");

@@ -379,30 +379,6 @@ impl Analysis {
         !masks.is_empty() && mask_sql::mask::reads_masked_column(catalog.into(), masks, &self.facts)
     }
 
-    /// Returns the refusal of a query string that renames a masked relation among other statements.
-    fn masked_rename_refusal(
-        &self,
-        catalog: &Catalog,
-        masks: &ColumnMasks,
-    ) -> Option<OpaqueReason> {
-        if self.facts.statements < 2 {
-            return None;
-        }
-        self.facts.ddl.moves.iter().find_map(|moved| {
-            let relation = catalog.relation_by_oid(moved.oid)?;
-            let masked = mask_sql::mask::effective_column_masks(catalog.into(), masks, relation, false);
-            // One column alone, or all with their relation.
-            let goes = |column| moved.columns.is_empty() || moved.columns.contains_key(column);
-            let loses = masked.keys().any(goes);
-            let moved = format!("{}.{}", relation.schema, relation.name);
-            loses.then(|| {
-                OpaqueReason::Rewrite(format!(
-                    "{moved} or one of its columns is renamed in a multi-statement query, whose other statements would miss its masks; send the rename by itself"
-                ))
-            })
-        })
-    }
-
     /// Returns true if the query string reads a materialized view and involves user-defined
     /// functions. They may have read more at the last refresh than they would now.
     fn uses_matview_and_user_functions(&self, catalog: &Catalog) -> bool {
@@ -543,7 +519,7 @@ impl Analysis {
         let expects =
             self.reads_masked_columns(catalog, masks) || self.explains_prepared_statement(masks);
         let tells = side_channels::options_may_leak(catalog, masks, &self.facts);
-        if let Some(moved) = self.masked_rename_refusal(catalog, masks) {
+        if let Some(moved) = mask_sql::mask::masked_rename_refusal(catalog, masks, &self.facts) {
             return Err(moved);
         }
         let filled = !masks.is_empty() && self.uses_matview_and_user_functions(catalog);

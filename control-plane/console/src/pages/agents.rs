@@ -25,7 +25,7 @@ pub(crate) async fn show_agents(
     Extension(user): CurrentUser,
     Query(filter): Query<AuditFilter>,
 ) -> PageResult {
-    let filter = with_default_period(&user, filter);
+    let filter = with_default_period(user.now(), filter);
     let mut delegations =
         user.control_plane_client().list_delegations(v1::Empty {}).await?.into_inner().delegations;
     let person = filter.person.trim();

@@ -139,7 +139,7 @@ pub(crate) async fn show_compliance(
             }
         },
         Some(Ok(pack)) => {
-            html! { (render_conclusion(&user, &export, pack, &again)) (render_controls(framework, pack)) }
+            html! { (render_conclusion(&user.csrf_field(), &export, pack, &again)) (render_controls(framework, pack)) }
         }
     };
     let tabs = FRAMEWORKS
@@ -171,7 +171,7 @@ pub(crate) async fn restart_export(
 }
 
 fn render_conclusion(
-    user: &SignedInUser,
+    csrf_field: &Markup,
     export: &EvidenceExport,
     pack: &EvidencePack,
     again: &Markup,
@@ -185,7 +185,7 @@ fn render_conclusion(
                 .buttons {
                     (again)
                     form method="post" action="/compliance/pack" data-download {
-                        (user.csrf_field())
+                        (csrf_field)
                         input type="hidden" name="export" value=(export.id);
                         button.primary { "Export evidence pack" }
                     }

@@ -50,8 +50,23 @@ pub(crate) struct DataQuery {
     page: usize,
 }
 
-fn period_start(user: &SignedInUser) -> String {
-    time::format_iso((user.now() - READ_COUNT_PERIOD) / time::DAY * time::DAY)
+impl DataQuery {
+    /// Returns the URL of another list or page of the same search.
+    fn url(&self, list: &str, page: &str) -> String {
+        query_url(
+            "/data",
+            &[
+                ("database", &self.database),
+                ("list", list),
+                ("search", &self.search),
+                ("page", page),
+            ],
+        )
+    }
+}
+
+fn period_start(now: i64) -> String {
+    time::format_iso((now - READ_COUNT_PERIOD) / time::DAY * time::DAY)
 }
 
 /// Returns the filter for the database `NAME` or `ENVIRONMENT/NAME`, from a given time on.
@@ -117,17 +132,7 @@ pub(crate) async fn show_columns(
         .filter(|it| it.untrusted)
         .map(|it| format!("{}.{}", it.relation, it.column))
         .collect();
-    let url = |list: &str, page: &str| {
-        query_url(
-            "/data",
-            &[
-                ("database", &query.database),
-                ("list", list),
-                ("search", &query.search),
-                ("page", page),
-            ],
-        )
-    };
+    let url = |list: &str, page: &str| query.url(list, page);
     let tabs = LISTS.map(|(list, label)| {
         (
             format!("{label} ({})", found().filter(|it| list_of(it) == list).count()),
@@ -172,7 +177,7 @@ async fn render_column_table(
     may_tag: bool,
 ) -> PageResult<Markup> {
     let (filter, has_reads) =
-        (database_filter(&query.database, period_start(user)), query.list != "harmless");
+        (database_filter(&query.database, period_start(user.now())), query.list != "harmless");
     let (mut reads, mut notice) = (Vec::new(), html! {});
     if has_reads {
         let mut lake = user.lake_session().await?;
@@ -349,7 +354,7 @@ pub(crate) async fn show_column_readers(
         schema,
         table,
         column,
-        from: period_start(&user),
+        from: period_start(user.now()),
         ..AuditFilter::default()
     };
     let mut lake = user.lake_session().await?;

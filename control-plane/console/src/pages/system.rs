@@ -46,7 +46,7 @@ pub(crate) async fn show_system(Extension(user): CurrentUser) -> PageResult {
     let doctor = user.is_in_any_group(ADMINS).then(|| DoctorRun::current(&user));
     let is_checking = doctor.as_ref().is_some_and(|it| it.findings.get().is_none());
     let sections = html! {
-        @if let Some(run) = &doctor { (render_checks(&user, run)) }
+        @if let Some(run) = &doctor { (render_checks(&user.csrf_field(), run)) }
         section.card { h2 { "Databases" } (render_databases(&user.environments().await?, &fleet)) }
         section.card { h2 { "Edges " span.muted { "configuration epoch " (fleet.epoch) } } (render_nodes(&fleet, v1::NodeKind::Edge)) }
         section.card { h2 { "Lake" } (render_nodes(&fleet, v1::NodeKind::Lake)) }
@@ -71,7 +71,7 @@ pub(crate) async fn restart_checks(Extension(user): CurrentUser) -> Response {
 }
 
 /// Renders the results of `writ doctor`, with the problems first.
-fn render_checks(user: &SignedInUser, run: &DoctorRun) -> Markup {
+fn render_checks(csrf_field: &Markup, run: &DoctorRun) -> Markup {
     let rows = |findings: &[Finding], status: &str, (tone, label): (Tone, &str)| {
         html! {
             @for it in findings.iter().filter(|it| it.status == status) {
@@ -83,7 +83,7 @@ fn render_checks(user: &SignedInUser, run: &DoctorRun) -> Markup {
         section.card {
             .result-head {
                 h2 { "Checks " span.muted { code { "writ doctor" } " on " (time::render_time(run.started_at)) } }
-                form method="post" action="/system/checks" { (user.csrf_field()) button.small { "Check again" } }
+                form method="post" action="/system/checks" { (csrf_field) button.small { "Check again" } }
             }
             @match run.findings.get() {
                 None => p { span.spinner {} "Checking…" },

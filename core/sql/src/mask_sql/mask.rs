@@ -54,6 +54,30 @@ pub(crate) fn reads_masked_column(
     })
 }
 
+/// Returns the refusal of a query string that renames a masked relation among other statements.
+pub(crate) fn masked_rename_refusal(
+    catalog: &Catalog,
+    masks: &ColumnMasks,
+    facts: &StatementFacts,
+) -> Option<OpaqueReason> {
+    if facts.statements < 2 {
+        return None;
+    }
+    facts.ddl.moves.iter().find_map(|moved| {
+        let relation = catalog.relation_by_oid(moved.oid)?;
+        let masked = effective_column_masks(catalog.into(), masks, relation, false);
+        // One column alone, or all with their relation.
+        let goes = |column| moved.columns.is_empty() || moved.columns.contains_key(column);
+        let loses = masked.keys().any(goes);
+        let moved = format!("{}.{}", relation.schema, relation.name);
+        loses.then(|| {
+            OpaqueReason::Rewrite(format!(
+                "{moved} or one of its columns is renamed in a multi-statement query, whose other statements would miss its masks; send the rename by itself"
+            ))
+        })
+    })
+}
+
 /// Returns whether the statement names a relation that the rewrite has to look at, whichever columns it uses.
 pub(crate) fn references_masked_relation(
     catalog: &Catalog,

@@ -63,7 +63,7 @@ pub(crate) async fn show_principal(
             (render_account(&user, principal).await)
             section.card {
                 h2 { "Groups" }
-                @if user.is_in_any_group(ADMINS) { (render_groups_form(&user, principal, &identities.groups)) }
+                @if user.is_in_any_group(ADMINS) { (render_groups_form(&user.csrf_field(), principal, &identities.groups)) }
                 @else { p { @if principal.groups.is_empty() { "None" } @else { (view::chips(&principal.groups)) } } }
             }
         }
@@ -136,10 +136,10 @@ pub(super) fn chosen_groups(fields: &FormFields) -> BTreeSet<String> {
     names.filter(|it| !it.is_empty()).map(str::to_owned).collect()
 }
 
-fn render_groups_form(user: &SignedInUser, principal: &v1::Principal, known: &[String]) -> Markup {
+fn render_groups_form(csrf_field: &Markup, principal: &v1::Principal, known: &[String]) -> Markup {
     html! {
         form.stack method="post" action="/access/groups" {
-            (user.csrf_field())
+            (csrf_field)
             input type="hidden" name="id" value=(principal.id);
             input type="hidden" name="before" value=(principal.groups.join(","));
             (render_group_choices(known, &principal.groups))

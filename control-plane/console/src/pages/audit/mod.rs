@@ -62,9 +62,9 @@ const VIEWS: [(&str, &str); 3] = [
     ("/audit/completeness", "Completeness"),
 ];
 
-pub(super) fn with_default_period(user: &SignedInUser, mut filter: AuditFilter) -> AuditFilter {
+pub(super) fn with_default_period(now: i64, mut filter: AuditFilter) -> AuditFilter {
     if filter.from.is_empty() && filter.to.is_empty() {
-        filter.from = time::format_iso((user.now() - DEFAULT_PERIOD) / time::DAY * time::DAY);
+        filter.from = time::format_iso((now - DEFAULT_PERIOD) / time::DAY * time::DAY);
     }
     filter
 }
@@ -202,7 +202,7 @@ pub(crate) async fn show_statements(
     Extension(user): CurrentUser,
     Query(filter): Query<AuditFilter>,
 ) -> PageResult {
-    let filter = with_default_period(&user, filter);
+    let filter = with_default_period(user.now(), filter);
     let mut lake = user.lake_session().await?;
     let (total, rows, older) =
         load_statements_page(&mut lake, &filter, "environment, database, rows", "/audit").await?;
@@ -247,7 +247,7 @@ pub(crate) async fn download_statements(
     Query(filter): Query<AuditFilter>,
 ) -> PageResult<Response> {
     let (source, mut lake) = (
-        with_default_period(&user, filter).statements_from_where_sql()?,
+        with_default_period(user.now(), filter).statements_from_where_sql()?,
         user.lake_session().await?,
     );
     let shortened = format!(
@@ -317,7 +317,7 @@ pub(crate) async fn show_approvals(
     Extension(user): CurrentUser,
     Query(filter): Query<AuditFilter>,
 ) -> PageResult {
-    let filter = with_default_period(&user, filter);
+    let filter = with_default_period(user.now(), filter);
     let (source, skipped, mut lake) = (
         filter.approvals_from_where_sql()?,
         parse_page_cursor(&filter)?.unwrap_or(0),
@@ -412,7 +412,7 @@ pub(crate) async fn show_completeness(
     Extension(user): CurrentUser,
     Query(filter): Query<AuditFilter>,
 ) -> PageResult {
-    let (filter, mut lake) = (with_default_period(&user, filter), user.lake_session().await?);
+    let (filter, mut lake) = (with_default_period(user.now(), filter), user.lake_session().await?);
     require_full_audit_access(&lake)?;
     let source = format!("gaps WHERE kind = 'gap' AND {}", filter.period_condition()?);
     let total = lake.count_rows(&source).await?;

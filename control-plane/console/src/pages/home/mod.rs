@@ -58,7 +58,7 @@ pub(crate) async fn show_home(
     let regions = html! {
         @if waiting > 0 { p.notice.warning { a href="/inbox" { strong { (pluralize(waiting, "request")) } } @if waiting == 1 { " waits" } @else { " wait" } " for your decision." } }
         @if access.databases.is_empty() { .card { (render_empty_state(&user, has_nothing)) } }
-        .databases { @for database in &access.databases { (render_database(&user, database)) } }
+        .databases { @for database in &access.databases { (render_database(&user.csrf_field(), database)) } }
         (render_page_links(&access, skip, |skip| query_url("/", &[("search", &search), ("skip", skip)])))
         .columns.even { (render_temporary_access(&user, &pending)) (render_agents(&user).await?) }
     };
@@ -116,7 +116,7 @@ fn render_empty_state(user: &SignedInUser, has_nothing: bool) -> Markup {
     }
 }
 
-fn render_database(user: &SignedInUser, access: &v1::DatabaseAccess) -> Markup {
+fn render_database(csrf_field: &Markup, access: &v1::DatabaseAccess) -> Markup {
     let database = DatabaseRef::new(&access.environment, &access.name);
     let name = html! { span.hidden { " " (database) } };
     html! {
@@ -126,7 +126,7 @@ fn render_database(user: &SignedInUser, access: &v1::DatabaseAccess) -> Markup {
             .buttons {
                 @if access.console_query { a.button.primary href=(database.url("/query")) { "Query" (name) } }
                 @if access.console_connect {
-                    form method="post" action=(database.url("/connect")) { (user.csrf_field()) button { "Connect" (name) } }
+                    form method="post" action=(database.url("/connect")) { (csrf_field) button { "Connect" (name) } }
                 } @else { a.button href=(database.url("/connect")) { "How to connect" (name) } }
             }
         }

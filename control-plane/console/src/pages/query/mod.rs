@@ -14,12 +14,14 @@ use maud::{Markup, html};
 use serde::Deserialize;
 use writ_proto::v1;
 
+use crate::Console;
 use crate::csv;
 use crate::database_ref::DatabaseRef;
 use crate::error::{PageError, PageResult};
 use crate::login::redirect;
 use crate::pages::{FormFields, field_value, field_values};
 use crate::query_runs::{self, QueryRun, ResultData};
+use crate::session::BrowserSession;
 use crate::user::{CurrentUser, SignedInUser};
 use crate::view::{self, Page, live_region, query_url};
 
@@ -55,14 +57,14 @@ fn run_fields(user: &SignedInUser, database: &DatabaseRef) -> Markup {
     }
 }
 
-fn find_run(user: &SignedInUser, id: &str) -> PageResult<Arc<QueryRun>> {
-    user.session.queries.lock().find(id).ok_or_else(|| {
+fn find_run(session: &BrowserSession, id: &str) -> PageResult<Arc<QueryRun>> {
+    session.queries.lock().find(id).ok_or_else(|| {
         PageError::not_found("This session no longer has that run, and did not start it again. The audit log has its record.")
     })
 }
 
-fn redirect_to_run(user: &SignedInUser, id: &str, part: &str) -> Response {
-    redirect(&user.console, &query_url(&format!("/query/runs/{id}"), &[("part", part)]))
+fn redirect_to_run(console: &Console, id: &str, part: &str) -> Response {
+    redirect(console, &query_url(&format!("/query/runs/{id}"), &[("part", part)]))
 }
 
 pub(crate) async fn show_editor(
@@ -79,7 +81,7 @@ pub(crate) async fn show_run(
     Path(id): Path<String>,
     Query(query): Query<EditorQuery>,
 ) -> PageResult {
-    let run = find_run(&user, &id)?;
+    let run = find_run(&user.session, &id)?;
     run.wait_for_news(RUN_WAIT).await;
     if query.part == "result" {
         return Ok(Page::new("Query", result::render_result_and_history(&user, Some(&run)).await));
@@ -102,7 +104,7 @@ pub(crate) async fn run_statement(
     // A browser sends each line break of a form as two characters.
     let statement = v1::QueryStatement { sql: form.sql.replace("\r\n", "\n"), is_export: false };
     let id = query_runs::start_run(&user, &form.nonce, (database, address), statement)?;
-    Ok(redirect_to_run(&user, &id, &form.part))
+    Ok(redirect_to_run(&user.console, &id, &form.part))
 }
 
 /// Runs a template's SQL with the form's values. The edge decides whether an approved template covers the result.
@@ -128,7 +130,7 @@ pub(crate) async fn run_template(
         (database, address),
         statement,
     )?;
-    Ok(redirect_to_run(&user, &id, field_value(&fields, "part")))
+    Ok(redirect_to_run(&user.console, &id, field_value(&fields, "part")))
 }
 
 pub(crate) async fn cancel_run(
@@ -136,9 +138,9 @@ pub(crate) async fn cancel_run(
     Path(id): Path<String>,
     Form(form): Form<RunForm>,
 ) -> PageResult<Response> {
-    let run = find_run(&user, &id)?;
+    let run = find_run(&user.session, &id)?;
     run.cancelled.cancel();
-    Ok(redirect_to_run(&user, &run.id, &form.part))
+    Ok(redirect_to_run(&user.console, &run.id, &form.part))
 }
 
 /// Runs a statement again as an export, so that policy decides it and the audit log records it as one.
@@ -148,17 +150,17 @@ pub(crate) async fn export_run(
     Path(id): Path<String>,
     Form(form): Form<RunForm>,
 ) -> PageResult<Response> {
-    let run = find_run(&user, &id)?;
+    let run = find_run(&user.session, &id)?;
     let statement = v1::QueryStatement { sql: run.statement.sql.clone(), is_export: true };
     let id = query_runs::start_run(&user, &form.nonce, (run.database.clone(), address), statement)?;
-    Ok(redirect_to_run(&user, &id, &form.part))
+    Ok(redirect_to_run(&user.console, &id, &form.part))
 }
 
 pub(crate) async fn download_csv(
     Extension(user): CurrentUser,
     Path(id): Path<String>,
 ) -> PageResult<Response> {
-    let run = find_run(&user, &id)?;
+    let run = find_run(&user.session, &id)?;
     let Some(ResultData::Csv(content)) = run.data_for(&user) else {
         return Err(PageError::not_found("This file is no longer kept. Export the result again."));
     };
