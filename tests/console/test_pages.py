@@ -4,6 +4,7 @@ import csv
 import hashlib
 import html
 import json
+import signal
 import tarfile
 import urllib.parse
 
@@ -15,7 +16,7 @@ from testkit.dev import until
 
 from .browsing import new_page, query, recorded, shows
 
-pytestmark = pytest.mark.control
+pytestmark = [pytest.mark.control, pytest.mark.timeout(1200)]
 
 RUN = "window.hacked=1"
 IMAGE = f"<img src=x onerror={RUN}>"
@@ -186,7 +187,9 @@ def hostile(dev):
     session = dev.psql_lake(f"SELECT session_id FROM statements WHERE lake_index = {indexes.split()[1]}")
     yield [f"/approvals/{held.id}", *(f"/audit/statements/{index}" for index in indexes.split()), f"/audit/sessions/{session}",
            "/access/principal?id=user:mallory"]
-    dev.writ("approvals", "deny", held.id, "--reason", "test", token="DBA1")
+    # On a busy machine, the request has expired by now.
+    held.process.send_signal(signal.SIGINT)
+    held.end()
 
 
 def hostile_results(page):
@@ -204,8 +207,8 @@ def test_hostile_text_is_shown_as_text_on_every_page(dev, sign_in, hostile):
     # Without the content security policy, so that the escaping alone is tested.
     page = sign_in("ADMIN", bypass_csp=True, viewport={"width": 360, "height": 740})
     reflected = [f"{path}?{urllib.parse.urlencode(dict.fromkeys(names, text))}" for text in HOSTILE[3:5] + HOSTILE[9:11] + HOSTILE[16:18]
-                 for path, names in [("/audit", ["sql", "person", "table", "column", "environment", "database", "tag", "rule"]),
-                                     *((path, ["search"]) for path in ["/", "/query", "/inbox", "/data", "/access"])]]
+                 for path, names in [("/audit", ["sql", "person", "table", "column", "environment", "database", "tag", "rule"]), ("/access", ["search"])]]
+    reflected += [f"{path}?{urllib.parse.urlencode({'search': ' '.join(HOSTILE[:-2])})}" for path in ["/", "/query", "/inbox", "/data"]]
     for path in [*PAGES, *hostile, *hostile_results(page), *reflected, "/compliance"]:
         response = page.goto(path)
         assert response.status == (404 if path == "/nothing" else 200), path

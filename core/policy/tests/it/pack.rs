@@ -170,7 +170,7 @@ fn destructive_statements_are_allowed_in_staging() {
 }
 
 #[test]
-fn administration_and_opaque_statements_are_refused_everywhere_for_everyone() {
+fn administration_and_opaque_statements_are_refused_except_a_dbas_grant() {
     let p = default_policies();
     let mut everyone = non_agent_actors().to_vec();
     everyone.push(agent(&["admins"], &[("user:ada", &["admins"])]));
@@ -178,6 +178,11 @@ fn administration_and_opaque_statements_are_refused_everywhere_for_everyone() {
         for env in ["prod", "staging"] {
             for (name, f) in always_denied_statements() {
                 let decision = decide(&p, who, env, &f);
+                if name == "grant" && who.principal.id.to_string() == "user:bo" {
+                    assert_eq!(decision.verdict.as_str(), "hold", "in {env}");
+                    assert!(rule_ids(&decision).contains(&"pack.hold-grants") && decision.strict);
+                    continue;
+                }
                 assert_eq!(decision.verdict.as_str(), "deny", "{name} by {}", who.principal.id);
                 assert!(!decision.rules.is_empty(), "{name}: a refusal names its rule");
                 assert!(
