@@ -131,6 +131,8 @@ def test_an_administrator_invites_a_person_and_edits_groups(dev, sign_in):
     page.get_by_label("User name").fill("sam")
     page.get_by_role("checkbox", name="analysts").check()
     page.get_by_role("button", name="Create the invitation").click()
+    # The browser may have parsed the element, but not yet its text.
+    page.get_by_role("link", name="Done").wait_for()
     sam = Machine(dev)
     sam.writ("join", page.locator("pre").inner_text().strip())
     until("sam at the edge", lambda: sam.query(READ) == MASK, ignore=AssertionError)

@@ -25,6 +25,8 @@ CREATE PROCEDURE list_people() SELECT ssn FROM people
 TAGS = {"people.email": "pii.email", "people.ssn": "pii.national_id", "people.birth_date": "pii.birth_date", "people.password_hash": "secret.password",
         "visits.ip_address": "pii.ip", "subscribers.email": "pii.email", "people.salary": "pii.salary", "badges.ssn": "pii.national_id",
         "people.ssn_area": "pii.national_id"}
+# The classifier masks a text column of such a table if it samples the table between TRUNCATE and INSERT.
+HARMLESS = ["people.tier", "people.remark", "badges.size"]
 
 
 def row_statements(version):

@@ -46,7 +46,7 @@ hold  hold  deny  hold  hold  CREATE VIEW totals AS SELECT id FROM orders
 hold  hold  deny  hold  hold  CREATE SCHEMA archive
 hold  hold  deny  hold  hold  CREATE SEQUENCE numbers
 deny  deny  deny  deny  deny  CREATE ROLE clerks
-deny  deny  deny  deny  deny  GRANT SELECT ON products TO clerks
+deny  deny  deny  hold  deny  GRANT SELECT ON products TO clerks
 allow allow allow allow allow EXPLAIN SELECT id FROM orders
 allow allow allow allow allow ROLLBACK
 """

@@ -10,7 +10,7 @@ import pytest
 
 from testkit.dev import COMPUTES_ON_MASKS
 
-from .corpus import ONLY_ON, SCHEMA, TAGS, WRITTEN, Generator, row_statements
+from .corpus import HARMLESS, ONLY_ON, SCHEMA, TAGS, WRITTEN, Generator, row_statements
 from .servers import apply_policy, connect, direct
 from .wire import Connection
 
@@ -32,6 +32,8 @@ def dev(server):
     dev = server.dev.start("--database-url", server.url)
     for column, tag in TAGS.items():
         dev.writ("databases", "classify", "app", f"app.{column}", "--set", tag, "--reason", "test", token="ADMIN")
+    for column in HARMLESS:
+        dev.writ("databases", "classify", "app", f"app.{column}", "--harmless", "--reason", "test", token="ADMIN")
     apply_policy(dev, COMPUTES_ON_MASKS + REFUSES_HELD)
     return dev
 

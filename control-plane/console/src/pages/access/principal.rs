@@ -175,8 +175,10 @@ pub(crate) async fn set_groups(
 ) -> PageResult<Response> {
     let id = field_value(&fields, "id");
     let current = super::load_principals(&user).await?.into_iter().find(|it| it.id == id);
-    // An old page must not give back a group that somebody has since removed.
-    if current.is_some_and(|it| it.groups.join(",") != field_value(&fields, "before")) {
+    // An old page must not give back a group that somebody has since removed. The control plane refuses other users.
+    if user.is_in_any_group(ADMINS)
+        && current.is_some_and(|it| it.groups.join(",") != field_value(&fields, "before"))
+    {
         return Err(tonic::Status::failed_precondition(
             "The groups have changed since you opened the page. Reload it, and try again.",
         )
