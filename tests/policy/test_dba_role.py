@@ -39,7 +39,7 @@ def test_a_dba_sees_statistics_and_a_developer_does_not(dev):
     with connect(dev, "DBA1") as dba, connect(dev) as dana:
         for sql in "SHOW GLOBAL STATUS", "SELECT * FROM information_schema.global_status":
             assert dba.rows(sql) and dana.query(sql).error.number == 1227
-        for sql in "SHOW PROCESSLIST", "SHOW ENGINE INNODB STATUS", "SELECT * FROM information_schema.global_status, information_schema.processlist":
+        for sql in "SHOW ENGINE INNODB STATUS", "SELECT * FROM information_schema.global_status, information_schema.innodb_trx":
             assert dba.query(sql).error.number == 1227
 
 
@@ -76,7 +76,7 @@ def test_a_dba_sees_what_was_approved_and_the_policy(dev, chromium):
     shows(page, "UPDATE products AS by_bora")
     texts = dev.writ("audit", "sql", "SELECT statement_text FROM approvals", token="DBA1", env={"WRIT_LAKE_URL": ""}).stdout
     assert "by_bora" in texts and "by_boris" not in texts
-    for command in [("show",), ("sees", "user:dana", "shop")]:
+    for command in [("show",), ("sees", "user:dana", "shop"), *(("explain", "user:dana", it, "SELECT 1") for it in ("shop", "shop-mysql"))]:
         dev.writ("policy", *command, token="DBA1")
         assert dev.writ("policy", *command, token="ANALYST", check=False).returncode != 0
 

@@ -161,7 +161,7 @@ def test_explain_agrees_with_the_edge(dev):
         if expected == "mask":
             assert dev.direct(found["rewritten_sql"]) == dev.psql(who, sql) != dev.direct(sql)
     call = "SELECT * FROM writ.catalog_snapshot()"
-    assert "server_version" in dev.psql("ADMIN", call) and dev.psql("DBA1", call, check=False).returncode != 0
+    assert all("server_version" in dev.psql(who, call) for who in ("ADMIN", "DBA1")) and dev.psql("DEVELOPER", call, check=False).returncode != 0
 
 
 def test_explain_states_that_it_assumes_an_unspent_budget(dev, policies):

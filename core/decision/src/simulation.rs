@@ -26,17 +26,24 @@ use crate::{
     SensitiveColumns, SessionRules,
 };
 
-/// The call with which an administrator asks an edge for a [`CatalogSnapshot`], as JSON.
+/// The call with which an administrator or a DBA asks an edge for a [`CatalogSnapshot`], as JSON.
 pub const CATALOG_SNAPSHOT_QUERY: &str = "SELECT * FROM writ.catalog_snapshot()";
 
-/// The catalog has function bodies and figures from the server's statistics, so only this group may read it.
-const CATALOG_READER_GROUP: &str = "admins";
+fn is_whole_chain_in(actor: &Actor, groups: &[&str]) -> bool {
+    let mut all = std::iter::once(&actor.principal).chain(&actor.chain);
+    all.all(|principal| principal.groups.iter().any(|group| groups.contains(&group.as_str())))
+}
 
-/// Returns true if `actor` may ask an edge for a [`CatalogSnapshot`].
+/// Returns true if `actor` may ask an edge for a [`CatalogSnapshot`], which has function bodies and table statistics.
 #[must_use]
 pub fn may_read_catalog(actor: &Actor) -> bool {
-    let mut all = std::iter::once(&actor.principal).chain(&actor.chain);
-    all.all(|principal| principal.groups.iter().any(|group| group.as_str() == CATALOG_READER_GROUP))
+    is_whole_chain_in(actor, &["admins", "dba"])
+}
+
+/// Returns true if `actor` may ask an edge for the privileges of its MySQL accounts.
+#[must_use]
+pub fn may_read_account_report(actor: &Actor) -> bool {
+    is_whole_chain_in(actor, &["admins"])
 }
 
 /// A database's catalog in a form that can be stored. It contains definitions, and no rows.

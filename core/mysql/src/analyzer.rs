@@ -65,9 +65,14 @@ pub(crate) struct UsedTable<'a> {
     pub(crate) is_target: bool,
 }
 
+/// The reason why `EXPLAIN` is refused for a table with masked columns.
+pub(crate) const PLAN_SHOWS_VALUES: &str = "a plan can show its values";
+
 /// A use of a table that the masking rewrite cannot replace.
 #[derive(Debug, Clone)]
 pub(crate) enum IndirectUse<'a> {
+    /// A query on the table is explained, and not run.
+    Plan(&'a MysqlTable),
     /// A view, named by the string, reads these columns.
     View(String, &'a MysqlTable, BTreeSet<String>),
     /// DDL names these columns, and looks at no others.
@@ -92,6 +97,8 @@ pub(crate) struct StatementAnalyzer<'a> {
     pub(crate) server_data: Option<String>,
     /// The first table or command that shows only the server's counters.
     pub(crate) server_counters: Option<String>,
+    /// True for `SHOW PROCESSLIST`.
+    pub(crate) shows_process_list: bool,
     /// True if a change selects at most one row by its key.
     pub(crate) changes_one_row: bool,
 }
@@ -150,6 +157,7 @@ impl<'a> StatementAnalyzer<'a> {
             system_tables: Vec::new(),
             server_data: None,
             server_counters: None,
+            shows_process_list: false,
             changes_one_row: false,
         }
     }
@@ -196,6 +204,10 @@ impl<'a> StatementAnalyzer<'a> {
         } else if schema != "information_schema" || !DEFINITION_TABLES.contains(&name) {
             self.server_data.get_or_insert_with(|| format!("{schema}.{name}"));
         }
+        self.add_system_read(schema, name);
+    }
+
+    pub(crate) fn add_system_read(&mut self, schema: &str, name: &str) {
         let (schema, name) = (schema.to_owned(), name.to_owned());
         merge_use(
             &mut self.facts.reads,

@@ -236,10 +236,9 @@ impl<'a> StatementAnalyzer<'a> {
         let mut inner = StatementAnalyzer::new(&tokens, self.catalog, &names);
         inner.check_server_files();
         inner.read_query(0, seen);
-        let has_statistics = inner
-            .system_tables
-            .iter()
-            .any(|(_, it)| matches!(it.as_str(), "column_statistics" | "partitions"));
+        let has_statistics = inner.system_tables.iter().any(|(_, it)| {
+            matches!(it.as_str(), "column_statistics" | "partitions" | "processlist")
+        });
         self.server_data =
             self.server_data.take().or(inner.server_data).or(has_statistics.then(|| name.clone()));
         self.server_counters = self.server_counters.take().or(inner.server_counters);
@@ -298,7 +297,13 @@ impl<'a> StatementAnalyzer<'a> {
                     is_target: false,
                 }),
                 ResolvedName::System(schema, name) => {
-                    self.read_system_table(schema, &name);
+                    match (schema, name.as_str()) {
+                        // The masker replaces this reference, or refuses it.
+                        ("information_schema", "processlist") => {
+                            self.add_system_read(schema, &name)
+                        }
+                        _ => self.read_system_table(schema, &name),
+                    }
                     self.system_tables.push((reference, name));
                 }
                 ResolvedName::Temporary => self.session.reads_earlier_values = true,

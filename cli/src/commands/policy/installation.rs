@@ -108,7 +108,7 @@ pub(super) async fn fetch_catalog(
         connect_to_edge(settings, &find_fastest_edge(settings, &name).await?, &name).await?;
     let rows = pg_client::query_rows(&session, CATALOG_SNAPSHOT_QUERY).await.map_err(|error| {
         Failure::other(format!(
-            "could not read the schema of {name}, which takes a member of admins: {error}"
+            "could not read the schema of {name}, which takes a member of admins or dba: {error}"
         ))
     })?;
     serde_json::from_str(rows.first().and_then(|row| row.get(0)).unwrap_or_default())

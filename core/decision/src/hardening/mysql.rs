@@ -122,8 +122,13 @@ impl<'a> AccountGrants<'a> {
             ]
             .iter()
             .any(|it| name.starts_with(it));
-            let excess =
-                line.privileges.iter().copied().filter(|it| is_of_server || !allowed.contains(it));
+            // An owner may grant this so that DBAs see all sessions. The edge removes the literals from their SQL.
+            let is_optional = |it: &str| it == "PROCESS" && kind == LoginKind::Writer;
+            let excess = line
+                .privileges
+                .iter()
+                .copied()
+                .filter(|it| !is_optional(it) && (is_of_server || !allowed.contains(it)));
             let excess: Vec<&str> =
                 excess.chain(line.can_grant.then_some("GRANT OPTION")).collect();
             (!excess.is_empty()).then(|| self.problem(object, format!("has {}", excess.join(", "))))

@@ -28,7 +28,7 @@ fn redacted_text(column: &TableColumn, mask: &ColumnMask) -> String {
 }
 
 /// Returns a constant that the column could hold, or `None` if none is certain to be valid.
-fn redacted_constant(
+pub(super) fn redacted_constant(
     column: &TableColumn,
     mask: &ColumnMask,
     version: ServerVersion,

@@ -4,6 +4,7 @@
 mod changes;
 mod computations;
 mod expressions;
+mod process_list;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -121,18 +122,7 @@ impl<'m> StatementMasker<'m, '_> {
         {
             return Err(reason.clone());
         }
-        if let Some(source) = &analyzer.server_data {
-            return Err(OpaqueReason::Rewrite(format!(
-                "{source} can show masked values or the SQL of other sessions"
-            )));
-        }
-        let (schema, relation, _) = SERVER_COUNTERS_COLUMN;
-        let hides_counters = self.masks.masks_of_relation(schema, relation).is_some();
-        if let Some(source) = analyzer.server_counters.as_ref().filter(|_| hides_counters) {
-            return Err(OpaqueReason::Rewrite(format!(
-                "{source} has counters that can reveal masked values"
-            )));
-        }
+        self.mask_server_activity()?;
         analyzer.indirect.iter().try_for_each(|it| self.check_indirect_use(it))?;
         analyzer
             .system_tables
@@ -170,14 +160,46 @@ impl<'m> StatementMasker<'m, '_> {
         }
     }
 
+    /// Returns true unless the principal may see the server's statistics, as a DBA may.
+    fn hides_counters(&self) -> bool {
+        let (schema, relation, _) = SERVER_COUNTERS_COLUMN;
+        self.masks.masks_of_relation(schema, relation).is_some()
+    }
+
+    fn mask_server_activity(&mut self) -> Result<(), OpaqueReason> {
+        let analyzer = self.analyzer;
+        let lists_processes = analyzer.shows_process_list
+            || analyzer.system_tables.iter().any(|(_, it)| it == "processlist");
+        let closed_list = (lists_processes && self.hides_counters()).then_some("the process list");
+        if let Some(source) = analyzer.server_data.as_deref().or(closed_list) {
+            return Err(OpaqueReason::Rewrite(format!(
+                "{source} can show masked values or the SQL of other sessions"
+            )));
+        }
+        if let Some(source) = analyzer.server_counters.as_ref().filter(|_| self.hides_counters()) {
+            return Err(OpaqueReason::Rewrite(format!(
+                "{source} has counters that can reveal masked values"
+            )));
+        }
+        if analyzer.shows_process_list {
+            let whole = analyzer.tokens.span(0..analyzer.tokens.len());
+            self.edits.push((whole, process_list::show_query(analyzer.catalog.version)));
+        }
+        Ok(())
+    }
+
     fn check_indirect_use(&mut self, used: &IndirectUse<'_>) -> Result<(), OpaqueReason> {
         let (IndirectUse::View(_, table, _)
         | IndirectUse::Columns(table, _)
+        | IndirectUse::Plan(table)
         | IndirectUse::Whole(_, table)) = used;
         let Some(masks) = self.masks_of(table) else { return Ok(()) };
         let is_masked = |column: &String| masks.contains_key(column);
         match used {
             IndirectUse::Whole(reason, _) => Err(refusal(table, reason)),
+            // `replace_table` then leaves the masked columns out of the plan.
+            IndirectUse::Plan(_) if !self.hides_counters() => Ok(()),
+            IndirectUse::Plan(_) => Err(refusal(table, crate::analyzer::PLAN_SHOWS_VALUES)),
             IndirectUse::Columns(_, columns) if columns.iter().any(is_masked) => {
                 Err(refusal(table, "the definition names one of them"))
             }
@@ -217,6 +239,13 @@ impl<'m> StatementMasker<'m, '_> {
             "partitions" if self.masks.iter().any(is_partitioned_by) => Err(OpaqueReason::Rewrite(
                 "information_schema.partitions counts the rows of masked values".into(),
             )),
+            "processlist" => {
+                self.replace_reference(
+                    reference,
+                    &process_list::table_query(self.analyzer.catalog.version),
+                );
+                Ok(())
+            }
             // mysqldump fails if it cannot read the histograms.
             "column_statistics" if masks_user_data(self.masks) => {
                 self.replace_reference(
@@ -245,6 +274,10 @@ impl<'m> StatementMasker<'m, '_> {
             .filter(|it| !it.is_invisible || (used.columns.contains(&it.name) && !has_wildcard()));
         // mysqldump marks its queries with this option.
         let is_dump = tokens.has_keywords(0, &["select", "sql_no_cache"]);
+        let (is_plan, version) = (
+            self.analyzer.indirect.iter().any(|it| matches!(it, IndirectUse::Plan(_))),
+            self.analyzer.catalog.version,
+        );
         let items: Vec<String> = columns
             .map(|column| match masks.get(&column.name) {
                 None => quote_name(&column.name),
@@ -252,9 +285,13 @@ impl<'m> StatementMasker<'m, '_> {
                     let unique = is_dump
                         .then(|| expressions::unique_mask_sql(table, column, masks))
                         .flatten();
-                    let sql = unique.unwrap_or_else(|| {
-                        expressions::mask_sql(column, mask, self.analyzer.catalog.version)
-                    });
+                    let sql = match is_plan {
+                        true => expressions::redacted_constant(column, mask, version)
+                            .unwrap_or_else(|| "NULL".to_owned()),
+                        false => {
+                            unique.unwrap_or_else(|| expressions::mask_sql(column, mask, version))
+                        }
+                    };
                     format!("{sql} AS {}", quote_name(&column.name))
                 }
             })

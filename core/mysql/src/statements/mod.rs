@@ -154,9 +154,11 @@ impl StatementAnalyzer<'_> {
             false => (self.facts.extent, self.facts.cascade_rows) = (WriteExtent::Bounded, 0),
         }
         // For a row that is found by its key, a plan and its warnings print the row's values.
-        self.indirect.extend(
-            self.tables.iter().map(|it| IndirectUse::Whole("a plan can show its values", it.table)),
-        );
+        let only_plans_a_query = !executes && self.scan.change.is_none();
+        self.indirect.extend(self.tables.iter().map(|it| match only_plans_a_query {
+            true => IndirectUse::Plan(it.table),
+            false => IndirectUse::Whole(crate::analyzer::PLAN_SHOWS_VALUES, it.table),
+        }));
         Ok(())
     }
 }

@@ -288,6 +288,7 @@ impl StatementAnalyzer<'_> {
             word if SHOWN_COUNTERS.contains(&word) => {
                 self.server_counters = Some(format!("SHOW {}", word.to_uppercase()))
             }
+            "processlist" if tokens.len() == at + 1 => self.shows_process_list = true,
             word if SHOWN_ACTIVITY.contains(&word) => {
                 self.server_data = Some(format!("SHOW {}", word.to_uppercase()))
             }

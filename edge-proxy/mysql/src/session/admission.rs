@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use writ_audit::ProtocolKind;
-use writ_decision::simulation::may_read_catalog;
+use writ_decision::simulation::{may_read_account_report, may_read_catalog};
 use writ_enforcement::screening::redacted_write_back_denial;
 use writ_enforcement::{
     AdmissionEvent, AdmissionKind, AdmissionOutcome, ApprovalPurpose, ApprovalSubmission,
@@ -270,8 +270,9 @@ impl MysqlSession {
                     "run UNLOCK TABLES first, and write values into the statement; or use `writ migrate`",
                 )
             }
-            _ if effects.call.is_some_and(|it| it != EdgeCall::SessionLogin)
-                && !may_read_catalog(self.gate.authorization().actor()) =>
+            _ if effects
+                .call
+                .is_some_and(|it| !may_make_call(self.gate.authorization().actor(), it)) =>
             {
                 error(
                     sqlstate::REFUSED,
@@ -553,5 +554,13 @@ impl<'s> Engine for CurrentStatement<'s, '_> {
 
     fn on_admitted(&mut self, decision: &MysqlDecision, _: AdmissionKind) {
         self.session.gate.note_tags_read(&decision.facts, self.cx.now);
+    }
+}
+
+fn may_make_call(actor: &writ_model::Actor, call: EdgeCall) -> bool {
+    match call {
+        EdgeCall::SessionLogin => true,
+        EdgeCall::CatalogSnapshot => may_read_catalog(actor),
+        EdgeCall::AccountReport => may_read_account_report(actor),
     }
 }

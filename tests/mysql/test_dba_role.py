@@ -1,0 +1,75 @@
+"""The process list and the plans that a DBA gets on MySQL and MariaDB (docs/guides/dba.md)."""
+
+import re
+
+import pytest
+
+from testkit.dev import until
+
+from .corpus import EMAIL, HARMLESS, SCHEMA, TAGS, row_statements
+from .servers import connect, direct
+from .wire import QUERY, Connection
+
+pytestmark = [pytest.mark.mysql]
+
+# Each text has the value 4711 or the word "secret" in another lexical position. The second text is what a DBA sees.
+SESSION_TEXTS = [
+    ("4711, -4711.5e3, .4711, 0x4711, x'4711', 'it''s a secret' AS c1", "?, -?, .?, ?, x'', '''' AS c1"),
+    ("""'a " secret', "a ' secret", 1 AS `c 1'`, 'secret'""", """'', "", ? AS """),
+    (r"'a' AS `c1`, '\' secret', 'secret'", "'' AS `c1`, ''"),
+    ("/* it's secret */ 4711 /*/ ' */, 'secret'", " ? , ''"),
+    ("1 /*! , '*/ secret' */", "? "),
+    ("1 -- it's\n, 'secret'", "? "),
+    ("1 # it's\n, 'secret'", "? "),
+    ("'a\nsecret', _utf8mb4'secret'", "'', _utf8mb4''"),
+]
+
+
+@pytest.fixture(scope="module")
+def dev(server):
+    with Connection(server.url) as session:
+        for statement in SCHEMA + row_statements(0):
+            session.query(statement).ok()
+    dev = server.dev.start("--database-url", server.url)
+    for column, choice in [*((name, ["--set", tag]) for name, tag in TAGS.items()), *((name, ["--harmless"]) for name in HARMLESS)]:
+        dev.writ("databases", "classify", "app", f"app.{column}", *choice, "--reason", "test", token="ADMIN")
+    with connect(dev, "DBA1") as dba:
+        until("the tags at the edge", lambda: dba.query("SELECT remark, size FROM people, badges LIMIT 1").rows[0][1] != "***")
+    return dev
+
+
+@pytest.mark.parametrize("sql, shown", SESSION_TEXTS, ids=range(len(SESSION_TEXTS)))
+def test_a_dba_sees_the_sql_of_other_sessions_without_literals(dev, sql, shown):
+    with connect(dev, "DIRECT") as holder, connect(dev, "DIRECT") as other, connect(dev, "DBA1") as dba, connect(dev) as dana:
+        holder.rows("SELECT get_lock('busy', 60)")
+        [(number,)] = other.rows("SELECT connection_id()")
+        other.send(QUERY, f"SELECT get_lock('busy', 60), {sql}")
+        read = f"SELECT p.info FROM information_schema.processlist p WHERE id = {number}"
+        until("the statement", lambda: re.search("secret|4711", str(holder.rows(read))))
+        assert dba.rows(read) == [(f"SELECT get_lock('', ?), {shown}",)]
+        for listing in "SHOW PROCESSLIST", "SHOW FULL PROCESSLIST", "SELECT * FROM information_schema.processlist":
+            assert [row[7] for row in dba.rows(listing) if row[0] == number] == [f"SELECT get_lock('', ?), {shown}"]
+            assert dana.query(listing).error.number == 1227
+        assert dba.rows(f"{read} AND (info LIKE '%secret%' OR info LIKE '%4711%')") == []
+        assert dba.query(read.replace("p.info", "p.info_binary")).error
+        holder.rows("SELECT release_lock('busy')")
+
+
+def test_a_dbas_plans_have_estimates_and_do_not_depend_on_masked_values(dev):
+    queries = ["SELECT * FROM people WHERE id = 1", "SELECT ssn FROM people WHERE city_id = 2 ORDER BY email", "SELECT id FROM people WHERE birth_date IS NULL",
+               "SELECT p.ssn, v.page FROM people p JOIN visits v ON v.person_id = p.id WHERE p.id = 8", "SELECT id FROM people WHERE tier = 'gold'",
+               f"SELECT id FROM people WHERE email = {EMAIL}", "SELECT (SELECT salary FROM people WHERE id = 1) FROM cities", "SELECT id FROM badges"]
+
+    def plans(who):
+        with connect(dev, who) as session:
+            replies = [(session.query(f"EXPLAIN {form} {sql}"), session.query("SHOW WARNINGS").rows) for sql in queries for form in ("", "FORMAT=JSON", "EXTENDED")]
+        return [reply.error.number if reply.error else (reply.rows, warnings) for reply, warnings in replies]
+
+    results = []
+    for version in 0, 1:
+        direct(dev, *row_statements(version))
+        results.append({who: plans(who) for who in ("DBA1", "DIRECT")})
+    assert results[0]["DBA1"] == results[1]["DBA1"] and results[0]["DIRECT"] != results[1]["DIRECT"]
+    assert "12" in results[0]["DBA1"][3][0][-1], "the estimate for one city"
+    with connect(dev, "DBA1") as dba, connect(dev) as dana:
+        assert dana.query(f"EXPLAIN {queries[0]}").error.number == dba.query("EXPLAIN UPDATE people SET score = 1 WHERE id = 1").error.number == 1227
