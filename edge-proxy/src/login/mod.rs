@@ -279,13 +279,20 @@ impl LoginService {
         (admitted, registered): (AdmittedLogin, RegisteredSession),
         profile: &SessionProfile,
         (terms, epoch): (&SessionTerms, Epoch),
-        tls: bool,
+        (tls, channel): (bool, SessionChannel),
         trace: &mut LoginTrace,
     ) -> (RecordedSession, SessionSupervisor) {
         let AdmittedLogin { identity, slot, guards, .. } = admitted;
         let RegisteredSession { registration, opened_at, events, .. } = registered;
+        // A client can claim the console's application name, but not this.
+        let method = match channel {
+            SessionChannel::Console | SessionChannel::ConsoleExport => "console",
+            SessionChannel::Postgres | SessionChannel::Query | SessionChannel::ProposeChange => {
+                identity.method().as_str()
+            }
+        };
         let (authentication, controls) =
-            (identity.method().as_str().to_owned(), session_controls_for_audit(terms, &identity));
+            (method.to_owned(), session_controls_for_audit(terms, &identity));
         trace.finish_successful_login(profile, &authentication, tls);
         self.services.journal.record_session_opened(
             opened_at,

@@ -187,7 +187,7 @@ impl ClientAcceptor {
             (admitted, entered),
             &profile,
             terms,
-            origin.0.is_tls,
+            (origin.0.is_tls, origin.0.channel),
             &mut login,
         );
         let encoding = client_encoding(&greeted.parameters);

@@ -162,8 +162,13 @@ impl MysqlAcceptor {
         let cancel = CancelRequest { process_id, key: registered.cancel_key.clone() };
         let (rate, epoch, status) =
             (admitted.slot.rate_limiter(), gate.state().config.epoch, server.status);
-        let (recorded, supervisor) =
-            login.open_session((admitted, registered), &profile, (&terms, epoch), true, trace);
+        let (recorded, supervisor) = login.open_session(
+            (admitted, registered),
+            &profile,
+            (&terms, epoch),
+            (true, origin.channel),
+            trace,
+        );
         let mut session = MysqlSession::new(gate, profile, (settings, status));
         session.set_rate(rate);
         let build_task = Box::new(move |client| {
