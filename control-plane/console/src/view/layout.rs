@@ -30,7 +30,7 @@ const fn nav_entry(
 }
 
 const NAVIGATION: [NavigationEntry; 11] = [
-    nav_entry("Databases", &["/", "/connect", "/request-access"], &[], icons::DATABASE),
+    nav_entry("Databases", &["/", "/connect", "/request-access", "/slack"], &[], icons::DATABASE),
     nav_entry("Query", &["/query"], &[], icons::QUERY),
     nav_entry("Inbox", &["/inbox", "/approvals"], &[], icons::INBOX),
     nav_entry("Dashboard", &["/dashboard"], &[], icons::CHART),
