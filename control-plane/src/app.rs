@@ -328,6 +328,8 @@ impl AppComponents {
             store: Arc::clone(&self.store),
             console_url: self.config.console_url(),
             failures: Mutex::default(),
+            ids: self.ids.clone(),
+            slack: Default::default(),
         });
         self.spawn(Arc::clone(&notifier).run(Arc::clone(&fleet)));
         let leases = Arc::new(crate::deployment_leases::DeploymentLeases::default());

@@ -95,6 +95,9 @@ pub(crate) fn parse_approval_request(wire: v1::ApprovalRequest) -> Result<Approv
         access: wire.access.map(to_model).transpose()?,
         config: None,
         deployment: None,
+        ticket_patterns: wire.ticket_patterns,
+        ticket: None,
+        approve_in_slack: wire.approve_in_slack,
     })
 }
 
@@ -149,6 +152,9 @@ fn request_to_proto(request: &ApprovalRequest) -> v1::ApprovalRequest {
         purpose: request.delegation.as_ref().map(|it| it.purpose.clone()).unwrap_or_default(),
         earlier_steps: request.earlier_steps.iter().map(Into::into).collect(),
         impact_json: String::new(),
+        ticket_patterns: request.ticket_patterns.clone(),
+        ticket: request.ticket.clone().unwrap_or_default(),
+        approve_in_slack: request.approve_in_slack,
         template: request.template.as_deref().map(Into::into),
         access: request.access.as_ref().map(Into::into),
         deployment_json: json_or_empty(
@@ -217,13 +223,14 @@ fn count_to_u32(sessions: usize) -> u32 {
 /// Converts an approval for display to users, without the list of its sessions.
 pub(crate) fn approval_to_proto(approval: &Approval) -> v1::Approval {
     let votes = approval.votes.iter().map(|vote| {
-        let Vote { approver, approve, reason, at, sessions, generation: _ } = vote;
+        let Vote { approver, approve, reason, at, sessions, generation: _, slack } = vote;
         v1::Vote {
             approver: approver.to_string(),
             approve: *approve,
             reason: reason.clone(),
             at_micros: at.0,
             sessions: sessions.unwrap_or_default(),
+            slack_user: slack.as_ref().map(|it| it.user.clone()).unwrap_or_default(),
         }
     });
     let mut request = request_to_proto(&approval.request);

@@ -27,7 +27,7 @@ HOSTILE = [
     f"</select>{IMAGE}", f"\\'{IMAGE}\\", "admin\u202e\u2066 drop \u2069\u200b", "a\u200d\ufeff\u2028b",
 ]
 HIDDEN = "\u202e\u2066\u2069\u200b\u200d\ufeff\u2028"
-PAGES = ["/", "/connect?database=prod/shop", "/request-access", "/query", "/data?list=harmless", "/access/invite", "/access/principal?id=user:dana",
+PAGES = ["/", "/connect?database=prod/shop", "/request-access", "/slack", "/query", "/data?list=harmless", "/access/invite", "/access/principal?id=user:dana",
          "/inbox", "/inbox?view=decided", "/dashboard", "/audit", "/audit/approvals", "/audit/completeness", "/agents", "/rules", "/data", "/access",
          "/access/principals", "/access/principals?kind=agent", "/access/disable?id=user:dana", "/system", "/nothing",
          "/data/readers?database=shop&schema=public&table=customers&column=ssn"]

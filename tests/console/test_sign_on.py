@@ -9,6 +9,7 @@ from testkit import tools
 from testkit.browser import authenticate
 from testkit.dev import until
 
+from . import slack as stand_in
 from .browsing import hold_rule, new_page, post, shows
 
 pytestmark = [pytest.mark.control]
@@ -25,11 +26,14 @@ def dev(new_dev):
     return instance
 
 
-def signed_in(dev, chromium, user, path="/inbox"):
+def signed_in(dev, chromium, user, path="/inbox", age=0):
+    """Signs in. The provider reports that the login is `age` seconds old."""
     page = new_page(dev, chromium)
     page.goto(path)
     page.get_by_role("link", name="Continue with sample").click()
-    page.get_by_role("button", name=user.email).click()
+    button = page.get_by_role("button", name=user.email)
+    button.evaluate("""(it, age) => it.form.append(Object.assign(document.createElement("input"), { name: "age", value: age }))""", age)
+    button.click()
     page.wait_for_url(dev.env["WRIT_CONSOLE"] + path)
     return page
 
@@ -118,3 +122,23 @@ def test_a_token_from_the_console_ends_with_the_account(dev, chromium):
     until("the new user at the edge", connects)
     dev.writ("identities", "disable", user.id, token="ADMIN")
     until("the token to be refused", lambda: not connects())
+
+
+@pytest.mark.parametrize("path, button, secret", [("/connect?database=prod/shop", "Get a token", "Password"), ("/slack", "Get a code", "/writ link")])
+def test_a_token_and_a_slack_code_need_a_login_from_the_last_15_minutes(dev, chromium, path, button, secret):
+    stand_in.install()
+    tokens = {"WRIT_SLACK_BOT_TOKEN": stand_in.BOT_TOKEN, "WRIT_SLACK_APP_TOKEN": stand_in.APP_TOKEN}
+    dev.writ("channels", "add", "slack", "--slack-app", stand_in.CONVERSATION, "--slack-api", stand_in.Slack().api_url, "--allow-private", "--replace",
+             token="ADMIN", env=tokens)
+    user, colleague = Employee(dev), Employee(dev)
+    recent, old = (signed_in(dev, chromium, user, age=minutes * 60) for minutes in (13, 16))
+    recent.goto(path)
+    assert secret in post(recent, path).text(), "control"
+    for account, result in (colleague, "That is another account"), (user, secret):
+        old.goto(path)
+        old.get_by_role("button", name=button).click()
+        old.get_by_role("button", name=account.email).click()
+        shows(old, result)
+    old.goto(path)
+    assert old.get_by_role("button", name=button).is_visible(), "the secret is shown once"
+    assert "Confirm that it is you" in post(old, path).text(), "the session itself is still old"

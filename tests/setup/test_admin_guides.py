@@ -15,6 +15,7 @@ import tomllib
 
 import pytest
 
+from console import slack as stand_in
 from console.receivers import MailServer, Receiver
 from sso.issuer import LoginIssuer, TokenIssuer, signed
 from testkit import tools
@@ -216,10 +217,10 @@ def workload_identity(page, site):
 
 
 def notifications(page, site):
-    ada, slack, pager, mail = site("ada"), Receiver(), Receiver(), MailServer()
-    ada.output(page.take("--slack")[0] + " --allow-private", slack.url)
+    ada, chat, pager, mail = site("ada"), Receiver(), Receiver(), MailServer()
+    ada.output(page.take("--slack")[0] + " --allow-private", chat.url)
     page.run(ada, "channels test")
-    assert slack.accepted()
+    assert chat.accepted()
     add_mail, _ = page.take("--email", {"mail.example.com:587": "127.0.0.1:587 --allow-private"})
     ada.output("bash -ec " + shlex.quote(f"{page.take('read -rs')[0]}; {add_mail}"), "password\n")
     page.run(ada, "--email", {"smtp://writ@mail.example.com:587": f"{mail.url} --no-tls --allow-private --replace"})
@@ -228,9 +229,18 @@ def notifications(page, site):
     ada.output("writ channels test pager")
     pager.wait("channel.test")
     with held(site("dana"), psql("UPDATE products SET title = title"), ["UPDATE 120"]) as request:
-        until("the messages", lambda: f"/approvals/{request}" in str(slack.accepted()) and mail.delivered)
+        until("the messages", lambda: f"/approvals/{request}" in str(chat.accepted()) and mail.delivered)
         site("dora").output(f"writ approvals approve {request}")
     assert "dba-mail" in page.run(ada, "list")
+
+
+def slack(page, site):
+    stand_in.install()
+    ada, server = site("ada"), stand_in.Slack()
+    line, _ = page.take("--slack-app", {"C0123456789": f"{stand_in.CONVERSATION} --slack-api {server.api_url} --allow-private"})
+    ada.output(line, f"{stand_in.BOT_TOKEN}\n{stand_in.APP_TOKEN}\n")
+    page.run(ada, "channels test")
+    assert "Test message" in stand_in.texts(server.messages) and "not linked" in server.command("U1", "unlink")
 
 
 def siem(page, site):
@@ -356,7 +366,7 @@ def two_administrators(page, site):
 PAGES = {
     "guides/monitoring": monitoring, "guides/console": console, "guides/identities": identities, "guides/policy-cookbook": cookbook,
     "guides/api": api, "guides/single-sign-on": single_sign_on, "guides/scim": scim, "guides/notifications": notifications,
-    "guides/siem": siem, "guides/key-rotation": key_rotation, "guides/operations": operations,
+    "guides/slack": slack, "guides/siem": siem, "guides/key-rotation": key_rotation, "guides/operations": operations,
     "guides/two-administrators": two_administrators, "guides/workload-identity": workload_identity,
 }
 

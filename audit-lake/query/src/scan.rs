@@ -48,7 +48,7 @@ const LOW_CARDINALITY_COLUMNS: [&str; 17] = [
     "tag",
 ];
 /// Other string columns that are never long.
-const SHORT_STRING_COLUMNS: [&str; 11] = [
+const SHORT_STRING_COLUMNS: [&str; 12] = [
     "application_name",
     "approval_id",
     "chain",
@@ -60,6 +60,7 @@ const SHORT_STRING_COLUMNS: [&str; 11] = [
     "session_id",
     "source",
     "statement_id",
+    "ticket",
 ];
 /// The maximum number of rows that a filter buffers. Emitting them early lets a top-N sort prune
 /// later files.

@@ -22,7 +22,7 @@ pub const VIEWS: &[(&str, &str)] = &[
 pub const EVENTS: &str = r#"
 SELECT "at", kind, source, seq, lake_index, event_seq, event_kind, actor, payload, event_hash, approval_id,
   principal, on_behalf_of, environment, database_name, statement_id, session_id, statement_text, rules,
-  reason, decision, client_address, application_name, bind_values, sqlstate, facts, delegation_id, purpose
+  reason, decision, client_address, application_name, bind_values, sqlstate, facts, delegation_id, purpose, ticket
 FROM records
 WHERE kind IN ('source_started', 'gap', 'connection_refused', 'control_event', 'question', 'facts')"#;
 
@@ -109,7 +109,8 @@ SELECT approval_id,
   min("at") FILTER (WHERE event_kind = 'approval_used') AS used_at,
   max("at") AS last_event_at, max(delegation_id) AS delegation_id, max(purpose) AS purpose,
   max(actor) FILTER (WHERE event_kind = 'approval_confirmed') AS confirmed_by,
-  min("at") FILTER (WHERE event_kind = 'approval_confirmed') AS confirmed_at
+  min("at") FILTER (WHERE event_kind = 'approval_confirmed') AS confirmed_at,
+  max(ticket) AS ticket
 FROM events WHERE kind = 'control_event' AND approval_id IS NOT NULL
 GROUP BY approval_id"#;
 

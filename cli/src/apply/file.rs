@@ -159,6 +159,7 @@ enum SubjectClaim {
 pub(super) struct ChannelSpec {
     webhook: Option<WebhookSpec>,
     slack: Option<SlackSpec>,
+    slack_app: Option<SlackAppSpec>,
     email: Option<EmailSpec>,
     #[serde(default)]
     environments: Vec<String>,
@@ -181,6 +182,15 @@ struct WebhookSpec {
 #[serde(deny_unknown_fields)]
 struct SlackSpec {
     url_env: String,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct SlackAppSpec {
+    channel: String,
+    bot_token_env: String,
+    app_token_env: String,
+    api_url: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -394,7 +404,14 @@ impl ChannelSpec {
             Some(variable) => format!("{}, with ${variable}", it.smtp),
             None => it.smtp.clone(),
         });
-        webhook.chain(slack).chain(email).collect()
+        let app = self.slack_app.iter().map(|it| {
+            let server = it.api_url.as_deref().unwrap_or("Slack");
+            format!(
+                "{} at {server}, with ${} and ${}",
+                it.channel, it.bot_token_env, it.app_token_env
+            )
+        });
+        webhook.chain(slack).chain(app).chain(email).collect()
     }
 
     pub(super) fn to_add_channel_request(
@@ -402,8 +419,8 @@ impl ChannelSpec {
         name: &str,
         secrets: &mut SecretReader,
     ) -> Result<v1::AddChannelRequest> {
-        let target = match (&self.webhook, &self.slack, &self.email) {
-            (Some(WebhookSpec { url, secret_env }), None, None) => {
+        let target = match (&self.webhook, &self.slack, &self.slack_app, &self.email) {
+            (Some(WebhookSpec { url, secret_env }), None, None, None) => {
                 let key = STANDARD.decode(
                     secrets
                         .read_from_env(secret_env, &STANDARD.encode([0; 32]))?
@@ -419,10 +436,16 @@ impl ChannelSpec {
                     secret: key.map_err(invalid)?,
                 })
             }
-            (None, Some(SlackSpec { url_env }), None) => Target::Slack(v1::SlackTarget {
+            (None, Some(SlackSpec { url_env }), None, None) => Target::Slack(v1::SlackTarget {
                 url: secrets.read_from_env(url_env, "https://127.0.0.1/")?,
             }),
-            (None, None, Some(email)) => Target::Email(v1::EmailTarget {
+            (None, None, Some(app), None) => Target::SlackApp(v1::SlackAppTarget {
+                conversation: app.channel.clone(),
+                bot_token: secrets.read_from_env(&app.bot_token_env, "xoxb-unset")?,
+                app_token: secrets.read_from_env(&app.app_token_env, "xapp-unset")?,
+                api_url: app.api_url.clone().unwrap_or_default(),
+            }),
+            (None, None, None, Some(email)) => Target::Email(v1::EmailTarget {
                 smtp_url: email.smtp.clone(),
                 password: email
                     .password_env
@@ -434,7 +457,11 @@ impl ChannelSpec {
                 from: email.from.clone(),
                 to: email.to.clone(),
             }),
-            _ => return Err(Failure::usage("set exactly one of webhook, slack and email")),
+            _ => {
+                return Err(Failure::usage(
+                    "set exactly one of webhook, slack, slack_app and email",
+                ));
+            }
         };
         let (environments, groups, events) =
             (self.environments.clone(), self.groups.clone(), self.events.clone());

@@ -6,7 +6,7 @@ use clap::{ArgGroup, Args, Subcommand};
 pub(crate) enum ChannelsCommand {
     /// List channels and the state of their deliveries
     List,
-    /// Add a webhook, a Slack channel or an e-mail channel
+    /// Add a webhook, a Slack channel, a Slack app or an e-mail channel
     ///
     /// A channel receives the events from now on. Without a filter, it receives all of them.
     Add(Box<AddChannel>),
@@ -28,7 +28,7 @@ pub(crate) enum ChannelsCommand {
 }
 
 #[derive(Debug, Args)]
-#[command(group(ArgGroup::new("target").required(true).args(["webhook", "slack", "email"])))]
+#[command(group(ArgGroup::new("target").required(true).args(["webhook", "slack", "slack_app", "email"])))]
 pub(crate) struct AddChannel {
     /// Name of the channel, such as dba-slack
     pub(crate) name: String,
@@ -38,19 +38,27 @@ pub(crate) struct AddChannel {
     /// Post to this Slack incoming webhook; `-` reads the URL from standard input
     #[arg(long, value_name = "URL")]
     pub(crate) slack: Option<String>,
+    /// Post to the Slack channel with this id, with buttons to approve and deny
+    ///
+    /// Put the app's tokens into WRIT_SLACK_BOT_TOKEN and WRIT_SLACK_APP_TOKEN, or paste them when asked.
+    #[arg(long, value_name = "CHANNEL_ID")]
+    pub(crate) slack_app: Option<String>,
+    /// Base URL of Slack's Web API, such as https://slack-gov.com/api/ for GovSlack
+    #[arg(long, value_name = "URL", conflicts_with_all = ["webhook", "slack", "email"])]
+    pub(crate) slack_api: Option<String>,
     /// Send e-mail to this address; repeat for more recipients
     #[arg(long, value_name = "ADDRESS", requires_all = ["smtp", "from"])]
     pub(crate) email: Vec<String>,
     /// SMTP server, as smtp://USER@HOST:PORT (STARTTLS) or smtps://USER@HOST:PORT
     ///
     /// The user and the port are optional. Put the user's password into WRIT_SMTP_PASSWORD.
-    #[arg(long, value_name = "URL", conflicts_with_all = ["webhook", "slack"])]
+    #[arg(long, value_name = "URL", conflicts_with_all = ["webhook", "slack", "slack_app"])]
     pub(crate) smtp: Option<String>,
     /// Sender of the e-mail
-    #[arg(long, value_name = "ADDRESS", conflicts_with_all = ["webhook", "slack"])]
+    #[arg(long, value_name = "ADDRESS", conflicts_with_all = ["webhook", "slack", "slack_app"])]
     pub(crate) from: Option<String>,
     /// Connect to the SMTP server without TLS
-    #[arg(long, conflicts_with_all = ["webhook", "slack"])]
+    #[arg(long, conflicts_with_all = ["webhook", "slack", "slack_app"])]
     pub(crate) no_tls: bool,
     /// Only events of this environment; repeat for more
     #[arg(long, value_name = "NAME")]

@@ -15,7 +15,8 @@ use writ_proto::v1;
 use crate::Console;
 use crate::database_ref::DatabaseRef;
 use crate::error::{PageError, PageResult};
-use crate::session::SESSION_COOKIE;
+use crate::pages::home::slack::SlackLinkCalls;
+use crate::session::{BrowserSession, SESSION_COOKIE};
 use crate::user::SignedInUser;
 use crate::view::{Page, query_url};
 
@@ -45,6 +46,8 @@ pub(crate) enum StepUpAction {
     Vote(String, Box<v1::command::Command>),
     /// A token for database clients.
     Connect(DatabaseRef),
+    /// The code that links a Slack account.
+    LinkSlack,
 }
 
 /// An action that waits for its user to log in again.
@@ -55,24 +58,47 @@ pub(crate) struct PendingStepUp {
     action: StepUpAction,
 }
 
-/// A token for database clients that only the browser with this step-up cookie may see.
-pub(crate) struct IssuedConnection {
-    step_up_cookie: String,
-    environment: String,
-    token: v1::ConnectionToken,
+/// A secret that a fresh login has brought.
+pub(crate) enum IssuedSecret {
+    /// An environment, and the token for its database clients.
+    Connection(String, v1::ConnectionToken),
+    SlackCode(v1::SlackLinkCode),
 }
 
-/// Returns the token for an environment that this browser's fresh login has brought. It is returned only once.
-pub(crate) fn take_issued_connection(
-    user: &SignedInUser,
-    headers: &HeaderMap,
-    environment: &str,
-) -> Option<v1::ConnectionToken> {
+/// A secret that only the browser with this step-up cookie may see.
+pub(crate) struct WaitingSecret {
+    step_up_cookie: String,
+    secret: IssuedSecret,
+}
+
+/// Returns the secret that this browser's fresh login has brought. It is returned only once.
+pub(crate) fn take_issued_secret(user: &SignedInUser, headers: &HeaderMap) -> Option<IssuedSecret> {
     let cookie = user.console.read_cookie(headers, STEP_UP_COOKIE);
-    let is_own = |it: &mut IssuedConnection| {
-        cookie == Some(&it.step_up_cookie) && it.environment == environment
-    };
-    user.session.connection.lock().take_if(is_own).map(|it| it.token)
+    user.session.secret.lock().take_if(|it| cookie == Some(&it.step_up_cookie)).map(|it| it.secret)
+}
+
+/// Fails if the user signed in by link, and not recently. The control plane checks the age of a single sign-on.
+pub(crate) fn check_link_sign_in_is_recent(session: &BrowserSession, now: i64) -> PageResult<()> {
+    const AGE_MAX: i64 = 15 * crate::view::time::MINUTE;
+    match session.provider.is_empty() && now - session.started_at.0 > AGE_MAX {
+        true => Err(old_sign_in_error()),
+        false => Ok(()),
+    }
+}
+
+fn old_sign_in_error() -> PageError {
+    PageError::forbidden(
+        "This needs a sign-in from the last 15 minutes. Sign out, and sign in again.",
+    )
+}
+
+/// Renews a login that the control plane finds too old for `action`.
+pub(crate) async fn renew_login(user: &SignedInUser, action: StepUpAction) -> PageResult<Response> {
+    if user.session.provider.is_empty() {
+        Err(old_sign_in_error())
+    } else {
+        start_step_up_login(user, action).await
+    }
 }
 
 /// Redirects to a path of the console. The origin is always the console's own.
@@ -243,6 +269,7 @@ pub(crate) async fn start_step_up_login(
             p { @match action {
                 StepUpAction::Vote(..) => "Your approval counts after you log in at your identity provider again.",
                 StepUpAction::Connect(_) => "You get your token after you log in at your identity provider again.",
+                StepUpAction::LinkSlack => "You get your code after you log in at your identity provider again.",
             } }
             p { a.button.primary href=(login.url) { "Continue to your identity provider" } }
         }
@@ -275,27 +302,33 @@ async fn finish_step_up(
         );
         return Err(PageError::new(StatusCode::FORBIDDEN, "That is another account", message));
     }
-    match action {
+    let (secret, next) = match action {
         StepUpAction::Vote(id, command) => {
             console
                 .control_plane_client(&fresh.token)
                 .submit(v1::Command { command: Some(*command) })
                 .await?;
-            Ok(redirect(console, &format!("/approvals/{id}")))
+            return Ok(redirect(console, &format!("/approvals/{id}")));
         }
         StepUpAction::Connect(database) => {
             let token = user.issue_connection_token(&database.environment, fresh.token).await?;
-            let token = token.ok_or_else(|| {
-                PageError::forbidden(
-                    "Your identity provider did not report a recent login, so no token was issued.",
-                )
-            })?;
-            let environment = database.environment.clone();
-            *user.session.connection.lock() =
-                Some(IssuedConnection { step_up_cookie, environment, token });
-            Ok(redirect(console, &database.url("/connect")))
+            (
+                token.map(|it| IssuedSecret::Connection(database.environment.clone(), it)),
+                database.url("/connect"),
+            )
         }
-    }
+        StepUpAction::LinkSlack => {
+            let code = SlackLinkCalls(&user).issue_code(fresh.token).await?;
+            (code.map(IssuedSecret::SlackCode), "/slack".to_owned())
+        }
+    };
+    let secret = secret.ok_or_else(|| {
+        PageError::forbidden(
+            "Your identity provider did not report a recent login, so nothing was issued.",
+        )
+    })?;
+    *user.session.secret.lock() = Some(WaitingSecret { step_up_cookie, secret });
+    Ok(redirect(console, &next))
 }
 
 pub(crate) async fn sign_out(State(console): State<Arc<Console>>, headers: HeaderMap) -> Response {

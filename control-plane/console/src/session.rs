@@ -15,7 +15,7 @@ use crate::doctor::DoctorRun;
 use crate::error::PageResult;
 use crate::evidence_export::EvidenceExport;
 use crate::lake::LakePool;
-use crate::login::{IssuedConnection, PendingStepUp};
+use crate::login::{PendingStepUp, WaitingSecret};
 use crate::pages::request::impact::RecentUsersLookup;
 use crate::query_runs::QueryHistory;
 
@@ -56,7 +56,7 @@ pub(crate) struct BrowserSession {
     pub(crate) recent_users: Mutex<Option<RecentUsersLookup>>,
     pub(crate) step_up: Mutex<Option<PendingStepUp>>,
     /// The token for database clients that a fresh login has brought, until its page is shown.
-    pub(crate) connection: Mutex<Option<IssuedConnection>>,
+    pub(crate) secret: Mutex<Option<WaitingSecret>>,
     pub(crate) queries: Arc<Mutex<QueryHistory>>,
     pub(crate) doctor: Mutex<Option<Arc<DoctorRun>>>,
     pub(crate) export: Mutex<Option<Arc<EvidenceExport>>>,
@@ -133,7 +133,7 @@ impl Console {
             lake: LakePool::default(),
             recent_users: Mutex::default(),
             step_up: Mutex::default(),
-            connection: Mutex::default(),
+            secret: Mutex::default(),
             queries: replaced.map(|it| Arc::clone(&it.queries)).unwrap_or_default(),
             doctor: Mutex::default(),
             export: Mutex::default(),

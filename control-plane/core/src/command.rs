@@ -37,6 +37,8 @@ pub enum Command {
     Approvals(approvals::ApprovalCommand),
     Cluster(cluster::ClusterCommand),
     Notifications(notifications::NotificationCommand),
+    #[serde(skip)]
+    Slack(notifications::slack::SlackCommand),
     /// Casts an approving `vote` on the request for `change`. The last vote also makes the change.
     ApproveChange {
         vote: approvals::ApprovalCommand,

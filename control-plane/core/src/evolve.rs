@@ -4,7 +4,7 @@ use crate::approvals::approval::ApprovalStatus::{Cancelled, Denied, Revoked};
 use crate::approvals::{access, confirmation, evolve as approvals};
 use crate::databases::{self, apply_database_set, classifications};
 use crate::envelope::EventEnvelope;
-use crate::event::{Event, approval_events, deployment_events, notification_events};
+use crate::event::{Event, approval_events, deployment_events, notification_events, slack_events};
 use crate::federation::evolve as federation;
 use crate::fleet::{self, apply_records_diverged};
 use crate::identity::principals::{self, apply_groups_set};
@@ -18,6 +18,7 @@ use crate::{cluster, key_rotation, notifications, restore, scim};
 pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
     let (at, by) = (envelope.at, &envelope.actor);
     crate::identity::holders::evolve(state, envelope);
+    notifications::slack::evolve(state, envelope);
     match &envelope.event {
         Event::ClusterBootstrapped { cluster } => state.cluster.clone_from(cluster),
         Event::LevelRaised { level, .. } => state.log.level = *level,
@@ -34,7 +35,7 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::LoggedIn { id, .. } => rule::apply_logged_in(state, id),
         Event::TwoAdministratorRuleSet { enabled, .. } => rule::apply_rule_set(state, *enabled),
         Event::WorkloadAdmitted { .. } => crate::fleet::workloads::apply_admitted(state, envelope),
-        Event::AccessReviewed { .. } | Event::CommandRefused { .. } => {}
+        Event::AccessReviewed { .. } | Event::CommandRefused { .. } | slack_events!() => {}
         Event::PrincipalAdded { principal } => principals::apply_added(state, envelope, principal),
         Event::PrincipalDisabled { id } => principals::apply_disabled(state, at, id),
         Event::PrincipalEnabled { id } => principals::apply_enabled(state, id),

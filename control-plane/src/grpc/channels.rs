@@ -20,6 +20,7 @@ fn parse_target(wire: Target) -> ChannelTarget {
             ChannelTarget::Webhook { url, secret, issued_to: None }
         }
         Target::Slack(v1::SlackTarget { url }) => ChannelTarget::Slack { url },
+        Target::SlackApp(app) => ChannelTarget::SlackApp(app.into()),
         Target::Email(v1::EmailTarget { smtp_url, password, plaintext, from, to }) => {
             ChannelTarget::Email(MailTarget { smtp_url, password, plaintext, from, to })
         }

@@ -7,8 +7,10 @@
 mod address;
 mod alerts;
 mod delivery;
+mod http;
 mod mail;
 mod payload;
+pub(crate) mod slack;
 mod target;
 
 use std::collections::BTreeMap;
@@ -18,16 +20,19 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio_util::task::AbortOnDropHandle;
-use writ_control_core::ActorName;
 use writ_control_core::notifications::message::Notification;
-use writ_control_core::notifications::{Channel, NotificationCommand};
+use writ_control_core::notifications::{Channel, ChannelKind, NotificationCommand};
+use writ_control_core::{ActorName, ControlState, EventEnvelope};
 use writ_model::{ChannelName, DurationMs, EventSeq, Timestamp};
 use writ_node::Backoff;
 
 use self::delivery::{DeliveryError, FinishedRecipients};
 pub(crate) use self::mail::MailTarget;
+use self::slack::posting::{self, PostingMemory, SlackDelivery};
+use self::slack::{SlackApi, SlackApps};
 pub(crate) use self::target::ChannelTarget;
 use crate::fleet::FleetTracker;
+use crate::ids::IdGenerator;
 use crate::leader::LeaderHandle;
 use crate::pki::keys::ControlPlaneKeys;
 use crate::raft::RaftStore;
@@ -51,6 +56,13 @@ const PAGE_EVENTS: usize = 64;
 /// the events that a new leader reads again.
 const CURSOR_LAG_EVENTS_MAX: u64 = 10_000;
 
+/// Something that a channel delivers for an event.
+enum Delivery {
+    /// A message that is sent once.
+    Plain(Notification),
+    Slack(SlackDelivery),
+}
+
 /// Delivers the notifications of all channels.
 pub(crate) struct Notifier {
     pub(crate) leader: Arc<LeaderHandle>,
@@ -60,6 +72,8 @@ pub(crate) struct Notifier {
     pub(crate) console_url: Option<String>,
     /// For each failing channel, the time of the waiting message and the latest error.
     pub(crate) failures: Mutex<BTreeMap<ChannelName, (Timestamp, String)>>,
+    pub(crate) ids: IdGenerator,
+    pub(crate) slack: SlackApps,
 }
 
 /// Returns the purpose under which a target is sealed. A target cannot be moved to another channel.
@@ -92,7 +106,13 @@ impl Notifier {
 
     /// Returns the time of a channel's waiting message and the latest error, if it is failing.
     pub(crate) fn channel_failure(&self, name: &ChannelName) -> Option<(Timestamp, String)> {
-        self.failures.lock().get(name).cloned()
+        let failure = self.failures.lock().get(name).cloned();
+        failure.or_else(|| self.slack.problems.lock().get(name).cloned())
+    }
+
+    /// Returns the URL of a console page, if there is a console.
+    fn console_link(&self, path: &str) -> Option<String> {
+        self.console_url.as_ref().map(|url| format!("{url}{path}"))
     }
 
     /// Makes one attempt to deliver a test message.
@@ -101,25 +121,48 @@ impl Notifier {
         channel: &Channel,
         message: &Notification,
     ) -> Result<(), DeliveryError> {
-        self.send((channel, message), &mut FinishedRecipients::new(), TEST_TIMEOUT).await
+        let (delivery, mut progress) = (Delivery::Plain(message.clone()), Default::default());
+        self.send((channel, &delivery), &mut progress, TEST_TIMEOUT).await?;
+        if let Some(ChannelTarget::SlackApp(target)) =
+            &self.decrypt_target(&channel.name, &channel.sealed_target)
+        {
+            SlackApi { target, allow_private: channel.allow_private, now: self.leader.now() }
+                .open_connection()
+                .await?;
+        }
+        Ok(())
     }
 
     async fn send(
         &self,
-        (channel, message): (&Channel, &Notification),
-        finished: &mut FinishedRecipients,
+        (channel, delivery): (&Channel, &Delivery),
+        (finished, memory): &mut (FinishedRecipients, PostingMemory),
         timeout: Duration,
     ) -> Result<(), DeliveryError> {
         let target = self.decrypt_target(&channel.name, &channel.sealed_target);
         let target: ChannelTarget =
             target.ok_or("its settings cannot be decrypted; add the channel again".to_owned())?;
-        let link = self.console_url.as_ref().map(|url| format!("{url}{}", message.path));
-        let sending = target.send(
-            channel.allow_private,
-            message,
-            link.as_deref(),
-            (self.leader.now(), finished),
-        );
+        let (allow_private, now) = (channel.allow_private, self.leader.now());
+        let sending = async {
+            match (delivery, &target) {
+                (Delivery::Plain(message), _) => {
+                    let link = self.console_link(&message.path);
+                    target.send(allow_private, message, link.as_deref(), (now, finished)).await
+                }
+                (Delivery::Slack(delivery), ChannelTarget::SlackApp(target)) => {
+                    posting::deliver(
+                        self,
+                        (channel, SlackApi { target, allow_private, now }),
+                        delivery,
+                        memory,
+                    )
+                    .await
+                }
+                (Delivery::Slack(_), _) => {
+                    Err(DeliveryError::Refused("it is not a Slack app".to_owned()))
+                }
+            }
+        };
         let timed_out = |_| format!("no answer within {} s", timeout.as_secs());
         tokio::time::timeout(timeout, sending).await.map_err(timed_out)?
     }
@@ -129,10 +172,16 @@ impl Notifier {
         loop {
             self.leader.wait_until_leader().await;
             tokio::select! {
-                () = self.leader.wait_until_not_leader() => self.failures.lock().clear(),
+                () = self.leader.wait_until_not_leader() => self.forget_failures(|_| true),
                 () = alerts::watch_edges(&self.leader, &fleet) => return,
                 () = self.supervise_channels() => return,
             }
+        }
+    }
+
+    fn forget_failures(&self, is_over: impl Fn(&ChannelName) -> bool) {
+        for failures in [&self.failures, &self.slack.problems] {
+            failures.lock().retain(|name, _| !is_over(name));
         }
     }
 
@@ -143,7 +192,7 @@ impl Notifier {
         loop {
             let channels = changes.borrow_and_update().log.notifications.channels.clone();
             tasks.retain(|name, (own, _)| channels.get(name).is_some_and(|it| it.channel == *own));
-            self.failures.lock().retain(|name, _| tasks.contains_key(name));
+            self.forget_failures(|name| !tasks.contains_key(name));
             for (name, cursor) in channels.iter() {
                 tasks.entry(name.clone()).or_insert_with(|| {
                     let task =
@@ -158,6 +207,13 @@ impl Notifier {
     }
 
     async fn run_channel(self: Arc<Self>, channel: Channel, mut delivered: EventSeq) {
+        let _listener = match self.decrypt_target(&channel.name, &channel.sealed_target) {
+            Some(ChannelTarget::SlackApp(target)) => {
+                let listening = slack::socket::listen(Arc::clone(&self), channel.clone(), target);
+                Some(AbortOnDropHandle::new(tokio::spawn(listening)))
+            }
+            _ => None,
+        };
         loop {
             let Err(error) = self.deliver_from_cursor(&channel, &mut delivered).await;
             tracing::warn!(channel = %channel.name, %error, "notifications were interrupted");
@@ -171,6 +227,7 @@ impl Notifier {
         delivered: &mut EventSeq,
     ) -> Result<Infallible, String> {
         let (mut changes, mut saved) = (self.leader.watch_state(), *delivered);
+        let mut progress = Default::default();
         loop {
             let state =
                 changes.wait_for(|state| state.last > *delivered).await.map(|it| Arc::clone(&it));
@@ -184,9 +241,9 @@ impl Notifier {
             }
             let mut has_sent = false;
             for envelope in page.iter().take_while(|envelope| envelope.seq <= state.last) {
-                let message = Notification::from_event(&state, envelope);
-                if let Some(message) = message.filter(|message| channel.filter.matches(message)) {
-                    self.deliver_with_retry(channel, &message).await;
+                // The latest state has the messages that earlier events of this page have posted.
+                for delivery in plan_deliveries(&self.leader.state(), channel, envelope) {
+                    self.deliver_with_retry((channel, &delivery), envelope, &mut progress).await;
                     has_sent = true;
                 }
                 *delivered = envelope.seq;
@@ -203,24 +260,48 @@ impl Notifier {
         }
     }
 
-    /// Retries until the target accepts or refuses `message`, or the message is too old.
-    async fn deliver_with_retry(&self, channel: &Channel, message: &Notification) {
+    /// Retries until the target accepts or refuses `delivery`, or its event is too old.
+    async fn deliver_with_retry(
+        &self,
+        (channel, delivery): (&Channel, &Delivery),
+        event: &EventEnvelope,
+        progress: &mut (FinishedRecipients, PostingMemory),
+    ) {
         let (name, mut backoff) = (&channel.name, RETRY_BACKOFF);
-        let mut finished = FinishedRecipients::new();
-        while let Err(error) = self.send((channel, message), &mut finished, SEND_TIMEOUT).await {
+        progress.0.clear();
+        while let Err(error) = self.send((channel, delivery), progress, SEND_TIMEOUT).await {
             let (problem, is_late) =
-                (error.to_string(), self.leader.now().since(message.at) > MESSAGE_AGE_MAX);
+                (error.to_string(), self.leader.now().since(event.at) > MESSAGE_AGE_MAX);
             let (DeliveryError::Temporary(_, pause), false) = (error, is_late) else {
-                tracing::error!(channel = %name, id = message.id, problem, "gave up a notification");
-                self.failures.lock().insert(name.clone(), (message.at, problem));
+                tracing::error!(channel = %name, event = event.seq.0, problem, "gave up a notification");
+                self.failures.lock().insert(name.clone(), (event.at, problem));
                 return;
             };
-            let before = self.failures.lock().insert(name.clone(), (message.at, problem.clone()));
+            let before = self.failures.lock().insert(name.clone(), (event.at, problem.clone()));
             if before.is_none() {
                 tracing::warn!(channel = %name, problem, "could not deliver a notification; retrying");
             }
             tokio::join!(backoff.wait(), tokio::time::sleep(pause.min(RETRY_AFTER_MAX)));
         }
         self.failures.lock().remove(name);
+    }
+}
+
+/// Returns what a channel delivers for an event. `state` may be later than the event.
+fn plan_deliveries(
+    state: &ControlState,
+    channel: &Channel,
+    envelope: &EventEnvelope,
+) -> Vec<Delivery> {
+    match channel.kind {
+        ChannelKind::SlackApp => posting::plan_deliveries(state, channel, envelope),
+        ChannelKind::Webhook | ChannelKind::Slack | ChannelKind::Email => {
+            let message = Notification::from_event(state, envelope);
+            message
+                .filter(|it| channel.filter.matches(it))
+                .map(Delivery::Plain)
+                .into_iter()
+                .collect()
+        }
     }
 }

@@ -6,8 +6,7 @@ use time::format_description::well_known::Rfc3339;
 use writ_control_core::notifications::message::Notification;
 use writ_model::Timestamp;
 
-/// Slack's limit for the text of a section, in characters.
-const SLACK_TEXT_CHARS_MAX: usize = 3_000;
+use super::slack::blocks;
 
 fn rfc3339(at: Timestamp) -> String {
     let time = OffsetDateTime::from_unix_timestamp(at.seconds()).ok();
@@ -43,25 +42,11 @@ pub(super) fn webhook_body(message: &Notification, link: Option<&str>) -> Value 
     json!({ "type": message.kind.to_string(), "timestamp": rfc3339(message.at), "data": data })
 }
 
-/// Table names come from anyone, so they appear only as plain text. They cannot mention or link.
 pub(super) fn slack_body(message: &Notification, link: Option<&str>) -> Value {
-    let plain = |text: &str| {
-        let text: String = text.chars().take(SLACK_TEXT_CHARS_MAX).collect();
-        json!({ "type": "plain_text", "text": text, "emoji": false })
-    };
-    let markup = |text: String| json!({ "type": "section", "text": { "type": "mrkdwn", "text": text, "verbatim": true } });
-    let escaped = |text: &str| text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
-    let mut blocks = vec![
-        markup(format!("*{}*", escaped(&message.title))),
-        json!({ "type": "section", "text": plain(&message.summary) }),
-    ];
-    let details = detail_lines(message).join("  ·  ");
-    blocks.extend(
-        (!details.is_empty()).then(|| json!({ "type": "context", "elements": [plain(&details)] })),
-    );
-    blocks.extend(link.map(|link| markup(format!("<{}|Open in Writ>", escaped(link)))));
-    let text = escaped(&headline(message));
-    json!({ "text": text, "mrkdwn": false, "unfurl_links": false, "blocks": blocks })
+    let mut parts = vec![blocks::title(&message.title), blocks::paragraph(&message.summary)];
+    parts.extend(blocks::footnote(&detail_lines(message)));
+    parts.extend(link.map(blocks::console_link));
+    blocks::message(&headline(message), parts)
 }
 
 pub(super) fn plain_text_body(message: &Notification, link: Option<&str>) -> String {

@@ -1,25 +1,20 @@
 //! The target of a channel: its validation, and delivery over HTTP.
 
-use std::time::Duration;
-
 use aws_lc_rs::hmac;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use reqwest::header::{CONTENT_TYPE, RETRY_AFTER};
 use serde::{Deserialize, Serialize};
 use url::Url;
 use writ_control_core::notifications::ChannelKind;
 use writ_control_core::notifications::message::Notification;
 use writ_model::{PrincipalId, Timestamp};
-use writ_node::http_client::{self, ProxyUse};
 
 use super::address::{self, AddressError};
 use super::delivery::{DeliveryError, FinishedRecipients};
 use super::mail::MailTarget;
-use super::payload;
+use super::slack::{SlackApi, SlackAppTarget};
+use super::{http, payload};
 
-/// The longest wait for an HTTP answer that the Standard Webhooks specification recommends.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The sizes of a signing key that the Standard Webhooks specification allows, in bytes.
 const SECRET_BYTES: std::ops::RangeInclusive<usize> = 24..=64;
 
@@ -36,6 +31,7 @@ pub(crate) enum ChannelTarget {
     Slack {
         url: String,
     },
+    SlackApp(SlackAppTarget),
     Email(MailTarget),
 }
 
@@ -44,6 +40,7 @@ impl ChannelTarget {
         match self {
             Self::Webhook { .. } => ChannelKind::Webhook,
             Self::Slack { .. } => ChannelKind::Slack,
+            Self::SlackApp(_) => ChannelKind::SlackApp,
             Self::Email(_) => ChannelKind::Email,
         }
     }
@@ -54,13 +51,14 @@ impl ChannelTarget {
             Self::Webhook { secret, issued_to, .. } => {
                 (issued_to.as_ref() == Some(reader)).then_some(secret)
             }
-            Self::Slack { .. } | Self::Email(_) => None,
+            Self::Slack { .. } | Self::SlackApp(_) | Self::Email(_) => None,
         }
     }
 
     pub(crate) fn url(&self) -> Result<Url, String> {
         let text = match self {
             Self::Webhook { url, .. } | Self::Slack { url } => url,
+            Self::SlackApp(app) => &app.api_url,
             Self::Email(mail) => &mail.smtp_url,
         };
         let url = Url::parse(text).map_err(|error| format!("invalid URL: {error}"))?;
@@ -75,9 +73,11 @@ impl ChannelTarget {
             (Self::Webhook { secret, .. }, _) if !SECRET_BYTES.contains(&secret.len()) => {
                 Err("the signing key must have 24 to 64 bytes".to_owned())
             }
-            (_, "https") => Ok(url.origin().ascii_serialization()),
-            (_, "http") if allow_private => Ok(url.origin().ascii_serialization()),
-            _ => Err("the URL must start with https://; for a server in your own network, --allow-private also allows http://".to_owned()),
+            (_, scheme) if scheme != "https" && !(scheme == "http" && allow_private) => {
+                Err("the URL must start with https://; for a server in your own network, --allow-private also allows http://".to_owned())
+            }
+            (Self::SlackApp(app), _) => app.validate_and_describe(&url),
+            (Self::Webhook { .. } | Self::Slack { .. }, _) => Ok(url.origin().ascii_serialization()),
         }
     }
 
@@ -102,6 +102,13 @@ impl ChannelTarget {
             Self::Email(mail) => {
                 return mail.send((&url, allow_private), message, link, finished).await;
             }
+            Self::SlackApp(target) => {
+                let api = SlackApi { target, allow_private, now };
+                return api
+                    .post_message(&target.conversation, payload::slack_body(message, link))
+                    .await
+                    .map(drop);
+            }
             Self::Slack { .. } => (payload::slack_body(message, link).to_string(), Vec::new()),
             Self::Webhook { secret, .. } => {
                 let (body, time) =
@@ -114,7 +121,7 @@ impl ChannelTarget {
                 (body, headers)
             }
         };
-        post((url, allow_private), headers, body, now).await
+        http::post((url, allow_private), headers, body, now).await.map(drop)
     }
 }
 
@@ -122,61 +129,4 @@ impl ChannelTarget {
 fn webhook_signature(secret: &[u8], id: &str, seconds: i64, body: &str) -> String {
     let key = hmac::Key::new(hmac::HMAC_SHA256, secret);
     format!("v1,{}", STANDARD.encode(hmac::sign(&key, format!("{id}.{seconds}.{body}").as_bytes())))
-}
-
-async fn post(
-    (url, allow_private): (Url, bool),
-    headers: Vec<(&str, String)>,
-    body: String,
-    now: Timestamp,
-) -> Result<(), DeliveryError> {
-    let port = url.port_or_known_default().unwrap_or_default();
-    let has_proxy = ["HTTPS_PROXY", "https_proxy", "ALL_PROXY", "all_proxy"]
-        .iter()
-        .any(|it| std::env::var_os(it).is_some());
-    let addresses = match address::resolve_allowed_addresses(&url, port, allow_private).await {
-        // Only the proxy may know outside names. Without addresses, a direct connection fails.
-        Err(AddressError::Unresolved(_)) if has_proxy && url.scheme() == "https" => Vec::new(),
-        resolved => resolved.map_err(|e| e.to_string())?,
-    };
-    let client = http_client::builder(url.as_str(), None, ProxyUse::ForHttps)?
-        .resolve_to_addrs(url.host_str().unwrap_or_default(), &addresses);
-    let request = client
-        .build()
-        .map_err(http_client::describe_error)?
-        .post(url)
-        .header(CONTENT_TYPE, "application/json");
-    let request =
-        headers.into_iter().fold(request, |request, (name, value)| request.header(name, value));
-    let response = request
-        .body(body)
-        .timeout(RESPONSE_TIMEOUT)
-        .send()
-        .await
-        .map_err(http_client::describe_error)?;
-    let problem = format!("the target answered {}", response.status());
-    let pause = response
-        .headers()
-        .get(RETRY_AFTER)
-        .and_then(|it| parse_retry_after(it.to_str().ok()?, now));
-    match (response.status().as_u16(), pause) {
-        (200..300, _) => Ok(()),
-        (300..400, _) => {
-            Err(format!("{problem}, and redirects are not followed; use the final URL").into())
-        }
-        (_, Some(pause)) => Err(DeliveryError::Temporary(problem, pause)),
-        // These can depend on the message: a firewall answers 403 to a summary that looks like SQL.
-        (400 | 403 | 406 | 409 | 413 | 415 | 422 | 451, None) => {
-            Err(DeliveryError::Refused(problem))
-        }
-        (_, None) => Err(problem.into()),
-    }
-}
-
-/// Parses `Retry-After`, which is a number of seconds or a date.
-fn parse_retry_after(header: &str, now: Timestamp) -> Option<Duration> {
-    let now = std::time::UNIX_EPOCH + Duration::from_micros(now.0.unsigned_abs());
-    let until_date =
-        || Some(httpdate::parse_http_date(header).ok()?.duration_since(now).unwrap_or_default());
-    header.parse().ok().map(Duration::from_secs).or_else(until_date)
 }

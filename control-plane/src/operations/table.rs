@@ -191,6 +191,9 @@ pub static OPERATIONS: &[Operation] = &[
     admin_rpc("CreateConsoleLink", Token, ANY_GROUP),
     admin_rpc("RedeemConsoleLink", InMessage, NO_GROUPS),
     console_rpc("IssueConnectionToken"),
+    console_rpc("IssueSlackCode"),
+    console_rpc("ShowSlackLink"),
+    console_rpc("RemoveSlackLink"),
     console_rpc("RunQuery").with_routing(LeaderStream),
     admin_rpc("Scim", ScimToken, NO_GROUPS).with_size_limit(Medium),
     admin_rpc("ListTrusts", Token, Some(&READERS)).with_http_routes(&[

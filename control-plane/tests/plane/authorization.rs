@@ -24,7 +24,7 @@ const ANYBODY: &str = "UseInvitation LogIn ListProviders StartLogin FinishLogin 
 const DELEGATE: &str = "WhoAmI ListDatabases FindEdges ListDelegations";
 const USER: &str = "Submit ListEnvironments IssueToken ListTokens StartDelegation CreateConsoleLink ListApprovals \
     ShowApproval WatchApprovals RequestAccess RequestDeployment RunDeployment ListSessions KillSession \
-    DescribeAccess IssueConnectionToken RunQuery";
+    DescribeAccess IssueConnectionToken RunQuery IssueSlackCode ShowSlackLink RemoveSlackLink";
 const DBA: &str = "ShowClassification ListRules ListEdges ShowPolicies ListIdentities";
 const AUDITOR: &str = "ListEvents ListPasswords ListTrusts ListChannels ClusterStatus";
 const ADMINISTRATOR: &str = "Apply Invite ChangeTrust ObserveService AddChannel RemoveChannel TestChannel ShowChannelSecret IssueJoinToken \

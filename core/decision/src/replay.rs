@@ -476,6 +476,8 @@ fn is_hold_at_least_as_strict(one: &HoldTerms, other: &HoldTerms) -> bool {
     let mut both = one.clone();
     both.merge(other);
     (both.steps(), both.step_up, both.confirm) == (one.steps(), one.step_up, one.confirm)
+        && (&both.ticket_patterns, both.approve_in_slack)
+            == (&one.ticket_patterns, one.approve_in_slack)
 }
 
 /// Returns the rules that explain a difference: those of the stricter decision that the other lacks, or else

@@ -22,7 +22,7 @@ use crate::redaction;
 use crate::tables::{TABLE_SCHEMAS, first_format_with_column};
 
 /// The format version written. Earlier formats can still be verified.
-pub const FORMAT_VERSION: u32 = 7;
+pub const FORMAT_VERSION: u32 = 8;
 /// The manifest's file name.
 pub const MANIFEST_FILE: &str = "manifest.json";
 /// The file with the manifest's hash, in `sha256sum -c` format.

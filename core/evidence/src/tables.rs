@@ -144,6 +144,9 @@ pub struct ApprovalRow {
     /// True if the rule asked for no approver, and the person that the requester acts for confirmed. `None` before format 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub confirmation_only: Option<bool>,
+    /// The ticket references that the rules required, comma-separated and empty if there are none. `None` before format 8.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ticket: Option<SharedStr>,
 }
 
 /// An execution under an approval. The digests cover the text, values, session, role, search path and resolved names.
@@ -301,6 +304,7 @@ pub(crate) fn first_format_with_column(column: &str) -> u32 {
         | "overrun_seconds"
         | "notice_sent"
         | "login_methods" => 6,
+        "ticket" => 8,
         _ => 1,
     }
 }
@@ -406,6 +410,7 @@ pub const TABLE_SCHEMAS: &[TableShape] = &[
             ("granted_at", TIME),
             ("used_at", TIME),
             ("confirmation_only", FLAG),
+            ("ticket", TEXT),
         ],
     },
     TableShape {

@@ -67,6 +67,12 @@ pub struct HoldTerms {
     /// The margin of that limit. `None` stands for the default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub row_margin: Option<crate::approval::impact::RowMargin>,
+    /// The patterns of the ticket references that a request needs, one reference for each.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ticket_patterns: Vec<String>,
+    /// True if the statement may be shown and approved in Slack.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub approve_in_slack: bool,
 }
 
 impl HoldTerms {
@@ -81,6 +87,17 @@ impl HoldTerms {
     /// A step that has groups in common with an existing one narrows that step to those groups. Any
     /// other step is added at the end.
     pub fn merge(&mut self, other: &Self) {
+        // Every rule that asks for votes must allow Slack.
+        self.approve_in_slack = match (self.quorum, other.quorum) {
+            (0, _) => other.approve_in_slack,
+            (_, 0) => self.approve_in_slack,
+            _ => self.approve_in_slack && other.approve_in_slack,
+        };
+        for pattern in &other.ticket_patterns {
+            if !self.ticket_patterns.contains(pattern) {
+                self.ticket_patterns.push(pattern.clone());
+            }
+        }
         let (mut steps, mut first_free) = (self.steps(), 0);
         for step in other.steps() {
             let is_common = |group: &GroupName| step.approvers.contains(group);

@@ -18,6 +18,18 @@ pub fn is_visible(character: char) -> bool {
         || ['a', character].iter().collect::<String>().escape_debug().nth(1) == Some(character)
 }
 
+/// Returns true for a character that has no glyph or an empty one. A line feed and a tab count as visible.
+#[must_use]
+pub fn is_invisible_char(character: char) -> bool {
+    // Variation selectors and Hangul fillers count as printable, but show nothing.
+    let is_blank = matches!(
+        character,
+        '\u{34f}' | '\u{115f}' | '\u{1160}' | '\u{17b4}' | '\u{17b5}' | '\u{180b}'..='\u{180f}' | '\u{2800}' | '\u{3164}'
+            | '\u{fe00}'..='\u{fe0f}' | '\u{ffa0}' | '\u{e0100}'..='\u{e01ef}'
+    );
+    is_blank || !(is_visible(character) || matches!(character, '\n' | '\t'))
+}
+
 /// Returns a count with its noun, such as "2 rows".
 #[must_use]
 pub fn pluralize(count: u64, noun: &str) -> String {

@@ -30,7 +30,7 @@ pub(crate) const MASK_ACTIONS: [&str; 3] = [UNMASKED_ACTION, MATCH_ACTION, COMPU
 const SCHEMA: &str = include_str!("../pack/writ.cedarschema");
 
 /// The supported annotations, other than limits.
-const ANNOTATIONS: [&str; 17] = [
+const ANNOTATIONS: [&str; 19] = [
     "id",
     "doc",
     "reason",
@@ -45,6 +45,8 @@ const ANNOTATIONS: [&str; 17] = [
     "expires",
     "step_up",
     "confirm",
+    "ticket",
+    "approve_in_slack",
     "mask",
     "audit",
     "record",

@@ -2,6 +2,7 @@
 
 use cedar_policy::{Effect, Policy};
 use writ_model::approval::impact::RowMargin;
+use writ_model::approval::ticket;
 use writ_model::{
     ApprovalStep, Denial, DurationMs, GroupName, HoldTerms, RuleId, StatementFacts, StatementKind,
 };
@@ -14,7 +15,7 @@ const EXPIRES_DEFAULT: DurationMs = DurationMs::from_seconds(15 * 60);
 /// The name in `@approvers` that stands for the group that owns the database.
 pub(crate) const OWNER_PLACEHOLDER: &str = "owner";
 
-const HOLD_ANNOTATIONS: [&str; 8] = [
+const HOLD_ANNOTATIONS: [&str; 10] = [
     "approvers",
     "then_approvers",
     "quorum",
@@ -23,6 +24,8 @@ const HOLD_ANNOTATIONS: [&str; 8] = [
     "confirm",
     "dry_run",
     "row_margin",
+    "ticket",
+    "approve_in_slack",
 ];
 
 /// The approval terms of one rule, before they are applied to a statement.
@@ -50,8 +53,10 @@ impl RuleHold {
                 ))
             });
         }
-        if let Some(key) =
-            ["confirm", "dry_run", "row_margin"].into_iter().find(has).filter(|_| of_access)
+        if let Some(key) = ["confirm", "dry_run", "row_margin", "approve_in_slack"]
+            .into_iter()
+            .find(has)
+            .filter(|_| of_access)
         {
             return Err(format!("@{key} has no effect on a request for access; remove it"));
         }
@@ -105,6 +110,13 @@ fn parse_hold_terms(id: &RuleId, policy: &Policy) -> Result<HoldTerms, String> {
     if later.is_empty() && has(&"then_approvers") {
         return Err("@then_approvers names no group; write @then_approvers(\"GROUP\")".to_owned());
     }
+    let approve_in_slack = parse_flag_annotation(policy, "approve_in_slack")?;
+    if approve_in_slack && (step_up || !wants_votes) {
+        return Err(
+            "Slack cannot be used for a confirmation or with @step_up; remove @approve_in_slack"
+                .to_owned(),
+        );
+    }
     let quorum = match policy.annotation("quorum") {
         None => u32::from(wants_votes),
         Some(n) => n.parse().ok().filter(|n| *n > 0).ok_or_else(|| {
@@ -128,6 +140,18 @@ fn parse_hold_terms(id: &RuleId, policy: &Policy) -> Result<HoldTerms, String> {
         step_up,
         confirm,
         earlier_steps,
+        ticket_patterns: policy
+            .annotation("ticket")
+            .map(parse_ticket_pattern)
+            .into_iter()
+            .collect::<Result<_, _>>()?,
+        approve_in_slack,
+    })
+}
+
+fn parse_ticket_pattern(pattern: &str) -> Result<String, String> {
+    ticket::validate_pattern(pattern).map(|()| pattern.to_owned()).map_err(|problem| {
+        format!("the pattern of @ticket is invalid: {problem}; write a regular expression such as \"CHG[0-9]+\"")
     })
 }
 

@@ -20,7 +20,7 @@ enum ColumnAccessor {
 }
 
 /// The column version of newly written files.
-pub const VERSION: u32 = 4;
+pub const VERSION: u32 = 5;
 
 /// Each column's name and accessor. All columns are nullable, which demands the least of Delta
 /// readers.
@@ -90,6 +90,7 @@ const ADDED_COLUMNS: &[(u32, &str, ColumnAccessor)] = &[
     (3, "rows_expected", ColumnAccessor::Integer(|r| r.rows_expected)),
     (4, "delegation_id", ColumnAccessor::Text(|r| r.delegation_id.as_deref())),
     (4, "purpose", ColumnAccessor::Text(|r| r.purpose.as_deref())),
+    (5, "ticket", ColumnAccessor::Text(|r| r.ticket.as_deref())),
 ];
 
 fn columns_added_up_to_version(

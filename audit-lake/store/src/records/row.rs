@@ -63,6 +63,8 @@ pub struct RecordRow {
     pub delegation_id: Option<String>,
     /// The purpose of that delegation.
     pub purpose: Option<String>,
+    /// The ticket references of an approval request, comma-separated.
+    pub ticket: Option<String>,
     /// The client's network address.
     pub client_address: Option<String>,
     /// The application name that the client reported.
@@ -408,6 +410,7 @@ impl RecordRow {
         self.on_behalf_of = texts("/request/on_behalf_of");
         self.delegation_id = text("/request/delegation/id");
         self.purpose = text("/request/delegation/purpose");
+        self.ticket = text("/request/ticket");
         let either = |one: &str, other: &str| text(one).or_else(|| text(other));
         self.session_id = either("/request/session", "/session/session");
         self.statement_id = either("/request/idempotency_key", "/session/idempotency_key")

@@ -246,7 +246,8 @@ const FIELDS_BEFORE_IMPACT: [(&str, &str); 16] = [
 ];
 
 /// The fields that follow the report and the reason.
-const FIELDS_AFTER_IMPACT: [(&str, &str); 10] = [
+const FIELDS_AFTER_IMPACT: [(&str, &str); 11] = [
+    ("Ticket", "ticket"),
     ("Rules", "rules"),
     ("Confirmation", "confirmation"),
     ("May approve", "approvers"),
@@ -304,7 +305,8 @@ fn format_vote(vote: &Value) -> Value {
         Some(sessions) => format!(" for {sessions} sessions"),
     };
     let (at, who, how) = (word("at"), word("approver"), word("vote"));
-    json!(format!("{at} {who} {how}{sessions} {}", word("reason")).trim_end())
+    let place = if word("slack_user").is_empty() { "" } else { " in Slack" };
+    json!(format!("{at} {who} {how}{place}{sessions} {}", word("reason")).trim_end())
 }
 
 fn format_waiting_session(session: &Value) -> Value {
@@ -461,10 +463,8 @@ fn approval_row(approval: v1::Approval, now: i64) -> Value {
         (approval.awaits_review(), deployment::deployment_json(&approval));
     let word = approval.deployment_status().unwrap_or(status_word(approval.status()));
     let request = approval.request.unwrap_or_default();
-    let who = match request.on_behalf_of.as_slice() {
-        [] => request.principal.clone(),
-        chain => format!("{} on behalf of {}", request.principal, chain.join(", for ")),
-    };
+    let chain = [request.principal.clone(), request.on_behalf_of.join(", for ")];
+    let who = chain.iter().filter(|it| !it.is_empty()).cloned().collect::<Vec<_>>();
     let deadline = match status {
         _ if awaits_review => "needs review".to_owned(),
         v1::ApprovalStatus::Pending => format_relative(approval.expires_at_micros, now),
@@ -474,6 +474,7 @@ fn approval_row(approval: v1::Approval, now: i64) -> Value {
         "steps": request.steps(),
         "waits_for": approval.waits_for,
         "link": approval.link,
+        "ticket": request.ticket,
         "deployment": deployment,
         "template": request.template.as_ref().map(templates::template_terms_json),
         "access": request.access.as_ref().map(access::access_terms_json),
@@ -487,7 +488,7 @@ fn approval_row(approval: v1::Approval, now: i64) -> Value {
         "step_up": request.step_up,
         "status": word,
         "ended_reason": approval.ended_reason,
-        "who": who,
+        "who": who.join(" on behalf of "),
         "principal": request.principal,
         "on_behalf_of": request.on_behalf_of,
         "delegation": request.delegation,
@@ -533,7 +534,7 @@ fn touched_column_json(c: v1::TouchedColumn) -> Value {
 
 fn vote_json(v: &v1::Vote) -> Value {
     let word = if v.approve { "approved" } else { "denied" };
-    json!({ "approver": v.approver, "vote": word, "reason": v.reason, "sessions": v.sessions, "at": format_time(v.at_micros) })
+    json!({ "approver": v.approver, "vote": word, "reason": v.reason, "sessions": v.sessions, "slack_user": v.slack_user, "at": format_time(v.at_micros) })
 }
 
 fn describe_client(address: &str, application: &str) -> String {

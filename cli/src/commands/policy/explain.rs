@@ -147,6 +147,7 @@ pub(super) async fn run(
         ("Reason", "reason"),
         ("Next step", "next_step"),
         ("Approvers", "approvers"),
+        ("Ticket", "ticket"),
         ("Rules", "rules"),
         ("Limits", "limits"),
         ("Assumes", "assumes"),
@@ -177,6 +178,9 @@ fn explanation_json(explained: &ExplainedStatement) -> Value {
                 .collect::<Vec<_>>()
                 .join(", then ")
         );
+        if !terms.ticket_patterns.is_empty() {
+            value["ticket"] = json!(terms.ticket_patterns.join(" and "));
+        }
     }
     value["limits"] = json!(describe_limits(&decision.limits));
     if decision.limits.budgets.iter().any(|it| it.span != BudgetWindow::Delegation) {

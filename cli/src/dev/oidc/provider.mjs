@@ -93,8 +93,10 @@ async function interact(request, response) {
   if (request.method !== "POST") return response.setHeader("content-type", "text/html").end(loginPage());
   const form = new URLSearchParams(await text(request));
   const factors = form.has("mfa") ? { acr: "two-factors", amr: ["pwd", "otp", "mfa"] } : { acr: "one-factor", amr: ["pwd"] };
+  // A provider can report a login from earlier in the day. `age` is that login's age in seconds.
+  const ts = Math.floor(Date.now() / 1000) - Number(form.get("age") ?? 0);
   // Finishing the consent here too spares native clients the consent step.
-  const result = { login: { accountId: form.get("account"), ...factors }, consent: {} };
+  const result = { login: { accountId: form.get("account"), ts, ...factors }, consent: {} };
   return provider.interactionFinished(request, response, result);
 }
 

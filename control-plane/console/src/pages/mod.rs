@@ -6,7 +6,7 @@ mod audit;
 mod compliance;
 mod dashboard;
 mod data;
-mod home;
+pub(crate) mod home;
 pub(crate) mod inbox;
 mod query;
 pub(crate) mod request;
@@ -29,6 +29,8 @@ pub(crate) fn routes() -> Router<Arc<Console>> {
     Router::new()
         .route("/", get(home::show_home))
         .route("/connect", get(home::connect::show_settings).post(home::connect::issue_token))
+        .route("/slack", get(home::slack::show_link).post(home::slack::issue_code))
+        .route("/slack/unlink", post(home::slack::remove_link))
         .route("/connect/writ-ca.pem", get(home::connect::download_ca))
         .route(
             "/request-access",

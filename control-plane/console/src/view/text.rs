@@ -1,7 +1,7 @@
 //! Renders text that anyone may have written, so that a reader sees what a parser sees.
 
 use maud::{Markup, Render, html};
-use writ_model::text::is_visible;
+use writ_model::text::is_invisible_char;
 
 /// The longest runs of line breaks and of blanks that are shown as they are. Longer runs could
 /// push the rest of a statement out of sight.
@@ -28,17 +28,6 @@ pub(crate) struct Message<'t>(pub(crate) &'t str);
 
 /// A principal's id. A user is shown by name, and any other principal also with its kind.
 pub(crate) struct PrincipalName<'t>(pub(crate) &'t str);
-
-/// Returns true for a character that has no glyph or an empty one.
-fn is_invisible_char(character: char) -> bool {
-    // Variation selectors and Hangul fillers count as printable, but show nothing.
-    let is_blank = matches!(
-        character,
-        '\u{34f}' | '\u{115f}' | '\u{1160}' | '\u{17b4}' | '\u{17b5}' | '\u{180b}'..='\u{180f}' | '\u{2800}' | '\u{3164}'
-            | '\u{fe00}'..='\u{fe0f}' | '\u{ffa0}' | '\u{e0100}'..='\u{e01ef}'
-    );
-    is_blank || !(is_visible(character) || matches!(character, '\n' | '\t'))
-}
 
 /// Appends `text`, with a mark in place of each hidden character.
 fn append_marking_invisible(text: &str, marks: &mut usize, out: &mut String) {

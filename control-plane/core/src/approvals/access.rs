@@ -8,7 +8,7 @@ use writ_model::{
 
 use super::approval::{Approval, ApprovalRequest, ApprovalStatus};
 use super::decide::{APPROVAL_TIMEOUT_MAX, check_pending_limits};
-use super::validation::check_request;
+use super::validation::accept_request;
 use crate::decide::CommandContext;
 use crate::event::{ActorName, Event, EventHash};
 use crate::refusal::Refusal;
@@ -151,6 +151,9 @@ pub(super) fn base_request_without_sql(
         access: None,
         config: None,
         deployment: None,
+        ticket_patterns: terms.ticket_patterns,
+        ticket: None,
+        approve_in_slack: false,
     })
 }
 
@@ -168,8 +171,7 @@ pub(super) fn decide_request(
         _ => return Err(Refusal::Invalid("only a user can request temporary access".to_owned())),
     };
     let (access, who) = (&permitted.access, &user.principal.id);
-    let request = Box::new(build_access_request(state, (id, who), permitted)?);
-    check_request(&request)?;
+    let request = accept_request(build_access_request(state, (id, who), permitted)?)?;
     check_policy_and_groups_unchanged(state, &request)?;
     if request.reason.trim().is_empty()
         || !(DurationMs(1)..=DURATION_MAX).contains(&access.duration)

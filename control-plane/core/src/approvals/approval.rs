@@ -13,6 +13,7 @@ use writ_model::{
 
 use super::config_changes::ConfigChange;
 use super::waiters::{Waiter, WaiterList};
+use crate::notifications::slack::{SlackAccount, SlackMessage};
 
 /// A column that the held statement reads or writes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -117,6 +118,15 @@ pub struct ApprovalRequest {
     /// The deployment, if the request is for one. It then has no statement.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deployment: Option<Box<RequestedDeployment>>,
+    /// The patterns of the ticket references that the rules require.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ticket_patterns: Vec<String>,
+    /// The references that match them, separated by commas. Only the control plane sets this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ticket: Option<String>,
+    /// True if the rules allow the statement to be shown and approved in Slack.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub approve_in_slack: bool,
 }
 
 impl ApprovalRequest {
@@ -168,6 +178,9 @@ pub struct Vote {
     /// the voter's tokens are revoked.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub generation: u32,
+    /// The voter's Slack account, if the vote was cast in Slack.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slack: Option<SlackAccount>,
 }
 
 // serde passes a reference.
@@ -260,6 +273,9 @@ pub struct Approval {
     /// The first event and the epoch of a configuration change that was made.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub applied: Option<(writ_model::EventSeq, Epoch)>,
+    /// The Slack messages that show the request, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub slack_messages: Vec<SlackMessage>,
 }
 
 impl Approval {

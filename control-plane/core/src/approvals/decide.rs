@@ -7,14 +7,14 @@ use writ_model::{
     Actor, ApprovalId, BindingDigest, DurationMs, EdgeId, EnvironmentName, PrincipalId, Timestamp,
 };
 
-use super::approval::{Approval, ApprovalRequest, ApprovalStatus, Vote};
-use super::eligibility::{require_eligible_voter, token_generation};
+use super::approval::{Approval, ApprovalRequest, ApprovalStatus};
 use super::pre_approval::{AHEAD_USABLE, ChangePosition, PRE_APPROVAL_TIMEOUT};
-use super::validation::check_request;
+use super::validation::{accept_request, check_request};
+use super::votes::{ApprovingVote, decide_approve_vote, decide_deny_vote};
 use super::waiters::{Waiter, WaitingSession};
 use super::{
     ApprovalCommand, access, config_changes, confirmation, deployments, join, observe,
-    pre_approval, step_up, templates,
+    pre_approval, slack_votes, templates,
 };
 use crate::decide::{
     CommandContext, check_length, require_edge_caller, require_group_member, require_system_caller,
@@ -73,13 +73,15 @@ pub(crate) fn decide(
             authenticated_at,
         } => {
             let (sessions, authenticated_at) = (*sessions, *authenticated_at);
-            let vote = ApprovingVote { id, reason, sessions, follow_up, authenticated_at };
+            let vote =
+                ApprovingVote { id, reason, sessions, follow_up, authenticated_at, slack: None };
             decide_approve_vote(state, actor, at, &vote)
         }
+        ApprovalCommand::VoteInSlack(vote) => slack_votes::decide(state, (actor, at), vote),
         ApprovalCommand::Vote { id, approve: false, reason, .. } => match find_approval(state, id)?
         {
             own if own.is_confirmer(actor) => confirmation::decline(own, (actor, at), reason),
-            _ => decide_deny_vote(state, actor, at, id, reason),
+            _ => decide_deny_vote(state, (actor, at), id, reason, None),
         },
         ApprovalCommand::Confirm { id, authenticated_at } => {
             confirmation::confirm(state, (actor, at), id, *authenticated_at)
@@ -140,9 +142,10 @@ fn request_approval(
     request: &ApprovalRequest,
 ) -> Result<Vec<Event>, Refusal> {
     let (edge, _) = require_environment_edge(state, actor, request)?;
-    let who = WaitingSession::from_request(edge, request);
+    let mut request = accept_request(request.clone())?;
+    let who = WaitingSession::from_request(edge, &request);
     if let Some((known, seat)) = state.find_waiter(edge, &request.idempotency_key, None) {
-        if join::is_same_request(&known.request, &seat.session, request) {
+        if join::is_same_request(&known.request, &seat.session, &request) {
             return Ok(Vec::new());
         }
         return Err(Refusal::Conflict(format!(
@@ -150,7 +153,6 @@ fn request_approval(
             known.id
         )));
     }
-    check_request(request)?;
     if state.database_in_environment(&request.environment, &request.database).is_none() {
         let (_, database) = state.find_database(&request.database)?;
         return Err(Refusal::Conflict(format!(
@@ -158,12 +160,12 @@ fn request_approval(
             database.name, database.environment
         )));
     }
-    let requester = state.resolve_requester(request, at)?;
-    confirmation::check_has_human_confirmer(request, &requester)?;
-    if let Some(open) = join::find_joinable_request(state, at, &who, request) {
+    let requester = state.resolve_requester(&request, at)?;
+    confirmation::check_has_human_confirmer(&request, &requester)?;
+    if let Some(open) = join::find_joinable_request(state, at, &who, &request) {
         return Ok(vec![Event::ApprovalJoined { id: open.id.clone(), session: Box::new(who) }]);
     }
-    if state.find_duplicate_change(at, request).is_some() {
+    if state.find_duplicate_change(at, &request).is_some() {
         return Ok(Vec::new());
     }
     check_pending_limits(state, (edge, &request.environment), &requester)?;
@@ -177,7 +179,6 @@ fn request_approval(
         None => DurationMs(request.expires.0.min(APPROVAL_TIMEOUT_MAX.0)),
     };
     // C8: an optional detail must not make a request fail during a rolling upgrade.
-    let mut request = Box::new(request.clone());
     if state.log.level < CONSOLE_LEVEL && !state.log.nodes.is_untouched() {
         (request.table_rows, request.objects) = (None, Vec::new());
     }
@@ -232,59 +233,6 @@ pub(super) fn check_pending_limits(
     Ok(())
 }
 
-/// The arguments of an approving vote.
-struct ApprovingVote<'a> {
-    id: &'a ApprovalId,
-    reason: &'a str,
-    sessions: Option<u32>,
-    follow_up: &'a ApprovalId,
-    authenticated_at: Option<Timestamp>,
-}
-
-fn decide_approve_vote(
-    state: &ControlState,
-    actor: &ActorName,
-    at: Timestamp,
-    ballot: &ApprovingVote<'_>,
-) -> Result<Vec<Event>, Refusal> {
-    let (approval, approver) =
-        require_pending_and_voter(state, actor, at, ballot.id, ballot.reason)?;
-    step_up::check_fresh_login(approval, approver, ballot.authenticated_at, at)?;
-    // C4: a vote covers only the sessions that the voter saw. The others move to a follow-up
-    // request.
-    let seen = join::count_sessions_covered_by_vote(approval, ballot.sessions)?;
-    let mut events = join::move_uncovered_sessions(state, approval, seen, ballot.follow_up)?;
-    let covered = seen.min(approval.waiters.count_with_status(ApprovalStatus::Pending));
-    let vote = Vote {
-        approver: approver.clone(),
-        approve: true,
-        reason: ballot.reason.to_owned(),
-        at,
-        sessions: u32::try_from(covered).ok(),
-        generation: token_generation(state, approver),
-    };
-    events.push(Event::ApprovalVoted { id: approval.id.clone(), vote });
-    let mut yes = state.valid_approvers(approval, at);
-    let before = state.first_incomplete_step(&approval.request, &yes);
-    yes.push(approver);
-    match state.first_incomplete_step(&approval.request, &yes) {
-        None => events.extend(grant_events(state, approval, at)?),
-        // The next approvers get their full time.
-        Some(next) if before.is_some_and(|(place, _)| place < next.0) => {
-            let expires_at = approval
-                .expires_at
-                .max(at.plus(approval.request.expires.min(APPROVAL_TIMEOUT_MAX)));
-            events.push(Event::ApprovalAdvanced {
-                id: approval.id.clone(),
-                approvers: next.1.approvers,
-                expires_at,
-            });
-        }
-        Some(_) => {}
-    }
-    Ok(events)
-}
-
 /// Returns the events that grant a request which has all of its votes.
 pub(super) fn grant_events(
     state: &ControlState,
@@ -310,47 +258,6 @@ pub(super) fn grant_events(
         events.extend(access::grant_event(id, request, at));
     }
     Ok(events)
-}
-
-fn decide_deny_vote(
-    state: &ControlState,
-    actor: &ActorName,
-    at: Timestamp,
-    id: &ApprovalId,
-    reason: &str,
-) -> Result<Vec<Event>, Refusal> {
-    let (approval, approver) = require_pending_and_voter(state, actor, at, id, reason)?;
-    let vote = Vote {
-        approver: approver.clone(),
-        approve: false,
-        reason: reason.to_owned(),
-        at,
-        sessions: None,
-        generation: token_generation(state, approver),
-    };
-    let reason = if reason.is_empty() { "no reason given" } else { reason };
-    let reason = format!("denied by {approver}: {reason}");
-    let denied = [
-        Event::ApprovalVoted { id: id.clone(), vote },
-        Event::ApprovalDenied { id: id.clone(), reason },
-    ];
-    Ok(denied.into_iter().chain(access::early_end_event(state, approval, at)).collect())
-}
-
-/// Returns the approval and the voter, or an error unless the request is still open and `actor` may
-/// vote on it.
-fn require_pending_and_voter<'s, 'a>(
-    state: &'s ControlState,
-    actor: &'a ActorName,
-    at: Timestamp,
-    id: &ApprovalId,
-    reason: &str,
-) -> Result<(&'s Approval, &'a PrincipalId), Refusal> {
-    check_length("the reason", reason)?;
-    let approval = find_approval(state, id)?;
-    let approver = require_eligible_voter(state, actor, at, approval)?;
-    check_pending(approval, at)?;
-    Ok((approval, approver))
 }
 
 pub(super) fn check_pending(approval: &Approval, at: Timestamp) -> Result<(), Refusal> {

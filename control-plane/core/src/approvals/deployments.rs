@@ -19,7 +19,7 @@ use super::access::{
 };
 use super::approval::{Approval, ApprovalRequest, ApprovalStatus};
 use super::decide::{check_pending_limits, find_approval};
-use super::validation::{check_request, check_size};
+use super::validation::{accept_request, check_size};
 use crate::IssuedToken;
 use crate::decide::{CommandContext, check_length, require_edge_caller, require_system_caller};
 use crate::event::{ActorName, Event};
@@ -208,7 +208,7 @@ fn decide_request(
         (rule.clone(), terms),
         basis,
     )?;
-    let request = Box::new(ApprovalRequest {
+    let request = accept_request(ApprovalRequest {
         idempotency_key: run_key,
         database_owner: target.owner.clone(),
         deployment: Some(Box::new(deployment)),
@@ -217,8 +217,7 @@ fn decide_request(
         reason,
         rules,
         ..common
-    });
-    check_request(&request)?;
+    })?;
     check_policy_and_groups_unchanged(state, &request)?;
     let (edge, expires_at) = (parse_name(PLACEHOLDER_EDGE_NAME)?, at.plus(request.expires));
     check_pending_limits(state, (&edge, &request.environment), &requester)?;

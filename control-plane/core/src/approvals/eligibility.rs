@@ -70,7 +70,7 @@ fn approver_group_names(step: &ApprovalStep) -> Vec<&str> {
     step.approvers.iter().map(|group| group.as_str()).collect()
 }
 
-pub(super) fn token_generation(state: &ControlState, id: &PrincipalId) -> u32 {
+pub(crate) fn token_generation(state: &ControlState, id: &PrincipalId) -> u32 {
     state.principals.get(id).map_or(0, |principal| principal.token_generation)
 }
 

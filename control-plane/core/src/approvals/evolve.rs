@@ -37,6 +37,7 @@ pub(crate) fn apply_requested(state: &mut ControlState, envelope: &EventEnvelope
         confirmed_at: None,
         run: None,
         applied: None,
+        slack_messages: Vec::new(),
     };
     if request.has_statement() {
         approval

@@ -8,15 +8,17 @@ pub mod config_changes;
 pub mod confirmation;
 pub mod decide;
 pub mod deployments;
-mod eligibility;
+pub(crate) mod eligibility;
 pub mod evolve;
 pub mod join;
 mod observe;
 pub mod pre_approval;
+pub mod slack_votes;
 pub mod step_up;
 pub mod summary;
 pub mod templates;
 mod validation;
+mod votes;
 pub mod waiters;
 
 use approval::ApprovalRequest;
@@ -53,6 +55,9 @@ pub enum ApprovalCommand {
         /// The time of the voter's login at an identity provider, if the voter used one.
         authenticated_at: Option<Timestamp>,
     },
+    /// Casts the vote of a button in Slack.
+    #[serde(skip)]
+    VoteInSlack(Box<slack_votes::SlackVote>),
     /// Confirms a statement as the person behind its requester.
     Confirm {
         id: ApprovalId,

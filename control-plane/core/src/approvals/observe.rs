@@ -10,7 +10,7 @@ use super::access::{
 };
 use super::approval::ApprovalRequest;
 use super::decide::check_pending_limits;
-use super::validation::check_request;
+use super::validation::accept_request;
 use crate::decide::CommandContext;
 use crate::event::Event;
 use crate::identity::administrators::require_human_admin;
@@ -66,9 +66,9 @@ pub(super) fn decide_request(
         terms: admin_approval_terms(state, administrator)?,
         basis: state.policy_and_groups_digest(service),
     };
-    let mut request = Box::new(build_access_request(state, (id, service), &permitted)?);
+    let mut request = build_access_request(state, (id, service), &permitted)?;
     request.on_behalf_of.push(administrator.clone());
-    check_request(&request)?;
+    let request = accept_request(request)?;
     let edge = parse_name(PLACEHOLDER_EDGE_NAME)?;
     check_pending_limits(
         state,

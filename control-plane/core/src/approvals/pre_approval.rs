@@ -8,6 +8,7 @@ use writ_model::{ApprovalId, DurationMs, EdgeId, EnvironmentName, Timestamp};
 
 use super::approval::{Approval, ApprovalRequest, ApprovalStatus};
 use super::templates;
+use super::validation::find_ticket;
 use super::waiters::WaitingSession;
 use crate::event::Event;
 use crate::refusal::Refusal;
@@ -58,6 +59,9 @@ impl ControlState {
                 && approval.request.steps() == request.steps()
                 && approval.request.step_up == request.step_up
                 && approval.request.confirm == request.confirm
+                && approval.request.approve_in_slack == request.approve_in_slack
+                && find_ticket(&request.ticket_patterns, &approval.request).ok()
+                    == find_ticket(&request.ticket_patterns, request).ok()
                 && approval.request.delegation == request.delegation
                 && unused(approval)
         })
@@ -154,18 +158,38 @@ pub(crate) fn claim_pre_approved_statement(
             return no("this statement of the change has already run");
         }
     }
-    // The rule that holds the statement now determines whose approvals count.
-    if state.first_incomplete_step(request, &state.valid_approvers(approval, at)).is_some() {
-        return no("the rule that holds this statement requires different or additional approvers");
-    }
-    if request.step_up && !known.step_up {
-        return no("the rule that holds this statement requires a fresh login by its approvers");
-    }
-    if request.confirm && !known.confirm && (known.template.is_none() || request.quorum == 0) {
-        return no("the rule that holds this statement requires a confirmation");
+    if let Some(why) = find_unmet_term(state, at, approval, request) {
+        return no(why);
     }
     let (position, following_count) = (Some(position.number), position.following_count);
     let who =
         WaitingSession { position, following_count, ..WaitingSession::from_request(edge, request) };
     Ok(vec![Event::ApprovalJoined { id: approval.id.clone(), session: Box::new(who) }])
+}
+
+/// Returns a term of the rules that hold `request` now which `approval` does not meet.
+fn find_unmet_term(
+    state: &ControlState,
+    at: Timestamp,
+    approval: &Approval,
+    request: &ApprovalRequest,
+) -> Option<&'static str> {
+    let known = &approval.request;
+    let has_slack_vote = approval.votes.iter().any(|it| it.slack.is_some());
+    if state.first_incomplete_step(request, &state.valid_approvers(approval, at)).is_some() {
+        Some("the rule that holds this statement requires different or additional approvers")
+    } else if request.step_up && !known.step_up {
+        Some("the rule that holds this statement requires a fresh login by its approvers")
+    } else if request.confirm && !known.confirm && (known.template.is_none() || request.quorum == 0)
+    {
+        Some("the rule that holds this statement requires a confirmation")
+    } else if find_ticket(&request.ticket_patterns, known).is_err() {
+        Some(
+            "the rule that holds this statement requires a ticket reference that the approval lacks",
+        )
+    } else if has_slack_vote && request.quorum > 0 && !request.approve_in_slack {
+        Some("the rule that holds this statement does not accept approvals in Slack")
+    } else {
+        None
+    }
 }

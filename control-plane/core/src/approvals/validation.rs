@@ -1,8 +1,8 @@
 //! Checks the sizes and the terms of an approval request.
 
 use writ_model::ApprovalStep;
-use writ_model::approval::SHOWN_TEXT_BYTES_MAX;
 use writ_model::approval::template::Template;
+use writ_model::approval::{SHOWN_TEXT_BYTES_MAX, ticket};
 
 use super::approval::ApprovalRequest;
 use super::decide::{CLIENT_TEXT_BYTES_MAX, NAME_LIST_BYTES_MAX, QUORUM_MAX, TOUCHED_COLUMNS_MAX};
@@ -48,6 +48,10 @@ pub(super) fn check_text_sizes(request: &ApprovalRequest) -> Result<(), Refusal>
         access: _,
         config,
         deployment,
+        // `find_ticket` bounds these two.
+        ticket_patterns: _,
+        ticket: _,
+        approve_in_slack: _,
     } = request;
     deployment.as_deref().map_or(Ok(()), |it| super::deployments::validate_request(it, reason))?;
     check_steps_impact_and_template(request)?;
@@ -120,4 +124,26 @@ pub(super) fn check_request(request: &ApprovalRequest) -> Result<(), Refusal> {
         None
     };
     wrong.map_or(Ok(()), |what| Err(Refusal::Invalid(format!("an approval request needs {what}"))))
+}
+
+/// Returns the ticket references for `patterns` that the requester gave: in the SQL's first comments, or else in the reason.
+pub(super) fn find_ticket(
+    patterns: &[String],
+    request: &ApprovalRequest,
+) -> Result<Option<String>, Refusal> {
+    let (found, hint) = match request.has_statement() {
+        true => (
+            ticket::find_references_in_sql(patterns, &request.statement_text),
+            ticket::COMMENT_HINT,
+        ),
+        false => (ticket::find_references(patterns, &request.reason), "put it into the reason"),
+    };
+    found.map_err(|problem| Refusal::Invalid(format!("{problem}; {hint}")))
+}
+
+/// Checks a new request, and returns it as it is logged, with its ticket references.
+pub(super) fn accept_request(request: ApprovalRequest) -> Result<Box<ApprovalRequest>, Refusal> {
+    check_request(&request)?;
+    let ticket = find_ticket(&request.ticket_patterns, &request)?;
+    Ok(Box::new(ApprovalRequest { ticket, ..request }))
 }

@@ -7,7 +7,9 @@ mod hash;
 mod properties;
 
 pub use hash::EventHash;
-pub(crate) use properties::{approval_events, deployment_events, notification_events};
+pub(crate) use properties::{
+    approval_events, deployment_events, notification_events, slack_events,
+};
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -31,6 +33,7 @@ use crate::identity::invitation::IssuedToken;
 use crate::identity::password::{Salt, SealedKeys};
 use crate::identity::review::ReviewedAccount;
 use crate::notifications::Channel;
+use crate::notifications::slack::{SlackAccount, SlackMessage};
 use crate::scim::{ScimResource, ScimUser};
 
 /// The highest log level (format version) that this version supports. A log starts at level 0.
@@ -38,7 +41,7 @@ use crate::scim::{ScimResource, ScimUser};
 /// Each release that adds an event kind or a field needs a new level. Otherwise earlier versions
 /// would silently ignore the addition and compute a different state.
 pub const LATEST_FORMAT_LEVEL: u32 = 19;
-/// The level that added the console settings of environments, and the engine of deployments.
+/// The level that added the console settings of environments, the engine of deployments, Slack apps and tickets.
 const WORKPLACE_LEVEL: u32 = 19;
 /// The level that added MySQL databases.
 const ENGINE_LEVEL: u32 = 18;
@@ -530,6 +533,19 @@ pub enum Event {
     AuditGapReported {
         name: EdgeId,
         at: Timestamp,
+    },
+    /// A user proved with a one-time code that a Slack account is theirs.
+    SlackAccountLinked {
+        id: PrincipalId,
+        account: SlackAccount,
+        single_sign_on: bool,
+    },
+    SlackAccountUnlinked {
+        id: PrincipalId,
+    },
+    SlackMessagePosted {
+        approval: ApprovalId,
+        message: SlackMessage,
     },
     /// An administrator reviewed and signed off the access of these accounts.
     AccessReviewed {

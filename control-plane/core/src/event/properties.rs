@@ -9,6 +9,7 @@ use super::{
     TWO_ADMIN_SETTING_LEVEL, WORKLOAD_ENROLLMENT_LEVEL, WORKPLACE_LEVEL, WRITER_ROLE_LEVEL,
 };
 use crate::federation::trust::Trust;
+use crate::notifications::ChannelKind;
 use crate::notifications::message::NotificationKind;
 
 /// A pattern that matches the events of federated login and provisioning.
@@ -38,6 +39,16 @@ macro_rules! notification_events {
     };
 }
 pub(crate) use notification_events;
+
+/// A pattern that matches the events of Slack apps.
+macro_rules! slack_events {
+    () => {
+        Event::SlackAccountLinked { .. }
+            | Event::SlackAccountUnlinked { .. }
+            | Event::SlackMessagePosted { .. }
+    };
+}
+pub(crate) use slack_events;
 
 /// A pattern that matches the events of approvals.
 macro_rules! approval_events {
@@ -125,6 +136,7 @@ impl Event {
             | Self::CommandRefused { .. }
             | federation_events!()
             | notification_events!()
+            | slack_events!()
             | Self::LevelRaised { .. } => false,
         }
     }
@@ -141,9 +153,7 @@ impl Event {
     /// Returns the level of the newest optional field that the event uses.
     fn format_level_of_fields(&self) -> u32 {
         match self {
-            Self::EnvironmentSet { environment } if !environment.console.is_default() => {
-                WORKPLACE_LEVEL
-            }
+            _ if self.uses_workplace_fields() => WORKPLACE_LEVEL,
             Self::DatabaseSet { database, .. } if !database.engine.is_postgresql() => ENGINE_LEVEL,
             Self::DatabaseSet { database, .. } if needs_credential_format_level(database) => {
                 CREDENTIAL_LEVEL
@@ -197,6 +207,23 @@ impl Event {
             // Restore from an older backup.
             Self::EpochPassed { event, .. } => 3 * u32::from(event.is_some()),
             _ => 0,
+        }
+    }
+
+    fn uses_workplace_fields(&self) -> bool {
+        match self {
+            Self::EnvironmentSet { environment } => !environment.console.is_default(),
+            Self::ChannelSet { channel } => channel.kind == ChannelKind::SlackApp,
+            // Cedar allows white space after the `@`.
+            Self::PoliciesApplied { files } => files.iter().any(|file| {
+                let mut names = file.text.split('@').skip(1).map(str::trim_start);
+                names.any(|it| it.starts_with("ticket") || it.starts_with("approve_in_slack"))
+            }),
+            Self::ApprovalRequested { request, .. } => {
+                request.approve_in_slack || !request.ticket_patterns.is_empty()
+            }
+            Self::ApprovalVoted { vote, .. } => vote.slack.is_some(),
+            _ => false,
         }
     }
 
@@ -267,6 +294,7 @@ impl Event {
             Self::TwoAdministratorOptionsSet { .. } => OPEN_GROUPS_LEVEL,
             Self::LoginNameDiffered { .. } => OPEN_GROUPS_LEVEL,
             deployment_events!() => MIGRATION_LEVEL,
+            slack_events!() => WORKPLACE_LEVEL,
             Self::ApprovalAdvanced { .. } => IMPACT_LEVEL,
             Self::AccessGranted { .. } | Self::AccessRevoked { .. } => IMPACT_LEVEL,
         }

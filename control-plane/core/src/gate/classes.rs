@@ -5,7 +5,7 @@ use writ_model::delegation::untrusted_text::{TRUSTED_TEXT, UNTRUSTED_TEXT};
 use writ_model::login::LoginOptions;
 use writ_model::{ColumnRef, DatabaseKey, PrincipalId, PrincipalKind, Tag};
 
-use crate::event::{Event, NodeKind, approval_events, deployment_events};
+use crate::event::{Event, NodeKind, approval_events, deployment_events, slack_events};
 use crate::federation::ExternalAccount;
 use crate::federation::trust::TrustRemoval;
 use crate::identity::invitation::IssuedToken;
@@ -66,6 +66,8 @@ macro_rules! node_reports {
 pub(super) fn needs_second_admin(state: &ControlState, event: &Event) -> bool {
     match event {
         reductions!() | logins!() | node_reports!() => false,
+        // A user links only their own account, and only to a Slack app that was approved.
+        slack_events!() => false,
         // Requests and break-glass have their own approvers.
         approval_events!() | deployment_events!() | Event::AccessGranted { .. } => false,
         // Records and maintenance, which change nobody's rights. The control plane generates the keys.

@@ -55,7 +55,8 @@ impl ControlState {
     }
 
     /// Returns true if `id` stands for one person. Any administrator may hold the bootstrap account.
-    pub(crate) fn is_individual_human(&self, id: &PrincipalId) -> bool {
+    #[must_use]
+    pub fn is_individual_human(&self, id: &PrincipalId) -> bool {
         id.kind() == PrincipalKind::User
             && (id.name() != BOOTSTRAP_USER || !self.has_two_human_admins())
     }

@@ -4,11 +4,14 @@
 //! new leader continues where the previous one stopped.
 
 pub mod message;
+pub mod slack;
 
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use writ_model::{ChannelName, EdgeId, EnvironmentName, EventSeq, GroupName, Timestamp};
+use writ_model::{
+    ChannelName, EdgeId, EnvironmentName, EventSeq, GroupName, PrincipalId, Timestamp,
+};
 
 use self::message::NotificationKind;
 use crate::GROUP_ADMINS;
@@ -30,6 +33,8 @@ pub enum ChannelKind {
     Webhook,
     /// A Slack incoming webhook.
     Slack,
+    /// A Slack app in Socket Mode, whose messages have buttons.
+    SlackApp,
     /// E-mail over SMTP.
     Email,
 }
@@ -41,6 +46,7 @@ impl ChannelKind {
         match self {
             Self::Webhook => "webhook",
             Self::Slack => "slack",
+            Self::SlackApp => "slack_app",
             Self::Email => "email",
         }
     }
@@ -95,6 +101,9 @@ pub struct NotificationState {
     pub silent_edges: BTreeSet<EdgeId>,
     /// The time of each edge's latest logged gap, by the edge's clock.
     pub gaps: PersistentMap<EdgeId, Timestamp>,
+    /// The Slack account of each user who has linked one.
+    #[serde(default, skip_serializing_if = "PersistentMap::is_empty")]
+    pub slack_links: PersistentMap<PrincipalId, slack::SlackLink>,
 }
 
 impl NotificationState {
@@ -156,7 +165,7 @@ pub(crate) fn decide(
         }
         _ => require_system_caller(actor)?,
     }
-    let NotificationState { channels: _, silent_edges, gaps } = &state.log.notifications;
+    let NotificationState { silent_edges, gaps, .. } = &state.log.notifications;
     let event = match command.clone() {
         Command::AddChannel { channel, replace } => {
             check_channel(state, &channel, replace)?;
@@ -219,7 +228,7 @@ fn check_channel(state: &ControlState, channel: &Channel, replace: bool) -> Resu
 }
 
 pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
-    let NotificationState { channels, silent_edges, gaps } = &mut state.log.notifications;
+    let NotificationState { channels, silent_edges, gaps, .. } = &mut state.log.notifications;
     match envelope.event.clone() {
         Event::ChannelSet { channel } => {
             let delivered = channels.get(&channel.name).map_or(envelope.seq, |it| it.delivered);

@@ -6,8 +6,10 @@ mod config_changes;
 mod deployments;
 mod one_administrator;
 mod provisioning;
+mod slack;
 mod steps;
 mod templates;
+mod tickets;
 
 use writ_control_core::approvals::decide::{PENDING_PER_EDGE_MAX, PENDING_PER_USER_MAX};
 use writ_control_core::approvals::evolve::ENDED_APPROVALS_KEPT_MAX;

@@ -300,6 +300,9 @@ pub(crate) fn request(principal: &str, behind: &[&str]) -> ApprovalRequest {
         access: None,
         config: None,
         deployment: None,
+        ticket_patterns: Vec::new(),
+        ticket: None,
+        approve_in_slack: false,
     }
 }
 

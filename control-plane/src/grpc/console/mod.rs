@@ -2,6 +2,7 @@
 
 pub(crate) mod links;
 pub(crate) mod sign_in;
+mod slack;
 
 use std::sync::Arc;
 
@@ -35,6 +36,27 @@ impl ConsoleService for ConsoleRpcs {
         request: Request<v1::ConnectionTokenRequest>,
     ) -> Result<Response<v1::ConnectionToken>, Status> {
         self.0.connection_token(&auth::caller(&request)?, request.get_ref()).map(Response::new)
+    }
+
+    async fn issue_slack_code(
+        &self,
+        request: Request<v1::SlackLinkRequest>,
+    ) -> Result<Response<v1::SlackLinkCode>, Status> {
+        self.issue_code(&auth::caller(&request)?, request.get_ref()).map(Response::new)
+    }
+
+    async fn show_slack_link(
+        &self,
+        request: Request<v1::SlackLinkRequest>,
+    ) -> Result<Response<v1::SlackLink>, Status> {
+        self.describe_link(&auth::caller(&request)?, request.get_ref()).map(Response::new)
+    }
+
+    async fn remove_slack_link(
+        &self,
+        request: Request<v1::SlackLinkRequest>,
+    ) -> Result<Response<v1::SlackLink>, Status> {
+        self.remove_link(&auth::caller(&request)?, request.get_ref()).await.map(Response::new)
     }
 
     type RunQueryStream = WatchStream<v1::QueryUpdate>;
@@ -88,6 +110,17 @@ impl AdminHandler {
         self.sign_for_caller(caller, &claims).map_err(|error| Status::internal(error.to_string()))
     }
 
+    /// Returns true unless the caller must log in at the identity provider again. The console checks the age of a sign-in link.
+    fn has_recent_login(&self, caller: &Caller, fresh_login_token: &str) -> Result<bool, Status> {
+        let fresh = match fresh_login_token {
+            "" => caller.clone(),
+            token => Caller::from_token(token, &self.leader.state(), &self.leader)?,
+        };
+        let is_recent = |at| self.leader.now().since(at) <= RECENT_LOGIN_AGE_MAX;
+        Ok(caller.authenticated_at().is_none()
+            || (fresh.id() == caller.id() && fresh.authenticated_at().is_some_and(is_recent)))
+    }
+
     fn connection_token(
         &self,
         caller: &Caller,
@@ -102,19 +135,13 @@ impl AdminHandler {
                 environment.name
             )));
         }
-        let fresh = match fresh_login_token.as_str() {
-            "" => caller.clone(),
-            token => Caller::from_token(token, &state, &self.leader)?,
-        };
-        let expires_at = match (caller.authenticated_at(), fresh.authenticated_at()) {
-            // The console checks the age of a sign-in link. C6: the token ends with the login behind that link.
-            (None, _) => now.plus(CONNECTION_TOKEN_LIFETIME).min(caller.token_expires_at()),
-            (Some(_), Some(at))
-                if fresh.id() == caller.id() && now.since(at) <= RECENT_LOGIN_AGE_MAX =>
-            {
-                now.plus(CONNECTION_TOKEN_LIFETIME)
-            }
-            (Some(_), _) => return Ok(v1::ConnectionToken::default()),
+        if !self.has_recent_login(caller, fresh_login_token)? {
+            return Ok(v1::ConnectionToken::default());
+        }
+        let expires_at = match caller.authenticated_at() {
+            // C6: the token ends with the login behind a sign-in link.
+            None => now.plus(CONNECTION_TOKEN_LIFETIME).min(caller.token_expires_at()),
+            Some(_) => now.plus(CONNECTION_TOKEN_LIFETIME),
         };
         let token = self.sign_edge_token(caller, environment, expires_at)?;
         Ok(v1::ConnectionToken { token, expires_at_micros: expires_at.0 })

@@ -4,7 +4,7 @@ PRAGMA temp_store = DEFAULT;
 -- The manifest must have exactly these fields and types: a threshold given as text would compare wrongly, and free text would appear in the report.
 -- In the pattern, @ is a time, # a number, % a string, ~ a name and & hexadecimal digits.
 WITH shape (pattern) AS (
-    SELECT '\A{"format":7,"setup":{"framework":"(soc2|nist-800-53|fedramp)","settings":{"period_start":@,"period_end":@,"dormant_days":#,'
+    SELECT '\A{"format":8,"setup":{"framework":"(soc2|nist-800-53|fedramp)","settings":{"period_start":@,"period_end":@,"dormant_days":#,'
         || '"leaver_hours":#,"review_days":#,"refused_burst":#,"bulk_rows":#,"outcome_before":@},"with_text":(true|false),'
         || '"leavers":(null|\[({"person":%,"left":@(,"returned":@)?},?)*\]),("published_at":"https?://[^"]*",)?'
         || '("organization":~,)?("system":~,)?("preparer":~,)?"made_at":@,'

@@ -63,6 +63,7 @@ fn approval_from_request(
             granted_at: None,
             used_at: None,
             confirmation_only: Some(false),
+            ticket: Some(json_str_at(payload, "/request/ticket").into()),
         },
         approved_by: BTreeSet::new(),
         last_event_at: event.at,

@@ -15,14 +15,15 @@ use crate::evidence::{Evidence, RESULTS_FILE};
 use crate::pack::{MANIFEST_FILE, Manifest};
 use crate::tables::PopulationTables;
 
-/// The digests of the SQL of formats 1 to 6. Equal to `EARLIER_SQL` in `deploy/verify-evidence.py`.
-const SQL_DIGESTS: [&str; 6] = [
+/// The digests of the SQL of formats 1 to 7. Equal to `EARLIER_SQL` in `deploy/verify-evidence.py`.
+const SQL_DIGESTS: [&str; 7] = [
     "95893bc2cd100a6904d962410e068798a646a497519a0db4d33172a05e5b0c22",
     "6602f1f32efeab926ee88771fe89c81f96aa42b51bf5e8e60070af5e87985bab",
     "b99b2ba5ee6bd1210dfbaf5cb64eb09cf11faa738113c271d60c4dcb1e5aa464",
     "75deeec35af3aca6cd9160e1aae715c978ef3ce7b5fe5d60796af3f80c698028",
     "53b9e01d4a61d9dc0913963a220eedca026f950922b1b0d9782072eceb136faf",
     "72be6c0630ede81780f95bd90c10da9924b0904daaeb9087c1b9d9859456bf3c",
+    "2fed8169944314c0106715684d385c05db28fc260dce8cc84aae31bba458f422",
 ];
 
 /// Returns the format that added a file.
@@ -58,6 +59,9 @@ pub(super) fn remove_newer_columns(tables: &mut PopulationTables, format: u32) {
     // A session with controls cannot be in an earlier format. Keeping them makes the verification fail.
     for row in &mut tables.sessions {
         row.controls.take_if(|it| format < 6 && it.notice_sent.is_none());
+    }
+    if format < 8 {
+        tables.approvals.iter_mut().for_each(|row| row.ticket = None);
     }
     if format < 4 {
         tables.approvals.iter_mut().for_each(|row| row.confirmation_only = None);

@@ -70,7 +70,7 @@ fn a_forged_format_1_report_fails_the_script_and_writ_lists_it_as_unverified() {
 #[test]
 fn a_current_pack_cannot_pass_as_format_1() {
     let mut pack = Pack::sample_quarter(false).0;
-    let manifest = pack.read_text("manifest.json").replace("\"format\": 7", "\"format\": 1");
+    let manifest = pack.read_text("manifest.json").replace("\"format\": 8", "\"format\": 1");
     pack.set_file("manifest.json", &manifest);
     pack.rehash_manifest();
     assert_detected("a downgrade", &pack, "manifest.json", "not those of format 1");

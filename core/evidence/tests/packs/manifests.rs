@@ -35,8 +35,8 @@ fn malformed_or_altered_manifest_fields_are_rejected() {
         hex::encode(Sha256::digest(&whole.0[RECORDS_FILE]))
     );
     for (old, new) in [
-        ("\"format\": 7", "\"format\": 8"),
-        ("\"format\": 7,", "\"format\": 7,\n  \"attested_by\": \"us\","),
+        ("\"format\": 8", "\"format\": 9"),
+        ("\"format\": 8,", "\"format\": 8,\n  \"attested_by\": \"us\","),
         ("\"review_days\": 92", "\"review_days\": \"92\""),
         ("\"with_text\": false", "\"with_text\": 0"),
         ("\"Acme, Inc.\"", "\"\""),

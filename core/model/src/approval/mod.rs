@@ -4,6 +4,7 @@ pub mod access;
 pub mod deployment;
 pub mod impact;
 pub mod template;
+pub mod ticket;
 
 use std::fmt;
 
@@ -136,6 +137,21 @@ pub fn settings_last(text: &str) -> String {
     match text.strip_prefix(SETTINGS_HEADING).and_then(|rest| rest.split_once(";\n\n")) {
         Some((settings, statement)) => format!("{statement} -- after {settings}"),
         None => text.to_owned(),
+    }
+}
+
+/// Returns the texts of the comments at the start of a request's SQL, without the empty ones.
+#[must_use]
+pub fn leading_comments(text: &str) -> Vec<String> {
+    let sql = settings_last(text);
+    let (mut rest, mut comments) = (sql.trim_start(), Vec::new());
+    loop {
+        let block = rest.strip_prefix("/*").and_then(|it| it.split_once("*/"));
+        let line =
+            rest.strip_prefix("--").map(|it| it.split_once(['\n', '\r']).unwrap_or((it, "")));
+        let Some((comment, after)) = block.or(line) else { return comments };
+        comments.extend(Some(comment.trim()).filter(|it| !it.is_empty()).map(str::to_owned));
+        rest = after.trim_start();
     }
 }
 

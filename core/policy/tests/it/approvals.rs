@@ -35,6 +35,25 @@ fn the_owner_approves_before_other_groups() {
 }
 
 #[test]
+fn every_rule_adds_its_ticket_and_every_rule_with_approvers_must_allow_slack() {
+    let [plain, slack, change, incident] =
+        ["", "@approve_in_slack", r#"@ticket("CHG[0-9]+")"#, r#"@ticket("INC[0-9]+")"#]
+            .map(|it| format!(r#"@approvers("dba") {it}"#));
+    let terms = |rules: &[&str]| hold_terms(rules, StatementKind::Insert);
+    let mut patterns = terms(&[&change, &incident]).ticket_patterns;
+    patterns.sort();
+    assert_eq!(patterns, ["CHG[0-9]+", "INC[0-9]+"]);
+    let pairs: [[&str; 2]; 5] = [
+        [&slack, &slack],
+        [&slack, "@confirm"],
+        ["@confirm", &slack],
+        [&slack, &plain],
+        [&plain, &slack],
+    ];
+    assert_eq!(pairs.map(|it| terms(&it).approve_in_slack), [true, true, true, false, false]);
+}
+
+#[test]
 fn updates_and_deletes_get_a_dry_run_unless_a_rule_turns_it_off() {
     let [plain, on, off] =
         ["", "@dry_run", r#"@dry_run("off")"#].map(|it| format!(r#"@approvers("dba") {it}"#));

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use writ_model::approval::impact::{DryRunResult, Impact, RowChanges, RowCounts};
 use writ_model::approval::template::RULE_PREFIX;
-use writ_model::approval::{BASIS_CHANGED_REASON, GrantBinding, MORE_ROWS_REASON};
-use writ_model::{BasisDigest, HoldTerms, StatementFacts, StatementKind, Verdict};
+use writ_model::approval::{BASIS_CHANGED_REASON, GrantBinding, MORE_ROWS_REASON, ticket};
+use writ_model::{BasisDigest, HoldTerms, StatementFacts, StatementKind, Verdict, sqlstate};
 use writ_policy::session::deployment::APPROVED_RULE;
 
 use super::{PendingAdmission, messages};
@@ -13,7 +13,7 @@ use crate::admission::AdmissionOutcome;
 use crate::admission::attempt::{AdmissionAttempt, Outcome};
 use crate::admission::engine::{AdmissionEvent, AdmissionKind, Engine, HoldCheck, HoldPlan};
 use crate::admission::hold::{HeldStatement, HoldKind, HoldStage, RecheckState};
-use crate::approval::{ApprovalSubmission, ChangeSubmission};
+use crate::approval::{ApprovalPurpose, ApprovalSubmission, ChangeSubmission};
 use crate::decision::EngineDecision;
 use crate::diagnostic::DiagnosticMessage;
 use crate::metering::row_limit::RowLimit;
@@ -49,6 +49,17 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         let plan = self.engine.plan_hold(decision, true);
         if let Some(mut error) = plan.approver_view.too_long_refusal() {
             error.hint = messages::deployment_hint(decision).unwrap_or(error.hint);
+            return self.record_and_refuse(number, None, error.with_decision(decision, None));
+        }
+        // A statement of an approved change or template has that approval's ticket. The control plane checks all requests.
+        if matches!(plan.purpose, ApprovalPurpose::Waits | ApprovalPurpose::Ahead(_))
+            && let Err(problem) = ticket::find_references_in_sql(
+                &terms.ticket_patterns,
+                &plan.approver_view.statement,
+            )
+        {
+            let text = format!("the statement needs an approval, and {problem}");
+            let error = DiagnosticMessage::error(sqlstate::REFUSED, text, ticket::COMMENT_HINT);
             return self.record_and_refuse(number, None, error.with_decision(decision, None));
         }
         self.request_approval(number, terms, plan, 0, None)

@@ -102,6 +102,9 @@ pub(super) fn build_approval_request(
         access: None,
         config: None,
         deployment_json: String::new(),
+        ticket_patterns: ask.terms.ticket_patterns.clone(),
+        ticket: String::new(),
+        approve_in_slack: ask.terms.approve_in_slack,
     }
     .with_impact(ask.impact.as_ref())
 }

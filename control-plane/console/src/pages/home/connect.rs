@@ -10,14 +10,11 @@ use writ_proto::v1;
 
 use crate::database_ref::{DatabaseRef, engine_label, is_mysql};
 use crate::error::{PageError, PageResult};
-use crate::login::{self, StepUpAction};
+use crate::login::{self, IssuedSecret, StepUpAction};
 use crate::user::{CurrentUser, SignedInUser};
 use crate::view::text::Untrusted;
 use crate::view::{self, Page, copy_button, copyable, detail_entry, time};
 
-/// The greatest age of a sign-in by link for which a token is issued, in microseconds. The control plane checks the age of
-/// a single sign-on.
-const LINK_SIGN_IN_AGE_MAX: i64 = 15 * time::MINUTE;
 /// The name under which the CA certificate is downloaded.
 const CA_FILE: &str = "writ-ca.pem";
 /// The text that stands for the token until there is one.
@@ -42,7 +39,14 @@ pub(crate) async fn show_settings(
     headers: HeaderMap,
     Query(query): Query<ConnectQuery>,
 ) -> PageResult {
-    let token = login::take_issued_connection(&user, &headers, &query.database.environment);
+    let token = match login::take_issued_secret(&user, &headers) {
+        Some(IssuedSecret::Connection(environment, token))
+            if environment == query.database.environment =>
+        {
+            Some(token)
+        }
+        _ => None,
+    };
     render_page(&user, &find_database(&user, &query.database).await?, token).await
 }
 
@@ -51,18 +55,9 @@ pub(crate) async fn issue_token(
     Query(query): Query<ConnectQuery>,
 ) -> PageResult<Response> {
     let database = find_database(&user, &query.database).await?;
-    let is_link = user.session.provider.is_empty();
-    let old_link = || {
-        PageError::forbidden(
-            "A token needs a sign-in from the last 15 minutes. Sign out, and sign in again.",
-        )
-    };
-    if is_link && user.now() - user.session.started_at.0 > LINK_SIGN_IN_AGE_MAX {
-        return Err(old_link());
-    }
+    login::check_link_sign_in_is_recent(&user.session, user.now())?;
     match user.issue_connection_token(&database.environment, String::new()).await? {
-        None if is_link => Err(old_link()),
-        None => login::start_step_up_login(&user, StepUpAction::Connect(query.database)).await,
+        None => login::renew_login(&user, StepUpAction::Connect(query.database)).await,
         token => Ok(render_page(&user, &database, token).await?.into_response()),
     }
 }

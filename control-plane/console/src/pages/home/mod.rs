@@ -2,6 +2,7 @@
 
 pub(super) mod connect;
 pub(super) mod request_access;
+pub(crate) mod slack;
 
 use axum::Extension;
 use axum::extract::Query;
@@ -54,13 +55,14 @@ pub(crate) async fn show_home(
         .into_inner()
         .approvals;
     let waiting = pending.iter().filter(|it| can_vote_now(it)).count() as u64;
+    let slack = slack::SlackLinkCalls(&user).load().await?;
     let offered = |emergency| access.offers.iter().any(|it| it.emergency == emergency);
     let regions = html! {
         @if waiting > 0 { p.notice.warning { a href="/inbox" { strong { (pluralize(waiting, "request")) } } @if waiting == 1 { " waits" } @else { " wait" } " for your decision." } }
         @if access.databases.is_empty() { .card { (render_empty_state(&user, has_nothing)) } }
         .databases { @for database in &access.databases { (render_database(&user.csrf_field(), database)) } }
         (render_page_links(&access, skip, |skip| query_url("/", &[("search", &search), ("skip", skip)])))
-        .columns.even { (render_temporary_access(&user, &pending)) (render_agents(&user).await?) }
+        .columns.even { (render_temporary_access(&user, &pending, &slack)) (render_agents(&user).await?) }
     };
     let content = html! {
         .toolbar {
@@ -189,7 +191,11 @@ fn render_end_button(user: &SignedInUser, (url, id): (&str, &str), label: &str) 
     }
 }
 
-fn render_temporary_access(user: &SignedInUser, pending: &[v1::Approval]) -> Markup {
+fn render_temporary_access(
+    user: &SignedInUser,
+    pending: &[v1::Approval],
+    slack: &v1::SlackLink,
+) -> Markup {
     let active = user.principal.temporary.iter().filter(|it| user.now() < it.until_micros);
     let requested = pending
         .iter()
@@ -215,6 +221,7 @@ fn render_temporary_access(user: &SignedInUser, pending: &[v1::Approval]) -> Mar
             h2 { "Your access" }
             p { @if user.principal.groups.is_empty() { "You are in no group." } @else { span.muted { "Groups: " } (view::chips(&user.principal.groups)) } }
             @if rows.0.is_empty() { p.muted { "You have no temporary access." } } @else { ul.rows { (rows) } }
+            @if slack.is_available || !slack.slack_user.is_empty() { p { a href="/slack" { "Slack account" } " " (slack::render_status(slack, user.now())) } }
         }
     }
 }

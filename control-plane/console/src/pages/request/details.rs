@@ -11,14 +11,6 @@ pub(super) const MEASURED_SECTIONS: [&str; 2] = ["Dry run", "Limit"];
 /// The maximum number of sensitive columns that are listed.
 const COLUMNS_MAX: usize = 50;
 
-/// Returns the text of the comment at the start of a statement.
-fn leading_comment(sql: &str) -> Option<&str> {
-    let sql = sql.trim_start();
-    let block = sql.strip_prefix("/*").and_then(|rest| rest.split("*/").next());
-    let comment = block.or_else(|| sql.strip_prefix("--")?.split(['\n', '\r']).next());
-    comment.map(str::trim).filter(|text| !text.is_empty())
-}
-
 /// Renders what an approver needs besides the SQL: the reason, and the measured or expected effect.
 pub(super) fn render_effect(approval: &v1::Approval, request: &v1::ApprovalRequest) -> Markup {
     let sections = request.impact().map(|it| it.sections()).unwrap_or_default();
@@ -34,7 +26,8 @@ pub(super) fn render_effect(approval: &v1::Approval, request: &v1::ApprovalReque
             @if request.on_behalf_of.is_empty() && !request.delegation.is_empty() {
                 (detail_entry("Deployment", &html! { a href={ "/approvals/" (request.delegation) } { (Untrusted(&request.purpose)) } }))
             } @else { (text_detail_entry("Agent's purpose", &request.purpose)) }
-            @if let Some(comment) = leading_comment(&writ_model::approval::settings_last(&request.statement_text)) {
+            (text_detail_entry("Ticket", &request.ticket))
+            @if let Some(comment) = writ_model::approval::leading_comments(&request.statement_text).first() {
                 (detail_entry("Requester's comment", &html! { q { (Excerpt(comment, 300)) } }))
             }
             @if approval.sessions_waiting > 1 {
@@ -83,6 +76,7 @@ pub(super) fn render_request_details(
                     .vote {
                         (if vote.approve { badge(Tone::Good, "Approved") } else { badge(Tone::Bad, "Denied") })
                         " " (PrincipalName(&vote.approver)) " " (time::render_time(vote.at_micros))
+                        @if !vote.slack_user.is_empty() { " " span.muted { "in Slack" } }
                         @if !vote.reason.is_empty() { " " q { (Untrusted(&vote.reason)) } }
                     }
                 }

@@ -1,0 +1,110 @@
+//! Decides votes (C4).
+
+use writ_model::{ApprovalId, PrincipalId, Timestamp};
+
+use super::approval::{Approval, ApprovalStatus, Vote};
+use super::decide::{APPROVAL_TIMEOUT_MAX, check_pending, find_approval, grant_events};
+use super::eligibility::{require_eligible_voter, token_generation};
+use super::{access, join, step_up};
+use crate::decide::{CommandContext, check_length};
+use crate::event::{ActorName, Event};
+use crate::notifications::slack::SlackAccount;
+use crate::refusal::Refusal;
+use crate::state::ControlState;
+
+/// The arguments of an approving vote.
+pub(super) struct ApprovingVote<'a> {
+    pub(super) id: &'a ApprovalId,
+    pub(super) reason: &'a str,
+    pub(super) sessions: Option<u32>,
+    pub(super) follow_up: &'a ApprovalId,
+    pub(super) authenticated_at: Option<Timestamp>,
+    pub(super) slack: Option<&'a SlackAccount>,
+}
+
+pub(super) fn decide_approve_vote(
+    state: &ControlState,
+    actor: &ActorName,
+    at: Timestamp,
+    ballot: &ApprovingVote<'_>,
+) -> Result<Vec<Event>, Refusal> {
+    let (approval, approver) =
+        require_pending_and_voter(state, actor, at, ballot.id, ballot.reason)?;
+    step_up::check_fresh_login(approval, approver, ballot.authenticated_at, at)?;
+    // C4: a vote covers only the sessions that the voter saw. The others move to a follow-up
+    // request.
+    let seen = join::count_sessions_covered_by_vote(approval, ballot.sessions)?;
+    let mut events = join::move_uncovered_sessions(state, approval, seen, ballot.follow_up)?;
+    let covered = seen.min(approval.waiters.count_with_status(ApprovalStatus::Pending));
+    let vote = Vote {
+        approver: approver.clone(),
+        approve: true,
+        reason: ballot.reason.to_owned(),
+        at,
+        sessions: u32::try_from(covered).ok(),
+        generation: token_generation(state, approver),
+        slack: ballot.slack.cloned(),
+    };
+    events.push(Event::ApprovalVoted { id: approval.id.clone(), vote });
+    let mut yes = state.valid_approvers(approval, at);
+    let before = state.first_incomplete_step(&approval.request, &yes);
+    yes.push(approver);
+    match state.first_incomplete_step(&approval.request, &yes) {
+        None => events.extend(grant_events(state, approval, at)?),
+        // The next approvers get their full time.
+        Some(next) if before.is_some_and(|(place, _)| place < next.0) => {
+            let expires_at = approval
+                .expires_at
+                .max(at.plus(approval.request.expires.min(APPROVAL_TIMEOUT_MAX)));
+            events.push(Event::ApprovalAdvanced {
+                id: approval.id.clone(),
+                approvers: next.1.approvers,
+                expires_at,
+            });
+        }
+        Some(_) => {}
+    }
+    Ok(events)
+}
+
+pub(super) fn decide_deny_vote(
+    state: &ControlState,
+    (actor, at): CommandContext<'_>,
+    id: &ApprovalId,
+    reason: &str,
+    slack: Option<&SlackAccount>,
+) -> Result<Vec<Event>, Refusal> {
+    let (approval, approver) = require_pending_and_voter(state, actor, at, id, reason)?;
+    let vote = Vote {
+        approver: approver.clone(),
+        approve: false,
+        reason: reason.to_owned(),
+        at,
+        sessions: None,
+        generation: token_generation(state, approver),
+        slack: slack.cloned(),
+    };
+    let reason = if reason.is_empty() { "no reason given" } else { reason };
+    let reason = format!("denied by {approver}: {reason}");
+    let denied = [
+        Event::ApprovalVoted { id: id.clone(), vote },
+        Event::ApprovalDenied { id: id.clone(), reason },
+    ];
+    Ok(denied.into_iter().chain(access::early_end_event(state, approval, at)).collect())
+}
+
+/// Returns the approval and the voter, or an error unless the request is still open and `actor` may
+/// vote on it.
+fn require_pending_and_voter<'s, 'a>(
+    state: &'s ControlState,
+    actor: &'a ActorName,
+    at: Timestamp,
+    id: &ApprovalId,
+    reason: &str,
+) -> Result<(&'s Approval, &'a PrincipalId), Refusal> {
+    check_length("the reason", reason)?;
+    let approval = find_approval(state, id)?;
+    let approver = require_eligible_voter(state, actor, at, approval)?;
+    check_pending(approval, at)?;
+    Ok((approval, approver))
+}

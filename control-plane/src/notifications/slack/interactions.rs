@@ -1,0 +1,188 @@
+//! Answers clicks on buttons, and the command `/writ`.
+//!
+//! Slack vouches for the workspace and the user. The request is the one that the log has for the clicked message,
+//! so nothing that a Slack client sends can select another.
+
+use std::collections::HashMap;
+
+use parking_lot::Mutex;
+use serde_json::Value;
+use writ_control_core::approvals::ApprovalCommand;
+use writ_control_core::approvals::slack_votes::SlackVote;
+use writ_control_core::notifications::slack::{SlackAccount, SlackCommand};
+use writ_control_core::{ActorName, Command};
+use writ_model::{DurationMs, PrincipalId, Timestamp};
+
+use super::api::Workspace;
+use super::blocks;
+use super::link_codes::CodeOrigin;
+use super::request_message::{APPROVE_ACTION, DENY_ACTION, REASON_FIELD};
+use crate::notifications::Notifier;
+
+/// The greatest difference between the time of a click and this node's clock.
+const CLICK_AGE_MAX: DurationMs = DurationMs::from_seconds(60);
+/// The console's page for links.
+const LINK_PAGE: &str = "/slack";
+const USAGE: &str = "To link your Slack account, get a code in the console, and run `/writ link CODE`. To end the link, run `/writ unlink`.";
+
+/// The clicks that are recent enough to be accepted, by workspace, user and time.
+#[derive(Default)]
+pub(super) struct SeenClicks(Mutex<HashMap<(String, String, String), Timestamp>>);
+
+impl SeenClicks {
+    /// Returns true if the click has not been seen before. Fails unless `action_ts`, Slack's time of the click, is recent.
+    fn is_new(
+        &self,
+        account: &SlackAccount,
+        action_ts: &str,
+        now: Timestamp,
+    ) -> Result<bool, String> {
+        let seconds = action_ts.split('.').next().and_then(|it| it.parse::<u32>().ok());
+        let at = Timestamp(i64::from(seconds.unwrap_or_default()) * 1_000_000);
+        if now.since(at).max(at.since(now)) > CLICK_AGE_MAX {
+            return Err(
+                "the click is more than a minute old, or Writ's clock is wrong; click again"
+                    .to_owned(),
+            );
+        }
+        let mut seen = self.0.lock();
+        seen.retain(|_, at| now.since(*at) <= CLICK_AGE_MAX);
+        Ok(seen
+            .insert((account.workspace.clone(), account.user.clone(), action_ts.to_owned()), at)
+            .is_none())
+    }
+}
+
+pub(super) fn text_at<'v>(value: &'v Value, pointer: &str) -> &'v str {
+    value.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
+}
+
+/// Returns the sender's account. Fails unless each of `teams` is the app's own workspace.
+fn account_in_workspace(
+    workspace: &Workspace,
+    teams: &[&str],
+    user: &str,
+) -> Result<SlackAccount, String> {
+    match teams.iter().all(|it| *it == workspace.team) && !user.is_empty() {
+        true => Ok(SlackAccount { workspace: workspace.name.clone(), user: user.to_owned() }),
+        false => Err("your Slack account belongs to another workspace".to_owned()),
+    }
+}
+
+fn render_reply(notifier: &Notifier, text: &str, path: Option<&str>) -> Value {
+    let link = path.and_then(|it| notifier.console_link(it)).map(|it| blocks::console_link(&it));
+    blocks::message(text, [blocks::paragraph(text)].into_iter().chain(link).collect())
+}
+
+async fn submit_as(notifier: &Notifier, user: PrincipalId, command: Command) -> Result<(), String> {
+    notifier
+        .leader
+        .submit(ActorName::Principal(user), command)
+        .await
+        .map(drop)
+        .map_err(|it| it.to_string())
+}
+
+/// Casts the vote of a click. Returns the message for the person who clicked, if the vote was refused.
+pub(super) async fn handle_click(
+    notifier: &Notifier,
+    workspace: &Workspace,
+    payload: &Value,
+) -> Option<Value> {
+    let text = |pointer: &str| text_at(payload, pointer);
+    let approve = match (text("/type"), text("/actions/0/action_id")) {
+        ("block_actions", APPROVE_ACTION) => true,
+        ("block_actions", DENY_ACTION) => false,
+        _ => return None,
+    };
+    let refused = |problem: String, path| {
+        tracing::info!(user = ?text("/user/id"), problem, "refused a vote from Slack");
+        Some(render_reply(notifier, &format!("Your vote was not counted: {problem}."), path))
+    };
+    // In a shared channel, `team` is the app's workspace also for a guest from another.
+    let account = match account_in_workspace(
+        workspace,
+        &[text("/team/id"), text("/user/team_id")],
+        text("/user/id"),
+    ) {
+        Ok(account) => account,
+        Err(problem) => return refused(problem, None),
+    };
+    let (state, now) = (notifier.leader.state(), notifier.leader.now());
+    match notifier.slack.clicks.is_new(&account, text("/actions/0/action_ts"), now) {
+        Ok(true) => {}
+        Ok(false) => return None,
+        Err(problem) => return refused(problem, None),
+    }
+    let voter = match state.slack_voter(&account, now) {
+        Ok(voter) => voter.clone(),
+        Err(refusal) => return refused(refusal.to_string(), Some(LINK_PAGE)),
+    };
+    let (conversation, ts) = (text("/container/channel_id"), text("/container/message_ts"));
+    let Some(approval) = state.find_approval_of_slack_message(&workspace.name, conversation, ts)
+    else {
+        return refused(
+            "Writ does not know this message; use the inbox".to_owned(),
+            Some("/inbox"),
+        );
+    };
+    let reason =
+        text(&format!("/state/values/{REASON_FIELD}/{REASON_FIELD}/value")).trim().to_owned();
+    let follow_up = notifier.ids.new_id("apr", now).parse().ok()?;
+    let vote = SlackVote { account, id: approval.id.clone(), approve, reason, follow_up };
+    let problem = submit_as(notifier, voter, ApprovalCommand::VoteInSlack(Box::new(vote)).into())
+        .await
+        .err()?;
+    refused(problem, Some(&format!("/approvals/{}", approval.id)))
+}
+
+/// Runs `/writ`, and returns the answer, which only its sender sees.
+pub(super) async fn handle_command(
+    notifier: &Notifier,
+    workspace: &Workspace,
+    payload: &Value,
+) -> Value {
+    match run_command(notifier, workspace, payload).await {
+        Ok(text) => render_reply(notifier, &text, Some(LINK_PAGE).filter(|_| text == USAGE)),
+        Err(problem) => {
+            render_reply(notifier, &format!("Nothing was changed: {problem}."), Some(LINK_PAGE))
+        }
+    }
+}
+
+async fn run_command(
+    notifier: &Notifier,
+    workspace: &Workspace,
+    payload: &Value,
+) -> Result<String, String> {
+    let account = account_in_workspace(
+        workspace,
+        &[text_at(payload, "/team_id")],
+        text_at(payload, "/user_id"),
+    )?;
+    // Slack keeps the formatting of a pasted command.
+    let words = text_at(payload, "/text")
+        .split(|it: char| it.is_whitespace() || it == '`')
+        .filter(|it| !it.is_empty());
+    match words.collect::<Vec<_>>().as_slice() {
+        ["link", code] => {
+            let redeemed = notifier.slack.codes.redeem(code, notifier.leader.now());
+            let (user, CodeOrigin { generation, single_sign_on }) =
+                redeemed.ok_or("the code is wrong, used or expired; get a new one")?;
+            let link = SlackCommand::LinkSlackAccount { account, generation, single_sign_on };
+            submit_as(notifier, user.clone(), Command::Slack(link)).await?;
+            Ok(format!(
+                "Your Slack account now votes as {user}. If that is not you, run `/writ unlink`."
+            ))
+        }
+        ["unlink"] => {
+            let state = notifier.leader.state();
+            let (user, _) =
+                state.find_slack_link(&account).ok_or("your Slack account is not linked")?;
+            submit_as(notifier, user.clone(), Command::Slack(SlackCommand::UnlinkSlackAccount))
+                .await?;
+            Ok(format!("Your Slack account is no longer linked to {user}."))
+        }
+        _ => Ok(USAGE.to_owned()),
+    }
+}

@@ -1,0 +1,155 @@
+//! Renders the Slack messages about a request, from its current state.
+
+use serde_json::{Value, json};
+use writ_control_core::approvals::summary::{self, principal_label};
+use writ_control_core::{Approval, ApprovalRequest, ApprovalStatus, ControlState};
+use writ_model::{ApprovalStep, Timestamp};
+
+use super::blocks::{self, escape, markup, paragraph, plain_text};
+
+/// The `action_id` of the Approve button.
+pub(super) const APPROVE_ACTION: &str = "approve";
+/// The `action_id` of the Deny button.
+pub(super) const DENY_ACTION: &str = "deny";
+/// The `block_id` and the `action_id` of the field for a reason.
+pub(super) const REASON_FIELD: &str = "reason";
+/// Slack's limit for the label of a button, in characters.
+const LABEL_CHARS_MAX: usize = 75;
+
+fn status_title(approval: &Approval) -> &'static str {
+    match approval.status {
+        ApprovalStatus::Pending if approval.awaits_review() => "Emergency access needs review",
+        ApprovalStatus::Pending => "Approval needed",
+        ApprovalStatus::Granted | ApprovalStatus::Used => "Approved",
+        ApprovalStatus::Denied => "Denied",
+        ApprovalStatus::Expired => "Expired",
+        ApprovalStatus::Cancelled => "Cancelled",
+        ApprovalStatus::Revoked => "Revoked",
+    }
+}
+
+/// Returns the message that shows a request to its approvers at the time `at`. `link` opens it in the console.
+pub(super) fn render_request(
+    state: &ControlState,
+    approval: &Approval,
+    link: Option<&str>,
+    at: Timestamp,
+) -> Value {
+    let (request, title) = (&approval.request, status_title(approval));
+    let is_pending = approval.status == ApprovalStatus::Pending;
+    let sentence = if is_pending {
+        summary::describe_request(request)
+    } else {
+        summary::describe_past_request(request)
+    };
+    let mut parts = vec![blocks::title(title), paragraph(&sentence)];
+    if request.has_statement() && request.slack_approval_obstacle().is_none() {
+        parts.push(blocks::code(&request.statement_text));
+        if !request.bind_summary.is_empty() {
+            parts.extend([paragraph("Parameter values:"), blocks::code(&request.bind_summary)]);
+        }
+    }
+    let votes = approval.votes.iter().map(|vote| {
+        let verb = if vote.approve { "Approved" } else { "Denied" };
+        format!(
+            "{verb} by {}{}",
+            principal_label(&vote.approver),
+            if vote.slack.is_some() { " in Slack" } else { "" }
+        )
+    });
+    let facts = [
+        (request.access.is_some()).then(|| format!("Reason: {}", request.reason)),
+        (request.has_statement()).then(|| format!("Why it is held: {}", request.reason)),
+        request.ticket.as_ref().map(|it| format!("Ticket: {it}")),
+    ];
+    parts.extend(facts.into_iter().flatten().map(|it| paragraph(&single_line(&it))));
+    parts.extend(blocks::footnote(&votes.collect::<Vec<_>>()));
+    if is_pending {
+        parts.extend(render_decision(state, approval, at));
+    }
+    let has_database = request.has_statement() || request.deployment.is_some();
+    let database = has_database.then(|| format!("Database: {}", request.database));
+    parts.extend(blocks::footnote(
+        &database.into_iter().chain([format!("Request: {}", approval.id)]).collect::<Vec<_>>(),
+    ));
+    parts.extend(link.map(blocks::console_link));
+    blocks::message(&format!("{title}: {sentence}"), parts)
+}
+
+/// Keeps a requester's text from imitating further lines of the message.
+fn single_line(text: &str) -> String {
+    text.split(|it: char| it == ' ' || !writ_model::text::is_visible(it))
+        .filter(|it| !it.is_empty())
+        .collect::<Vec<_>>()
+        .join(" ")
+}
+
+/// Returns the warnings, the field for a reason and the buttons of a pending request.
+fn render_decision(state: &ControlState, approval: &Approval, at: Timestamp) -> Vec<Value> {
+    let request = &approval.request;
+    let requesters = [&request.principal].into_iter().chain(&approval.excluded_voters);
+    let holders = requesters.flat_map(|it| state.describe_credential_holders(it, at));
+    let warnings = summary::describe_danger(request).into_iter().chain(holders);
+    let mut parts: Vec<Value> = warnings.map(|it| paragraph(&format!("⚠ {it}"))).collect();
+    let step = state.first_incomplete_step(request, &state.valid_approvers(approval, at));
+    let mut waiting = format!(
+        "Waits for {}",
+        escape(&step.map(|(_, it)| ApprovalStep::describe(&it)).unwrap_or_default())
+    );
+    if !approval.awaits_review() {
+        // Slack shows this in each reader's time zone.
+        let seconds = approval.expires_at.seconds();
+        waiting +=
+            &format!(" until <!date^{seconds}^{{date_short_pretty}} at {{time}}|it expires>");
+    }
+    parts.push(markup(&format!("{waiting}.")));
+    let sessions = approval.waiters.count_with_status(ApprovalStatus::Pending);
+    let note = match request.slack_approval_obstacle() {
+        Some(obstacle) => Some(format!("Approve it in Writ, because {obstacle}.")),
+        None => (sessions > 1).then(|| {
+            "Several sessions are waiting. Approving here covers only the first.".to_owned()
+        }),
+    };
+    parts.extend(blocks::footnote(note.as_slice()));
+    let field =
+        json!({ "type": "plain_text_input", "action_id": REASON_FIELD, "max_length": 1_000 });
+    let label = plain_text("Reason, shown to the requester");
+    parts.push(json!({ "type": "input", "block_id": REASON_FIELD, "optional": true, "label": label, "element": field }));
+    let deny = json!({ "type": "button", "action_id": DENY_ACTION, "text": plain_text("Deny") });
+    let buttons: Vec<Value> = approve_button(request).into_iter().chain([deny]).collect();
+    parts.push(json!({ "type": "actions", "block_id": "decision", "elements": buttons }));
+    parts
+}
+
+fn approve_button(request: &ApprovalRequest) -> Option<Value> {
+    if request.slack_approval_obstacle().is_some() {
+        return None;
+    }
+    let label = Some(format!("Approve: {}", summary::describe_effect(request)));
+    let label = label
+        .filter(|it| it.chars().count() <= LABEL_CHARS_MAX)
+        .unwrap_or_else(|| "Approve".to_owned());
+    let mut button = json!({ "type": "button", "action_id": APPROVE_ACTION, "text": plain_text(&label), "style": "primary" });
+    if let Some(danger) = summary::describe_danger(request) {
+        button["style"] = json!("danger");
+        button["confirm"] = json!({
+            "title": plain_text("Approve this request?"), "text": plain_text(&danger), "style": "danger",
+            "confirm": plain_text("Approve"), "deny": plain_text("Cancel"),
+        });
+    }
+    Some(button)
+}
+
+/// Returns the direct message that tells a requester the outcome. `title` says what happened, such as "Denied by lee".
+pub(super) fn render_outcome(approval: &Approval, title: &str, link: Option<&str>) -> Value {
+    let sentence = summary::describe_past_request(&approval.request);
+    let reasons = approval.votes.iter().filter(|it| !it.reason.is_empty());
+    let reasons = reasons.map(|it| {
+        paragraph(&single_line(&format!("{}: {}", principal_label(&it.approver), it.reason)))
+    });
+    let parts = [blocks::title(title), paragraph(&sentence)].into_iter().chain(reasons);
+    blocks::message(
+        &format!("{title}: {sentence}"),
+        parts.chain(link.map(blocks::console_link)).collect(),
+    )
+}

@@ -1,0 +1,178 @@
+//! The Socket Mode connection, over which Slack sends clicks and commands.
+//!
+//! Slack sends each to any one of an app's connections, so only the leader has one.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::{SinkExt, StreamExt};
+use reqwest::{StatusCode, Upgraded, header};
+use serde_json::{Value, json};
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::tungstenite::handshake::client::generate_key;
+use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
+use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
+use url::Url;
+use writ_control_core::notifications::Channel;
+use writ_node::{Backoff, http_client};
+
+use super::api::{SlackApi, SlackAppTarget, Workspace};
+use super::interactions::{handle_click, handle_command, text_at};
+use crate::notifications::{Notifier, http};
+
+/// The delays between attempts to connect. Slack asks for a new connection every few hours.
+const RECONNECT_BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
+const PING_INTERVAL: Duration = Duration::from_secs(10);
+/// The time without a frame after which the connection counts as lost.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The maximum size of a message from Slack, in bytes. A click repeats the clicked message.
+const MESSAGE_BYTES_MAX: usize = 1024 * 1024;
+/// The most clicks and commands that are handled at once. Further ones stay unread until then.
+const HANDLERS_MAX: usize = 64;
+
+type Socket = WebSocketStream<Upgraded>;
+
+/// The state of one app that outlives its connections.
+struct AppListener {
+    notifier: Arc<Notifier>,
+    channel: Channel,
+    target: Arc<SlackAppTarget>,
+    /// The clicks and commands in progress. A command returns its acknowledgement.
+    handlers: JoinSet<Option<Value>>,
+}
+
+/// Keeps a connection open until the future is dropped.
+pub(in crate::notifications) async fn listen(
+    notifier: Arc<Notifier>,
+    channel: Channel,
+    target: SlackAppTarget,
+) -> Infallible {
+    let mut listener =
+        AppListener { notifier, channel, target: Arc::new(target), handlers: JoinSet::new() };
+    let mut backoff = RECONNECT_BACKOFF;
+    loop {
+        let started = Instant::now();
+        if let Err(problem) = listener.connect_and_serve().await {
+            listener.report_problem(&problem);
+        }
+        if started.elapsed() > PING_INTERVAL {
+            backoff.reset();
+        }
+        backoff.wait().await;
+    }
+}
+
+async fn open_socket(url: &str, allow_private: bool) -> Result<Socket, String> {
+    let url = match url.split_once("://") {
+        Some(("wss", rest)) => format!("https://{rest}"),
+        Some(("ws", rest)) if allow_private => format!("http://{rest}"),
+        _ => return Err("Slack named a socket without TLS".to_owned()),
+    };
+    let (url, key) = (Url::parse(&url).map_err(|it| it.to_string())?, generate_key());
+    let request = http::client_for(&url, allow_private).await?.get(url);
+    let request = request
+        .header(header::CONNECTION, "Upgrade")
+        .header(header::UPGRADE, "websocket")
+        .header(header::SEC_WEBSOCKET_VERSION, "13")
+        .header(header::SEC_WEBSOCKET_KEY, &key);
+    let response = tokio::time::timeout(http::RESPONSE_TIMEOUT, request.send()).await;
+    let response =
+        response.map_err(|_| "the socket did not answer")?.map_err(http_client::describe_error)?;
+    let accept = response.headers().get(header::SEC_WEBSOCKET_ACCEPT);
+    if response.status() != StatusCode::SWITCHING_PROTOCOLS
+        || accept.is_none_or(|it| *it != derive_accept_key(key.as_bytes()))
+    {
+        return Err(format!("the socket answered {}", response.status()));
+    }
+    let stream = response.upgrade().await.map_err(http_client::describe_error)?;
+    let config = WebSocketConfig::default()
+        .max_message_size(Some(MESSAGE_BYTES_MAX))
+        .max_frame_size(Some(MESSAGE_BYTES_MAX));
+    Ok(WebSocketStream::from_raw_socket(stream, Role::Client, Some(config)).await)
+}
+
+impl AppListener {
+    fn report_problem(&self, problem: &str) {
+        let (name, problem) = (&self.channel.name, format!("buttons do not work: {problem}"));
+        let mut problems = self.notifier.slack.problems.lock();
+        let since = problems.get(name).map(|(since, _)| *since);
+        if since.is_none() {
+            tracing::warn!(channel = %name, problem, "not connected to Slack; retrying");
+        }
+        problems
+            .insert(name.clone(), (since.unwrap_or_else(|| self.notifier.leader.now()), problem));
+    }
+
+    /// Returns `Ok` when Slack asks for a new connection.
+    async fn connect_and_serve(&mut self) -> Result<(), String> {
+        let allow_private = self.channel.allow_private;
+        let api = SlackApi { target: &self.target, allow_private, now: self.notifier.leader.now() };
+        let workspace = api.find_workspace().await.map_err(|it| it.to_string())?;
+        let url = api.open_connection().await.map_err(|it| it.to_string())?;
+        let mut socket = open_socket(&url, allow_private).await?;
+        let (mut pings, mut heard) = (
+            tokio::time::interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL),
+            Instant::now(),
+        );
+        loop {
+            let outgoing = tokio::select! {
+                _ = pings.tick() => match heard.elapsed() < SILENCE_TIMEOUT {
+                    true => Some(Message::Ping(Default::default())),
+                    false => return Err("Slack has stopped answering".to_owned()),
+                },
+                Some(done) = self.handlers.join_next() => done.ok().flatten().map(|it| Message::text(it.to_string())),
+                frame = socket.next(), if self.handlers.len() < HANDLERS_MAX => {
+                    heard = Instant::now();
+                    let frame = frame.ok_or("Slack closed the connection")?.map_err(|it| it.to_string())?;
+                    let Message::Text(text) = frame else { continue };
+                    let envelope: Value = serde_json::from_str(&text).unwrap_or_default();
+                    match (text_at(&envelope, "/type"), text_at(&envelope, "/reason")) {
+                        ("disconnect", "link_disabled") => return Err("Socket Mode is off in the app's settings".to_owned()),
+                        ("disconnect", _) => return Ok(()),
+                        _ => self.receive(&workspace, envelope).map(|it| Message::text(it.to_string())),
+                    }
+                }
+            };
+            let Some(outgoing) = outgoing else { continue };
+            let sent = tokio::time::timeout(SILENCE_TIMEOUT, socket.send(outgoing)).await;
+            sent.map_err(|_| "Slack has stopped reading")?.map_err(|it| it.to_string())?;
+        }
+    }
+
+    /// Starts to handle a message from Slack. Returns its acknowledgement, if that is due now.
+    fn receive(&mut self, workspace: &Workspace, envelope: Value) -> Option<Value> {
+        let (notifier, workspace) = (Arc::clone(&self.notifier), workspace.clone());
+        let id = envelope.get("envelope_id").cloned();
+        match text_at(&envelope, "/type") {
+            "hello" => _ = self.notifier.slack.problems.lock().remove(&self.channel.name),
+            "slash_commands" => {
+                self.handlers.spawn(async move {
+                    let answer = handle_command(&notifier, &workspace, &envelope["payload"]).await;
+                    Some(json!({ "envelope_id": id, "payload": { "text": answer["text"], "blocks": answer["blocks"] } }))
+                });
+                return None;
+            }
+            "interactive" => {
+                let (target, allow_private) =
+                    (Arc::clone(&self.target), self.channel.allow_private);
+                self.handlers.spawn(async move {
+                    let click = &envelope["payload"];
+                    let refusal = handle_click(&notifier, &workspace, click).await?;
+                    let api = SlackApi { target: &target, allow_private, now: notifier.leader.now() };
+                    let to = (text_at(click, "/container/channel_id"), text_at(click, "/user/id"));
+                    if let Err(error) = api.post_ephemeral(to, &refusal).await {
+                        tracing::warn!(%error, "could not tell a Slack user that a vote was refused");
+                    }
+                    None
+                });
+            }
+            _ => {}
+        }
+        id.map(|id| json!({ "envelope_id": id }))
+    }
+}
