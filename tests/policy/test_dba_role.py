@@ -33,13 +33,29 @@ def dev(new_dev):
 
 def test_a_dba_sees_statistics_and_a_developer_does_not(dev):
     read = "SELECT n_dead_tup IS NULL FROM pg_stat_user_tables WHERE relname = 'customers'"
-    assert dev.psql("DBA1", read, "SELECT pg_current_wal_lsn() IS NULL") == "f\nf"
+    assert dev.psql("DBA1", read) == "f" and "Buffers" in dev.psql("DBA1", "EXPLAIN (ANALYZE, BUFFERS) SELECT * FROM customers")
     assert dev.psql("DEVELOPER", read.replace(" IS NULL", "")) == ""
     assert not SSN.search(dev.psql("DBA1", "SELECT * FROM customers", "SELECT * FROM pg_stats"))
     with connect(dev, "DBA1") as dba, connect(dev) as dana:
-        for sql in "SHOW GLOBAL STATUS", "SELECT * FROM information_schema.global_status":
+        for sql in "SHOW GLOBAL STATUS", "SHOW STATUS LIKE 'threads%'":
             assert dba.rows(sql) and dana.query(sql).error.number == 1227
         for sql in "SHOW ENGINE INNODB STATUS", "SELECT * FROM information_schema.global_status, information_schema.innodb_trx":
+            assert dba.query(sql).error.number == 1227
+
+
+def test_a_dba_cannot_measure_the_log_that_a_change_writes(dev):
+    """The size of a log record reveals the masked bytes beside a changed column."""
+    change = "EXPLAIN (ANALYZE, WAL) UPDATE support_tickets SET state = state WHERE id = 7"
+    measures = [(change, "WAL:"), ("SELECT pg_current_wal_insert_lsn()", "/"), ("SELECT wal_bytes > 0 FROM pg_stat_wal", "t")]
+    for sql, sign in measures:
+        assert sign in dev.psql("ADMIN", sql), "control"
+        assert sign not in dev.psql("DBA1", sql, check=False).stdout
+    with connect(dev, "DBA1") as dba, connect(dev, "ADMIN") as admin:
+        log = re.compile("lsn|log_|binlog|written|bytes_(sent|rec)", re.I)
+        for sql in "SHOW GLOBAL STATUS", "SHOW STATUS LIKE 'Innodb%'":
+            seen = [[name for name, _ in it.rows(sql) if log.search(name) and not name.startswith("Com_")] for it in (dba, admin)]
+            assert not seen[0] and seen[1], seen
+        for sql in "SHOW STATUS WHERE Value > 0", "SHOW MASTER STATUS", "SELECT * FROM information_schema.global_status":
             assert dba.query(sql).error.number == 1227
 
 
@@ -99,7 +115,11 @@ def test_a_grant_by_a_dba_waits_for_an_administrator(dev):
     dev.writ("approvals", "approve", held.id, token="ADMIN")
     assert held.end()[0] == "GRANT" and dev.direct(is_granted) == "t"
     with connect(dev, "DBA1") as dba:
-        assert re.search(r"apr-\w+", str(dba.query("GRANT SELECT ON shop.orders TO reports").error))
+        for grantee in "reports", "'reports'@'%', `a`@localhost WITH GRANT OPTION":
+            assert re.search(r"apr-\w+", str(dba.query(f"GRANT SELECT ON shop.orders TO {grantee}").error))
+        for sql in ("GRANT USAGE ON shop.orders TO CURRENT_USER IDENTIFIED BY 'pw'", "GRANT SELECT ON shop.orders TO a@b REQUIRE NONE",
+                    "GRANT PROXY ON root TO reports", "GRANT clerks TO reports", "GRANT SELECT ON shop.orders TO a WITH MAX_USER_CONNECTIONS 1"):
+            assert "apr-" not in str(refused := dba.query(sql).error) and refused.number == 1227, sql
 
 
 @pytest.mark.parametrize("login", ["writer role", "main login"])

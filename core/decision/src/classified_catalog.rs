@@ -110,9 +110,16 @@ pub fn masks_for_principal(
     if masks.is_empty() {
         return Ok(masks);
     }
-    if policies.masks(subject, context, &server_activity_columns())?.is_empty() {
+    let permits = |column, tag| {
+        policies
+            .masks(subject, context, &server_activity_columns(column, tag))
+            .map(|it| it.is_empty())
+    };
+    let sees_all = permits(writ_sql::SERVER_ACTIVITY_COLUMN, writ_sql::SERVER_ACTIVITY_TAG)?;
+    if sees_all || permits(writ_sql::SERVER_STATISTICS_COLUMN, writ_sql::SERVER_STATISTICS_TAG)? {
         writ_sql::show_server_activity(&mut masks);
-    } else if masks.masks_non_system_column() {
+    }
+    if !sees_all && masks.masks_non_system_column() {
         writ_sql::mask_server_activity(catalog, &mut masks);
     }
     Ok(masks)

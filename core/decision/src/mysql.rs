@@ -53,6 +53,7 @@ impl ClassifiedMysqlCatalog {
         let of_server = [
             (SERVER_DATA_COLUMN, SYSTEM_SENSITIVE),
             (SERVER_COUNTERS_COLUMN, writ_sql::SERVER_ACTIVITY_TAG),
+            (writ_mysql::SERVER_STATISTICS_COLUMN, writ_sql::SERVER_STATISTICS_TAG),
         ];
         let of_server = of_server.into_iter().filter_map(|((schema, relation, column), tag)| {
             Some(column_sensitivity(schema, relation, column, &tag.parse::<Tag>().ok()?))
@@ -265,7 +266,9 @@ impl MysqlRequest<'_> {
                     || facts.reads.iter().chain(&facts.writes).all(|it| it.oid == 0)
                         && facts.ddl.kinds.is_empty() =>
             {
-                denial.next_step = "this needs a session without masks; request one with `writ access request`, or ask someone who has it".to_owned();
+                denial.next_step =
+                    "this needs a session in which nothing is masked; ask an administrator"
+                        .to_owned();
                 sqlstate::REFUSED
             }
             _ => sqlstate::REFUSED,

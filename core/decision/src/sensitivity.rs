@@ -249,10 +249,12 @@ pub(crate) fn add_sensitive_user_columns(
     add_derived_columns(catalog, known, found)
 }
 
-/// Returns the column that represents all server activity statistics in policy evaluation.
-pub(crate) fn server_activity_columns() -> Vec<ColumnSensitivity> {
-    let (schema, relation, column) = writ_sql::SERVER_ACTIVITY_COLUMN;
-    let tag = writ_sql::SERVER_ACTIVITY_TAG.parse::<Tag>();
+/// Returns the column that represents a kind of server activity in policy evaluation.
+pub(crate) fn server_activity_columns(
+    (schema, relation, column): (&str, &str, &str),
+    tag: &str,
+) -> Vec<ColumnSensitivity> {
+    let tag = tag.parse::<Tag>();
     tag.iter().map(|tag| column_sensitivity(schema, relation, column, tag)).collect()
 }
 

@@ -126,7 +126,7 @@ impl ColumnMasks {
         self.hides_activity
     }
 
-    /// Notes that policy permits server activity statistics, and with them the planner's estimates.
+    /// Notes that policy permits the statistics that measure no WAL, and with them the planner's estimates.
     pub fn show_activity_stats(&mut self) {
         self.shows_activity = true;
     }

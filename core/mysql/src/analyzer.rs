@@ -97,6 +97,8 @@ pub(crate) struct StatementAnalyzer<'a> {
     pub(crate) server_data: Option<String>,
     /// The first table or command that shows only the server's counters.
     pub(crate) server_counters: Option<String>,
+    /// The tokens `STATUS` or `STATUS LIKE` of a `SHOW STATUS` that has no other filter.
+    pub(crate) plain_status_words: Option<std::ops::Range<usize>>,
     /// True for `SHOW PROCESSLIST`.
     pub(crate) shows_process_list: bool,
     /// True if a change selects at most one row by its key.
@@ -157,6 +159,7 @@ impl<'a> StatementAnalyzer<'a> {
             system_tables: Vec::new(),
             server_data: None,
             server_counters: None,
+            plain_status_words: None,
             shows_process_list: false,
             changes_one_row: false,
         }

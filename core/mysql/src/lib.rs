@@ -18,7 +18,9 @@ use writ_model::{ColumnMasks, ColumnRef, OpaqueReason, StatementFacts};
 
 use crate::analyzer::StatementAnalyzer;
 use crate::catalog::MysqlCatalog;
-pub use crate::masking::{SERVER_COUNTERS_COLUMN, SERVER_DATA_COLUMN, masks_user_data};
+pub use crate::masking::{
+    SERVER_COUNTERS_COLUMN, SERVER_DATA_COLUMN, SERVER_STATISTICS_COLUMN, masks_user_data,
+};
 pub use crate::statements::{BEHAVIOR_VARIABLES, SUPPORTED_SQL_MODES, UTF8_CHARACTER_SETS};
 pub use crate::syntax::lexer::ServerVersion;
 use crate::syntax::lexer::{TokenKind, tokenize};

@@ -17,7 +17,7 @@ permit (principal in Group::"admins", action == Action::"Unmasked", resource);
 // DBAs see the server's statistics, plan estimates, and other sessions' SQL without its literals.
 @id("pack.dba-server-activity")
 permit (principal is User in Group::"dba", action == Action::"Unmasked", resource)
-when { resource.tag == "system.work" };
+when { resource.tag == "system.statistics" };
 
 // An agent cannot see what it would overwrite in a masked column. A new table's text columns are masked
 // until they are classified, and an agent may still insert into those.

@@ -53,8 +53,8 @@ pub use routines::derived_columns::{DerivedColumn, derived_columns};
 pub use routines::fast_path::function_call_as_select;
 pub use routines::trigger_writes::trigger_writes;
 pub use side_channels::{
-    SERVER_ACTIVITY_COLUMN, SERVER_ACTIVITY_TAG, mask_server_activity, show_server_activity,
-    unclassified_builtins,
+    SERVER_ACTIVITY_COLUMN, SERVER_ACTIVITY_TAG, SERVER_STATISTICS_COLUMN, SERVER_STATISTICS_TAG,
+    mask_server_activity, show_server_activity, unclassified_builtins,
 };
 pub use sql_text::ascii::to_ascii_sql;
 pub use sql_text::escape_strings::convert_to_escape_strings;
@@ -568,8 +568,8 @@ impl Analysis {
             if self.is_shortened {
                 return Err(OpaqueReason::Limit(TOO_LONG_TO_REWRITE.to_owned()));
             }
-            let costs_disabled =
-                side_channels::strip_leaking_options(&mut tree, tells, expects && !keeps_estimates);
+            let stripped = (tells, expects && !keeps_estimates);
+            let costs_disabled = side_channels::strip_leaking_options(&mut tree, masks, stripped);
             let write_backs = std::mem::take(&mut walk.rewriter.write_backs);
             let is_precaution = !expects && !tells && !writes_masked_columns(masks, &self.facts);
             let spliced =

@@ -26,6 +26,13 @@ const SYSTEM_RELATION_ALLOWLIST: &str = include_str!("known/relations.txt");
 pub const SERVER_ACTIVITY_TAG: &str = "system.work";
 /// The column that represents all server activity columns when policy is evaluated.
 pub const SERVER_ACTIVITY_COLUMN: SystemColumn = ("pg_catalog", "pg_stat_wal", "wal_bytes");
+/// The further columns that [`SERVER_STATISTICS_TAG`] shows.
+const STATISTICS_ALLOWLIST: &str = include_str!("known/statistics.txt");
+/// The tag of the part of server activity that measures no WAL.
+pub const SERVER_STATISTICS_TAG: &str = "system.statistics";
+/// The column that represents that part when policy is evaluated.
+pub const SERVER_STATISTICS_COLUMN: SystemColumn =
+    ("pg_catalog", "pg_stat_user_tables", "n_dead_tup");
 /// The column with the SQL of each session.
 const SESSION_SQL_COLUMN: SystemColumn = ("pg_catalog", "pg_stat_activity", "query");
 /// The EXPLAIN options that report the plan and row counts, but no server activity.
@@ -33,8 +40,11 @@ const SAFE_EXPLAIN_OPTIONS: [&str; 8] =
     ["analyze", "verbose", "costs", "settings", "generic_plan", "timing", "summary", "format"];
 
 /// Returns the allowed columns of a system relation, or `None` if all are allowed.
-fn allowed_system_columns(relation: &str) -> Option<BTreeSet<&'static str>> {
-    for line in SYSTEM_RELATION_ALLOWLIST.lines().filter(|line| !line.starts_with('#')) {
+fn allowed_system_columns(
+    allowlist: &'static str,
+    relation: &str,
+) -> Option<BTreeSet<&'static str>> {
+    for line in allowlist.lines().filter(|line| !line.starts_with('#')) {
         match line.split_once(':') {
             Some((name, columns)) if name == relation => {
                 return Some(columns.split_whitespace().collect());
@@ -72,13 +82,23 @@ pub fn unclassified_builtins(catalog: &Catalog) -> Vec<String> {
     functions.chain(relations.map(|r| format!("relation {}", r.name))).collect()
 }
 
-/// Adds masks for all system columns that report server activity.
+/// Adds masks for the system columns that report server activity. After [`show_server_activity`], statistics stay visible.
 pub fn mask_server_activity(catalog: &Catalog, masks: &mut ColumnMasks) {
     masks.hide_activity_stats();
     let Ok(tag) = SERVER_ACTIVITY_TAG.parse::<Tag>() else { return };
     let of_server = |relation: &&Relation| relation.schema == "pg_catalog";
     for relation in catalog.relations().iter().filter(of_server) {
-        let Some(shown) = allowed_system_columns(&relation.name) else { continue };
+        let Some(mut shown) = allowed_system_columns(SYSTEM_RELATION_ALLOWLIST, &relation.name)
+        else {
+            continue;
+        };
+        if masks.shows_activity_stats() {
+            let Some(statistics) = allowed_system_columns(STATISTICS_ALLOWLIST, &relation.name)
+            else {
+                continue;
+            };
+            shown.extend(statistics);
+        }
         for column in relation.columns.iter().filter(|c| !shown.contains(c.name.as_str())) {
             let mask = ColumnMask { kind: MaskKind::Null, tag: tag.clone() };
             masks.insert(&relation.schema, &relation.name, &column.name, mask);
@@ -86,7 +106,7 @@ pub fn mask_server_activity(catalog: &Catalog, masks: &mut ColumnMasks) {
     }
 }
 
-/// Gives a principal that may see server activity the SQL of other sessions, without its literals. A mask other than the
+/// Gives a principal that may see server statistics the SQL of other sessions, without its literals. A mask other than the
 /// default one was chosen by a rule, and stays.
 pub fn show_server_activity(masks: &mut ColumnMasks) {
     masks.show_activity_stats();
@@ -172,19 +192,27 @@ pub(crate) fn options_may_leak(
         && (!facts.executes.is_empty() || used.any(|used| hidden(used.oid)))
 }
 
-/// With `work`, removes the options that make PostgreSQL report its activity. With `costs`, also
+/// With `work`, removes the options that make PostgreSQL report its activity, except BUFFERS if `masks` show statistics. With `costs`, also
 /// turns off the planner's estimates in EXPLAIN. Returns true if the only statement thus loses its estimates.
-pub(crate) fn strip_leaking_options(tree: &mut pb::ParseResult, work: bool, costs: bool) -> bool {
+pub(crate) fn strip_leaking_options(
+    tree: &mut pb::ParseResult,
+    masks: &ColumnMasks,
+    (work, costs): (bool, bool),
+) -> bool {
     let (is_alone, mut lost_costs) = (tree.stmts.len() == 1, false);
     for statement in &mut tree.stmts {
         match statement.stmt.as_deref_mut().and_then(|node| node.node.as_mut()) {
             Some(NodeEnum::ExplainStmt(explain)) => {
                 if work {
+                    let shows_buffers = masks.shows_activity_stats();
+                    explain.options.retain(|option| match option_name(option) {
+                        "buffers" => shows_buffers,
+                        name => SAFE_EXPLAIN_OPTIONS.contains(&name),
+                    });
+                    // Since PostgreSQL 18, ANALYZE implies BUFFERS.
                     explain
                         .options
-                        .retain(|option| SAFE_EXPLAIN_OPTIONS.contains(&option_name(option)));
-                    // Since PostgreSQL 18, ANALYZE implies BUFFERS.
-                    explain.options.push(build_disabled_option("buffers"));
+                        .extend((!shows_buffers).then(|| build_disabled_option("buffers")));
                 }
                 if costs {
                     let is_costs_off = |option: &Node| matches!(&option.node, Some(NodeEnum::DefElem(it)) if it.defname == "costs" && is_option_off(it));

@@ -29,8 +29,13 @@ impl KnownNames {
     /// Returns the names that exist in every installation.
     fn built_in() -> Self {
         let mut known = Self::default();
-        let others =
-            [UNCLASSIFIED, SYSTEM_SENSITIVE, writ_sql::SERVER_ACTIVITY_TAG, UNTRUSTED_TEXT];
+        let others = [
+            UNCLASSIFIED,
+            SYSTEM_SENSITIVE,
+            writ_sql::SERVER_ACTIVITY_TAG,
+            writ_sql::SERVER_STATISTICS_TAG,
+            UNTRUSTED_TEXT,
+        ];
         DETECTED_TAGS.into_iter().chain(others).for_each(|tag| known.add(Kind::Tag, tag));
         known.add(Kind::Group, writ_model::approval::access::OBSERVE_GROUP);
         let of_pack =

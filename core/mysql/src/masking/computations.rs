@@ -217,6 +217,10 @@ impl StatementMasker<'_, '_> {
             tokens.kind(previous),
             TokenKind::Name | TokenKind::String | TokenKind::Number | TokenKind::Symbol(b')')
         );
+        let names_column =
+            |name: &str| self.analyzer.tables.iter().any(|it| it.table.column(name).is_some());
+        let follows_column = place.clause == Clause::SelectList
+            && self.analyzer.column_token(previous).is_some_and(names_column);
         let starts_item = tokens.is_symbol(previous, b',')
             || starts_select_list(tokens.keyword(previous))
             || tokens.keyword(previous) == "by";
@@ -227,7 +231,9 @@ impl StatementMasker<'_, '_> {
                 && ends_item(alias + 1);
         match place.clause {
             // Without AS, an alias follows its value directly.
-            _ if follows_value => ColumnPosition::Harmless,
+            _ if follows_value || (follows_column && !starts_item && ends_item(at + 1)) => {
+                ColumnPosition::Harmless
+            }
             _ if is_counted || (is_null_test && !follows_operator) => ColumnPosition::NullTest,
             Clause::OrderBy
                 if starts_item && ends_item(tokens.skip_keywords(at + 1, &["asc", "desc"])) =>

@@ -23,6 +23,12 @@ use crate::syntax::tokens::quote_name;
 /// The column that stands for the server's counters. If it is masked, they are closed.
 pub const SERVER_COUNTERS_COLUMN: (&str, &str, &str) =
     ("information_schema", "global_status", "variable_value");
+/// The column that stands for the counters that measure no log, for plans, and for the process list without literals.
+pub const SERVER_STATISTICS_COLUMN: (&str, &str, &str) =
+    ("information_schema", "session_status", "variable_value");
+/// The condition for the counters that `SERVER_STATISTICS_COLUMN` stands for. The size of a log record reveals the row that it changes.
+const STATISTICS_CONDITION: &str = "Variable_name REGEXP '^(Aborted_|Com_|Connection|Created_tmp_|Innodb_buffer_pool_(pages|read|wait)|\
+    Innodb_(deadlocks|history|row_lock)|Max_used_|Open|Queries|Questions|Select_|Slow_queries|Sort_|Table_(locks|open)|Threads_|Uptime)'";
 /// The column that stands for the server's other data, such as its sessions' SQL. If anything is masked, it is closed.
 pub const SERVER_DATA_COLUMN: (&str, &str, &str) = ("information_schema", "processlist", "info");
 
@@ -160,26 +166,41 @@ impl<'m> StatementMasker<'m, '_> {
         }
     }
 
-    /// Returns true unless the principal may see the server's statistics, as a DBA may.
-    fn hides_counters(&self) -> bool {
-        let (schema, relation, _) = SERVER_COUNTERS_COLUMN;
+    fn hides(&self, (schema, relation, _): (&str, &str, &str)) -> bool {
         self.masks.masks_of_relation(schema, relation).is_some()
+    }
+
+    /// Returns true unless the principal may see the server's statistics, as a DBA may.
+    fn hides_statistics(&self) -> bool {
+        self.hides(SERVER_STATISTICS_COLUMN) && self.hides(SERVER_COUNTERS_COLUMN)
     }
 
     fn mask_server_activity(&mut self) -> Result<(), OpaqueReason> {
         let analyzer = self.analyzer;
         let lists_processes = analyzer.shows_process_list
             || analyzer.system_tables.iter().any(|(_, it)| it == "processlist");
-        let closed_list = (lists_processes && self.hides_counters()).then_some("the process list");
+        let closed_list =
+            (lists_processes && self.hides_statistics()).then_some("the process list");
         if let Some(source) = analyzer.server_data.as_deref().or(closed_list) {
             return Err(OpaqueReason::Rewrite(format!(
                 "{source} can show masked values or the SQL of other sessions"
             )));
         }
-        if let Some(source) = analyzer.server_counters.as_ref().filter(|_| self.hides_counters()) {
-            return Err(OpaqueReason::Rewrite(format!(
-                "{source} has counters that can reveal masked values"
-            )));
+        if let Some(source) =
+            analyzer.server_counters.as_ref().filter(|_| self.hides(SERVER_COUNTERS_COLUMN))
+        {
+            let Some(words) =
+                analyzer.plain_status_words.clone().filter(|_| !self.hides_statistics())
+            else {
+                return Err(OpaqueReason::Rewrite(format!(
+                    "{source} has counters that can reveal masked values"
+                )));
+            };
+            let pattern = if words.len() > 1 { " AND Variable_name LIKE " } else { "" };
+            self.edits.push((
+                analyzer.tokens.span(words),
+                format!("STATUS WHERE {STATISTICS_CONDITION}{pattern}"),
+            ));
         }
         if analyzer.shows_process_list {
             let whole = analyzer.tokens.span(0..analyzer.tokens.len());
@@ -198,7 +219,7 @@ impl<'m> StatementMasker<'m, '_> {
         match used {
             IndirectUse::Whole(reason, _) => Err(refusal(table, reason)),
             // `replace_table` then leaves the masked columns out of the plan.
-            IndirectUse::Plan(_) if !self.hides_counters() => Ok(()),
+            IndirectUse::Plan(_) if !self.hides_statistics() => Ok(()),
             IndirectUse::Plan(_) => Err(refusal(table, crate::analyzer::PLAN_SHOWS_VALUES)),
             IndirectUse::Columns(_, columns) if columns.iter().any(is_masked) => {
                 Err(refusal(table, "the definition names one of them"))

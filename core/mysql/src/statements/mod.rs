@@ -25,8 +25,9 @@ pub(crate) fn analyze_statement(analyzer: &mut StatementAnalyzer<'_>) {
     analyzer.check_server_files();
     let count = |kind| (0..tokens.len()).filter(|at| tokens.kind(*at) == kind).count();
     analyzer.facts.parameters = u32::try_from(count(TokenKind::Symbol(b'?'))).unwrap_or(u32::MAX);
-    analyzer.session.uses_variables =
-        count(TokenKind::UserVariable) > 0 && analyzer.facts.ddl.kinds.is_empty();
+    analyzer.session.uses_variables = count(TokenKind::UserVariable) > 0 && analyzer.facts.ddl.kinds.is_empty()
+            // The host of an account looks like a variable.
+            && !analyzer.facts.kinds.contains(&StatementKind::Grant);
     let is_session_function =
         |name| matches!(name, "last_insert_id" | "found_rows" | "row_count" | "lastval");
     analyzer.session.reads_session_values = analyzer.facts.ddl.code.is_empty()
@@ -90,7 +91,7 @@ impl StatementAnalyzer<'_> {
             "show" => self.read_show()?,
             "kill" => self.read_kill()?,
             "create" | "alter" | "drop" | "truncate" | "rename" => self.read_definition()?,
-            "grant" | "revoke" => self.add_kind(StatementKind::Grant),
+            "grant" | "revoke" => self.read_grant(),
             "call" => {
                 self.add_kind(StatementKind::Call);
                 return Err(OpaqueReason::DynamicSql("CALL".into()));
@@ -109,6 +110,27 @@ impl StatementAnalyzer<'_> {
             _ => return Err(syntax_error("the statement does not start with a supported keyword")),
         }
         Ok(())
+    }
+
+    /// Reads `GRANT` or `REVOKE`. A form that does more than change privileges on an object also changes accounts.
+    fn read_grant(&mut self) {
+        let tokens = self.tokens;
+        let has = |word: &str| (1..tokens.len()).any(|at| tokens.keyword(at) == word);
+        let start = (1..tokens.len())
+            .find(|at| matches!(tokens.keyword(*at), "to" | "from"))
+            .unwrap_or(tokens.len());
+        let ends_with_option =
+            tokens.has_keywords(tokens.len().saturating_sub(3), &["with", "grant", "option"]);
+        let accounts =
+            tokens.split_at_commas(start + 1..tokens.len() - if ends_with_option { 3 } else { 0 });
+        // An account is a name, perhaps with `@` and a host. Anything further sets a password or another property.
+        let is_account = |it: &std::ops::Range<usize>| {
+            it.len() == 1 || (it.len() == 2 && tokens.kind(it.start + 1) == TokenKind::UserVariable)
+        };
+        self.add_kind(StatementKind::Grant);
+        if !has("on") || has("proxy") || start == tokens.len() || !accounts.iter().all(is_account) {
+            self.add_kind(StatementKind::Role);
+        }
     }
 
     fn read_expressions(&mut self, kind: StatementKind, start: usize) {

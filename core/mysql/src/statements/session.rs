@@ -286,7 +286,12 @@ impl StatementAnalyzer<'_> {
                     && (pattern.starts_with("like 'ssl_") || pattern == "like 'uptime'") => {}
             word if SHOWN_DEFINITIONS.contains(&word) => {}
             word if SHOWN_COUNTERS.contains(&word) => {
-                self.server_counters = Some(format!("SHOW {}", word.to_uppercase()))
+                self.server_counters = Some(format!("SHOW {}", word.to_uppercase()));
+                let has_pattern =
+                    tokens.keyword(at + 1) == "like" && tokens.kind(at + 2) == TokenKind::String;
+                let is_plain =
+                    word == "status" && tokens.len() == at + if has_pattern { 3 } else { 1 };
+                self.plain_status_words = is_plain.then_some(at..at + 1 + usize::from(has_pattern));
             }
             "processlist" if tokens.len() == at + 1 => self.shows_process_list = true,
             word if SHOWN_ACTIVITY.contains(&word) => {

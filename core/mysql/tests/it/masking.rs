@@ -48,6 +48,8 @@ fn a_constant_mask_may_only_be_selected_ordered_and_tested_for_null() {
     for (sql, is_computed) in [
         ("SELECT ssn, p.ssn AS code FROM people p ORDER BY ssn DESC", false),
         ("SELECT count(ssn) FROM people WHERE ssn IS NOT NULL", false),
+        ("SELECT ssn code FROM people", false),
+        ("SELECT 1 FROM (SELECT ssn code FROM people) p WHERE code > '1'", true),
         ("SELECT code FROM (SELECT ssn AS code FROM people) t", false),
         ("SELECT id FROM people WHERE ssn = '1'", true),
         ("SELECT length(ssn) FROM people", true),

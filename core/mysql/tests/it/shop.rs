@@ -39,9 +39,12 @@ pub(crate) fn analyze_in_shop(sql: &[u8], is_masked: bool) -> StatementAnalysis 
     if is_masked {
         let tag = "pii.national_id".parse().expect("a tag");
         masks.insert("shop", "people", "ssn", ColumnMask { kind: MaskKind::Redact, tag });
-        let (schema, relation, column) = writ_mysql::SERVER_COUNTERS_COLUMN;
-        let tag = "system.work".parse().expect("a tag");
-        masks.insert(schema, relation, column, ColumnMask { kind: MaskKind::Redact, tag });
+        for (schema, relation, column) in
+            [writ_mysql::SERVER_COUNTERS_COLUMN, writ_mysql::SERVER_STATISTICS_COLUMN]
+        {
+            let tag = "system.work".parse().expect("a tag");
+            masks.insert(schema, relation, column, ColumnMask { kind: MaskKind::Redact, tag });
+        }
     }
     analyze(
         sql,
