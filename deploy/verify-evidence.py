@@ -8,12 +8,11 @@ table (tables/*.sql), test result (queries/*.sql) and document (documents/*.sql)
 """
 import argparse, base64, collections, datetime, functools, hashlib, itertools, json, os, pathlib, re, sqlite3, struct, unicodedata, uuid
 import zipfile, zlib
-# A pack's SQL is run only if it has one of these digests: `LC_ALL=C sha256sum -z documents/* queries/* tables/* | sha256sum`.
-KNOWN_SQL = "78aee5b235ef15ce54435a712f47dbb3bf8b4c436116a2cce7d4842c308ce6b8"
-EARLIER_SQL = ("95893bc2cd100a6904d962410e068798a646a497519a0db4d33172a05e5b0c22", "6602f1f32efeab926ee88771fe89c81f96aa42b51bf5e8e60070af5e87985bab",
+# A pack's SQL is run only if it has the digest of a format: `LC_ALL=C sha256sum -z documents/* queries/* tables/* | sha256sum`.
+SQL_DIGESTS = ("95893bc2cd100a6904d962410e068798a646a497519a0db4d33172a05e5b0c22", "6602f1f32efeab926ee88771fe89c81f96aa42b51bf5e8e60070af5e87985bab",
                "b99b2ba5ee6bd1210dfbaf5cb64eb09cf11faa738113c271d60c4dcb1e5aa464", "75deeec35af3aca6cd9160e1aae715c978ef3ce7b5fe5d60796af3f80c698028",
                "53b9e01d4a61d9dc0913963a220eedca026f950922b1b0d9782072eceb136faf", "72be6c0630ede81780f95bd90c10da9924b0904daaeb9087c1b9d9859456bf3c",
-               "2fed8169944314c0106715684d385c05db28fc260dce8cc84aae31bba458f422")
+               "2fed8169944314c0106715684d385c05db28fc260dce8cc84aae31bba458f422", "78aee5b235ef15ce54435a712f47dbb3bf8b4c436116a2cce7d4842c308ce6b8")
 EPOCH, LAST_SHOWN_US, COUNT_MAX, PART_BYTES_MAX = datetime.datetime(1970, 1, 1), 9_214_646_399_999_999, 1 << 50, 1 << 29
 KINDS = """select insert update delete merge truncate copy_in copy_out copy_server_file copy_program create alter drop grant role
  set_role set transaction cursor prepare explain notify lock maintenance do call discard server empty unknown alter_new""".split()
@@ -352,7 +351,7 @@ def check(directory, options):
     anchors = [dict(word.split("=", 1) for word in line.split()[1:]) for line in options.anchor]
     anchors = [{"lake": a["lake"], "records": int(a["records"]), "root": bytes.fromhex(a["root"])} for a in anchors]
     sql = {name: (directory / name).read_bytes().decode() for name in names if name.startswith(("documents/", "queries/", "tables/"))}
-    if sha256(*(f"{sha256(text.encode()).hex()}  {name}\0".encode() for name, text in sql.items())).hex() not in (KNOWN_SQL, *EARLIER_SQL):
+    if sha256(*(f"{sha256(text.encode()).hex()}  {name}\0".encode() for name, text in sql.items())).hex() not in SQL_DIGESTS:
         return wrong("documents/, queries/ or tables/", "unrecognized SQL was not run; the pack was altered or needs another version of this script")
     # Table and column names come from the pinned SQL, never from the manifest.
     loaded = re.findall(r"TABLE (\w+) .* columns = {(.*)}", sql.pop("queries/load.sql"))

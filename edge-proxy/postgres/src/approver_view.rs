@@ -50,7 +50,7 @@ fn render_bind_values(bind: BindParameters<'_>, redacts: bool) -> String {
     });
     if redacts {
         let count = count.unwrap_or(0);
-        return format!("{count} values, not shown because sensitive columns are involved");
+        return format!("{count} {}", writ_model::approval::HIDDEN_VALUES_NOTE);
     }
     shown.join(", ")
 }

@@ -1,6 +1,7 @@
 //! Decides which requests may be approved in Slack, and the votes that are cast there.
 
 use writ_model::ApprovalId;
+use writ_model::approval::{HIDDEN_VALUES_NOTE, OMITTED_SETTINGS_NOTE};
 use writ_model::text::is_invisible_char;
 
 use super::approval::ApprovalRequest;
@@ -55,6 +56,9 @@ impl ApprovalRequest {
         let text = format!("{}\n{}", self.statement_text, self.bind_summary).replace("\r\n", "\n");
         if text.chars().count() > SHOWN_CHARS_MAX || text.lines().count() > SHOWN_LINES_MAX {
             return Some("its SQL is too long to show in Slack");
+        }
+        if [HIDDEN_VALUES_NOTE, OMITTED_SETTINGS_NOTE].iter().any(|it| text.contains(it)) {
+            return Some("some of its values or settings are not shown");
         }
         text.contains(is_invisible_char)
             .then_some("its SQL has characters that Slack would not show")

@@ -10,7 +10,7 @@ use serde_json::Value;
 use writ_control_core::approvals::ApprovalCommand;
 use writ_control_core::approvals::slack_votes::SlackVote;
 use writ_control_core::notifications::slack::{SlackAccount, SlackCommand};
-use writ_control_core::{ActorName, Command};
+use writ_control_core::{ActorName, ApprovalStatus, Command};
 use writ_model::{DurationMs, PrincipalId, Timestamp};
 
 use super::api::Workspace;
@@ -126,6 +126,12 @@ pub(super) async fn handle_click(
             Some("/inbox"),
         );
     };
+    if approval.status != ApprovalStatus::Pending {
+        return refused(
+            "the request has already ended".to_owned(),
+            Some(&format!("/approvals/{}", approval.id)),
+        );
+    }
     let reason =
         text(&format!("/state/values/{REASON_FIELD}/{REASON_FIELD}/value")).trim().to_owned();
     let follow_up = notifier.ids.new_id("apr", now).parse().ok()?;

@@ -15,7 +15,7 @@ use crate::evidence::{Evidence, RESULTS_FILE};
 use crate::pack::{MANIFEST_FILE, Manifest};
 use crate::tables::PopulationTables;
 
-/// The digests of the SQL of formats 1 to 7. Equal to `EARLIER_SQL` in `deploy/verify-evidence.py`.
+/// The digests of the SQL of formats 1 to 7. They start `SQL_DIGESTS` in `deploy/verify-evidence.py`.
 const SQL_DIGESTS: [&str; 7] = [
     "95893bc2cd100a6904d962410e068798a646a497519a0db4d33172a05e5b0c22",
     "6602f1f32efeab926ee88771fe89c81f96aa42b51bf5e8e60070af5e87985bab",

@@ -130,6 +130,11 @@ impl GrantBinding {
 pub const SETTINGS_HEADING: &str =
     "-- earlier settings in this session that affect what statements do:\n";
 
+/// The text that a request has in place of its bind values, after their number, if they may be sensitive.
+pub const HIDDEN_VALUES_NOTE: &str = "values, not shown because sensitive columns are involved";
+/// The line that a request has in place of its session's oldest settings.
+pub const OMITTED_SETTINGS_NOTE: &str = "-- and earlier ones, which are not shown\n";
+
 /// Returns a request's SQL for a list, with the session's settings moved behind the statement. Nothing is left
 /// out, because a client can imitate the heading.
 #[must_use]

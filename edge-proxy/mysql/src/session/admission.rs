@@ -505,6 +505,14 @@ impl<'s> Engine for CurrentStatement<'s, '_> {
             Some(database) => format!("USE {};\n{sql}", quote_name(database)),
             None => sql,
         };
+        // The first comments have the requester's reason and ticket. Each on one line, they cannot pass for SQL.
+        let comments =
+            writ_model::approval::leading_comments(&String::from_utf8_lossy(&decision.text));
+        let comments =
+            comments.iter().filter(|it| !it.trim_start_matches('M').starts_with(['!', '+']));
+        let comments = comments
+            .map(|it| format!("-- {}\n", it.split_whitespace().collect::<Vec<_>>().join(" ")));
+        let statement = comments.chain([statement]).collect();
         let values = self.request.values().map(BoundValues::describe).unwrap_or_default();
         HoldPlan {
             purpose,

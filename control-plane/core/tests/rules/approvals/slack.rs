@@ -72,6 +72,10 @@ fn a_statement_that_slack_may_not_show_in_full_can_only_be_denied() {
         request("user:dana", &[]),
         ApprovalRequest { step_up: true, ..allowed_request() },
         ApprovalRequest { bind_summary: "x".repeat(2_000), ..allowed_request() },
+        ApprovalRequest {
+            bind_summary: format!("2 {}", writ_model::approval::HIDDEN_VALUES_NOTE),
+            ..allowed_request()
+        },
         with_text(format!("SELECT 1;{}DROP TABLE t", "\n".repeat(40))),
         with_text("SELECT 1 -- \rDROP TABLE t".into()),
         with_text("DELETE FROM t \u{202e}WHERE false".into()),

@@ -385,8 +385,7 @@ impl MeaningfulSettings {
         if self.is_empty() {
             return String::new();
         }
-        let more =
-            if self.is_truncated { "-- and earlier ones, which are not shown\n" } else { "" };
+        let more = if self.is_truncated { writ_model::approval::OMITTED_SETTINGS_NOTE } else { "" };
         let line = |it: &SettingStatement| {
             let remark = if it.lifetime == SettingLifetime::Ended {
                 "/* may no longer apply */ "

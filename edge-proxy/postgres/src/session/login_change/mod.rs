@@ -147,8 +147,7 @@ pub(super) fn note_statement_forwarded(
             "pg_stat_activity may show the state of only those sessions that use the {}",
             login.kind.as_str()
         );
-        let hint =
-            "to see all sessions, ask the database's owner to grant pg_read_all_stats to that role";
+        let hint = "if sessions are missing, ask the database's owner to grant pg_read_all_stats to that role";
         let notice = DiagnosticMessage {
             severity: "NOTICE",
             ..DiagnosticMessage::error(SqlState("00000"), message, hint)
