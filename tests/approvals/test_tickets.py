@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from console.browsing import hold_rule, open_console, shows
-from mysql.servers import connect, install_mariadb
+from mysql.servers import connect, install_mariadb, request_id
 from testkit.dev import until
 from testkit.paths import VERIFY_EVIDENCE
 
@@ -31,12 +31,16 @@ def dev(new_dev):
     return instance
 
 
-def test_a_statement_without_a_reference_is_refused_with_advice_on_both_engines(dev):
+def test_a_statement_needs_a_reference_in_its_first_comment_on_both_engines(dev):
     with connect(dev) as session:
         for sql in UPDATE, f"{UPDATE} -- CHG1", f"/* CHG */ {UPDATE}":
             for error in dev.psql("DEVELOPER", sql, check=False).stderr, session.query(sql).error.message:
                 assert "a ticket reference that matches CHG[0-9]+ is required" in error and "/* REFERENCE */" in error
-    assert dev.pending() == []
+        assert dev.pending() == []
+        request = request_id(session.query(f"/* restock\n CHG2 */ {UPDATE}"))
+        assert (show(dev, request)["ticket"], show(dev, request)["statement"]) == ("CHG2", f"-- restock CHG2\n{UPDATE}")
+        approve(dev, request)
+        until("the approved statement", lambda: not session.query(f"/* restock\n CHG2 */ {UPDATE}").error)
     assert writ_json(dev, "policy", "explain", "user:dana", "shop", UPDATE, token="DBA1")["ticket"] == "CHG[0-9]+"
 
 
@@ -57,10 +61,13 @@ def test_references_are_in_the_request_the_lake_and_the_evidence_pack(dev, chrom
     access = writ_json(dev, *ask, "for SUP-12.", token="ANALYST")["id"]
     expected = {held.id: "CHG4711", access: "SUP-12"}
     assert {it: show(dev, it)["ticket"] for it in expected} == expected
-    until("the lake", lambda: {it["approval_id"]: it["ticket"] for it in dev.lake("SELECT approval_id, ticket FROM approvals")} == expected)
+    until("the lake", lambda: {it["approval_id"]: it["ticket"] for it in dev.lake("SELECT approval_id, ticket FROM approvals")}.items() >= expected.items())
+    page = open_console(dev, chromium, "AUDITOR", "/audit/approvals?sql=sup-12")
+    assert "Ticket SUP-12" in page.locator("main").inner_text() and "CHG4711" not in page.content()
+    shows(open_console(dev, chromium, "ANALYST", "/request-access"), "needs a ticket that matches")
 
     pack, today = dev.work / "pack", datetime.date.today()
     dev.writ("evidence", "export", "--framework", "soc2", "--from", str(today - datetime.timedelta(2)), "--to", now(), "--out", pack, token="AUDITOR", check=False)
     rows = [json.loads(line) for line in gzip.open(pack / "populations/approvals.jsonl.gz")]
-    assert {it["approval_id"]: (it["ticket"], it["statement_text"]) for it in rows} == {name: (ticket, None) for name, ticket in expected.items()}
+    assert {it["approval_id"]: (it["ticket"], it["statement_text"]) for it in rows if it["approval_id"] in expected} == {name: (ticket, None) for name, ticket in expected.items()}
     dev.run([sys.executable, VERIFY_EVIDENCE, pack])

@@ -123,6 +123,13 @@ def test_several_columns_are_tagged_at_once(dev, sign_in):
     until("the masks", lambda: dev.psql("DEVELOPER", read) == "***|***")
     form = {"database": "prod/shop", "action": "harmless", "reason": "x", "column": json.dumps(["public", "products", "sku"])}
     assert [post(sign_in(who), "/data", **form).status for who in ("DEVELOPER", "AUDITOR")] == [403, 403]
+    page.get_by_role("checkbox", name="products.sku").check()
+    page.get_by_label("Reason").fill("launched")
+    page.get_by_role("button", name="Mark as harmless").click()
+    shows(page, "will see the real values")
+    assert dev.psql("DEVELOPER", read) == "***|***", "nothing changes before the confirmation"
+    page.get_by_role("button", name="Unmask 1 column").click()
+    until("one column without its mask", lambda: dev.psql("DEVELOPER", read).count("***") == 1)
 
 
 def test_an_administrator_invites_a_person_and_edits_groups(dev, sign_in):

@@ -1,4 +1,4 @@
-"""Makes the README's pictures of the console. With UPDATE_EXPECT=1, it replaces those in docs/images."""
+"""Makes the documentation's pictures of the console. With UPDATE_EXPECT=1, it replaces those in docs/images."""
 
 import os
 import re
@@ -40,13 +40,18 @@ def test_the_pictures_of_the_readme_are_made_from_the_demo(dev, sign_in, tmp_pat
     shows(dba, "Approve: delete up to")
     dba.get_by_text("Looking up").wait_for(state="hidden")
     save(dba, "inbox")
+    dba.set_viewport_size({"width": 1360, "height": 1180})
+    save(dba, "impact")
+    dba.set_viewport_size(WINDOW["viewport"])
 
     until("the demo's traffic", lambda: int(dev.psql_lake("SELECT count(*) FROM statements")) >= STATEMENTS_MIN, 400, interval=2)
     dba.goto("/dashboard")
     shows(dba, "for you to decide")
     save(dba, "dashboard")
+    save(sign_in("ADMIN", "/agents", **WINDOW), "agents")
 
     made = {path.name for path in tmp_path.glob("*.png")}
-    assert made == set(re.findall(r"docs/images/([\w-]+\.png)", (ROOT / "README.md").read_text(encoding="utf-8")))
+    assert made >= set(re.findall(r"docs/images/([\w-]+\.png)", (ROOT / "README.md").read_text(encoding="utf-8")))
+    assert made == {path.name for path in (ROOT / "docs/images").glob("console-*.png")}
     if os.environ.get("UPDATE_EXPECT"):
         shutil.copytree(tmp_path, ROOT / "docs/images", dirs_exist_ok=True)

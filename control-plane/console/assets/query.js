@@ -39,6 +39,11 @@
     const before = input.value.slice(0, input.selectionStart);
     insert(`\n${before.slice(before.lastIndexOf("\n") + 1).match(/^[ \t]*/)[0]}`);
   });
+  // Choosing another database loads a new page. The text goes along, in this tab only.
+  const DRAFT_KEY = "writ-draft";
+  input.value ||= sessionStorage.getItem(DRAFT_KEY) ?? "";
+  sessionStorage.removeItem(DRAFT_KEY);
+  document.querySelector("select[name=database]")?.addEventListener("change", () => sessionStorage.setItem(DRAFT_KEY, input.value));
   editor.classList.add("colored");
   paint();
 

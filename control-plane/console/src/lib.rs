@@ -16,6 +16,7 @@ mod login;
 mod oauth;
 mod pages;
 mod query_runs;
+mod result_memory;
 mod session;
 mod user;
 mod view;
@@ -72,7 +73,7 @@ struct Console {
     /// Lets one `writ doctor` run at a time.
     doctor_runs: Semaphore,
     /// One permit for each byte that the results of queries may occupy.
-    result_memory: Arc<Semaphore>,
+    result_memory: Arc<result_memory::ResultMemory>,
 }
 
 impl Console {
@@ -97,7 +98,7 @@ pub fn router(settings: ConsoleSettings, ports: ConsolePorts) -> Router {
         subtrees: SubtreeCache::default(),
         exports: Semaphore::new(evidence_export::CONCURRENT_EXPORTS_MAX),
         doctor_runs: Semaphore::new(1),
-        result_memory: Arc::new(Semaphore::new(query_runs::RESULT_MEMORY_BYTES)),
+        result_memory: Arc::default(),
     });
     let signed_in = pages::routes()
         .route(

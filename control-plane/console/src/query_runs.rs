@@ -11,7 +11,7 @@ use std::time::Duration;
 use axum::body::Bytes;
 use futures::{Stream, StreamExt, stream};
 use sha2::{Digest, Sha256};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use writ_proto::v1::query_update::Update;
@@ -21,10 +21,9 @@ use crate::Console;
 use crate::csv::CsvFile;
 use crate::database_ref::DatabaseRef;
 use crate::error::{PageError, PageResult};
+use crate::result_memory::{Reservation, ResultMemory};
 use crate::user::SignedInUser;
 
-/// The memory for the results of all sessions, in bytes.
-pub(crate) const RESULT_MEMORY_BYTES: usize = 512 << 20;
 /// The time for which a result is kept.
 const RESULT_RETENTION: Duration = Duration::from_secs(10 * 60);
 /// The most finished runs in a session's history, and the most of them that keep their rows.
@@ -53,7 +52,9 @@ pub(crate) struct RunState {
     pub(crate) outcome: Option<(i64, Result<v1::QueryResult, v1::QueryError>)>,
     pub(crate) row_count: usize,
     /// `None` before the end, and once the values are discarded.
-    data: Option<(ResultData, Arc<OwnedSemaphorePermit>)>,
+    data: Option<(ResultData, Arc<Reservation>)>,
+    /// The reason why the values were never kept.
+    pub(crate) unkept_reason: Option<&'static str>,
 }
 
 /// One statement from the query page.
@@ -93,13 +94,14 @@ impl QueryHistory {
     }
 
     fn add(&mut self, run: QueryRun) {
-        let mut finished = 0;
+        let (mut finished, is_export) = (0, run.statement.is_export);
         self.runs.retain(|run| {
             if run.state.borrow().outcome.is_none() {
                 return true;
             }
             finished += 1;
-            if finished >= RESULTS_KEPT_MAX {
+            // A new export replaces the last one, so that it finds room.
+            if finished >= RESULTS_KEPT_MAX || (is_export && run.statement.is_export) {
                 run.state.send_modify(|it| it.data = None);
             }
             finished < HISTORY_RUNS_MAX
@@ -207,12 +209,12 @@ pub(crate) fn start_run(
     let (mut client, clock) = (user.console_client(), Arc::clone(&user.console.ports.clock));
     let (memory, is_export) = (Arc::clone(&user.console.result_memory), statement.is_export);
     let (own_state, requests) = (state.clone(), request_stream(request, cancelled.clone()));
-    let ended = cancelled.clone();
+    let (ended, principal) = (cancelled.clone(), user.principal.id.clone());
     // The task has no reference to the session, so that it ends with the session.
     let task = tokio::spawn(async move {
         let _end_call = ended.drop_guard();
         let outcome = follow_updates(client.run_query(requests).await, &own_state).await;
-        store_outcome(&own_state, (clock().0, outcome), is_export, memory);
+        store_outcome(&own_state, (clock().0, outcome), is_export, (&memory, &principal));
         tokio::time::sleep(RESULT_RETENTION).await;
         own_state.send_modify(|it| it.data = None);
     });
@@ -268,9 +270,9 @@ fn store_outcome(
     state: &watch::Sender<RunState>,
     (now, mut outcome): (i64, Result<v1::QueryResult, v1::QueryError>),
     is_export: bool,
-    memory: Arc<Semaphore>,
+    (memory, principal): (&ResultMemory, &str),
 ) {
-    let (mut row_count, mut data) = (0, None);
+    let (mut row_count, mut data, mut unkept_reason) = (0, None, None);
     if let Ok(result) = &mut outcome {
         let rows = std::mem::take(&mut result.rows);
         row_count = rows.len();
@@ -288,10 +290,13 @@ fn store_outcome(
                 .sum();
             (ResultData::Rows(Arc::new(rows)), bytes)
         };
-        let permit = memory.try_acquire_many_owned(u32::try_from(bytes).unwrap_or(u32::MAX));
-        data = permit.ok().map(|permit| (kept, Arc::new(permit)));
+        match memory.reserve(principal, bytes) {
+            Ok(reservation) => data = Some((kept, Arc::new(reservation))),
+            Err(reason) => unkept_reason = Some(reason),
+        }
     }
     state.send_modify(|it| {
-        (it.outcome, it.row_count, it.data) = (Some((now, outcome)), row_count, data)
+        (it.outcome, it.row_count, it.data) = (Some((now, outcome)), row_count, data);
+        it.unkept_reason = unkept_reason;
     });
 }

@@ -195,6 +195,7 @@ impl AccessEvaluator {
                 emergency: access.emergency,
                 duration_max_ms: access.duration.0,
                 approvers: ApprovalStep::describe_all(&terms.steps()),
+                ticket_patterns: terms.ticket_patterns,
             })
             .collect()
     }

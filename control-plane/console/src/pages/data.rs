@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use axum::extract::Query;
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use axum::{Extension, Form};
 use maud::{Markup, html};
 use serde::Deserialize;
@@ -259,11 +259,32 @@ pub(crate) async fn tag_columns(
     if changes.is_empty() {
         return Err(PageError::invalid("Select at least one column."));
     }
+    if action == "harmless"
+        && field_value(&fields, "confirmed").is_empty()
+        && user.is_in_any_group(&["admins", "dba"])
+    {
+        return Ok(render_unmask_confirmation(&fields, &changes).into_response());
+    }
     redirect_after_change(
         &user,
         submit_tag_changes(&user, changes).await,
         field_value(&fields, "next"),
     )
+}
+
+/// Asks before columns lose their masks. The form repeats `fields`, which include the CSRF token.
+fn render_unmask_confirmation(fields: &FormFields, changes: &[(String, Command)]) -> Page {
+    let columns = pluralize(changes.len() as u64, "column");
+    let content = html! {
+        p.notice.bad { "Everyone who may read " (Untrusted(field_value(fields, "database"))) " will see the real values." }
+        p { (view::chips(changes.iter().map(|(label, _)| label))) }
+        form.buttons method="post" action="/data" {
+            @for (name, value) in fields { input type="hidden" name=(name) value=(value); }
+            button.danger name="confirmed" value="true" { "Unmask " (columns) }
+            a.button href="/data" { "Cancel" }
+        }
+    };
+    view::dialog(&format!("Mark {columns} as harmless?"), &content)
 }
 
 /// An administrator's changes are one batch, which needs at most one approval. A DBA can only send single commands.

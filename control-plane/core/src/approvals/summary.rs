@@ -93,6 +93,9 @@ pub fn describe_danger(request: &ApprovalRequest) -> Option<String> {
     let (deleted, updated) = counts.fold((0_u64, 0_u64), |(deleted, updated), it| {
         (deleted.saturating_add(it.deleted), updated.saturating_add(it.updated))
     });
+    // The table's size is an estimate.
+    let overwrites_most =
+        updated > 1 && request.table_rows.is_some_and(|all| updated.saturating_mul(2) > all);
     let sentences = [
         request
             .deployment
@@ -104,7 +107,8 @@ pub fn describe_danger(request: &ApprovalRequest) -> Option<String> {
         has(&["grant", "role"])
             .then(|| "It changes who can use the database without Writ.".to_owned()),
         (deleted > 0).then(|| format!("It deletes {}.", pluralize(deleted, "row"))),
-        (updated >= MANY_ROWS).then(|| format!("It overwrites {}.", pluralize(updated, "row"))),
+        (updated >= MANY_ROWS || overwrites_most)
+            .then(|| format!("It overwrites {}.", pluralize(updated, "row"))),
         has_no_row_limit(request).then(|| "An approval has no row limit.".to_owned()),
     ];
     sentences.into_iter().flatten().reduce(|all, one| format!("{all} {one}"))
@@ -262,7 +266,9 @@ fn table_names(request: &ApprovalRequest, written: bool) -> BTreeSet<String> {
 
 /// Returns the names of the objects that are changed by DDL or by foreign key actions.
 fn changed_object_names(request: &ApprovalRequest) -> BTreeSet<String> {
-    request.objects.iter().map(|name| display_name(name)).collect()
+    // An index may have no name yet.
+    let named = request.objects.iter().filter(|name| !name.is_empty() && !name.ends_with('.'));
+    named.map(|name| display_name(name)).collect()
 }
 
 /// Returns the clause for the rows that a row change affects beyond its estimate.

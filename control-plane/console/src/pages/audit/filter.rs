@@ -185,10 +185,10 @@ impl AuditFilter {
         Ok(conditions)
     }
 
-    /// Returns the conditions on the SQL and the rules, which `statements` and `approvals` accept.
-    fn text_conditions(&self) -> impl Iterator<Item = String> {
+    /// Returns the conditions on the rules, and on the text in the SQL expression `searched`.
+    fn text_conditions(&self, searched: &str) -> impl Iterator<Item = String> {
         let (sql, rule) = (self.sql.trim(), self.rule.trim());
-        let in_sql = format!("strpos(lower(statement_text), lower({})) > 0", sql_literal(sql));
+        let in_sql = format!("strpos(lower({searched}), lower({})) > 0", sql_literal(sql));
         let in_rules =
             format!("strpos(',' || rules || ',', {}) > 0", sql_literal(&format!(",{rule},")));
         [(sql, in_sql), (rule, in_rules)]
@@ -203,7 +203,7 @@ impl AuditFilter {
         let exact = [("actor_kind", &self.kind), ("delegation_id", &self.delegation)];
         let mut conditions: Vec<String> =
             [common.clone()].into_iter().chain(equality_conditions(&exact)).collect();
-        conditions.extend(self.text_conditions());
+        conditions.extend(self.text_conditions("statement_text"));
         // A dry run is a second record of a held statement, so it is listed only on request.
         if self.decision == "dry_run" {
             conditions.push("effect = 'dry_run'".to_owned());
@@ -231,7 +231,10 @@ impl AuditFilter {
         } else {
             format!(" AND status IN ({})", statuses.join(", "))
         };
-        let texts: String = self.text_conditions().map(|it| format!(" AND {it}")).collect();
+        let texts: String = self
+            .text_conditions("concat(statement_text, ' ', ticket)")
+            .map(|it| format!(" AND {it}"))
+            .collect();
         Ok(format!("approvals WHERE {}{status}{texts}", self.common_conditions()?))
     }
 }

@@ -325,7 +325,7 @@ pub(crate) async fn show_approvals(
     );
     let total = lake.count_rows(&source).await?;
     let query = format!(
-        "SELECT approval_id, time, status, actor_user, on_behalf_of, environment, database, session_id, reason, confirmed_by, approved_by, denied_by, \
+        "SELECT approval_id, time, status, actor_user, on_behalf_of, environment, database, session_id, reason, confirmed_by, approved_by, denied_by, ticket, \
          left(statement_text, 400) AS sql FROM {source} ORDER BY time DESC, approval_id LIMIT {PAGE_ROWS} OFFSET {skipped}"
     );
     let rows = lake.query_rows(query).await?;
@@ -340,7 +340,7 @@ pub(crate) async fn show_approvals(
             tr {
                 td { (time::render_optional_time(row.time("time"))) }
                 td.name { (text::render_actor(row.text("actor_user"), row.text("on_behalf_of"))) }
-                td.wide { a href={ "/approvals/" (row.text("approval_id")) } { (describe_request(row, &known)) } }
+                td.wide { a href={ "/approvals/" (row.text("approval_id")) } { (describe_request(row, &known)) } @if !row.text("ticket").is_empty() { small { "Ticket " (Untrusted(row.text("ticket"))) } } }
                 td { @if row.text("database") != "all" || row.text("session_id") != "all" { (Untrusted(row.text("database"))) small { (Untrusted(row.text("environment"))) } } }
                 td { (view::status_badge(row.text("status"))) }
                 td { (render_voters(row)) }
@@ -361,7 +361,7 @@ pub(crate) async fn show_approvals(
     let statuses = [("", "All")].into_iter().chain(STATUSES.map(|(name, label, _)| (name, label)));
     let fields = html! {
         (input("Person", "text", "person", &filter.person))
-        (input("SQL contains", "search", "sql", &filter.sql))
+        (input("SQL or ticket", "search", "sql", &filter.sql))
         (input("Rule", "text", "rule", &filter.rule))
         (select("Status", "status", &filter.status, statuses))
         (render_environment_filter(&user, &filter.environment).await?)

@@ -113,6 +113,7 @@ fn render_offer(offer: &v1::AccessOffer, is_chosen: bool) -> Markup {
                 small {
                     "Up to " (DurationMs(offer.duration_max_ms).describe()) ". "
                     @if offer.emergency { "Reviewed by " } @else { "Approved by " } (Untrusted(&offer.approvers)) "."
+                    @if !offer.ticket_patterns.is_empty() { " The reason needs a ticket that matches " (view::chips(&offer.ticket_patterns)) }
                 }
                 @if !offer.unmasks.is_empty() { span.tags { "Unmasks " (view::chips(&offer.unmasks)) } }
             }

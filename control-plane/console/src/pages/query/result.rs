@@ -90,6 +90,9 @@ fn render_error(error: &v1::QueryError, is_cancelled_by_user: bool) -> Markup {
     let (tone, title) = match error.sqlstate.as_str() {
         _ if error.is_outcome_unknown => (Tone::Warning, "The outcome is unknown."),
         CANCELLED if is_cancelled_by_user => (Tone::Neutral, "Cancelled."),
+        CANCELLED if error.message.contains("was not approved") => {
+            (Tone::Neutral, "The statement did not run.")
+        }
         CANCELLED => (Tone::Neutral, "The statement did not finish."),
         code if code == sqlstate::REFUSED.0 => (Tone::Bad, "Refused."),
         _ => (Tone::Bad, "The statement failed."),
@@ -98,7 +101,7 @@ fn render_error(error: &v1::QueryError, is_cancelled_by_user: bool) -> Markup {
         div class={ "notice stack " (tone.css_class()) } {
             p.state { strong { (title) } " " (Message(&error.message)) }
             @if error.is_outcome_unknown { p { "A change may have been committed. Check the audit log before you run it again." } }
-            @if !error.hint.is_empty() { p { (Message(&error.hint)) } }
+            @if !error.hint.is_empty() && !is_cancelled_by_user { p { (Message(&error.hint)) } }
             @if error.hint.contains("unmasked") || error.hint.contains("writ access request") { p { a href="/request-access" { "Request access" } } }
             @if !error.sqlstate.is_empty() {
                 p.hint { "SQLSTATE " (Untrusted(&error.sqlstate)) " " (view::chips(error.rules.split(',').filter(|it| !it.is_empty()))) }
@@ -145,15 +148,25 @@ fn render_success(
         }
         @for notice in &result.notices { p.notice.info { (Message(notice)) } }
         @match &data {
+            Some(ResultData::Rows(rows)) if is_plan(&result.columns) => {
+                @let lines: Vec<&str> = rows.iter().flat_map(|it| &it.values).map(v1::QueryValue::text).collect();
+                pre.grid.plan role="group" aria-label="Plan" tabindex="0" { (Untrusted(&lines.join("\n"))) }
+                @if rows.iter().flat_map(|it| &it.values).any(|it| it.is_truncated) { (badge(Tone::Warning, "Truncated")) }
+            },
             Some(ResultData::Rows(rows)) if !result.columns.is_empty() => (render_grid(&result.columns, rows)),
             Some(ResultData::Csv(_)) => p.muted { "The file is ready. It has the same masks as this page." },
-            None if state.row_count > 0 => p.muted { "The rows are no longer kept, because they are old or your access has changed." },
+            None if state.row_count > 0 => p.muted { (state.unkept_reason.unwrap_or("The rows are no longer kept, because they are old or your access has changed.")) },
             Some(ResultData::Rows(_)) | None => {}
         }
         @if result.has_more_rows {
             p.hint { "The statement has more rows than these " (format_thousands(state.row_count as u64)) "." @if is_read(result) { " Add a condition, or export them." } }
         }
     }
+}
+
+/// Returns true for the result of an `EXPLAIN` whose rows are the lines of one text.
+fn is_plan(columns: &[v1::QueryColumn]) -> bool {
+    matches!(columns, [only] if ["QUERY PLAN", "EXPLAIN"].contains(&only.name.as_str()))
 }
 
 fn render_grid(columns: &[v1::QueryColumn], rows: &[v1::QueryRow]) -> Markup {
