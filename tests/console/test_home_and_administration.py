@@ -123,6 +123,7 @@ def test_several_columns_are_tagged_at_once(dev, sign_in):
     until("the masks", lambda: dev.psql("DEVELOPER", read) == "***|***")
     form = {"database": "prod/shop", "action": "harmless", "reason": "x", "column": json.dumps(["public", "products", "sku"])}
     assert [post(sign_in(who), "/data", **form).status for who in ("DEVELOPER", "AUDITOR")] == [403, 403]
+    page.goto("/data?search=products")
     page.get_by_role("checkbox", name="products.sku").check()
     page.get_by_label("Reason").fill("launched")
     page.get_by_role("button", name="Mark as harmless").click()
