@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from mysql.servers import install_mariadb
+from mysql.servers import install_mariadb, mysql_programs
 from mysql.test_clients import python_drivers
 from sso.people import Machine
 from testkit import tools
@@ -84,6 +84,12 @@ def test_the_settings_for_mysql_clients_work_as_shown(dev, sign_in):
     program = f"{clients['Python']}\ncursor = connection.cursor()\ncursor.execute('{READ}')\nprint(cursor.fetchone())"
     assert MASK in run_in_scratch_directory(dev, python_drivers(), "-c", program)
     assert MASK in read_with_jdbc(dev, "mariadb-java-client.jar", clients["JDBC"])
+
+
+@pytest.mark.long
+def test_the_settings_for_oracles_mysql_client_work_as_shown(dev, sign_in):
+    command = client_settings(dev, sign_in("DEVELOPER"), "shop-mysql")["mysql"]
+    assert MASK in run_in_scratch_directory(dev, "sh", "-c", f"PATH={mysql_programs()}; {command} -e '{READ}'")
 
 
 def test_an_environment_can_turn_tokens_off(dev, sign_in):

@@ -205,6 +205,16 @@ def test_an_approved_template_is_a_form(dev, sign_in):
     dev.apply_policy("")
 
 
+def test_a_plan_keeps_its_lines_and_the_text_survives_a_change_of_database(dev, sign_in):
+    page, sql = sign_in("DEVELOPER", "/query?database=prod/shop"), "EXPLAIN ANALYZE SELECT 1 FROM orders o JOIN order_items i ON i.order_id = o.id"
+    assert "\n  ->  " in query(page, sql) and "actual time" in page.locator(".plan").inner_text()
+    page.get_by_label("Database").select_option("prod/shop-mysql")
+    page.wait_for_url("**shop-mysql*")
+    assert page.get_by_label("SQL", exact=True).input_value() == sql
+    methods = "SELECT DISTINCT authentication FROM sessions WHERE application_name = 'writ-console'"
+    until("the session in the lake", lambda: dev.psql_lake(methods) == "console")
+
+
 def test_the_page_is_off_unless_its_environment_enables_it(dev, sign_in):
     dev.writ("environments", "add", "staging", token="ADMIN")
     environments = {it["name"]: it for it in json.loads(dev.writ("environments", "list", "--json", token="ADMIN").stdout)}
@@ -214,13 +224,3 @@ def test_the_page_is_off_unless_its_environment_enables_it(dev, sign_in):
     assert "console_query" in query(dana, "UPDATE products SET stock = stock + 1 WHERE id = 1") and stock(dev) == before
     dana.goto("/")
     assert dana.get_by_role("link", name="Query prod/shop").count() == 0
-
-
-def test_a_plan_keeps_its_lines_and_the_text_survives_a_change_of_database(dev, sign_in):
-    page, sql = sign_in("DEVELOPER", "/query?database=prod/shop"), "EXPLAIN ANALYZE SELECT 1 FROM orders o JOIN order_items i ON i.order_id = o.id"
-    assert "\n  ->  " in query(page, sql) and "actual time" in page.locator(".plan").inner_text()
-    page.get_by_label("Database").select_option("prod/shop-mysql")
-    page.wait_for_url("**shop-mysql*")
-    assert page.get_by_label("SQL", exact=True).input_value() == sql
-    methods = "SELECT DISTINCT authentication FROM sessions WHERE application_name = 'writ-console'"
-    until("the session in the lake", lambda: dev.psql_lake(methods) == "console")

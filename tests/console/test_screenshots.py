@@ -6,6 +6,7 @@ import shutil
 
 import pytest
 
+from approvals.helpers import create
 from mysql.servers import install_mariadb
 from testkit.dev import until
 from testkit.paths import ROOT
@@ -40,15 +41,23 @@ def test_the_pictures_of_the_readme_are_made_from_the_demo(dev, sign_in, tmp_pat
     shows(dba, "Approve: delete up to")
     dba.get_by_text("Looking up").wait_for(state="hidden")
     save(dba, "inbox")
-    dba.set_viewport_size({"width": 1360, "height": 1180})
-    save(dba, "impact")
-    dba.set_viewport_size(WINDOW["viewport"])
 
     until("the demo's traffic", lambda: int(dev.psql_lake("SELECT count(*) FROM statements")) >= STATEMENTS_MIN, 400, interval=2)
-    dba.goto("/dashboard")
+    # The lake of a debug build answers slowly beside the demo's traffic.
+    dba.goto("/dashboard", timeout=180_000)
     shows(dba, "for you to decide")
     save(dba, "dashboard")
-    save(sign_in("ADMIN", "/agents", **WINDOW), "agents")
+    dana.goto("/agents", timeout=180_000)
+    save(dana, "agents")
+
+    create(dev, "cart_lines", "CREATE TABLE carts (id int PRIMARY KEY)", "CREATE TABLE cart_lines (cart_id int REFERENCES carts ON DELETE CASCADE)",
+           "INSERT INTO carts SELECT generate_series(1, 10)", "INSERT INTO cart_lines SELECT id FROM carts, generate_series(1, 5)",
+           "CREATE VIEW cart_sizes AS SELECT cart_id, count(*) FROM cart_lines GROUP BY 1")
+    dba.set_viewport_size({"width": 1360, "height": 1100})
+    dba.goto(f"/approvals/{dev.hold('DELETE FROM carts').id}")
+    shows(dba, "50 rows deleted")
+    dba.get_by_text("Looking up").wait_for(state="hidden", timeout=180_000)
+    save(dba, "impact")
 
     made = {path.name for path in tmp_path.glob("*.png")}
     assert made >= set(re.findall(r"docs/images/([\w-]+\.png)", (ROOT / "README.md").read_text(encoding="utf-8")))
