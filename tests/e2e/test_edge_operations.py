@@ -39,6 +39,8 @@ def test_a_transaction_with_ddl_is_not_blocked_by_locks_on_unrelated_tables(dev,
     owner = psycopg2.connect(dev.url("DIRECT"))
     with owner, owner.cursor() as cursor:
         cursor.execute("CREATE VIEW over_orders AS SELECT id FROM orders")
+    # An administrator may read a view that the edge has not seen yet, and a developer may not.
+    until("the view at the edge", lambda: dev.psql("DEVELOPER", "SELECT count(*) FROM over_orders", check=False).returncode == 0, 60, 0.2)
     client, cursor = connect(dev, "ADMIN", "defines")
     # What nobody has read before it is locked stays closed.
     cursor.execute("SELECT count(*) FROM over_orders")
