@@ -47,6 +47,8 @@ def test_a_transaction_with_ddl_is_not_blocked_by_locks_on_unrelated_tables(dev,
     cursor.execute("BEGIN")
     cursor.execute("SET LOCAL lock_timeout = '300ms'")
     cursor.execute("CREATE TABLE made_meanwhile (i int)")
+    # A later transaction changes the view's row in pg_class, as the edge's own grants do.
+    dev.direct("GRANT SELECT ON over_orders TO PUBLIC")
     owner.cursor().execute("LOCK TABLE orders IN ACCESS EXCLUSIVE MODE")
     cursor.execute("SELECT count(*) FROM made_meanwhile")
     assert cursor.fetchone() == (0,)

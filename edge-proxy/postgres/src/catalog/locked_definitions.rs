@@ -89,9 +89,10 @@ pub fn catalog_query_without(left_out: Option<&DefinitionOids>) -> Cow<'static, 
 /// It prints only the definitions that the transaction changed. The session already holds those
 /// locks, so the query does not block. Other definitions come from the shared catalog.
 pub static LOCAL_CATALOG_QUERY: LazyLock<String> = LazyLock::new(|| {
-    let query =
-        CATALOG_QUERY.replace(VIEW_FILTER_SQL, &format!("c.oid{}", include_str!("own_views.sql")));
-    query.replace(FUNCTION_FILTER_SQL, include_str!("own_functions.sql"))
+    let is_own = |xmin| include_str!("own_row.sql").replace("{xmin}", xmin);
+    let views = include_str!("own_views.sql").replace("{is_own}", &is_own("m.made"));
+    let query = CATALOG_QUERY.replace(VIEW_FILTER_SQL, &format!("c.oid{views}"));
+    query.replace(FUNCTION_FILTER_SQL, &is_own("f.xmin"))
 });
 
 /// Fills in each omitted definition from `before` or with a placeholder. Returns the set of omitted

@@ -1,5 +1,5 @@
 
-  -- Views that this transaction, or a later one, has defined, or whose relations and columns it has named anew.
+  -- Views that this transaction has defined, or whose relations and columns it has named anew.
   OPERATOR(pg_catalog.=) ANY (ARRAY(
     SELECT r.ev_class
     FROM pg_catalog.pg_rewrite AS r
@@ -11,7 +11,4 @@
       AND a.attnum OPERATOR(pg_catalog.=) d.refobjsubid
     CROSS JOIN pg_catalog.unnest(ARRAY[r.xmin, x.xmin, a.xmin]) AS m(made)
     WHERE r.oid OPERATOR(pg_catalog.>=) 16384::pg_catalog.oid
-      AND (m.made::pg_catalog.text::pg_catalog.int8
-        OPERATOR(pg_catalog.-) pg_catalog.txid_current_if_assigned() OPERATOR(pg_catalog.%) 4294967296
-        OPERATOR(pg_catalog.+) 4294967296) OPERATOR(pg_catalog.%) 4294967296
-        OPERATOR(pg_catalog.<) 2147483648))
+      AND {is_own}))

@@ -62,7 +62,9 @@ SELECT pg_catalog.json_build_object(
         AND t.attnum OPERATOR(pg_catalog.=) '-1'::pg_catalog.int2
         AND t.attrelid OPERATOR(pg_catalog.>=) 16384::pg_catalog.oid
     ) AS o
-    WHERE CASE WHEN o.later OPERATOR(pg_catalog.<) 2147483648
+    -- A frozen row can have any xmin, and txid_status fails for a number in the future.
+    WHERE CASE WHEN (o.now OPERATOR(pg_catalog.+) o.later)
+        OPERATOR(pg_catalog.<) (pg_catalog.txid_snapshot_xmax(pg_catalog.txid_current_snapshot()) OPERATOR(pg_catalog.+) 16777216)
       THEN pg_catalog.txid_status(o.now OPERATOR(pg_catalog.+) o.later) OPERATOR(pg_catalog.=) 'in progress'::pg_catalog.text
       ELSE false END),
   'functions', (
