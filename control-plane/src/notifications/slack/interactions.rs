@@ -108,6 +108,15 @@ pub(super) async fn handle_click(
         Ok(account) => account,
         Err(problem) => return refused(problem, None),
     };
+    let (conversation, ts) = (text("/container/channel_id"), text("/container/message_ts"));
+    if notifier
+        .leader
+        .state()
+        .find_approval_of_slack_message(&workspace.name, conversation, ts)
+        .is_none()
+    {
+        drop(notifier.slack.posting.write().await);
+    }
     let (state, now) = (notifier.leader.state(), notifier.leader.now());
     match notifier.slack.clicks.is_new(&account, text("/actions/0/action_ts"), now) {
         Ok(true) => {}
@@ -118,7 +127,6 @@ pub(super) async fn handle_click(
         Ok(voter) => voter.clone(),
         Err(refusal) => return refused(refusal.to_string(), Some(LINK_PAGE)),
     };
-    let (conversation, ts) = (text("/container/channel_id"), text("/container/message_ts"));
     let Some(approval) = state.find_approval_of_slack_message(&workspace.name, conversation, ts)
     else {
         return refused(

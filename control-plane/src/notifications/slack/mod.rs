@@ -22,6 +22,8 @@ pub(crate) use self::link_codes::CodeOrigin;
 pub(crate) struct SlackApps {
     pub(crate) codes: link_codes::LinkCodes,
     clicks: interactions::SeenClicks,
+    /// Shared from the posting of a message until the log has it. A click can arrive in between.
+    posting: tokio::sync::RwLock<()>,
     /// For each app without a connection, the time since when, and the latest error.
     pub(super) problems: Mutex<BTreeMap<ChannelName, (Timestamp, String)>>,
 }

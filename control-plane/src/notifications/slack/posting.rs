@@ -133,6 +133,7 @@ async fn post_or_update(
     if let Some(posted) = approval.slack_messages.iter().find(is_own) {
         return api.update_message(posted, content).await;
     }
+    let _posting = notifier.slack.posting.read().await;
     let conversation = api.target.conversation.clone();
     let ts = api.post_message(&conversation, content.clone()).await?;
     let message = SlackMessage {
