@@ -30,6 +30,8 @@ def dev(server):
     with Connection(server.url) as session:
         for statement in SCHEMA + row_statements(0):
             session.query(statement).ok()
+    with Connection(server.root_url) as root:
+        root.rows("GRANT PROCESS ON *.* TO app")
     dev = server.dev.start("--database-url", server.url)
     for column, choice in [*((name, ["--set", tag]) for name, tag in TAGS.items()), *((name, ["--harmless"]) for name in HARMLESS)]:
         dev.writ("databases", "classify", "app", f"app.{column}", *choice, "--reason", "test", token="ADMIN")
@@ -53,6 +55,33 @@ def test_a_dba_sees_the_sql_of_other_sessions_without_literals(dev, sql, shown):
         assert dba.rows(f"{read} AND (info LIKE '%secret%' OR info LIKE '%4711%')") == []
         assert dba.query(read.replace("p.info", "p.info_binary")).error
         holder.rows("SELECT release_lock('busy')")
+
+
+def test_a_dba_sees_which_session_waits_for_a_row_lock(dev):
+    with connect(dev, "DIRECT") as holder, connect(dev, "DIRECT") as waiter, connect(dev, "DBA1") as dba, connect(dev) as dana:
+        ids = tuple(it.rows("SELECT connection_id()")[0][0] for it in (waiter, holder))
+        holder.rows("BEGIN")
+        holder.rows("SELECT id FROM people WHERE id = 1 FOR UPDATE")
+        waiter.send(QUERY, "SELECT 'secret' FROM people WHERE id = 1 FOR UPDATE")
+        waiting = "SELECT trx_mysql_thread_id, trx_query FROM information_schema.innodb_trx WHERE trx_state = 'LOCK WAIT'"
+        # InnoDB refreshes these tables only after 0.1 seconds without a read.
+        until("the wait, with its literal", lambda: "secret" in str(holder.rows(waiting)), interval=0.3)
+        assert dba.rows(waiting) == [(ids[0], "SELECT '' FROM people WHERE id = ? FOR UPDATE")]
+        assert dana.query(waiting).error.number == 1227
+        for closed in "trx_rows_locked FROM information_schema.innodb_trx", "* FROM information_schema.innodb_locks", "* FROM sys.innodb_lock_waits":
+            assert dba.query(f"SELECT {closed}").error, closed
+        if "MariaDB" in str(holder.rows("SELECT version()")):
+            assert dba.rows("SELECT w.trx_mysql_thread_id, b.trx_mysql_thread_id FROM information_schema.innodb_lock_waits "
+                            "JOIN information_schema.innodb_trx w ON w.trx_id = requesting_trx_id "
+                            "JOIN information_schema.innodb_trx b ON b.trx_id = blocking_trx_id") == [ids]
+            assert dba.rows("SHOW STATUS LIKE 'Slaves_connected'") == [("Slaves_connected", "0")]
+        holder.rows("ROLLBACK")
+
+
+def test_a_grant_on_all_databases_waits_for_an_administrator(dev):
+    with connect(dev, "DBA1") as dba:
+        assert "apr-" in str(dba.query("GRANT PROCESS ON *.* TO app").error)
+        assert "syntax error" in str(dba.query("SELECT *.* FROM people").error)
 
 
 def test_a_dbas_plans_have_estimates_and_do_not_depend_on_masked_values(dev):

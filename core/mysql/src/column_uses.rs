@@ -12,6 +12,7 @@ use crate::analyzer::{
     IndirectUse, ResolvedName, StatementAnalyzer, UsedTable, merge_use, relation_use,
 };
 use crate::catalog::MysqlTable;
+use crate::masking::process_list::is_activity_table;
 use crate::syntax::lexer::{TokenKind, Tokens};
 use crate::syntax::scan::Clause;
 use crate::syntax::tokens::before;
@@ -237,7 +238,7 @@ impl<'a> StatementAnalyzer<'a> {
         inner.check_server_files();
         inner.read_query(0, seen);
         let has_statistics = inner.system_tables.iter().any(|(_, it)| {
-            matches!(it.as_str(), "column_statistics" | "partitions" | "processlist")
+            matches!(it.as_str(), "column_statistics" | "partitions") || is_activity_table(it)
         });
         self.server_data =
             self.server_data.take().or(inner.server_data).or(has_statistics.then(|| name.clone()));
@@ -299,7 +300,7 @@ impl<'a> StatementAnalyzer<'a> {
                 ResolvedName::System(schema, name) => {
                     match (schema, name.as_str()) {
                         // The masker replaces this reference, or refuses it.
-                        ("information_schema", "processlist") => {
+                        ("information_schema", table) if is_activity_table(table) => {
                             self.add_system_read(schema, &name)
                         }
                         _ => self.read_system_table(schema, &name),

@@ -4,7 +4,7 @@
 mod changes;
 mod computations;
 mod expressions;
-mod process_list;
+pub(crate) mod process_list;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -28,7 +28,7 @@ pub const SERVER_STATISTICS_COLUMN: (&str, &str, &str) =
     ("information_schema", "session_status", "variable_value");
 /// The condition for the counters that `SERVER_STATISTICS_COLUMN` stands for. The size of a log record reveals the row that it changes.
 const STATISTICS_CONDITION: &str = "Variable_name REGEXP '^(Aborted_|Com_|Connection|Created_tmp_|Innodb_buffer_pool_(pages|read|wait)|\
-    Innodb_(deadlocks|history|row_lock)|Max_used_|Open|Queries|Questions|Select_|Slow_queries|Sort_|Table_(locks|open)|Threads_|Uptime)'";
+    Innodb_(deadlocks|history|row_lock)|Max_used_|Open|Queries|Questions|Select_|Slaves?_(connected|running)|Slow_queries|Sort_|Table_(locks|open)|Threads_|Uptime)'";
 /// The column that stands for the server's other data, such as its sessions' SQL. If anything is masked, it is closed.
 pub const SERVER_DATA_COLUMN: (&str, &str, &str) = ("information_schema", "processlist", "info");
 
@@ -178,7 +178,7 @@ impl<'m> StatementMasker<'m, '_> {
     fn mask_server_activity(&mut self) -> Result<(), OpaqueReason> {
         let analyzer = self.analyzer;
         let lists_processes = analyzer.shows_process_list
-            || analyzer.system_tables.iter().any(|(_, it)| it == "processlist");
+            || analyzer.system_tables.iter().any(|(_, it)| process_list::is_activity_table(it));
         let closed_list =
             (lists_processes && self.hides_statistics()).then_some("the process list");
         if let Some(source) = analyzer.server_data.as_deref().or(closed_list) {
@@ -256,17 +256,13 @@ impl<'m> StatementMasker<'m, '_> {
                 .table(schema, table)
                 .is_some_and(|it| it.partition_columns.contains(column))
         };
+        if let Some(query) = process_list::table_query(self.analyzer.catalog.version, name) {
+            self.replace_reference(reference, &query);
+        }
         match name {
             "partitions" if self.masks.iter().any(is_partitioned_by) => Err(OpaqueReason::Rewrite(
                 "information_schema.partitions counts the rows of masked values".into(),
             )),
-            "processlist" => {
-                self.replace_reference(
-                    reference,
-                    &process_list::table_query(self.analyzer.catalog.version),
-                );
-                Ok(())
-            }
             // mysqldump fails if it cannot read the histograms.
             "column_statistics" if masks_user_data(self.masks) => {
                 self.replace_reference(

@@ -247,8 +247,11 @@ impl<'t> Lexer<'t> {
                 return Err(syntax_error("a name that starts with a digit needs backticks"));
             }
         }
+        let is_all_objects = self.last_kind() == TokenKind::Symbol(b'*')
+            && self.after(1).first() == Some(&b'*')
+            && matches!(self.tokens.keyword(0), "grant" | "revoke");
         // MariaDB reads `.name` as a table of the default database.
-        match follows_name {
+        match follows_name || is_all_objects {
             true => self.push(TokenKind::Symbol(b'.'), 1),
             false => Err(syntax_error("a dot must follow a name")),
         }
