@@ -63,9 +63,19 @@ fn describe_with_verbs(request: &ApprovalRequest, (wants_to, wants): (&str, &str
             format!(
                 "{who}{behalf} {wants_to} {}, in {}{unlimited}",
                 describe_action(request),
-                request.environment
+                describe_place(request)
             )
         }
+    }
+}
+
+/// Returns the environment. It adds the database if a table is named with its schema, which can look like another database.
+fn describe_place(request: &ApprovalRequest) -> String {
+    let has_schema = request.columns.iter().any(|it| it.schema != "public")
+        || request.objects.iter().any(|it| it.contains('.') && !it.starts_with("public."));
+    match has_schema {
+        true => format!("{}/{}", request.environment, request.database),
+        false => request.environment.to_string(),
     }
 }
 

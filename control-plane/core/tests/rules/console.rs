@@ -4,6 +4,7 @@ use writ_control_core::approvals::step_up::LOGIN_AGE_MAX;
 use writ_control_core::approvals::{ApprovalCommand, summary};
 use writ_control_core::notifications::{Channel, ChannelFilter, ChannelKind, NotificationCommand};
 use writ_control_core::{ActorName, ApprovalRequest, Command, Refusal, TouchedColumn};
+use writ_model::approval::impact::{DryRunResult, Impact, RowChanges, RowCounts};
 use writ_model::{DurationMs, EventSeq, Timestamp};
 
 use crate::world::*;
@@ -46,6 +47,37 @@ fn a_summary_gives_a_row_count_only_if_it_covers_the_whole_effect() {
         summary::describe_effect(&cascading),
         "delete about 12 rows and any related rows in b"
     );
+}
+
+#[test]
+fn a_summary_names_the_database_of_a_table_with_a_schema_and_omits_an_unnamed_index() {
+    let mut change = write_request(&["truncate"], &["a"]);
+    change.columns[0].schema = "sales".into();
+    assert_eq!(
+        summary::describe_request(&change),
+        "dana wants to run TRUNCATE on sales.a, in prod/shop"
+    );
+    let index =
+        ApprovalRequest { objects: vec![String::new()], ..write_request(&["create"], &["a"]) };
+    assert_eq!(summary::describe_request(&index), "dana wants to run CREATE on a, in prod");
+}
+
+#[test]
+fn an_update_is_dangerous_if_it_overwrites_most_of_a_table_or_many_rows() {
+    let danger = |updated, table_rows| {
+        let rows = RowChanges { updated, ..Default::default() };
+        let tables = RowCounts([("public.a".to_owned(), rows)].into());
+        let impact =
+            Impact { dry_run: Some(DryRunResult::Measured { tables }), ..Impact::default() };
+        summary::describe_danger(&ApprovalRequest {
+            impact: Some(Box::new(impact)),
+            table_rows: Some(table_rows),
+            ..write_request(&["update"], &["a"])
+        })
+    };
+    assert_eq!(danger(26, 50).as_deref(), Some("It overwrites 26 rows."));
+    assert_eq!(danger(1_000, 9_000).as_deref(), Some("It overwrites 1,000 rows."));
+    assert_eq!([danger(25, 50), danger(1, 1), danger(999, 9_000)], [None, None, None]);
 }
 
 #[test]
