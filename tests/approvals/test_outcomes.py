@@ -51,8 +51,10 @@ def pipelined(connection, statements):
 
 
 def test_a_revoked_session_reports_every_write_that_committed(dev):
+    # One cancel request can interrupt twice, because PostgreSQL signals both the backend and its process group.
     create(dev, "counted", "CREATE TABLE counted (n int); CREATE FUNCTION linger() RETURNS trigger LANGUAGE plpgsql AS "
-           "$$ BEGIN PERFORM pg_sleep(60); RETURN NULL; EXCEPTION WHEN query_canceled THEN RETURN NULL; END $$;"
+           "$$ BEGIN BEGIN PERFORM pg_sleep(60); EXCEPTION WHEN query_canceled THEN PERFORM pg_sleep(0.5); END;"
+           "RETURN NULL; EXCEPTION WHEN query_canceled THEN RETURN NULL; END $$;"
            "CREATE CONSTRAINT TRIGGER linger AFTER INSERT ON counted INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION linger()")
     connect, insert = service(dev, "writer"), "INSERT INTO counted VALUES "
 
@@ -78,7 +80,6 @@ def test_a_revoked_session_reports_every_write_that_committed(dev):
 
 
 def test_a_write_that_does_not_answer_has_an_unknown_outcome(dev):
-    # One cancel request can interrupt twice, because PostgreSQL signals both the backend and its process group.
     create(dev, "stuck", "CREATE TABLE stuck (n int); CREATE FUNCTION resist() RETURNS trigger LANGUAGE plpgsql AS "
            "$$ BEGIN BEGIN PERFORM pg_sleep(60); EXCEPTION WHEN query_canceled THEN PERFORM pg_sleep(60); END;"
            "EXCEPTION WHEN query_canceled THEN PERFORM pg_sleep(60); END $$;"

@@ -2,7 +2,8 @@
 
 from testkit.dev import until
 
-WAIT_MS = 30_000
+# The lake of a debug build can need a minute for the dashboard while other tests run.
+WAIT_MS = 180_000
 
 
 def new_page(dev, chromium, **options):

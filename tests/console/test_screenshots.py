@@ -36,27 +36,26 @@ def test_the_pictures_of_the_readme_are_made_from_the_demo(dev, sign_in, tmp_pat
     dana.locator(".tables summary", has_text="customers").click()
     save(dana, "query")
 
-    held = dev.hold("/* INC-214 reset the import */ DELETE FROM order_items")
+    held = dev.hold("/* INC-214 reset the import */ DELETE FROM order_items", marker="INC-214")
     dba = sign_in("DBA1", f"/approvals/{held.id}", **WINDOW)
     shows(dba, "Approve: delete up to")
     dba.get_by_text("Looking up").wait_for(state="hidden")
     save(dba, "inbox")
 
     until("the demo's traffic", lambda: int(dev.psql_lake("SELECT count(*) FROM statements")) >= STATEMENTS_MIN, 400, interval=2)
-    # The lake of a debug build answers slowly beside the demo's traffic.
-    dba.goto("/dashboard", timeout=180_000)
+    dba.goto("/dashboard")
     shows(dba, "for you to decide")
     save(dba, "dashboard")
-    dana.goto("/agents", timeout=180_000)
+    dana.goto("/agents")
     save(dana, "agents")
 
     create(dev, "cart_lines", "CREATE TABLE carts (id int PRIMARY KEY)", "CREATE TABLE cart_lines (cart_id int REFERENCES carts ON DELETE CASCADE)",
            "INSERT INTO carts SELECT generate_series(1, 10)", "INSERT INTO cart_lines SELECT id FROM carts, generate_series(1, 5)",
            "CREATE VIEW cart_sizes AS SELECT cart_id, count(*) FROM cart_lines GROUP BY 1")
     dba.set_viewport_size({"width": 1360, "height": 1100})
-    dba.goto(f"/approvals/{dev.hold('DELETE FROM carts').id}")
+    dba.goto(f"/approvals/{dev.hold('DELETE FROM carts', marker='carts').id}")
     shows(dba, "50 rows deleted")
-    dba.get_by_text("Looking up").wait_for(state="hidden", timeout=180_000)
+    dba.get_by_text("Looking up").wait_for(state="hidden")
     save(dba, "impact")
 
     made = {path.name for path in tmp_path.glob("*.png")}

@@ -11,7 +11,8 @@ import struct
 from urllib.parse import parse_qs, unquote, urlsplit
 
 # How long a case may take before it counts as a hang, in seconds. On a slow machine PostgreSQL alone takes 9 to plan a hundred joins.
-TIMEOUT_SECONDS = 60
+# The slowest case takes a minute in a debug build while other tests run.
+TIMEOUT_SECONDS = 180
 PROTOCOL_3 = 196608
 SSL_REQUEST = 80877103
 CANCEL_REQUEST = 80877102

@@ -261,9 +261,12 @@ class WritDev:
         """Returns the pending approval requests."""
         return json.loads(self.writ("approvals", "list", "--json", token="DBA1").stdout)
 
-    def hold(self, *commands, who="DEVELOPER"):
-        """Starts commands in psql and returns when one of them waits for approval."""
-        return HeldStatement(self, commands, who)
+    def hold(self, *commands, who="DEVELOPER", marker=""):
+        """Starts commands in psql and returns when one of them waits for approval.
+
+        If other clients make requests too, `marker` is a text that only this request contains.
+        """
+        return HeldStatement(self, commands, who, marker)
 
     def apply_policy(self, text):
         """Replaces the custom policy and waits until the edge enforces it.
@@ -285,13 +288,13 @@ class WritDev:
 class HeldStatement:
     """A psql process whose statement waits for approval. `id` identifies the approval request."""
 
-    def __init__(self, dev, commands, who):
+    def __init__(self, dev, commands, who, marker):
         before = {a["id"] for a in dev.pending()}
         line = ["psql", dev.url(who), "-X", "-A", "-t", "-v", "VERBOSITY=verbose"]
         for command in commands:
             line += ["-c", command]
         self.process = subprocess.Popen(line, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=dev.env)
-        self.request = until("a request", lambda: next((a for a in dev.pending() if a["id"] not in before), None))
+        self.request = until("a request", lambda: next((a for a in dev.pending() if a["id"] not in before and marker in json.dumps(a)), None))
         self.id = self.request["id"]
 
     def end(self):

@@ -87,8 +87,10 @@ pub(crate) fn ci_stages(lanes: &BTreeSet<Lane>) -> Vec<Stage> {
     ]);
     // The feature builds replace the `writ` binary. The end-to-end tests keep their own link to it, and
     // the steps that use it directly are in this queue.
+    // The end-to-end tests of all lanes take longer than this queue, and more threads would only make them miss deadlines.
+    let threads = if lanes.len() == Lane::ALL.len() { " --test-threads 2" } else { "" };
     let units = vec![
-        Step::new("unit tests", "tests/unit -E 'not test(::alone_)'"),
+        Step::new("unit tests", format!("tests/unit{threads} -E 'not test(::alone_)'")),
         Step::new("docs", "docs/build --check"),
         Step::new("feature builds", FEATURE_BUILDS_SCRIPT),
     ];
