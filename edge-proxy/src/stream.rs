@@ -20,8 +20,11 @@ pub enum MaybeTls<T> {
     Tls(Box<T>),
     /// An in-memory stream from the edge's own MCP server, which also receives decisions as typed messages.
     /// Each of those has a frame in the stream, so the stream's capacity bounds the channel.
-    Local(DuplexStream, UnboundedSender<DiagnosticMessage>),
+    Local(DuplexStream, UnboundedSender<DiagnosticMessage>, Option<MaskedColumnsReport>),
 }
+
+/// Receives `schema.table.column` of each column that a session's latest statement read masked.
+pub type MaskedColumnsReport = tokio::sync::watch::Sender<Vec<String>>;
 
 impl<T> MaybeTls<T> {
     /// Returns true if the stream uses TLS.
@@ -56,9 +59,17 @@ impl MaybeTls<tokio_rustls::server::TlsStream<TcpStream>> {
 
     /// Passes a typed message to a client inside this process.
     pub(crate) fn report_to_local_client(&self, message: DiagnosticMessage) {
-        if let Self::Local(_, reports) = self {
+        if let Self::Local(_, reports, _) = self {
             // Sending fails only if the client is gone.
             let _ = reports.send(message);
+        }
+    }
+
+    /// Returns the report that a client inside this process has asked for.
+    pub(crate) fn masked_columns_report(&self) -> Option<MaskedColumnsReport> {
+        match self {
+            Self::Local(_, _, report) => report.clone(),
+            Self::Plain(_) | Self::Tls(_) => None,
         }
     }
 
@@ -94,7 +105,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for MaybeTls<T> {
     ) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_read(cx, buf),
-            Self::Local(stream, _) => Pin::new(stream).poll_read(cx, buf),
+            Self::Local(stream, _, _) => Pin::new(stream).poll_read(cx, buf),
             Self::Tls(stream) => Pin::new(stream).poll_read(cx, buf),
         }
     }
@@ -108,7 +119,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for MaybeTls<T> {
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_write(cx, buf),
-            Self::Local(stream, _) => Pin::new(stream).poll_write(cx, buf),
+            Self::Local(stream, _, _) => Pin::new(stream).poll_write(cx, buf),
             Self::Tls(stream) => Pin::new(stream).poll_write(cx, buf),
         }
     }
@@ -120,7 +131,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for MaybeTls<T> {
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_write_vectored(cx, bufs),
-            Self::Local(stream, _) => Pin::new(stream).poll_write_vectored(cx, bufs),
+            Self::Local(stream, _, _) => Pin::new(stream).poll_write_vectored(cx, bufs),
             Self::Tls(stream) => Pin::new(stream).poll_write_vectored(cx, bufs),
         }
     }
@@ -128,7 +139,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for MaybeTls<T> {
     fn is_write_vectored(&self) -> bool {
         match self {
             Self::Plain(stream) => stream.is_write_vectored(),
-            Self::Local(stream, _) => stream.is_write_vectored(),
+            Self::Local(stream, _, _) => stream.is_write_vectored(),
             Self::Tls(stream) => stream.is_write_vectored(),
         }
     }
@@ -136,7 +147,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for MaybeTls<T> {
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_flush(cx),
-            Self::Local(stream, _) => Pin::new(stream).poll_flush(cx),
+            Self::Local(stream, _, _) => Pin::new(stream).poll_flush(cx),
             Self::Tls(stream) => Pin::new(stream).poll_flush(cx),
         }
     }
@@ -144,7 +155,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for MaybeTls<T> {
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_shutdown(cx),
-            Self::Local(stream, _) => Pin::new(stream).poll_shutdown(cx),
+            Self::Local(stream, _, _) => Pin::new(stream).poll_shutdown(cx),
             Self::Tls(stream) => Pin::new(stream).poll_shutdown(cx),
         }
     }

@@ -66,6 +66,16 @@ def test_an_analyst_sees_real_values_only_while_approved_access_lasts(dev, sign_
     dev.apply_policy("")
 
 
+@pytest.mark.parametrize("database, prefix", [("shop", ""), ("shop-mysql", "shop.")])
+def test_a_result_names_its_masked_columns_and_claims_no_commit_without_a_change(sign_in, database, prefix):
+    dana, ada = (sign_in(who, f"/query?database=prod/{database}") for who in ("DEVELOPER", "ADMIN"))
+    for page, sql, masked in [(dana, "SELECT id, ssn AS code FROM customers WHERE id = 1", [f"{prefix}customers.ssn"]),
+                              (dana, "SELECT id AS ssn FROM customers WHERE id = 1", []), (ada, CUSTOMER, [])]:
+        assert "1 row" in query(page, sql) and page.locator(".masked-columns code").all_inner_texts() == masked
+    for sql in ["/* nothing */"] + (["LOCK TABLES products READ", "SELECT 1 INTO @a"] if prefix else []):
+        assert "Committed" not in query(ada, sql)
+
+
 def test_a_kept_result_is_hidden_when_its_user_loses_a_group(dev, sign_in):
     dev.writ("identities", "groups", "user:anna", "analysts", "pii-readers", token="ADMIN")
     anna = sign_in("ANALYST", "/query")

@@ -189,6 +189,7 @@ impl QueryRunner {
         };
         let session = (self.connector.acceptor.login.new_session_id)();
         call.send(Update::Session(session.to_string())).await;
+        let (report, masked_columns) = watch::channel(Vec::new());
         let login = LocalLogin {
             user: user.verified.principal().name().to_owned(),
             token: user.token,
@@ -197,6 +198,7 @@ impl QueryRunner {
             origin: ClientOrigin { address: user.address, is_tls: true, channel, session },
             // The last row shows that there are more.
             rows_max: Some(limits.rows + 1),
+            masked_columns: Some(report),
         };
         let client = self.connector.connect(database, login, &[]).await;
         let mut client =
@@ -215,7 +217,8 @@ impl QueryRunner {
                 "select fewer rows or columns, or export with a database client".to_owned(),
             ));
         }
-        Ok(result)
+        let masked_columns = masked_columns.borrow().clone();
+        Ok(v1::QueryResult { masked_columns, ..result })
     }
 
     async fn describe_schema(

@@ -92,7 +92,8 @@ impl LocalConnector {
     ) -> Result<LocalClient, StatementError> {
         let ((ours, theirs), (report, reports)) =
             (tokio::io::duplex(STREAM_BUFFER_BYTES), mpsc::unbounded_channel());
-        let (stream, acceptor) = (ClientStream::Local(theirs, report), Arc::clone(&self.acceptor));
+        let stream = ClientStream::Local(theirs, report, login.masked_columns.clone());
+        let acceptor = Arc::clone(&self.acceptor);
         let services = Arc::clone(&acceptor.login.services);
         if let Some(served) =
             self.find_database(database).filter(|it| it.database().engine == DatabaseEngine::Mysql)
@@ -103,7 +104,7 @@ impl LocalConnector {
             let key = answered.await.map_err(|_| shutdown_error())??;
             return Ok(LocalClient::Mysql(MysqlClient::new((ours, reports), (services, key))));
         }
-        let LocalLogin { user, token, application, origin, rows_max: _ } = login;
+        let LocalLogin { user, token, application, origin, .. } = login;
         let own = [
             ("user", &*user),
             ("database", database),

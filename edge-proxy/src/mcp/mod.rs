@@ -251,6 +251,7 @@ impl Gateway for EdgeGateway {
             ClientOrigin { address: caller.address, is_tls: self.is_tls, channel, session };
         let is_query = channel == SessionChannel::Query;
         let login = LocalLogin {
+            masked_columns: None,
             user: caller.agent.name().to_owned(),
             token: caller.token.clone(),
             application: MCP_APPLICATION_NAME,

@@ -61,6 +61,8 @@ pub struct SpoolJournal {
     quota: SpoolQuota,
     /// The session's trace, if tracing is enabled.
     trace: Option<Box<SessionTrace>>,
+    /// Tells the session's client what each intent records as masked.
+    pub(crate) masked_columns_report: Option<tokio::sync::watch::Sender<Vec<String>>>,
 }
 
 impl SpoolJournal {
@@ -79,7 +81,13 @@ impl SpoolJournal {
             has_started: AtomicBool::new(false),
         };
         let (statement_metrics, quota) = (Arc::default(), SpoolQuota::default());
-        Self { shared: Arc::new(common), statement_metrics, quota, trace: None }
+        Self {
+            shared: Arc::new(common),
+            statement_metrics,
+            quota,
+            trace: None,
+            masked_columns_report: None,
+        }
     }
 
     /// Returns the span sink, if tracing is enabled.
@@ -97,7 +105,7 @@ impl SpoolJournal {
         let quota = shared.quotas.for_session(profile);
         let trace =
             shared.telemetry.as_ref().map(|telemetry| Box::new(telemetry.trace_session(profile)));
-        Self { shared, statement_metrics, quota, trace }
+        Self { shared, statement_metrics, quota, trace, masked_columns_report: None }
     }
 
     /// Returns the session's trace, if tracing is enabled.
@@ -354,6 +362,10 @@ impl Journal for SpoolJournal {
                 decided.add(1);
                 if let Some(trace) = &mut self.trace {
                     trace.record_intent(at, intent);
+                }
+                if let Some(report) = &self.masked_columns_report {
+                    let profile = intent.profile.decode_profile();
+                    report.send_replace(profile.map(|it| it.masked_columns).unwrap_or_default());
                 }
                 Ok(seq)
             }

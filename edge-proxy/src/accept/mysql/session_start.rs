@@ -58,6 +58,7 @@ pub(crate) struct LocalLogin {
     pub(crate) origin: ClientOrigin,
     /// The most rows of a MySQL query that has no LIMIT.
     pub(crate) rows_max: Option<usize>,
+    pub(crate) masked_columns: Option<crate::stream::MaskedColumnsReport>,
 }
 
 impl MysqlAcceptor {

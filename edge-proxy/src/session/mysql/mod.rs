@@ -56,6 +56,7 @@ impl MysqlTask {
         supervisor: SessionSupervisor,
     ) -> Box<Self> {
         let mut journal = supervisor.services.journal.for_session(session.profile());
+        journal.masked_columns_report = client.masked_columns_report();
         journal.trace().into_iter().for_each(|it| it.engine = database.database().engine);
         Box::new(Self {
             journal,

@@ -123,6 +123,7 @@ impl SessionTask {
     pub(crate) fn new(parts: SessionTaskParts, supervisor: SessionSupervisor) -> Box<Self> {
         let SessionTaskParts { session, client, link, main_login, database } = parts;
         let mut journal = supervisor.services.journal.for_session(session.profile());
+        journal.masked_columns_report = client.masked_columns_report();
         if let (Some(trace), UpstreamLink::Own { cancel_key, .. }) = (journal.trace(), &link) {
             trace.set_server(&database.database().dbname, &cancel_key.server);
         }

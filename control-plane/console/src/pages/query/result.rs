@@ -17,6 +17,11 @@ use crate::view::{self, Tone, badge, live_region, pluralize, query_url, time};
 const FOLDED_VALUE_BYTES_MIN: usize = 80;
 /// The SQLSTATE of a statement that was cancelled, or whose request ended without a grant.
 const CANCELLED: &str = "57014";
+/// The commands that change rows.
+const ROW_CHANGES: [&str; 5] = ["INSERT", "UPDATE", "DELETE", "MERGE", "REPLACE"];
+/// The commands that change objects or privileges.
+const OBJECT_CHANGES: [&str; 9] =
+    ["CREATE", "ALTER", "DROP", "TRUNCATE", "RENAME", "COMMENT", "REFRESH", "GRANT", "REVOKE"];
 
 /// Renders the two regions that change with each run.
 pub(super) async fn render_result_and_history(
@@ -122,8 +127,12 @@ fn describe_result(result: &v1::QueryResult, row_count: usize) -> String {
 }
 
 fn is_read(result: &v1::QueryResult) -> bool {
-    let changes = ["INSERT", "UPDATE", "DELETE", "MERGE", "REPLACE"];
-    !result.columns.is_empty() && !changes.iter().any(|it| result.command.starts_with(it))
+    !result.columns.is_empty() && !ROW_CHANGES.iter().any(|it| result.command.starts_with(it))
+}
+
+/// Returns true if the command's effect outlasts its session.
+fn is_lasting_change(result: &v1::QueryResult) -> bool {
+    ROW_CHANGES.iter().chain(&OBJECT_CHANGES).any(|it| result.command.starts_with(it))
 }
 
 fn render_success(
@@ -136,7 +145,7 @@ fn render_success(
     html! {
         .result-head {
             p.state {
-                @if !is_read(result) { (badge(Tone::Good, "Committed")) " " }
+                @if is_lasting_change(result) { (badge(Tone::Good, "Committed")) " " }
                 strong { (Untrusted(&describe_result(result, state.row_count))) }
                 @if state.request.is_none() { span.muted { " in " (time::format_duration(micros)) } } @else { span.muted { " after approval" } }
             }
@@ -144,6 +153,14 @@ fn render_success(
                 a.button.primary href={ "/query/runs/" (run.id) "/csv" } download { "Download CSV" }
             } @else if is_read(result) {
                 form method="post" action={ "/query/runs/" (run.id) "/export" } data-run { (run_fields(user, &run.database)) button { "Export CSV" } }
+            }
+        }
+        @if result.columns.is_empty() && !is_lasting_change(result) {
+            p.muted { "Each statement has a session of its own. Locks, variables and settings do not carry over to the next one." }
+        }
+        @if !result.columns.is_empty() && !result.masked_columns.is_empty() {
+            p.masked-columns {
+                (badge(Tone::Info, "Masked")) " " (view::chips(result.masked_columns.iter().map(|it| it.strip_prefix("public.").unwrap_or(it))))
             }
         }
         @for notice in &result.notices { p.notice.info { (Message(notice)) } }
