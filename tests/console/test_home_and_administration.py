@@ -5,13 +5,14 @@ import re
 
 import pytest
 
+from approvals.helpers import wait_for_edge
 from mysql.servers import install_mariadb, mysql_programs
 from mysql.test_clients import python_drivers
 from sso.people import Machine
 from testkit import tools
 from testkit.dev import SSN, until
 
-from .browsing import post, shows
+from .browsing import new_page, post, query, shows
 
 pytestmark = pytest.mark.control
 
@@ -100,7 +101,7 @@ def test_an_environment_can_turn_tokens_off(dev, sign_in):
     assert refused.status == 403 and "eyJ" not in refused.text()
     page.goto(url)
     shows(page, "writ connect prod/shop")
-    dev.writ("environments", "add", "prod", token="ADMIN")
+    dev.writ("environments", "add", "prod", "--console-query", "true", token="ADMIN")
     assert "eyJ" in post(page, url).text(), "control"
 
 
@@ -139,16 +140,80 @@ def test_several_columns_are_tagged_at_once(dev, sign_in):
     until("one column without its mask", lambda: dev.psql("DEVELOPER", read).count("***") == 1)
 
 
+@pytest.mark.parametrize("who, column, button, tag", [("ADMIN", "stock", "Use pii.name", "pii.name"), ("DBA1", "price", "Keep pii.nmae", "pii.nmae")])
+def test_a_misspelled_tag_is_corrected_or_kept(sign_in, who, column, button, tag):
+    page = sign_in(who, "/data?list=harmless&search=products")
+    page.get_by_role("checkbox", name=f"products.{column}").check()
+    page.get_by_label("Tag for the selected columns").fill("pii.nmae")
+    page.get_by_label("Reason").fill("a test")
+    page.get_by_role("button", name="Tag", exact=True).click()
+    page.get_by_role("button", name=button).click()
+    page.wait_for_url("**/data?*")
+    page.goto("/data?search=products")
+    assert tag in page.get_by_role("row", name=f"products.{column}").inner_text()
+    system = sign_in("AUDITOR")
+    until("the change on the System page", lambda: system.goto("/system") and re.search(
+        rf"by hand shop public\.products\.{column}\S* as {tag}", system.locator("main").inner_text()), 120, interval=1)
+
+
+def test_an_invited_person_signs_in_with_only_a_browser(dev, chromium, sign_in):
+    admin = sign_in("ADMIN", "/access/invite")
+    admin.get_by_label("User name").fill("ivy")
+    admin.get_by_role("checkbox", name="analysts").check()
+    admin.get_by_role("button", name="Create the invitation").click()
+    admin.get_by_role("link", name="Done").wait_for()
+    link = admin.get_by_role("group", name="link").inner_text().strip()
+    wait_for_edge(dev)
+
+    ivy, thief, sent = new_page(dev, chromium), new_page(dev, chromium), []
+    ivy.on("request", lambda it: it.method == "POST" and sent.append(it.post_data_json) if it.url.endswith("/login/key") else None)
+    assert thief.request.get(link).ok, "a link preview does not use the invitation"
+    ivy.goto(link)
+    ivy.get_by_role("button", name="Accept and sign in").click()
+    ivy.get_by_role("link", name="Query prod/shop", exact=True).click()
+    assert MASK in query(ivy, READ)
+    thief.goto(link)
+    thief.get_by_role("button", name="Accept and sign in").click()
+    shows(thief, "This invitation is no longer valid")
+
+    ivy.get_by_role("button", name="Sign out").click()
+    ivy.goto("/inbox")
+    ivy.get_by_role("button", name="Continue as ivy").click()
+    ivy.wait_for_url("**/inbox")
+    assert ivy.evaluate("""() => new Promise((done) => { indexedDB.open("writ").onsuccess = ({ target }) => {
+        target.result.transaction("logins").objectStore("logins").getAll().onsuccess = ({ target }) => done(target.result.map((it) => it.privateKey.extractable));
+    }; })""") == [False]
+
+    def status(origin, **changes):
+        return thief.request.post("/login/key", data={**sent[-1], **changes}, headers={"origin": origin} if origin else {}).status
+    own = dev.env["WRIT_CONSOLE"]
+    assert [status("https://evil.example"), status(None), status(own, principal="user:ada"), status(own)] == [403, 403, 401, 200]
+
+    dev.writ("identities", "disable", "user:ivy", token="ADMIN")
+    ivy.reload()
+    ivy.get_by_role("button", name="Continue as ivy").click()
+    shows(ivy, "can no longer sign in")
+    ivy.once("dialog", lambda it: it.accept())
+    ivy.get_by_role("button", name="Remove ivy").click()
+    ivy.get_by_role("button", name="Continue as ivy").wait_for(state="detached")
+    for page in ivy, thief:
+        page.context.close()
+
+
 def test_an_administrator_invites_a_person_and_edits_groups(dev, sign_in):
     page = sign_in("ADMIN", "/access")
     page.get_by_role("link", name="Invite a person").click()
-    page.get_by_label("User name").fill("sam")
     page.get_by_role("checkbox", name="analysts").check()
+    for name, refusal in ("Sam Smith", "Choose a user name"), ("dana", "already exists"):
+        page.get_by_label("User name").fill(name)
+        page.get_by_role("button", name="Create the invitation").click()
+        shows(page, refusal)
+    page.get_by_label("User name").fill("sam")
     page.get_by_role("button", name="Create the invitation").click()
     # The browser may have parsed the element, but not yet its text.
     page.get_by_role("link", name="Done").wait_for()
     sam = Machine(dev)
-    sam.writ("join", page.locator("pre").inner_text().strip())
+    sam.writ("join", page.locator("details pre").text_content().strip())
     until("sam at the edge", lambda: sam.query(READ) == MASK, ignore=AssertionError)
     page.get_by_role("link", name="Done").click()
     assert permissions(page)["Change rows"] == "No"
@@ -170,7 +235,7 @@ def test_rules_and_system_show_descriptions_databases_and_checks(sign_in):
     assert "Administrators see all data unmasked" in row.inner_text() and 'Group::"admins"' in row.inner_text()
     page.goto("/system")
     assert "Reachable" in page.get_by_role("row", name="shop-mysql").first.inner_text()
-    page.locator("#passed").wait_for(timeout=120_000)
+    page.locator("#passed").wait_for()
     assert int(page.locator("#passed summary").inner_text().split()[0]) > 3
 
 

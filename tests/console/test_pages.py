@@ -149,7 +149,7 @@ def test_compliance_shows_the_results_of_the_pack_that_it_exports(dev, sign_in):
     page = sign_in("AUDITOR")
     for framework, control in ("fedramp", "KSI-"), ("soc2", "CC6.1"):
         page.goto(f"/compliance?framework={framework}")
-        page.get_by_text(control).first.wait_for(timeout=120_000)
+        page.get_by_text(control).first.wait_for()
     with page.expect_download() as download:
         page.get_by_role("button", name="Export evidence pack").click()
     with tarfile.open(download.value.path()) as archive:
@@ -214,7 +214,7 @@ def test_hostile_text_is_shown_as_text_on_every_page(dev, sign_in, hostile):
         assert response.status == (404 if path == "/nothing" else 200), path
         assert "script-src 'self';" in response.headers["content-security-policy"]
         if path == "/compliance":
-            page.get_by_text("CC6.1").wait_for(timeout=120_000)
+            page.get_by_text("CC6.1").wait_for()
         assert not page.evaluate("window.hacked") and page.locator("main :is(img, script, iframe, [onload], [onfocus])").count() == 0, path
         # The editor has what its user typed, character for character.
         page.eval_on_selector_all(".editor", "all => all.forEach(it => it.remove())")
@@ -245,10 +245,10 @@ def test_axe_finds_no_violation(dev, chromium, sign_in, hostile, theme, width):
     admin, dba, visitor = sign_in("ADMIN", **options), sign_in("DBA1", **options), new_page(dev, chromium, **options)
     found = {}
     for page, path in [*((admin, path) for path in [*PAGES, hostile[1], hostile[-2], *hostile_results(admin), "/compliance"]),
-                       (dba, f"/approvals/{held.id}"), (sign_in("DEVELOPER", **options), "/request-access?group=pii-readers"), (visitor, "/login")]:
+                       (dba, f"/approvals/{held.id}"), (sign_in("DEVELOPER", **options), "/request-access?group=pii-readers"), (visitor, "/login/invitation"), (visitor, "/login")]:
         page.goto(path)
         if path == "/compliance":
-            page.get_by_text("CC6.1").wait_for(timeout=120_000)
+            page.get_by_text("CC6.1").wait_for()
         page.eval_on_selector_all("details", "all => all.slice(0, 3).forEach(it => it.open = true)")
         found[path] = violations(page)
     dev.writ("approvals", "deny", held.id, "--reason", "test", token="DBA1")

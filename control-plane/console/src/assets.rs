@@ -10,10 +10,11 @@ use sha2::{Digest, Sha256};
 use crate::error::PageError;
 
 /// The name, media type and content of each asset.
-const ASSETS: [(&str, &str, &str); 4] = [
+const ASSETS: [(&str, &str, &str); 5] = [
     ("console.css", "text/css; charset=utf-8", include_str!("../assets/console.css")),
     ("console.js", "text/javascript; charset=utf-8", include_str!("../assets/console.js")),
     ("query.js", "text/javascript; charset=utf-8", include_str!("../assets/query.js")),
+    ("sign-in.js", "text/javascript; charset=utf-8", include_str!("../assets/sign-in.js")),
     ("icon.svg", "image/svg+xml", include_str!("../assets/icon.svg")),
 ];
 

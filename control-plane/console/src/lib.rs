@@ -6,6 +6,7 @@
 
 mod access_control;
 mod assets;
+mod browser_login;
 mod csv;
 mod database_ref;
 mod doctor;
@@ -113,6 +114,7 @@ pub fn router(settings: ConsoleSettings, ports: ConsolePorts) -> Router {
     Router::new()
         .route("/login", get(login::show_sign_in))
         .route("/login/link", get(login::redeem_sign_in_link))
+        .route(browser_login::INVITATION_PATH, get(browser_login::show_invitation_form))
         .route("/login/sso", get(login::redirect_to_provider))
         .route("/login/callback", get(login::handle_callback))
         .route("/logout", post(login::sign_out))
@@ -123,5 +125,6 @@ pub fn router(settings: ConsoleSettings, ports: ConsolePorts) -> Router {
             access_control::apply_security_and_layout,
         ))
         .merge(oauth::routes())
+        .merge(browser_login::routes())
         .with_state(console)
 }

@@ -12,13 +12,13 @@ use serde::Deserialize;
 use writ_model::DurationMs;
 use writ_proto::v1;
 
-use crate::Console;
 use crate::database_ref::DatabaseRef;
 use crate::error::{PageError, PageResult};
 use crate::pages::home::slack::SlackLinkCalls;
 use crate::session::{BrowserSession, SESSION_COOKIE};
 use crate::user::SignedInUser;
 use crate::view::{Page, query_url};
+use crate::{Console, browser_login};
 
 /// The cookie that ties the provider's redirect to the browser that started the login.
 const LOGIN_COOKIE: &str = "writ-login";
@@ -77,7 +77,7 @@ pub(crate) fn take_issued_secret(user: &SignedInUser, headers: &HeaderMap) -> Op
     user.session.secret.lock().take_if(|it| cookie == Some(&it.step_up_cookie)).map(|it| it.secret)
 }
 
-/// Fails if the user signed in by link, and not recently. The control plane checks the age of a single sign-on.
+/// Fails if the user signed in with a link or a login key, and not recently. The control plane checks the age of a single sign-on.
 pub(crate) fn check_link_sign_in_is_recent(session: &BrowserSession, now: i64) -> PageResult<()> {
     const AGE_MAX: i64 = 15 * crate::view::time::MINUTE;
     match session.provider.is_empty() && now - session.started_at.0 > AGE_MAX {
@@ -128,13 +128,12 @@ pub(crate) async fn show_sign_in(
     let content = html! {
         .card.sign-in {
             h1 { "Sign in to Writ" }
+            (browser_login::render_saved_logins(local_path_or_root(&query.next)))
             @for name in &providers {
                 a.button.primary href={ (console.settings.url) (start(name)) } { "Continue with " (name) }
             }
-            p.muted {
-                @if providers.is_empty() { "Run this command in a terminal. It opens the console with a one-time link." }
-                @else { "Or get a one-time link from a terminal:" }
-            }
+            a.button href=(browser_login::INVITATION_PATH) { "I have an invitation" }
+            p.muted { "Or get a one-time link from a terminal:" }
             pre.sql { "writ console" }
             @if local_path_or_root(&query.next) != "/" { p.muted { "Then reload this page to continue." } }
         }
@@ -159,10 +158,7 @@ pub(crate) async fn redeem_sign_in_link(
         oauth_binding: String::new(),
     };
     let reply = console.control_plane_client("").redeem_console_link(request).await?.into_inner();
-    let v1::LogInReply { principal, token, expires_at_micros } = reply;
-    let login =
-        v1::FederatedLoginReply { principal, token, expires_at_micros, ..Default::default() };
-    let cookie = console.start_session(&headers, login, String::new());
+    let cookie = console.start_session_without_provider(&headers, reply);
     Ok(([(header::SET_COOKIE, cookie)], redirect(&console, "/")).into_response())
 }
 

@@ -45,7 +45,7 @@ impl SessionTokens {
 /// The state of one signed-in browser.
 pub(crate) struct BrowserSession {
     pub(crate) principal: String,
-    /// The identity provider of the login. Empty after a one-time link.
+    /// The identity provider of the login. Empty after a sign-in with a link or a login key.
     pub(crate) provider: String,
     /// The token that every form of this session must contain.
     pub(crate) csrf: String,
@@ -147,6 +147,17 @@ impl Console {
         }
         sessions.insert(Sha256::digest(&id).into(), Arc::new(session));
         self.set_cookie_header(SESSION_COOKIE, &id, SESSION_LIFETIME)
+    }
+
+    /// Like [`Self::start_session`], after a sign-in with a link or a login key.
+    pub(crate) fn start_session_without_provider(
+        &self,
+        headers: &HeaderMap,
+        v1::LogInReply { principal, token, expires_at_micros }: v1::LogInReply,
+    ) -> String {
+        let login =
+            v1::FederatedLoginReply { principal, token, expires_at_micros, ..Default::default() };
+        self.start_session(headers, login, String::new())
     }
 
     fn session_key(&self, headers: &HeaderMap) -> Option<[u8; 32]> {

@@ -226,6 +226,7 @@ pub(crate) async fn tag_columns(
 ) -> PageResult<Response> {
     let [database, action, tag, reason] =
         ["database", "action", "tag", "reason"].map(|it| field_value(&fields, it).trim());
+    let is_confirmed = !field_value(&fields, "confirmed").is_empty();
     let change = |text: &str| {
         let (schema, relation, column): (String, String, String) = serde_json::from_str(text)
             .map_err(|_| PageError::invalid("Select columns from the list."))?;
@@ -248,7 +249,7 @@ pub(crate) async fn tag_columns(
                     column,
                     tag,
                     reason,
-                    allow_missing_column: false,
+                    allow_missing_column: action == "tag" && is_confirmed,
                 })
             }
             _ => return Err(PageError::invalid("Choose an action.")),
@@ -259,17 +260,39 @@ pub(crate) async fn tag_columns(
     if changes.is_empty() {
         return Err(PageError::invalid("Select at least one column."));
     }
-    if action == "harmless"
-        && field_value(&fields, "confirmed").is_empty()
-        && user.is_in_any_group(&["admins", "dba"])
-    {
+    if action == "harmless" && !is_confirmed && user.is_in_any_group(&["admins", "dba"]) {
         return Ok(render_unmask_confirmation(&fields, &changes).into_response());
     }
-    redirect_after_change(
-        &user,
-        submit_tag_changes(&user, changes).await,
-        field_value(&fields, "next"),
-    )
+    let result = submit_tag_changes(&user, changes).await;
+    match result.as_ref().err().and_then(|it| suggested_tag(&it.message)) {
+        Some(suggestion) => Ok(render_tag_suggestion(&fields, tag, suggestion).into_response()),
+        None => redirect_after_change(&user, result, field_value(&fields, "next")),
+    }
+}
+
+/// Returns the tag that the control plane's refusal of an unknown tag suggests.
+fn suggested_tag(refusal: &str) -> Option<&str> {
+    let (_, rest) = refusal.split_once("unknown tag ")?.1.split_once("; did you mean ")?;
+    Some(rest.split_once('?')?.0)
+}
+
+/// Asks whether a tag is misspelled. The form repeats the other `fields`, which include the CSRF token.
+fn render_tag_suggestion(fields: &FormFields, tag: &str, suggestion: &str) -> Page {
+    let choice = |tag: &str, button: Markup| {
+        html! { form method="post" action="/data" {
+            @for (name, value) in fields { input type="hidden" name=(name) value=(if name == "tag" { tag } else { value }); }
+            (button)
+        } }
+    };
+    let content = html! {
+        p { "Nothing was changed, because Writ does not know the tag " (view::chips([tag])) }
+        .buttons {
+            (choice(suggestion, html! { button.primary { "Use " (Untrusted(suggestion)) } }))
+            (choice(tag, html! { button name="confirmed" value="true" { "Keep " (Untrusted(tag)) } }))
+            a.button href="/data" { "Cancel" }
+        }
+    };
+    view::dialog("Is the tag misspelled?", &content)
 }
 
 /// Asks before columns lose their masks. The form repeats `fields`, which include the CSRF token.

@@ -22,8 +22,8 @@ const CONFIG_EVENT_KINDS: [(&str, &str, &str); 20] = [
     ("environment_set", "Environment saved", "/environment/name"),
     ("database_set", "Database saved", "/database/name"),
     ("database_removed", "Database removed", "/name"),
-    ("classification_overridden", "Column classified by hand", "/classification/column/column"),
-    ("classification_reset", "Classification reset", "/column/column"),
+    ("classification_overridden", "Column classified by hand", "/database"),
+    ("classification_reset", "Classification reset", "/database"),
     ("principal_added", "Account added", "/principal/id"),
     ("principal_disabled", "Account disabled", "/id"),
     ("principal_enabled", "Account enabled", "/id"),
@@ -274,7 +274,7 @@ async fn render_config_changes(user: &SignedInUser) -> PageResult<Markup> {
             tr {
                 td { (time::render_optional_time(event.time("time"))) }
                 td.name { (PrincipalName(event.text("actor"))) }
-                td.wide { (label) @if let Some(subject) = payload.pointer(pointer).and_then(Value::as_str) { " " code.chip { (Excerpt(subject, 100)) } } (describe_trust(&payload["trust"])) }
+                td.wide { (label) @if let Some(subject) = payload.pointer(pointer).and_then(Value::as_str) { " " code.chip { (Excerpt(subject, 100)) } } (describe_trust(&payload["trust"])) (describe_classification(&payload)) }
             }
         }
     };
@@ -285,4 +285,15 @@ async fn render_config_changes(user: &SignedInUser) -> PageResult<Markup> {
 fn describe_trust(trust: &Value) -> Markup {
     let names = ["/name", "/provider", "/mapping/provider_group", "/mapping/group", "/user"];
     html! { " " (view::chips(names.iter().filter_map(|it| trust.pointer(it)?.as_str()))) }
+}
+
+/// Names the column of a manual classification, and its new tag.
+fn describe_classification(payload: &Value) -> Markup {
+    let classification = payload.get("classification");
+    let column = &classification.unwrap_or(payload)["column"];
+    let name = ["schema", "relation", "column"].map(|it| column[it].as_str());
+    html! {
+        @if let [Some(schema), Some(table), Some(column)] = name { (view::chips([format!("{schema}.{table}.{column}")])) }
+        @if let Some(it) = classification { "as " (view::chips([it["tag"].as_str().unwrap_or("harmless")])) }
+    }
 }

@@ -8,6 +8,7 @@ use writ_node::cluster_token;
 use writ_proto::v1::{self, command::Command};
 
 use super::principal::{self, chosen_groups, render_group_choices};
+use crate::browser_login;
 use crate::error::{PageError, PageResult};
 use crate::pages::{FormFields, field_value};
 use crate::user::{ADMINS, CurrentUser, SignedInUser};
@@ -25,14 +26,28 @@ pub(crate) async fn show_form(
     Extension(user): CurrentUser,
     Query(InviteQuery { name }): Query<InviteQuery>,
 ) -> PageResult {
+    render_form(&user, &vec![("name".to_owned(), name)], None).await
+}
+
+/// Renders the form with the values in `fields`, and with the reason why they were refused.
+async fn render_form(
+    user: &SignedInUser,
+    fields: &FormFields,
+    refusal: Option<PageError>,
+) -> PageResult {
     if !user.is_in_any_group(ADMINS) {
         return Err(PageError::forbidden("Members of `admins` can invite people."));
     }
     let mut client = user.control_plane_client();
     let identities = client.list_identities(v1::Empty {}).await?.into_inner();
     let providers = client.list_providers(v1::Empty {}).await?.into_inner().names;
-    let exists = identities.principals.iter().any(|it| it.id.strip_prefix("user:") == Some(&name));
+    let name = field_value(fields, "name");
+    // A name that is taken must not turn the form into an invitation for that account.
+    let exists = (refusal.is_none() || !field_value(fields, "exists").is_empty())
+        && identities.principals.iter().any(|it| it.id.strip_prefix("user:") == Some(name));
+    let groups: Vec<String> = chosen_groups(fields).into_iter().collect();
     let content = html! {
+        @if let Some(error) = &refusal { (error.render_notice()) }
         @if !providers.is_empty() {
             p.notice.info { "People with an account at " (Untrusted(&providers.join(" or "))) " need no invitation. Send them the address " code { (user.console.settings.url) } "." }
         }
@@ -41,16 +56,17 @@ pub(crate) async fn show_form(
             @if exists {
                 input type="hidden" name="name" value=(name);
                 input type="hidden" name="exists" value="true";
-                p { "The person who uses the invitation logs in as " strong { (Untrusted(&name)) } "." }
+                p { "The person who uses the invitation logs in as " strong { (Untrusted(name)) } "." }
             } @else {
-                .field { label for="name" { "User name" } input #name name="name" required autocomplete="off" placeholder="dana"; }
-                .field { label for="full-name" { "Full name" } input #full-name name="display_name" autocomplete="off"; }
-                (render_group_choices(&identities.groups, &[]))
+                .field { label for="name" { "User name" } input #name name="name" value=(name) required autocomplete="off" placeholder="dana"; small.muted { "The name that they use in database clients, without spaces." } }
+                .field { label for="full-name" { "Full name" } input #full-name name="display_name" value=(field_value(fields, "display_name")) autocomplete="off"; }
+                (render_group_choices(&identities.groups, &groups))
             }
             .buttons { button.primary { "Create the invitation" } a.button href="/access/principals" { "Cancel" } }
         }
     };
-    Ok(view::dialog("Invite a person", &content))
+    let page = view::dialog("Invite a person", &content);
+    Ok(Page { status: refusal.map_or(page.status, |it| it.status), ..page })
 }
 
 pub(crate) async fn submit_form(
@@ -61,9 +77,8 @@ pub(crate) async fn submit_form(
     let id = format!("user:{name}");
     let reply = match add_and_invite(&user, &id, &fields).await {
         Ok(reply) => reply,
-        Err(error) => {
-            return error.request.as_deref().map(|it| render_waiting(name, it)).ok_or(error);
-        }
+        Err(PageError { request: Some(request), .. }) => return Ok(render_waiting(name, &request)),
+        Err(error) => return render_form(&user, &fields, Some(error)).await,
     };
     let cluster = reply.cluster.map(|it| v1::ClusterAddress {
         urls: it.urls,
@@ -75,9 +90,15 @@ pub(crate) async fn submit_form(
         &v1::TokenDetails { cluster, ..Default::default() },
     );
     let content = html! {
-        p { "Send this only to " (PrincipalName(&id)) ". It works once, until " (time::render_time(reply.expires_at_micros)) ", and is not shown again." }
-        (copyable("invitation", &invitation))
-        p { "They run " code { "writ join" } " and paste it. " code { "writ console" } " then signs them in here." }
+        p { "Send this link only to " (PrincipalName(&id)) ". It works once, until " (time::render_time(reply.expires_at_micros)) ", and is not shown again." }
+        (copyable("link", &browser_login::invitation_url(&user.console, &reply.invitation)))
+        details {
+            summary { "If they use the " code { "writ" } " command" }
+            .stack {
+                p { "Send this instead of the link. They run " code { "writ join" } " and paste it." }
+                (copyable("invitation", &invitation))
+            }
+        }
         p { a.button href=(principal::url(&id)) { "Done" } }
     };
     Ok(view::dialog("The invitation is ready", &content))
@@ -88,6 +109,11 @@ async fn add_and_invite(
     id: &str,
     fields: &FormFields,
 ) -> PageResult<v1::InviteReply> {
+    if id.parse::<writ_model::PrincipalId>().is_err() {
+        return Err(PageError::invalid(
+            "Choose a user name such as `sam` or `sam.smith@example.com`.",
+        ));
+    }
     if field_value(fields, "exists").is_empty() {
         let display_name = Some(field_value(fields, "display_name").trim())
             .filter(|it| !it.is_empty())

@@ -1,0 +1,118 @@
+//! Signing in with an invitation, and afterwards with the key that it registered (C6).
+//!
+//! A browser is one of the user's machines. `sign-in.js` generates a login key that cannot be exported, and signs the same
+//! proof as the `writ` command. The console only passes the invitation and the proof on.
+
+use std::sync::Arc;
+
+use axum::extract::{DefaultBodyLimit, State};
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::post;
+use axum::{Json, Router};
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use maud::{Markup, html};
+use serde::Deserialize;
+use serde_json::json;
+use tonic::Code;
+use writ_proto::v1;
+
+use crate::view::Page;
+use crate::{Console, assets};
+
+/// The page that accepts an invitation.
+pub(crate) const INVITATION_PATH: &str = "/login/invitation";
+/// The maximum size of a request, in bytes.
+const BODY_BYTES_MAX: usize = 16 * 1024;
+
+/// The script's request to sign in.
+#[derive(Deserialize)]
+#[serde(tag = "kind", rename_all = "snake_case")]
+enum BrowserCredential {
+    /// An invitation, and the new login key in base64url.
+    Invitation { invitation: String, public_key: String },
+    /// A proof that the browser has a login key of `principal`.
+    Proof { principal: String, proof: String },
+}
+
+/// Returns the route that the script calls. It has no session yet, so it cannot have a CSRF token.
+pub(crate) fn routes() -> Router<Arc<Console>> {
+    Router::new().route("/login/key", post(sign_in)).layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
+}
+
+/// Returns the address of an invitation. A browser does not send the fragment, so no log and no link preview gets the secret.
+pub(crate) fn invitation_url(console: &Console, invitation: &str) -> String {
+    format!("{}{INVITATION_PATH}#{invitation}", console.settings.url)
+}
+
+/// Renders the place where the script lists the browser's keys. After signing in, it opens `next`.
+pub(crate) fn render_saved_logins(next: &str) -> Markup {
+    html! { #saved-logins.stack data-next=(next) hidden {} (render_script()) }
+}
+
+fn render_script() -> Markup {
+    html! {
+        p #sign-in-error .notice.bad role="alert" hidden {}
+        script src=(assets::versioned_url("sign-in.js")) defer {}
+    }
+}
+
+pub(crate) async fn show_invitation_form() -> Page {
+    let content = html! {
+        .card.sign-in {
+            h1 { "Accept your invitation" }
+            p.muted { "This browser can then sign you in for 90 days. Use a computer that you do not share." }
+            form #invitation .stack method="dialog" {
+                .field { label for="secret" { "Invitation" } input #secret name="invitation" type="password" required autocomplete="off"; }
+                button.primary { "Accept and sign in" }
+            }
+            noscript { p.notice.warning { "This page needs JavaScript. Or accept the invitation with " code { "writ join" } "." } }
+            (render_script())
+        }
+    };
+    Page::new("Accept your invitation", content)
+}
+
+async fn sign_in(
+    State(console): State<Arc<Console>>,
+    headers: HeaderMap,
+    Json(credential): Json<BrowserCredential>,
+) -> Response {
+    let refusal = |status: StatusCode, message: &str| {
+        (status, Json(json!({ "error": message }))).into_response()
+    };
+    // Another site must not sign this browser in to an account of its choice.
+    if headers.get(header::ORIGIN).is_none_or(|it| *it != *console.settings.url) {
+        return refusal(StatusCode::FORBIDDEN, &format!("Sign in at {}.", console.settings.url));
+    }
+    let mut client = console.control_plane_client("");
+    let (reply, if_unknown) = match credential {
+        BrowserCredential::Invitation { invitation, public_key } => {
+            let request = v1::UseInvitationRequest {
+                invitation: writ_node::token_secret(&invitation).to_owned(),
+                public_key: URL_SAFE_NO_PAD.decode(public_key).unwrap_or_default(),
+            };
+            (client.use_invitation(request).await, "This invitation is no longer valid.")
+        }
+        BrowserCredential::Proof { principal, proof } => (
+            client.log_in(v1::LogInRequest { principal, proof }).await,
+            "This browser can no longer sign in to that account.",
+        ),
+    };
+    match reply.map(tonic::Response::into_inner) {
+        Ok(login) => {
+            let body = Json(json!({ "principal": login.principal }));
+            ([(header::SET_COOKIE, console.start_session_without_provider(&headers, login))], body)
+                .into_response()
+        }
+        Err(status) if status.code() == Code::Unauthenticated => refusal(
+            StatusCode::UNAUTHORIZED,
+            &format!("{if_unknown} Ask an administrator for a new invitation."),
+        ),
+        Err(status) => {
+            let error = crate::error::PageError::from(status);
+            refusal(error.status, &format!("{}: {}", error.title, error.message))
+        }
+    }
+}
