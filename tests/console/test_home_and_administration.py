@@ -172,6 +172,9 @@ def test_an_invited_person_signs_in_with_only_a_browser(dev, chromium, sign_in):
     ivy.get_by_role("button", name="Accept and sign in").click()
     ivy.get_by_role("link", name="Query prod/shop", exact=True).click()
     assert MASK in query(ivy, READ)
+    assert post(admin, "/access/invite", name="ivy", group="analysts").status == 400, "a second Ivy does not get the first one's account"
+    admin.goto(link)
+    shows(admin, "You are signed in as ada")
     thief.goto(link)
     thief.get_by_role("button", name="Accept and sign in").click()
     shows(thief, "This invitation is no longer valid")

@@ -264,7 +264,7 @@ class WritDev:
     def hold(self, *commands, who="DEVELOPER", marker=""):
         """Starts commands in psql and returns when one of them waits for approval.
 
-        If other clients make requests too, `marker` is a text that only this request contains.
+        If other clients make requests too, `marker` is a string that only this request contains.
         """
         return HeldStatement(self, commands, who, marker)
 

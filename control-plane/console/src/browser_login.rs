@@ -19,6 +19,7 @@ use tonic::Code;
 use writ_proto::v1;
 
 use crate::view::Page;
+use crate::view::text::PrincipalName;
 use crate::{Console, assets};
 
 /// The page that accepts an invitation.
@@ -58,11 +59,17 @@ fn render_script() -> Markup {
     }
 }
 
-pub(crate) async fn show_invitation_form() -> Page {
+pub(crate) async fn show_invitation_form(
+    State(console): State<Arc<Console>>,
+    headers: HeaderMap,
+) -> Page {
     let content = html! {
         .card.sign-in {
             h1 { "Accept your invitation" }
-            p.muted { "This browser can then sign you in for 90 days. Use a computer that you do not share." }
+            @if let Some(session) = console.session_from_cookie(&headers) {
+                p.notice.warning { "You are signed in as " (PrincipalName(&session.principal)) ". An invitation can switch this browser to another account." }
+            }
+            p.muted { "Accept only an invitation from your administrator, on a computer that you do not share. This browser can then sign you in for 90 days." }
             form #invitation .stack method="dialog" {
                 .field { label for="secret" { "Invitation" } input #secret name="invitation" type="password" required autocomplete="off"; }
                 button.primary { "Accept and sign in" }

@@ -272,8 +272,9 @@ pub(crate) async fn tag_columns(
 
 /// Returns the tag that the control plane's refusal of an unknown tag suggests.
 fn suggested_tag(refusal: &str) -> Option<&str> {
-    let (_, rest) = refusal.split_once("unknown tag ")?.1.split_once("; did you mean ")?;
-    Some(rest.split_once('?')?.0)
+    // The start of the message can quote any column's name.
+    let question = refusal.strip_suffix("? To use it anyway, add --ahead")?;
+    Some(question.rsplit_once("; did you mean ")?.1)
 }
 
 /// Asks whether a tag is misspelled. The form repeats the other `fields`, which include the CSRF token.

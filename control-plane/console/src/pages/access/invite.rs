@@ -26,47 +26,51 @@ pub(crate) async fn show_form(
     Extension(user): CurrentUser,
     Query(InviteQuery { name }): Query<InviteQuery>,
 ) -> PageResult {
-    render_form(&user, &vec![("name".to_owned(), name)], None).await
+    InviteForm { fields: vec![("name".to_owned(), name)], refusal: None }.render(&user).await
 }
 
-/// Renders the form with the values in `fields`, and with the reason why they were refused.
-async fn render_form(
-    user: &SignedInUser,
-    fields: &FormFields,
+/// The values in the form, and the reason why they were refused.
+struct InviteForm {
+    fields: FormFields,
     refusal: Option<PageError>,
-) -> PageResult {
-    if !user.is_in_any_group(ADMINS) {
-        return Err(PageError::forbidden("Members of `admins` can invite people."));
-    }
-    let mut client = user.control_plane_client();
-    let identities = client.list_identities(v1::Empty {}).await?.into_inner();
-    let providers = client.list_providers(v1::Empty {}).await?.into_inner().names;
-    let name = field_value(fields, "name");
-    // A name that is taken must not turn the form into an invitation for that account.
-    let exists = (refusal.is_none() || !field_value(fields, "exists").is_empty())
-        && identities.principals.iter().any(|it| it.id.strip_prefix("user:") == Some(name));
-    let groups: Vec<String> = chosen_groups(fields).into_iter().collect();
-    let content = html! {
-        @if let Some(error) = &refusal { (error.render_notice()) }
-        @if !providers.is_empty() {
-            p.notice.info { "People with an account at " (Untrusted(&providers.join(" or "))) " need no invitation. Send them the address " code { (user.console.settings.url) } "." }
+}
+
+impl InviteForm {
+    async fn render(self, user: &SignedInUser) -> PageResult {
+        let (fields, refusal) = (&self.fields, self.refusal);
+        if !user.is_in_any_group(ADMINS) {
+            return Err(PageError::forbidden("Members of `admins` can invite people."));
         }
-        form.stack method="post" action="/access/invite" {
-            (user.csrf_field())
-            @if exists {
-                input type="hidden" name="name" value=(name);
-                input type="hidden" name="exists" value="true";
-                p { "The person who uses the invitation logs in as " strong { (Untrusted(name)) } "." }
-            } @else {
-                .field { label for="name" { "User name" } input #name name="name" value=(name) required autocomplete="off" placeholder="dana"; small.muted { "The name that they use in database clients, without spaces." } }
-                .field { label for="full-name" { "Full name" } input #full-name name="display_name" value=(field_value(fields, "display_name")) autocomplete="off"; }
-                (render_group_choices(&identities.groups, &groups))
+        let mut client = user.control_plane_client();
+        let identities = client.list_identities(v1::Empty {}).await?.into_inner();
+        let providers = client.list_providers(v1::Empty {}).await?.into_inner().names;
+        let name = field_value(fields, "name");
+        // A name that is taken must not turn the form into an invitation for that account.
+        let exists = (refusal.is_none() || !field_value(fields, "exists").is_empty())
+            && identities.principals.iter().any(|it| it.id.strip_prefix("user:") == Some(name));
+        let groups: Vec<String> = chosen_groups(fields).into_iter().collect();
+        let content = html! {
+            @if let Some(error) = &refusal { (error.render_notice()) }
+            @if !providers.is_empty() {
+                p.notice.info { "People with an account at " (Untrusted(&providers.join(" or "))) " need no invitation. Send them the address " code { (user.console.settings.url) } "." }
             }
-            .buttons { button.primary { "Create the invitation" } a.button href="/access/principals" { "Cancel" } }
-        }
-    };
-    let page = view::dialog("Invite a person", &content);
-    Ok(Page { status: refusal.map_or(page.status, |it| it.status), ..page })
+            form.stack method="post" action="/access/invite" {
+                (user.csrf_field())
+                @if exists {
+                    input type="hidden" name="name" value=(name);
+                    input type="hidden" name="exists" value="true";
+                    p { "The person who uses the invitation logs in as " strong { (Untrusted(name)) } "." }
+                } @else {
+                    .field { label for="name" { "User name" } input #name name="name" value=(name) required autocomplete="off" placeholder="dana"; small.muted { "The name that they use in database clients, without spaces." } }
+                    .field { label for="full-name" { "Full name" } input #full-name name="display_name" value=(field_value(fields, "display_name")) autocomplete="off"; }
+                    (render_group_choices(&identities.groups, &groups))
+                }
+                .buttons { button.primary { "Create the invitation" } a.button href="/access/principals" { "Cancel" } }
+            }
+        };
+        let page = view::dialog("Invite a person", &content);
+        Ok(Page { status: refusal.map_or(page.status, |it| it.status), ..page })
+    }
 }
 
 pub(crate) async fn submit_form(
@@ -78,7 +82,7 @@ pub(crate) async fn submit_form(
     let reply = match add_and_invite(&user, &id, &fields).await {
         Ok(reply) => reply,
         Err(PageError { request: Some(request), .. }) => return Ok(render_waiting(name, &request)),
-        Err(error) => return render_form(&user, &fields, Some(error)).await,
+        Err(error) => return InviteForm { fields, refusal: Some(error) }.render(&user).await,
     };
     let cluster = reply.cluster.map(|it| v1::ClusterAddress {
         urls: it.urls,
@@ -115,6 +119,13 @@ async fn add_and_invite(
         ));
     }
     if field_value(fields, "exists").is_empty() {
+        // Adding an identical account succeeds, and the invitation would give it to another person.
+        let known = user.control_plane_client().list_identities(v1::Empty {}).await?.into_inner();
+        if known.principals.iter().any(|it| it.id.eq_ignore_ascii_case(id)) {
+            return Err(PageError::invalid(format!(
+                "`{id}` already exists. Choose another name, or invite that person from their own page."
+            )));
+        }
         let display_name = Some(field_value(fields, "display_name").trim())
             .filter(|it| !it.is_empty())
             .unwrap_or(id)
