@@ -145,6 +145,11 @@ pub(crate) fn redeem(
     if key.ed25519_public.len() != KEY_BYTES {
         return Err(Refusal::Invalid(format!("a login key must have {KEY_BYTES} bytes")));
     }
+    if has_small_order(&key.ed25519_public) {
+        return Err(Refusal::Invalid(
+            "anybody can sign for this login key; generate a new one".to_owned(),
+        ));
+    }
     state.resolve_actor_chain(&known.principal)?;
     // The issuer may have been the only administrator then, and must not keep a way to act as somebody else.
     let confirmed = known.approved
@@ -167,6 +172,23 @@ pub(crate) fn redeem(
         expires_at,
         confirmed: Some(confirmed),
     }])
+}
+
+/// Returns true for the Ed25519 points of order 1, 2, 4 and 8, in any encoding. Such a key accepts forged signatures.
+fn has_small_order(key: &[u8]) -> bool {
+    const Y_COORDINATES: [&str; 7] = [
+        "0000000000000000000000000000000000000000000000000000000000000000",
+        "0100000000000000000000000000000000000000000000000000000000000000",
+        "26e8958fc2b227b045c3f489f2ef98f0d5dfac05d3c63339b13802886d53fc05",
+        "c7176a703d4dd84fba3c0b760d10670f2a2053fa2c39ccc64ec7fd7792ac037a",
+        "ecffffffffffffffffffffffffffffffffffffffffffffffffffffffffffff7f",
+        "edffffffffffffffffffffffffffffffffffffffffffffffffffffffffffff7f",
+        "eeffffffffffffffffffffffffffffffffffffffffffffffffffffffffffff7f",
+    ];
+    let mut y = key.to_vec();
+    // The last bit is the sign of x.
+    y.last_mut().into_iter().for_each(|byte| *byte &= 0x7f);
+    Y_COORDINATES.contains(&hex::encode(y).as_str())
 }
 
 /// Issues a token for a service or agent that the caller is responsible for. Users get their own

@@ -196,3 +196,17 @@ fn an_invitation_from_before_the_rule_admits_only_a_new_user_with_open_groups() 
         world.redeem(who, number + 10).expect("the control: an approved invitation");
     }
 }
+
+#[test]
+fn login_key_of_small_order_is_refused() {
+    let mut world = World::new();
+    world.invite("user:admin", "user:dana", 1);
+    // The neutral element, with each sign of x.
+    for last_byte in [0, 0x80] {
+        let ed25519_public = [&[1][..], &[0; 30], &[last_byte]].concat();
+        let key = TokenKey { id: "weak".to_owned(), ed25519_public };
+        let command = identity::IdentityCommand::UseInvitation { hash: hash(1), key }.into();
+        assert!(matches!(world.refused(person("user:dana"), command), Refusal::Invalid(_)));
+    }
+    world.redeem("user:dana", 1).expect("control: another key is accepted");
+}
