@@ -190,6 +190,7 @@ def test_an_invited_person_signs_in_with_only_a_browser(dev, chromium, sign_in):
     def status(origin, **changes):
         return thief.request.post("/login/key", data={**sent[-1], **changes}, headers={"origin": origin} if origin else {}).status
     own = dev.env["WRIT_CONSOLE"]
+    assert thief.request.post("/login/key", data=sent[-1]).headers["x-content-type-options"] == "nosniff"
     assert [status("https://evil.example"), status(None), status(own, principal="user:ada"), status(own)] == [403, 403, 401, 200]
 
     dev.writ("identities", "disable", "user:ivy", token="ADMIN")

@@ -47,6 +47,14 @@ pub(crate) async fn apply_security_and_layout(
     if let Some(page) = response.extensions_mut().remove::<Page>() {
         *response.body_mut() = layout::render_signed_out(&page, console.now()).into_string().into();
     }
+    add_security_headers(State(console), response).await
+}
+
+/// Adds the security headers that a response does not set itself.
+pub(crate) async fn add_security_headers(
+    State(console): State<Arc<Console>>,
+    mut response: Response,
+) -> Response {
     let is_https = console.settings.url.starts_with("https:");
     let hsts = is_https.then_some(("strict-transport-security", "max-age=31536000"));
     for (name, value) in SECURITY_HEADERS.into_iter().chain(hsts) {

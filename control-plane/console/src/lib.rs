@@ -125,6 +125,9 @@ pub fn router(settings: ConsoleSettings, ports: ConsolePorts) -> Router {
             access_control::apply_security_and_layout,
         ))
         .merge(oauth::routes())
-        .merge(browser_login::routes())
+        .merge(browser_login::routes().layer(middleware::map_response_with_state(
+            Arc::clone(&console),
+            access_control::add_security_headers,
+        )))
         .with_state(console)
 }
