@@ -73,7 +73,7 @@ def test_a_result_names_its_masked_columns_and_claims_no_commit_without_a_change
                               (dana, "SELECT id AS ssn FROM customers WHERE id = 1", []), (ada, CUSTOMER, [])]:
         assert "1 row" in query(page, sql) and page.locator(".masked-columns code").all_inner_texts() == masked
     for sql in ["/* nothing */"] + (["LOCK TABLES products READ", "SELECT 1 INTO @a"] if prefix else []):
-        assert "Committed" not in query(ada, sql)
+        assert "Committed" not in query(ada, sql) and ada.locator("#result .result-head .state strong").count() == 1
 
 
 def test_a_kept_result_is_hidden_when_its_user_loses_a_group(dev, sign_in):
