@@ -11,6 +11,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "console",
         "agents",
         "admin",
+        "monitoring",
         "lake",
         "cluster",
     ]
@@ -20,8 +21,13 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let out = std::path::PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("descriptors.bin"), compiler.encode_file_descriptor_set())?;
     let descriptors = compiler.file_descriptor_set();
-    // Keep secrets out of `Debug` output. `src/passwords.rs` has the redacting implementations.
-    let secret = [".writ.v1.PasswordKeys", ".writ.v1.MockSalts"];
+    // Keep secrets out of `Debug` output. `src/passwords.rs` and `src/disclosures.rs` have the redacting implementations.
+    let secret = [
+        ".writ.v1.PasswordKeys",
+        ".writ.v1.MockSalts",
+        ".writ.v1.DisclosureIndex",
+        ".writ.v1.DisclosureSearchRequest",
+    ];
     tonic_prost_build::configure()
         .skip_debug(secret)
         // Signed messages must encode deterministically.

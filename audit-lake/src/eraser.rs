@@ -146,9 +146,7 @@ impl Eraser {
                     let waited =
                         matches!(&record.body, RecordBody::Intent(it) if it.approval.is_some());
                     self.counts.approvals += u64::from(waited);
-                    if detachable::strip_detachable_section(bytes).is_some()
-                        && listed.file.schema == columns::VERSION
-                    {
+                    if detachable::strip_detachable_section(bytes).is_some() {
                         self.counts.erasable += 1;
                         self.first_derived.get_or_insert(index);
                     } else {

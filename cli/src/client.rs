@@ -16,6 +16,7 @@ use writ_node::{endpoints, peer};
 use writ_proto::approvals::APPROVAL_METADATA_KEY;
 use writ_proto::v1::admin_service_client::AdminServiceClient;
 use writ_proto::v1::cluster_service_client::ClusterServiceClient;
+use writ_proto::v1::monitoring_service_client::MonitoringServiceClient;
 use writ_proto::{GRPC_MESSAGE_BYTES_MAX, v1};
 
 use crate::commands::approvals::wait_for_decision;
@@ -146,6 +147,17 @@ async fn connect_endpoint(url: &str, endpoint: &Endpoint) -> Result<Channel> {
     })
 }
 
+/// A connected client for alerts, detection rules and the disclosure index.
+pub(crate) type MonitoringClient =
+    MonitoringServiceClient<InterceptedService<RetryingChannel, BearerInterceptor>>;
+
+/// Connects to the monitoring service.
+pub(crate) async fn connect_monitoring(settings: &ClientSettings) -> Result<MonitoringClient> {
+    let bearer = BearerInterceptor::from_settings(settings).await?;
+    let client = MonitoringServiceClient::with_interceptor(open_channel(settings).await?, bearer);
+    Ok(client.max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
+}
+
 /// A connected client of the cluster membership service.
 pub(crate) type ClusterClient =
     ClusterServiceClient<InterceptedService<RetryingChannel, BearerInterceptor>>;
@@ -229,6 +241,15 @@ pub(crate) async fn submit_with_approval(
         }),
         None => Ok(call(admin).await?.into_inner()),
     }
+}
+
+/// Like [`submit_with_approval`], for the result of a call to another service.
+pub(crate) async fn finish_change(
+    settings: &ClientSettings,
+    result: CallResult<v1::SubmitReply>,
+) -> Result<()> {
+    let Err(status) = result else { return Ok(()) };
+    wait_for_approval(&mut connect(settings).await?, false, status).await.map(drop)
 }
 
 /// Like [`submit_with_approval`], for a call that returns a secret. It is repeated after the approval.

@@ -144,6 +144,8 @@ async fn run(cli: Cli) -> Result<CommandOutcome> {
         Command::Edges { command } => commands::edges::run(&settings, command).await,
         Command::Cluster { command } => commands::cluster::run(&settings, command).await,
         Command::Audit { command } => commands::audit::run(&settings, command).await,
+        Command::Alerts(alerts) => commands::monitoring::alerts::run(&settings, alerts).await,
+        Command::Detections(rules) => commands::monitoring::detections::run(&settings, rules).await,
         Command::Evidence { command } => commands::evidence::run(&settings, command).await,
         Command::Completions { shell } => Ok(commands::completions::run(shell)),
     };

@@ -24,6 +24,7 @@ use writ_node::{Clock, ensure_private_directory, metrics_port};
 use crate::approval_expiry::expire_when_due;
 use crate::auth::Authenticator;
 use crate::bootstrap::bootstrap;
+use crate::detections::{Detector, LakeAccess};
 use crate::event_shipper::{EventShipper, ShippingCursor, ShippingStatus};
 use crate::federation::FederationService;
 use crate::federation::node_admission::NodeAdmission;
@@ -182,7 +183,7 @@ async fn start_services(
         tasks: TaskTracker::new(),
         shipping: watch::Sender::new(ShippingStatus::default()),
     };
-    let admin_service = parts.start_grpc_and_http_servers(listener, http, admission)?;
+    let admin_service = parts.start_grpc_and_http_servers(listener, http, admission, &ca_file)?;
     if let Some(console) = console {
         let backend = parts.console_backend(admin_service, address, &ca_file);
         parts.serve_http(console, (ports.console)(backend));
@@ -257,6 +258,7 @@ impl AppComponents {
         listener: TcpListener,
         http: Option<HttpListener>,
         admission: NodeAdmission,
+        ca_file: &Path,
     ) -> Result<Routes, StartError> {
         let tls = ListenerTls::new(self.connector.clone(), self.config.host_names.clone())?;
         let ConnectionTimeouts { preface, unauthenticated, keep_alive } = self.config.timeouts;
@@ -270,7 +272,7 @@ impl AppComponents {
         );
         let edges = self.build_edge_handler();
         let (admin, cluster) =
-            (self.build_admin_handler(&edges), self.build_cluster_handler(admission));
+            (self.build_admin_handler(&edges, ca_file), self.build_cluster_handler(admission));
         let forwarder = Arc::new(LeaderForwarder {
             connector: self.connector.clone(),
             raft: self.leader.raft().clone(),
@@ -320,7 +322,7 @@ impl AppComponents {
     }
 
     /// Builds the service for users, and starts the task that delivers notifications.
-    fn build_admin_handler(&self, edges: &EdgeHandler) -> AdminHandler {
+    fn build_admin_handler(&self, edges: &EdgeHandler, ca_file: &Path) -> AdminHandler {
         let (fleet, connections) = (Arc::clone(&edges.fleet), Arc::clone(&edges.connections));
         let notifier = Arc::new(Notifier {
             leader: Arc::clone(&self.leader),
@@ -355,9 +357,28 @@ impl AppComponents {
             stream_limiter: Arc::default(),
             links: crate::grpc::console::links::ConsoleLinks::new(self.config.console_url()),
             notifier,
+            detector: self.start_detections(ca_file),
             local: Arc::clone(&self.local),
             stop: self.stop.clone(),
         }
+    }
+
+    fn start_detections(&self, ca_file: &Path) -> Arc<Detector> {
+        let signer = (Arc::clone(&self.keys), self.ids.clone(), self.clock.clone());
+        let lake = match (self.config.lake_sql.clone(), self.config.run_detections) {
+            (Some(address), true) => Ok(LakeAccess::new(address, ca_file.to_owned(), signer)),
+            (Some(_), false) => Err("the leader's configuration has run_detections = false"),
+            (None, _) => Err(
+                "the leader does not know the lake's address; set lake_sql in its configuration",
+            ),
+        };
+        let detector = Arc::new(Detector {
+            leader: Arc::clone(&self.leader),
+            lake,
+            statuses: Mutex::default(),
+        });
+        self.spawn(Arc::clone(&detector).run());
+        detector
     }
 
     /// Builds the service for edges and lakes, and starts the tasks that push changes to them.

@@ -42,6 +42,8 @@ pub struct ControlPlaneConfig {
     pub lake_sql: Option<String>,
     /// The `host:port` at which users reach that endpoint, if it differs.
     pub lake_public_address: Option<String>,
+    /// Runs the detection rules on that lake while this node is the leader.
+    pub run_detections: bool,
     /// The address for `/metrics`, `/livez` and `/readyz`.
     pub metrics_listen: Option<SocketAddr>,
     /// Allows edges and lakes to use this node's host names, because they run on the same machine.
@@ -124,6 +126,7 @@ impl ControlPlaneConfig {
             console: None,
             lake_sql: None,
             lake_public_address: None,
+            run_detections: true,
             metrics_listen: None,
             shares_host: false,
             enrollment: Vec::new(),

@@ -86,6 +86,14 @@ pub(crate) type VoteContext = (ApprovalId, Option<writ_model::Timestamp>);
 pub(crate) fn to_status(error: &SubmitError) -> Status {
     let text = error.to_string();
     match error {
+        SubmitError::Refused(writ_control_core::Refusal::NoTag { suggestion, .. }) => {
+            let (mut status, key) =
+                (Status::not_found(text), writ_proto::SUGGESTED_TAG_METADATA_KEY);
+            status
+                .metadata_mut()
+                .insert_bin(key, tonic::metadata::MetadataValue::from_bytes(suggestion.as_bytes()));
+            status
+        }
         SubmitError::Refused(refusal) => match refusal.kind() {
             RefusalKind::Forbidden => Status::permission_denied(text),
             RefusalKind::NotFound => Status::not_found(text),
@@ -294,6 +302,7 @@ fn parse_tag_override(wire: v1::OverrideClassification) -> Result<Command, Statu
         tag,
         reason,
         allow_missing_column: allow_unknown,
+        allow_unknown_tag,
     } = wire;
     let column = parse_column_ref(schema, relation, column)?;
     let tag = if tag.is_empty() { None } else { Some(parse_id("tag", &tag)?) };
@@ -303,6 +312,7 @@ fn parse_tag_override(wire: v1::OverrideClassification) -> Result<Command, Statu
         tag,
         reason,
         allow_unknown,
+        allow_unknown_tag,
     }))
 }
 

@@ -11,6 +11,7 @@ mod console;
 mod convert;
 mod convert_approvals;
 mod deployment_leases;
+mod detections;
 mod event_shipper;
 mod federation;
 mod fleet;

@@ -388,6 +388,7 @@ fn add_resource(config: &mut EdgeConfig, resource: v1::Resource) -> Result<(), C
             config.mock_salts =
                 Some(writ_proto::passwords::parse_key("mock_salts.secret", &secret)?);
         }
+        Kind::DisclosureIndex(wire) => config.disclosure_index = Some(wire.try_into()?),
         Kind::RevokedTokens(v1::RevokedTokens { ids }) => config.revoked_tokens.extend(ids),
         Kind::Node(v1::EnrolledNode { name, key, environment, departed }) => {
             let id = |field| move |source| ConvertError::Id { field, source };

@@ -6,6 +6,7 @@ mod channels;
 pub mod chunking;
 pub mod convert;
 mod delegations;
+mod disclosures;
 pub mod logins;
 pub mod passwords;
 pub mod redaction;
@@ -28,3 +29,6 @@ pub const GRPC_MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The encoded `FileDescriptorSet` of [`v1`], with its comments.
 pub static DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+
+/// The key of the metadata with which the refusal of an unknown tag names the tag that was probably meant.
+pub const SUGGESTED_TAG_METADATA_KEY: &str = "writ-suggested-tag-bin";

@@ -1,5 +1,6 @@
 """Helpers for tests that drive the console."""
 
+from testkit import tools
 from testkit.dev import until
 
 # The lake of a debug build can need a minute for the dashboard while other tests run.
@@ -76,3 +77,10 @@ def hold_rule(name, annotations, kind):
     """Returns a rule that holds every statement of one kind for the DBAs."""
     return (f'@id("{name}") @approvers("dba") {annotations}\n'
             f'forbid (principal, action == Action::"WithoutApproval", resource) when {{ context.kinds.contains("{kind}") }};\n')
+
+
+def violations(page):
+    """Returns the accessibility problems that axe finds on the page."""
+    page.evaluate((tools.npm("axe", "axe-core") / "node_modules/axe-core/axe.min.js").read_text())
+    found = page.evaluate("axe.run({rules: {'target-size': {enabled: true}}, resultTypes: ['violations']})")["violations"]
+    return [(rule["id"], node["target"], node["failureSummary"]) for rule in found for node in rule["nodes"][:2]]

@@ -11,10 +11,9 @@ import urllib.parse
 import psycopg2
 import pytest
 
-from testkit import tools
 from testkit.dev import until
 
-from .browsing import new_page, query, recorded, shows
+from .browsing import new_page, query, recorded, shows, violations
 
 pytestmark = [pytest.mark.control, pytest.mark.timeout(1200)]
 
@@ -30,6 +29,7 @@ HIDDEN = "\u202e\u2066\u2069\u200b\u200d\ufeff\u2028"
 PAGES = ["/", "/connect?database=prod/shop", "/request-access", "/slack", "/query", "/data?list=harmless", "/access/invite", "/access/principal?id=user:dana",
          "/inbox", "/inbox?view=decided", "/dashboard", "/audit", "/audit/approvals", "/audit/completeness", "/agents", "/rules", "/data", "/access",
          "/access/principals", "/access/principals?kind=agent", "/access/disable?id=user:dana", "/system", "/nothing",
+         "/alerts", "/alerts/closed", "/alerts/rules", "/disclosures", "/disclosures/exposure",
          "/data/readers?database=shop&schema=public&table=customers&column=ssn"]
 
 
@@ -233,13 +233,7 @@ def test_hostile_text_is_shown_as_text_on_every_page(dev, sign_in, hostile):
 @pytest.mark.long
 @pytest.mark.parametrize("theme, width", [("light", 1280), ("dark", 360)])
 def test_axe_finds_no_violation(dev, chromium, sign_in, hostile, theme, width):
-    axe = (tools.npm("axe", "axe-core") / "node_modules/axe-core/axe.min.js").read_text()
     options = {"color_scheme": theme, "viewport": {"width": width, "height": 800}}
-
-    def violations(page):
-        page.evaluate(axe)
-        found = page.evaluate("axe.run({rules: {'target-size': {enabled: true}}, resultTypes: ['violations']})")["violations"]
-        return [(rule["id"], node["target"], node["failureSummary"]) for rule in found for node in rule["nodes"][:2]]
 
     held = dev.hold("UPDATE customers SET notes = 'none'")
     admin, dba, visitor = sign_in("ADMIN", **options), sign_in("DBA1", **options), new_page(dev, chromium, **options)

@@ -152,7 +152,7 @@ def test_erasure_redacts_the_sql_text_and_the_lake_still_verifies(dev):
     assert "in use" in erase(dev, "--statement", statement, "--yes").stderr
     stop_lake(dev)
     assert "1 record would be erased" in erase(dev, "--statement", statement).stdout
-    assert "1 record are erased" in erase(dev, "--statement", statement, "--yes").stdout
+    assert "values of 1 record;" in erase(dev, "--statement", statement, "--yes").stdout
     report = json.loads(writ(dev, "--json", "audit", "verify", dev.dir / "lake").stdout)
     assert report["intact"] and statement in report["erased"][0], report
     dev.bring_back("lake")

@@ -99,8 +99,12 @@ class WritDev:
 
     # ---- life cycle ------------------------------------------------------------------------------------------------
 
-    def start(self, *options, traced=False):
-        """Runs `writ dev` with these options and waits until it is ready. With `traced`, `collector` receives its spans."""
+    def start(self, *options, traced=False, detections=False):
+        """Runs `writ dev` with these options and waits until it is ready. With `traced`, `collector` receives its spans.
+
+        Detection rules run only on request, because they add events and lake queries at times that a test cannot control.
+        """
+        self.env["WRIT_CONTROL_PLANE_RUN_DETECTIONS"] = str(detections).lower()
         if traced:
             self.collector = Collector(self.work)
             self.collector.start()

@@ -1,16 +1,22 @@
-//! A client of the lake's SQL endpoint, for the CLI and the console. It reads rows, checkpoints and
+//! A client of the lake's SQL endpoint, for the CLI, the console and the detections. It reads rows, checkpoints and
 //! inclusion proofs with the rights of the token that it connected with.
 
 mod checkpoints;
 pub mod columns;
+pub mod detections;
+pub mod disclosures;
 mod proof;
 mod tls;
 
+use std::path::Path;
 use std::pin::pin;
 
 use futures::TryStreamExt;
+use tokio_postgres::config::SslMode;
 use tokio_postgres::{SimpleQueryMessage, SimpleQueryRow};
+use tokio_util::task::AbortOnDropHandle;
 use writ_node::error_chain;
+use writ_node::peer::PeerRole;
 
 pub use proof::{RecordProof, SubtreeCache};
 pub use tls::RustlsConnector;
@@ -33,7 +39,35 @@ pub fn format_error(error: &tokio_postgres::Error) -> String {
     format!("{text} ({})", said.code().code())
 }
 
-/// A connection to a lake.
+/// A connection that ends when it is dropped. The lake then cancels its running query.
+pub struct LakeConnection {
+    /// The connection's reader.
+    pub reader: LakeReader,
+    _socket: AbortOnDropHandle<Result<(), tokio_postgres::Error>>,
+}
+
+impl LakeConnection {
+    /// Logs in to a lake whose certificate is from a CA in `ca_file`.
+    pub async fn open(
+        (host, port): (&str, u16),
+        ca_file: &Path,
+        (user, token): (&str, &str),
+        application_name: &str,
+    ) -> Result<Self> {
+        let tls = RustlsConnector::new(ca_file, PeerRole::Lake)?;
+        let mut config = tokio_postgres::Config::new();
+        config.host(host).port(port).ssl_mode(SslMode::Require).dbname("lake");
+        config.user(user).password(token).application_name(application_name);
+        let (client, socket) =
+            config.connect(tls).await.map_err(|error| LakeError(format_error(&error)))?;
+        Ok(Self {
+            reader: LakeReader::new(client),
+            _socket: AbortOnDropHandle::new(tokio::spawn(socket)),
+        })
+    }
+}
+
+/// Reads from a lake.
 pub struct LakeReader {
     client: tokio_postgres::Client,
 }

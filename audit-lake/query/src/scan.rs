@@ -48,7 +48,8 @@ const LOW_CARDINALITY_COLUMNS: [&str; 17] = [
     "tag",
 ];
 /// Other string columns that are never long.
-const SHORT_STRING_COLUMNS: [&str; 12] = [
+const SHORT_STRING_COLUMNS: [&str; 13] = [
+    "actor_groups",
     "application_name",
     "approval_id",
     "chain",

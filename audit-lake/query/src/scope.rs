@@ -16,9 +16,9 @@ pub use writ_model::principal::lake_reach::{
 use crate::plan::security_barrier::SecurityBarrier;
 use crate::provider::ViewAsTable;
 
-/// The column with the database planner's row estimate. The statement's author was never shown it,
-/// so only auditors may see it (E3).
-const AUDITOR_ONLY_COLUMN: &str = "rows_expected";
+/// The columns that only auditors may see. A statement's author was never shown the planner's row estimate (E3). A user who
+/// could read digests could compare them with those of values of their own choice.
+const AUDITOR_ONLY_COLUMNS: [&str; 2] = ["rows_expected", "digests"];
 /// The columns that quote a statement. Its constants may be unmarked copies of masked values, and
 /// an approval request keeps all of them. Database owners therefore see only their own, and the
 /// requests that they have decided (E3).
@@ -148,7 +148,7 @@ impl ReadScope {
         let is_of_requests = schema.has_column_with_unqualified_name(APPROVERS_COLUMN);
         let shown = |name: &str| {
             let is_shown = match name {
-                AUDITOR_ONLY_COLUMN => of_all(audited_environments_filter),
+                _ if AUDITOR_ONLY_COLUMNS.contains(&name) => of_all(audited_environments_filter),
                 REASON_COLUMN if is_of_requests => of_all(audited_or_own_rows_filter),
                 _ if STATEMENT_CONTENT_COLUMNS.contains(&name) => {
                     of_all(audited_or_own_rows_filter)

@@ -188,6 +188,10 @@ impl SqlEngine {
                 "access" => {
                     self.union_derived_with_newer_records(DerivedTable::Access, definition).await?
                 }
+                "disclosures" => {
+                    self.union_derived_with_newer_records(DerivedTable::Disclosures, definition)
+                        .await?
+                }
                 "sessions" => {
                     self.union_derived_with_newer_records(DerivedTable::Sessions, definition)
                         .await?

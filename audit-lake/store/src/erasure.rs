@@ -1,4 +1,4 @@
-//! Erases statement text and bind values from records, under an order that the lake signs.
+//! Erases statement text, bind values and the digests of disclosed values from records, under an order that the lake signs.
 //!
 //! Hash chains and Merkle trees cover only their digests, so every proof still holds. The order
 //! distinguishes an erasure from tampering (L2).
@@ -7,6 +7,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use writ_audit::disclosure::Disclosure;
 use writ_audit::keys::{PublicKey, SigningKey};
 use writ_audit::record::{Record, RecordBody};
 use writ_model::ids::{EnvironmentName, PrincipalId, StatementId};
@@ -36,6 +37,10 @@ impl ErasureFilter {
             RecordBody::Intent(intent) => {
                 let (session, id) = (&intent.session, Some(&intent.statement));
                 (&session.principal, &session.on_behalf_of, Some(&session.environment), id)
+            }
+            RecordBody::Disclosure(Disclosure { session, statement, .. }) => {
+                let environment = Some(&session.environment);
+                (&session.principal, &session.on_behalf_of, environment, Some(statement))
             }
             RecordBody::Question(question) => {
                 (&question.principal, &question.on_behalf_of, None, None)

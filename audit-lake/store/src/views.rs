@@ -13,6 +13,9 @@ pub const VIEWS: &[(&str, &str)] = &[
     ("approvals", APPROVALS),
     ("gaps", GAPS),
     ("questions", QUESTIONS),
+    ("detection_runs", DETECTION_RUNS),
+    ("disclosures", DISCLOSURES),
+    ("server_sessions", SERVER_SESSIONS),
     ("facts", FACTS),
     ("ocsf_datastore_activity", OCSF),
 ];
@@ -22,9 +25,10 @@ pub const VIEWS: &[(&str, &str)] = &[
 pub const EVENTS: &str = r#"
 SELECT "at", kind, source, seq, lake_index, event_seq, event_kind, actor, payload, event_hash, approval_id,
   principal, on_behalf_of, environment, database_name, statement_id, session_id, statement_text, rules,
-  reason, decision, client_address, application_name, bind_values, sqlstate, facts, delegation_id, purpose, ticket
+  reason, decision, client_address, application_name, bind_values, sqlstate, facts, delegation_id, purpose, ticket,
+  server, server_count, counted_since, process_since, opened_count, opened_max, is_last
 FROM records
-WHERE kind IN ('source_started', 'gap', 'connection_refused', 'control_event', 'question', 'facts')"#;
+WHERE kind IN ('source_started', 'gap', 'connection_refused', 'control_event', 'question', 'facts', 'server_sessions')"#;
 
 /// The SQL of the `statements` view: each intent with its outcome, if there is one.
 pub const STATEMENTS: &str = r#"
@@ -34,10 +38,10 @@ SELECT i."at" AS "time", i.statement_id, i.session_id, i.principal AS actor_user
   i.bind_values, i.protocol, i.decision, i.effect, i.rules, i.reason, i.epoch, i.approval_id,
   i.relations_read, i.relations_written, i.masked_columns, i.rewritten, i.functions, i.opaque,
   i.facts, i.rows_expected, o."rows", o.bytes, o.duration_us, o.sqlstate, o.cancelled, o.command_tag, o."at" AS ended_at,
-  i.source, i.seq, i.lake_index, i.delegation_id, i.purpose
+  i.source, i.seq, i.lake_index, i.delegation_id, i.purpose, o.lake_index AS outcome_index
 FROM (SELECT * FROM records WHERE kind = 'intent') i
 LEFT JOIN (
-  SELECT source, statement_id, "at", "rows", bytes, duration_us, sqlstate, cancelled, command_tag
+  SELECT source, statement_id, "at", "rows", bytes, duration_us, sqlstate, cancelled, command_tag, lake_index
   FROM records WHERE kind = 'outcome'
 ) o ON o.source = i.source AND o.statement_id = i.statement_id"#;
 
@@ -56,7 +60,7 @@ LEFT JOIN (
 
 const CONNECTIONS_REFUSED: &str = r#"
 SELECT "at" AS "time", client_address, actor AS claimed_user, database_name AS "database", sqlstate,
-  reason, source, seq
+  reason, source, seq, lake_index
 FROM events WHERE kind = 'connection_refused'"#;
 
 const DECISIONS: &str = r#"
@@ -70,17 +74,17 @@ pub const ACCESS: &str = r#"
 SELECT "time", statement_id, session_id, actor_user, actor_kind, on_behalf_of, environment,
   "database", decision, effect, a['schema_name'] AS schema_name,
   a['relation_name'] AS relation_name, a['column_name'] AS column_name,
-  a['operation'] AS operation, a['tag'] AS tag, a['masked'] AS masked, source, seq
+  a['operation'] AS operation, a['tag'] AS tag, a['masked'] AS masked, source, seq, lake_index
 FROM (
   SELECT "at" AS "time", statement_id, session_id, principal AS actor_user,
     principal_kind AS actor_kind, on_behalf_of, environment, database_name AS "database", decision,
-    effect, source, seq, unnest("access") AS a
+    effect, source, seq, lake_index, unnest("access") AS a
   FROM records WHERE kind = 'intent'
 ) used"#;
 
 const CONTROL_EVENTS: &str = r#"
 SELECT "at" AS "time", event_seq, event_kind AS kind, actor, payload, event_hash AS hash,
-  approval_id, source, seq
+  approval_id, source, seq, lake_index
 FROM events WHERE kind = 'control_event'"#;
 
 /// One row for each approval. Aggregates, because several control-plane nodes may ship the same event.
@@ -115,13 +119,33 @@ FROM events WHERE kind = 'control_event' AND approval_id IS NOT NULL
 GROUP BY approval_id"#;
 
 const GAPS: &str = r#"
-SELECT "at" AS "time", source, seq, kind, reason
+SELECT "at" AS "time", source, seq, kind, reason, lake_index
 FROM events WHERE kind IN ('gap', 'source_started')"#;
 
 const QUESTIONS: &str = r#"
 SELECT "at" AS "time", principal AS actor_user, on_behalf_of, client_address, application_name,
-  statement_text AS question, bind_values, source, seq
-FROM events WHERE kind = 'question'"#;
+  statement_text AS question, bind_values, source, seq, lake_index
+FROM events WHERE kind = 'question' AND principal <> 'service:writ-detections'"#;
+
+/// The lake records each run as a query. Its first comment has the rule and the range of records.
+const DETECTION_RUNS: &str = r#"
+SELECT "at" AS "time", split_part(statement_text, ' ', 3) AS "rule",
+  TRY_CAST(split_part(statement_text, ' ', 4) AS BIGINT) AS first_record,
+  TRY_CAST(split_part(statement_text, ' ', 5) AS BIGINT) AS last_record, statement_text AS query, source, seq, lake_index
+FROM events WHERE kind = 'question' AND principal = 'service:writ-detections' AND statement_text LIKE 'SELECT /* %'"#;
+
+/// The SQL of the `disclosures` view: one row for each column of a statement, or several for a long result.
+pub const DISCLOSURES: &str = r#"
+SELECT "at" AS "time", statement_id, session_id, principal AS actor_user, principal_kind AS actor_kind, on_behalf_of,
+  actor_groups, client_address, application_name, environment, database_name AS "database", delegation_id, purpose,
+  schema_name, relation_name, column_name, tag, value_count, digests, reason AS possible,
+  digests IS NULL AND reason IS NULL AS is_erased, source, seq, lake_index
+FROM records WHERE kind = 'disclosure'"#;
+
+const SERVER_SESSIONS: &str = r#"
+SELECT "at" AS "time", environment, database_name AS "database", server, server_count, counted_since, process_since,
+  opened_count, opened_max, is_last, source, seq, lake_index
+FROM events WHERE kind = 'server_sessions' AND server IS NOT NULL"#;
 
 /// One row for each set of statement facts. Aggregates, because every edge writes them again each
 /// day.

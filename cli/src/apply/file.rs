@@ -158,8 +158,10 @@ enum SubjectClaim {
 #[serde(deny_unknown_fields)]
 pub(super) struct ChannelSpec {
     webhook: Option<WebhookSpec>,
-    slack: Option<SlackSpec>,
+    slack: Option<SecretUrlSpec>,
     slack_app: Option<SlackAppSpec>,
+    teams: Option<SecretUrlSpec>,
+    pagerduty: Option<PagerDutySpec>,
     email: Option<EmailSpec>,
     #[serde(default)]
     environments: Vec<String>,
@@ -180,8 +182,15 @@ struct WebhookSpec {
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct SlackSpec {
+struct SecretUrlSpec {
     url_env: String,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct PagerDutySpec {
+    key_env: String,
+    api_url: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -411,7 +420,57 @@ impl ChannelSpec {
                 it.channel, it.bot_token_env, it.app_token_env
             )
         });
-        webhook.chain(slack).chain(app).chain(email).collect()
+        let teams = self.teams.iter().map(|it| format!("Teams, at ${}", it.url_env));
+        let pagerduty = self.pagerduty.iter().map(|it| {
+            format!("{}, with ${}", it.api_url.as_deref().unwrap_or("PagerDuty"), it.key_env)
+        });
+        webhook.chain(slack).chain(app).chain(teams).chain(pagerduty).chain(email).collect()
+    }
+
+    /// Returns each target that is set.
+    fn targets(&self, secrets: &mut SecretReader) -> Result<Vec<Target>> {
+        let mut targets = Vec::new();
+        if let Some(WebhookSpec { url, secret_env }) = &self.webhook {
+            let key = secrets.read_from_env(secret_env, &STANDARD.encode([0; 32]))?;
+            let secret = STANDARD.decode(key.trim_start_matches("whsec_")).map_err(|_| {
+                Failure::usage(format!(
+                    "{secret_env} is not Base64; create a secret with `openssl rand -base64 32`"
+                ))
+            })?;
+            targets.push(Target::Webhook(v1::WebhookTarget { url: url.clone(), secret }));
+        }
+        let mut url = |it: &SecretUrlSpec| secrets.read_from_env(&it.url_env, "https://127.0.0.1/");
+        let slack = self.slack.as_ref().map(&mut url).transpose()?;
+        let teams = self.teams.as_ref().map(&mut url).transpose()?;
+        targets.extend(slack.map(|url| Target::Slack(v1::SlackTarget { url })));
+        targets.extend(teams.map(|url| Target::Teams(v1::TeamsTarget { url })));
+        if let Some(app) = &self.slack_app {
+            targets.push(Target::SlackApp(v1::SlackAppTarget {
+                conversation: app.channel.clone(),
+                bot_token: secrets.read_from_env(&app.bot_token_env, "xoxb-unset")?,
+                app_token: secrets.read_from_env(&app.app_token_env, "xapp-unset")?,
+                api_url: app.api_url.clone().unwrap_or_default(),
+            }));
+        }
+        if let Some(PagerDutySpec { key_env, api_url }) = &self.pagerduty {
+            let routing_key = secrets.read_from_env(key_env, &"0".repeat(32))?;
+            targets.push(Target::Pagerduty(v1::PagerDutyTarget {
+                routing_key,
+                url: api_url.clone().unwrap_or_default(),
+            }));
+        }
+        if let Some(email) = &self.email {
+            let password =
+                email.password_env.as_deref().map(|it| secrets.read_from_env(it, "unset"));
+            targets.push(Target::Email(v1::EmailTarget {
+                smtp_url: email.smtp.clone(),
+                password: password.transpose()?.unwrap_or_default(),
+                plaintext: email.no_tls,
+                from: email.from.clone(),
+                to: email.to.clone(),
+            }));
+        }
+        Ok(targets)
     }
 
     pub(super) fn to_add_channel_request(
@@ -419,59 +478,21 @@ impl ChannelSpec {
         name: &str,
         secrets: &mut SecretReader,
     ) -> Result<v1::AddChannelRequest> {
-        let target = match (&self.webhook, &self.slack, &self.slack_app, &self.email) {
-            (Some(WebhookSpec { url, secret_env }), None, None, None) => {
-                let key = STANDARD.decode(
-                    secrets
-                        .read_from_env(secret_env, &STANDARD.encode([0; 32]))?
-                        .trim_start_matches("whsec_"),
-                );
-                let invalid = |_| {
-                    Failure::usage(format!(
-                        "{secret_env} is not Base64; create a secret with `openssl rand -base64 32`"
-                    ))
-                };
-                Target::Webhook(v1::WebhookTarget {
-                    url: url.clone(),
-                    secret: key.map_err(invalid)?,
-                })
-            }
-            (None, Some(SlackSpec { url_env }), None, None) => Target::Slack(v1::SlackTarget {
-                url: secrets.read_from_env(url_env, "https://127.0.0.1/")?,
-            }),
-            (None, None, Some(app), None) => Target::SlackApp(v1::SlackAppTarget {
-                conversation: app.channel.clone(),
-                bot_token: secrets.read_from_env(&app.bot_token_env, "xoxb-unset")?,
-                app_token: secrets.read_from_env(&app.app_token_env, "xapp-unset")?,
-                api_url: app.api_url.clone().unwrap_or_default(),
-            }),
-            (None, None, None, Some(email)) => Target::Email(v1::EmailTarget {
-                smtp_url: email.smtp.clone(),
-                password: email
-                    .password_env
-                    .as_deref()
-                    .map(|it| secrets.read_from_env(it, "unset"))
-                    .transpose()?
-                    .unwrap_or_default(),
-                plaintext: email.no_tls,
-                from: email.from.clone(),
-                to: email.to.clone(),
-            }),
-            _ => {
-                return Err(Failure::usage(
-                    "set exactly one of webhook, slack, slack_app and email",
-                ));
-            }
-        };
+        let [target] = <[Target; 1]>::try_from(self.targets(secrets)?).map_err(|_| {
+            Failure::usage(
+                "set exactly one of webhook, slack, slack_app, teams, pagerduty and email",
+            )
+        })?;
+        let has_secret_url = self.slack.is_some() || self.teams.is_some();
         let (environments, groups, events) =
             (self.environments.clone(), self.groups.clone(), self.events.clone());
         Ok(v1::AddChannelRequest {
             name: name.to_owned(),
             target: Some(target),
             filter: Some(v1::ChannelFilter { environments, groups, events }),
-            // The placeholder for Slack needs no name lookup.
+            // The placeholder for a secret URL needs no name lookup.
             allow_private: self.allow_private
-                || (self.slack.is_some() && secrets.missing_variable.is_some()),
+                || (has_secret_url && secrets.missing_variable.is_some()),
             replace: true,
         })
     }

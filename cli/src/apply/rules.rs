@@ -85,6 +85,7 @@ pub(super) async fn column_tag_steps(
                 tag,
                 reason: TAG_REASON.to_owned(),
                 allow_missing_column: false,
+                allow_unknown_tag: false,
             };
             steps.push(Step {
                 action: Action::Change,

@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
+use super::{DisclosedArgs, DisclosureIndexArgs, ExposureArgs};
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum AuditCommand {
     /// Run a SQL query on the audit lake
@@ -23,6 +25,16 @@ pub(crate) enum AuditCommand {
         #[command(flatten)]
         lake: LakeAddress,
     },
+    /// List who saw a person's data unmasked (for auditors)
+    ///
+    /// The search is logged with your name, but without the values.
+    Disclosed(DisclosedArgs),
+    /// Count the people whose data an account saw unmasked (for auditors)
+    Exposure(ExposureArgs),
+    /// Show or change what the disclosure index covers
+    ///
+    /// A change applies to later statements only.
+    Index(DisclosureIndexArgs),
     /// Print statements as they are recorded
     Tail {
         #[command(flatten)]

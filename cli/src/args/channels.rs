@@ -6,7 +6,7 @@ use clap::{ArgGroup, Args, Subcommand};
 pub(crate) enum ChannelsCommand {
     /// List channels and the state of their deliveries
     List,
-    /// Add a webhook, a Slack channel, a Slack app or an e-mail channel
+    /// Add a webhook, or a channel for Slack, Teams, PagerDuty or e-mail
     ///
     /// A channel receives the events from now on. Without a filter, it receives all of them.
     Add(Box<AddChannel>),
@@ -28,7 +28,7 @@ pub(crate) enum ChannelsCommand {
 }
 
 #[derive(Debug, Args)]
-#[command(group(ArgGroup::new("target").required(true).args(["webhook", "slack", "slack_app", "email"])))]
+#[command(group(ArgGroup::new("target").required(true).args(["webhook", "slack", "slack_app", "teams", "pagerduty", "email"])))]
 pub(crate) struct AddChannel {
     /// Name of the channel, such as dba-slack
     pub(crate) name: String,
@@ -44,21 +44,32 @@ pub(crate) struct AddChannel {
     #[arg(long, value_name = "CHANNEL_ID")]
     pub(crate) slack_app: Option<String>,
     /// Base URL of Slack's Web API, such as https://slack-gov.com/api/ for GovSlack
-    #[arg(long, value_name = "URL", conflicts_with_all = ["webhook", "slack", "email"])]
+    #[arg(long, value_name = "URL", conflicts_with_all = ["webhook", "slack", "teams", "pagerduty", "email"])]
     pub(crate) slack_api: Option<String>,
+    /// Post to this Microsoft Teams workflow; `-` reads the URL from standard input
+    #[arg(long, value_name = "URL")]
+    pub(crate) teams: Option<String>,
+    /// Open incidents in the PagerDuty service with this integration key; `-` reads it from standard input
+    ///
+    /// Without --event, PagerDuty receives alerts, silent edges and audit gaps.
+    #[arg(long, value_name = "KEY")]
+    pub(crate) pagerduty: Option<String>,
+    /// URL of PagerDuty's Events API, such as https://events.eu.pagerduty.com/v2/enqueue
+    #[arg(long, value_name = "URL", conflicts_with_all = ["webhook", "slack", "slack_app", "teams", "email"])]
+    pub(crate) pagerduty_api: Option<String>,
     /// Send e-mail to this address; repeat for more recipients
     #[arg(long, value_name = "ADDRESS", requires_all = ["smtp", "from"])]
     pub(crate) email: Vec<String>,
     /// SMTP server, as smtp://USER@HOST:PORT (STARTTLS) or smtps://USER@HOST:PORT
     ///
     /// The user and the port are optional. Put the user's password into WRIT_SMTP_PASSWORD.
-    #[arg(long, value_name = "URL", conflicts_with_all = ["webhook", "slack", "slack_app"])]
+    #[arg(long, value_name = "URL", conflicts_with_all = ["webhook", "slack", "slack_app", "teams", "pagerduty"])]
     pub(crate) smtp: Option<String>,
     /// Sender of the e-mail
-    #[arg(long, value_name = "ADDRESS", conflicts_with_all = ["webhook", "slack", "slack_app"])]
+    #[arg(long, value_name = "ADDRESS", conflicts_with_all = ["webhook", "slack", "slack_app", "teams", "pagerduty"])]
     pub(crate) from: Option<String>,
     /// Connect to the SMTP server without TLS
-    #[arg(long, conflicts_with_all = ["webhook", "slack", "slack_app"])]
+    #[arg(long, conflicts_with_all = ["webhook", "slack", "slack_app", "teams", "pagerduty"])]
     pub(crate) no_tls: bool,
     /// Only events of this environment; repeat for more
     #[arg(long, value_name = "NAME")]
@@ -68,7 +79,7 @@ pub(crate) struct AddChannel {
     pub(crate) group: Vec<String>,
     /// Only this kind of event; repeat for more
     ///
-    /// The kinds are approval.requested, approval.decided, approval.expired, approval.cancelled,
+    /// The kinds are alert.raised, alert.closed, approval.requested, approval.decided, approval.expired, approval.cancelled,
     /// confirmation.requested, access.emergency, two_administrators.changed, edge.silent, edge.recovered and audit.gap.
     #[arg(long, value_name = "KIND")]
     pub(crate) event: Vec<String>,

@@ -42,7 +42,7 @@ pub(crate) struct DevStartArgs {
     /// Also run a private MariaDB with the sample shop, as the database shop-mysql
     #[arg(long, conflicts_with = "database_url")]
     pub(crate) mysql: bool,
-    /// Also generate sample traffic and approval requests, so that the console has something to show
+    /// Also generate sample traffic, approval requests and an incident, so that the console has something to show
     #[arg(long, conflicts_with = "database_url")]
     pub(crate) demo: bool,
     /// Run in the background, and return when everything is ready

@@ -18,6 +18,7 @@ mod identity_providers;
 mod lake;
 #[cfg(test)]
 mod mentions;
+mod monitoring;
 mod policy;
 mod setup;
 #[cfg(test)]
@@ -44,6 +45,9 @@ pub(crate) use identity_providers::{
     AddProvider, AddWorkload, IdentityProvidersCommand, IssuerArgs, MapGroup, ProviderPreset,
 };
 pub(crate) use lake::{EraseArgs, LakeArgs, LakeCommand};
+pub(crate) use monitoring::{
+    AlertsCommand, DetectionsCommand, DisclosedArgs, DisclosureIndexArgs, ExposureArgs, SearchArgs,
+};
 pub(crate) use policy::{
     ApplyPolicyArgs, ExplainArgs, ObserveArgs, PlanArgs, PlanFormat, PolicyApprovalArgs,
     PolicyCommand, SnapshotArgs, SuggestArgs,
@@ -183,7 +187,7 @@ pub(crate) enum Command {
         #[command(subcommand)]
         command: TemplatesCommand,
     },
-    /// Manage notifications by webhook, Slack and e-mail
+    /// Manage notifications by webhook, Slack, Teams, PagerDuty and e-mail
     Channels {
         #[command(subcommand)]
         command: ChannelsCommand,
@@ -228,6 +232,12 @@ pub(crate) enum Command {
         #[command(subcommand)]
         command: AuditCommand,
     },
+    /// List and close the alerts that detection rules have raised
+    #[command(subcommand)]
+    Alerts(AlertsCommand),
+    /// Test and apply the SQL rules that watch the audit log
+    #[command(subcommand)]
+    Detections(DetectionsCommand),
     /// Export and verify evidence packs for auditors
     Evidence {
         #[command(subcommand)]

@@ -8,6 +8,7 @@ use tokio_postgres::SimpleQueryMessage;
 use writ_node::Backoff;
 use writ_node::peer::PeerRole;
 
+use super::monitoring::disclosures;
 use super::questions::{self, PreparedQuestion};
 use crate::args::{AuditCommand, LakeAddress};
 use crate::failure::{CommandOutcome, Failure, Result};
@@ -52,6 +53,9 @@ pub(crate) async fn run(
         AuditCommand::Ask { question: Some(name), values, lake } => {
             run_predefined_question(settings, &name, &values, &lake).await
         }
+        AuditCommand::Disclosed(args) => disclosures::find_disclosed(settings, args).await,
+        AuditCommand::Exposure(args) => disclosures::find_exposure(settings, args).await,
+        AuditCommand::Index(args) => disclosures::configure_index(settings, args).await,
         AuditCommand::Tail { lake } => tail(settings, &lake).await,
         AuditCommand::Stream(stream) => super::stream::run(settings, &stream).await,
         AuditCommand::Verify { dir, key, checkpoint, days } => {

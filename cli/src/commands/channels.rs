@@ -51,18 +51,23 @@ async fn add(settings: &ClientSettings, admin: &mut AdminClient, args: AddChanne
     let url = |text: String| if text == "-" { read_secret_from_stdin("URL") } else { Ok(text) };
     let is_webhook = args.webhook.is_some();
     let token = |variable, what| std::env::var(variable).or_else(|_| read_secret_from_stdin(what));
-    let target = match (args.webhook, args.slack, args.slack_app) {
+    let target = match (args.webhook, args.slack, args.slack_app, args.teams, args.pagerduty) {
         (Some(text), ..) => {
             Target::Webhook(v1::WebhookTarget { url: url(text)?, secret: Vec::new() })
         }
-        (_, Some(text), _) => Target::Slack(v1::SlackTarget { url: url(text)? }),
-        (.., Some(conversation)) => Target::SlackApp(v1::SlackAppTarget {
+        (_, Some(text), ..) => Target::Slack(v1::SlackTarget { url: url(text)? }),
+        (.., Some(text), _) => Target::Teams(v1::TeamsTarget { url: url(text)? }),
+        (.., Some(key)) => Target::Pagerduty(v1::PagerDutyTarget {
+            routing_key: if key == "-" { read_secret_from_stdin("integration key")? } else { key },
+            url: args.pagerduty_api.unwrap_or_default(),
+        }),
+        (_, _, Some(conversation), ..) => Target::SlackApp(v1::SlackAppTarget {
             conversation,
             bot_token: token("WRIT_SLACK_BOT_TOKEN", "bot token")?,
             app_token: token("WRIT_SLACK_APP_TOKEN", "app-level token")?,
             api_url: args.slack_api.unwrap_or_default(),
         }),
-        (None, None, None) => Target::Email(v1::EmailTarget {
+        (None, None, None, None, None) => Target::Email(v1::EmailTarget {
             smtp_url: args.smtp.unwrap_or_default(),
             password: std::env::var("WRIT_SMTP_PASSWORD").unwrap_or_default(),
             plaintext: args.no_tls,

@@ -518,6 +518,7 @@ fn build_classification_override(
         tag,
         reason,
         allow_missing_column: ahead,
+        allow_unknown_tag: false,
     };
     Ok(Command::OverrideClassification(said))
 }

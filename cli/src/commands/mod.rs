@@ -17,6 +17,7 @@ pub(crate) mod harden;
 pub(crate) mod identities;
 pub(crate) mod identity_providers;
 mod key_rotation;
+pub(crate) mod monitoring;
 pub(crate) mod passwords;
 pub(crate) mod policy;
 mod questions;

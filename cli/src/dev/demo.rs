@@ -80,7 +80,6 @@ const CLIENTS: [DemoClient; 6] = [
             "SELECT full_name, email FROM customers WHERE id = {}",
             "SELECT status, placed_at FROM orders WHERE customer_id = {}",
             "SELECT title, stock FROM products WHERE stock < {}",
-            "UPDATE support_tickets SET state = state",
         ],
     },
     DemoClient {
@@ -108,11 +107,20 @@ const HELD_STATEMENTS: [(&str, Option<bool>); 4] = [
         None,
     ),
 ];
+/// The incident: an agent reads a support ticket, and then tries a change that it must not make.
+const INCIDENT_STATEMENTS: [&str; 4] = [
+    "SELECT subject, body FROM support_tickets WHERE id = 42",
+    "UPDATE support_tickets SET state = state",
+    "UPDATE customers SET loyalty_tier = loyalty_tier",
+    "UPDATE orders SET status = status",
+];
 /// The DBA who decides. The other one is left to the user.
 const APPROVER: &str = "user:dboris";
 /// The average time until that DBA decides, and until a held statement is sent again.
 const DECISION_DELAY_MS: u64 = 10_000;
 const HOLD_PAUSE_MS: u64 = 60_000;
+/// The length of the incident's delegation.
+const INCIDENT_DELEGATION_MS: u64 = 60 * 60 * 1_000;
 /// The average delay after an error.
 const RETRY_MS: u64 = 5_000;
 
@@ -154,6 +162,7 @@ pub(super) async fn run(dir: &Path) -> Result<CommandOutcome> {
             run_random_statements(client, target.clone())
         }));
     }
+    tokio::spawn(run_incident(Arc::clone(&dir), developer.clone()));
     for (sql, verdict) in HELD_STATEMENTS {
         let (dir, target) = (Arc::clone(&dir), developer.clone());
         tokio::spawn(repeat_forever_with_pause(HOLD_PAUSE_MS, move || {
@@ -191,11 +200,42 @@ async fn run_random_statements(client: &DemoClient, target: PgTarget) -> Result<
     while !session.is_closed() {
         let statement = client.statements.choose(&mut rand::rng()).copied().unwrap_or_default();
         let sql = statement.replace("{}", &rand::random_range(1..=100).to_string());
-        // Some statements are meant to be refused.
+        // The user may have changed the policy.
         let _ = session.simple_query(&sql).await;
         sleep_with_jitter(client.pause_ms).await;
     }
     Err(Failure::other(format!("the session of {} ended", target.user)))
+}
+
+/// Plays the incident once. Its session stays open, so that the user can end it from the alert.
+async fn run_incident(dir: Arc<Path>, developer: PgTarget) {
+    let play = async || {
+        let (mut dana, _) = sample_logins::log_in(&dir, "user:dana").await?;
+        let request = v1::StartDelegationRequest {
+            agent: "agent:copilot".to_owned(),
+            environment: ENVIRONMENT.to_owned(),
+            purpose: "Answer support ticket 42".to_owned(),
+            valid_ms: INCIDENT_DELEGATION_MS,
+            ..Default::default()
+        };
+        let password = dana.start_delegation(request).await?.into_inner().token;
+        let target = PgTarget { user: "copilot".to_owned(), password, ..developer.clone() };
+        let session = pg_client::connect_with_app_name(&target, PeerRole::Edge, "copilot").await?;
+        for sql in INCIDENT_STATEMENTS {
+            // The changes are meant to be refused.
+            let _ = session.simple_query(sql).await;
+        }
+        Ok::<_, Failure>(session)
+    };
+    loop {
+        match play().await {
+            Ok(_session) => {
+                return tokio::time::sleep(Duration::from_millis(INCIDENT_DELEGATION_MS)).await;
+            }
+            Err(failure) => eprintln!("{failure}"),
+        }
+        sleep_with_jitter(RETRY_MS).await;
+    }
 }
 
 async fn run_held_statement(

@@ -167,9 +167,20 @@ impl<'a> PrivatePostgres<'a> {
         self.dir.join(SECRETS_DIRECTORY).join(format!("{role}.password"))
     }
 
-    /// Applies the script of `writ databases harden`, and sets the passwords of its roles.
-    pub(super) async fn apply_hardening_script(&self, mut script: String) -> Result<()> {
+    /// Connects to the shop as the superuser, and resets its count of sessions. Call this before the edge starts, so that no
+    /// connection of `writ dev` itself is reported as one that bypassed Writ.
+    pub(super) async fn open_setup_session(&self) -> Result<tokio_postgres::Client> {
         let shop = pg_client::connect_without_tls(&self.superuser_target(SHOP_DATABASE)?).await?;
+        shop.batch_execute("SELECT pg_stat_reset()").await.map_err(|e| sample_db_error(&e))?;
+        Ok(shop)
+    }
+
+    /// Applies the script of `writ databases harden`, and sets the passwords of its roles.
+    pub(super) async fn apply_hardening_script(
+        &self,
+        shop: &tokio_postgres::Client,
+        mut script: String,
+    ) -> Result<()> {
         for role in [RESTRICTED_ROLE, WRITER_ROLE] {
             let password = read_or_create_secret(&self.role_password_file(role))?;
             script.push_str(&format!("ALTER ROLE {role} PASSWORD '{password}';"));

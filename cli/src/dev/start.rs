@@ -207,6 +207,8 @@ async fn start_edge(
         ..edge_config(dir, settings, join_token_for(admin, dir, Plane::Edge).await?)
     };
     state_files::write_toml(&config_path(dir, Plane::Edge), &edge)?;
+    let sample = PrivatePostgres::new(dir, settings);
+    let setup = if is_sample { Some(sample.open_setup_session().await?) } else { None };
     planes.start(dir, Plane::Edge).await?;
     print_progress(&format!("edge: classifying the columns of {}", names.join(" and ")));
     let mut alive = || planes.check_running(dir);
@@ -240,8 +242,8 @@ async fn start_edge(
         })
         .await?;
     }
-    if is_sample {
-        set_up_limited_roles(&PrivatePostgres::new(dir, settings), &administrator).await?;
+    if let Some(setup) = setup {
+        set_up_limited_roles(&sample, &setup, &administrator).await?;
     }
     Ok(())
 }
@@ -249,6 +251,7 @@ async fn start_edge(
 /// Sets up the restricted role and the writer role of the sample shop.
 async fn set_up_limited_roles(
     postgres: &PrivatePostgres<'_>,
+    setup: &tokio_postgres::Client,
     administrator: &PgTarget,
 ) -> Result<()> {
     print_progress(
@@ -257,7 +260,7 @@ async fn set_up_limited_roles(
     let session = pg_client::connect(administrator, PeerRole::Edge).await?;
     let restricted = RoleState::read(&session, LoginKind::Restricted, RESTRICTED_ROLE).await?;
     let writer = RoleState::read(&session, LoginKind::Writer, WRITER_ROLE).await?;
-    postgres.apply_hardening_script(RoleState::setup_script(&[restricted, writer])).await
+    postgres.apply_hardening_script(setup, RoleState::setup_script(&[restricted, writer])).await
 }
 
 async fn start_control_plane(
@@ -273,7 +276,6 @@ async fn start_control_plane(
         lake_ingest: Some(choices.lake_ingest_addr().to_string()),
         token_valid_seconds: 12 * 3_600,
         sso_token_valid_seconds: None,
-        lake_public_address: None,
         bootstrap: crate::planes::BootstrapOptions {
             first_admin: sample_logins::ADMIN.strip_prefix("user:").map(str::to_owned),
             ..Default::default()
@@ -288,7 +290,10 @@ async fn start_control_plane(
         metrics_listen: Some(choices.metrics_addr(Plane::ControlPlane)),
         shares_host: false,
         kubernetes: None,
-        lake_sql: Some(format!("{HOST}:{}", choices.lake_sql_addr().port())),
+        lake: crate::planes::LakeQueryOptions {
+            lake_sql: Some(format!("{HOST}:{}", choices.lake_sql_addr().port())),
+            ..Default::default()
+        },
     };
     state_files::write_toml(&config_path(dir, Plane::ControlPlane), &config)?;
     planes.start(dir, Plane::ControlPlane).await?;

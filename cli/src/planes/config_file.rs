@@ -6,7 +6,7 @@ use serde::de::value::Error as ValueError;
 use serde::de::{DeserializeOwned, Deserializer, Error as _, Visitor};
 use toml::Value;
 
-use super::{BootstrapOptions, ControlPlaneFile, EdgeFile, LakeFile, WorkerFile};
+use super::{BootstrapOptions, ControlPlaneFile, EdgeFile, LakeFile, LakeQueryOptions, WorkerFile};
 use crate::failure::{Failure, Result, closest_spelling, file_error, suggest_for_unknown_field};
 use crate::setup::layout;
 
@@ -28,15 +28,22 @@ impl ConfigFile for ControlPlaneFile {
     const NAME: &'static str = "control-plane";
 
     fn options() -> Vec<&'static str> {
-        [struct_field_names::<Self>(), struct_field_names::<BootstrapOptions>()].concat()
+        [
+            struct_field_names::<Self>(),
+            struct_field_names::<BootstrapOptions>(),
+            struct_field_names::<LakeQueryOptions>(),
+        ]
+        .concat()
     }
 
     /// serde's own flattening would leave the option's name out of errors.
     fn from_table(table: toml::Table) -> std::result::Result<Self, toml::de::Error> {
-        let (bootstrap, rest): (toml::Table, toml::Table) = table
-            .into_iter()
-            .partition(|it| struct_field_names::<BootstrapOptions>().contains(&it.0.as_str()));
-        Ok(Self { bootstrap: bootstrap.try_into()?, ..rest.try_into()? })
+        let split = |table: toml::Table, names: &[&str]| -> (toml::Table, toml::Table) {
+            table.into_iter().partition(|it| names.contains(&it.0.as_str()))
+        };
+        let (bootstrap, rest) = split(table, struct_field_names::<BootstrapOptions>());
+        let (lake, rest) = split(rest, struct_field_names::<LakeQueryOptions>());
+        Ok(Self { bootstrap: bootstrap.try_into()?, lake: lake.try_into()?, ..rest.try_into()? })
     }
 }
 

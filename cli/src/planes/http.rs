@@ -45,7 +45,7 @@ pub(super) fn console_factory(config: &ControlPlaneFile) -> Result<ConsoleFactor
             .and_then(|(host, port)| Some((host.to_owned(), port.parse().ok()?)));
         parsed.ok_or_else(|| Failure::usage(format!("invalid lake_sql `{text}`; use HOST:PORT")))
     };
-    let lake = config.lake_sql.as_ref().map(address).transpose()?;
+    let lake = config.lake.lake_sql.as_ref().map(address).transpose()?;
     let program = std::env::current_exe().map_err(|error| file_error(Path::new("writ"), error))?;
     let export_dir = config.data_dir.join("console-exports");
     Ok(Arc::new(move |backend| {

@@ -172,7 +172,7 @@ fn describe_erasure(
             format!("The SQL text and values of {records} would be erased permanently. Add --yes to erase them.")
         }
         (_, true) => format!(
-            "The SQL text and values of {records} are erased; start the lake again.\nNames quoted in a refusal remain in `reason` and `facts`. Copies may remain in backups, evidence packs with SQL text, a SIEM, edge spools and old object versions in a bucket."
+            "Erased the SQL text and values of {records}; start the lake again.\nNames quoted in a refusal remain in `reason` and `facts`. Copies may remain in backups, evidence packs with SQL text, a SIEM, edge spools and old object versions in a bucket."
         ),
     };
     if legacy > 0 {

@@ -53,12 +53,9 @@ pub(crate) struct ControlPlaneFile {
     /// The URL at which browsers reach the console.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) console_url: Option<String>,
-    /// The `host:port` of the lake's SQL endpoint, which the console queries.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) lake_sql: Option<String>,
-    /// The `host:port` at which users reach that endpoint, if it differs.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) lake_public_address: Option<String>,
+    /// The options for queries to the lake. [`super::config_file`] fills them.
+    #[serde(flatten, skip_deserializing)]
+    pub(crate) lake: LakeQueryOptions,
     /// The listen address for `/metrics`, `/livez` and `/readyz`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) metrics_listen: Option<SocketAddr>,
@@ -82,6 +79,20 @@ pub(crate) struct BootstrapOptions {
     /// The first administrator's user name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) first_admin: Option<String>,
+}
+
+/// The lake that the console and the detection rules query, in `control-plane.toml`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LakeQueryOptions {
+    /// The `host:port` of the lake's SQL endpoint, which the console queries.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) lake_sql: Option<String>,
+    /// The `host:port` at which users reach that endpoint, if it differs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) lake_public_address: Option<String>,
+    /// Runs the detection rules on that lake while this node is the leader.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) run_detections: Option<bool>,
 }
 
 impl ControlPlaneFile {

@@ -117,8 +117,9 @@ pub(super) async fn start_control_plane(file: ControlPlaneFile) -> Result<Runnin
         token_valid: writ_model::DurationMs::from_seconds(file.token_valid_seconds),
         federated_token_valid: federated_token_valid.unwrap_or(FEDERATED_TOKEN_LIFETIME),
         first_login,
-        lake_sql: file.lake_sql,
-        lake_public_address: file.lake_public_address,
+        lake_sql: file.lake.lake_sql,
+        lake_public_address: file.lake.lake_public_address,
+        run_detections: file.lake.run_detections.unwrap_or(true),
         metrics_listen: file.metrics_listen,
         shares_host: file.shares_host,
         enrollment: file

@@ -20,11 +20,13 @@ pub(crate) struct PageError {
     pub(crate) message: String,
     /// The id of the request that a second administrator must approve, if that is why a change was not made.
     pub(crate) request: Option<String>,
+    /// The tag that was probably meant, if an unknown tag was refused.
+    pub(crate) suggested_tag: Option<String>,
 }
 
 impl PageError {
     pub(crate) fn new(status: StatusCode, title: &'static str, message: impl Into<String>) -> Self {
-        Self { status, title, message: message.into(), request: None }
+        Self { status, title, message: message.into(), request: None, suggested_tag: None }
     }
 
     pub(crate) fn not_found(message: impl Into<String>) -> Self {
@@ -61,7 +63,12 @@ impl From<tonic::Status> for PageError {
         match status.code() {
             Code::Unauthenticated => Self::new(StatusCode::UNAUTHORIZED, "Signed out", message),
             Code::PermissionDenied => Self::forbidden(message),
-            Code::NotFound => Self::not_found(message),
+            Code::NotFound => {
+                let tag = status.metadata().get_bin(writ_proto::SUGGESTED_TAG_METADATA_KEY);
+                let suggested_tag =
+                    tag.and_then(|it| String::from_utf8(it.to_bytes().ok()?.to_vec()).ok());
+                Self { suggested_tag, ..Self::not_found(message) }
+            }
             Code::InvalidArgument => Self::invalid(message),
             Code::FailedPrecondition => {
                 let request =

@@ -6,10 +6,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_postgres::SimpleQueryRow;
-use tokio_postgres::config::SslMode;
-use tokio_util::task::AbortOnDropHandle;
-use writ_lake_client::{LakeReader, RustlsConnector, columns, format_error};
-use writ_node::peer::PeerRole;
+use writ_lake_client::{LakeConnection, LakeReader, columns};
 use writ_proto::v1;
 
 use crate::error::{PageError, PageResult};
@@ -62,18 +59,16 @@ impl LakeRow {
     }
 }
 
-struct LakeConnection {
-    reader: LakeReader,
+struct UserConnection {
+    lake: LakeConnection,
     /// The records that the user may read, such as "of user:dana". `None` means all.
     scope: Option<String>,
     /// The user's groups at the login, which determine the scope.
     groups: Vec<String>,
     token_expires_at: i64,
-    /// Dropping the socket makes the lake cancel a running query.
-    _socket: AbortOnDropHandle<Result<(), tokio_postgres::Error>>,
 }
 
-type IdleConnections = Mutex<Vec<(Instant, LakeConnection)>>;
+type IdleConnections = Mutex<Vec<(Instant, UserConnection)>>;
 
 /// The idle connections of one browser session.
 #[derive(Default)]
@@ -81,7 +76,7 @@ pub(crate) struct LakePool(Arc<IdleConnections>);
 
 /// A connection that one request uses. It returns to the pool unless a query failed or was cancelled.
 pub(crate) struct LakeSession {
-    connection: Option<LakeConnection>,
+    connection: Option<UserConnection>,
     scope: Option<String>,
     pool: Weak<IdleConnections>,
 }
@@ -103,8 +98,8 @@ impl SignedInUser {
     /// Connects to the lake, or reuses an idle connection.
     pub(crate) async fn lake_session(&self) -> PageResult<LakeSession> {
         let pool = &self.session.lake.0;
-        let is_usable = |it: &LakeConnection| {
-            !it.reader.is_closed()
+        let is_usable = |it: &UserConnection| {
+            !it.lake.reader.is_closed()
                 && it.groups == self.principal.groups
                 && it.token_expires_at > self.now() + TOKEN_MARGIN_MICROS
         };
@@ -125,27 +120,22 @@ impl SignedInUser {
         })
     }
 
-    async fn connect_to_lake(&self) -> PageResult<LakeConnection> {
+    async fn connect_to_lake(&self) -> PageResult<UserConnection> {
         let (host, port, login) = self.fetch_lake_address_and_token().await?;
-        let tls = RustlsConnector::new(&self.console.settings.ca_file, PeerRole::Lake)
-            .map_err(PageError::lake_failure)?;
-        let mut config = tokio_postgres::Config::new();
-        config.host(host).port(port).ssl_mode(SslMode::Require).dbname("lake");
-        config.user(&self.principal.id).password(&login.token).application_name("writ console");
-        let (client, socket) = config
-            .connect(tls)
+        let (ca_file, user) =
+            (&self.console.settings.ca_file, (&*self.principal.id, &*login.token));
+        let lake = LakeConnection::open((host, port), ca_file, user, "writ console").await;
+        let lake = lake.map_err(PageError::lake_failure)?;
+        let rows = lake
+            .reader
+            .query_rows("SELECT session_scope()")
             .await
-            .map_err(|error| PageError::lake_failure(format_error(&error)))?;
-        let (reader, socket) =
-            (LakeReader::new(client), AbortOnDropHandle::new(tokio::spawn(socket)));
-        let rows =
-            reader.query_rows("SELECT session_scope()").await.map_err(PageError::lake_failure)?;
-        Ok(LakeConnection {
+            .map_err(PageError::lake_failure)?;
+        Ok(UserConnection {
             scope: rows.first().and_then(|row| row.get(0)).map(str::to_owned),
             groups: self.principal.groups.clone(),
             token_expires_at: login.expires_at_micros,
-            reader,
-            _socket: socket,
+            lake,
         })
     }
 }
@@ -168,7 +158,7 @@ impl LakeSession {
             .connection
             .take()
             .ok_or_else(|| PageError::lake_failure("an earlier query failed"))?;
-        let result = tokio::time::timeout(QUERY_TIMEOUT, work(&connection.reader)).await;
+        let result = tokio::time::timeout(QUERY_TIMEOUT, work(&connection.lake.reader)).await;
         let result = result.map_err(|_| {
             PageError::lake_failure("the query took too long; choose a shorter period")
         })?;

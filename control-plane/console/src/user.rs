@@ -10,6 +10,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::service::{Interceptor, Routes};
 use writ_proto::v1::admin_service_client::AdminServiceClient;
 use writ_proto::v1::console_service_client::ConsoleServiceClient;
+use writ_proto::v1::monitoring_service_client::MonitoringServiceClient;
 use writ_proto::{GRPC_MESSAGE_BYTES_MAX, v1};
 
 use crate::Console;
@@ -21,6 +22,8 @@ use crate::session::BrowserSession;
 pub(crate) const ADMINS: &[&str] = &["admins"];
 /// The groups that may read everything.
 pub(crate) const READERS: &[&str] = &["admins", "auditors"];
+/// The groups that may search the disclosure index.
+pub(crate) const AUDITORS: &[&str] = &["auditors", "auditors-*"];
 /// The groups that may read the fleet, its sessions and the classifications.
 pub(crate) const OPERATORS: &[&str] = &["admins", "auditors", "dba"];
 
@@ -47,6 +50,16 @@ impl Console {
     pub(crate) fn control_plane_client(&self, token: &str) -> ControlPlaneClient {
         let service = self.ports.admin_service.clone();
         AdminServiceClient::with_interceptor(service, TokenInterceptor(token.to_owned()))
+            .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
+    }
+
+    /// Returns `user`'s client for alerts, detection rules and the disclosure index.
+    pub(crate) fn monitoring_client(
+        &self,
+        user: &SignedInUser,
+    ) -> MonitoringServiceClient<InterceptedService<Routes, TokenInterceptor>> {
+        let service = self.ports.admin_service.clone();
+        MonitoringServiceClient::with_interceptor(service, TokenInterceptor(user.token.clone()))
             .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
     }
 }
@@ -127,8 +140,14 @@ impl SignedInUser {
         self.console.now().0
     }
 
+    /// A name that ends in `*` stands for all groups that start with it.
     pub(crate) fn is_in_any_group(&self, groups: &[&str]) -> bool {
-        self.principal.groups.iter().any(|group| groups.contains(&group.as_str()))
+        let is_listed = |group: &String| {
+            groups.iter().any(|it| {
+                it.strip_suffix('*').map_or(it == group, |prefix| group.starts_with(prefix))
+            })
+        };
+        self.principal.groups.iter().any(is_listed)
     }
 
     /// Renders the hidden field that every POST form needs.

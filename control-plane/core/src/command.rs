@@ -37,6 +37,7 @@ pub enum Command {
     Approvals(approvals::ApprovalCommand),
     Cluster(cluster::ClusterCommand),
     Notifications(notifications::NotificationCommand),
+    Monitoring(crate::monitoring::MonitoringCommand),
     #[serde(skip)]
     Slack(notifications::slack::SlackCommand),
     /// Casts an approving `vote` on the request for `change`. The last vote also makes the change.

@@ -10,6 +10,7 @@ use crate::databases::classifications::ClassifiedColumns;
 use crate::event::NodeKind;
 use crate::fleet::FleetNode;
 use crate::fleet::departure::DepartedNodes;
+use crate::monitoring::detection_principal;
 use crate::persistent_map::PersistentMap;
 use crate::state::ControlState;
 
@@ -21,16 +22,19 @@ impl ControlState {
     #[must_use]
     pub fn edge_config(&self, environment: Option<&EnvironmentName>) -> EdgeConfig {
         let columns = environment.into_iter().flat_map(|e| self.classifications_of(e));
+        let mut base = self.base_config(environment);
+        let mut principals = self.principals.to_map();
+        principals.append(&mut base.principals);
         EdgeConfig {
-            principals: self.principals.to_map(),
+            principals,
             classifications: columns
                 .map(|(_, name, of)| (name.clone(), of.effective_classifications()))
                 .collect(),
-            ..self.base_config(environment)
+            ..base
         }
     }
 
-    /// Returns the same configuration without its large parts: principals and column
+    /// Returns the same configuration without its large parts: stored principals and column
     /// classifications.
     #[must_use]
     pub fn base_config(&self, environment: Option<&EnvironmentName>) -> EdgeConfig {
@@ -47,6 +51,7 @@ impl ControlState {
             ..EdgeConfig::default()
         };
         let Some(environment) = environment else {
+            config.principals.extend(detection_principal().map(|it| (it.id.clone(), it)));
             for database in self.databases.values() {
                 let name = qualified_name(database.environment.as_str(), database.name.as_str())
                     .parse()

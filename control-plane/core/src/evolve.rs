@@ -4,7 +4,9 @@ use crate::approvals::approval::ApprovalStatus::{Cancelled, Denied, Revoked};
 use crate::approvals::{access, confirmation, evolve as approvals};
 use crate::databases::{self, apply_database_set, classifications};
 use crate::envelope::EventEnvelope;
-use crate::event::{Event, approval_events, deployment_events, notification_events, slack_events};
+use crate::event::{
+    Event, approval_events, deployment_events, monitoring_events, notification_events, slack_events,
+};
 use crate::federation::evolve as federation;
 use crate::fleet::{self, apply_records_diverged};
 use crate::identity::principals::{self, apply_groups_set};
@@ -79,6 +81,7 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         event @ (Event::AccessGranted { .. } | Event::AccessRevoked { .. }) => {
             access::evolve(state, at, event)
         }
+        monitoring_events!() => crate::monitoring::evolve(state, envelope),
         notification_events!() => notifications::evolve(state, envelope),
         deployment_events!() => crate::approvals::deployments::evolve(state, at, &envelope.event),
         approval_events!() => evolve_approval(state, envelope),

@@ -20,6 +20,7 @@ pub mod fleet;
 pub mod gate;
 pub mod identity;
 pub mod key_rotation;
+pub mod monitoring;
 pub mod notifications;
 pub mod persistent_map;
 pub mod policy;

@@ -25,6 +25,7 @@ use crate::identity::administrators::UserHistory;
 use crate::identity::invitation::CredentialRegistry;
 use crate::identity::password::ServicePasswords;
 use crate::key_rotation::KeyRotation;
+use crate::monitoring::MonitoringState;
 use crate::notifications::NotificationState;
 use crate::persistent_map::{CopyOnWrite, PersistentMap};
 use crate::restore::LostEvents;
@@ -61,6 +62,9 @@ pub struct LogStatus {
     /// The channels that consume the log.
     #[serde(default, skip_serializing_if = "NotificationState::is_unused")]
     pub notifications: NotificationState,
+    /// The detections that examine the audit log, their alerts, and the disclosure index.
+    #[serde(default, skip_serializing_if = "MonitoringState::is_unused")]
+    pub monitoring: MonitoringState,
 }
 
 /// The control plane's entire state. It is cloned for each batch of events, and clones share

@@ -43,6 +43,7 @@ pub(crate) struct AdminHandler {
     pub(crate) links: ConsoleLinks,
     pub(crate) leases: Arc<DeploymentLeases>,
     pub(crate) notifier: Arc<Notifier>,
+    pub(crate) detector: Arc<crate::detections::Detector>,
     pub(crate) local: Arc<LocalSettings>,
     pub(crate) stop: CancellationToken,
 }

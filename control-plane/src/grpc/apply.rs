@@ -18,7 +18,11 @@ use crate::notifications::ChannelTarget;
 const CHANGES_MAX: usize = 5_000;
 
 fn prefix_error(label: &str, error: &Status) -> Status {
-    Status::new(error.code(), format!("{label}: {}", error.message()))
+    Status::with_metadata(
+        error.code(),
+        format!("{label}: {}", error.message()),
+        error.metadata().clone(),
+    )
 }
 
 impl AdminHandler {

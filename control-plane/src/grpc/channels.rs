@@ -14,12 +14,22 @@ use crate::convert::{invalid_argument, parse_id, parse_ids, require_field, to_st
 use crate::grpc::admin_handler::{AdminHandler, outcome_to_submit_reply};
 use crate::notifications::{ChannelTarget, MailTarget};
 
+const PAGERDUTY_EVENTS_URL: &str = "https://events.pagerduty.com/v2/enqueue";
+/// The events that PagerDuty receives unless the filter names others. An ordinary request must not page anybody.
+const PAGERDUTY_DEFAULT_EVENTS: [&str; 5] =
+    ["alert.raised", "alert.closed", "edge.silent", "edge.recovered", "audit.gap"];
+
 fn parse_target(wire: Target) -> ChannelTarget {
     match wire {
         Target::Webhook(v1::WebhookTarget { url, secret }) => {
             ChannelTarget::Webhook { url, secret, issued_to: None }
         }
         Target::Slack(v1::SlackTarget { url }) => ChannelTarget::Slack { url },
+        Target::Teams(v1::TeamsTarget { url }) => ChannelTarget::Teams { url },
+        Target::Pagerduty(v1::PagerDutyTarget { routing_key, url }) => {
+            let url = if url.is_empty() { PAGERDUTY_EVENTS_URL.to_owned() } else { url };
+            ChannelTarget::Pagerduty { url, routing_key }
+        }
         Target::SlackApp(app) => ChannelTarget::SlackApp(app.into()),
         Target::Email(v1::EmailTarget { smtp_url, password, plaintext, from, to }) => {
             ChannelTarget::Email(MailTarget { smtp_url, password, plaintext, from, to })
@@ -77,6 +87,10 @@ impl AdminHandler {
             *secret = proposed.unwrap_or_else(|| rand::random::<[u8; 32]>().to_vec());
             *issued_to = Some(author.clone());
         }
+        let mut wire_filter = wire_filter.unwrap_or_default();
+        if matches!(target, ChannelTarget::Pagerduty { .. }) && wire_filter.events.is_empty() {
+            wire_filter.events = PAGERDUTY_DEFAULT_EVENTS.map(str::to_owned).into();
+        }
         let channel = Channel {
             kind: target.kind(),
             destination: target.validate_and_describe(allow_private).map_err(invalid_argument)?,
@@ -85,7 +99,7 @@ impl AdminHandler {
                 .encrypt_target(&name, &target)
                 .map_err(Status::internal)?,
             allow_private,
-            filter: parse_channel_filter(wire_filter.unwrap_or_default())?,
+            filter: parse_channel_filter(wire_filter)?,
             name,
         };
         Ok((NotificationCommand::AddChannel { channel, replace }.into(), target))
@@ -125,7 +139,13 @@ impl AdminHandler {
     /// Tells an approver which channels get another URL from `sealed` targets. The URLs themselves are secret.
     pub(super) fn describe_url_changes(&self, sealed: &[String]) -> Vec<ChangedValue> {
         let changed = |Channel { name, sealed_target, .. }: &Channel| {
-            let url = |sealed: &String| self.notifier.decrypt_target(name, sealed)?.url().ok();
+            let url = |sealed: &String| match self.notifier.decrypt_target(name, sealed)? {
+                // The key selects the receiver.
+                ChannelTarget::Pagerduty { url, routing_key } => {
+                    Some(format!("{url} {routing_key}"))
+                }
+                other => other.url().ok().map(String::from),
+            };
             sealed.iter().filter_map(url).any(|new| Some(new) != url(sealed_target)).then(|| {
                 ChangedValue {
                     object: format!("channel {name}"),

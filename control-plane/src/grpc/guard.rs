@@ -16,6 +16,7 @@ use writ_node::unauthenticated::UnauthenticatedConnections;
 use writ_proto::v1::admin_service_server::AdminServiceServer;
 use writ_proto::v1::cluster_service_server::ClusterServiceServer;
 use writ_proto::v1::console_service_server::ConsoleServiceServer;
+use writ_proto::v1::monitoring_service_server::MonitoringServiceServer;
 use writ_proto::v1::replication_service_server::ReplicationServiceServer;
 
 use crate::auth::{Authenticator, PresentedCredentials, RequestSender};
@@ -28,6 +29,7 @@ use crate::grpc::edge_service::EdgeHandler;
 use crate::grpc::leader_forwarding::{
     GrpcResponseFuture, LeaderForwarder, OriginalClient, peer_certificate,
 };
+use crate::grpc::monitoring::MonitoringRpcs;
 use crate::operations::{self, Operation, Routing, SizeLimit};
 use crate::push::frames::MESSAGE_HEADER_BYTES;
 use crate::raft::ReplicationHandler;
@@ -155,6 +157,9 @@ impl AuthorizingService {
                 .max_decoding_message_size(bytes)
                 .call(request),
             "ConsoleService" => ConsoleServiceServer::new(ConsoleRpcs(Arc::clone(admin)))
+                .max_decoding_message_size(bytes)
+                .call(request),
+            "MonitoringService" => MonitoringServiceServer::new(MonitoringRpcs(Arc::clone(admin)))
                 .max_decoding_message_size(bytes)
                 .call(request),
             "ClusterService" => ClusterServiceServer::from_arc(Arc::clone(cluster))

@@ -20,6 +20,7 @@ mod join_tokens;
 pub(crate) mod leader_forwarding;
 pub(crate) mod listener;
 pub(crate) mod login;
+mod monitoring;
 pub(crate) mod sessions;
 pub(crate) mod stream_limits;
 pub(crate) mod tokens;

@@ -295,7 +295,11 @@ fn plan_deliveries(
 ) -> Vec<Delivery> {
     match channel.kind {
         ChannelKind::SlackApp => posting::plan_deliveries(state, channel, envelope),
-        ChannelKind::Webhook | ChannelKind::Slack | ChannelKind::Email => {
+        ChannelKind::Webhook
+        | ChannelKind::Slack
+        | ChannelKind::Email
+        | ChannelKind::Teams
+        | ChannelKind::Pagerduty => {
             let message = Notification::from_event(state, envelope);
             message
                 .filter(|it| channel.filter.matches(it))

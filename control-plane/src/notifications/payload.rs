@@ -1,10 +1,11 @@
-//! Renders a notification for a webhook, for Slack and as plain text.
+//! Renders a notification for each kind of channel.
 
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
-use writ_control_core::notifications::message::Notification;
+use writ_control_core::notifications::message::{Notification, NotificationKind};
 use writ_model::Timestamp;
+use writ_model::detection::Severity;
 
 use super::slack::blocks;
 
@@ -27,6 +28,8 @@ fn detail_lines(message: &Notification) -> Vec<String> {
         message.expires_at.map(|_| format!("Approvers: {}", groups.join(" or "))),
         message.expires_at.map(|at| format!("Expires: {}", rfc3339(at))),
         facts.approval_id.as_ref().map(|id| format!("Request: {id}")),
+        facts.alert.as_ref().map(|it| format!("Severity: {}", it.severity.as_str())),
+        facts.alert.as_ref().map(|it| format!("Alert: {}", it.number)),
     ];
     details.into_iter().flatten().collect()
 }
@@ -47,6 +50,66 @@ pub(super) fn slack_body(message: &Notification, link: Option<&str>) -> Value {
     parts.extend(blocks::footnote(&detail_lines(message)));
     parts.extend(link.map(blocks::console_link));
     blocks::message(&headline(message), parts)
+}
+
+/// Returns an Adaptive Card. A `TextRun` is not read as Markdown, so a table's name cannot become a link.
+pub(super) fn teams_body(message: &Notification, link: Option<&str>) -> Value {
+    let block = |run: Value| json!({ "type": "RichTextBlock", "inlines": [run] });
+    let body = [
+        block(
+            json!({ "type": "TextRun", "text": message.title, "weight": "Bolder", "size": "Medium" }),
+        ),
+        block(json!({ "type": "TextRun", "text": message.summary })),
+    ];
+    let details = Some(detail_lines(message).join(" · ")).filter(|it| !it.is_empty());
+    let details =
+        details.map(|it| block(json!({ "type": "TextRun", "text": it, "isSubtle": true })));
+    let actions =
+        link.map(|url| json!({ "type": "Action.OpenUrl", "title": "Open in Writ", "url": url }));
+    let card = json!({
+        "type": "AdaptiveCard", "version": "1.4",
+        "body": body.into_iter().chain(details).collect::<Vec<_>>(), "actions": Vec::from_iter(actions),
+    });
+    json!({ "type": "message", "attachments": [{ "contentType": "application/vnd.microsoft.card.adaptive", "content": card }] })
+}
+
+/// Returns an event of PagerDuty's Events API v2. A closed alert and a recovered edge resolve their incident.
+pub(super) fn pagerduty_body(
+    message: &Notification,
+    link: Option<&str>,
+    routing_key: &str,
+) -> Value {
+    use NotificationKind as Kind;
+    /// The longest summary that the API accepts, in characters.
+    const SUMMARY_CHARS_MAX: usize = 1024;
+    let (facts, kind) = (&message.facts, message.kind);
+    let dedup_key = match (&facts.alert, &facts.edge, kind) {
+        (Some(alert), ..) => format!("writ-alert-{}", alert.number),
+        (None, Some(edge), Kind::EdgeSilent | Kind::EdgeRecovered) => {
+            format!("writ-edge-{edge:.200}")
+        }
+        _ => message.id.clone(),
+    };
+    if matches!(kind, Kind::AlertClosed | Kind::EdgeRecovered) {
+        return json!({ "routing_key": routing_key, "event_action": "resolve", "dedup_key": dedup_key });
+    }
+    let severity = match (facts.alert.as_ref().map(|it| it.severity), kind) {
+        (Some(Severity::High), _) => "critical",
+        (None, Kind::EdgeSilent | Kind::AuditGap) => "error",
+        (Some(Severity::Medium), _) | (None, Kind::AdministratorRule | Kind::EmergencyAccess) => {
+            "warning"
+        }
+        (Some(Severity::Low) | None, _) => "info",
+    };
+    let summary: String = headline(message).chars().take(SUMMARY_CHARS_MAX).collect();
+    json!({
+        "routing_key": routing_key, "event_action": "trigger", "dedup_key": dedup_key, "client": "Writ",
+        "links": Vec::from_iter(link.map(|href| json!({ "href": href, "text": "Open in Writ" }))),
+        "payload": {
+            "summary": summary, "severity": severity, "source": facts.database.as_deref().unwrap_or("writ"),
+            "timestamp": rfc3339(message.at), "class": kind.to_string(), "custom_details": facts,
+        },
+    })
 }
 
 pub(super) fn plain_text_body(message: &Notification, link: Option<&str>) -> String {

@@ -17,6 +17,8 @@ use super::{http, payload};
 
 /// The sizes of a signing key that the Standard Webhooks specification allows, in bytes.
 const SECRET_BYTES: std::ops::RangeInclusive<usize> = 24..=64;
+/// The length of a PagerDuty integration key.
+const ROUTING_KEY_BYTES: usize = 32;
 
 /// The address and the credentials of a channel. All of it is secret, so it has no `Debug`.
 #[derive(Serialize, Deserialize)]
@@ -33,6 +35,13 @@ pub(crate) enum ChannelTarget {
     },
     SlackApp(SlackAppTarget),
     Email(MailTarget),
+    Teams {
+        url: String,
+    },
+    Pagerduty {
+        url: String,
+        routing_key: String,
+    },
 }
 
 impl ChannelTarget {
@@ -42,6 +51,8 @@ impl ChannelTarget {
             Self::Slack { .. } => ChannelKind::Slack,
             Self::SlackApp(_) => ChannelKind::SlackApp,
             Self::Email(_) => ChannelKind::Email,
+            Self::Teams { .. } => ChannelKind::Teams,
+            Self::Pagerduty { .. } => ChannelKind::Pagerduty,
         }
     }
 
@@ -51,13 +62,20 @@ impl ChannelTarget {
             Self::Webhook { secret, issued_to, .. } => {
                 (issued_to.as_ref() == Some(reader)).then_some(secret)
             }
-            Self::Slack { .. } | Self::SlackApp(_) | Self::Email(_) => None,
+            Self::Slack { .. }
+            | Self::SlackApp(_)
+            | Self::Email(_)
+            | Self::Teams { .. }
+            | Self::Pagerduty { .. } => None,
         }
     }
 
     pub(crate) fn url(&self) -> Result<Url, String> {
         let text = match self {
-            Self::Webhook { url, .. } | Self::Slack { url } => url,
+            Self::Webhook { url, .. }
+            | Self::Slack { url }
+            | Self::Teams { url }
+            | Self::Pagerduty { url, .. } => url,
             Self::SlackApp(app) => &app.api_url,
             Self::Email(mail) => &mail.smtp_url,
         };
@@ -73,11 +91,14 @@ impl ChannelTarget {
             (Self::Webhook { secret, .. }, _) if !SECRET_BYTES.contains(&secret.len()) => {
                 Err("the signing key must have 24 to 64 bytes".to_owned())
             }
+            (Self::Pagerduty { routing_key, .. }, _) if routing_key.len() != ROUTING_KEY_BYTES => {
+                Err(format!("an integration key of the Events API v2 has {ROUTING_KEY_BYTES} characters"))
+            }
             (_, scheme) if scheme != "https" && !(scheme == "http" && allow_private) => {
                 Err("the URL must start with https://; for a server in your own network, --allow-private also allows http://".to_owned())
             }
             (Self::SlackApp(app), _) => app.validate_and_describe(&url),
-            (Self::Webhook { .. } | Self::Slack { .. }, _) => Ok(url.origin().ascii_serialization()),
+            (Self::Webhook { .. } | Self::Slack { .. } | Self::Teams { .. } | Self::Pagerduty { .. }, _) => Ok(url.origin().ascii_serialization()),
         }
     }
 
@@ -110,6 +131,10 @@ impl ChannelTarget {
                     .map(drop);
             }
             Self::Slack { .. } => (payload::slack_body(message, link).to_string(), Vec::new()),
+            Self::Teams { .. } => (payload::teams_body(message, link).to_string(), Vec::new()),
+            Self::Pagerduty { routing_key, .. } => {
+                (payload::pagerduty_body(message, link, routing_key).to_string(), Vec::new())
+            }
             Self::Webhook { secret, .. } => {
                 let (body, time) =
                     (payload::webhook_body(message, link).to_string(), now.seconds());

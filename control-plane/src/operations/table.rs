@@ -51,6 +51,10 @@ const fn console_rpc(method: &'static str) -> Operation {
     Operation { service: "ConsoleService", ..admin_rpc(method, Token, ANY_GROUP) }
 }
 
+const fn monitoring_rpc(method: &'static str, groups: AdmittedGroups) -> Operation {
+    Operation { service: "MonitoringService", ..admin_rpc(method, Token, groups) }
+}
+
 const fn edge_rpc(method: &'static str, credential: Credential) -> Operation {
     Operation { service: "EdgeService", ..admin_rpc(method, credential, NO_GROUPS) }
 }
@@ -249,6 +253,32 @@ pub static OPERATIONS: &[Operation] = &[
     ]),
     admin_rpc("TestChannel", Token, ADMINS).with_http_routes(&[
         route("POST", "/channels/{name}/test", "test_channel", "Send a test message."),
+    ]),
+
+    // The disclosure index, detections and alerts.
+    monitoring_rpc("ShowDisclosureIndex", Some(&READERS)).with_http_routes(&[
+        route("GET", "/disclosure-index", "get_disclosure_index", "Get the tags and services that the disclosure index covers."),
+    ]),
+    monitoring_rpc("SetDisclosureIndex", ADMINS).with_http_routes(&[
+        route("PUT", "/disclosure-index", "set_disclosure_index", "Select the tags and services that the disclosure index covers."),
+    ]),
+    monitoring_rpc("StartDisclosureSearch", ANY_GROUP).with_http_routes(&[
+        route("POST", "/disclosure-searches", "start_disclosure_search", "Record a search, and get the digests of its values. For auditors."),
+    ]),
+    monitoring_rpc("ListDetections", Some(&READERS)).with_http_routes(&[
+        route("GET", "/detections", "list_detections", "List the detection rules and their state.").with_pagination("detections", &["name"]),
+    ]),
+    monitoring_rpc("SetDetections", ADMINS).with_size_limit(Medium).with_http_routes(&[
+        route("POST", "/detections", "set_detections", "Replace the added detection rules, or the list of disabled ones."),
+    ]),
+    monitoring_rpc("ListAlerts", Some(&READERS)).with_http_routes(&[
+        route("GET", "/alerts", "list_alerts", "List the open alerts.").with_pagination("alerts", &["number"]),
+    ]),
+    monitoring_rpc("ShowAlert", Some(&READERS)).with_http_routes(&[
+        route("GET", "/alerts/{number}", "get_alert", "Get one alert."),
+    ]),
+    monitoring_rpc("CloseAlert", Some(&READERS)).with_http_routes(&[
+        route("POST", "/alerts/{number}/close", "close_alert", "Close an alert with a reason. For a person that it is not about."),
     ]),
 
     // The fleet and the cluster.

@@ -13,11 +13,14 @@ use crate::ids::RandomSource;
 const PASSWORD_KDF_LABEL: &[u8] = b"writ vault: password keys";
 /// The key derivation label of the secret for mock salts.
 const MOCK_SALT_KDF_LABEL: &[u8] = b"writ vault: mock salts";
+/// The key derivation label of the secret from which the keys of the disclosure index are derived.
+const DISCLOSURE_KDF_LABEL: &[u8] = b"writ vault: disclosure index";
 
 /// Encrypts and decrypts password verifiers with keys derived from the vault seeds.
 pub(crate) struct PasswordSealer {
     keys: SealingKeys,
     mock_salts: Secret<[u8; KEY_BYTES]>,
+    disclosures: Secret<[u8; KEY_BYTES]>,
 }
 
 fn derive_key(seed: &[u8], purpose: &[u8]) -> [u8; KEY_BYTES] {
@@ -72,9 +75,16 @@ fn associated_data(principal: &PrincipalId, salt: Salt) -> Vec<u8> {
 impl PasswordSealer {
     /// The first of `seeds` encrypts, and all of them decrypt. The last one must never change.
     pub(crate) fn new(seeds: &[&[u8]]) -> Result<Self, Unspecified> {
-        let mock_salts =
-            Secret::new(derive_key(seeds.last().ok_or(Unspecified)?, MOCK_SALT_KDF_LABEL));
-        Ok(Self { keys: SealingKeys::new(seeds, PASSWORD_KDF_LABEL)?, mock_salts })
+        let first_seed = seeds.last().ok_or(Unspecified)?;
+        let [mock_salts, disclosures] = [MOCK_SALT_KDF_LABEL, DISCLOSURE_KDF_LABEL]
+            .map(|it| Secret::new(derive_key(first_seed, it)));
+        Ok(Self { keys: SealingKeys::new(seeds, PASSWORD_KDF_LABEL)?, mock_salts, disclosures })
+    }
+
+    /// Returns the key of an environment's disclosure index. The edges of another environment cannot compute it. A key
+    /// rotation does not change it, because older digests must stay searchable.
+    pub(crate) fn disclosure_key(&self, environment: &EnvironmentName) -> Secret<[u8; KEY_BYTES]> {
+        Secret::new(derive_key(self.disclosures.expose(), environment.as_str().as_bytes()))
     }
 
     /// Returns the secret from which mock salts are derived. A key rotation does not change it,

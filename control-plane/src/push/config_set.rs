@@ -9,6 +9,7 @@ use prost::Message;
 use writ_control_core::identity::password::ServicePasswords;
 use writ_control_core::{ControlState, EventHash};
 use writ_model::config::{EdgeConfig, EnrolledNode};
+use writ_model::disclosure::DisclosureIndex;
 use writ_model::{DurationMs, EnvironmentName, Epoch, PrincipalId, Timestamp};
 use writ_node::config_store::{VerifiedEpoch, root_hash_from_digests, sign_epoch_statement};
 use writ_proto::v1;
@@ -332,13 +333,22 @@ fn encode_resources(
             .map(|(id, known)| (id.clone(), vault.decrypt_verifiers(id, known, environment)))
             .collect();
         config.mock_salts = (!config.passwords.is_empty()).then(|| vault.mock_salt_secret());
+        let settings = state.log.monitoring.disclosure_index.to_value();
+        config.disclosure_index = (!settings.tags.is_empty())
+            .then(|| DisclosureIndex { settings, key: vault.disclosure_key(environment) });
     }
     put_base_resources(&mut all, &config);
     all.resources
 }
 
-/// Adds all resources except the numerous ones: principals and classifications.
+/// Adds all resources except the numerous ones: stored principals and classifications.
 fn put_base_resources(all: &mut ResourceEncoder<'_>, config: &EdgeConfig) {
+    for (id, principal) in &config.principals {
+        all.put(format!("principal/{id}"), Kind::Principal(principal.into()));
+    }
+    if let Some(index) = &config.disclosure_index {
+        all.put("disclosure_index".to_owned(), Kind::DisclosureIndex(index.into()));
+    }
     for name in &config.groups {
         let owns = config.owners.get(name).into_iter().flatten().map(ToString::to_string).collect();
         all.put(format!("group/{name}"), Kind::Group(v1::Group { name: name.to_string(), owns }));

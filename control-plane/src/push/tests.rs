@@ -175,7 +175,10 @@ async fn node_reaches_the_newest_config_by_delta_or_snapshot_from_any_version() 
         let again =
             newest.encoded_update_since(Some(held), &world.keys, NOW).await.expect("encoded");
         assert!(Arc::ptr_eq(&messages, &again), "encoded once for all that hold it");
-        let (config, was_all) = apply_frames(&mut store, &messages);
+        let (mut config, was_all) = apply_frames(&mut store, &messages);
+        // The key of the index is not part of the state.
+        let index = config.disclosure_index.take().expect("on by default");
+        assert_eq!(index.settings, *world.state.log.monitoring.disclosure_index);
         assert_eq!((config, was_all), (world.state.edge_config(Some(&prod())), false));
         let is_over = held.epoch < sets[4].version().epoch;
         assert_eq!(newest.principals_revoked_since(&held).len(), usize::from(is_over), "{held:?}");

@@ -24,11 +24,12 @@ const ANYBODY: &str = "UseInvitation LogIn ListProviders StartLogin FinishLogin 
 const DELEGATE: &str = "WhoAmI ListDatabases FindEdges ListDelegations";
 const USER: &str = "Submit ListEnvironments IssueToken ListTokens StartDelegation CreateConsoleLink ListApprovals \
     ShowApproval WatchApprovals RequestAccess RequestDeployment RunDeployment ListSessions KillSession \
-    DescribeAccess IssueConnectionToken RunQuery IssueSlackCode ShowSlackLink RemoveSlackLink";
+    DescribeAccess IssueConnectionToken RunQuery IssueSlackCode ShowSlackLink RemoveSlackLink StartDisclosureSearch";
 const DBA: &str = "ShowClassification ListRules ListEdges ShowPolicies ListIdentities";
-const AUDITOR: &str = "ListEvents ListPasswords ListTrusts ListChannels ClusterStatus";
+const AUDITOR: &str = "ListEvents ListPasswords ListTrusts ListChannels ClusterStatus ShowDisclosureIndex ListDetections \
+    ListAlerts ShowAlert CloseAlert";
 const ADMINISTRATOR: &str = "Apply Invite ChangeTrust ObserveService AddChannel RemoveChannel TestChannel ShowChannelSecret IssueJoinToken \
-    PromoteNode RemoveNode LeadByNode FinalizeUpgrade RotateKeys RetireKeys SetAdministratorRule";
+    PromoteNode RemoveNode LeadByNode FinalizeUpgrade RotateKeys RetireKeys SetAdministratorRule SetDisclosureIndex SetDetections";
 const EDGE: &str = "Subscribe ReportClassification RequestApproval WatchApproval UseGrant CancelApproval FinishApproval \
     FindApprovals SuspendTemplate ReportDeployment ServeQuery";
 

@@ -1,4 +1,4 @@
-//! Record format version 4, which stores SQL and bind values in a detachable section.
+//! Record format version 4, which stores SQL, bind values and the digests of disclosed values in a detachable section.
 //!
 //! Hashes cover a salted digest of that section instead of its content. The section can therefore
 //! be omitted from an export, or erased, and every proof still holds for the rest of the record.
@@ -12,6 +12,7 @@
 
 use crate::chain::sha256;
 use crate::codec::{CanonicalCodec, CanonicalReader, DecodeError};
+use crate::disclosure::DisclosedValues;
 use crate::record::{BindValues, Record, RecordBody, TextValue};
 
 /// The record format version that has a detachable section.
@@ -84,7 +85,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Record, DecodeError> {
     }
     let mut reader = CanonicalReader::new(beside);
     reader.read_array::<SALT_BYTES>("salt")?;
-    let quotes = DetachableContent::decode_content(&mut reader)?;
+    let quotes = quotes.decode_same_kind(&mut reader)?;
     reader.expect_end_of_input()?;
     // Each value has exactly one encoding.
     if quotes.is_empty() || !quotes.restore_into(&mut record) {
@@ -93,45 +94,51 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Record, DecodeError> {
     Ok(record)
 }
 
-/// The content of the detachable section: the SQL and values that a client sent.
+/// The content of the detachable section.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct DetachableContent {
-    text: TextValue,
-    /// The details of the statement's opaque parts, which may quote the SQL.
-    details: Vec<String>,
-    binds: BindValues,
+enum DetachableContent {
+    /// The SQL and values that a client sent.
+    Statement {
+        text: TextValue,
+        /// The details of the statement's opaque parts, which may quote the SQL.
+        details: Vec<String>,
+        binds: BindValues,
+    },
+    Disclosure(DisclosedValues),
 }
 
 impl DetachableContent {
     /// Copies the detachable content from `record`. Returns `None` for record kinds that have none.
     fn from_record(record: &Record) -> Option<Self> {
         match &record.body {
-            RecordBody::Intent(intent) => Some(Self {
+            RecordBody::Intent(intent) => Some(Self::Statement {
                 text: intent.profile.text.clone(),
                 details: intent.profile.opaque.iter().map(|part| part.detail.clone()).collect(),
                 binds: intent.binds.clone(),
             }),
-            RecordBody::Question(question) => Some(Self {
+            RecordBody::Question(question) => Some(Self::Statement {
                 text: question.text.clone(),
                 details: vec![],
                 binds: question.binds.clone(),
             }),
+            RecordBody::Disclosure(disclosure) => Some(Self::Disclosure(disclosure.values.clone())),
             _ => None,
         }
     }
 
     fn is_empty(&self) -> bool {
-        self.text == TextValue::Redacted
-            && self.details.iter().all(String::is_empty)
-            && matches!(self.binds, BindValues::None | BindValues::Redacted(_))
+        *self == self.to_redacted_placeholders()
     }
 
     /// Returns the placeholders that replace this content in the hashed part.
     fn to_redacted_placeholders(&self) -> Self {
-        Self {
-            text: TextValue::Redacted,
-            details: vec![String::new(); self.details.len()],
-            binds: redact_binds(&self.binds),
+        match self {
+            Self::Statement { text: _, details, binds } => Self::Statement {
+                text: TextValue::Redacted,
+                details: vec![String::new(); details.len()],
+                binds: redact_binds(binds),
+            },
+            Self::Disclosure(_) => Self::Disclosure(DisclosedValues::default()),
         }
     }
 
@@ -146,30 +153,39 @@ impl DetachableContent {
     }
 
     fn overwrite_record_fields(self, record: &mut Record) {
-        let Self { text, details, binds } = self;
-        match &mut record.body {
-            RecordBody::Intent(intent) => {
+        match (self, &mut record.body) {
+            (Self::Statement { text, details, binds }, RecordBody::Intent(intent)) => {
                 (intent.profile.text, intent.binds) = (text, binds);
                 let parts = intent.profile.opaque.iter_mut();
                 parts.zip(details).for_each(|(part, detail)| part.detail = detail);
             }
-            RecordBody::Question(question) => (question.text, question.binds) = (text, binds),
+            (Self::Statement { text, binds, .. }, RecordBody::Question(question)) => {
+                (question.text, question.binds) = (text, binds)
+            }
+            (Self::Disclosure(values), RecordBody::Disclosure(it)) => it.values = values,
             _ => {}
         }
     }
 
     fn encode_content(&self, out: &mut Vec<u8>) {
-        let Self { text, details, binds } = self;
-        text.put(out);
-        details.put(out);
-        binds.put(out);
+        match self {
+            Self::Statement { text, details, binds } => {
+                text.put(out);
+                details.put(out);
+                binds.put(out);
+            }
+            Self::Disclosure(values) => values.put(out),
+        }
     }
 
-    fn decode_content(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self {
-            text: CanonicalCodec::take(reader)?,
-            details: CanonicalCodec::take(reader)?,
-            binds: CanonicalCodec::take(reader)?,
+    fn decode_same_kind(&self, reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
+        Ok(match self {
+            Self::Statement { .. } => Self::Statement {
+                text: CanonicalCodec::take(reader)?,
+                details: CanonicalCodec::take(reader)?,
+                binds: CanonicalCodec::take(reader)?,
+            },
+            Self::Disclosure(_) => Self::Disclosure(CanonicalCodec::take(reader)?),
         })
     }
 }
@@ -186,7 +202,7 @@ fn redact_binds(binds: &BindValues) -> BindValues {
 }
 
 impl Record {
-    /// Returns a copy of the record without its SQL, bind values and opaque details.
+    /// Returns a copy of the record without its SQL, bind values, opaque details and digests.
     #[must_use]
     pub fn without_detachable(&self) -> Self {
         let mut record = self.clone();

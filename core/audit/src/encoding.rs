@@ -250,7 +250,7 @@ impl CanonicalCodec for BindValues {
 }
 
 /// Decodes a length-prefixed value, which must use all of its bytes.
-fn decode_length_prefixed<T: CanonicalCodec>(
+pub(crate) fn decode_length_prefixed<T: CanonicalCodec>(
     reader: &mut CanonicalReader<'_>,
     what: &'static str,
 ) -> Result<T, DecodeError> {
@@ -307,6 +307,7 @@ pub(crate) mod tag {
     pub(crate) const RETENTION: u8 = 11;
     pub(crate) const SERVER_SESSIONS: u8 = 12;
     pub(crate) const SERVER_ROLES: u8 = 13;
+    pub(crate) const DISCLOSURE: u8 = 14;
 }
 
 /// Appends the header that every record starts with.
@@ -351,6 +352,7 @@ impl Record {
             RecordBody::Retention(body) => put!(RETENTION, body),
             RecordBody::ServerSessions(body) => put!(SERVER_SESSIONS, body),
             RecordBody::ServerRoles(body) => put!(SERVER_ROLES, body),
+            RecordBody::Disclosure(body) => put!(DISCLOSURE, body),
         }
     }
 
@@ -421,6 +423,7 @@ fn decode_body(kind: u8, reader: &mut CanonicalReader<'_>) -> Result<RecordBody,
         tag::RETENTION => CanonicalCodec::take(reader).map(RecordBody::Retention),
         tag::SERVER_SESSIONS => CanonicalCodec::take(reader).map(RecordBody::ServerSessions),
         tag::SERVER_ROLES => CanonicalCodec::take(reader).map(RecordBody::ServerRoles),
+        tag::DISCLOSURE => CanonicalCodec::take(reader).map(RecordBody::Disclosure),
         tag => Err(DecodeError::Tag { item: "record kind", tag: u64::from(tag) }),
     }
 }

@@ -5,6 +5,7 @@ use writ_model::facts::{SessionEffect, WriteExtent};
 use writ_model::{Epoch, StatementKind, Timestamp};
 
 use crate::bypass_detection::{LoginRole, ServerDatabase, ServerRoles, ServerSessions};
+use crate::disclosure::*;
 use crate::facts::*;
 use crate::record::*;
 
@@ -182,6 +183,26 @@ fn arb_session() -> impl Strategy<Value = SessionProfile> {
     })
 }
 
+pub(crate) fn arb_disclosure() -> impl Strategy<Value = Disclosure> {
+    let digests = proptest::collection::vec(any::<u64>().prop_map(ValueDigest), 0..4);
+    (arb_session(), any::<[String; 4]>(), digests, any::<bool>()).prop_map(
+        |(session, [schema, relation, column, group], digests, is_cut)| Disclosure {
+            statement: "st-1".parse().expect("id"),
+            session,
+            source: DisclosureSource {
+                column: writ_model::ColumnRef { schema, relation, column },
+                tag: "pii.email".parse().expect("id"),
+                groups: vec![group],
+            },
+            value_count: digests.len() as u64,
+            values: DisclosedValues {
+                possible: (is_cut || digests.is_empty()).then_some(PossibleDisclosure::Limit),
+                digests,
+            },
+        },
+    )
+}
+
 fn arb_body() -> impl Strategy<Value = RecordBody> {
     prop_oneof![
         (arb_text_value(), arb_bind_values())
@@ -205,6 +226,7 @@ fn arb_body() -> impl Strategy<Value = RecordBody> {
             })
         ),
         arb_outcome().prop_map(RecordBody::Outcome),
+        arb_disclosure().prop_map(RecordBody::Disclosure),
         (".*", any::<bool>()).prop_map(|(version, was_clean_shutdown)| RecordBody::SourceStarted(
             SourceStarted { version, environment: "prod".into(), was_clean_shutdown }
         )),

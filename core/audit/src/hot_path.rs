@@ -50,6 +50,13 @@ impl From<&SessionProfile> for EncodedSession {
     }
 }
 
+impl EncodedSession {
+    /// Returns the length-prefixed profile.
+    pub(crate) fn profile_bytes(&self) -> &[u8] {
+        self.0.get(1..).unwrap_or_default()
+    }
+}
+
 impl From<&StatementProfile> for EncodedStatement {
     fn from(profile: &StatementProfile) -> Self {
         let (mut bare, mut quotes) = (profile.clone(), Vec::new());

@@ -9,6 +9,7 @@ pub mod chain;
 pub mod checkpoint;
 pub mod codec;
 pub mod detachable;
+pub mod disclosure;
 mod encoding;
 pub mod facts;
 pub mod hot_path;

@@ -8,11 +8,12 @@ use writ_model::{
 };
 
 use crate::bypass_detection::{ServerRoles, ServerSessions};
+use crate::disclosure::Disclosure;
 use crate::facts::{DecisionInputs, RecordedFacts};
 
 /// The newest version of the canonical encoding. Each record uses the lowest version that can
 /// represent it, so a record without newer content keeps its original encoding.
-pub const RECORD_VERSION: u8 = SESSION_CONTROLS_VERSION;
+pub const RECORD_VERSION: u8 = DISCLOSURE_VERSION;
 
 /// The version that introduced facts. A source never writes a version newer than its lake accepts.
 pub const FACTS_VERSION: u8 = 2;
@@ -27,6 +28,8 @@ pub const DELEGATED_INPUTS_VERSION: u8 = 6;
 pub const LIMITED_ROLES_VERSION: u8 = 7;
 /// The version of a session's start that has its time limits, its notice and its login methods.
 pub const SESSION_CONTROLS_VERSION: u8 = 8;
+/// The version that introduced disclosures. Such a record is inside a record of version 4.
+pub const DISCLOSURE_VERSION: u8 = 9;
 
 /// One audit entry of one source.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -75,6 +78,8 @@ pub enum RecordBody {
     ServerSessions(ServerSessions),
     /// The roles that could log in to a database server.
     ServerRoles(ServerRoles),
+    /// Sensitive values that a client received unmasked.
+    Disclosure(Disclosure),
 }
 
 impl RecordBody {
@@ -82,6 +87,7 @@ impl RecordBody {
     #[must_use]
     pub fn min_format_version(&self) -> u8 {
         match self {
+            Self::Disclosure(_) => DISCLOSURE_VERSION,
             Self::Intent(Intent { session, inputs: Some(_), .. })
                 if session.delegation.is_some() =>
             {
@@ -130,6 +136,7 @@ impl RecordBody {
             Self::Facts(_) => "facts",
             Self::ServerSessions(_) => "server_sessions",
             Self::ServerRoles(_) => "server_roles",
+            Self::Disclosure(_) => "disclosure",
         }
     }
 }
@@ -142,6 +149,7 @@ impl RecordBody {
             Self::SourceStarted(body) => Some(body.environment.as_str()).filter(|e| !e.is_empty()),
             Self::SessionOpened(body) => Some(body.session.environment.as_str()),
             Self::Intent(body) => Some(body.session.environment.as_str()),
+            Self::Disclosure(body) => Some(body.session.environment.as_str()),
             Self::ServerSessions(body) => Some(body.database.environment.as_str()),
             Self::ServerRoles(body) => Some(body.target.environment.as_str()),
             Self::Gap(_)

@@ -100,6 +100,8 @@ pub(crate) fn redact_record(record: &Record, with_text: bool) -> Option<Record> 
         RecordBody::Intent(_) | RecordBody::Question(_) if !with_text => {
             left = record.without_detachable()
         }
+        // Digests are personal data, and no test reads them.
+        RecordBody::Disclosure(_) => left = record.without_detachable(),
         RecordBody::Intent(_)
         | RecordBody::Question(_)
         | RecordBody::SourceStarted(_)

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::credential::{ClientCertificate, CloudCredential, VaultRef};
+use crate::disclosure::DisclosureIndex;
 use crate::ids::{
     ColumnRef, DatabaseName, EdgeId, EnvironmentName, Epoch, GroupName, PrincipalId, Tag,
 };
@@ -395,6 +396,8 @@ pub struct EdgeConfig {
     /// on every edge, because differing salts would reveal who has a password. `None` if no
     /// principal has one.
     pub mock_salts: Option<Secret<[u8; KEY_BYTES]>>,
+    /// The settings and the key of the disclosure index. `None` for a lake, and if no tag is indexed.
+    pub disclosure_index: Option<DisclosureIndex>,
     /// The enrolled peers. For a lake, these are the nodes whose records it accepts. For an edge,
     /// they are the lakes that it ships records to.
     pub nodes: BTreeMap<EdgeId, EnrolledNode>,

@@ -11,6 +11,8 @@ pub mod credential;
 pub mod database_reference;
 pub mod decision;
 pub mod delegation;
+pub mod detection;
+pub mod disclosure;
 pub mod facts;
 pub mod ids;
 pub mod implicit_code;

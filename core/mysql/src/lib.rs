@@ -5,6 +5,7 @@
 
 mod analyzer;
 pub mod catalog;
+mod column_flows;
 mod column_uses;
 mod extent;
 mod masking;
@@ -18,6 +19,7 @@ use writ_model::{ColumnMasks, ColumnRef, OpaqueReason, StatementFacts};
 
 use crate::analyzer::StatementAnalyzer;
 use crate::catalog::MysqlCatalog;
+pub use crate::column_flows::ColumnFlows;
 pub use crate::masking::{
     SERVER_COUNTERS_COLUMN, SERVER_DATA_COLUMN, SERVER_STATISTICS_COLUMN, masks_user_data,
 };
@@ -122,6 +124,8 @@ pub struct StatementAnalysis {
     pub is_unmaskable: bool,
     /// The columns with a constant mask that the statement filters, joins, groups or computes on (E10).
     pub computed_on: Vec<ColumnRef>,
+    /// The uses of its columns, if it is simple enough to tell them apart.
+    pub column_flows: Option<ColumnFlows>,
     /// The tables and columns that it drops or truncates.
     pub discards: BTreeSet<DiscardedData>,
     /// The effects on the session.
@@ -169,7 +173,8 @@ pub fn analyze(
     };
     let mut analyzer = StatementAnalyzer::new(&tokens, catalog, names);
     statements::analyze_statement(&mut analyzer);
-    let mut analysis = masking::apply_masks(analyzer, masks);
+    let column_flows = analyzer.trace_columns();
+    let mut analysis = StatementAnalysis { column_flows, ..masking::apply_masks(analyzer, masks) };
     let is_literal = |at: &usize| matches!(tokens.kind(*at), TokenKind::String | TokenKind::Number);
     let literals = (0..tokens.len()).filter(is_literal).map(|at| tokens.span(at..at + 1));
     analysis.literals = Some(literals.collect());

@@ -155,6 +155,15 @@ pub fn relation_masks(
     mask_sql::mask::effective_column_masks(catalog.into(), masks, relation, false)
 }
 
+/// Returns a relation with its parents, partitions and children.
+#[must_use]
+pub fn relations_sharing_rows<'a>(
+    catalog: &'a Catalog,
+    relation: &'a Relation,
+) -> Vec<&'a Relation> {
+    names::scope::relatives_sharing_rows(catalog.into(), relation, false)
+}
+
 /// Returns the columns of a table or materialized view that a role may read without seeing masked data, with the system columns
 /// that the rewrite passes through.
 #[must_use]

@@ -8,6 +8,8 @@ use writ_audit::{EncodedInputs, EncodedStatement, StatementProfile};
 use writ_model::sqlstate::SqlState;
 use writ_model::{Decision, StatementFacts, Verdict};
 
+use crate::disclosure_plan::DisclosurePlan;
+
 /// A version number for every input to a decision except the SQL: epoch, catalog and name
 /// resolution. Within one session, the same SQL and the same version give the same decision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -51,6 +53,8 @@ pub struct StatementDecision {
     /// True if a strict statement's record may become durable as late as its transaction's commit (E6): a rollback undoes
     /// all its effects, and no rule [demands more](writ_policy::Policies::demands_strict_audit).
     pub may_sync_at_commit: bool,
+    /// The indexed columns whose real values the statement can reveal, if there are any.
+    pub disclosure: Option<Arc<DisclosurePlan>>,
 }
 
 /// An engine's own decision type, which wraps a [`StatementDecision`].
@@ -80,7 +84,11 @@ impl StatementDecision {
         let mut policy = Decision { verdict, ..Decision::clone(&self.policy) };
         policy.rules.push(rule.parse().ok()?);
         let profile =
-            self.profile.map_profile(|profile| set_recorded_decision(&policy, profile))?;
+            self.profile.map_profile(|profile| match policy.verdict == self.policy.verdict {
+                // The recorded reason may be redacted.
+                true => profile.rules.clone_from(&policy.rules),
+                false => set_recorded_decision(&policy, profile),
+            })?;
         Some(Self { policy: Arc::new(policy), profile, ..self.clone() })
     }
 }

@@ -10,6 +10,8 @@ mod approval;
 mod authorization;
 mod decision;
 mod diagnostic;
+pub mod disclosure;
+mod disclosure_plan;
 mod end_reason;
 pub mod login;
 mod metering;

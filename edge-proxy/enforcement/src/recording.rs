@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use smol_str::SmolStr;
+use writ_audit::disclosure::DisclosureRef;
 use writ_audit::{
     BindValueRef, BindValuesRef, EncodedSession, IntentRef, OutcomeRef, ProtocolKind,
     SessionProfile, StatementEffect,
@@ -28,6 +29,8 @@ pub trait Journal {
     fn write_intent(&mut self, at: Timestamp, intent: &IntentRef<'_>) -> Result<u64, JournalFull>;
     /// Writes an outcome. This cannot fail, because every intent reserves space for its outcome.
     fn write_outcome(&mut self, at: Timestamp, outcome: &OutcomeRef<'_>);
+    /// Writes a disclosure. If space is short, a possible disclosure replaces its digests.
+    fn write_disclosure(&mut self, at: Timestamp, disclosure: &DisclosureRef<'_>);
 }
 
 /// The bind values of one execution, in an engine's wire format.
@@ -210,6 +213,11 @@ impl StatementRecorder {
         format!("{}-{number}", self.profile.session)
     }
 
+    /// Returns the id of a statement, and the session that its records name.
+    pub(crate) fn record_keys(&mut self, number: u64) -> (&str, &EncodedSession) {
+        (self.id.format(number), &self.encoded)
+    }
+
     /// Writes an intent, and returns its sequence number.
     #[inline]
     pub fn write_intent(
@@ -260,7 +268,7 @@ impl StatementRecorder {
         &mut self,
         run: &RunningStatement<D>,
         (rows, bytes_out): (u64, u64),
-        cancelled: bool,
+        (cancelled, command_tag): (bool, &str),
         journal: &mut dyn Journal,
         now: Timestamp,
     ) {
@@ -276,7 +284,7 @@ impl StatementRecorder {
                     bytes_out,
                     duration_us,
                     cancelled,
-                    command_tag: &run.tag,
+                    command_tag,
                 },
             );
         }

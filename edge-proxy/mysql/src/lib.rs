@@ -3,6 +3,7 @@
 //! A session handles one command at a time. It forwards a statement only with a permit (E1), answers a refused one by
 //! itself (E4), and writes an audit record for each (E6).
 
+mod disclosure;
 pub mod estimate;
 pub mod gate;
 pub mod outbox;

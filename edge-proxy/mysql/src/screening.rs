@@ -5,9 +5,8 @@ use std::collections::BTreeSet;
 
 use writ_enforcement::screening::{ValueDetector, redact_found_values};
 
-use crate::wire::packet::FieldReader;
 use crate::wire::parameters::ValueEncoding;
-use crate::wire::reply::ColumnDefinition;
+use crate::wire::reply::{ColumnDefinition, locate_values};
 
 /// The type number of MySQL's JSON. MariaDB reports JSON as text.
 const JSON_TYPE: u8 = 245;
@@ -67,23 +66,9 @@ impl ResultScreen {
 
     /// Returns the number of values that were changed, or `None` if the row is malformed.
     pub(crate) fn screen_row(&self, row: &mut [u8], detect: &dyn ValueDetector) -> Option<u64> {
-        let mut fields = FieldReader(row);
-        // A binary row starts with a zero byte, and its bitmap of NULLs with two unused bits.
-        let nulls = if self.is_binary {
-            fields.bytes(1 + (self.columns.len() + 2).div_ceil(8))?
-        } else {
-            &[]
-        };
-        let mut screened = Vec::new();
-        for (index, column) in self.columns.iter().enumerate() {
-            let length = match self.is_binary {
-                true if nulls.get(1 + (index + 2) / 8)? & 1 << ((index + 2) % 8) != 0 => 0,
-                true => column.encoding.read(&mut fields)?.len(),
-                false => fields.text_value()?.map_or(0, <[u8]>::len),
-            };
-            let end = row.len() - fields.0.len();
-            screened.extend(column.is_screened.then_some((end - length..end, column.is_json)));
-        }
+        let values = locate_values(row, self.is_binary, self.columns.iter().map(|it| it.encoding))?;
+        let screened = values.into_iter().zip(&self.columns).filter(|(_, it)| it.is_screened);
+        let screened = screened.filter_map(|(range, it)| Some((range?, it.is_json)));
         let redact = |(range, is_json)| {
             Some(u64::from(redact_found_values(
                 row.get_mut(range)?,
@@ -92,7 +77,7 @@ impl ResultScreen {
                 detect,
             )))
         };
-        screened.into_iter().map(redact).sum()
+        screened.map(redact).sum()
     }
 
     pub(crate) fn screen_error(&self, payload: &mut [u8], detect: &dyn ValueDetector) {

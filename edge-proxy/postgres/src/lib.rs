@@ -7,6 +7,7 @@ pub mod approver_view;
 pub mod auth;
 pub mod catalog;
 pub mod deployment_report;
+mod disclosure;
 pub mod gate;
 pub mod message_redaction;
 mod omitted_masks;

@@ -99,8 +99,8 @@ fn plan_column_screening(
     description: &[u8],
 ) -> Option<Vec<ColumnScreening>> {
     let columns = frame::read_row_description(description)?;
-    let look = |column: DescribedColumn| {
-        let DescribedColumn { table, column, type_oid, is_binary } = column;
+    let look = |column: DescribedColumn<'_>| {
+        let DescribedColumn { name: _, table, column, type_oid, is_binary } = column;
         match type_oid {
             _ if !screen.covers_column(table, column) => ColumnScreening::Not,
             type_oid if UNSCREENED_TYPES.contains(&type_oid) => ColumnScreening::Not,

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
+use writ_audit::disclosure::{DisclosureRef, PossibleDisclosure, encode_disclosure};
 use writ_audit::record::{
-    ConnectionRefused, FACTS_VERSION, RecordGap, SessionClosed, SessionOpened, SourceStarted,
+    ConnectionRefused, DISCLOSURE_VERSION, FACTS_VERSION, RecordGap, SessionClosed, SessionOpened,
+    SourceStarted,
 };
 use writ_audit::{
     DETACHABLE_VERSION, EncodedInputs, IntentRef, OutcomeRef, Record, RecordBody, RecordHeader,
@@ -381,6 +383,33 @@ impl Journal for SpoolJournal {
         self.shared.write_gap_record(at);
         if self.shared.spool.append(at, |header, out| encode_outcome(header, outcome, out)).is_err()
         {
+            self.count_lost_record();
+        }
+    }
+
+    fn write_disclosure(&mut self, at: Timestamp, disclosure: &DisclosureRef<'_>) {
+        let spool = &self.shared.spool;
+        // A lake that has never answered is assumed to be up to date.
+        if (1..DISCLOSURE_VERSION).contains(&spool.lake_format_version()) {
+            return self.count_lost_record();
+        }
+        let (counts, salt) = (SpoolQuotas::are_enforced(spool), rand::random());
+        let append = |disclosure: &DisclosureRef<'_>, reserve_bytes| {
+            let mut bytes = 0;
+            let seq = spool.append_leaving_free_bytes(reserve_bytes, at, |header, out| {
+                let before = out.len();
+                encode_disclosure(header, disclosure, salt, out);
+                bytes = out.len() - before;
+            });
+            if let (Ok(seq), true) = (&seq, counts) {
+                self.quota.charge(*seq, bytes);
+            }
+            seq.is_ok()
+        };
+        let is_written = (!counts || self.quota.has_room(spool))
+            && append(disclosure, self.shared.bytes_reserved_for_outcomes());
+        let possible = disclosure.possible.or(Some(PossibleDisclosure::Limit));
+        if !is_written && !append(&DisclosureRef { digests: &[], possible, ..*disclosure }, 0) {
             self.count_lost_record();
         }
     }

@@ -47,6 +47,11 @@ impl Journal for Encoding {
         let header = self.header(at);
         encode_outcome(header, outcome, &mut self.bytes);
     }
+
+    fn write_disclosure(&mut self, at: Timestamp, it: &writ_audit::disclosure::DisclosureRef<'_>) {
+        let header = self.header(at);
+        writ_audit::disclosure::encode_disclosure(header, it, [7; 16], &mut self.bytes);
+    }
 }
 
 /// How a client sends its statements.

@@ -55,6 +55,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "writ-proto",
             "writ-node",
             "writ-control-core",
+            "writ-lake-client",
         ],
     ),
     (

@@ -30,8 +30,12 @@ const PRIMARY_KEYS: [(&str, &str); 3] =
     [("approvals", "approval_id"), ("sessions", "session_id"), ("statements", "statement_id")];
 /// Foreign keys, as (referencing table, referenced table). They are not enforced, because retention
 /// may have removed the referenced row.
-const FOREIGN_KEYS: [(&str, &str); 3] =
-    [("access", "statements"), ("decisions", "statements"), ("statements", "sessions")];
+const FOREIGN_KEYS: [(&str, &str); 4] = [
+    ("access", "statements"),
+    ("decisions", "statements"),
+    ("disclosures", "statements"),
+    ("statements", "sessions"),
+];
 
 /// Parses an array that the library stores as a string: `[1, 2]`, `1 2` or `{a,b}`.
 fn parse_array_from_string(said: &PgValue<'static>, of_numbers: bool) -> PgValue<'static> {

@@ -28,7 +28,7 @@ use writ_lake_store::error::StoreError;
 use writ_lake_store::lake_view::LakeSnapshot;
 use writ_lake_store::records::columns;
 use writ_lake_store::records::data_files::{records_per_read_batch, total_record_bytes};
-use writ_lake_store::views::{ACCESS, EVENTS, SESSIONS, STATEMENTS};
+use writ_lake_store::views::{ACCESS, DISCLOSURES, EVENTS, SESSIONS, STATEMENTS};
 
 use crate::provider::{LakeTableProvider, RowSubset, register_object_stores};
 
@@ -87,6 +87,7 @@ async fn derive_rows(
     for (table, records, sql) in [
         (DerivedTable::Access, &new, format!("{ACCESS}{ACCESS_ORDER}")),
         (DerivedTable::Events, &new, format!("{EVENTS} ORDER BY lake_index")),
+        (DerivedTable::Disclosures, &new, format!("{DISCLOSURES} ORDER BY lake_index")),
         (DerivedTable::Sessions, &all, ended(SESSIONS)),
         (DerivedTable::Statements, &all, ended(STATEMENTS)),
     ] {

@@ -73,14 +73,16 @@ pub enum DerivedTable {
     /// All other records: control-plane events, refused connections, gaps, lake queries, and the
     /// facts behind decisions.
     Events,
+    /// The sensitive values that clients received.
+    Disclosures,
     /// The records of statements and sessions that had not ended.
     Open,
 }
 
 impl DerivedTable {
     /// The tables that have one file in each part.
-    pub(crate) const OF_PARTS: [Self; 4] =
-        [Self::Statements, Self::Access, Self::Sessions, Self::Events];
+    pub(crate) const OF_PARTS: [Self; 5] =
+        [Self::Statements, Self::Access, Self::Sessions, Self::Events, Self::Disclosures];
 
     fn name(self) -> &'static str {
         match self {
@@ -88,6 +90,7 @@ impl DerivedTable {
             Self::Access => "access",
             Self::Sessions => "sessions",
             Self::Events => "events",
+            Self::Disclosures => "disclosures",
             Self::Open => "open",
         }
     }

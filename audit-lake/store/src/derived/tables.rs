@@ -14,7 +14,7 @@ use crate::delta::log::sha256_hex;
 use crate::delta::table::DataFile;
 use crate::error::StoreError;
 use crate::records::columns;
-use crate::views::{ACCESS, EVENTS, SESSIONS, STATEMENTS};
+use crate::views::{ACCESS, DISCLOSURES, EVENTS, SESSIONS, STATEMENTS};
 
 /// Computes the derived rows for a range of a lake's records, given the lake's directory, its
 /// files, and the records that were open before the range.
@@ -65,6 +65,7 @@ pub(super) fn definition_hash() -> String {
         ACCESS_ORDER,
         SESSIONS,
         EVENTS,
+        DISCLOSURES,
         ENDED_ROWS_SQL,
         OPEN_START_RECORDS_SQL,
         LATE_END_RECORDS_SQL,

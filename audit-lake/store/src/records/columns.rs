@@ -9,7 +9,7 @@ use arrow::array::{
 use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef, TimeUnit};
 use arrow::error::ArrowError;
 
-use crate::records::row::{ColumnAccessRow, RecordRow};
+use crate::records::row::{ColumnAccessRow, RecordRow, clamp_count, clamp_time};
 
 enum ColumnAccessor {
     Text(fn(&RecordRow) -> Option<&str>),
@@ -20,7 +20,7 @@ enum ColumnAccessor {
 }
 
 /// The column version of newly written files.
-pub const VERSION: u32 = 5;
+pub const VERSION: u32 = 6;
 
 /// Each column's name and accessor. All columns are nullable, which demands the least of Delta
 /// readers.
@@ -84,6 +84,7 @@ pub const RECEIVED_COLUMN: &str = "received_at";
 
 /// Columns that were added later, each with the version that introduced it. Existing files are not
 /// rewritten.
+#[rustfmt::skip]
 const ADDED_COLUMNS: &[(u32, &str, ColumnAccessor)] = &[
     (2, RECEIVED_COLUMN, ColumnAccessor::Time(|r| r.received_at)),
     (3, "facts", ColumnAccessor::Text(|r| r.facts.as_deref())),
@@ -91,6 +92,20 @@ const ADDED_COLUMNS: &[(u32, &str, ColumnAccessor)] = &[
     (4, "delegation_id", ColumnAccessor::Text(|r| r.delegation_id.as_deref())),
     (4, "purpose", ColumnAccessor::Text(|r| r.purpose.as_deref())),
     (5, "ticket", ColumnAccessor::Text(|r| r.ticket.as_deref())),
+    (6, "schema_name", ColumnAccessor::Text(|r| Some(&r.disclosure.as_ref()?.source.column.schema))),
+    (6, "relation_name", ColumnAccessor::Text(|r| Some(&r.disclosure.as_ref()?.source.column.relation))),
+    (6, "column_name", ColumnAccessor::Text(|r| Some(&r.disclosure.as_ref()?.source.column.column))),
+    (6, "tag", ColumnAccessor::Text(|r| Some(r.disclosure.as_ref()?.source.tag.as_str()))),
+    (6, "actor_groups", ColumnAccessor::Text(|r| Some(&r.disclosure.as_ref()?.groups))),
+    (6, "value_count", ColumnAccessor::Integer(|r| Some(r.disclosure.as_ref()?.value_count))),
+    (6, "digests", ColumnAccessor::Text(|r| r.disclosure.as_ref()?.digests.as_deref())),
+    (6, "server", ColumnAccessor::Text(|r| Some(&r.server_sessions.as_ref()?.database.server))),
+    (6, "server_count", ColumnAccessor::Integer(|r| r.server_sessions.as_ref()?.server_count.map(clamp_count))),
+    (6, "counted_since", ColumnAccessor::Time(|r| r.server_sessions.as_ref()?.counted_since.map(clamp_time))),
+    (6, "process_since", ColumnAccessor::Time(|r| Some(clamp_time(r.server_sessions.as_ref()?.process_since)))),
+    (6, "opened_count", ColumnAccessor::Integer(|r| Some(clamp_count(r.server_sessions.as_ref()?.opened_count)))),
+    (6, "opened_max", ColumnAccessor::Integer(|r| Some(clamp_count(r.server_sessions.as_ref()?.opened_max)))),
+    (6, "is_last", ColumnAccessor::Flag(|r| Some(r.server_sessions.as_ref()?.is_last))),
 ];
 
 fn columns_added_up_to_version(

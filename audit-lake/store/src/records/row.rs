@@ -4,7 +4,8 @@
 use std::ops::RangeInclusive;
 
 use serde_json::Value;
-use writ_audit::bypass_detection::ServerDatabase;
+use writ_audit::bypass_detection::{ServerDatabase, ServerSessions};
+use writ_audit::disclosure::{Disclosure, DisclosureSource};
 use writ_audit::facts::RecordedFacts;
 use writ_audit::record::{
     BindValue, BindValues, ConnectionRefused, ControlEvent, Intent, LakeQuery, Outcome, Record,
@@ -143,6 +144,23 @@ pub struct RecordRow {
     pub facts: Option<String>,
     /// The expected row count that was an input to the policy decision.
     pub rows_expected: Option<i64>,
+    /// The columns of a disclosure.
+    pub disclosure: Option<Box<DisclosureColumns>>,
+    /// A reading of a server's session counter.
+    pub server_sessions: Option<Box<ServerSessions>>,
+}
+
+/// The columns that only a disclosure has.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DisclosureColumns {
+    /// The column that the values came from.
+    pub source: DisclosureSource,
+    /// The groups, comma-separated.
+    pub groups: String,
+    /// The number of digests, including erased ones.
+    pub value_count: i64,
+    /// The digests, comma-separated. `None` if there are none.
+    pub digests: Option<String>,
 }
 
 /// The range of stored times, 1970 to 2261, in microseconds of Unix time. PostgreSQL, its drivers
@@ -154,12 +172,12 @@ const STORED_TIME_RANGE_US: RangeInclusive<i64> = 0..=9_214_646_399_999_999;
 const COUNT_MAX: i64 = 1 << 50;
 
 /// Clamps a time to the stored range.
-fn clamp_time(at: Timestamp) -> i64 {
+pub(super) fn clamp_time(at: Timestamp) -> i64 {
     at.0.clamp(*STORED_TIME_RANGE_US.start(), *STORED_TIME_RANGE_US.end())
 }
 
 /// Clamps a count to the stored range.
-fn clamp_count(value: u64) -> i64 {
+pub(super) fn clamp_count(value: u64) -> i64 {
     to_bigint(value).min(COUNT_MAX)
 }
 
@@ -212,7 +230,11 @@ impl RecordRow {
             RecordBody::Question(body) => row.fill_lake_query(body),
             RecordBody::Retention(body) => row.reason = Some(body.to_string()),
             RecordBody::Facts(body) => row.fill_facts(body),
-            RecordBody::ServerSessions(body) => row.fill_database_and_reason(&body.database, body),
+            RecordBody::ServerSessions(body) => {
+                row.fill_database_and_reason(&body.database, body);
+                row.server_sessions = Some(Box::new(body.clone()));
+            }
+            RecordBody::Disclosure(body) => row.fill_disclosure(body),
             RecordBody::ServerRoles(body) => row.fill_database_and_reason(&body.target, body),
         }
         row
@@ -317,6 +339,19 @@ impl RecordRow {
             self.facts = Some(hex::encode(inputs.facts.0));
             self.rows_expected = inputs.rows_expected.map(clamp_count);
         }
+    }
+
+    fn fill_disclosure(&mut self, body: &Disclosure) {
+        let Disclosure { statement, session, source, value_count, values } = body;
+        self.fill_session(session);
+        self.statement_id = Some(statement.to_string());
+        self.reason = values.possible.map(|it| it.as_str().to_owned());
+        self.disclosure = Some(Box::new(DisclosureColumns {
+            source: source.clone(),
+            groups: source.groups.join(","),
+            value_count: clamp_count(*value_count),
+            digests: comma_separated(&values.digests).filter(|it| !it.is_empty()),
+        }));
     }
 
     fn fill_facts(&mut self, body: &RecordedFacts) {

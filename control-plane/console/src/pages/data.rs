@@ -249,7 +249,8 @@ pub(crate) async fn tag_columns(
                     column,
                     tag,
                     reason,
-                    allow_missing_column: action == "tag" && is_confirmed,
+                    allow_missing_column: false,
+                    allow_unknown_tag: is_confirmed,
                 })
             }
             _ => return Err(PageError::invalid("Choose an action.")),
@@ -264,17 +265,10 @@ pub(crate) async fn tag_columns(
         return Ok(render_unmask_confirmation(&fields, &changes).into_response());
     }
     let result = submit_tag_changes(&user, changes).await;
-    match result.as_ref().err().and_then(|it| suggested_tag(&it.message)) {
+    match result.as_ref().err().and_then(|it| it.suggested_tag.as_deref()) {
         Some(suggestion) => Ok(render_tag_suggestion(&fields, tag, suggestion).into_response()),
         None => redirect_after_change(&user, result, field_value(&fields, "next")),
     }
-}
-
-/// Returns the tag that the control plane's refusal of an unknown tag suggests.
-fn suggested_tag(refusal: &str) -> Option<&str> {
-    // The start of the message can quote any column's name.
-    let question = refusal.strip_suffix("? To use it anyway, add --ahead")?;
-    Some(question.rsplit_once("; did you mean ")?.1)
 }
 
 /// Asks whether a tag is misspelled. The form repeats the other `fields`, which include the CSRF token.

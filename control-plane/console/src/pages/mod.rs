@@ -2,10 +2,12 @@
 
 mod access;
 mod agents;
+mod alerts;
 mod audit;
 mod compliance;
 mod dashboard;
 mod data;
+mod disclosures;
 pub(crate) mod home;
 pub(crate) mod inbox;
 mod query;
@@ -54,6 +56,15 @@ pub(crate) fn routes() -> Router<Arc<Console>> {
         .route("/audit/sessions/{id}", get(audit::session::show_timeline))
         .route("/audit/statements/{index}", get(audit::statement::show_statement))
         .route("/audit/statements/{index}/proof", get(audit::statement::download_proof))
+        .route("/alerts", get(alerts::show_open))
+        .route("/alerts/closed", get(alerts::show_closed))
+        .route("/alerts/rules", get(alerts::show_rules))
+        .route("/alerts/{number}", get(alerts::show_alert).post(alerts::close_alert))
+        .route("/disclosures", get(disclosures::show_value_form).post(disclosures::search_values))
+        .route(
+            "/disclosures/exposure",
+            get(disclosures::show_principal_form).post(disclosures::search_principal),
+        )
         .route("/agents", get(agents::show_agents))
         .route("/agents/stop", post(agents::stop_delegation))
         .route("/rules", get(rules::show_rules))

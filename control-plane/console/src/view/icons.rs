@@ -8,6 +8,7 @@ pub(crate) const QUERY: &str = "M3 4h14v12H3zM6 8l2.5 2L6 12M10.5 12.5H14";
 pub(crate) const INBOX: &str = "M3 11l2-7h10l2 7v5H3zM3 11h4l1 2h4l1-2h4";
 pub(crate) const CHART: &str = "M3 17h14M5 14V9M10 14V3M15 14V7";
 pub(crate) const DOCUMENT: &str = "M4 3h12v14H4zM7 7h6M7 10h6M7 13h3";
+pub(crate) const EYE: &str = "M2 10c4-7 12-7 16 0-4 7-12 7-16 0M8 10a2 2 0 104 0 2 2 0 10-4 0";
 pub(crate) const AGENT: &str = "M4 7h12v9H4zM10 3v4M7.5 11v1M12.5 11v1";
 pub(crate) const LIST: &str = "M3 5h2M8 5h9M3 10h2M8 10h9M3 15h2M8 15h9";
 pub(crate) const TABLE: &str = "M3 4h14v12H3zM3 8h14M8 4v12";

@@ -8,7 +8,7 @@ use super::text::{PrincipalName, Untrusted};
 use super::{Page, icons, live_region};
 use crate::assets;
 use crate::pages::inbox::can_vote_now;
-use crate::user::{OPERATORS, READERS, SignedInUser};
+use crate::user::{AUDITORS, OPERATORS, READERS, SignedInUser};
 
 /// An entry of the navigation.
 struct NavigationEntry {
@@ -29,12 +29,14 @@ const fn nav_entry(
     NavigationEntry { label, paths, groups, icon }
 }
 
-const NAVIGATION: [NavigationEntry; 11] = [
+const NAVIGATION: [NavigationEntry; 13] = [
     nav_entry("Databases", &["/", "/connect", "/request-access", "/slack"], &[], icons::DATABASE),
     nav_entry("Query", &["/query"], &[], icons::QUERY),
     nav_entry("Inbox", &["/inbox", "/approvals"], &[], icons::INBOX),
     nav_entry("Dashboard", &["/dashboard"], &[], icons::CHART),
+    nav_entry("Alerts", &["/alerts"], READERS, icons::WARNING),
     nav_entry("Audit log", &["/audit"], &[], icons::DOCUMENT),
+    nav_entry("Disclosures", &["/disclosures"], AUDITORS, icons::EYE),
     nav_entry("Agents", &["/agents"], &[], icons::AGENT),
     nav_entry("Rules", &["/rules"], OPERATORS, icons::LIST),
     nav_entry("Data", &["/data"], OPERATORS, icons::TABLE),

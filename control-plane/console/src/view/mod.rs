@@ -154,7 +154,7 @@ pub(crate) fn table(name: &str, titles: &[&str], rows: &Markup) -> Markup {
     html! {
         .scroll role="group" aria-label=(name) tabindex="0" {
             // A narrow screen shows each row of such a list as a block.
-            table.list[titles.iter().any(|it| ["Statement", "Classified", "Action", "Actions"].contains(it))] {
+            table.list[titles.iter().any(|it| ["Statement", "Alert", "Classified", "Action", "Actions"].contains(it))] {
                 thead { tr {
                     @for title in titles {
                         th.number[title.starts_with('#')] scope="col" { (title.trim_start_matches('#')) }

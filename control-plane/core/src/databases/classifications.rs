@@ -217,17 +217,17 @@ fn split_report_into_events(
 }
 
 /// Overrides a column's classification. If `ahead` is true, the column and the tag need not exist
-/// yet.
+/// yet. If `is_new_tag` is, only the tag need not.
 pub(crate) fn decide_override(
     state: &ControlState,
     database: &DatabaseKey,
     (column, ahead): (&ColumnRef, bool),
-    tag: Option<&Tag>,
+    (tag, is_new_tag): (Option<&Tag>, bool),
     reason: &str,
 ) -> Result<Vec<Event>, Refusal> {
     if !ahead {
         check_column_exists(state, database, column)?;
-        tag.map_or(Ok(()), |tag| check_tag_typo(state, tag))?;
+        tag.filter(|_| !is_new_tag).map_or(Ok(()), |tag| check_tag_typo(state, tag))?;
     }
     if tag.is_some_and(is_text_trust_tag) {
         check_mask_preserved(state, database, column)?;
@@ -332,7 +332,7 @@ fn check_column_exists(
 
 /// Returns an error if `tag` is unknown but close to a known tag. A typo would otherwise leave the
 /// column without the intended mask.
-fn check_tag_typo(state: &ControlState, tag: &Tag) -> Result<(), Refusal> {
+pub(crate) fn check_tag_typo(state: &ControlState, tag: &Tag) -> Result<(), Refusal> {
     let wanted = tag.as_str();
     let said = state.classifications.values().flat_map(|known| known.overrides.iter());
     let said = said.filter_map(|column| column.tag.as_ref()).map(Tag::as_str);

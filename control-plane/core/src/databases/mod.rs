@@ -47,6 +47,8 @@ pub enum DatabaseCommand {
         /// True if the column and the tag need not exist yet.
         #[serde(rename = "ahead")]
         allow_unknown: bool,
+        #[serde(default)]
+        allow_unknown_tag: bool,
     },
     /// Removes an override, so that the detected classification applies again.
     ResetClassification {
@@ -89,6 +91,7 @@ pub(crate) fn decide(
             tag,
             reason,
             allow_unknown,
+            allow_unknown_tag,
         } => {
             require_group_member(state, actor, &[GROUP_ADMINS, GROUP_DBA])?;
             let (key, _) = state.find_database(database)?;
@@ -96,7 +99,7 @@ pub(crate) fn decide(
                 state,
                 key,
                 (column, *allow_unknown),
-                tag.as_ref(),
+                (tag.as_ref(), *allow_unknown_tag),
                 reason,
             )
         }

@@ -4,19 +4,24 @@
 //! `serde(default)`, and every addition must be declared in [`Event::min_format_level`].
 
 mod hash;
+mod levels;
 mod properties;
 
 pub use hash::EventHash;
+pub use levels::LATEST_FORMAT_LEVEL;
+pub(crate) use levels::{CONSOLE_LEVEL, IMPACT_LEVEL, MIGRATION_LEVEL, OPEN_GROUPS_LEVEL};
 pub(crate) use properties::{
-    approval_events, deployment_events, notification_events, slack_events,
+    approval_events, deployment_events, monitoring_events, notification_events, slack_events,
 };
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 use writ_model::config::{ColumnClassification, Database, Environment, PolicyFile, TokenKey};
+use writ_model::detection::Finding;
+use writ_model::disclosure::DisclosureSettings;
 use writ_model::ids::IdError;
 use writ_model::login::LoginOptions;
 use writ_model::{
@@ -32,43 +37,12 @@ use crate::federation::trust::{Trust, TrustRemoval};
 use crate::identity::invitation::IssuedToken;
 use crate::identity::password::{Salt, SealedKeys};
 use crate::identity::review::ReviewedAccount;
+use crate::monitoring::alerts::AlertSource;
+use crate::monitoring::disclosures::DisclosureSearch;
+use crate::monitoring::rules::{DetectionSettings, RuleProgress};
 use crate::notifications::Channel;
 use crate::notifications::slack::{SlackAccount, SlackMessage};
 use crate::scim::{ScimResource, ScimUser};
-
-/// The highest log level (format version) that this version supports. A log starts at level 0.
-///
-/// Each release that adds an event kind or a field needs a new level. Otherwise earlier versions
-/// would silently ignore the addition and compute a different state.
-pub const LATEST_FORMAT_LEVEL: u32 = 19;
-/// The level that added the console settings of environments, the engine of deployments, Slack apps and tickets.
-const WORKPLACE_LEVEL: u32 = 19;
-/// The level that added MySQL databases.
-const ENGINE_LEVEL: u32 = 18;
-/// The level that added database credentials from cloud providers and from Vault's static roles.
-const CREDENTIAL_LEVEL: u32 = 17;
-/// The level that added open groups, changes that take effect on approval, `verify-ca` and login parameters.
-pub(crate) const OPEN_GROUPS_LEVEL: u32 = 16;
-/// The level that made the two-administrator rule a stored setting.
-const TWO_ADMIN_SETTING_LEVEL: u32 = 15;
-/// The level that added deployments, and the limit in impact reports.
-pub(crate) const MIGRATION_LEVEL: u32 = 14;
-/// The level that added the writer role of databases.
-const WRITER_ROLE_LEVEL: u32 = 13;
-/// The level that added the setting `protected` of environments.
-const PROTECTED_ENVIRONMENT_LEVEL: u32 = 12;
-/// The level that added requests for configuration changes.
-const CONFIG_CHANGE_LEVEL: u32 = 11;
-
-/// The level that added impact reports, approval steps, templates and temporary access.
-pub(crate) const IMPACT_LEVEL: u32 = 10;
-/// The level that added equal database names in several environments, and enrollment by workload
-/// identity.
-const WORKLOAD_ENROLLMENT_LEVEL: u32 = 9;
-/// The level that added delegations and `@confirm`.
-const AGENT_LEVEL: u32 = 8;
-/// The level that added notifications, `@step_up` and the details for summaries of requests.
-pub(crate) const CONSOLE_LEVEL: u32 = 7;
 
 /// The actor that caused an event: a principal, `node:NAME` or `system`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -546,6 +520,34 @@ pub enum Event {
     SlackMessagePosted {
         approval: ApprovalId,
         message: SlackMessage,
+    },
+    DisclosureIndexSet {
+        settings: DisclosureSettings,
+    },
+    /// An auditor searched the disclosure index.
+    DisclosuresSearched {
+        search: DisclosureSearch,
+        reason: String,
+    },
+    DetectionRulesSet {
+        settings: DetectionSettings,
+    },
+    /// These detection rules have examined the lake up to a position.
+    DetectionsRan {
+        rules: BTreeMap<String, RuleProgress>,
+    },
+    AlertRaised {
+        number: u64,
+        source: AlertSource,
+        finding: Box<Finding>,
+    },
+    AlertRepeated {
+        number: u64,
+        finding: Box<Finding>,
+    },
+    AlertClosed {
+        number: u64,
+        reason: String,
     },
     /// An administrator reviewed and signed off the access of these accounts.
     AccessReviewed {

@@ -3,9 +3,10 @@
 use writ_model::ApprovalId;
 use writ_model::config::{CredentialRef, Database, UpstreamTls};
 
-use super::{
-    AGENT_LEVEL, CONFIG_CHANGE_LEVEL, CONSOLE_LEVEL, CREDENTIAL_LEVEL, ENGINE_LEVEL, Event,
-    IMPACT_LEVEL, MIGRATION_LEVEL, OPEN_GROUPS_LEVEL, PROTECTED_ENVIRONMENT_LEVEL,
+use super::Event;
+use super::levels::{
+    AGENT_LEVEL, CONFIG_CHANGE_LEVEL, CONSOLE_LEVEL, CREDENTIAL_LEVEL, ENGINE_LEVEL, IMPACT_LEVEL,
+    MIGRATION_LEVEL, MONITORING_LEVEL, OPEN_GROUPS_LEVEL, PROTECTED_ENVIRONMENT_LEVEL,
     TWO_ADMIN_SETTING_LEVEL, WORKLOAD_ENROLLMENT_LEVEL, WORKPLACE_LEVEL, WRITER_ROLE_LEVEL,
 };
 use crate::federation::trust::Trust;
@@ -39,6 +40,20 @@ macro_rules! notification_events {
     };
 }
 pub(crate) use notification_events;
+
+/// A pattern that matches the events of the disclosure index, of detections and of their alerts.
+macro_rules! monitoring_events {
+    () => {
+        Event::DisclosureIndexSet { .. }
+            | Event::DisclosuresSearched { .. }
+            | Event::DetectionRulesSet { .. }
+            | Event::DetectionsRan { .. }
+            | Event::AlertRaised { .. }
+            | Event::AlertRepeated { .. }
+            | Event::AlertClosed { .. }
+    };
+}
+pub(crate) use monitoring_events;
 
 /// A pattern that matches the events of Slack apps.
 macro_rules! slack_events {
@@ -106,6 +121,7 @@ impl Event {
             | Self::EpochPassed { .. } => true,
             Self::KeysStaged { .. } | Self::KeysRotated { .. } | Self::KeysRetired {} => true,
             Self::AccessGranted { .. } | Self::AccessRevoked { .. } => true,
+            monitoring_events!() => matches!(self, Self::DisclosureIndexSet { .. }),
             Self::ClusterBootstrapped { .. }
             | Self::LoginsProposed { .. }
             | Self::WorkloadAdmitted { .. }
@@ -153,6 +169,7 @@ impl Event {
     /// Returns the level of the newest optional field that the event uses.
     fn format_level_of_fields(&self) -> u32 {
         match self {
+            Self::ChannelSet { channel } if channel.needs_alerts() => MONITORING_LEVEL,
             _ if self.uses_workplace_fields() => WORKPLACE_LEVEL,
             Self::DatabaseSet { database, .. } if !database.engine.is_postgresql() => ENGINE_LEVEL,
             Self::DatabaseSet { database, .. } if needs_credential_format_level(database) => {
@@ -277,13 +294,10 @@ impl Event {
             | Self::LevelRaised { .. } => 0,
             Self::TokenRevoked { .. } => 1,
             Self::ApprovalFinished { .. } => 2,
-            // Restore from an older backup.
             Self::LogRestored {} | Self::InvitationWithdrawn { .. } => 3,
-            // More than one node.
             Self::ControlNodeInvited { .. }
             | Self::ControlNodeJoined { .. }
             | Self::ControlNodeRemoved { .. } => 3,
-            // Audit evidence.
             Self::AccessReviewed { .. } | Self::CommandRefused { .. } => 4,
             federation_events!() => 6,
             Self::KeysStaged { .. } | Self::KeysRotated { .. } | Self::KeysRetired {} => 6,
@@ -295,6 +309,7 @@ impl Event {
             Self::LoginNameDiffered { .. } => OPEN_GROUPS_LEVEL,
             deployment_events!() => MIGRATION_LEVEL,
             slack_events!() => WORKPLACE_LEVEL,
+            monitoring_events!() => MONITORING_LEVEL,
             Self::ApprovalAdvanced { .. } => IMPACT_LEVEL,
             Self::AccessGranted { .. } | Self::AccessRevoked { .. } => IMPACT_LEVEL,
         }

@@ -56,6 +56,23 @@ macro_rules! node_reports {
             | Event::EdgeFellSilent { .. }
             | Event::EdgeRecovered { .. }
             | Event::AuditGapReported { .. }
+            | Event::DetectionsRan { .. }
+            | Event::AlertRaised { .. }
+            | Event::AlertRepeated { .. }
+    };
+}
+
+/// A pattern that matches records and maintenance, which change nobody's rights. The control plane generates the keys.
+macro_rules! records_and_maintenance {
+    () => {
+        Event::AccessReviewed { .. }
+            | Event::DisclosuresSearched { .. }
+            | Event::AlertClosed { .. }
+            | Event::CommandRefused { .. }
+            | Event::GroupAdded { .. }
+            | Event::LevelRaised { .. }
+            | Event::KeysStaged { .. }
+            | Event::KeysRotated { .. }
     };
 }
 
@@ -70,13 +87,7 @@ pub(super) fn needs_second_admin(state: &ControlState, event: &Event) -> bool {
         slack_events!() => false,
         // Requests and break-glass have their own approvers.
         approval_events!() | deployment_events!() | Event::AccessGranted { .. } => false,
-        // Records and maintenance, which change nobody's rights. The control plane generates the keys.
-        Event::AccessReviewed { .. }
-        | Event::CommandRefused { .. }
-        | Event::GroupAdded { .. }
-        | Event::LevelRaised { .. }
-        | Event::KeysStaged { .. }
-        | Event::KeysRotated { .. } => false,
+        records_and_maintenance!() => false,
 
         // A new principal must have no credential. An agent has its sponsor's, and a client CA may have issued one.
         Event::PrincipalAdded { principal } => {
@@ -108,6 +119,9 @@ pub(super) fn needs_second_admin(state: &ControlState, event: &Event) -> bool {
                 .flatten()
                 .is_some_and(|it| it.as_str() != TRUSTED_TEXT)
         }
+        Event::DisclosureIndexSet { settings } => {
+            !settings.covers(&state.log.monitoring.disclosure_index)
+        }
         // Without the lake, nobody sees the audit records.
         Event::NodeRemoved { name } => {
             state.nodes.get(name).is_none_or(|it| it.kind != NodeKind::Edge)
@@ -127,6 +141,7 @@ pub(super) fn needs_second_admin(state: &ControlState, event: &Event) -> bool {
         | Event::TrustProposed { .. }
         | Event::TrustAdded { .. }
         | Event::EdgeResumed { .. }
+        | Event::DetectionRulesSet { .. }
         | Event::ChannelSet { .. }
         | Event::ChannelRemoved { .. }
         | Event::TwoAdministratorOptionsSet { .. }

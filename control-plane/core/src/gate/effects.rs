@@ -5,12 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use writ_model::config::{ColumnClassification, Database, Environment};
+use writ_model::disclosure::DisclosureSettings;
 use writ_model::text::pluralize;
 use writ_model::{ColumnRef, DatabaseKey, GroupName, PrincipalId, Tag, Timestamp};
 
 use super::classes::{count_protective_tags, find_column_override, needs_second_admin};
 use crate::event::{Event, EventHash};
 use crate::federation::trust::{Trust, TrustRemoval};
+use crate::monitoring::rules::DetectionSettings;
 use crate::state::ControlState;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
@@ -191,15 +193,38 @@ pub(super) fn event_effect(state: &ControlState, at: Timestamp, event: &Event) -
             Some(&state.rule_options),
             Some(options),
         ),
+        Event::DisclosureIndexSet { settings } => {
+            effect_of_setting_disclosure_index(state, settings)
+        }
+        Event::DetectionRulesSet { settings } => effect_of_setting_detections(state, settings),
         Event::ExternalAccountSet { .. } => return None,
         _ if !needs_second_admin(state, event) => return None,
-        _ => match describe_new_secret(state, at, event) {
-            Some(action) => Effect::from_description(action, ()),
-            None => {
-                Effect::from_object_change(format!("event {}", event.kind()), None, Some(event))
-            }
-        },
+        _ => effect_of_other_event(state, at, event),
     })
+}
+
+fn effect_of_other_event(state: &ControlState, at: Timestamp, event: &Event) -> Effect {
+    match describe_new_secret(state, at, event) {
+        Some(action) => Effect::from_description(action, ()),
+        None => Effect::from_object_change(format!("event {}", event.kind()), None, Some(event)),
+    }
+}
+
+fn effect_of_setting_disclosure_index(state: &ControlState, new: &DisclosureSettings) -> Effect {
+    let old = &*state.log.monitoring.disclosure_index;
+    Effect::from_object_change("disclosure index".to_owned(), Some(old), Some(new))
+}
+
+fn effect_of_setting_detections(state: &ControlState, new: &DetectionSettings) -> Effect {
+    let by_name = |DetectionSettings { files, disabled }: &DetectionSettings| {
+        let texts: BTreeMap<_, _> = files.iter().map(|it| (&it.name, &it.text)).collect();
+        Some(json!({ "rule": texts, "disabled": disabled }))
+    };
+    Effect::from_object_change(
+        "detection rules".to_owned(),
+        by_name(&state.log.monitoring.detections),
+        by_name(new),
+    )
 }
 
 /// Describes a new secret without its value, which differs when the author collects it.

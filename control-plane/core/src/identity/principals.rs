@@ -98,6 +98,9 @@ pub(crate) fn add_principal(state: &ControlState, new: &Principal) -> Result<Vec
         }
         _ => {}
     }
+    if new.id.to_string() == writ_model::detection::DETECTION_PRINCIPAL {
+        return Err(Refusal::Conflict(format!("the name {} is reserved; choose another", new.id)));
+    }
     // Check that the delegation chain resolves with the new principal in it.
     let mut with_new = state.principals.clone();
     let enabled = Principal { disabled: false, ..new.clone() };

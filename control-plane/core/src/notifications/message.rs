@@ -6,6 +6,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
+use writ_model::detection::Severity;
 use writ_model::{ApprovalId, EdgeId, EnvironmentName, GroupName, Timestamp};
 
 use super::ChannelFilter;
@@ -33,9 +34,13 @@ pub enum NotificationKind {
     EmergencyAccess,
     /// No filter can select or exclude this kind.
     AdministratorRule,
+    AlertRaised,
+    AlertClosed,
 }
 
-const KIND_NAMES: [(NotificationKind, &str); 9] = [
+const KIND_NAMES: [(NotificationKind, &str); 11] = [
+    (NotificationKind::AlertRaised, "alert.raised"),
+    (NotificationKind::AlertClosed, "alert.closed"),
     (NotificationKind::EmergencyAccess, "access.emergency"),
     (NotificationKind::ConfirmationRequested, "confirmation.requested"),
     (NotificationKind::ApprovalRequested, "approval.requested"),
@@ -48,6 +53,10 @@ const KIND_NAMES: [(NotificationKind, &str); 9] = [
 ];
 
 impl NotificationKind {
+    pub(super) fn is_about_alert(self) -> bool {
+        matches!(self, Self::AlertRaised | Self::AlertClosed)
+    }
+
     pub(super) fn is_about_approval(self) -> bool {
         matches!(
             self,
@@ -106,6 +115,19 @@ pub struct NotificationFacts {
     pub decided_by: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub edge: Option<EdgeId>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub alert: Option<AlertFacts>,
+}
+
+/// The facts of an alert.
+#[allow(missing_docs)] // documented in docs/guides/notifications.md
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct AlertFacts {
+    pub number: u64,
+    pub rule: String,
+    pub severity: Severity,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub subject: Option<String>,
 }
 
 /// A message for channels.
@@ -136,8 +158,47 @@ impl Notification {
         match envelope.event.approval_id() {
             Some(id) => Self::from_approval_event(state, envelope, id),
             None => Self::from_admin_safeguard_event(state, envelope)
-                .or_else(|| Self::from_edge_event(state, envelope)),
+                .or_else(|| Self::from_edge_event(state, envelope))
+                .or_else(|| Self::from_alert_event(state, envelope)),
         }
+    }
+
+    fn from_alert_event(state: &ControlState, envelope: &EventEnvelope) -> Option<Self> {
+        let (kind, number, source, finding) = match &envelope.event {
+            Event::AlertRaised { number, source, finding } => {
+                (NotificationKind::AlertRaised, number, source, &**finding)
+            }
+            Event::AlertClosed { number, .. } => {
+                let alert = state.alert(*number).ok()?;
+                (NotificationKind::AlertClosed, number, &alert.source, &alert.finding)
+            }
+            _ => return None,
+        };
+        let closer = (kind == NotificationKind::AlertClosed).then(|| envelope.actor.to_string());
+        let alert = AlertFacts {
+            number: *number,
+            rule: source.rule.clone(),
+            severity: source.severity,
+            subject: finding.subject.as_ref().map(ToString::to_string),
+        };
+        Some(Self {
+            id: message_id(envelope),
+            kind,
+            at: envelope.at,
+            title: closer
+                .as_ref()
+                .map_or_else(|| source.title.clone(), |by| format!("Alert closed by {by}")),
+            summary: finding.summary.clone(),
+            path: format!("/alerts/{number}"),
+            expires_at: None,
+            facts: NotificationFacts {
+                environment: finding.environment.clone(),
+                database: finding.database.clone(),
+                decided_by: closer,
+                alert: Some(alert),
+                ..Default::default()
+            },
+        })
     }
 
     fn from_admin_safeguard_event(state: &ControlState, envelope: &EventEnvelope) -> Option<Self> {
@@ -239,7 +300,7 @@ impl Notification {
                 .unwrap_or_default(),
             decision,
             decided_by: voter.map(ToString::to_string),
-            edge: None,
+            ..Default::default()
         };
         Some(Self {
             id: message_id(envelope),
@@ -339,9 +400,10 @@ impl ChannelFilter {
         }
         let Self { environments, groups, events } = self;
         let NotificationFacts { environment, approvers, .. } = &message.facts;
-        // An emergency also needs an approver, and a request without a statement applies in every environment.
+        // An emergency also needs an approver, and a request or an alert without an environment applies in every environment.
         let is_emergency = message.kind == NotificationKind::EmergencyAccess;
-        let is_everywhere = environment.is_none() && !approvers.is_empty();
+        let is_everywhere =
+            environment.is_none() && (!approvers.is_empty() || message.kind.is_about_alert());
         (events.is_empty()
             || events.contains(&message.kind)
             || is_emergency && events.contains(&NotificationKind::ApprovalRequested))

@@ -37,6 +37,10 @@ pub enum ChannelKind {
     SlackApp,
     /// E-mail over SMTP.
     Email,
+    /// A Microsoft Teams workflow.
+    Teams,
+    /// A PagerDuty service.
+    Pagerduty,
 }
 
 impl ChannelKind {
@@ -48,6 +52,8 @@ impl ChannelKind {
             Self::Slack => "slack",
             Self::SlackApp => "slack_app",
             Self::Email => "email",
+            Self::Teams => "teams",
+            Self::Pagerduty => "pagerduty",
         }
     }
 }
@@ -80,6 +86,14 @@ pub struct Channel {
     pub allow_private: bool,
     /// The messages that the channel receives.
     pub filter: ChannelFilter,
+}
+
+impl Channel {
+    /// Returns true if only a version with alerts knows the channel's kind or its filter.
+    pub(crate) fn needs_alerts(&self) -> bool {
+        matches!(self.kind, ChannelKind::Teams | ChannelKind::Pagerduty)
+            || self.filter.events.iter().any(|kind| kind.is_about_alert())
+    }
 }
 
 /// A channel and its position in the log.

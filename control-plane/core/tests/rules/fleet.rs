@@ -48,6 +48,7 @@ fn classification_override_survives_later_edge_reports() {
             tag: None,
             reason: "role accounts".into(),
             allow_unknown: false,
+            allow_unknown_tag: false,
         })
     };
     assert!(matches!(world.refused(person("user:dana"), correct()), Refusal::Forbidden { .. }));
@@ -70,7 +71,26 @@ fn tag_as_email(column: ColumnRef, allow_unknown: bool) -> Command {
         tag,
         reason,
         allow_unknown,
+        allow_unknown_tag: false,
     })
+}
+
+#[test]
+fn keeping_an_unknown_tag_still_requires_the_column() {
+    let mut world = World::new();
+    world.ok(node("edge-1"), report(vec![detected("email", Some("pii.email"))]));
+    let keep = |name| {
+        Command::Databases(databases::DatabaseCommand::OverrideClassification {
+            database: "shop".parse().expect("id"),
+            column: column(name),
+            tag: Some("pii.emial".parse().expect("tag")),
+            reason: "a test".into(),
+            allow_unknown: false,
+            allow_unknown_tag: true,
+        })
+    };
+    world.refused(person("user:ben"), keep("emial"));
+    world.ok(person("user:ben"), keep("email"));
 }
 
 #[test]
@@ -93,6 +113,7 @@ fn misspelled_tag_is_refused_with_a_suggestion() {
             tag,
             reason,
             allow_unknown,
+            allow_unknown_tag: false,
         });
         world.try_run(person("user:ben"), command).map(|events| events.len())
     };
@@ -306,7 +327,11 @@ fn a_database_needs_its_environment_and_only_its_edges_receive_it() {
     assert_eq!(world.state.edge_config(Some(&prod)).databases.len(), 1);
     let lake = world.state.edge_config(None);
     assert!(lake.databases.is_empty() && lake.policies.is_empty() && lake.environment.is_none());
-    assert_eq!(lake.principals.len(), world.state.principals.len());
+    assert_eq!(
+        lake.principals.len(),
+        world.state.principals.len() + 1,
+        "with that of the detections"
+    );
     assert!(lake.owners.is_empty(), "its owner is no group");
     let mut owned = database("shop");
     owned.owner = "dba".into();

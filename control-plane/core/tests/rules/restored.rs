@@ -174,6 +174,7 @@ fn restore_recovers_edge_removals_and_sensitive_tags_from_a_node() {
             tag: Some("pii.custom".parse().expect("tag")),
             reason: "people write anything there".into(),
             allow_unknown: true,
+            allow_unknown_tag: false,
         }),
     );
     let seen = vec![detected("email", Some("pii.email")), detected("notes", None)];

@@ -69,7 +69,7 @@ impl ApiEndpoint {
             for name in key {
                 item.as_message()?
                     .get_field_by_name(name)
-                    .filter(|it| matches!(it.kind(), Kind::String | Kind::Uint32))?;
+                    .filter(|it| matches!(it.kind(), Kind::String | Kind::Uint32 | Kind::Uint64))?;
             }
         }
         Some(Self { operation, route, method, wrappers, input, path_fields, other_fields })

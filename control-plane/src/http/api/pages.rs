@@ -72,7 +72,8 @@ fn sort_key(item: &DynamicMessage, fields: &[&str]) -> Vec<String> {
         return vec![EventHash::digest(&canonical_bytes(item)).into()];
     }
     let text = |value: &Value| {
-        value.as_str().map_or_else(|| format!("{:010}", value.as_u32().unwrap_or(0)), str::to_owned)
+        let number = value.as_u64().or(value.as_u32().map(u64::from)).unwrap_or(0);
+        value.as_str().map_or_else(|| format!("{number:020}"), str::to_owned)
     };
     fields.iter().filter_map(|it| item.get_field_by_name(it)).map(|it| text(&it)).collect()
 }

@@ -142,6 +142,18 @@ pub enum QuestionError {
     },
 }
 
+/// Returns an SQL condition on the column `time`. Each bound is an age such as `30d`, a date, or a time in UTC.
+pub fn period_condition(since: Option<&str>, until: Option<&str>) -> Result<String, QuestionError> {
+    let bound = |name, operator, value: Option<&str>| match value {
+        Some(value) => Ok(format!(
+            "time {operator} {}",
+            QuestionParameter::time_with_default(name, "").value_to_sql(value)?
+        )),
+        None => Ok("true".to_owned()),
+    };
+    Ok(format!("{} AND {}", bound("since", ">=", since)?, bound("until", "<", until)?))
+}
+
 /// Finds a question by name, or by its 1-based number in the list.
 pub fn find(which: &str) -> Result<&'static AuditQuestion, QuestionError> {
     let by_number = which.parse::<usize>().ok().and_then(|n| QUESTIONS.get(n.checked_sub(1)?));
@@ -214,7 +226,9 @@ fn fill_placeholders(line: &str, values: &BTreeMap<&str, String>) -> Option<Stri
     Some(filled)
 }
 
-fn quote_literal(text: &str) -> String {
+/// Quotes text as an SQL string literal.
+#[must_use]
+pub fn quote_literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 

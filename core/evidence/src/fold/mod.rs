@@ -274,6 +274,7 @@ impl<'s> RecordFold<'s> {
             | RecordBody::Gap(_)
             | RecordBody::Retention(_)
             | RecordBody::Facts(_)
+            | RecordBody::Disclosure(_)
             | RecordBody::ServerRoles(_) => {}
         }
     }

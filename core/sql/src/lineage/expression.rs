@@ -300,8 +300,13 @@ impl<'a> LineagePass<'a> {
                     Some(alias) => item.alias == alias,
                     None => item.unqualified,
                 };
-                found |=
-                    meant && (self.trace_from_item_column(item, name, sum) || qualifier.is_some());
+                let is_column = meant && self.trace_from_item_column(item, name, sum);
+                let is_call = meant && !is_column && qualifier.is_some();
+                // `t.f` can mean `f(t)`. A row's masks stay visible in such a call.
+                if is_call && self.masks.is_none() {
+                    self.trace_whole_row(qualifier, level, sum);
+                }
+                found |= is_column || is_call;
             }
             if found {
                 return;

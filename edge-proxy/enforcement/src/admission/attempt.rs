@@ -16,6 +16,9 @@ use crate::metering::cutoff::check_budgets;
 use crate::recording::{IntentParts, RunningStatement};
 use crate::usage::Budgets;
 
+/// The rule that the record of a refused write also names if its agent has read untrusted text. A detection looks for it.
+const READ_UNTRUSTED_TEXT_RULE: &str = "delegation.read-untrusted-text";
+
 pub(super) type Outcome<E> = AdmissionOutcome<<E as Engine>::Decision>;
 
 /// Tries to admit the client's current statement. Call it again after each event.
@@ -178,6 +181,10 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         let Ok(seq) = enforcer.recorder.write_intent(recorded, &parts, journal, now) else {
             return AdmissionOutcome::Refuse(refuse_for_full_spool(run));
         };
+        if let Some(plan) = &decision.disclosure {
+            plan.write_known_disclosures(number, &mut enforcer.recorder, journal, now);
+            enforcer.disclosures.get_or_insert_default();
+        }
         if decision.policy.strict || is_approved {
             enforcer.recorder.last_strict_seq = seq;
         }
@@ -232,7 +239,20 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         // A refusal without a next step imitates the server's own error, so it names no rule.
         let error =
             if error.hint.is_empty() { error } else { error.with_decision(self.decision, None) };
-        self.record_and_refuse(number, None, error)
+        let (decision, cx) = (self.decision, self.engine.context());
+        let is_suspicious = (decision.facts.has_side_effects()
+            || !decision.facts.opaque.is_empty())
+            && !error.hint.is_empty()
+            && cx.budgets.has_read_untrusted_text(cx.now);
+        let marked = is_suspicious.then(|| {
+            decision.overridden_by(READ_UNTRUSTED_TEXT_RULE, Verdict::Deny(denial.clone()))
+        });
+        AdmissionOutcome::Refuse(self.record_refusal(
+            number,
+            marked.flatten().as_ref().unwrap_or(decision),
+            None,
+            error,
+        ))
     }
 
     #[cold]

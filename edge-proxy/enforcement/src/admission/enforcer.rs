@@ -1,10 +1,14 @@
 //! The enforcement state of one session.
 
+use std::sync::Arc;
+
 use writ_audit::SessionProfile;
 use writ_model::{Delegation, Timestamp};
+use writ_policy::session::BUDGET_EXHAUSTED_RULE;
 
 use crate::admission::Admission;
 use crate::decision::{EngineDecision, StatementDecision};
+use crate::disclosure::{DisclosureCollector, DisclosurePlan};
 use crate::metering::session_usage::SessionUsage;
 use crate::recording::{Journal, RunningStatement, StatementRecorder};
 use crate::throttle::StatementThrottle;
@@ -22,6 +26,8 @@ pub struct Enforcer<D, S> {
     pub usage: SessionUsage<S>,
     /// The statement rate limit.
     pub throttle: StatementThrottle,
+    /// `None` until a statement that can reveal an indexed value is admitted.
+    pub disclosures: Option<Box<DisclosureCollector>>,
 }
 
 impl<D: EngineDecision, S: Default> Enforcer<D, S> {
@@ -34,6 +40,7 @@ impl<D: EngineDecision, S: Default> Enforcer<D, S> {
             recorder: StatementRecorder::new(profile),
             usage: SessionUsage::default(),
             throttle: StatementThrottle::default(),
+            disclosures: None,
         }
     }
 
@@ -61,6 +68,32 @@ impl<D: EngineDecision, S: Default> Enforcer<D, S> {
         );
     }
 
+    /// Returns the collector for the reply to statement `number`, or `None` if `plan` finds nothing to watch.
+    pub fn disclosure_collector(
+        &mut self,
+        number: u64,
+        plan: impl FnOnce() -> Option<Arc<DisclosurePlan>>,
+        journal: &mut dyn Journal,
+        now: Timestamp,
+    ) -> Option<&mut DisclosureCollector> {
+        let collector = self.disclosures.as_deref_mut()?;
+        if collector.plan_of(number).is_none() {
+            let plan = plan()?;
+            collector.write_records(&mut self.recorder, journal, now);
+            collector.start_statement(number, plan);
+        }
+        Some(collector)
+    }
+
+    /// Writes the disclosures collected so far. An engine calls this before its output goes to the client, so that a killed
+    /// edge has recorded every value that it has sent.
+    #[inline]
+    pub fn record_disclosures(&mut self, journal: &mut dyn Journal, now: Timestamp) {
+        if let Some(collector) = &mut self.disclosures {
+            collector.write_records(&mut self.recorder, journal, now);
+        }
+    }
+
     /// Writes a statement's outcome, and charges its output to the budgets.
     #[inline]
     pub fn record_outcome_and_charge(
@@ -75,7 +108,14 @@ impl<D: EngineDecision, S: Default> Enforcer<D, S> {
             self.usage.rows_before_cutoff(run.number).unwrap_or(run.rows),
             self.usage.take_sent_byte_count(),
         );
-        self.recorder.write_outcome(run, output, cancelled, journal, now);
+        self.record_disclosures(journal, now);
+        // The intent was written before, so only the outcome can tell a budget from another limit.
+        let tag = if self.usage.has_exhausted_budget(run.number) {
+            BUDGET_EXHAUSTED_RULE
+        } else {
+            &run.tag
+        };
+        self.recorder.write_outcome(run, output, (cancelled, tag), journal, now);
         if self.usage.is_counting {
             self.usage.charge(budgets, now);
         }

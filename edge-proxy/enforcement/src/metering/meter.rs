@@ -34,6 +34,8 @@ pub struct StatementMeter<S> {
     pub(super) cursors: Vec<Box<[u8]>>,
     pub(super) rows: u64,
     pub(super) bytes: u64,
+    /// True if a budget has ended the statement, and not one of its own limits.
+    pub(super) has_exhausted_budget: bool,
     /// The check against the rows that an approval covers.
     pub check: Option<RowCheck>,
     /// The engine's state.
@@ -43,7 +45,13 @@ pub struct StatementMeter<S> {
 impl<S> StatementMeter<S> {
     /// Counts one row of `bytes`. Returns the limit that it exceeds, if any.
     pub fn on_row(&mut self, bytes: u64) -> Option<CutoffReason> {
-        self.count_row_against_limits(bytes).inspect(|_| self.stage = MeterStage::Cut)
+        self.count_row_against_limits(bytes).inspect(|reason| self.cut_off(reason))
+    }
+
+    fn cut_off(&mut self, reason: &CutoffReason) {
+        self.stage = MeterStage::Cut;
+        self.has_exhausted_budget |=
+            matches!(reason, CutoffReason::Budget(..) | CutoffReason::ChangedOfDelegation);
     }
 
     fn count_row_against_limits(&mut self, bytes: u64) -> Option<CutoffReason> {
@@ -82,7 +90,7 @@ impl<S> StatementMeter<S> {
             || (!budgets.charge_changed(charged, now)).then_some(CutoffReason::ChangedOfDelegation);
         self.check_changed_row_limit(facts, is_partial)
             .or_else(charge)
-            .inspect(|_| self.stage = MeterStage::Cut)
+            .inspect(|reason| self.cut_off(reason))
     }
 
     fn check_changed_row_limit(

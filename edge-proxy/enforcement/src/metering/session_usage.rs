@@ -73,6 +73,14 @@ impl<S: Default> SessionUsage<S> {
         (meter.stage != MeterStage::Counting).then_some(meter.rows)
     }
 
+    /// Returns true if a budget has ended statement `number` midway.
+    #[inline]
+    pub(crate) fn has_exhausted_budget(&self, number: u64) -> bool {
+        self.meter
+            .as_ref()
+            .is_some_and(|meter| meter.number == number && meter.has_exhausted_budget)
+    }
+
     /// Stops metering statement `number`, and adds its counts to its cursors.
     #[inline]
     pub(crate) fn end_meter(&mut self, number: u64) {
@@ -209,6 +217,7 @@ impl<S: Default> SessionUsage<S> {
             cursors: names,
             rows: 0,
             bytes: 0,
+            has_exhausted_budget: false,
             engine: S::default(),
             check,
         }));

@@ -74,6 +74,12 @@ impl UsageAccounts {
 }
 
 impl Budgets for UsageAccounts {
+    fn has_read_untrusted_text(&self, now: Timestamp) -> bool {
+        self.tags_read(now)
+            .iter()
+            .any(|it| it.as_str() == writ_model::delegation::untrusted_text::UNTRUSTED_TEXT)
+    }
+
     fn remaining(&self, budgets: &[Budget], now: Timestamp) -> RemainingBudgets {
         let mut left = RemainingBudgets::default();
         for (position, budget) in budgets.iter().enumerate() {

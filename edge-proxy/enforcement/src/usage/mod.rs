@@ -46,6 +46,8 @@ pub trait Budgets {
     fn charge_statement(&self, facts: &StatementFacts, now: Timestamp);
     /// Charges changed rows to the session's delegation. Returns false, and charges nothing, if they exceed its budget.
     fn charge_changed(&self, rows: u64, now: Timestamp) -> bool;
+    /// Returns true if the session's delegation has read text that outsiders can write.
+    fn has_read_untrusted_text(&self, now: Timestamp) -> bool;
     /// Charges the bits of masked values that rolled-back changes could have leaked.
     fn charge_bits(&self, now: Timestamp, bits: u64);
     /// Returns the remaining hourly budget for leaked bits, or `None` if there is no limit.

@@ -107,6 +107,7 @@ impl<J: Journal> ToySession<'_, J> {
             touched_columns: [].into(),
             redact_binds: false,
             may_sync_at_commit: false,
+            disclosure: None,
         })
     }
 

@@ -45,6 +45,9 @@ impl Journal for Records {
     fn write_outcome(&mut self, _: Timestamp, outcome: &OutcomeRef<'_>) {
         self.lines.push(format!("{} {}", outcome.sqlstate.unwrap_or("ok"), outcome.rows));
     }
+    fn write_disclosure(&mut self, _: Timestamp, it: &writ_audit::disclosure::DisclosureRef<'_>) {
+        self.lines.push(format!("disclosure {}", it.digests.len()));
+    }
 }
 
 /// An edge with the default policy pack.

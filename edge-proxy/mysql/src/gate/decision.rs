@@ -7,6 +7,7 @@ use std::sync::Arc;
 use writ_audit::{EncodedInputs, EncodedStatement};
 use writ_decision::mysql::{MysqlOutcome, MysqlRequest};
 use writ_decision::sensitivity::needs_result_screening;
+use writ_enforcement::disclosure::DisclosureScope;
 use writ_enforcement::profile::{
     may_copy_sensitive, may_involve_sensitive_columns, new_statement_profile,
     statement_text_for_record, touched_columns,
@@ -19,6 +20,7 @@ use writ_model::{ColumnRef, RelationUse, StatementKind};
 use writ_mysql::SessionEffects;
 use writ_policy::session::PolicyContext;
 
+use crate::disclosure::plan_disclosures;
 use crate::screening::ScreenedColumns;
 
 /// The decision on one statement.
@@ -36,6 +38,8 @@ pub struct MysqlDecision {
     /// True if the statement replaces text that the principal sees only screened.
     replaces_screened: bool,
     has_redacted_literal: bool,
+    /// See [`crate::disclosure::ReplyForm::has_exact_origins`].
+    pub(crate) has_exact_origins: bool,
 }
 
 impl Deref for MysqlDecision {
@@ -111,7 +115,7 @@ impl MysqlDecision {
         text: &[u8],
         outcome: MysqlOutcome,
         details: FactDetails,
-        request: &MysqlRequest<'_>,
+        (request, indexed): (&MysqlRequest<'_>, Option<&DisclosureScope>),
     ) -> Self {
         let is_masked = outcome.reads_masked_values(request.masks);
         let MysqlOutcome { analysis, decision: policy, sqlstate, data_check } = outcome;
@@ -140,7 +144,9 @@ impl MysqlDecision {
         let is_verbatim =
             || text.windows(VERBATIM_COMMENT.len()).any(|it| it == VERBATIM_COMMENT.as_bytes());
         let replaces_screened = details.replaces_screened && !is_verbatim();
+        let disclosure = indexed.and_then(|scope| plan_disclosures(scope, &analysis, request));
         Self {
+            has_exact_origins: analysis.column_flows.is_some(),
             has_redacted_literal: replaces_screened && analysis.literals().any(looks_redacted),
             common: StatementDecision {
                 text: text.into(),
@@ -151,6 +157,7 @@ impl MysqlDecision {
                 sqlstate,
                 touched_columns: touched.into(),
                 may_sync_at_commit: false,
+                disclosure,
                 redact_binds,
             },
             sql: analysis.sql,

@@ -5,13 +5,14 @@ mod login_choice;
 pub mod state;
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use sha2::{Digest, Sha256};
 use writ_decision::mysql::{MISSING_FEATURE_HINT, MysqlOutcome, MysqlRequest, reads_masked_column};
 use writ_decision::{
     OLD_NAME_RETENTION, VisibleColumn, builtin_denial, tags_read_by_statement, visible_columns,
 };
+use writ_enforcement::disclosure::DisclosureScope;
 use writ_enforcement::profile::encode_decision_inputs;
 use writ_enforcement::{Authorization, ConnectingClient, DecisionVersion, EngineDecision};
 use writ_model::config::{LoginKind, StaleConfigAction, policy_digest};
@@ -47,6 +48,8 @@ pub struct MysqlGate {
     state: Arc<MysqlDatabaseState>,
     authorization: Authorization,
     masks: ColumnMasks,
+    /// The indexed columns under these masks, if the principal's results are indexed.
+    disclosures: OnceLock<Option<Box<DisclosureScope>>>,
     /// The account that the session connects with (E9).
     login: LoginKind,
     timed: TimedInputs,
@@ -100,6 +103,7 @@ impl MysqlGate {
             state,
             authorization,
             masks,
+            disclosures: OnceLock::new(),
             login: LoginKind::Main,
             timed: TimedInputs::default(),
             version: 0,
@@ -172,6 +176,7 @@ impl MysqlGate {
             evaluate_masks(&self.state, &self.authorization, now).map_err(|it| it.reason)?;
         (self.timed, self.version) = (timed, self.version + 1);
         self.by_facts.clear();
+        self.disclosures.take();
         self.check_login(now)
     }
 
@@ -205,7 +210,10 @@ impl MysqlGate {
         if self.stale_refusal(&outcome.analysis.facts).is_some() {
             outcome.sqlstate = sqlstate::UNAVAILABLE;
         }
-        let decision = Arc::new(MysqlDecision::new(text, outcome, details, &request));
+        let (actor, sensitive) = (self.authorization.actor(), self.state.tables.sensitive.list());
+        let scope = || DisclosureScope::new(&self.state.config, actor, sensitive, &self.masks);
+        let indexed = self.disclosures.get_or_init(|| scope().map(Box::new)).as_deref();
+        let decision = Arc::new(MysqlDecision::new(text, outcome, details, (&request, indexed)));
         if let Some(entry) = added.filter(|_| rows_undone.is_none()) {
             if self.by_facts.len() == CACHED_DECISIONS_MAX {
                 self.by_facts.clear();
@@ -273,7 +281,7 @@ impl MysqlGate {
             format!("/* {description} */").as_bytes(),
             outcome,
             FactDetails::default(),
-            &self.request(&context, &names),
+            (&self.request(&context, &names), None),
         ))
     }
 

@@ -15,6 +15,7 @@ use writ_model::{ColumnRef, sqlstate};
 use writ_mysql::catalog::MysqlCatalog;
 
 use super::{MysqlSession, RequestForm, Run, SessionPhase, StatementRequest};
+use crate::disclosure::{DisclosureReader, ReplyForm};
 use crate::outbox::{MysqlEffect, MysqlStep};
 use crate::screening::{ResultScreen, ScreenedColumns};
 use crate::settings::{READ_ONLY_STATEMENT, SETTINGS_QUERY};
@@ -81,6 +82,7 @@ pub(super) struct Exchange {
     pub(super) awaited: Option<AwaitedReply>,
     pub(super) undo: UndoScope,
     pub(super) screen: Option<ResultScreen>,
+    pub(super) disclosures: Option<DisclosureReader>,
     /// The last packet of the reply to the client.
     pub(super) last_packet: Option<Vec<u8>>,
     /// The last row of the edge's own query.
@@ -173,7 +175,15 @@ impl MysqlSession {
                 .masked_tags
                 .clone_from(&self.server.screened_tags);
         }
-        exchange.screen = rules.map(|it| ResultScreen::new(it, request.values().is_some()));
+        let form = ReplyForm {
+            is_binary: request.values().is_some(),
+            is_utf8: !self.server.names.is_latin1,
+            has_exact_origins: decision.has_exact_origins,
+            is_screened: rules.is_some(),
+        };
+        exchange.screen = rules.map(|it| ResultScreen::new(it, form.is_binary));
+        exchange.disclosures =
+            decision.disclosure.clone().map(|it| DisclosureReader::new(it, form));
         exchange.unmasked_columns = self.gate.columns_read_unmasked(facts);
         if facts.rows.retention != ValueRetention::No {
             self.server.retained_columns.extend(exchange.unmasked_columns.iter().cloned());
@@ -194,6 +204,7 @@ impl MysqlSession {
         cx: &mut MysqlStep<'_>,
     ) -> bool {
         let result = self.run_steps(&mut exchange, input, cx);
+        self.enforcer.record_disclosures(cx.journal, cx.now);
         if self.enforcer.usage.must_charge_eagerly() {
             self.enforcer.usage.charge(self.gate.authorization().accounts(), cx.now);
         }

@@ -250,6 +250,16 @@ impl MysqlSession {
             ReplyPart::Error => note_server_error(exchange, &payload),
             _ => {}
         }
+        // After a refusal, the client gets no more of the reply, but it can still read the warnings.
+        let is_visible = exchange.run.as_ref()?.refusal.is_none() || is_last;
+        if let (Some(reader), Some(run), true) =
+            (&mut exchange.disclosures, &exchange.run, is_visible)
+        {
+            let plan = || Some(Arc::clone(&reader.plan));
+            let collector =
+                self.enforcer.disclosure_collector(run.number, plan, cx.journal, cx.now)?;
+            reader.read_packet(part, &payload, collector)?;
+        }
         if is_last {
             exchange.last_packet = Some(payload.into_owned());
             self.plan_steps_after_statement(exchange, cx);

@@ -52,7 +52,7 @@ impl ValueEncoding {
         }
     }
 
-    fn to_text(self, value: &[u8], is_unsigned: bool) -> Option<Vec<u8>> {
+    pub(crate) fn to_text(self, value: &[u8], is_unsigned: bool) -> Option<Vec<u8>> {
         let mut fields = FieldReader(value);
         let mut part = |size| fields.integer(size).unwrap_or(0);
         let text = match self {

@@ -1,6 +1,9 @@
 //! Follows the server's reply to one command, packet by packet.
 
+use std::ops::Range;
+
 use super::packet::FieldReader;
+use super::parameters::ValueEncoding;
 
 /// The status flag of an open transaction.
 pub const IN_TRANSACTION: u16 = 1;
@@ -46,6 +49,33 @@ fn read_summary(payload: &[u8]) -> Option<(u64, usize)> {
         _ => return None,
     };
     Some((rows, payload.len() - fields.0.len()))
+}
+
+/// Returns the number of warnings in an OK or EOF packet.
+pub(crate) fn warning_count(payload: &[u8]) -> Option<u16> {
+    let (_, status_at) = read_summary(payload)?;
+    FieldReader(payload.get(if payload.first() == Some(&0) { status_at + 2 } else { 1 }..)?).short()
+}
+
+/// Returns the position of each value in a row, and `None` for each NULL. Returns `None` if the row is malformed.
+pub(crate) fn locate_values(
+    row: &[u8],
+    is_binary: bool,
+    encodings: impl ExactSizeIterator<Item = ValueEncoding>,
+) -> Option<Vec<Option<Range<usize>>>> {
+    let mut fields = FieldReader(row);
+    // A binary row starts with a zero byte, and its bitmap of NULLs with two unused bits.
+    let nulls = if is_binary { fields.bytes(1 + (encodings.len() + 2).div_ceil(8))? } else { &[] };
+    let locate = |(index, encoding): (usize, ValueEncoding)| {
+        let value = match is_binary {
+            true if nulls.get(1 + (index + 2) / 8)? & 1 << ((index + 2) % 8) != 0 => None,
+            true => Some(encoding.read(&mut fields)?),
+            false => fields.text_value()?,
+        };
+        let end = row.len() - fields.0.len();
+        Some(value.map(|it| end - it.len()..end))
+    };
+    encodings.enumerate().map(locate).collect()
 }
 
 /// Replaces the transaction flags of an OK or EOF packet.
@@ -168,6 +198,8 @@ pub fn parse_text_row(payload: &[u8]) -> Option<Vec<String>> {
 /// The parts of a column definition that the edge uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ColumnDefinition<'a> {
+    /// The name of the column's table. It is empty for an expression.
+    pub original_table: &'a [u8],
     /// The name of the column in its table. It is empty for an expression.
     pub original_name: &'a [u8],
     /// The name in the result.
@@ -181,9 +213,10 @@ impl<'a> ColumnDefinition<'a> {
     #[must_use]
     pub fn parse(payload: &'a [u8]) -> Option<Self> {
         let mut fields = FieldReader(payload);
-        // The catalog, the schema, the table and its original name come first.
-        (0..4).try_for_each(|_| fields.counted().map(drop))?;
-        let (name, original_name) = (fields.counted()?, fields.counted()?);
-        Some(Self { original_name, name, type_code: *fields.counted()?.get(6)? })
+        // The catalog, the schema and the table's alias come first.
+        (0..3).try_for_each(|_| fields.counted().map(drop))?;
+        let (original_table, name, original_name) =
+            (fields.counted()?, fields.counted()?, fields.counted()?);
+        Some(Self { original_table, original_name, name, type_code: *fields.counted()?.get(6)? })
     }
 }

@@ -185,6 +185,7 @@ impl PostgresDecision {
                 touched_columns: Arc::clone(&self.touched_columns),
                 redact_binds: self.redact_binds,
                 may_sync_at_commit: self.may_sync_at_commit,
+                disclosure: self.disclosure.clone(),
             },
         }
     }

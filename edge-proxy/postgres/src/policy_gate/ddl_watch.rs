@@ -40,7 +40,7 @@ impl DdlWatch for PolicyGate {
 
 impl StatementEvaluator {
     /// Returns true if a result column comes directly from a masked or unknown column.
-    fn is_masked_or_unknown(&self, described: &DescribedColumn) -> bool {
+    fn is_masked_or_unknown(&self, described: &DescribedColumn<'_>) -> bool {
         let DescribedColumn { table, column, .. } = *described;
         if table < FIRST_USER_OID {
             return false;

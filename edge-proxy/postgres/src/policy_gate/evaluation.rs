@@ -6,17 +6,18 @@ use std::sync::Arc;
 use writ_audit::EncodedInputs;
 use writ_decision::simulation::CATALOG_SNAPSHOT_QUERY;
 use writ_decision::{DecisionOutcome, DecisionRequest, PolicyContext, opaque_facts};
+use writ_enforcement::disclosure::DisclosureScope;
 use writ_model::{
     ColumnMasks, Decision, Denial, OpaqueReason, StatementFacts, Timestamp, Verdict, sqlstate,
 };
 use writ_policy::RequestContext;
-use writ_sql::{ShapeTemplate, StatementHints};
+use writ_sql::{Analysis, ShapeTemplate, StatementHints};
 
 use super::role_calls::RoleCall;
 use super::{catalog_export, recorded_inputs, staleness, statement_profile};
 use crate::gate::PostgresDecision;
 use crate::policy_gate::StatementEvaluator;
-use crate::{secrets, stop_session};
+use crate::{disclosure, secrets, stop_session};
 
 impl StatementEvaluator {
     /// Decides `text`. `expected` is the planner's answer, if it was asked for a row estimate.
@@ -61,7 +62,8 @@ impl StatementEvaluator {
             self.scope.index_sql_with_same_facts(&decision, &known);
             return decision;
         }
-        self.build_decision(text.as_bytes(), decided, answered.inputs, &question, expected)
+        let analyzed = (text.as_bytes(), Some(&analysis));
+        self.build_decision(analyzed, decided, answered.inputs, &question, expected)
     }
 
     /// Decides a call that the edge answers itself. The server gets SQL that the edge wrote, and nothing of the client's.
@@ -223,12 +225,12 @@ impl StatementEvaluator {
             decided.rewritten = Some(String::from_utf8_lossy(sql).into_owned());
             decided.masking = masking.clone();
         }
-        self.build_decision(text, decided, answered.inputs, question, expected)
+        self.build_decision((text, None), decided, answered.inputs, question, expected)
     }
 
     fn build_decision(
         &self,
-        text: &[u8],
+        (text, analysis): (&[u8], Option<&Analysis>),
         mut decided: DecisionOutcome,
         inputs: Option<Arc<EncodedInputs>>,
         question: &DecisionRequest<'_>,
@@ -263,6 +265,9 @@ impl StatementEvaluator {
                 &decision.facts,
                 question.policy.context.now,
             );
+            decision.disclosure = self.disclosure_scope(question).and_then(|scope| {
+                disclosure::plan_disclosures(scope, &decision, analysis, question)
+            });
         }
         decision.may_sync_at_commit = decision.policy.strict
             && !self.state.policies.demands_strict_audit(&decision.policy.rules)
@@ -275,6 +280,12 @@ impl StatementEvaluator {
                 decision.profile.without_text().unwrap_or(decision.common.profile);
         }
         decision
+    }
+
+    fn disclosure_scope(&self, request: &DecisionRequest<'_>) -> Option<&DisclosureScope> {
+        let (config, actor) = (&self.state.config, self.authorization.actor());
+        let scope = || DisclosureScope::new(config, actor, request.sensitive.list(), request.masks);
+        self.scope.disclosures.get_or_init(scope).as_ref()
     }
 
     /// Returns true if policy does not let the principal read every column of a relation without an approval.

@@ -79,7 +79,9 @@ const BINARY_FORMAT_CODE: u16 = 1;
 
 /// One column of a RowDescription.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct DescribedColumn {
+pub struct DescribedColumn<'a> {
+    /// The name in the result.
+    pub name: &'a [u8],
     /// The OID of the source relation, or 0 for a computed column.
     pub table: u32,
     /// The column's number in that relation.
@@ -92,19 +94,19 @@ pub struct DescribedColumn {
 
 /// Parses the body of a RowDescription. Returns `None` if it is malformed.
 #[must_use]
-pub fn read_row_description(body: &[u8]) -> Option<Vec<DescribedColumn>> {
+pub fn read_row_description(body: &[u8]) -> Option<Vec<DescribedColumn<'_>>> {
     let mut rest = body;
     let count = u16::from_be_bytes(take_array(&mut rest)?);
     let mut columns = Vec::with_capacity(usize::from(count));
     for _ in 0..count {
-        take_cstr(&mut rest)?;
+        let name = take_cstr(&mut rest)?;
         let table = u32::from_be_bytes(take_array(&mut rest)?);
         let column = i16::from_be_bytes(take_array(&mut rest)?);
         let type_oid = u32::from_be_bytes(take_array(&mut rest)?);
         // Size and modifier.
         take_array::<6>(&mut rest)?;
         let is_binary = u16::from_be_bytes(take_array(&mut rest)?) == BINARY_FORMAT_CODE;
-        columns.push(DescribedColumn { table, column, type_oid, is_binary });
+        columns.push(DescribedColumn { name, table, column, type_oid, is_binary });
     }
     Some(columns)
 }

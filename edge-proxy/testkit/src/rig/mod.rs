@@ -36,6 +36,16 @@ impl Journal for MemoryJournal {
         let state = outcome.sqlstate.unwrap_or("ok");
         self.lines.push(format!("outcome {} {state} {}", outcome.statement, outcome.rows));
     }
+
+    fn write_disclosure(&mut self, _at: Timestamp, it: &writ_audit::disclosure::DisclosureRef<'_>) {
+        self.seq += 1;
+        self.lines.push(format!(
+            "disclosure {} {} {:?}",
+            it.statement,
+            it.digests.len(),
+            it.possible
+        ));
+    }
 }
 
 /// A session with its journal, buffers and clock.

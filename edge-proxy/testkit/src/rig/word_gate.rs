@@ -310,6 +310,7 @@ impl WordGate {
                 touched_columns: Arc::clone(&self.behavior.touched_columns),
                 redact_binds: false,
                 may_sync_at_commit: word == "strictrows",
+                disclosure: None,
             },
         })
     }
@@ -445,6 +446,10 @@ impl Gate for WordGate {
 }
 
 impl Budgets for WordGate {
+    fn has_read_untrusted_text(&self, _: Timestamp) -> bool {
+        false
+    }
+
     fn exhausted_unit(&self, _: &StatementFacts, _: Timestamp) -> Option<&'static str> {
         None
     }

@@ -31,6 +31,24 @@ pub(crate) struct AccessQuery {
     page: usize,
     id: String,
     reason: String,
+    /// The alert to which a form returns.
+    alert: Option<u64>,
+}
+
+impl AccessQuery {
+    fn render_alert_field(&self) -> Markup {
+        html! { @if let Some(number) = self.alert { input type="hidden" name="alert" value=(number); } }
+    }
+
+    /// Returns the address of the alert that the user came from, or else `list`.
+    fn return_url(&self, list: &str) -> String {
+        self.alert.map_or_else(|| list.to_owned(), |number| format!("/alerts/{number}"))
+    }
+
+    fn render_return_button(&self, list: &str, label: &str) -> Markup {
+        let label = if self.alert.is_some() { "Back to the alert" } else { label };
+        html! { p { a.button href=(self.return_url(list)) { (label) } } }
+    }
 }
 
 /// Renders a list below the tabs and the search form. `kind` is empty for sessions.
@@ -63,7 +81,7 @@ fn matches_search(search: &str, texts: &[&str]) -> bool {
     texts.iter().any(|text| text.to_lowercase().contains(&search))
 }
 
-async fn load_edge_sessions(user: &SignedInUser) -> PageResult<Vec<v1::EdgeSessions>> {
+pub(super) async fn load_edge_sessions(user: &SignedInUser) -> PageResult<Vec<v1::EdgeSessions>> {
     Ok(user
         .control_plane_client()
         .list_sessions(v1::ListSessionsRequest::default())
@@ -218,8 +236,9 @@ pub(crate) async fn show_end_session_dialog(
             form.stack method="post" action="/access/end-session" {
                 (user.csrf_field())
                 input type="hidden" name="id" value=(session.session);
+                (query.render_alert_field())
                 .field { label for="reason" { "Reason, shown to the client" } input #reason name="reason" required maxlength="1000"; }
-                .buttons { button.danger { "End session" } a.button href="/access" { "Cancel" } }
+                .buttons { button.danger { "End session" } a.button href=(query.return_url("/access")) { "Cancel" } }
             }
         },
     ))
@@ -229,7 +248,7 @@ pub(crate) async fn end_session(
     Extension(user): CurrentUser,
     Form(form): Form<AccessQuery>,
 ) -> PageResult {
-    let request = v1::KillSessionRequest { session: form.id, reason: form.reason };
+    let request = v1::KillSessionRequest { session: form.id.clone(), reason: form.reason.clone() };
     let session = user
         .control_plane_client()
         .kill_session(request)
@@ -241,7 +260,7 @@ pub(crate) async fn end_session(
         "Session ended",
         &html! {
             p { "The session of " (PrincipalName(&session.principal)) " on " (Untrusted(&session.database)) " has ended." }
-            p { a.button href="/access" { "Back to sessions" } }
+            (form.render_return_button("/access", "Back to sessions"))
         },
     ))
 }
@@ -265,8 +284,9 @@ pub(crate) async fn show_disable_dialog(
             form.buttons method="post" action="/access/disable" {
                 (user.csrf_field())
                 input type="hidden" name="id" value=(principal.id);
+                (query.render_alert_field())
                 button.danger { "Disable " (Untrusted(&principal.id)) }
-                a.button href="/access/principals" { "Cancel" }
+                a.button href=(query.return_url("/access/principals")) { "Cancel" }
             }
         },
     ))
@@ -286,7 +306,7 @@ pub(crate) async fn disable_principal(
         &html! {
             p { (PrincipalName(&form.id)) " can no longer connect." }
             @for step in &reply.next_steps { p.notice.warning { (Message(step)) } }
-            p { a.button href=(list) { "Back to the list" } }
+            (form.render_return_button(&list, "Back to the list"))
         },
     ))
 }

@@ -14,6 +14,8 @@ use crate::view::{Tone, badge, pluralize, time};
 
 /// The most items that are listed.
 const ITEMS_MAX: usize = 8;
+/// The most alerts among them.
+const ALERTS_MAX: usize = 4;
 /// The number of refusals from which a principal is listed.
 const REFUSALS_MIN: u64 = 10;
 
@@ -89,6 +91,21 @@ async fn system_items(user: &SignedInUser) -> PageResult<Vec<Item>> {
         }
     }
     if user.is_in_any_group(READERS) {
+        let alerts = user
+            .console
+            .monitoring_client(user)
+            .list_alerts(v1::ListAlertsRequest::default())
+            .await?
+            .into_inner()
+            .alerts;
+        items.extend(alerts.iter().filter(|it| it.severity != "low").take(ALERTS_MAX).map(|it| {
+            Item {
+                tone: crate::pages::alerts::describe_severity(&it.severity).0,
+                label: "Alert",
+                text: html! { (Excerpt(&it.summary, 160)) },
+                url: format!("/alerts/{}", it.number),
+            }
+        }));
         let channels = client.list_channels(v1::Empty {}).await?.into_inner().channels;
         items.extend(channels.iter().filter(|it| !it.problem.is_empty()).map(|it| {
             let text = html! { (Untrusted(&it.name)) ": " (Excerpt(&it.problem, 120)) };

@@ -35,6 +35,7 @@ pub(super) fn classify(name: &str, tag: Option<&str>) -> Command {
         tag,
         reason: String::new(),
         allow_unknown: true,
+        allow_unknown_tag: false,
     }
     .into()
 }

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use writ_decision::hardening::LimitedRoles;
 use writ_decision::{ClassifiedCatalog, RecentRenames, SensitiveColumns};
+use writ_enforcement::disclosure::DisclosureScope;
 use writ_enforcement::{Authorization, ConnectCache, ConnectingClient, PolicyInputs};
 use writ_model::config::{Database, EdgeConfig, Environment, LoginKind};
 use writ_model::{BasisDigest, Catalog, ColumnMasks, Denial, StatementFacts, Timestamp};
@@ -111,6 +112,7 @@ impl DatabaseState {
         let Self { config, policies, database, catalog, known_columns, roles, .. } = before;
         let EdgeConfig {
             environment,
+            disclosure_index,
             // Only renames read these, and renames are not cached. The rest of a state derives from
             // the compared fields.
             epoch: _,
@@ -134,6 +136,7 @@ impl DatabaseState {
             && self.roles == *roles
             && self.database == *database
             && self.config.environment == *environment
+            && self.config.disclosure_index == *disclosure_index
     }
 
     /// Returns true if this state and `other` share a decision cache.
@@ -275,6 +278,8 @@ pub(super) struct DecisionScope {
     pub(super) redaction_rules: OnceLock<Option<Arc<RedactionRules>>>,
     /// The login for new sessions. Only the scope of the main login without names has it.
     pub(super) chosen_login: OnceLock<LoginKind>,
+    /// The indexed columns, if the principal's results are indexed.
+    pub(super) disclosures: OnceLock<Option<DisclosureScope>>,
     decisions: Mutex<DecisionCache>,
 }
 
@@ -406,8 +411,8 @@ fn estimated_bytes(decision: &PostgresDecision) -> usize {
 impl DecisionScope {
     fn new(masks: Result<Arc<ColumnMasks>, Denial>, of_all: &SharedCacheUsage) -> Self {
         let decisions = Mutex::new(DecisionCache::new(of_all));
-        let (masked_tags, redaction_rules, chosen_login) = Default::default();
-        Self { masks, masked_tags, redaction_rules, chosen_login, decisions }
+        let (masked_tags, redaction_rules, chosen_login, disclosures) = Default::default();
+        Self { masks, masked_tags, redaction_rules, chosen_login, disclosures, decisions }
     }
 
     pub(super) fn unshared(masks: Result<Arc<ColumnMasks>, Denial>) -> Arc<Self> {

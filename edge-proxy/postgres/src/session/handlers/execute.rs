@@ -205,7 +205,7 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
                 cx,
             );
         }
-        session.masking.screening.describe_portal_if_screened(
+        session.masking.screening.describe_portal_if_inspected(
             self.portal,
             &decision,
             &mut session.protocol.replies,

@@ -102,11 +102,10 @@ impl<G: Gate> ReplyHandler<'_, G> {
                     break None;
                 }
             }
-            let is_dropped = self.session.enforcer.usage.meter.is_some()
-                && self.meter_frame(header, rest, cx) == FrameAction::Drop;
+            let Some(action) = self.meter_and_index_frame(header, rest, cx) else { break None };
             let Session { gate, enforcer, protocol, freshness, masking, .. } = self.session;
             let (usage, replies) = (&mut enforcer.usage, &mut protocol.replies);
-            if is_dropped {
+            if action == FrameAction::Drop {
                 forward_byte_range_to_client(usage, input, from, used, cx);
                 protocol.frames.upstream_discard = header.total_len;
                 continue;
@@ -204,12 +203,13 @@ impl<G: Gate> ReplyHandler<'_, G> {
         used
     }
 
-    /// Finishes a batch of input by reporting any protocol violation and charging usage.
+    /// Finishes a batch of input by reporting any protocol violation, recording disclosures and charging usage.
     fn report_fault_and_charge_usage(&mut self, fault: Option<&str>, cx: &mut StepContext<'_>) {
         if let Some(what) = fault {
             self.end_on_unexpected_reply(what, cx);
         }
         let Session { gate, enforcer, .. } = self.session;
+        enforcer.record_disclosures(cx.journal, cx.now);
         if enforcer.usage.must_charge_eagerly() {
             enforcer.usage.charge(gate.budgets(), cx.now);
         }

@@ -72,6 +72,30 @@ impl<G: Gate> Session<G> {
 }
 
 impl<G: Gate> ReplyHandler<'_, G> {
+    /// Counts a message against the statement's limits, and indexes it unless it is dropped. Returns `None` if more of it
+    /// must arrive first.
+    #[inline]
+    pub(crate) fn meter_and_index_frame(
+        &mut self,
+        header: FrameHeader,
+        rest: &[u8],
+        cx: &mut StepContext<'_>,
+    ) -> Option<FrameAction> {
+        let is_indexed = self.session.enforcer.disclosures.is_some();
+        if is_indexed && self.awaits_indexed_row(header, rest) {
+            return None;
+        }
+        if self.session.enforcer.usage.meter.is_some()
+            && self.meter_frame(header, rest, cx) == FrameAction::Drop
+        {
+            return Some(FrameAction::Drop);
+        }
+        if is_indexed {
+            self.collect_disclosures(header, rest, cx);
+        }
+        Some(FrameAction::Pass)
+    }
+
     /// Meters the server frame at the start of `rest`.
     pub(crate) fn meter_frame(
         &mut self,

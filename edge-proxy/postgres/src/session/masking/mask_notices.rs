@@ -114,10 +114,11 @@ impl MaskingState {
             return;
         };
         for column in columns {
-            if self.warned_columns.contains(column) {
+            let warned = &mut self.on_demand.get_or_insert_default().warned_columns;
+            if warned.contains(column) {
                 continue;
             }
-            self.warned_columns.insert(column.clone());
+            warned.insert(column.clone());
             let notice = DiagnosticMessage {
                 severity: "NOTICE",
                 code: SqlState("00000"),

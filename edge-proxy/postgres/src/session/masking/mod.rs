@@ -1,5 +1,6 @@
 //! Protects masked data beyond query rewriting: in results, messages, cursors and rollbacks (E3).
 
+mod disclosures;
 pub(super) mod mask_notices;
 mod plan_costs;
 pub(super) mod retained_access;
@@ -17,6 +18,14 @@ use crate::session::masking::screening::ScreeningState;
 pub(crate) struct MaskingState {
     pub(crate) screening: ScreeningState,
     pub(crate) guesses: UncommittedGuesses,
+    /// Boxed, so that an idle session stays small.
+    pub(crate) on_demand: Option<Box<OnDemandState>>,
+}
+
+/// The state that most sessions never need.
+#[derive(Debug, Default)]
+pub(crate) struct OnDemandState {
+    pub(crate) disclosed_rows: crate::disclosure::RowReader,
     /// The masked columns that the client has had a notice about.
     pub(crate) warned_columns: std::collections::BTreeSet<writ_model::ColumnRef>,
 }

@@ -71,13 +71,26 @@ impl RetainedData {
 
     /// Returns true if a statement fetches from a cursor that runs user-defined functions.
     pub(crate) fn fetch_runs_user_code(&self, facts: &StatementFacts) -> bool {
-        facts.cursors.iter().any(|cursor| match cursor {
-            CursorUse::Fetch(name) => {
-                let opened = self.cursors.get(name.as_bytes()).into_iter().flatten();
-                opened.into_iter().any(OpenCursor::can_run_user_code)
-            }
-            _ => false,
-        })
+        self.cursors_fetched_by(facts).any(OpenCursor::can_run_user_code)
+    }
+
+    /// Returns the decisions on the cursors that a statement fetches from.
+    pub(super) fn fetched_cursors<'a>(
+        &'a self,
+        facts: &'a StatementFacts,
+    ) -> impl Iterator<Item = &'a PostgresDecision> {
+        self.cursors_fetched_by(facts).map(|cursor| &*cursor.decision)
+    }
+
+    fn cursors_fetched_by<'a>(
+        &'a self,
+        facts: &'a StatementFacts,
+    ) -> impl Iterator<Item = &'a OpenCursor> {
+        let opened = facts.cursors.iter().filter_map(|cursor| match cursor {
+            CursorUse::Fetch(name) => self.cursors.get(name.as_bytes()),
+            CursorUse::Declare { .. } | CursorUse::Close(_) => None,
+        });
+        opened.flatten()
     }
 
     /// Returns the names of the cursors that a statement runs. `ends` means that it commits the

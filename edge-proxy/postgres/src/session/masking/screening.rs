@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use writ_enforcement::EndReason;
 use writ_model::facts::CursorUse;
-use writ_model::sqlstate;
+use writ_model::{StatementFacts, sqlstate};
 
 use super::plan_costs;
 use super::retained_access::RetainedData;
@@ -48,6 +48,14 @@ impl ScreeningState {
     /// Returns the session's open cursors and stored values, if it has any.
     pub(crate) fn retained_data(&mut self) -> Option<&mut RetainedData> {
         self.retained.as_deref_mut().map(|kept| &mut kept.data)
+    }
+
+    /// Returns the decisions on the cursors that a statement fetches from.
+    pub(super) fn fetched_cursors<'a>(
+        &'a self,
+        facts: &'a StatementFacts,
+    ) -> impl Iterator<Item = &'a PostgresDecision> {
+        self.retained.iter().flat_map(|kept| kept.data.fetched_cursors(facts))
     }
 
     /// Like `retained_data`, but creates the state if necessary.
@@ -105,16 +113,18 @@ impl ScreeningState {
         }
     }
 
-    /// Sends Describe for a portal before its Execute, if its results are screened.
+    /// Sends Describe for a portal before its Execute, if its results are screened or indexed.
     #[inline]
-    pub(crate) fn describe_portal_if_screened(
+    pub(crate) fn describe_portal_if_inspected(
         &self,
         portal: &[u8],
         decision: &PostgresDecision,
         replies: &mut ReplyTracker,
         cx: &mut StepContext<'_>,
     ) {
-        if self.rules_for_statement(decision).is_some() {
+        if self.rules_for_statement(decision).is_some()
+            || self.disclosure_plan(decision).is_some_and(|plan| plan.watches_rows())
+        {
             write::describe_portal(portal, cx.out.control_buffer());
             replies.pending.push_back(PendingReply::Description);
         }

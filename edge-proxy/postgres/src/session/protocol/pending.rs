@@ -64,7 +64,7 @@ pub(crate) enum PendingReply {
     /// The edge's own Parse or Close before a Bind, which prepares a statement again under a new
     /// configuration.
     Renewal(UndoRecord),
-    /// The edge's own Describe before an Execute whose rows are screened.
+    /// The edge's own Describe before an Execute whose rows are screened or indexed.
     Description,
 }
 

@@ -64,6 +64,16 @@ impl Journal for Log {
         self.lines.push(format!("outcome {id} {state} {rows} {}", outcome.cancelled));
         *self.outcomes.entry(id.to_owned()).or_default() += 1;
     }
+
+    fn write_disclosure(&mut self, _at: Timestamp, it: &writ_audit::disclosure::DisclosureRef<'_>) {
+        self.seq += 1;
+        self.lines.push(format!(
+            "disclosure {} {} {:?}",
+            it.statement,
+            it.digests.len(),
+            it.possible
+        ));
+    }
 }
 
 /// Effects that the session has requested and that are still pending.

@@ -1,0 +1,344 @@
+//! The two questions of the disclosure index: who saw these values, and whose data did this principal see?
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Serialize;
+use tokio_postgres::SimpleQueryRow;
+use writ_audit::questions::quote_literal;
+use writ_model::text::pluralize;
+
+use crate::{LakeReader, Result, columns};
+
+/// The longest SQL that is shown for a statement, in characters.
+const SQL_CHARS_MAX: usize = 500;
+
+/// The period of a search, and the length of its lists.
+#[derive(Debug, Clone)]
+pub struct SearchRange {
+    /// An SQL condition on the column `time`.
+    pub period: String,
+    /// The most statements in each list.
+    pub limit: usize,
+}
+
+/// A statement that disclosed values, or may have.
+#[derive(Debug, Clone, Default, Serialize)]
+pub struct DisclosingStatement {
+    /// The time of its first disclosure, in microseconds since the Unix epoch.
+    pub time_micros: i64,
+    /// The statement's id.
+    pub statement_id: String,
+    /// The lake index of its intent, unless retention has removed that.
+    pub lake_index: Option<u64>,
+    /// The principal that received the values.
+    pub principal: String,
+    /// The principals that it acted for, comma-separated.
+    pub on_behalf_of: String,
+    /// The environment.
+    pub environment: String,
+    /// The database.
+    pub database: String,
+    /// The columns, as `table.column`. A tag stands for columns that are not known.
+    pub columns: Vec<String>,
+    /// The number of values that it returned from those columns.
+    pub value_count: u64,
+    /// The reasons why it may have disclosed all rows of those columns, such as `expression`.
+    pub possible: Vec<String>,
+    /// The stated reasons: the purpose of a delegation, and the reasons and tickets of requests.
+    pub why: Vec<String>,
+    /// The groups, temporary access and approval under which it ran.
+    pub access: Vec<String>,
+    /// The client's application name.
+    pub application: String,
+    /// The start of its SQL, as recorded.
+    pub sql: String,
+}
+
+/// The newest statements that match a search.
+#[derive(Debug, Clone, Default, Serialize)]
+pub struct StatementList {
+    /// The number of all that match.
+    pub total: u64,
+    /// The statements, newest first.
+    pub statements: Vec<DisclosingStatement>,
+}
+
+/// The answer to "who saw these values?".
+#[derive(Debug, Clone, Serialize)]
+pub struct DisclosedReport {
+    /// The statements that returned one of the values.
+    pub certain: StatementList,
+    /// The statements that may have returned any row.
+    pub possible: StatementList,
+    /// The reasons why the answer may be incomplete, one sentence each.
+    pub caveats: Vec<String>,
+}
+
+/// The values with one tag that a principal received in one environment.
+#[derive(Debug, Clone, Serialize)]
+pub struct TagExposure {
+    /// The environment.
+    pub environment: String,
+    /// The tag.
+    pub tag: String,
+    /// The number of different values. For an identifier, that is about the number of people.
+    pub distinct_values: u64,
+    /// The number of statements that returned values, or may have.
+    pub statements: u64,
+    /// The number of those that may have returned all rows.
+    pub possible_statements: u64,
+}
+
+/// The answer to "whose data did this principal see?".
+#[derive(Debug, Clone, Serialize)]
+pub struct ExposureReport {
+    /// The totals.
+    pub tags: Vec<TagExposure>,
+    /// The statements.
+    pub statements: StatementList,
+    /// The reasons why the answer may be incomplete, one sentence each.
+    pub caveats: Vec<String>,
+}
+
+/// Describes a value of the column `possible`.
+#[must_use]
+pub fn describe_possible(reason: &str) -> &str {
+    match reason {
+        "expression" => "expression or view",
+        "copy" => "COPY",
+        "limit" => "result too large",
+        "stored" => "copied elsewhere",
+        "message" => "error or warning",
+        "format" => "document or list",
+        "opaque" => "not analyzed",
+        "statistics" => "planner statistics",
+        other => other,
+    }
+}
+
+/// Returns the sentence that says what the index covers, given its settings.
+#[must_use]
+pub fn describe_coverage(tags: &[String], services: &[String]) -> String {
+    let services = match services {
+        [] => "users and agents, but not for services".to_owned(),
+        services => format!("users, agents and {}", services.join(", ")),
+    };
+    match tags {
+        [] => "The disclosure index is turned off, so only earlier statements can be found."
+            .to_owned(),
+        tags => format!("The index covers {} for {services}.", tags.join(", ")),
+    }
+}
+
+fn text<'r>(row: &'r SimpleQueryRow, column: &str) -> &'r str {
+    row.try_get(column).ok().flatten().unwrap_or_default()
+}
+
+fn sorted_items(list: &str, separator: char) -> Vec<String> {
+    let items: BTreeSet<&str> = list.split(separator).filter(|it| !it.is_empty()).collect();
+    items.into_iter().map(str::to_owned).collect()
+}
+
+/// Returns the items as an SQL list. NULL keeps it valid if there are none.
+fn sql_list<'a>(items: impl IntoIterator<Item = &'a str>) -> String {
+    let items: BTreeSet<String> = items.into_iter().map(quote_literal).collect();
+    if items.is_empty() { "NULL".to_owned() } else { Vec::from_iter(items).join(", ") }
+}
+
+impl LakeReader {
+    /// Finds the statements that returned one of the digests, which are given by environment. With `tags`, only possible
+    /// disclosures of those are listed.
+    pub async fn find_disclosed(
+        &self,
+        digests: &BTreeMap<String, Vec<String>>,
+        tags: &[String],
+        range: &SearchRange,
+    ) -> Result<DisclosedReport> {
+        let in_environment = |(environment, digests): (&String, &Vec<String>)| {
+            let matches = digests
+                .iter()
+                .map(|it| format!("digests LIKE {}", quote_literal(&format!("%{it}%"))));
+            let matches = matches.collect::<Vec<_>>().join(" OR ");
+            format!("(environment = {} AND ({matches}))", quote_literal(environment))
+        };
+        let is_certain = digests.iter().map(in_environment).collect::<Vec<_>>().join(" OR ");
+        let of_tags = match tags {
+            [] => "true".to_owned(),
+            tags => format!("tag IN ({})", sql_list(tags.iter().map(String::as_str))),
+        };
+        // A statement is listed once, also if it returned one column certainly and another possibly.
+        let is_either = format!("(possible IS NOT NULL AND {of_tags}) OR {is_certain}");
+        let is_never_certain = format!("bool_or({is_certain}) IS NOT TRUE");
+        Ok(DisclosedReport {
+            certain: self.list_statements((&is_certain, "true"), range).await?,
+            possible: self.list_statements((&is_either, &is_never_certain), range).await?,
+            caveats: self.find_caveats("true", range).await?,
+        })
+    }
+
+    /// Sums up the values that a principal, or an agent that acted for it, has received.
+    pub async fn find_exposure(
+        &self,
+        principal: &str,
+        range: &SearchRange,
+    ) -> Result<ExposureReport> {
+        let (name, listed) = (quote_literal(principal), quote_literal(&format!(",{principal},")));
+        let is_theirs =
+            format!("(actor_user = {name} OR strpos(',' || on_behalf_of || ',', {listed}) > 0)");
+        let has_values = format!("{is_theirs} AND (digests IS NOT NULL OR possible IS NOT NULL)");
+        let rows = format!("disclosures WHERE {has_values} AND {}", range.period);
+        let query = format!(
+            "SELECT environment, tag, coalesce(v.n, 0) AS distinct_values, s.n AS statements, s.possible \
+             FROM (SELECT environment, tag, count(DISTINCT statement_id) AS n, \
+                   count(DISTINCT CASE WHEN possible IS NOT NULL THEN statement_id END) AS possible FROM {rows} GROUP BY 1, 2) s \
+             LEFT JOIN (SELECT environment, tag, count(DISTINCT digest) AS n \
+                   FROM (SELECT environment, tag, unnest(string_to_array(digests, ',')) AS digest FROM {rows}) d GROUP BY 1, 2) v \
+             USING (environment, tag) ORDER BY 1, 2"
+        );
+        let exposure = |row: &SimpleQueryRow| {
+            Ok(TagExposure {
+                environment: text(row, "environment").to_owned(),
+                tag: text(row, "tag").to_owned(),
+                distinct_values: columns::parse_u64(row, "distinct_values")?,
+                statements: columns::parse_u64(row, "statements")?,
+                possible_statements: columns::parse_u64(row, "possible")?,
+            })
+        };
+        Ok(ExposureReport {
+            tags: self.query_rows(&query).await?.iter().map(exposure).collect::<Result<_>>()?,
+            statements: self.list_statements((&has_values, "true"), range).await?,
+            caveats: self.find_caveats(&is_theirs, range).await?,
+        })
+    }
+
+    async fn find_caveats(
+        &self,
+        condition: &str,
+        SearchRange { period, .. }: &SearchRange,
+    ) -> Result<Vec<String>> {
+        let erased = format!(
+            "SELECT count(DISTINCT statement_id) FROM disclosures WHERE is_erased AND {condition} AND {period}"
+        );
+        let gaps = format!("SELECT count(*) FROM gaps WHERE kind = 'gap' AND {period}");
+        let (erased, gaps) = (self.query_number(&erased).await?, self.query_number(&gaps).await?);
+        let erased = erased.filter(|count| *count > 0).map(|count| {
+            format!(
+                "The disclosures of {} were erased, and cannot be searched.",
+                pluralize(count, "statement")
+            )
+        });
+        let gaps = gaps.filter(|count| *count > 0).map(|count| {
+            format!(
+                "The audit log has {} in this period, so disclosures may be missing.",
+                pluralize(count, "gap")
+            )
+        });
+        Ok(erased.into_iter().chain(gaps).collect())
+    }
+
+    /// `condition` selects disclosures, and `having` selects among their statements.
+    async fn list_statements(
+        &self,
+        (condition, having): (&str, &str),
+        range: &SearchRange,
+    ) -> Result<StatementList> {
+        let SearchRange { period, limit } = range;
+        let query = format!(
+            "SELECT statement_id, actor_user, on_behalf_of, environment, database, purpose, application_name, \
+               min(time) AS time, max(actor_groups) AS actor_groups, sum(value_count) AS value_count, \
+               string_agg(possible, ',') AS possible, count(*) OVER () AS total, \
+               string_agg(DISTINCT CASE WHEN column_name = '' THEN tag ELSE relation_name || '.' || column_name END, '\n') AS columns \
+             FROM disclosures WHERE ({condition}) AND {period} \
+             GROUP BY 1, 2, 3, 4, 5, 6, 7 HAVING {having} ORDER BY min(time) DESC, statement_id DESC LIMIT {limit}"
+        );
+        let rows = self.query_rows(&query).await?;
+        let statement = |row: &SimpleQueryRow| {
+            Ok(DisclosingStatement {
+                time_micros: columns::parse_timestamp(row, "time")?.0,
+                statement_id: text(row, "statement_id").to_owned(),
+                principal: text(row, "actor_user").to_owned(),
+                on_behalf_of: text(row, "on_behalf_of").to_owned(),
+                environment: text(row, "environment").to_owned(),
+                database: text(row, "database").to_owned(),
+                columns: sorted_items(text(row, "columns"), '\n'),
+                value_count: columns::parse_u64(row, "value_count")?,
+                possible: sorted_items(text(row, "possible"), ','),
+                why: sorted_items(text(row, "purpose"), '\0'),
+                access: sorted_items(text(row, "actor_groups"), ','),
+                application: text(row, "application_name").to_owned(),
+                ..DisclosingStatement::default()
+            })
+        };
+        let mut statements: Vec<_> = rows.iter().map(statement).collect::<Result<_>>()?;
+        let Some(first) = rows.first() else { return Ok(StatementList::default()) };
+        self.add_temporary_access(&mut statements).await?;
+        self.add_sql_and_approvals(&mut statements).await?;
+        Ok(StatementList { total: columns::parse_u64(first, "total")?, statements })
+    }
+
+    /// Names the request behind each group that a principal had only for a time.
+    async fn add_temporary_access(&self, statements: &mut [DisclosingStatement]) -> Result<()> {
+        let people =
+            statements.iter().flat_map(|it| it.on_behalf_of.split(',').chain([&*it.principal]));
+        let query = format!(
+            "SELECT g.*, a.reason, a.ticket FROM ( \
+               SELECT DISTINCT time, payload::jsonb ->> 'id' AS member, payload::jsonb ->> 'group' AS name, \
+                 payload::jsonb ->> 'request' AS request, payload::jsonb ->> 'until' AS until, payload::jsonb ->> 'emergency' AS emergency \
+               FROM control_events WHERE kind = 'access_granted') g \
+             LEFT JOIN approvals a ON a.approval_id = g.request WHERE g.member IN ({}) ORDER BY g.time DESC",
+            sql_list(people)
+        );
+        for grant in &self.query_rows(&query).await? {
+            let start = columns::parse_timestamp(grant, "time")?.0;
+            let period = start..text(grant, "until").parse().unwrap_or(start);
+            let (member, group) = (text(grant, "member"), text(grant, "name"));
+            let kind = if text(grant, "emergency") == "true" { "break-glass" } else { "temporary" };
+            for statement in statements.iter_mut().filter(|it| period.contains(&it.time_micros)) {
+                let is_member = statement.principal == member
+                    || statement.on_behalf_of.split(',').any(|it| it == member);
+                if let Some(access) =
+                    statement.access.iter_mut().find(|it| is_member && *it == group)
+                {
+                    *access = format!("{group} ({kind}, {})", text(grant, "request"));
+                    statement.why.extend(describe_request(grant));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn add_sql_and_approvals(&self, statements: &mut [DisclosingStatement]) -> Result<()> {
+        let times = || statements.iter().map(|it| it.time_micros);
+        let [first, last] = [times().min(), times().max()]
+            .map(|it| writ_evidence::Moment::from_micros(it.unwrap_or(0)));
+        // The bounds let the lake skip files. A statement can run for a long time before it returns a row.
+        let query = format!(
+            "SELECT s.statement_id, s.lake_index, left(s.statement_text, {SQL_CHARS_MAX}) AS sql, s.approval_id, a.reason, a.ticket \
+             FROM statements s LEFT JOIN approvals a ON a.approval_id = s.approval_id \
+             WHERE s.time >= timestamptz '{first}' - INTERVAL '1 day' AND s.time <= '{last}' AND s.statement_id IN ({})",
+            sql_list(statements.iter().map(|it| &*it.statement_id))
+        );
+        for row in &self.query_rows(&query).await? {
+            let (id, approval) = (text(row, "statement_id"), text(row, "approval_id"));
+            for statement in statements.iter_mut().filter(|it| it.statement_id == id) {
+                statement.lake_index = Some(columns::parse_u64(row, "lake_index")?);
+                text(row, "sql").clone_into(&mut statement.sql);
+                statement
+                    .access
+                    .extend((!approval.is_empty()).then(|| format!("approval {approval}")));
+                statement.why.extend(describe_request(row));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the reason and the ticket of a request, if it has either.
+fn describe_request(row: &SimpleQueryRow) -> Option<String> {
+    match (text(row, "reason"), text(row, "ticket")) {
+        ("", "") => None,
+        ("", ticket) => Some(ticket.to_owned()),
+        (reason, ticket) if reason.contains(ticket) => Some(reason.to_owned()),
+        (reason, ticket) => Some(format!("{reason} ({ticket})")),
+    }
+}

@@ -1,0 +1,145 @@
+//! `writ alerts`: lists, shows and closes alerts.
+
+use serde_json::{Value, json};
+use writ_proto::v1;
+
+use crate::args::AlertsCommand;
+use crate::client::{self, MonitoringClient};
+use crate::failure::{CommandOutcome, Failure, Result};
+use crate::output::{
+    OutputFormat, format_ago, format_time, now_micros, print_note, print_object, print_result,
+    print_rows_wrapped, say,
+};
+use crate::settings::ClientSettings;
+
+/// Runs a `writ alerts` subcommand.
+pub(crate) async fn run(
+    settings: &ClientSettings,
+    command: AlertsCommand,
+) -> Result<CommandOutcome> {
+    let mut client = client::connect_monitoring(settings).await?;
+    match command {
+        AlertsCommand::List { all } => list(settings.format, &mut client, all).await?,
+        AlertsCommand::Show { number } => show(settings.format, &fetch(&mut client, number).await?),
+        AlertsCommand::Close { numbers, reason, end_sessions, disable } => {
+            for number in &numbers {
+                let alert = fetch(&mut client, *number).await?;
+                // Nothing is done on account of an alert that the caller then cannot close.
+                if (end_sessions || disable)
+                    && alert.closed_by.is_empty()
+                    && alert.why_caller_cannot_close.is_empty()
+                {
+                    contain(settings, &alert, (end_sessions, disable)).await?;
+                }
+                client
+                    .close_alert(v1::CloseAlertRequest { number: *number, reason: reason.clone() })
+                    .await?;
+            }
+            let text: Vec<_> = numbers.iter().map(|it| format!("Alert {it} is closed.")).collect();
+            print_result(settings.format, &text.join("\n"), &json!({ "closed": numbers }));
+        }
+    }
+    Ok(CommandOutcome::Done)
+}
+
+async fn fetch(client: &mut MonitoringClient, number: u64) -> Result<v1::Alert> {
+    Ok(client.show_alert(v1::AlertRequest { number }).await?.into_inner())
+}
+
+/// Ends an alert's sessions, or disables its subject.
+async fn contain(
+    settings: &ClientSettings,
+    alert: &v1::Alert,
+    (end_sessions, disable): (bool, bool),
+) -> Result<()> {
+    let mut admin = client::connect(settings).await?;
+    if disable && alert.subject.is_empty() {
+        return Err(Failure::usage(format!(
+            "alert {} is not about a principal; omit --disable",
+            alert.number
+        )));
+    }
+    for session in alert.sessions.iter().filter(|_| end_sessions) {
+        let reason = format!("alert {}", alert.number);
+        match admin.kill_session(v1::KillSessionRequest { session: session.clone(), reason }).await
+        {
+            Ok(_) => print_note(&format!("Session {session} is ended.")),
+            Err(status) if status.code() == tonic::Code::NotFound => {
+                print_note(&format!("Session {session} was not found: {}", status.message()));
+            }
+            Err(status) => return Err(status.into()),
+        }
+    }
+    if disable {
+        let command = v1::DisablePrincipal { id: alert.subject.clone() };
+        let reply =
+            client::submit(&mut admin, v1::command::Command::DisablePrincipal(command)).await?;
+        print_note(&format!("{} is disabled.", alert.subject));
+        reply.next_steps.iter().for_each(|step| print_note(step));
+    }
+    Ok(())
+}
+
+async fn list(format: OutputFormat, client: &mut MonitoringClient, all: bool) -> Result<()> {
+    let alerts = client.list_alerts(v1::ListAlertsRequest { all }).await?.into_inner().alerts;
+    let columns = [
+        ("ALERT", "number"),
+        ("SEVERITY", "severity"),
+        ("WHAT HAPPENED", "summary"),
+        ("TIMES", "count"),
+        ("LAST SEEN", "last_seen"),
+        ("STATE", "state"),
+    ];
+    let rows: Vec<Value> = alerts.iter().map(alert_to_json).collect();
+    let none = if all { "no alerts" } else { "no open alerts" };
+    print_rows_wrapped(format, &columns[..if all { 6 } else { 5 }], &rows, none);
+    // An empty list is good news only while the rules run.
+    let problem = client.list_detections(v1::Empty {}).await?.into_inner().problem;
+    if !problem.is_empty() {
+        print_note(&format!("warning: no detection rule runs, because {problem}"));
+    }
+    Ok(())
+}
+
+fn show(format: OutputFormat, alert: &v1::Alert) {
+    let fields = [
+        ("Alert", "number"),
+        ("Title", "title"),
+        ("Severity", "severity"),
+        ("Summary", "summary"),
+        ("Rule", "rule"),
+        ("Subject", "subject"),
+        ("Environment", "environment"),
+        ("Database", "database"),
+        ("Raised", "raised_at"),
+        ("Last seen", "last_seen_at"),
+        ("Times", "count"),
+        ("Sessions", "sessions"),
+        ("State", "state"),
+        ("Closed", "closed_at"),
+        ("Reason", "close_reason"),
+    ];
+    print_object(format, &fields, &alert_to_json(alert));
+    if format == OutputFormat::Table && !alert.records.is_empty() {
+        let indexes: Vec<String> = alert.records.iter().map(ToString::to_string).collect();
+        say!(
+            "\nTo see its records:\n  writ audit sql \"SELECT at, kind, principal, statement_text, event_kind, reason FROM records WHERE lake_index IN ({})\"",
+            indexes.join(", ")
+        );
+    }
+}
+
+fn alert_to_json(alert: &v1::Alert) -> Value {
+    let state = match alert.closed_by.as_str() {
+        "" => "open".to_owned(),
+        by => format!("closed by {by}"),
+    };
+    json!({
+        "number": alert.number, "rule": alert.rule, "title": alert.title, "severity": alert.severity, "summary": alert.summary,
+        "subject": alert.subject, "involved": alert.involved, "environment": alert.environment, "database": alert.database,
+        "raised_at": format_time(alert.raised_at_micros), "last_seen_at": format_time(alert.last_seen_at_micros),
+        "last_seen": format_ago(alert.last_seen_at_micros, now_micros()), "count": alert.count, "records": alert.records,
+        "sessions": alert.sessions, "state": state, "closed_by": alert.closed_by,
+        "closed_at": format_time(alert.closed_at_micros), "close_reason": alert.close_reason,
+    })
+}

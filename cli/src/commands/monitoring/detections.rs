@@ -1,0 +1,219 @@
+//! `writ detections`: lists, tests and applies detection rules.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use serde_json::{Value, json};
+use writ_lake_client::detections::RunError;
+use writ_lake_client::{LakeError, LakeReader};
+use writ_model::detection::{DetectionRule, Finding, RuleFile};
+use writ_model::text::pluralize;
+use writ_model::{DurationMs, Timestamp};
+use writ_proto::v1;
+
+use crate::args::{DetectionsCommand, LakeAddress};
+use crate::client;
+use crate::commands::audit;
+use crate::failure::{CommandOutcome, Failure, Result, file_error};
+use crate::output::{
+    OutputFormat, format_ago, format_time, now_micros, print_note, print_result,
+    print_rows_wrapped, say,
+};
+use crate::settings::ClientSettings;
+
+/// Runs a `writ detections` subcommand.
+pub(crate) async fn run(
+    settings: &ClientSettings,
+    command: DetectionsCommand,
+) -> Result<CommandOutcome> {
+    match command {
+        DetectionsCommand::List => list(settings.format, &fetch_rules(settings).await?),
+        DetectionsCommand::Show { name } => {
+            let RuleFile { name, text } = find_rule(settings, &name).await?;
+            print_result(settings.format, text.trim_end(), &json!({ "name": name, "text": text }));
+        }
+        DetectionsCommand::Test { rule, since, lake } => {
+            test(settings, &rule, since, &lake).await?
+        }
+        DetectionsCommand::Apply { directory } => apply(settings, &directory).await?,
+        DetectionsCommand::Disable { name } => set_disabled(settings, &name, true).await?,
+        DetectionsCommand::Enable { name } => set_disabled(settings, &name, false).await?,
+    }
+    Ok(CommandOutcome::Done)
+}
+
+async fn fetch_rules(settings: &ClientSettings) -> Result<v1::ListDetectionsReply> {
+    let mut client = client::connect_monitoring(settings).await?;
+    Ok(client.list_detections(v1::Empty {}).await?.into_inner())
+}
+
+fn unknown_rule_error(name: &str) -> Failure {
+    Failure::other(format!(
+        "there is no rule `{name}`; run `writ detections list` to see which exist"
+    ))
+}
+
+async fn find_rule(settings: &ClientSettings, name: &str) -> Result<RuleFile> {
+    let found = fetch_rules(settings).await?.detections.into_iter().find(|it| it.name == name);
+    found
+        .map(|it| RuleFile { name: it.name, text: it.text })
+        .ok_or_else(|| unknown_rule_error(name))
+}
+
+fn parse_rule(file: &RuleFile) -> Result<DetectionRule> {
+    DetectionRule::parse(file).map_err(|error| Failure::usage(error.to_string()))
+}
+
+fn read_rule_file(path: &Path) -> Result<RuleFile> {
+    let name = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
+    Ok(RuleFile {
+        name,
+        text: std::fs::read_to_string(path).map_err(|error| file_error(path, error))?,
+    })
+}
+
+fn list(format: OutputFormat, reply: &v1::ListDetectionsReply) {
+    let row = |it: &v1::Detection| {
+        let rule =
+            DetectionRule::parse(&RuleFile { name: it.name.clone(), text: it.text.clone() }).ok();
+        let state = match (it.is_disabled, it.problem.as_str(), it.checked_at_micros) {
+            (true, ..) => "disabled".to_owned(),
+            (false, "", 0) => "not run yet".to_owned(),
+            (false, "", at) => format!("checked {}", format_ago(at, now_micros())),
+            (false, problem, _) => format!("failing: {problem}"),
+        };
+        json!({
+            "name": it.name, "title": rule.as_ref().map(|it| &it.title), "severity": rule.as_ref().map(|it| it.severity),
+            "interval": rule.as_ref().map(|it| it.interval.describe()), "source": if it.is_built_in { "built-in" } else { "added" },
+            "state": state, "disabled": it.is_disabled, "problem": it.problem, "checked_at": format_time(it.checked_at_micros),
+        })
+    };
+    let columns = [
+        ("RULE", "name"),
+        ("SEVERITY", "severity"),
+        ("INTERVAL", "interval"),
+        ("SOURCE", "source"),
+        ("STATE", "state"),
+    ];
+    print_rows_wrapped(
+        format,
+        &columns,
+        &reply.detections.iter().map(row).collect::<Vec<_>>(),
+        "no rules",
+    );
+    if !reply.problem.is_empty() {
+        print_note(&format!("warning: no rule runs, because {}", reply.problem));
+    }
+}
+
+async fn submit(settings: &ClientSettings, request: v1::SetDetectionsRequest) -> Result<()> {
+    let submitted = client::connect_monitoring(settings).await?.set_detections(request).await;
+    client::finish_change(settings, submitted).await
+}
+
+async fn apply(settings: &ClientSettings, directory: &Path) -> Result<()> {
+    let failed = |error| file_error(directory, error);
+    let mut files = Vec::new();
+    for entry in std::fs::read_dir(directory).map_err(failed)? {
+        let path = entry.map_err(failed)?.path();
+        if path.extension().is_some_and(|it| it == "sql") {
+            let file = read_rule_file(&path)?;
+            parse_rule(&file)?;
+            files.push(v1::DetectionFile { name: file.name, text: file.text });
+        }
+    }
+    files.sort_by(|a, b| a.name.cmp(&b.name));
+    let known = fetch_rules(settings).await?.detections;
+    let change = |file: &v1::DetectionFile| match known.iter().find(|it| it.name == file.name) {
+        None => Some((file.name.clone(), "added")),
+        Some(old) if old.is_built_in => Some((file.name.clone(), "replaces the built-in rule")),
+        Some(old) => (old.text != file.text).then(|| (file.name.clone(), "changed")),
+    };
+    let removed =
+        known.iter().filter(|it| !it.is_built_in && files.iter().all(|file| file.name != it.name));
+    let changes: BTreeMap<_, _> = files
+        .iter()
+        .filter_map(change)
+        .chain(removed.map(|it| (it.name.clone(), "removed")))
+        .collect();
+    submit(
+        settings,
+        v1::SetDetectionsRequest { added: Some(v1::DetectionFiles { files }), disabled: None },
+    )
+    .await?;
+    let lines: Vec<String> =
+        changes.iter().map(|(name, change)| format!("{name}: {change}")).collect();
+    let text =
+        if lines.is_empty() { "The rules are unchanged.".to_owned() } else { lines.join("\n") };
+    print_result(settings.format, &text, &json!({ "changes": changes }));
+    Ok(())
+}
+
+async fn set_disabled(settings: &ClientSettings, name: &str, is_disabled: bool) -> Result<()> {
+    let rules = fetch_rules(settings).await?.detections;
+    if rules.iter().all(|it| it.name != name) {
+        return Err(unknown_rule_error(name));
+    }
+    let disabled =
+        rules.into_iter().filter(|it| if it.name == name { is_disabled } else { it.is_disabled });
+    let disabled = Some(v1::DetectionNames { names: disabled.map(|it| it.name).collect() });
+    submit(settings, v1::SetDetectionsRequest { added: None, disabled }).await?;
+    let text = format!("Rule {name} is {}.", if is_disabled { "disabled" } else { "enabled" });
+    print_result(settings.format, &text, &json!({ "name": name, "disabled": is_disabled }));
+    Ok(())
+}
+
+async fn test(
+    settings: &ClientSettings,
+    rule: &str,
+    since: DurationMs,
+    lake: &LakeAddress,
+) -> Result<()> {
+    let is_file = Path::new(rule).extension().is_some();
+    let file =
+        if is_file { read_rule_file(Path::new(rule))? } else { find_rule(settings, rule).await? };
+    let rule = parse_rule(&file)?;
+    let lake = LakeReader::new(audit::connect_and_warn_if_restricted(settings, lake).await?);
+    let failed = |LakeError(error)| Failure::other(error);
+    let bound = |function| {
+        format!(
+            "SELECT {function}(lake_index) FROM records WHERE received_at > now() - INTERVAL '{} seconds'",
+            since.0 / 1_000
+        )
+    };
+    let first = lake.query_number(&bound("min")).await.map_err(failed)?;
+    let records = first.zip(lake.query_number(&bound("max")).await.map_err(failed)?);
+    let (first, last) = records.ok_or_else(|| {
+        Failure::other("there are no records in that period; choose a longer --since")
+    })?;
+    let started = std::time::Instant::now();
+    let findings =
+        lake.run_rule(&rule, &(first..=last), Timestamp(now_micros())).await.map_err(|error| {
+            match error {
+                RunError::TooManyRows => Failure::other(format!(
+                    "the rule {} failed: {error}, or choose a shorter --since",
+                    rule.name
+                )),
+                error => Failure::other(format!("the rule {} failed: {error}", rule.name)),
+            }
+        })?;
+    let columns = [("LAST SEEN", "last_seen_at"), ("TIMES", "count"), ("WHAT HAPPENED", "summary")];
+    let rows: Vec<Value> = findings.iter().map(finding_to_json).collect();
+    print_rows_wrapped(settings.format, &columns, &rows, "no findings");
+    if settings.format == OutputFormat::Table {
+        let (alerts, records) =
+            (pluralize(rows.len() as u64, "alert"), pluralize(last - first + 1, "record"));
+        say!(
+            "{} would raise {alerts} for {records}. It took {:.1} s.",
+            rule.name,
+            started.elapsed().as_secs_f64()
+        );
+    }
+    Ok(())
+}
+
+fn finding_to_json(finding: &Finding) -> Value {
+    let mut value = json!(finding);
+    value["last_seen_at"] = json!(format_time(finding.at.0));
+    value
+}

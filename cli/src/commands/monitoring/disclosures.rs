@@ -1,0 +1,197 @@
+//! `writ audit disclosed`, `exposure` and `index`: the searches in the disclosure index, and its settings.
+
+use serde_json::{Value, json};
+use writ_audit::questions::period_condition;
+use writ_lake_client::disclosures::{
+    DisclosingStatement, SearchRange, StatementList, describe_coverage, describe_possible,
+};
+use writ_lake_client::{LakeError, LakeReader};
+use writ_model::text::{format_thousands, pluralize};
+use writ_proto::v1;
+
+use crate::args::{DisclosedArgs, DisclosureIndexArgs, ExposureArgs, SearchArgs};
+use crate::client;
+use crate::commands::audit;
+use crate::commands::auth::read_secret_from_stdin;
+use crate::failure::{CommandOutcome, Failure, Result};
+use crate::output::{OutputFormat, format_time, print_json, print_result, print_rows_wrapped, say};
+use crate::settings::ClientSettings;
+
+/// A search that the control plane has recorded.
+struct StartedSearch {
+    reply: v1::DisclosureSearchReply,
+    lake: LakeReader,
+    range: SearchRange,
+}
+
+impl StartedSearch {
+    async fn start(
+        settings: &ClientSettings,
+        request: v1::DisclosureSearchRequest,
+        since: Option<&str>,
+        args: &SearchArgs,
+    ) -> Result<Self> {
+        let period = period_condition(since, args.until.as_deref());
+        let period = period.map_err(|error| Failure::usage(error.to_string()))?;
+        let request = v1::DisclosureSearchRequest {
+            reason: args.reason.clone().unwrap_or_default(),
+            ..request
+        };
+        let mut client = client::connect_monitoring(settings).await?;
+        let reply = client.start_disclosure_search(request).await?.into_inner();
+        let lake =
+            LakeReader::new(audit::connect_and_warn_if_restricted(settings, &args.lake).await?);
+        Ok(Self { reply, lake, range: SearchRange { period, limit: args.limit.into() } })
+    }
+
+    fn describe_coverage(&self) -> String {
+        let v1::DisclosureSettings { tags, services } =
+            self.reply.settings.clone().unwrap_or_default();
+        describe_coverage(&tags, &services)
+    }
+}
+
+fn lake_failure(LakeError(error): LakeError) -> Failure {
+    Failure::other(error)
+}
+
+/// Runs `writ audit disclosed`.
+pub(crate) async fn find_disclosed(
+    settings: &ClientSettings,
+    args: DisclosedArgs,
+) -> Result<CommandOutcome> {
+    let read =
+        |value: String| if value == "-" { read_secret_from_stdin("value") } else { Ok(value) };
+    let values = args.value.into_iter().map(read).collect::<Result<_>>()?;
+    let request = v1::DisclosureSearchRequest { values, ..Default::default() };
+    let search =
+        StartedSearch::start(settings, request, args.since.as_deref(), &args.search).await?;
+    let digests =
+        search.reply.environments.iter().map(|it| (it.environment.clone(), it.digests.clone()));
+    let found = search.lake.find_disclosed(&digests.collect(), &args.tag, &search.range).await;
+    let mut report = found.map_err(lake_failure)?;
+    report.caveats.push(search.describe_coverage());
+    if settings.format == OutputFormat::Json {
+        print_json(&json!(report));
+        return Ok(CommandOutcome::Done);
+    }
+    say!("Certain: {} returned this data", pluralize(report.certain.total, "statement"));
+    print_statements(&report.certain, &[]);
+    say!("\nPossible: {} may have returned any row", pluralize(report.possible.total, "statement"));
+    print_statements(&report.possible, &[("BECAUSE", "possible")]);
+    say!("\n{}", report.caveats.join("\n"));
+    Ok(CommandOutcome::Done)
+}
+
+/// Runs `writ audit exposure`.
+pub(crate) async fn find_exposure(
+    settings: &ClientSettings,
+    args: ExposureArgs,
+) -> Result<CommandOutcome> {
+    let principal = with_default_kind(&args.principal, "user");
+    let request =
+        v1::DisclosureSearchRequest { principal: principal.clone(), ..Default::default() };
+    let search = StartedSearch::start(settings, request, Some(&args.since), &args.search).await?;
+    let mut report =
+        search.lake.find_exposure(&principal, &search.range).await.map_err(lake_failure)?;
+    report.caveats.push(search.describe_coverage());
+    if settings.format == OutputFormat::Json {
+        print_json(&json!(report));
+        return Ok(CommandOutcome::Done);
+    }
+    let rows = report.tags.iter().map(|it| {
+        let all = (it.possible_statements > 0).then(|| format!("yes, in {}", pluralize(it.possible_statements, "statement")));
+        json!({
+            "environment": it.environment, "tag": it.tag, "people": format_thousands(it.distinct_values),
+            "statements": format_thousands(it.statements), "all": all.as_deref().unwrap_or("no"),
+        })
+    });
+    let columns = [
+        ("ENVIRONMENT", "environment"),
+        ("TAG", "tag"),
+        ("PEOPLE", "people"),
+        ("STATEMENTS", "statements"),
+        ("POSSIBLY ALL ROWS", "all"),
+    ];
+    let none = format!("The index has no value that {principal} saw unmasked in this period.");
+    print_rows_wrapped(OutputFormat::Table, &columns, &rows.collect::<Vec<_>>(), &none);
+    if !report.tags.is_empty() {
+        say!("PEOPLE is the number of different values.\n");
+        print_statements(&report.statements, &[("VALUES", "values"), ("POSSIBLY ALL", "possible")]);
+    }
+    say!("\n{}", report.caveats.join("\n"));
+    Ok(CommandOutcome::Done)
+}
+
+fn with_default_kind(name: &str, kind: &str) -> String {
+    if name.contains(':') { name.to_owned() } else { format!("{kind}:{name}") }
+}
+
+/// Prints a list with the columns that every list has, and with `more`.
+fn print_statements(list: &StatementList, more: &[(&str, &str)]) {
+    if list.statements.is_empty() {
+        return;
+    }
+    let row = |it: &DisclosingStatement| {
+        let behalf = (!it.on_behalf_of.is_empty()).then(|| format!(" for {}", it.on_behalf_of));
+        json!({
+            "time": format_time(it.time_micros), "who": format!("{}{}", it.principal, behalf.unwrap_or_default()),
+            "data": format!("{}/{}: {}", it.environment, it.database, it.columns.join(", ")), "values": it.value_count,
+            "possible": it.possible.iter().map(|it| describe_possible(it)).collect::<Vec<_>>().join(", "),
+            "access": it.access.join(", "), "why": it.why.join("; "), "record": it.lake_index,
+        })
+    };
+    let has_reason = list.statements.iter().any(|it| !it.why.is_empty());
+    let mut columns =
+        [&[("TIME", "time"), ("WHO", "who"), ("DATA", "data")], more, &[("ACCESS", "access")]]
+            .concat();
+    columns.extend(has_reason.then_some(("WHY", "why")).into_iter().chain([("RECORD", "record")]));
+    let rows: Vec<Value> = list.statements.iter().map(row).collect();
+    print_rows_wrapped(OutputFormat::Table, &columns, &rows, "");
+    if list.total > rows.len() as u64 {
+        say!(
+            "These are the newest {} of {}. To see more, raise --limit.",
+            rows.len(),
+            format_thousands(list.total)
+        );
+    }
+}
+
+/// Runs `writ audit index`.
+pub(crate) async fn configure_index(
+    settings: &ClientSettings,
+    args: DisclosureIndexArgs,
+) -> Result<CommandOutcome> {
+    let mut client = client::connect_monitoring(settings).await?;
+    let old = client.show_disclosure_index(v1::Empty {}).await?.into_inner();
+    let services = |names: &[String]| {
+        names.iter().map(|it| with_default_kind(it, "service")).collect::<Vec<_>>()
+    };
+    let new = v1::DisclosureSettings {
+        tags: edit_list(&old.tags, &args.add_tag, &args.remove_tag)?,
+        services: edit_list(
+            &old.services,
+            &services(&args.add_service),
+            &services(&args.remove_service),
+        )?,
+    };
+    if new != old {
+        client::finish_change(settings, client.set_disclosure_index(new.clone()).await).await?;
+    }
+    let text = describe_coverage(&new.tags, &new.services);
+    print_result(settings.format, &text, &json!({ "tags": new.tags, "services": new.services }));
+    Ok(CommandOutcome::Done)
+}
+
+fn edit_list(list: &[String], added: &[String], removed: &[String]) -> Result<Vec<String>> {
+    if let Some(name) = removed.iter().find(|it| !list.contains(it)) {
+        return Err(Failure::usage(format!(
+            "{name} is not selected; run `writ audit index` to see what is"
+        )));
+    }
+    let mut all: Vec<String> =
+        list.iter().filter(|it| !removed.contains(it)).chain(added).cloned().collect();
+    all.sort();
+    all.dedup();
+    Ok(all)
+}

@@ -1,0 +1,41 @@
+-- title: Sensitive data copied to a new table
+-- severity: high
+-- interval: 1m
+-- key: subject, environment, database, table_name
+-- on: outcome
+
+-- A statement read sensitive columns unmasked, and created a table or inserted into one that is less than a day old. Temporary tables are
+-- not reported.
+WITH succeeded AS (
+    -- A query string can fail after it has committed a part.
+    SELECT s.*, f.content::jsonb AS content
+    FROM statements s JOIN facts f ON f.facts = s.facts
+    WHERE s.statement_kinds ~ 'create|insert|merge' AND s.effect = 'forwarded' AND (s.sqlstate IS NULL OR f.content::jsonb ->> 'statements' <> '1')
+), latest AS (
+    SELECT time, lake_index, statement_id, actor_user, on_behalf_of, environment, database, session_id, relations_written
+    FROM succeeded
+    WHERE outcome_index BETWEEN :first_record AND :last_record AND relations_read <> ''
+), defined AS (
+    SELECT statement_id, time, environment, database, jsonb_array_elements_text(content -> 'defines') AS name
+    FROM succeeded
+    WHERE statement_kinds LIKE '%create%' AND content ->> 'defined_kinds' ~ '"(table|materialized view|matview)"'
+      AND content ->> 'defined_schemas' <> '["pg_temp"]'
+), created AS (
+    SELECT *, lower(regexp_replace(name, '^[^.]*\.', '')) AS table_name FROM defined
+), sources AS (
+    SELECT statement_id, relation_name, column_name
+    FROM access
+    WHERE lake_index >= (SELECT min(lake_index) FROM latest) AND statement_id IN (SELECT statement_id FROM latest)
+      AND operation = 'read' AND NOT masked AND tag NOT LIKE 'system.%'
+)
+SELECT l.time, l.lake_index, l.actor_user AS subject, l.on_behalf_of, l.environment, l.database, l.session_id, c.table_name,
+    l.actor_user || ' copied sensitive data to the new table ' || c.name || ' in ' || l.database || ': '
+        || string_agg(DISTINCT s.relation_name || '.' || s.column_name, ', ') AS summary
+FROM latest l
+JOIN sources s ON s.statement_id = l.statement_id
+JOIN created c ON c.environment = l.environment AND c.database = l.database
+WHERE c.statement_id = l.statement_id
+   OR (c.time BETWEEN l.time - INTERVAL '1 day' AND l.time AND strpos(lower(l.relations_written) || ',', '.' || c.table_name || ',') > 0
+       -- An insert reads its own table for RETURNING.
+       AND lower(s.relation_name) <> c.table_name)
+GROUP BY l.time, l.lake_index, l.actor_user, l.on_behalf_of, l.environment, l.database, l.session_id, c.table_name, c.name

@@ -1,0 +1,65 @@
+//! The rules that Writ ships.
+
+use writ_control_core::monitoring::rules::DetectionSettings;
+use writ_model::detection::RuleFile;
+
+macro_rules! rule_files {
+    ($($name:literal),* $(,)?) => {
+        &[$(($name, include_str!(concat!("../../detections/", $name, ".sql")))),*]
+    };
+}
+
+const BUILT_IN_RULES: &[(&str, &str)] = rule_files![
+    "administrator-change",
+    "agent-write-after-untrusted-text",
+    "break-glass",
+    "budget-exhausted",
+    "bypassed-writ",
+    "first-unmasked-access",
+    "new-sensitive-column",
+    "repeated-refusals",
+    "sensitive-data-copied",
+    "unusual-volume",
+];
+
+/// A rule in force, or a disabled one.
+pub(crate) struct ListedRule {
+    pub(crate) file: RuleFile,
+    pub(crate) is_built_in: bool,
+    pub(crate) is_disabled: bool,
+}
+
+/// Returns the built-in rules and the added ones, by name.
+pub(crate) fn all_rules(settings: &DetectionSettings) -> Vec<ListedRule> {
+    let kept =
+        BUILT_IN_RULES.iter().filter(|(name, _)| settings.files.iter().all(|it| it.name != *name));
+    let kept = kept.map(|(name, text)| {
+        (RuleFile { name: (*name).to_owned(), text: (*text).to_owned() }, true)
+    });
+    let all = kept.chain(settings.files.iter().map(|it| (it.clone(), false)));
+    let listed = |(file, is_built_in): (RuleFile, bool)| ListedRule {
+        is_disabled: settings.disabled.contains(&file.name),
+        is_built_in,
+        file,
+    };
+    let mut all: Vec<ListedRule> = all.map(listed).collect();
+    all.sort_by(|a, b| a.file.name.cmp(&b.file.name));
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use writ_model::detection::DetectionRule;
+
+    use super::*;
+
+    #[test]
+    fn every_file_in_the_directory_is_a_valid_built_in_rule() {
+        let rules = all_rules(&DetectionSettings::default());
+        let files = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/detections"));
+        assert_eq!(rules.len(), files.expect("the directory").count());
+        for rule in rules {
+            DetectionRule::parse(&rule.file).expect("a valid rule");
+        }
+    }
+}

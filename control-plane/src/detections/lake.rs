@@ -1,0 +1,225 @@
+//! The detections' connections to the lake, and what they know about its newest records.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+use writ_lake_client::detections::RunError;
+use writ_lake_client::{LakeConnection, LakeError, LakeReader, columns};
+use writ_model::detection::{DetectionRule, Finding};
+use writ_model::{Actor, DurationMs};
+use writ_node::Clock;
+use writ_node::token::Audience;
+
+use crate::ids::IdGenerator;
+use crate::pki::keys::ControlPlaneKeys;
+use crate::pki::tokens;
+
+const TOKEN_LIFETIME: DurationMs = DurationMs::from_seconds(60 * 60);
+/// The age at which a connection is replaced. A query that starts then still ends before the token does.
+const CONNECTION_AGE_MAX: Duration = Duration::from_secs(30 * 60);
+/// The timeout of connecting, and of asking for the newest records.
+const LAKE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The age up to which rules share one answer about the newest records.
+const POSITION_AGE_MAX: Duration = Duration::from_millis(900);
+/// The number of rules that run at once. Rules whose last run failed have one more place of their own.
+const CONCURRENT_RULES_MAX: usize = 2;
+
+/// The records that the lake has.
+#[derive(Debug, Clone, Default)]
+pub(super) struct LakePosition {
+    /// The lake index after the newest record.
+    pub(super) end: u64,
+    /// The lake index from which the kinds of the records are known.
+    kinds_known_from: u64,
+    /// The lake index of the newest record of each kind.
+    newest: BTreeMap<String, u64>,
+}
+
+impl LakePosition {
+    /// Returns false if no record from index `first` on has one of `kinds`. No kinds stand for all.
+    pub(super) fn may_have_records(&self, kinds: &[String], first: u64) -> bool {
+        let is_new = |kind| self.newest.get(kind).is_some_and(|index| *index >= first);
+        kinds.is_empty() || first < self.kinds_known_from || kinds.iter().any(is_new)
+    }
+}
+
+/// The latest attempt to learn the position.
+#[derive(Default)]
+struct PositionCache {
+    position: Option<LakePosition>,
+    attempt: Option<(Instant, Result<(), LakeError>)>,
+}
+
+/// A run of failed attempts to reach the lake.
+struct Outage {
+    error: String,
+    attempts: u32,
+    is_reported: bool,
+}
+
+/// The lake, as the principal of the detections reads it.
+pub(crate) struct LakeAccess {
+    address: String,
+    ca_file: PathBuf,
+    signer: (Arc<ControlPlaneKeys>, IdGenerator, Clock),
+    idle: Mutex<Vec<(Instant, LakeConnection)>>,
+    /// The places for healthy rules, and for failing ones.
+    places: [Semaphore; 2],
+    position: tokio::sync::Mutex<PositionCache>,
+    outage: Mutex<Option<Outage>>,
+}
+
+impl LakeAccess {
+    /// `address` is the `host:port` of the lake's SQL endpoint.
+    pub(crate) fn new(
+        address: String,
+        ca_file: PathBuf,
+        signer: (Arc<ControlPlaneKeys>, IdGenerator, Clock),
+    ) -> Self {
+        let places = [CONCURRENT_RULES_MAX, 1].map(Semaphore::new);
+        let (idle, position, outage) = Default::default();
+        Self { address, ca_file, signer, idle, places, position, outage }
+    }
+
+    /// Closes the connections, and forgets what another leader will find out again.
+    pub(super) async fn reset(&self) {
+        *self.position.lock().await = PositionCache::default();
+        self.idle.lock().clear();
+        self.outage.lock().take();
+    }
+
+    /// Returns the reason why the lake cannot be queried now, if it cannot.
+    pub(super) fn problem(&self) -> Option<String> {
+        self.outage.lock().as_ref().map(|it| format!("the lake cannot be queried: {}", it.error))
+    }
+
+    /// Returns true once for each outage, when it has lasted for this many attempts.
+    pub(super) fn take_outage_to_report(&self, attempts: u32) -> bool {
+        let mut outage = self.outage.lock();
+        let long = outage.as_mut().filter(|it| it.attempts >= attempts);
+        long.is_some_and(|it| !std::mem::replace(&mut it.is_reported, true))
+    }
+
+    /// Returns the position as of the last answer, without asking the lake.
+    pub(super) async fn known_end(&self) -> Option<u64> {
+        self.position.lock().await.position.as_ref().map(|it| it.end)
+    }
+
+    /// Returns the current position.
+    pub(super) async fn position(&self) -> Result<LakePosition, LakeError> {
+        let mut cache = self.position.lock().await;
+        if cache.attempt.as_ref().is_none_or(|(at, _)| at.elapsed() > POSITION_AGE_MAX) {
+            let known = cache.position.clone();
+            let asked =
+                self.with_connection(LAKE_TIMEOUT, async |it| read_position(it, known).await);
+            let result = asked.await.and_then(|it| it.ok_or_else(timed_out));
+            let result = result.map(|it| cache.position = Some(it));
+            let mut outage = self.outage.lock();
+            let (attempts, is_reported) =
+                outage.take().map_or((0, false), |it| (it.attempts, it.is_reported));
+            *outage = result.clone().err().map(|LakeError(error)| Outage {
+                error,
+                attempts: attempts.saturating_add(1),
+                is_reported,
+            });
+            cache.attempt = Some((Instant::now(), result));
+        }
+        cache.attempt.iter().try_for_each(|(_, result)| result.clone())?;
+        Ok(cache.position.clone().unwrap_or_default())
+    }
+
+    /// Returns the lake index of the first record of the last hour.
+    pub(super) async fn first_recent_record(&self) -> Result<Option<u64>, LakeError> {
+        let query =
+            "SELECT min(lake_index) FROM records WHERE received_at > now() - INTERVAL '1 hour'";
+        let asked = self.with_connection(LAKE_TIMEOUT, async |it| it.query_number(query).await);
+        asked.await?.ok_or_else(timed_out)
+    }
+
+    /// Runs a rule over some records. A rule that `has_failed` cannot delay the others.
+    pub(super) async fn run_rule(
+        &self,
+        rule: &DetectionRule,
+        records: &RangeInclusive<u64>,
+        has_failed: bool,
+    ) -> Result<Vec<Finding>, RunError> {
+        let [healthy, failing] = &self.places;
+        let _place = if has_failed { failing } else { healthy }.acquire().await;
+        let (timeout, now) = (Duration::from_millis(rule.timeout.0), (self.signer.2)());
+        let ran = self.with_connection(timeout, async |it| it.run_rule(rule, records, now).await);
+        ran.await?.ok_or(RunError::TimedOut(rule.timeout))
+    }
+
+    /// Runs `work` on a connection. Returns `None` if it times out. Closing the connection then cancels its query.
+    async fn with_connection<T, E: From<LakeError>>(
+        &self,
+        timeout: Duration,
+        work: impl AsyncFnOnce(&LakeReader) -> Result<T, E>,
+    ) -> Result<Option<T>, E> {
+        let is_usable = |(since, it): &(Instant, LakeConnection)| {
+            since.elapsed() < CONNECTION_AGE_MAX && !it.reader.is_closed()
+        };
+        let idle = std::iter::from_fn(|| self.idle.lock().pop()).find(is_usable);
+        let (since, connection) = match idle {
+            Some(known) => known,
+            None => (Instant::now(), self.connect().await?),
+        };
+        let Ok(result) = tokio::time::timeout(timeout, work(&connection.reader)).await else {
+            return Ok(None);
+        };
+        let value = result?;
+        self.idle.lock().push((since, connection));
+        Ok(Some(value))
+    }
+
+    async fn connect(&self) -> Result<LakeConnection, LakeError> {
+        let (keys, ids, clock) = &self.signer;
+        let principal = writ_control_core::monitoring::detection_principal();
+        let principal =
+            principal.ok_or_else(|| LakeError("the detections have no principal".into()))?;
+        let (actor, now) = (Actor { principal, chain: Vec::new() }, clock());
+        let token =
+            tokens::sign((keys, ids), &actor, Audience::Lake, (now, now.plus(TOKEN_LIFETIME)));
+        let token = token.map_err(|error| LakeError(error.to_string()))?;
+        let address =
+            self.address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
+        let address = address.ok_or_else(|| LakeError("lake_sql is not HOST:PORT".into()))?;
+        let login = (actor.principal.id.name(), token.as_str());
+        let opening = LakeConnection::open(address, &self.ca_file, login, "writ detections");
+        tokio::time::timeout(LAKE_TIMEOUT, opening).await.map_err(|_| timed_out())?
+    }
+}
+
+fn timed_out() -> LakeError {
+    LakeError(format!("no answer within {} s", LAKE_TIMEOUT.as_secs()))
+}
+
+async fn read_position(
+    lake: &LakeReader,
+    known: Option<LakePosition>,
+) -> Result<LakePosition, LakeError> {
+    if let Some(mut position) = known {
+        // The last known record is included, so an empty answer means that the lake has lost records.
+        let last = position.end.saturating_sub(1);
+        let query = format!(
+            "SELECT kind, max(lake_index) AS newest FROM records WHERE lake_index >= {last} GROUP BY kind"
+        );
+        let rows = lake.query_rows(&query).await?;
+        for row in &rows {
+            let newest = columns::parse_u64(row, "newest")?;
+            position.newest.insert(columns::required_column_text(row, "kind")?.to_owned(), newest);
+            position.end = position.end.max(newest + 1);
+        }
+        if !rows.is_empty() {
+            return Ok(position);
+        }
+    }
+    let end = lake.query_number("SELECT max(lake_index) + 1 FROM records").await?.unwrap_or(0);
+    Ok(LakePosition { end, kinds_known_from: end, newest: BTreeMap::new() })
+}

@@ -1,0 +1,182 @@
+//! The task that runs one rule at its interval.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use writ_control_core::monitoring::MonitoringCommand;
+use writ_control_core::monitoring::alerts::AlertSource;
+use writ_control_core::monitoring::rules::RuleProgress;
+use writ_lake_client::LakeError;
+use writ_lake_client::detections::RunError;
+use writ_model::detection::{DetectionRule, Finding};
+
+use super::lake::{LakeAccess, LakePosition};
+use super::{Detector, LAKE_ALERTS, RuleStatus};
+
+/// The most records in one run. A rule that is far behind catches up in steps.
+const RECORDS_PER_RUN_MAX: u64 = 1_000_000;
+/// The factor by which a run shrinks after it has returned too many rows or has timed out.
+const SHRINK_FACTOR: u64 = 8;
+/// The number of failures in a row that raises an alert. A single one can come from a restart of the lake.
+const FAILURES_BEFORE_ALERT: u32 = 2;
+/// The longest pause between the runs of a failing rule, unless its interval is longer.
+const FAILURE_PAUSE_MAX: Duration = Duration::from_secs(15 * 60);
+/// The number of failed attempts to reach the lake that raises an alert: five minutes with the built-in rules.
+const OUTAGE_ATTEMPTS_MAX: u32 = 10;
+
+pub(super) struct RuleTask {
+    detector: Arc<Detector>,
+    rule: DetectionRule,
+    records_per_run: u64,
+    failures_in_a_row: u32,
+}
+
+impl RuleTask {
+    pub(super) fn new(detector: Arc<Detector>, rule: DetectionRule) -> Self {
+        Self { detector, rule, records_per_run: RECORDS_PER_RUN_MAX, failures_in_a_row: 0 }
+    }
+
+    pub(super) async fn run(mut self) {
+        let detector = Arc::clone(&self.detector);
+        let Ok(lake) = &detector.lake else { return };
+        // A new rule also examines what happens between now and its first run.
+        let known_end = lake.known_end().await;
+        loop {
+            tokio::time::sleep(self.time_until_next_run()).await;
+            let examined = self.examine_new_records(lake, known_end).await;
+            if examined.is_err() && lake.take_outage_to_report(OUTAGE_ATTEMPTS_MAX) {
+                let summary = "The lake does not answer, so no detection rule runs. The rules examine the missed records once it does.";
+                detector
+                    .report_problem((LAKE_ALERTS, "Detections stopped"), summary.to_owned())
+                    .await;
+            }
+        }
+    }
+
+    /// Runs start at multiples of the interval, so that rules share their question about the lake's position.
+    fn time_until_next_run(&self) -> Duration {
+        let now_ms = self.detector.leader.now().0.unsigned_abs() / 1_000;
+        let interval = Duration::from_millis(self.rule.interval.0);
+        let factor = 2_u32.saturating_pow(self.failures_in_a_row.saturating_sub(1)) - 1;
+        interval - Duration::from_millis(now_ms % self.rule.interval.0)
+            + interval.saturating_mul(factor).min(FAILURE_PAUSE_MAX)
+    }
+
+    fn update_status<T>(&self, change: impl FnOnce(&mut RuleStatus) -> T) -> T {
+        change(self.detector.statuses.lock().entry(self.rule.name.clone()).or_default())
+    }
+
+    /// Fails only if the lake cannot be reached.
+    async fn examine_new_records(
+        &mut self,
+        lake: &LakeAccess,
+        known_end: Option<u64>,
+    ) -> Result<(), LakeError> {
+        let position = lake.position().await?;
+        let mut first = self.find_first_record(lake, &position, known_end).await?;
+        while first < position.end {
+            if !position.may_have_records(&self.rule.record_kinds, first)
+                && self.failures_in_a_row == 0
+            {
+                break;
+            }
+            let end = position.end.min(first.saturating_add(self.records_per_run));
+            let ran =
+                lake.run_rule(&self.rule, &(first..=end - 1), self.failures_in_a_row > 0).await;
+            if let Err(RunError::TooManyRows | RunError::TimedOut(_)) = ran {
+                self.records_per_run = ((end - first) / SHRINK_FACTOR).max(1);
+            }
+            let reported = match ran {
+                Ok(findings) => self.report_run(findings, end).await,
+                Err(RunError::TooManyRows) if end - first > 1 => continue,
+                Err(error) => {
+                    self.report_failure(&error).await;
+                    return Ok(());
+                }
+            };
+            if let Err(problem) = reported {
+                self.update_status(|it| {
+                    it.problem = Some(format!("its alerts could not be logged: {problem}"))
+                });
+                return Ok(());
+            }
+            first = end;
+            self.failures_in_a_row = 0;
+            self.records_per_run = self.records_per_run.saturating_mul(2).min(RECORDS_PER_RUN_MAX);
+        }
+        let now = self.detector.leader.now();
+        self.update_status(|it| {
+            (it.progress.next_record, it.progress.checked_at) = (position.end, now)
+        });
+        Ok(())
+    }
+
+    /// Returns the lake index at which the rule continues.
+    async fn find_first_record(
+        &self,
+        lake: &LakeAccess,
+        position: &LakePosition,
+        known_end: Option<u64>,
+    ) -> Result<u64, LakeError> {
+        let (name, state) = (&self.rule.name, self.detector.leader.state());
+        let logged = &state.log.monitoring.progress;
+        let running = self.detector.statuses.lock().get(name).map(|it| it.progress.clone());
+        let known = running.or_else(|| logged.get(name).cloned());
+        let is_new = known.is_none();
+        let mut progress = known.unwrap_or_default();
+        if is_new {
+            progress.next_record = match known_end {
+                Some(end) => end,
+                None => lake.first_recent_record().await?.unwrap_or(position.end),
+            };
+        }
+        let has_lost_records = !is_new && progress.next_record > position.end;
+        if has_lost_records {
+            let summary = "The lake has fewer records than the detection rules have already examined. It was restored from a copy, or records were removed.";
+            self.detector
+                .report_problem((LAKE_ALERTS, "Lake rolled back"), summary.to_owned())
+                .await;
+        }
+        let first = progress.next_record.min(position.end);
+        // The counts of a logged report are not counted again.
+        self.update_status(|it| {
+            (it.progress.next_record, it.progress.checked_at) = (first, progress.checked_at)
+        });
+        if is_new || has_lost_records {
+            self.detector.log_progress(|it| it == name).await;
+        }
+        Ok(first)
+    }
+
+    async fn report_run(&self, findings: Vec<Finding>, next_record: u64) -> Result<(), String> {
+        let before = self.update_status(|it| it.progress.clone());
+        let mut progress = RuleProgress { next_record, runs: before.runs + 1, ..before };
+        if !findings.is_empty() {
+            let DetectionRule { name, title, severity, .. } = self.rule.clone();
+            let (source, logged) =
+                (AlertSource { rule: name, title, severity }, Some(progress.clone()));
+            let command = MonitoringCommand::ReportFindings { source, findings, progress: logged };
+            self.detector.submit(command).await?;
+            (progress.runs, progress.failures) = (0, 0);
+        }
+        self.update_status(|it| *it = RuleStatus { progress, problem: None });
+        Ok(())
+    }
+
+    async fn report_failure(&mut self, error: &RunError) {
+        let name = &self.rule.name;
+        tracing::warn!(rule = name, problem = error.summary(), "a detection rule failed");
+        self.failures_in_a_row = self.failures_in_a_row.saturating_add(1);
+        self.update_status(|it| {
+            it.progress.failures += 1;
+            it.problem = Some(error.to_string());
+        });
+        if self.failures_in_a_row >= FAILURES_BEFORE_ALERT {
+            let summary = format!(
+                "The rule {name} {}. Run `writ detections list` for details. The rule continues where it stopped once it works.",
+                error.summary()
+            );
+            self.detector.report_problem((name, "Detection rule failed"), summary).await;
+        }
+    }
+}

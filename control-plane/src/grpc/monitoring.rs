@@ -1,0 +1,198 @@
+//! The calls of `MonitoringService`: the disclosure index, detection rules and alerts.
+
+use std::sync::Arc;
+
+use tonic::{Request, Response, Status};
+use writ_audit::disclosure::DigestKey;
+use writ_control_core::Command;
+use writ_control_core::monitoring::MonitoringCommand;
+use writ_control_core::monitoring::alerts::Alert;
+use writ_control_core::monitoring::disclosures::DisclosureSearch;
+use writ_model::detection::{Finding, RuleFile};
+use writ_proto::v1;
+use writ_proto::v1::monitoring_service_server::MonitoringService;
+
+use crate::auth::{self, caller::Caller};
+use crate::convert::{invalid_argument, parse_id, to_model, to_status, to_strings};
+use crate::detections::all_rules;
+use crate::grpc::admin_handler::{AdminHandler, not_found_error, outcome_to_submit_reply};
+
+type Reply<T> = Result<Response<T>, Status>;
+
+/// Translates the calls of `MonitoringService` to commands and reads.
+pub(crate) struct MonitoringRpcs(pub(crate) Arc<AdminHandler>);
+
+impl MonitoringRpcs {
+    async fn submit(&self, caller: &Caller, command: MonitoringCommand) -> Reply<v1::SubmitReply> {
+        let command = Command::Monitoring(command);
+        let outcome = self.0.submit_or_request_approval(caller, command, String::new()).await?;
+        Ok(Response::new(outcome_to_submit_reply(&outcome)))
+    }
+
+    fn alert_to_proto(&self, caller: &Caller, alert: &Alert) -> v1::Alert {
+        let Alert { number, source, finding, raised_at, closed } = alert;
+        let Finding {
+            key: _,
+            summary,
+            subject,
+            involved,
+            environment,
+            database,
+            at,
+            count,
+            records,
+            sessions,
+        } = finding;
+        let (state, context) =
+            (self.0.leader.state(), (&caller.actor_name(), self.0.leader.log_time()));
+        let refusal = closed.is_none().then(|| state.check_may_close_alert(context, alert).err());
+        v1::Alert {
+            number: *number,
+            rule: source.rule.clone(),
+            title: source.title.clone(),
+            severity: source.severity.as_str().to_owned(),
+            summary: summary.clone(),
+            subject: subject.as_ref().map(ToString::to_string).unwrap_or_default(),
+            involved: to_strings(involved),
+            environment: environment.as_ref().map(ToString::to_string).unwrap_or_default(),
+            database: database.clone().unwrap_or_default(),
+            raised_at_micros: raised_at.0,
+            last_seen_at_micros: at.0,
+            count: *count,
+            records: records.iter().copied().collect(),
+            sessions: to_strings(sessions),
+            closed_by: closed.as_ref().map(|it| it.by.to_string()).unwrap_or_default(),
+            closed_at_micros: closed.as_ref().map_or(0, |it| it.at.0),
+            close_reason: closed.as_ref().map(|it| it.reason.clone()).unwrap_or_default(),
+            why_caller_cannot_close: refusal.flatten().map(|it| it.to_string()).unwrap_or_default(),
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl MonitoringService for MonitoringRpcs {
+    async fn show_disclosure_index(&self, _: Request<v1::Empty>) -> Reply<v1::DisclosureSettings> {
+        Ok(Response::new((&*self.0.leader.state().log.monitoring.disclosure_index).into()))
+    }
+
+    async fn set_disclosure_index(
+        &self,
+        request: Request<v1::DisclosureSettings>,
+    ) -> Reply<v1::SubmitReply> {
+        let (caller, settings) = (auth::caller(&request)?, to_model(request.into_inner())?);
+        self.submit(&caller, MonitoringCommand::SetDisclosureIndex { settings }).await
+    }
+
+    async fn start_disclosure_search(
+        &self,
+        request: Request<v1::DisclosureSearchRequest>,
+    ) -> Reply<v1::DisclosureSearchReply> {
+        let caller = auth::caller(&request)?;
+        // A retry is recognized by its whole request, so it cannot get digests for other values without a record.
+        let v1::DisclosureSearchRequest { values, principal, reason } = request.into_inner();
+        let search = match (principal.as_str(), values.len()) {
+            ("", value_count) => DisclosureSearch::Disclosed { value_count },
+            (principal, 0) => {
+                DisclosureSearch::Exposure { principal: parse_id("principal", principal)? }
+            }
+            _ => {
+                return Err(invalid_argument("search for values or for a principal, not for both"));
+            }
+        };
+        if values.iter().any(|it| contains_value(&reason, it)) {
+            return Err(invalid_argument(
+                "the reason is logged for ever, so it must not contain a searched value",
+            ));
+        }
+        self.submit(&caller, MonitoringCommand::RecordSearch { search, reason }).await?;
+        let (state, keys) = (self.0.leader.state(), self.0.keys.current_key_set());
+        let digest_in = |environment: &writ_model::EnvironmentName| {
+            let key = DigestKey::new(keys.password_sealer.disclosure_key(environment).expose());
+            let digests =
+                values.iter().map(|it| Some(key.digest(it, &mut String::new())?.to_string()));
+            let digests = digests.collect::<Option<_>>();
+            let digests = digests.ok_or_else(|| {
+                invalid_argument("a value is empty, or has only zeros and punctuation")
+            })?;
+            Ok(v1::EnvironmentDigests { environment: environment.to_string(), digests })
+        };
+        let environments = state.searchable_environments(caller.id()).map(digest_in);
+        Ok(Response::new(v1::DisclosureSearchReply {
+            environments: environments.collect::<Result<_, Status>>()?,
+            settings: Some((&*state.log.monitoring.disclosure_index).into()),
+        }))
+    }
+
+    async fn list_detections(&self, _: Request<v1::Empty>) -> Reply<v1::ListDetectionsReply> {
+        let (state, statuses) = (self.0.leader.state(), self.0.detector.statuses.lock().clone());
+        let detections = all_rules(&state.log.monitoring.detections).into_iter().map(|rule| {
+            let RuleFile { name, text } = rule.file;
+            let status = statuses.get(&name);
+            let progress =
+                status.map(|it| &it.progress).or(state.log.monitoring.progress.get(&name));
+            v1::Detection {
+                checked_at_micros: progress.map_or(0, |it| it.checked_at.0),
+                problem: status.and_then(|it| it.problem.clone()).unwrap_or_default(),
+                is_built_in: rule.is_built_in,
+                is_disabled: rule.is_disabled,
+                name,
+                text,
+            }
+        });
+        let problem = self.0.detector.problem().unwrap_or_default();
+        Ok(Response::new(v1::ListDetectionsReply { detections: detections.collect(), problem }))
+    }
+
+    async fn set_detections(
+        &self,
+        request: Request<v1::SetDetectionsRequest>,
+    ) -> Reply<v1::SubmitReply> {
+        let caller = auth::caller(&request)?;
+        let v1::SetDetectionsRequest { added, disabled } = request.into_inner();
+        let file = |v1::DetectionFile { name, text }| RuleFile { name, text };
+        let files: Option<Vec<_>> = added.map(|it| it.files.into_iter().map(file).collect());
+        let mut settings = self.0.leader.state().log.monitoring.detections.to_value();
+        settings.files.extend(files.iter().flatten().cloned());
+        let known = all_rules(&settings);
+        let is_unknown = |name: &&String| {
+            !settings.disabled.contains(*name) && known.iter().all(|it| it.file.name != **name)
+        };
+        if let Some(name) = disabled.iter().flat_map(|it| &it.names).find(is_unknown) {
+            return Err(not_found_error("rule", name, "writ detections list"));
+        }
+        let disabled = disabled.map(|it| it.names.into_iter().collect());
+        self.submit(&caller, MonitoringCommand::SetRules { files, disabled }).await
+    }
+
+    async fn list_alerts(
+        &self,
+        request: Request<v1::ListAlertsRequest>,
+    ) -> Reply<v1::ListAlertsReply> {
+        let (caller, state) = (auth::caller(&request)?, self.0.leader.state());
+        let alerts = state.log.monitoring.alerts.values().rev();
+        let alerts = alerts.filter(|it| request.get_ref().all || it.closed.is_none());
+        Ok(Response::new(v1::ListAlertsReply {
+            alerts: alerts.map(|it| self.alert_to_proto(&caller, it)).collect(),
+        }))
+    }
+
+    async fn show_alert(&self, request: Request<v1::AlertRequest>) -> Reply<v1::Alert> {
+        let (caller, state) = (auth::caller(&request)?, self.0.leader.state());
+        let alert = state.alert(request.get_ref().number).map_err(|it| to_status(&it.into()))?;
+        Ok(Response::new(self.alert_to_proto(&caller, alert)))
+    }
+
+    async fn close_alert(&self, request: Request<v1::CloseAlertRequest>) -> Reply<v1::SubmitReply> {
+        let caller = auth::caller(&request)?;
+        let v1::CloseAlertRequest { number, reason } = request.into_inner();
+        self.submit(&caller, MonitoringCommand::CloseAlert { number, reason }).await
+    }
+}
+
+/// Returns true if `text` has `value` in any spelling that a search treats as equal.
+fn contains_value(text: &str, value: &str) -> bool {
+    let plain = |it: &str| it.to_lowercase().replace(|c: char| !c.is_alphanumeric(), "");
+    let value = plain(value);
+    let value = value.trim_start_matches('0');
+    !value.is_empty() && plain(text).contains(value)
+}

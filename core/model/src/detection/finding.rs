@@ -1,0 +1,140 @@
+//! Turns the rows of a rule's result into findings, one for each key.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::DetectionRule;
+use crate::ids::{EnvironmentName, PrincipalId, SessionId};
+use crate::time::Timestamp;
+
+/// The most rows that one run of a rule may return.
+pub const FINDING_ROWS_MAX: usize = 1_000;
+/// The most records, and the most sessions, that a finding lists.
+const LINKS_MAX: usize = 10;
+/// The longest summary, and the longest value of a key or a name, in characters.
+const SUMMARY_CHARS_MAX: usize = 300;
+const VALUE_CHARS_MAX: usize = 130;
+
+/// The rows of a rule that have one key. This is part of the log format.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Finding {
+    /// The values of the rule's key columns.
+    pub key: Vec<String>,
+    /// One sentence about the latest row.
+    pub summary: String,
+    /// The principal that acted.
+    pub subject: Option<PrincipalId>,
+    /// The subjects of all rows, the people behind them, and others whom the rule names. None of them may close the alert.
+    pub involved: BTreeSet<PrincipalId>,
+    /// The environment.
+    pub environment: Option<EnvironmentName>,
+    /// The database's name.
+    pub database: Option<String>,
+    /// The time of the latest row.
+    pub at: Timestamp,
+    /// The number of occurrences.
+    pub count: u64,
+    /// The lake indexes of the first record, and of the latest ones.
+    pub records: BTreeSet<u64>,
+    /// The latest sessions.
+    pub sessions: BTreeSet<SessionId>,
+}
+
+impl Finding {
+    /// Adds a repeat.
+    pub fn merge(&mut self, other: &Self) {
+        let Self {
+            key: _,
+            summary,
+            subject,
+            involved,
+            environment,
+            database,
+            at,
+            count,
+            records,
+            sessions,
+        } = other;
+        if *at >= self.at {
+            (self.summary, self.subject, self.at) = (summary.clone(), subject.clone(), *at);
+            (self.environment, self.database) = (environment.clone(), database.clone());
+        }
+        self.count = self.count.saturating_add(*count);
+        self.involved.extend(involved.iter().cloned());
+        self.records.extend(records);
+        self.sessions.extend(sessions.iter().cloned());
+        while self.records.len() > LINKS_MAX {
+            let second = self.records.iter().nth(1).copied();
+            self.records.retain(|it| Some(*it) != second);
+        }
+        // Ids start with the time of their creation.
+        while self.sessions.len() > LINKS_MAX {
+            self.sessions.pop_first();
+        }
+    }
+}
+
+/// Collects the findings of one run.
+#[derive(Debug)]
+pub struct FindingCollector<'r> {
+    rule: &'r DetectionRule,
+    findings: BTreeMap<Vec<String>, Finding>,
+    row_count: usize,
+}
+
+impl<'r> FindingCollector<'r> {
+    /// Starts a run of `rule`.
+    #[must_use]
+    pub fn new(rule: &'r DetectionRule) -> Self {
+        Self { rule, findings: BTreeMap::new(), row_count: 0 }
+    }
+
+    /// Returns true if the run has returned more rows than it may.
+    #[must_use]
+    pub fn is_over_limit(&self) -> bool {
+        self.row_count > FINDING_ROWS_MAX
+    }
+
+    /// Fails unless a result with these columns has those that a finding needs.
+    pub fn check_columns(&self, columns: &[&str]) -> Result<(), String> {
+        let mut needed = self.rule.key.iter().map(String::as_str).chain(["summary"]);
+        needed
+            .find(|it| !columns.contains(it))
+            .map_or(Ok(()), |name| Err(format!("the result has no column `{name}`")))
+    }
+
+    /// Adds a row from time `at`. `value` returns the text of a column, or `None` if it is NULL or missing.
+    pub fn add_row<'v>(&mut self, at: Timestamp, value: impl Fn(&str) -> Option<&'v str>) {
+        self.row_count += 1;
+        let text = |column: &str, chars_max| {
+            let chars = value(column).unwrap_or_default().chars().take(chars_max);
+            chars.map(|c| if c.is_control() { ' ' } else { c }).collect::<String>()
+        };
+        let lists = ["subject", "on_behalf_of", "involved"].into_iter().filter_map(&value);
+        let involved = lists.flat_map(|it| it.split(',')).flat_map(str::parse).take(LINKS_MAX);
+        let finding = Finding {
+            key: self.rule.key.iter().map(|it| text(it, VALUE_CHARS_MAX)).collect(),
+            summary: text("summary", SUMMARY_CHARS_MAX),
+            subject: value("subject").and_then(|it| it.parse().ok()),
+            involved: involved.collect(),
+            environment: value("environment").and_then(|it| it.parse().ok()),
+            database: Some(text("database", VALUE_CHARS_MAX)).filter(|it| !it.is_empty()),
+            at,
+            count: value("occurrences").and_then(|it| it.parse().ok()).unwrap_or(1),
+            records: value("lake_index").into_iter().flat_map(str::parse).collect(),
+            sessions: value("session_id").into_iter().flat_map(str::parse).collect(),
+        };
+        let known = self.findings.entry(finding.key.clone());
+        known.and_modify(|it| it.merge(&finding)).or_insert(finding);
+    }
+
+    /// Returns the findings, oldest first.
+    #[must_use]
+    pub fn finish(self) -> Vec<Finding> {
+        let mut findings: Vec<Finding> = self.findings.into_values().collect();
+        findings.sort_by_key(|it| it.at);
+        findings
+    }
+}

@@ -1,0 +1,10 @@
+//! Detection rules: SQL files over the lake whose rows become alerts.
+
+mod finding;
+mod rule;
+
+pub use finding::{FINDING_ROWS_MAX, Finding, FindingCollector};
+pub use rule::{DetectionRule, RuleError, RuleFile, Severity};
+
+/// The principal under which the control plane runs the rules. Only lakes know it, and nobody can add it.
+pub const DETECTION_PRINCIPAL: &str = "service:writ-detections";

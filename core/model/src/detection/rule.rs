@@ -1,0 +1,296 @@
+//! The format of a rule's file: settings in its first comment lines, and then one query.
+
+use std::ops::RangeInclusive;
+
+use serde::{Deserialize, Serialize};
+
+use super::FINDING_ROWS_MAX;
+use crate::time::DurationMs;
+
+/// The largest file, in bytes.
+const RULE_BYTES_MAX: usize = 16 * 1024;
+const NAME_BYTES_MAX: usize = 64;
+const TITLE_BYTES_MAX: usize = 100;
+const INTERVAL_SECONDS: RangeInclusive<u64> = 1..=24 * 60 * 60;
+const TIMEOUT_SECONDS: RangeInclusive<u64> = 1..=10 * 60;
+const DEFAULT_TIMEOUT: DurationMs = DurationMs::from_seconds(60);
+const SETTINGS: [&str; 6] = ["title", "severity", "interval", "key", "on", "timeout"];
+/// The variables that a run replaces with the lake indexes of its first and last record. psql has the same syntax.
+const VARIABLES: [&str; 2] = [":first_record", ":last_record"];
+/// The kinds of record that `on` may name.
+const RECORD_KINDS: [&str; 14] = [
+    "connection_refused",
+    "control_event",
+    "disclosure",
+    "facts",
+    "gap",
+    "intent",
+    "outcome",
+    "question",
+    "retention",
+    "server_roles",
+    "server_sessions",
+    "session_closed",
+    "session_opened",
+    "source_started",
+];
+
+/// The urgency of an alert.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Severity {
+    /// To be examined when there is time.
+    Low,
+    /// To be examined within a day.
+    Medium,
+    /// To be examined now.
+    High,
+}
+
+impl Severity {
+    /// Returns the name used in files and messages.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Low => "low",
+            Self::Medium => "medium",
+            Self::High => "high",
+        }
+    }
+}
+
+/// A rule as it was applied. This is part of the log format.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RuleFile {
+    /// The file's name without `.sql`.
+    pub name: String,
+    /// The file's text.
+    pub text: String,
+}
+
+/// The reason why a file is not a rule.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("invalid rule {name}: {problem}")]
+pub struct RuleError {
+    name: String,
+    problem: String,
+}
+
+/// A parsed rule.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DetectionRule {
+    /// The rule's name.
+    pub name: String,
+    /// The title of its alerts.
+    pub title: String,
+    /// The severity of its alerts.
+    pub severity: Severity,
+    /// The time between two runs.
+    pub interval: DurationMs,
+    /// The longest time that one run may take.
+    pub timeout: DurationMs,
+    /// The result columns that identify an alert. Rows with the same values in them are repeats.
+    pub key: Vec<String>,
+    /// The kinds of record of which one must be new, or else a run is skipped. Empty means that no run is skipped.
+    pub record_kinds: Vec<String>,
+    /// The query without comments.
+    query: Vec<QueryPart>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum QueryPart {
+    Text(String),
+    /// An index into [`VARIABLES`].
+    Variable(usize),
+}
+
+impl DetectionRule {
+    /// Parses a file. The SQL itself is checked only by the lake.
+    pub fn parse(file: &RuleFile) -> Result<Self, RuleError> {
+        Self::parse_text(file).map_err(|problem| RuleError { name: file.name.clone(), problem })
+    }
+
+    fn parse_text(RuleFile { name, text }: &RuleFile) -> Result<Self, String> {
+        let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "-_".contains(c);
+        if !(1..=NAME_BYTES_MAX).contains(&name.len()) || !name.chars().all(is_allowed) {
+            return Err(format!(
+                "a name has 1 to {NAME_BYTES_MAX} lowercase letters, digits, hyphens and underscores"
+            ));
+        }
+        if text.len() > RULE_BYTES_MAX {
+            return Err(format!("a file has at most {RULE_BYTES_MAX} bytes"));
+        }
+        let settings = parse_settings(text)?;
+        let find = |name: &str| settings.iter().find(|it| it.0 == name).map(|it| it.1);
+        let require = |name: &str| {
+            find(name).filter(|it| !it.is_empty()).ok_or_else(|| {
+                format!("the setting `{name}` is missing; add a line `-- {name}: …` at the top")
+            })
+        };
+        let list = |text: &str| -> Vec<String> {
+            text.split(',').map(|it| it.trim().to_owned()).collect()
+        };
+        let title = require("title")?;
+        if title.len() > TITLE_BYTES_MAX || title.contains(char::is_control) {
+            return Err(format!("a title is one line of at most {TITLE_BYTES_MAX} bytes"));
+        }
+        let severity = find("severity").unwrap_or(Severity::Medium.as_str());
+        let mut severities = [Severity::Low, Severity::Medium, Severity::High].into_iter();
+        let record_kinds = find("on").map(list).unwrap_or_default();
+        if let Some(kind) = record_kinds.iter().find(|it| !RECORD_KINDS.contains(&it.as_str())) {
+            return Err(format!(
+                "unknown kind of record `{kind}`; use {}",
+                RECORD_KINDS.join(", ")
+            ));
+        }
+        let timeout = find("timeout").map(|it| parse_duration("timeout", it, TIMEOUT_SECONDS));
+        Ok(Self {
+            name: name.clone(),
+            title: title.to_owned(),
+            severity: severities
+                .find(|it| it.as_str() == severity)
+                .ok_or_else(|| format!("unknown severity `{severity}`; use low, medium or high"))?,
+            interval: parse_duration("interval", require("interval")?, INTERVAL_SECONDS)?,
+            timeout: timeout.transpose()?.unwrap_or(DEFAULT_TIMEOUT),
+            key: list(require("key")?),
+            record_kinds,
+            query: split_query(text)?,
+        })
+    }
+
+    /// Returns the query of one run over the records with these lake indexes. Its comment is what the table
+    /// `detection_runs` shows. It returns one row more than a run may have.
+    #[must_use]
+    pub fn query_for_records(&self, records: &RangeInclusive<u64>) -> String {
+        let (name, first, last) = (&self.name, records.start(), records.end());
+        let text = self.query.iter().map(|part| match part {
+            QueryPart::Text(text) => text.clone(),
+            QueryPart::Variable(0) => first.to_string(),
+            QueryPart::Variable(_) => last.to_string(),
+        });
+        let (text, limit) = (text.collect::<String>(), FINDING_ROWS_MAX + 1);
+        format!(
+            "SELECT /* {name} {first} {last} */ * FROM (\n{}\n) AS findings LIMIT {limit}",
+            text.trim()
+        )
+    }
+}
+
+/// Returns the `-- name: value` lines at the top of a file. The first other line ends them.
+fn parse_settings(text: &str) -> Result<Vec<(&str, &str)>, String> {
+    let mut settings: Vec<(&str, &str)> = Vec::new();
+    let lines = text.trim_start().lines().map_while(|it| it.strip_prefix("--")?.split_once(':'));
+    for (name, value) in lines.map(|(name, value)| (name.trim(), value.trim())) {
+        if !SETTINGS.contains(&name) {
+            return Err(format!(
+                "unknown setting `{name}`; the settings are {}, and an empty line ends them",
+                SETTINGS.join(", ")
+            ));
+        }
+        if settings.iter().any(|it| it.0 == name) {
+            return Err(format!("the setting `{name}` is given twice"));
+        }
+        settings.push((name, value));
+    }
+    Ok(settings)
+}
+
+fn parse_duration(
+    name: &str,
+    text: &str,
+    seconds: RangeInclusive<u64>,
+) -> Result<DurationMs, String> {
+    let duration: DurationMs = text.parse().map_err(|error| format!("{name}: {error}"))?;
+    let [least, most] = [*seconds.start(), *seconds.end()].map(DurationMs::from_seconds);
+    (least..=most).contains(&duration).then_some(duration).ok_or_else(|| {
+        format!("the {name} must be between {} and {}", least.describe(), most.describe())
+    })
+}
+
+/// Removes the comments and the final semicolon, and finds the variables outside quotes.
+fn split_query(text: &str) -> Result<Vec<QueryPart>, String> {
+    let (mut parts, mut current, mut rest, mut has_ended) =
+        (Vec::new(), String::new(), text, false);
+    while let Some(first) = rest.chars().next() {
+        let end_of = |closer: &str, skipped: usize| {
+            let found = rest.get(skipped..).and_then(|it| it.find(closer));
+            found.map(|at| skipped + at + closer.len())
+        };
+        let mut length = first.len_utf8();
+        if rest.starts_with("--") {
+            length = end_of("\n", 2).unwrap_or(rest.len());
+            current.push('\n');
+        } else if rest.starts_with("/*") {
+            length = end_of("*/", 2).ok_or("a comment is not closed")?;
+            current.push(' ');
+        } else if first == ';' {
+            has_ended = true;
+        } else if has_ended && !first.is_whitespace() {
+            return Err("a rule has exactly one query".to_owned());
+        } else if let Some((index, name)) =
+            VARIABLES.iter().enumerate().find(|(_, name)| rest.starts_with(**name))
+        {
+            length = name.len();
+            parts.extend([
+                QueryPart::Text(std::mem::take(&mut current)),
+                QueryPart::Variable(index),
+            ]);
+        } else {
+            if matches!(first, '\'' | '"') {
+                length =
+                    end_of(first.encode_utf8(&mut [0; 4]), 1).ok_or("a quote is not closed")?;
+            }
+            current.push_str(rest.get(..length).unwrap_or_default());
+        }
+        rest = rest.get(length..).unwrap_or_default();
+    }
+    parts.push(QueryPart::Text(current));
+    if !(0..VARIABLES.len()).all(|index| parts.contains(&QueryPart::Variable(index))) {
+        return Err("each run would report the same records; add `lake_index BETWEEN :first_record AND :last_record`".to_owned());
+    }
+    Ok(parts)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HEADER: &str = "-- title: Drops\n-- interval: 1m\n-- key: subject\n\n";
+    const RANGE: &str = "lake_index BETWEEN :first_record AND :last_record";
+
+    fn parse(text: &str) -> Result<DetectionRule, String> {
+        let file = RuleFile { name: "drops".to_owned(), text: text.to_owned() };
+        DetectionRule::parse(&file).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn variables_are_replaced_outside_quotes_and_comments() {
+        let text =
+            format!("{HEADER}SELECT ':last_record;' /* it's */ FROM t WHERE {RANGE}; -- end");
+        let query = parse(&text).expect("a rule").query_for_records(&(3..=7));
+        let expected = "SELECT /* drops 3 7 */ * FROM (\nSELECT ':last_record;'   FROM t WHERE lake_index BETWEEN 3 AND 7\n) AS findings LIMIT 1001";
+        assert_eq!(query, expected);
+    }
+
+    #[test]
+    fn an_invalid_file_is_refused_with_its_problem() {
+        let query = format!("SELECT 1 FROM t WHERE {RANGE}");
+        for (text, problem) in [
+            (query.clone(), "the setting `title` is missing"),
+            (format!("-- every: 1m\n{HEADER}{query}"), "unknown setting `every`"),
+            (format!("-- key: a\n{HEADER}{query}"), "given twice"),
+            (format!("-- on: intents\n{HEADER}{query}"), "unknown kind of record `intents`"),
+            (format!("-- timeout: 1h\n{HEADER}{query}"), "the timeout must be between"),
+            (format!("-- severity: urgent\n{HEADER}{query}"), "unknown severity"),
+            (format!("{HEADER}{query}; SELECT 2"), "exactly one query"),
+            (format!("{HEADER}SELECT 1 -- {RANGE}"), "each run would report the same records"),
+        ] {
+            let error = parse(&text).expect_err(problem);
+            assert!(
+                error.starts_with("invalid rule drops: ") && error.contains(problem),
+                "{error}"
+            );
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! Finds out which columns a simple statement returns or stores, and which only select its rows.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use crate::analyzer::StatementAnalyzer;
+use crate::column_uses::{columns_named, is_wildcard};
+use crate::syntax::lexer::{TokenKind, Tokens};
+use crate::syntax::scan::ChangeVerb;
+use crate::syntax::words::starts_select_list;
+
+/// The words with which values can reach a result or a table by another way than the first list of the statement, or with
+/// which the server may not report the origin of a result column.
+const UNTRACED_WORDS: [&str; 12] = [
+    "select",
+    "table",
+    "with",
+    "union",
+    "except",
+    "intersect",
+    "into",
+    "returning",
+    "json_table",
+    "over",
+    "rollup",
+    "procedure",
+];
+
+/// The uses of columns in a statement that has one query block and no view. Columns are listed by name alone.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ColumnFlows {
+    /// The columns that are an item of the select list.
+    pub selected: BTreeSet<String>,
+    /// The columns in an expression of the select list, or in an assigned value.
+    pub computed: BTreeSet<String>,
+}
+
+impl StatementAnalyzer<'_> {
+    /// Returns `None` unless the statement is a simple `SELECT`, `UPDATE` or `DELETE`.
+    pub(crate) fn trace_columns(&self) -> Option<ColumnFlows> {
+        let tokens = self.tokens;
+        let is_simple = self.indirect.is_empty()
+            && self.facts.opaque.is_empty()
+            && !self.session.uses_variables
+            && !self.session.reads_session_values
+            && !(1..tokens.len()).any(|at| UNTRACED_WORDS.contains(&tokens.keyword(at)));
+        if !is_simple {
+            return None;
+        }
+        let find = |word| tokens.top_level(0..tokens.len()).find(|at| tokens.keyword(*at) == word);
+        let mut flows = ColumnFlows::default();
+        match (tokens.keyword(0), self.scan.change.as_ref()) {
+            ("select", None) => {
+                let start =
+                    (0..tokens.len()).find(|at| !starts_select_list(tokens.keyword(*at)))?;
+                for item in tokens.split_at_commas(start..find("from")?) {
+                    let is_selected = is_plain_column(tokens, item.clone());
+                    let list = if is_selected { &mut flows.selected } else { &mut flows.computed };
+                    item.for_each(|at| list.extend(self.columns_named_at(at)));
+                }
+            }
+            ("update", Some(change)) if change.verb == ChangeVerb::Update => {
+                let values = find("set")?..find("where").unwrap_or(tokens.len());
+                let read = values.filter(|at| !change.assigned.contains(at));
+                flows.computed.extend(read.flat_map(|at| self.columns_named_at(at)));
+            }
+            ("delete", Some(change)) if change.verb == ChangeVerb::Delete => {}
+            _ => return None,
+        }
+        Some(flows)
+    }
+
+    /// Returns the columns that the token at `at` can stand for.
+    fn columns_named_at(&self, at: usize) -> Vec<String> {
+        let is_owner = self.owners_of(at);
+        let tables = self.tables.iter().filter(|it| is_owner(it)).map(|it| it.table);
+        match self.possible_column(at) {
+            Some(name) => tables.flat_map(|it| columns_named(it, name)).cloned().collect(),
+            None if is_wildcard(self.tokens, at) => {
+                tables.flat_map(|it| it.column_names()).collect()
+            }
+            None => Vec::new(),
+        }
+    }
+}
+
+/// Returns true for `column`, `table.column` or `*`, with an optional `AS alias`.
+fn is_plain_column(tokens: &Tokens, item: Range<usize>) -> bool {
+    let at = tokens.skip_qualifiers(item.start);
+    let is_name =
+        matches!(tokens.kind(at), TokenKind::Word | TokenKind::Name | TokenKind::Symbol(b'*'));
+    is_name && (item.end == at + 1 || (item.end == at + 3 && tokens.keyword(at + 1) == "as"))
+}

@@ -1,0 +1,260 @@
+//! The disclosure index: records the digests of the sensitive values that a client receives unmasked.
+//!
+//! A [`DisclosurePlan`] is part of a decision, and lists the columns to watch. A [`DisclosureCollector`] follows the
+//! result. Whatever cannot be attributed to a column is recorded as a possible disclosure of all rows.
+
+use std::sync::Arc;
+
+use writ_audit::disclosure::{DisclosureRef, PossibleDisclosure, ValueDigest};
+use writ_model::Timestamp;
+
+pub use crate::disclosure_plan::{DisclosurePlan, DisclosureScope, ValueFlow, WatchedColumn};
+use crate::recording::{Journal, StatementRecorder};
+
+/// The most values of one column that a statement's records list.
+pub const VALUES_PER_COLUMN_MAX: usize = 10_000;
+/// The longest cell that is taken for a single value, in bytes. It fits any e-mail address.
+const VALUE_BYTES_MAX: usize = 254;
+/// The longest such cell without an `@`, in bytes.
+const IDENTIFIER_BYTES_MAX: usize = 64;
+/// The number of digests for which an idle session keeps memory.
+const IDLE_DIGESTS_MAX: usize = 16;
+
+/// The origin of a result column, as the server describes it. Indexes refer to [`DisclosurePlan::columns`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ResultColumn {
+    /// A table's column that is not watched.
+    Other,
+    /// This watched column.
+    Watched(usize),
+    /// Unknown, but it has the name of this watched column, as in a view or a `UNION`.
+    Named(usize),
+    /// Unknown.
+    Unknown,
+}
+
+#[derive(Debug, Default)]
+struct ColumnProgress {
+    /// The digests that are not recorded yet.
+    digests: Vec<ValueDigest>,
+    /// The possible disclosure that is not recorded yet.
+    possible: Option<PossibleDisclosure>,
+    is_possible_noted: bool,
+    /// The possible disclosure that the result's first row will cause.
+    possible_at_first_row: Option<PossibleDisclosure>,
+    value_count: usize,
+}
+
+impl ColumnProgress {
+    fn note_possible(&mut self, reason: PossibleDisclosure) {
+        if !std::mem::replace(&mut self.is_possible_noted, true) {
+            self.possible = Some(reason);
+        }
+    }
+}
+
+/// The disclosures of the statement whose reply is being forwarded. A session has one once it has run a statement with a plan.
+#[derive(Debug, Default)]
+pub struct DisclosureCollector {
+    /// The statement's number and plan.
+    statement: Option<(u64, Arc<DisclosurePlan>)>,
+    columns: Vec<ColumnProgress>,
+    /// The watched column for each column of the current result, or `None` until that is described.
+    layout: Option<Vec<Option<usize>>>,
+    has_seen_row: bool,
+    scratch: String,
+}
+
+impl DisclosureCollector {
+    /// Returns the plan if statement `number` is being collected.
+    #[inline]
+    #[must_use]
+    pub fn plan_of(&self, number: u64) -> Option<&Arc<DisclosurePlan>> {
+        self.statement.as_ref().filter(|it| it.0 == number).map(|it| &it.1)
+    }
+
+    /// Starts to collect a statement's reply. The previous statement's disclosures must be written.
+    pub(crate) fn start_statement(&mut self, number: u64, plan: Arc<DisclosurePlan>) {
+        self.columns.resize_with(plan.columns.len(), ColumnProgress::default);
+        for (progress, column) in self.columns.iter_mut().zip(&plan.columns) {
+            let digests = std::mem::take(&mut progress.digests);
+            let is_possible_noted = column.possible.is_some();
+            *progress = ColumnProgress { digests, is_possible_noted, ..Default::default() };
+        }
+        (self.statement, self.layout, self.has_seen_row) = (Some((number, plan)), None, false);
+    }
+
+    /// Starts a result with these columns.
+    pub fn start_result(&mut self, result: &[ResultColumn]) {
+        let Some((_, plan)) = &self.statement else { return };
+        let is_unknown = |it: &ResultColumn| match it {
+            ResultColumn::Named(_) | ResultColumn::Unknown => true,
+            ResultColumn::Other | ResultColumn::Watched(_) => false,
+        };
+        let has_unknown = result.iter().any(is_unknown);
+        for (index, (progress, column)) in self.columns.iter_mut().zip(&plan.columns).enumerate() {
+            let found = result.iter().filter(|it| **it == ResultColumn::Watched(index)).count();
+            let is_hidden =
+                found < column.flow.direct_count || (column.flow.is_computed && has_unknown);
+            progress.possible_at_first_row = is_hidden.then_some(PossibleDisclosure::Expression);
+        }
+        let layout = result.iter().map(|it| match *it {
+            ResultColumn::Watched(index) => Some(index),
+            // A constant can have the name of a column that only filters.
+            ResultColumn::Named(index) => {
+                plan.columns.get(index)?.flow.reaches_result().then_some(index)
+            }
+            ResultColumn::Other | ResultColumn::Unknown => None,
+        });
+        (self.layout, self.has_seen_row) = (Some(layout.collect()), false);
+    }
+
+    /// Returns true if the next row has values to digest.
+    #[inline]
+    #[must_use]
+    pub fn wants_values(&self) -> bool {
+        let has_room = |index: &usize| {
+            self.columns.get(*index).is_some_and(|it| it.value_count <= VALUES_PER_COLUMN_MAX)
+        };
+        self.layout.iter().flatten().flatten().any(has_room)
+    }
+
+    /// Notes that the client receives a row. Pass its values to [`Self::add_value`] afterwards.
+    #[inline]
+    pub fn add_row(&mut self) {
+        if std::mem::replace(&mut self.has_seen_row, true) {
+            return;
+        }
+        if self.layout.is_none() {
+            return self.add_unreadable_rows(PossibleDisclosure::Expression);
+        }
+        for progress in &mut self.columns {
+            progress.possible_at_first_row.into_iter().for_each(|it| progress.note_possible(it));
+        }
+    }
+
+    /// Returns true if the values of this result column are digested.
+    #[inline]
+    #[must_use]
+    pub fn is_digested(&self, position: usize) -> bool {
+        self.watched_index(position).is_some()
+    }
+
+    fn watched_index(&self, position: usize) -> Option<usize> {
+        *self.layout.as_ref()?.get(position)?
+    }
+
+    /// Adds the value of a result column, as text. `None` is a value that the engine cannot read. NULL is no value.
+    pub fn add_value(&mut self, position: usize, text: Option<&str>) {
+        let progress = self.watched_index(position).and_then(|index| self.columns.get_mut(index));
+        let (Some((_, plan)), Some(progress)) = (&self.statement, progress) else { return };
+        progress.value_count += 1;
+        if progress.value_count > VALUES_PER_COLUMN_MAX {
+            return progress.note_possible(PossibleDisclosure::Limit);
+        }
+        let text = text.map(str::trim).filter(|it| it.len() <= VALUE_BYTES_MAX);
+        if !text.is_some_and(is_single_value) {
+            progress.note_possible(PossibleDisclosure::Format);
+        }
+        progress.digests.extend(text.and_then(|it| plan.key.digest(it, &mut self.scratch)));
+    }
+
+    /// Like [`Self::add_value`], for a number. The zeros that a decimal type adds after the point are ignored.
+    pub fn add_number(&mut self, position: usize, text: Option<&str>) {
+        let parts = text.and_then(|it| it.split_once('.'));
+        let whole = parts.filter(|(_, fraction)| fraction.bytes().all(|digit| digit == b'0'));
+        self.add_value(position, whole.map(|it| it.0).or(text));
+    }
+
+    /// Notes that the client receives rows whose values the engine does not read.
+    pub fn add_unreadable_rows(&mut self, reason: PossibleDisclosure) {
+        let Some((_, plan)) = &self.statement else { return };
+        for (progress, column) in self.columns.iter_mut().zip(&plan.columns) {
+            if column.flow.reaches_result() {
+                progress.note_possible(reason);
+            }
+        }
+    }
+
+    /// Notes that the server reported an error or a warning, which can quote any value that it has read.
+    pub fn add_server_message(&mut self) {
+        self.columns.iter_mut().for_each(|it| it.note_possible(PossibleDisclosure::Message));
+    }
+
+    /// Writes the disclosures that are not recorded yet.
+    pub(crate) fn write_records(
+        &mut self,
+        recorder: &mut StatementRecorder,
+        journal: &mut dyn Journal,
+        now: Timestamp,
+    ) {
+        let Some((number, plan)) = &self.statement else { return };
+        for (progress, column) in self.columns.iter_mut().zip(&plan.columns) {
+            let (digests, possible) = (&mut progress.digests, progress.possible.take());
+            if digests.is_empty() && possible.is_none() {
+                continue;
+            }
+            // Sorting also hides which values of different columns belong to one row.
+            digests.sort_unstable();
+            digests.dedup();
+            let ((statement, session), source) = (recorder.record_keys(*number), &column.source);
+            let disclosure = DisclosureRef { statement, session, source, digests, possible };
+            journal.write_disclosure(now, &disclosure);
+            digests.clear();
+            digests.shrink_to(IDLE_DIGESTS_MAX);
+        }
+    }
+}
+
+impl DisclosurePlan {
+    /// Writes the possible disclosures that are known before statement `number` runs.
+    pub(crate) fn write_known_disclosures(
+        &self,
+        number: u64,
+        recorder: &mut StatementRecorder,
+        journal: &mut dyn Journal,
+        now: Timestamp,
+    ) {
+        for column in self.columns.iter().filter(|it| it.possible.is_some()) {
+            let (statement, session) = recorder.record_keys(number);
+            let (source, possible) = (&column.source, column.possible);
+            let disclosure = DisclosureRef { statement, session, source, digests: &[], possible };
+            journal.write_disclosure(now, &disclosure);
+        }
+    }
+}
+
+/// Returns false if a cell may be a document, a list or a sentence. Its digest then matches none of the values in it.
+fn is_single_value(text: &str) -> bool {
+    let is_structure = |byte: u8| b"{[(<\",;:=|\n".contains(&byte);
+    match text.bytes().filter(|byte| *byte == b'@').count() {
+        // A telephone number can have parentheses.
+        0 => {
+            text.len() <= IDENTIFIER_BYTES_MAX
+                && !text.bytes().any(|b| b != b'(' && is_structure(b))
+        }
+        1 => !text.bytes().any(|byte| byte.is_ascii_whitespace() || is_structure(byte)),
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_single_value;
+
+    #[test]
+    fn documents_lists_and_sentences_are_not_single_values() {
+        for value in ["ada@example.com", "123-45-6789", "4111 1111 1111 1111", "(555) 010-0199"] {
+            assert!(is_single_value(value), "{value}");
+        }
+        for value in [
+            "Ada <ada@example.com>",
+            "write to ada@example.com",
+            "a@example.com/b@example.com",
+            r#"{"ssn": "123-45-6789"}"#,
+            "123-45-6789,234-56-7890",
+        ] {
+            assert!(!is_single_value(value), "{value}");
+        }
+    }
+}

@@ -1,0 +1,300 @@
+//! Lists the indexed columns whose real values a statement can reveal.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use writ_audit::disclosure::{DigestKey, DisclosureSource, EncodedSource, PossibleDisclosure};
+use writ_model::config::EdgeConfig;
+use writ_model::disclosure::DisclosureSettings;
+use writ_model::{
+    Actor, Catalog, Column, ColumnMasks, ColumnRef, OpaqueReason, Relation, RelationUse,
+    StatementFacts, Tag,
+};
+use writ_policy::ColumnSensitivity;
+
+/// The columns of PostgreSQL's catalogs that hold sampled values.
+const SAMPLE_COLUMN_PREFIXES: [&str; 7] = [
+    "stavalues",
+    "stxdmcv",
+    "stxdexpr",
+    "most_common_vals",
+    "most_common_elems",
+    "histogram_bounds",
+    "range_bounds_histogram",
+];
+/// The schemas and tables in which MySQL and MariaDB keep sampled values.
+const SAMPLE_TABLES: [(&str, &str); 2] =
+    [("information_schema", "column_statistics"), ("mysql", "column_stats")];
+/// The untrusted functions that return no data.
+const SIGNALING_FUNCTIONS: [&str; 3] =
+    ["pg_cancel_backend", "pg_terminate_backend", "pg_reload_conf"];
+
+/// The ways in which a statement uses the values of one column. The default is that they at most filter or order rows.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ValueFlow {
+    /// The least number of result columns that are this column, unchanged.
+    pub direct_count: usize,
+    /// True if any result column of unknown origin may be computed from it.
+    pub is_computed: bool,
+    /// True if the statement may store its values.
+    pub is_stored: bool,
+}
+
+impl ValueFlow {
+    pub(crate) fn reaches_result(self) -> bool {
+        self.direct_count > 0 || self.is_computed
+    }
+}
+
+/// An indexed column that the principal sees unmasked.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WatchedColumn {
+    /// The column's name. It is empty for the entry that stands for all columns with a tag.
+    pub name: ColumnRef,
+    /// The relation's OID and the column's number.
+    pub origin: (u32, i16),
+    /// True if the column's type is a kind of string.
+    pub is_text: bool,
+    pub(crate) flow: ValueFlow,
+    /// The possible disclosure that is known before the statement runs.
+    pub(crate) possible: Option<PossibleDisclosure>,
+    pub(crate) source: EncodedSource,
+}
+
+/// The columns to watch in one statement's reply.
+#[derive(Debug, Clone)]
+pub struct DisclosurePlan {
+    pub(crate) key: Arc<DigestKey>,
+    /// The columns.
+    pub columns: Vec<WatchedColumn>,
+    /// The OIDs of the tables that the statement reads. A result column from one of them is that table's column.
+    pub tables: BTreeSet<u32>,
+}
+
+impl PartialEq for DisclosurePlan {
+    /// Ignores the key, which is the same for all plans of an edge.
+    fn eq(&self, other: &Self) -> bool {
+        (&self.columns, &self.tables) == (&other.columns, &other.tables)
+    }
+}
+
+impl DisclosurePlan {
+    /// Returns true if the rows of the result can hold values of a watched column.
+    #[inline]
+    #[must_use]
+    pub fn watches_rows(&self) -> bool {
+        self.columns.iter().any(|it| it.flow.reaches_result())
+    }
+
+    /// Returns true if a result column may be computed from a watched column.
+    #[must_use]
+    pub fn has_computed_column(&self) -> bool {
+        self.columns.iter().any(|it| it.flow.is_computed)
+    }
+
+    /// Returns the plan for a query string that returns the results of all these statements.
+    pub fn merge<'a>(plans: impl IntoIterator<Item = &'a Arc<Self>>) -> Option<Arc<Self>> {
+        let mut plans = plans.into_iter();
+        let mut merged = Arc::clone(plans.next()?);
+        for plan in plans {
+            let all = Arc::make_mut(&mut merged);
+            all.tables.extend(&plan.tables);
+            all.columns.extend(plan.columns.iter().cloned());
+            all.columns.sort_by_key(|it| it.origin);
+            all.columns.dedup_by(|one, other| one.source == other.source);
+            let untraced = ValueFlow { is_computed: true, ..ValueFlow::default() };
+            all.columns.iter_mut().for_each(|it| it.flow = untraced);
+        }
+        Some(merged)
+    }
+}
+
+/// The indexed columns of one database, as one principal sees them.
+#[derive(Debug)]
+pub struct DisclosureScope {
+    key: Arc<DigestKey>,
+    groups: Vec<String>,
+    /// The indexed tags that occur in the database.
+    tags: BTreeSet<Tag>,
+    /// The indexed columns that are not masked, by schema, relation and name.
+    unmasked: BTreeMap<String, BTreeMap<String, BTreeMap<String, Tag>>>,
+}
+
+impl DisclosureScope {
+    /// Returns `None` if the principal is not indexed, or if the database has no indexed column.
+    #[must_use]
+    pub fn new(
+        config: &EdgeConfig,
+        actor: &Actor,
+        sensitive: &[ColumnSensitivity],
+        masks: &ColumnMasks,
+    ) -> Option<Self> {
+        let index = config.disclosure_index.as_ref()?;
+        let settings: &DisclosureSettings = &index.settings;
+        if !settings.covers_principal(&actor.principal.id) {
+            return None;
+        }
+        let principals = std::iter::once(&actor.principal).chain(&actor.chain);
+        let groups: BTreeSet<String> =
+            principals.flat_map(|it| &it.groups).map(ToString::to_string).collect();
+        let mut scope = Self {
+            key: Arc::new(DigestKey::new(index.key.expose())),
+            groups: groups.into_iter().collect(),
+            tags: BTreeSet::new(),
+            unmasked: BTreeMap::new(),
+        };
+        for ColumnSensitivity { column, tag } in sensitive {
+            if !settings.covers_tag(tag) {
+                continue;
+            }
+            scope.tags.insert(tag.clone());
+            if !is_masked(masks, (&column.schema, &column.relation), &column.column) {
+                let schema = scope.unmasked.entry(column.schema.clone()).or_default();
+                let relation = schema.entry(column.relation.clone()).or_default();
+                relation.insert(column.column.clone(), tag.clone());
+            }
+        }
+        (!scope.tags.is_empty()).then_some(scope)
+    }
+
+    /// Returns the plan for a statement, or `None` if it cannot reveal an indexed value.
+    ///
+    /// `relatives_of` returns the relations that share rows with a relation, including itself. `flow_of` is called only for
+    /// watched columns that the statement reads.
+    pub fn plan<'c>(
+        &self,
+        facts: &StatementFacts,
+        (catalog, masks): (&'c Catalog, &ColumnMasks),
+        relatives_of: impl Fn(&'c Relation) -> Vec<&'c Relation>,
+        mut flow_of: impl FnMut(&Relation, &Column) -> ValueFlow,
+    ) -> Option<Arc<DisclosurePlan>> {
+        // PREPARE alone runs nothing.
+        if facts.statements == 1 && !facts.prepares.is_empty() {
+            return None;
+        }
+        let mut columns = self.unknown_columns(facts, masks);
+        let mut tables = BTreeSet::new();
+        let used = facts.reads.iter().chain(&facts.writes).filter(|_| !self.unmasked.is_empty());
+        for relation in used.filter_map(|it| find_relation(catalog, it)) {
+            // A view has no tags. Its tables are in the facts too.
+            if relation.definition.is_none() && !tables.insert(relation.oid) {
+                continue;
+            }
+            let is_same =
+                |it: &&RelationUse| it.schema == relation.schema && it.name == relation.name;
+            let relatives = relatives_of(relation);
+            for column in &relation.columns {
+                let Some(tag) = self.unmasked_tag(&relatives, &column.name, masks) else {
+                    continue;
+                };
+                let mut reads = facts.reads.iter().filter(is_same);
+                let flow = match reads.any(|it| it.columns.contains(&column.name)) {
+                    true => flow_of(relation, column),
+                    // The error of a violated constraint quotes the whole row.
+                    false if facts.writes.iter().any(|it| is_same(&it)) => ValueFlow::default(),
+                    false => continue,
+                };
+                columns.push(self.watch_column((relation, column), tag, flow));
+            }
+        }
+        let key = Arc::clone(&self.key);
+        (!columns.is_empty()).then(|| Arc::new(DisclosurePlan { key, columns, tables }))
+    }
+
+    /// Returns the indexed tag of a column that no relative masks.
+    fn unmasked_tag(
+        &self,
+        relatives: &[&Relation],
+        column: &str,
+        masks: &ColumnMasks,
+    ) -> Option<&Tag> {
+        let tag_in = |it: &&Relation| self.unmasked.get(&it.schema)?.get(&it.name)?.get(column);
+        let tag = relatives.iter().find_map(tag_in)?;
+        (!relatives.iter().any(|it| is_masked(masks, (&it.schema, &it.name), column)))
+            .then_some(tag)
+    }
+
+    fn watch_column(
+        &self,
+        (relation, column): (&Relation, &Column),
+        tag: &Tag,
+        flow: ValueFlow,
+    ) -> WatchedColumn {
+        let name = ColumnRef {
+            schema: relation.schema.clone(),
+            relation: relation.name.clone(),
+            column: column.name.clone(),
+        };
+        WatchedColumn {
+            source: self.encode_source(&name, tag),
+            name,
+            origin: (relation.oid, column.number),
+            is_text: column.type_category == 'S',
+            possible: flow.is_stored.then_some(PossibleDisclosure::Stored),
+            flow,
+        }
+    }
+
+    /// Returns one entry for each tag if the statement can reveal columns that its facts do not list.
+    fn unknown_columns(&self, facts: &StatementFacts, masks: &ColumnMasks) -> Vec<WatchedColumn> {
+        let possible = if facts.opaque.iter().any(may_read_unlisted_columns) {
+            PossibleDisclosure::Opaque
+        } else if facts.reads.iter().any(|it| reads_samples(it, masks)) {
+            PossibleDisclosure::Statistics
+        } else {
+            return Vec::new();
+        };
+        let name =
+            ColumnRef { schema: String::new(), relation: String::new(), column: String::new() };
+        let entry = |tag| WatchedColumn {
+            source: self.encode_source(&name, tag),
+            name: name.clone(),
+            origin: (0, 0),
+            is_text: false,
+            flow: ValueFlow::default(),
+            possible: Some(possible),
+        };
+        self.tags.iter().map(entry).collect()
+    }
+
+    fn encode_source(&self, column: &ColumnRef, tag: &Tag) -> EncodedSource {
+        let (column, tag, groups) = (column.clone(), tag.clone(), self.groups.clone());
+        EncodedSource::from(&DisclosureSource { column, tag, groups })
+    }
+}
+
+fn find_relation<'c>(catalog: &'c Catalog, used: &RelationUse) -> Option<&'c Relation> {
+    catalog.relation(&used.schema, &used.name).or_else(|| catalog.relation_by_oid(used.oid))
+}
+
+fn is_masked(masks: &ColumnMasks, (schema, relation): (&str, &str), column: &str) -> bool {
+    masks.masks_of_relation(schema, relation).is_some_and(|it| it.contains_key(column))
+}
+
+fn reads_samples(read: &RelationUse, masks: &ColumnMasks) -> bool {
+    let relation = (read.schema.as_str(), read.name.as_str());
+    let is_sample = |column: &String| {
+        SAMPLE_COLUMN_PREFIXES.iter().any(|it| column.starts_with(it))
+            && !is_masked(masks, relation, column)
+    };
+    SAMPLE_TABLES.contains(&relation)
+        || (read.schema == "pg_catalog" && read.columns.iter().any(is_sample))
+}
+
+fn may_read_unlisted_columns(reason: &OpaqueReason) -> bool {
+    use OpaqueReason as R;
+    match reason {
+        R::UntrustedFunction(name) | R::UnverifiedCall(name) => {
+            !SIGNALING_FUNCTIONS.contains(&name.strip_prefix("pg_catalog.").unwrap_or_default())
+        }
+        R::Syntax(_)
+        | R::Limit(_)
+        | R::UnknownNode(_)
+        | R::UnknownRelation(_)
+        | R::UnknownColumn(_)
+        | R::DynamicSql(_)
+        | R::Rewrite(_)
+        | R::Session(_) => true,
+        R::Oracle(_) | R::Comparison(_) | R::Replacement(_) | R::StoredCode(_) => false,
+    }
+}

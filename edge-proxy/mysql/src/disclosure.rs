@@ -1,0 +1,156 @@
+//! The MySQL side of the disclosure index: how a statement uses a column, and the values in a reply.
+
+use std::sync::Arc;
+
+use writ_decision::mysql::MysqlRequest;
+use writ_enforcement::disclosure::{
+    DisclosureCollector, DisclosurePlan, DisclosureScope, ResultColumn, ValueFlow, WatchedColumn,
+};
+use writ_model::facts::ValueRetention;
+use writ_model::{Column, Relation, StatementKind};
+use writ_mysql::StatementAnalysis;
+
+use crate::wire::parameters::ValueEncoding;
+use crate::wire::reply::{self, ColumnDefinition, ReplyPart};
+
+/// The type numbers of `DECIMAL`, of the integers, and of the strings other than JSON.
+const DECIMAL_TYPES: [u8; 2] = [0, 246];
+const INTEGER_TYPES: [u8; 5] = [1, 2, 3, 8, 9];
+const STRING_TYPES: [u8; 8] = [15, 247, 249, 250, 251, 252, 253, 254];
+
+/// Returns the plan for a statement.
+pub(crate) fn plan_disclosures(
+    scope: &DisclosureScope,
+    analysis: &StatementAnalysis,
+    request: &MysqlRequest<'_>,
+) -> Option<Arc<DisclosurePlan>> {
+    let facts = &analysis.facts;
+    let may_store = facts.may_write()
+        || facts.rows.retention != ValueRetention::No
+        || facts.affects_other_sessions()
+        || facts
+            .functions
+            .iter()
+            .any(|it| it.ends_with(".last_insert_id") || it.ends_with(".setval"));
+    // Other DDL names columns without copying their values.
+    let is_definition = !facts.ddl.kinds.is_empty() && facts.rows.retention == ValueRetention::No;
+    let flow_of = |_: &Relation, column: &Column| match &analysis.column_flows {
+        Some(flows) if !facts.affects_other_sessions() => {
+            let is_computed = flows.computed.contains(&column.name);
+            let direct_count = usize::from(flows.selected.contains(&column.name));
+            ValueFlow { direct_count, is_computed, is_stored: may_store && is_computed }
+        }
+        // Even a plan can show values: those of a row that a unique key selects.
+        _ => ValueFlow {
+            direct_count: 0,
+            is_computed: true,
+            is_stored: may_store
+                && !is_definition
+                && !facts.kinds.contains(&StatementKind::Maintenance),
+        },
+    };
+    let catalog = &*request.database.catalog.shared;
+    scope.plan(facts, (catalog, request.masks), |relation| vec![relation], flow_of)
+}
+
+/// The properties of a statement that determine how its reply is read.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ReplyForm {
+    pub(crate) is_binary: bool,
+    pub(crate) is_utf8: bool,
+    /// True if the SQL has no derived table or view. Those can give any value the name of a column.
+    pub(crate) has_exact_origins: bool,
+    /// True if a column of unknown origin can hold redacted text.
+    pub(crate) is_screened: bool,
+}
+
+/// Reads the watched values from the reply to one statement.
+#[derive(Debug)]
+pub(crate) struct DisclosureReader {
+    pub(crate) plan: Arc<DisclosurePlan>,
+    form: ReplyForm,
+    origins: Vec<ResultColumn>,
+    types: Vec<(u8, ValueEncoding)>,
+}
+
+impl DisclosureReader {
+    pub(crate) fn new(plan: Arc<DisclosurePlan>, form: ReplyForm) -> Self {
+        Self { plan, form, origins: Vec::new(), types: Vec::new() }
+    }
+
+    /// Reads a packet that the client receives. Returns `None` if it is malformed.
+    pub(crate) fn read_packet(
+        &mut self,
+        part: ReplyPart,
+        payload: &[u8],
+        collector: &mut DisclosureCollector,
+    ) -> Option<()> {
+        match part {
+            ReplyPart::ColumnCount => (self.origins, self.types) = Default::default(),
+            ReplyPart::Column => {
+                let definition = ColumnDefinition::parse(payload)?;
+                self.origins.push(self.find_origin(&definition));
+                let code = definition.type_code;
+                self.types.push((code, ValueEncoding::of_type(code)?));
+            }
+            // This packet ends the definitions.
+            ReplyPart::Metadata => collector.start_result(&self.origins),
+            ReplyPart::Row => {
+                collector.add_row();
+                if collector.wants_values() {
+                    self.read_row(payload, collector)?;
+                }
+            }
+            // `SHOW WARNINGS` can quote values.
+            ReplyPart::End { .. } if reply::warning_count(payload)? > 0 => {
+                collector.add_server_message();
+            }
+            // An error does not say whether there are warnings too.
+            ReplyPart::Error => collector.add_server_message(),
+            ReplyPart::End { .. } | ReplyPart::Prepared { .. } => {}
+        }
+        Some(())
+    }
+
+    fn find_origin(&self, definition: &ColumnDefinition<'_>) -> ResultColumn {
+        let find = |name: &[u8], table: Option<&[u8]>| {
+            let is_same = |it: &WatchedColumn| {
+                it.name.column.as_bytes().eq_ignore_ascii_case(name)
+                    && table.is_none_or(|table| it.name.relation.as_bytes() == table)
+            };
+            self.plan.columns.iter().position(is_same).filter(|_| !name.is_empty())
+        };
+        let ColumnDefinition { name, original_name, original_table, .. } = *definition;
+        let index = find(original_name, Some(original_table)).or_else(|| find(original_name, None));
+        // An expression that passes through a temporary table is reported as a column of that table.
+        let is_exact = self.form.has_exact_origins && !self.plan.has_computed_column();
+        if is_exact && !original_name.is_empty() {
+            return index.map_or(ResultColumn::Other, ResultColumn::Watched);
+        }
+        let index = index.or_else(|| find(name, None)).filter(|_| !self.form.is_screened);
+        index.map_or(ResultColumn::Unknown, ResultColumn::Named)
+    }
+
+    fn read_row(&self, row: &[u8], collector: &mut DisclosureCollector) -> Option<()> {
+        let encodings = self.types.iter().map(|it| it.1);
+        let values = reply::locate_values(row, self.form.is_binary, encodings)?;
+        for (position, (range, (code, encoding))) in values.into_iter().zip(&self.types).enumerate()
+        {
+            let Some(range) = range.filter(|_| collector.is_digested(position)) else { continue };
+            let value = row.get(range)?;
+            let is_integer = INTEGER_TYPES.contains(code);
+            // Identifiers are not negative.
+            let decoded =
+                encoding.to_text(value, true).filter(|_| is_integer && self.form.is_binary);
+            let text = std::str::from_utf8(decoded.as_deref().unwrap_or(value)).ok();
+            let text = text.filter(|it| self.form.is_utf8 || it.is_ascii());
+            match is_integer || DECIMAL_TYPES.contains(code) {
+                true => collector.add_number(position, text),
+                false => {
+                    collector.add_value(position, text.filter(|_| STRING_TYPES.contains(code)))
+                }
+            }
+        }
+        Some(())
+    }
+}

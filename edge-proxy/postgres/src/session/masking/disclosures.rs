@@ -1,0 +1,103 @@
+//! Shows the disclosure index each reply that the client receives.
+
+use std::sync::Arc;
+
+use writ_audit::disclosure::PossibleDisclosure;
+use writ_enforcement::disclosure::DisclosurePlan;
+
+use super::screening::ScreeningState;
+use crate::gate::{Gate, PostgresDecision};
+use crate::session::protocol::pending::PendingReply;
+use crate::session::{ReplyHandler, Session, StepContext};
+use crate::wire::frame::{self, FrameHeader};
+
+/// The largest row that is buffered to read its values, in bytes. A larger one is streamed.
+const INDEXED_ROW_BYTES_MAX: usize = 1024 * 1024;
+/// The errors that quote no value: a read-only or failed transaction, a conflict, a deadlock, a lock, a cancel and a shutdown.
+const SQLSTATES_WITHOUT_VALUES: [&[u8]; 7] =
+    [b"25006", b"25P02", b"40001", b"40P01", b"55P03", b"57014", b"57P01"];
+
+impl ScreeningState {
+    /// Returns the plan for a statement's reply, which includes the plans of the cursors that it fetches from.
+    #[inline]
+    pub(crate) fn disclosure_plan(
+        &self,
+        decision: &PostgresDecision,
+    ) -> Option<Arc<DisclosurePlan>> {
+        if decision.facts.cursors.is_empty() {
+            return decision.disclosure.clone();
+        }
+        let cursors = self.fetched_cursors(&decision.facts).chain([decision]);
+        DisclosurePlan::merge(cursors.filter_map(|it| it.disclosure.as_ref()))
+    }
+}
+
+impl<G: Gate> ReplyHandler<'_, G> {
+    /// Returns true if the next message is a row that must arrive completely, so that its values can be read.
+    pub(crate) fn awaits_indexed_row(&self, header: FrameHeader, rest: &[u8]) -> bool {
+        let Session { enforcer, protocol, .. } = &*self.session;
+        let Some(collector) = &enforcer.disclosures else { return false };
+        let running = protocol.replies.pending.front().and_then(PendingReply::statement_number);
+        header.tag == b'D'
+            && (rest.len() + 1..=INDEXED_ROW_BYTES_MAX).contains(&header.total_len)
+            && running.is_some_and(|number| collector.plan_of(number).is_some())
+            && collector.wants_values()
+    }
+
+    /// Passes a message that is not dropped to the collector. Only a row may be incomplete.
+    #[inline(never)]
+    pub(crate) fn collect_disclosures(
+        &mut self,
+        header: FrameHeader,
+        rest: &[u8],
+        cx: &mut StepContext<'_>,
+    ) {
+        let Session { enforcer, protocol, masking, .. } = self.session;
+        let pending = &protocol.replies.pending;
+        let run = match (header.tag, pending.front()) {
+            // The edge describes a portal just before its Execute.
+            (b'T', Some(PendingReply::Description)) => {
+                pending.iter().find_map(PendingReply::running_statement)
+            }
+            (
+                b'T' | b'D' | b'd' | b'V' | b'E' | b'N',
+                Some(PendingReply::Query(run) | PendingReply::Execute(run)),
+            ) => Some(run),
+            _ => None,
+        };
+        // The server's answer to a refused statement is the error that the edge provoked.
+        let Some(run) = run.filter(|it| it.refusal.is_none() || header.tag != b'E') else { return };
+        let plan = || masking.screening.disclosure_plan(&run.decision);
+        let Some(collector) = enforcer.disclosure_collector(run.number, plan, cx.journal, cx.now)
+        else {
+            return;
+        };
+        let reader = &mut masking.on_demand.get_or_insert_default().disclosed_rows;
+        match (header.tag, rest.get(..header.total_len).map(frame::body)) {
+            (b'T', Some(body)) => {
+                let is_screened = masking.screening.rules_for_statement(&run.decision).is_some();
+                if let Some(plan) = collector.plan_of(run.number).cloned() {
+                    reader.start_result(body, (&plan, is_screened), collector);
+                }
+            }
+            (b'D', body) => {
+                collector.add_row();
+                let is_utf8 = protocol.charset.is_utf8();
+                if collector.wants_values()
+                    && body.and_then(|it| reader.read_row(it, is_utf8, collector)).is_none()
+                {
+                    collector.add_unreadable_rows(PossibleDisclosure::Limit);
+                }
+            }
+            (b'd', _) => collector.add_unreadable_rows(PossibleDisclosure::Copy),
+            (b'V', _) => collector.add_unreadable_rows(PossibleDisclosure::Expression),
+            (b'E' | b'N', body) => {
+                let sqlstate = body.and_then(|it| frame::error_field(it, b'C')).unwrap_or_default();
+                if !SQLSTATES_WITHOUT_VALUES.contains(&sqlstate) {
+                    collector.add_server_message();
+                }
+            }
+            _ => {}
+        }
+    }
+}
