@@ -234,6 +234,31 @@ def notifications(page, site):
     assert "dba-mail" in page.run(ada, "list")
 
 
+def disclosures(page, site):
+    ada, audrey = site("ada"), site("audrey")
+    ada.output(psql("SELECT email FROM customers WHERE id = 1"))
+    shows(audrey, page.take("disclosed")[0], "Certain: 1 statement")
+    assert "pii.email" in page.run(audrey, "exposure")
+    assert "pii.national_id" in page.run(audrey, "audit index")
+    assert "service:billing" in page.run(ada, "--add-tag")
+
+
+def alerts(page, site):
+    ada, audrey = site("ada"), site("audrey")
+    assert "break-glass" in page.run(audrey, "detections list")
+    page.run(ada, "disable")
+    ada.output("mkdir rules")
+    ada.write("rules/night-work.sql", page.block("sql"))
+    assert "night-work would raise" in page.run(ada, "detections test")
+    page.run(ada, "detections show")
+    assert "night-work: added" in page.run(ada, "detections apply")
+    listing = page.take("alerts list")[0]
+    number = until("the alert of Ada's read", lambda: re.search(r"(\d+) +low +user:ada read customers", audrey.output(listing)), 120, 1)[1]
+    assert "first-unmasked-access" in page.run(audrey, "alerts show", {"show 1": f"show {number}"})
+    page.run(audrey, "alerts close", {"close 1": f"close {number}"})
+    assert "first-unmasked-access" in page.run(audrey, "detection_runs")
+
+
 def slack(page, site):
     stand_in.install()
     ada, server = site("ada"), stand_in.Slack()
@@ -364,9 +389,10 @@ def two_administrators(page, site):
 
 # Later pages use the principals of earlier ones. The last two turn the two-administrator rule on.
 PAGES = {
-    "guides/monitoring": monitoring, "guides/console": console, "guides/identities": identities, "guides/policy-cookbook": cookbook,
+    "guides/monitoring": monitoring, "guides/console": console, "guides/identities": identities, "guides/disclosures": disclosures,
+    "guides/policy-cookbook": cookbook,
     "guides/api": api, "guides/single-sign-on": single_sign_on, "guides/scim": scim, "guides/notifications": notifications,
-    "guides/slack": slack, "guides/siem": siem, "guides/key-rotation": key_rotation, "guides/operations": operations,
+    "guides/slack": slack, "guides/alerts": alerts, "guides/siem": siem, "guides/key-rotation": key_rotation, "guides/operations": operations,
     "guides/two-administrators": two_administrators, "guides/workload-identity": workload_identity,
 }
 
