@@ -3,6 +3,7 @@
 import json
 import re
 import signal
+import time
 
 import psycopg2
 import pytest
@@ -182,6 +183,7 @@ def test_records_that_arrive_after_an_outage_are_examined_and_each_run_is_record
     assert wait_for_alert(dev, "(lake)")["title"] == "Detections stopped"
     assert "no detection rule runs" in dev.writ("alerts", "list", token="AUDITOR").stderr
     dev.kill("CONTROL_PLANE", signal.SIGTERM)
+    restarted_at = time.strftime("%Y-%m-%d %H:%M:%SZ", time.gmtime())
     dev.bring_back("lake")
     dev.bring_back("control-plane")
     alert = wait_for_alert(dev, "marked")
@@ -191,6 +193,10 @@ def test_records_that_arrive_after_an_outage_are_examined_and_each_run_is_record
     runs = dev.lake("SELECT first_record, last_record FROM detection_runs WHERE rule = 'marked' ORDER BY first_record, last_record")
     examined = {index for it in runs for index in range(int(it["first_record"]), int(it["last_record"]) + 1)}
     assert len(runs) > 2 and examined == set(range(min(examined), max(examined) + 1))
+    # An earlier test replaced this rule and then restored it. It must not report the flood again after the restart.
+    until("a run", lambda: next(it for it in as_json(dev, "detections", "list") if it["name"] == "repeated-refusals")["checked_at"] > restarted_at, 120, 1)
+    assert alerts(dev, "repeated-refusals") == []
+    assert [it for it in alerts(dev) if it["title"] == "Detection rule failed"] == [], "an outage is no failure of a rule"
 
 
 def test_an_alert_reaches_the_channels_and_somebody_else_closes_it(dev):
@@ -203,7 +209,7 @@ def test_an_alert_reaches_the_channels_and_somebody_else_closes_it(dev):
     cursor.execute("SELECT 1 AS marked")
     dev.psql("ADMIN", "SELECT 1 AS marked")
     dana, ada = (str(wait_for_alert(dev, "marked", who)["number"]) for who in ("dana", "ada"))
-    assert webhook.wait("alert.raised")["alert"]["rule"] == "marked"
+    until("the webhook", lambda: ("alert.raised", int(dana)) in [(it["type"], it["data"]["alert"]["number"]) for it in webhook.accepted()])
     until("the card", lambda: "user:dana ran the marked statement" in json.dumps(teams.accepted()))
 
     def close(number, *options, token):

@@ -134,6 +134,12 @@ impl LakeAccess {
         Ok(cache.position.clone().unwrap_or_default())
     }
 
+    /// Fails if the lake does not answer now, even if it did a moment ago.
+    pub(super) async fn check_reachable(&self) -> Result<(), LakeError> {
+        self.position.lock().await.attempt.take_if(|(_, result)| result.is_ok());
+        self.position().await.map(drop)
+    }
+
     /// Returns the lake index of the first record of the last hour.
     pub(super) async fn first_recent_record(&self) -> Result<Option<u64>, LakeError> {
         let query =

@@ -39,6 +39,11 @@ impl RuleTask {
     pub(super) async fn run(mut self) {
         let detector = Arc::clone(&self.detector);
         let Ok(lake) = &detector.lake else { return };
+        // The log forgets the position of a removed file, also if a built-in rule takes over from it.
+        let name = &self.rule.name;
+        if detector.leader.state().log.monitoring.progress.get(name).is_none() {
+            detector.log_progress(|it| it == name).await;
+        }
         // A new rule also examines what happens between now and its first run.
         let known_end = lake.known_end().await;
         loop {
@@ -90,6 +95,8 @@ impl RuleTask {
                 Ok(findings) => self.report_run(findings, end).await,
                 Err(RunError::TooManyRows) if end - first > 1 => continue,
                 Err(error) => {
+                    // An outage is not the rule's failure.
+                    lake.check_reachable().await?;
                     self.report_failure(&error).await;
                     return Ok(());
                 }
