@@ -22,6 +22,16 @@ WITH succeeded AS (
       AND content ->> 'defined_schemas' <> '["pg_temp"]'
 ), created AS (
     SELECT *, lower(regexp_replace(name, '^[^.]*\.', '')) AS table_name FROM defined
+), targets AS (
+    -- The record does not say which of the tables that one query string creates has received the data.
+    SELECT statement_id, string_agg(name, ' or ' ORDER BY name) AS name, string_agg(table_name, ' or ' ORDER BY name) AS table_name, '' AS own_name
+    FROM created
+    GROUP BY statement_id
+    UNION ALL
+    SELECT l.statement_id, c.name, c.table_name, c.table_name
+    FROM latest l JOIN created c ON c.environment = l.environment AND c.database = l.database
+    WHERE c.statement_id <> l.statement_id AND c.time BETWEEN l.time - INTERVAL '1 day' AND l.time
+      AND strpos(lower(l.relations_written) || ',', '.' || c.table_name || ',') > 0
 ), sources AS (
     SELECT statement_id, relation_name, column_name
     FROM access
@@ -33,9 +43,7 @@ SELECT l.time, l.lake_index, l.actor_user AS subject, l.on_behalf_of, l.environm
         || string_agg(DISTINCT s.relation_name || '.' || s.column_name, ', ') AS summary
 FROM latest l
 JOIN sources s ON s.statement_id = l.statement_id
-JOIN created c ON c.environment = l.environment AND c.database = l.database
-WHERE c.statement_id = l.statement_id
-   OR (c.time BETWEEN l.time - INTERVAL '1 day' AND l.time AND strpos(lower(l.relations_written) || ',', '.' || c.table_name || ',') > 0
-       -- An insert reads its own table for RETURNING.
-       AND lower(s.relation_name) <> c.table_name)
+JOIN targets c ON c.statement_id = l.statement_id
+-- An insert reads its own table for RETURNING.
+WHERE lower(s.relation_name) <> c.own_name
 GROUP BY l.time, l.lake_index, l.actor_user, l.on_behalf_of, l.environment, l.database, l.session_id, c.table_name, c.name

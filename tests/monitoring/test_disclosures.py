@@ -48,6 +48,8 @@ SHAPES = [
     "SELECT {m}, lag({c}) OVER (ORDER BY id) FROM customers WHERE id IN ({ids})",
     "SELECT {m}, {items} FROM customers c WHERE c.id IN ({ids}) AND c.id < 0",
 ]
+# The first statement of each format. A column stays certain beside an expression.
+PLAIN_READ = f"SELECT 1 AS {{}}, {', '.join(COLUMNS)}, length(email) FROM customers WHERE id IN {CUSTOMERS}"
 VIEWS = ["CREATE VIEW all_customers AS SELECT * FROM customers",
          "CREATE VIEW contacts AS SELECT id, concat(email, ' ', ssn) AS contact FROM customers"]
 MARKER = re.compile(r"\bmark_\w+")
@@ -123,7 +125,7 @@ def test_every_received_value_is_found_and_no_masked_read_is(dev, engine, pytest
         run = connect(dev, who)
         for number in range(STATEMENTS_PER_FORMAT):
             marker = f"mark_{engine}_{who}_{is_binary}_{number}".lower()
-            texts[marker] = random_statement(choose, engine, marker)
+            texts[marker] = random_statement(choose, engine, marker) if number else PLAIN_READ.format(marker)
             replies[marker] = run(texts[marker], is_binary).lower()
     wait_for_lake(dev)
 
@@ -180,7 +182,10 @@ def test_reads_that_hide_their_origin_are_possible(dev):
         ["BEGIN", f"DECLARE mark_hidden_commit CURSOR WITH HOLD FOR SELECT email::int {row}", "COMMIT"]]]
     assert all(value in it.stdout + it.stderr for it in received)
     dev.psql("ADMIN", f"SELECT 1 AS mark_hidden_decoy, '{value}' AS email FROM customers WHERE email <> '' LIMIT 1")
+    chosen = f"SELECT 1 AS mark_hidden_chosen, email FROM customers WHERE id = 1 UNION ALL SELECT 2, '{value}'"
+    assert value in dev.psql("ADMIN", chosen)
     with Connection(mysql_url(dev, "ADMIN")) as admin:
+        assert value in repr(admin.rows(chosen))
         assert admin.value(f"SELECT email {row}") == value
         assert value in repr(admin.rows(f"SELECT 1 AS mark_hidden_sorted, concat(email, ' ', ssn) AS x {row} OR id = 13 ORDER BY rand()"))
         admin.query("SET max_statement_time = 0.2").ok()
@@ -188,7 +193,27 @@ def test_reads_that_hide_their_origin_are_possible(dev):
         assert value in repr(admin.rows("SHOW WARNINGS"))
     wait_for_lake(dev)
     certain, possible = ({it.removeprefix("mark_hidden_") for it in markers(found) if "hidden" in it} for found in disclosed(dev, value))
-    assert (certain, possible) == (set(), {"call", "position", "commit", "sorted", "warning"})
+    assert (certain, possible) == (set(), {"call", "position", "commit", "sorted", "warning", "chosen"})
+
+
+def test_a_deferred_error_and_the_sql_of_other_sessions_are_possible(dev):
+    value = email(dev, 14)
+    dev.direct("ALTER TABLE customers ADD CONSTRAINT deferred EXCLUDE (email WITH =, (id / 2) WITH =) DEFERRABLE INITIALLY DEFERRED")
+    update = "UPDATE customers AS mark_late_{} SET id = id + 0, email = (SELECT max(email) FROM customers WHERE id = 14) WHERE id = 15"
+    until("the constraint", lambda: value in dev.psql("ADMIN", "BEGIN", update.format("commit"), "COMMIT", check=False).stderr, interval=0.3)
+    wire = Wire(Url(dev.url("ADMIN")))
+    wire.extended("UPDATE customers AS mark_late_sync SET email = '" + value + "' WHERE id = 15")
+    assert value.encode() in wire.log
+    dev.direct("ALTER TABLE customers DROP CONSTRAINT deferred")
+    dev.psql("ADMIN", "BEGIN", "UPDATE customers AS mark_late_never SET loyalty_tier = loyalty_tier WHERE id = 15", "COMMIT")
+    for who in "ADMIN", "DBA1":
+        dev.psql(who, f"SELECT 1 AS mark_late_postgresql_{who}, query FROM pg_stat_activity")
+        with Connection(mysql_url(dev, who)) as session:
+            session.rows(f"SELECT 1 AS mark_late_mysql_{who}, info FROM information_schema.processlist")
+    wait_for_lake(dev)
+    reasons = {marker.lower().removeprefix("mark_late_"): it["possible"] for it in disclosed(dev, value)[1] for marker in markers([it]) if "late" in marker}
+    assert "message" in reasons.pop("commit")
+    assert reasons == {"sync": ["message"], "postgresql_admin": ["statistics"], "mysql_admin": ["statistics"]}
 
 
 def test_a_search_says_why_and_under_which_access(dev):

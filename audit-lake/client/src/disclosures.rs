@@ -111,7 +111,7 @@ pub fn describe_possible(reason: &str) -> &str {
         "message" => "error or warning",
         "format" => "document or list",
         "opaque" => "not analyzed",
-        "statistics" => "planner statistics",
+        "statistics" => "server statistics",
         other => other,
     }
 }

@@ -83,7 +83,7 @@ pub enum PossibleDisclosure {
     Format,
     /// The edge could not analyze the statement.
     Opaque,
-    /// The statement read the planner's samples of the data.
+    /// The statement read the planner's samples of the data, or the SQL of other sessions.
     Statistics,
 }
 

@@ -126,6 +126,8 @@ pub struct StatementAnalysis {
     pub computed_on: Vec<ColumnRef>,
     /// The uses of its columns, if it is simple enough to tell them apart.
     pub column_flows: Option<ColumnFlows>,
+    /// True if it lists the SQL of other sessions with their literals.
+    pub shows_session_sql: bool,
     /// The tables and columns that it drops or truncates.
     pub discards: BTreeSet<DiscardedData>,
     /// The effects on the session.
@@ -174,7 +176,12 @@ pub fn analyze(
     let mut analyzer = StatementAnalyzer::new(&tokens, catalog, names);
     statements::analyze_statement(&mut analyzer);
     let column_flows = analyzer.trace_columns();
-    let mut analysis = StatementAnalysis { column_flows, ..masking::apply_masks(analyzer, masks) };
+    let shows_session_sql = masking::shows_session_sql(&analyzer, masks);
+    let mut analysis = StatementAnalysis {
+        column_flows,
+        shows_session_sql,
+        ..masking::apply_masks(analyzer, masks)
+    };
     let is_literal = |at: &usize| matches!(tokens.kind(*at), TokenKind::String | TokenKind::Number);
     let literals = (0..tokens.len()).filter(is_literal).map(|at| tokens.span(at..at + 1));
     analysis.literals = Some(literals.collect());

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use writ_audit::disclosure::{DisclosureRef, PossibleDisclosure, ValueDigest};
+use writ_audit::disclosure::{DisclosureRef, EncodedSource, PossibleDisclosure, ValueDigest};
 use writ_model::Timestamp;
 
 pub use crate::disclosure_plan::{DisclosurePlan, DisclosureScope, ValueFlow, WatchedColumn};
@@ -27,9 +27,7 @@ pub enum ResultColumn {
     Other,
     /// This watched column.
     Watched(usize),
-    /// Unknown, but it has the name of this watched column, as in a view or a `UNION`.
-    Named(usize),
-    /// Unknown.
+    /// Unknown, as in a view or a `UNION`. Its values get no digests, because the client may have chosen them.
     Unknown,
 }
 
@@ -63,6 +61,8 @@ pub struct DisclosureCollector {
     layout: Option<Vec<Option<usize>>>,
     has_seen_row: bool,
     scratch: String,
+    /// The watched columns that the session's writes have used, each with the number of the latest such statement.
+    written: Vec<(EncodedSource, u64)>,
 }
 
 impl DisclosureCollector {
@@ -87,11 +87,7 @@ impl DisclosureCollector {
     /// Starts a result with these columns.
     pub fn start_result(&mut self, result: &[ResultColumn]) {
         let Some((_, plan)) = &self.statement else { return };
-        let is_unknown = |it: &ResultColumn| match it {
-            ResultColumn::Named(_) | ResultColumn::Unknown => true,
-            ResultColumn::Other | ResultColumn::Watched(_) => false,
-        };
-        let has_unknown = result.iter().any(is_unknown);
+        let has_unknown = result.contains(&ResultColumn::Unknown);
         for (index, (progress, column)) in self.columns.iter_mut().zip(&plan.columns).enumerate() {
             let found = result.iter().filter(|it| **it == ResultColumn::Watched(index)).count();
             let is_hidden =
@@ -100,10 +96,6 @@ impl DisclosureCollector {
         }
         let layout = result.iter().map(|it| match *it {
             ResultColumn::Watched(index) => Some(index),
-            // A constant can have the name of a column that only filters.
-            ResultColumn::Named(index) => {
-                plan.columns.get(index)?.flow.reaches_result().then_some(index)
-            }
             ResultColumn::Other | ResultColumn::Unknown => None,
         });
         (self.layout, self.has_seen_row) = (Some(layout.collect()), false);
@@ -179,6 +171,31 @@ impl DisclosureCollector {
     /// Notes that the server reported an error or a warning, which can quote any value that it has read.
     pub fn add_server_message(&mut self) {
         self.columns.iter_mut().for_each(|it| it.note_possible(PossibleDisclosure::Message));
+    }
+
+    /// Remembers the columns of statement `number`, which may write. A deferred constraint can quote them later.
+    pub(crate) fn add_write(&mut self, number: u64, plan: &DisclosurePlan) {
+        for column in &plan.columns {
+            match self.written.iter_mut().find(|it| it.0 == column.source) {
+                Some(known) => known.1 = number,
+                None => self.written.push((column.source.clone(), number)),
+            }
+        }
+    }
+
+    /// Records that the error of a deferred constraint may quote a value of an earlier write.
+    pub fn record_deferred_error(
+        &self,
+        recorder: &mut StatementRecorder,
+        journal: &mut dyn Journal,
+        now: Timestamp,
+    ) {
+        for (source, number) in &self.written {
+            let (statement, session) = recorder.record_keys(*number);
+            let possible = Some(PossibleDisclosure::Message);
+            let disclosure = DisclosureRef { statement, session, source, digests: &[], possible };
+            journal.write_disclosure(now, &disclosure);
+        }
     }
 
     /// Writes the disclosures that are not recorded yet.

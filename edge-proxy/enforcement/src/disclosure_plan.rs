@@ -237,13 +237,23 @@ impl DisclosureScope {
 
     /// Returns one entry for each tag if the statement can reveal columns that its facts do not list.
     fn unknown_columns(&self, facts: &StatementFacts, masks: &ColumnMasks) -> Vec<WatchedColumn> {
-        let possible = if facts.opaque.iter().any(may_read_unlisted_columns) {
-            PossibleDisclosure::Opaque
+        if facts.opaque.iter().any(may_read_unlisted_columns) {
+            self.all_tags(PossibleDisclosure::Opaque)
         } else if facts.reads.iter().any(|it| reads_samples(it, masks)) {
-            PossibleDisclosure::Statistics
+            self.all_tags(PossibleDisclosure::Statistics)
         } else {
-            return Vec::new();
-        };
+            Vec::new()
+        }
+    }
+
+    /// Returns the plan for a statement that shows the server's own data, which can hold any value.
+    #[must_use]
+    pub fn plan_for_server_data(&self) -> Arc<DisclosurePlan> {
+        let (key, columns) = (Arc::clone(&self.key), self.all_tags(PossibleDisclosure::Statistics));
+        Arc::new(DisclosurePlan { key, columns, tables: BTreeSet::new() })
+    }
+
+    fn all_tags(&self, possible: PossibleDisclosure) -> Vec<WatchedColumn> {
         let name =
             ColumnRef { schema: String::new(), relation: String::new(), column: String::new() };
         let entry = |tag| WatchedColumn {
@@ -274,7 +284,8 @@ fn is_masked(masks: &ColumnMasks, (schema, relation): (&str, &str), column: &str
 fn reads_samples(read: &RelationUse, masks: &ColumnMasks) -> bool {
     let relation = (read.schema.as_str(), read.name.as_str());
     let is_sample = |column: &String| {
-        SAMPLE_COLUMN_PREFIXES.iter().any(|it| column.starts_with(it))
+        (SAMPLE_COLUMN_PREFIXES.iter().any(|it| column.starts_with(it))
+            || (read.name == "pg_stat_activity" && column == "query"))
             && !is_masked(masks, relation, column)
     };
     SAMPLE_TABLES.contains(&relation)

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use writ_decision::mysql::MysqlRequest;
 use writ_enforcement::disclosure::{
-    DisclosureCollector, DisclosurePlan, DisclosureScope, ResultColumn, ValueFlow, WatchedColumn,
+    DisclosureCollector, DisclosurePlan, DisclosureScope, ResultColumn, ValueFlow,
 };
 use writ_model::facts::ValueRetention;
 use writ_model::{Column, Relation, StatementKind};
@@ -25,6 +25,9 @@ pub(crate) fn plan_disclosures(
     request: &MysqlRequest<'_>,
 ) -> Option<Arc<DisclosurePlan>> {
     let facts = &analysis.facts;
+    if analysis.shows_session_sql {
+        return Some(scope.plan_for_server_data());
+    }
     let may_store = facts.may_write()
         || facts.rows.retention != ValueRetention::No
         || facts.affects_other_sessions()
@@ -60,8 +63,6 @@ pub(crate) struct ReplyForm {
     pub(crate) is_utf8: bool,
     /// True if the SQL has no derived table or view. Those can give any value the name of a column.
     pub(crate) has_exact_origins: bool,
-    /// True if a column of unknown origin can hold redacted text.
-    pub(crate) is_screened: bool,
 }
 
 /// Reads the watched values from the reply to one statement.
@@ -113,22 +114,22 @@ impl DisclosureReader {
     }
 
     fn find_origin(&self, definition: &ColumnDefinition<'_>) -> ResultColumn {
-        let find = |name: &[u8], table: Option<&[u8]>| {
-            let is_same = |it: &WatchedColumn| {
-                it.name.column.as_bytes().eq_ignore_ascii_case(name)
-                    && table.is_none_or(|table| it.name.relation.as_bytes() == table)
-            };
-            self.plan.columns.iter().position(is_same).filter(|_| !name.is_empty())
-        };
-        let ColumnDefinition { name, original_name, original_table, .. } = *definition;
-        let index = find(original_name, Some(original_table)).or_else(|| find(original_name, None));
-        // An expression that passes through a temporary table is reported as a column of that table.
-        let is_exact = self.form.has_exact_origins && !self.plan.has_computed_column();
-        if is_exact && !original_name.is_empty() {
-            return index.map_or(ResultColumn::Other, ResultColumn::Watched);
+        let ColumnDefinition { original_name, original_table, .. } = *definition;
+        if !self.form.has_exact_origins || original_name.is_empty() {
+            return ResultColumn::Unknown;
         }
-        let index = index.or_else(|| find(name, None)).filter(|_| !self.form.is_screened);
-        index.map_or(ResultColumn::Unknown, ResultColumn::Named)
+        let find = |table: Option<&[u8]>| {
+            self.plan.columns.iter().position(|it| {
+                it.name.column.as_bytes().eq_ignore_ascii_case(original_name)
+                    && table.is_none_or(|table| it.name.relation.as_bytes() == table)
+            })
+        };
+        match find(Some(original_table)) {
+            Some(index) => ResultColumn::Watched(index),
+            // An expression that passes through a temporary table is reported as a column of that table.
+            None if self.plan.has_computed_column() => ResultColumn::Unknown,
+            None => find(None).map_or(ResultColumn::Other, ResultColumn::Watched),
+        }
     }
 
     fn read_row(&self, row: &[u8], collector: &mut DisclosureCollector) -> Option<()> {

@@ -107,12 +107,11 @@ pub(crate) struct RowReader {
 }
 
 impl RowReader {
-    /// Starts a result from the body of its RowDescription. With `is_screened`, a column of unknown origin can hold
-    /// redacted text, so its name means nothing.
+    /// Starts a result from the body of its RowDescription.
     pub(crate) fn start_result(
         &mut self,
         description: &[u8],
-        (plan, is_screened): (&DisclosurePlan, bool),
+        plan: &DisclosurePlan,
         collector: &mut DisclosureCollector,
     ) {
         // A malformed description counts as one column of unknown origin.
@@ -124,24 +123,17 @@ impl RowReader {
         for column in described {
             let (origin, mut watched) = ((column.table, column.column), plan.columns.iter());
             let is_direct = column.column != 0 && plan.tables.contains(&column.table);
-            let index = match is_direct {
-                true => watched.position(|it| it.origin == origin),
-                false if is_screened || column.name.is_empty() => None,
-                false => watched.position(|it| it.name.column.as_bytes() == column.name),
-            };
-            let is_text =
-                is_direct && index.and_then(|it| plan.columns.get(it)).is_some_and(|it| it.is_text);
+            let index = watched.position(|it| is_direct && it.origin == origin);
+            let is_text = index.and_then(|it| plan.columns.get(it)).is_some_and(|it| it.is_text);
             self.formats.push(match column.type_oid {
                 oid if is_text || STRING_TYPES.contains(&oid) => ValueFormat::Text,
                 oid if !NUMBER_TYPES.contains(&oid) => ValueFormat::Unreadable,
                 oid if column.is_binary => ValueFormat::BinaryNumber(oid),
                 _ => ValueFormat::Number,
             });
-            result.push(match (is_direct, index) {
-                (true, Some(index)) => ResultColumn::Watched(index),
-                (true, None) => ResultColumn::Other,
-                (false, Some(index)) => ResultColumn::Named(index),
-                (false, None) => ResultColumn::Unknown,
+            result.push(match is_direct {
+                true => index.map_or(ResultColumn::Other, ResultColumn::Watched),
+                false => ResultColumn::Unknown,
             });
         }
         collector.start_result(&result);

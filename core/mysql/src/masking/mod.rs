@@ -100,6 +100,19 @@ fn refusal(table: &MysqlTable, reason: &str) -> OpaqueReason {
     ))
 }
 
+fn lists_processes(analyzer: &StatementAnalyzer<'_>) -> bool {
+    analyzer.shows_process_list
+        || analyzer.system_tables.iter().any(|(_, it)| process_list::is_activity_table(it))
+}
+
+/// Returns true if the statement can show the SQL of other sessions, and no mask removes its literals.
+pub(crate) fn shows_session_sql(analyzer: &StatementAnalyzer<'_>, masks: &ColumnMasks) -> bool {
+    let (schema, relation, _) = SERVER_DATA_COLUMN;
+    (lists_processes(analyzer) || analyzer.server_data.is_some())
+        && !masks_user_data(masks)
+        && masks.masks_of_relation(schema, relation).is_none()
+}
+
 /// Returns the hint that keeps the optimizer from reading the rows in the order of masked values. It can be empty.
 fn ignore_index_hint(table: &MysqlTable, masks: &TableMasks) -> String {
     let indexes = table
@@ -177,10 +190,8 @@ impl<'m> StatementMasker<'m, '_> {
 
     fn mask_server_activity(&mut self) -> Result<(), OpaqueReason> {
         let analyzer = self.analyzer;
-        let lists_processes = analyzer.shows_process_list
-            || analyzer.system_tables.iter().any(|(_, it)| process_list::is_activity_table(it));
         let closed_list =
-            (lists_processes && self.hides_statistics()).then_some("the process list");
+            (lists_processes(analyzer) && self.hides_statistics()).then_some("the process list");
         if let Some(source) = analyzer.server_data.as_deref().or(closed_list) {
             return Err(OpaqueReason::Rewrite(format!(
                 "{source} can show masked values or the SQL of other sessions"

@@ -183,7 +183,10 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         };
         if let Some(plan) = &decision.disclosure {
             plan.write_known_disclosures(number, &mut enforcer.recorder, journal, now);
-            enforcer.disclosures.get_or_insert_default();
+            let collector = enforcer.disclosures.get_or_insert_default();
+            if decision.facts.may_write() {
+                collector.add_write(number, plan);
+            }
         }
         if decision.policy.strict || is_approved {
             enforcer.recorder.last_strict_seq = seq;

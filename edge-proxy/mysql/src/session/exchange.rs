@@ -179,7 +179,6 @@ impl MysqlSession {
             is_binary: request.values().is_some(),
             is_utf8: !self.server.names.is_latin1,
             has_exact_origins: decision.has_exact_origins,
-            is_screened: rules.is_some(),
         };
         exchange.screen = rules.map(|it| ResultScreen::new(it, form.is_binary));
         exchange.disclosures =

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use writ_audit::disclosure::PossibleDisclosure;
 use writ_enforcement::disclosure::DisclosurePlan;
+use writ_model::StatementKind;
 
 use super::screening::ScreeningState;
 use crate::gate::{Gate, PostgresDecision};
@@ -32,6 +33,19 @@ impl ScreeningState {
     }
 }
 
+/// Returns true if an error may come from a constraint that was deferred to a commit or to `SET CONSTRAINTS`.
+fn is_deferred_error(error: Option<&[u8]>, answered: Option<&PendingReply>) -> bool {
+    let sqlstate = error.and_then(|it| frame::error_field(it, b'C'));
+    let may_check = |kind| matches!(kind, &(StatementKind::Transaction | StatementKind::Set));
+    sqlstate.is_none_or(|it| it.starts_with(b"23"))
+        && match answered {
+            Some(PendingReply::Query(run) | PendingReply::Execute(run)) => {
+                run.decision.facts.kinds.iter().any(may_check)
+            }
+            _ => true,
+        }
+}
+
 impl<G: Gate> ReplyHandler<'_, G> {
     /// Returns true if the next message is a row that must arrive completely, so that its values can be read.
     pub(crate) fn awaits_indexed_row(&self, header: FrameHeader, rest: &[u8]) -> bool {
@@ -54,6 +68,12 @@ impl<G: Gate> ReplyHandler<'_, G> {
     ) {
         let Session { enforcer, protocol, masking, .. } = self.session;
         let pending = &protocol.replies.pending;
+        if header.tag == b'E'
+            && let Some(collector) = &enforcer.disclosures
+            && is_deferred_error(rest.get(..header.total_len).map(frame::body), pending.front())
+        {
+            collector.record_deferred_error(&mut enforcer.recorder, cx.journal, cx.now);
+        }
         let run = match (header.tag, pending.front()) {
             // The edge describes a portal just before its Execute.
             (b'T', Some(PendingReply::Description)) => {
@@ -75,9 +95,8 @@ impl<G: Gate> ReplyHandler<'_, G> {
         let reader = &mut masking.on_demand.get_or_insert_default().disclosed_rows;
         match (header.tag, rest.get(..header.total_len).map(frame::body)) {
             (b'T', Some(body)) => {
-                let is_screened = masking.screening.rules_for_statement(&run.decision).is_some();
                 if let Some(plan) = collector.plan_of(run.number).cloned() {
-                    reader.start_result(body, (&plan, is_screened), collector);
+                    reader.start_result(body, &plan, collector);
                 }
             }
             (b'D', body) => {
