@@ -59,6 +59,10 @@ impl ProxyNetworks {
     }
 }
 
+/// The extension of a request that came from a trusted proxy.
+#[derive(Debug, Clone, Copy)]
+pub struct FromTrustedProxy;
+
 /// Replaces a proxy's address with that of its client.
 pub(crate) async fn resolve_client_address(
     State(proxies): State<ProxyNetworks>,
@@ -68,6 +72,9 @@ pub(crate) async fn resolve_client_address(
 ) -> Response {
     let client = proxies.forwarded_client_address(peer, request.headers());
     request.extensions_mut().insert(ConnectInfo(client));
+    if proxies.contains(peer.ip()) {
+        request.extensions_mut().insert(FromTrustedProxy);
+    }
     HTTP_CLIENT.scope(client.ip(), next.run(request)).await
 }
 

@@ -25,6 +25,8 @@ pub struct Caller {
     pub token: Secret<String>,
     /// The address of the HTTP client.
     pub address: SocketAddr,
+    /// True if a trusted proxy forwarded the request, and the server's public URL is HTTPS.
+    pub is_behind_tls_proxy: bool,
 }
 
 /// The parameters of a new session.

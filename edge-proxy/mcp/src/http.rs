@@ -17,6 +17,7 @@ use rmcp::model::{Extensions, JsonObject, Tool};
 use rmcp::transport::streamable_http_server::session::never::NeverSessionManager;
 use rmcp::transport::{StreamableHttpServerConfig, StreamableHttpService};
 use serde_json::json;
+use writ_node::client_address::FromTrustedProxy;
 use writ_node::http_listener::HttpListener;
 
 use crate::Refusal;
@@ -151,7 +152,9 @@ async fn authenticate(
     };
     match gateway.authenticate(token.trim(), address) {
         Ok(caller) => {
-            request.extensions_mut().insert(caller);
+            let is_behind_tls_proxy = request.extensions().get::<FromTrustedProxy>().is_some()
+                && settings.origin().starts_with("https://");
+            request.extensions_mut().insert(Caller { is_behind_tls_proxy, ..caller });
             next.run(request).await
         }
         Err(refusal) => {

@@ -176,6 +176,7 @@ impl Gateway for EdgeGateway {
             authentication: verified.authentication().cloned(),
             token: Secret::new(token.to_owned()),
             address,
+            is_behind_tls_proxy: false,
         })
     }
 
@@ -247,8 +248,8 @@ impl Gateway for EdgeGateway {
         request: SessionRequest<'_>,
     ) -> Result<Box<dyn GatewaySession>, Refusal> {
         let SessionRequest { database, channel, session } = request;
-        let origin =
-            ClientOrigin { address: caller.address, is_tls: self.is_tls, channel, session };
+        let is_tls = self.is_tls || caller.is_behind_tls_proxy;
+        let origin = ClientOrigin { address: caller.address, is_tls, channel, session };
         let is_query = channel == SessionChannel::Query;
         let login = LocalLogin {
             masked_columns: None,
