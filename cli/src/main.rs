@@ -145,6 +145,7 @@ async fn run(cli: Cli) -> Result<CommandOutcome> {
         Command::Cluster { command } => commands::cluster::run(&settings, command).await,
         Command::Audit { command } => commands::audit::run(&settings, command).await,
         Command::Alerts(alerts) => commands::monitoring::alerts::run(&settings, alerts).await,
+        Command::Reviews(it) => commands::monitoring::reviews::run(&settings, it).await,
         Command::Detections(rules) => commands::monitoring::detections::run(&settings, rules).await,
         Command::Evidence { command } => commands::evidence::run(&settings, command).await,
         Command::Completions { shell } => Ok(commands::completions::run(shell)),

@@ -40,6 +40,7 @@ use crate::grpc::visibility::DatabaseVisibility;
 use crate::grpc::{console, listener};
 use crate::http::{HttpListener, scim};
 use crate::ids::IdGenerator;
+use crate::lake_login::{self, LakeLogin};
 use crate::leader::LeaderHandle;
 use crate::local_settings::LocalSettings;
 use crate::membership::clone_detection;
@@ -50,6 +51,7 @@ use crate::push::ConfigPublisher;
 use crate::raft::member_identity::MemberIdentity;
 use crate::raft::peer_connector::PeerConnector;
 use crate::raft::{Raft, RaftRuntime, RaftStore, ReplicationHandler};
+use crate::reviews::ReviewService;
 use crate::rotation::KeyRotator;
 use crate::{backup, raft, rotation};
 
@@ -358,19 +360,34 @@ impl AppComponents {
             links: crate::grpc::console::links::ConsoleLinks::new(self.config.console_url()),
             notifier,
             detector: self.start_detections(ca_file),
+            reviews: self.start_reviews(ca_file),
             local: Arc::clone(&self.local),
             stop: self.stop.clone(),
         }
     }
 
+    fn lake_login(&self, ca_file: &Path) -> Option<LakeLogin> {
+        Some(LakeLogin {
+            address: self.config.lake_sql.clone()?,
+            ca_file: ca_file.to_owned(),
+            keys: Arc::clone(&self.keys),
+            ids: self.ids.clone(),
+            clock: self.clock.clone(),
+        })
+    }
+
+    fn start_reviews(&self, ca_file: &Path) -> Arc<ReviewService> {
+        let (leader, store) = (Arc::clone(&self.leader), Arc::clone(&self.store));
+        let reviews = Arc::new(ReviewService::new(leader, store, self.lake_login(ca_file)));
+        self.spawn(Arc::clone(&reviews).run());
+        reviews
+    }
+
     fn start_detections(&self, ca_file: &Path) -> Arc<Detector> {
-        let signer = (Arc::clone(&self.keys), self.ids.clone(), self.clock.clone());
-        let lake = match (self.config.lake_sql.clone(), self.config.run_detections) {
-            (Some(address), true) => Ok(LakeAccess::new(address, ca_file.to_owned(), signer)),
+        let lake = match (self.lake_login(ca_file), self.config.run_detections) {
+            (Some(login), true) => Ok(LakeAccess::new(login)),
             (Some(_), false) => Err("the leader's configuration has run_detections = false"),
-            (None, _) => Err(
-                "the leader does not know the lake's address; set lake_sql in its configuration",
-            ),
+            (None, _) => Err(lake_login::UNKNOWN_ADDRESS),
         };
         let detector = Arc::new(Detector {
             leader: Arc::clone(&self.leader),

@@ -19,6 +19,7 @@ mod grpc;
 mod http;
 mod ids;
 mod kubernetes;
+mod lake_login;
 pub mod leader;
 mod local_settings;
 mod marker_files;
@@ -30,6 +31,7 @@ pub mod pki;
 mod ports;
 mod push;
 pub mod raft;
+mod reviews;
 mod rotation;
 mod start_error;
 

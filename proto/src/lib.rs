@@ -10,6 +10,7 @@ mod disclosures;
 pub mod logins;
 pub mod passwords;
 pub mod redaction;
+mod reviews;
 pub mod session_credentials;
 
 /// Generated from `writ/v1/*.proto`.

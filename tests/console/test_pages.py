@@ -27,7 +27,7 @@ HOSTILE = [
 ]
 HIDDEN = "\u202e\u2066\u2069\u200b\u200d\ufeff\u2028"
 PAGES = ["/", "/connect?database=prod/shop", "/request-access", "/slack", "/query", "/data?list=harmless", "/access/invite", "/access/principal?id=user:dana",
-         "/inbox", "/inbox?view=decided", "/dashboard", "/audit", "/audit/approvals", "/audit/completeness", "/agents", "/rules", "/data", "/access",
+         "/inbox", "/inbox?view=decided", "/inbox/reviews", "/dashboard", "/audit", "/audit/approvals", "/audit/completeness", "/agents", "/rules", "/data", "/access",
          "/access/principals", "/access/principals?kind=agent", "/access/disable?id=user:dana", "/system", "/nothing",
          "/alerts", "/alerts/closed", "/alerts/rules", "/disclosures", "/disclosures/exposure",
          "/data/readers?database=shop&schema=public&table=customers&column=ssn"]
@@ -42,6 +42,8 @@ def traffic(dev):
         held = dev.hold("UPDATE products SET stock = stock")
         dev.writ("approvals", vote[0], held.id, *vote[1:], token="DBA1")
         held.end()
+    dev.writ("reviews", "start", token="ADMIN")
+    dev.writ("reviews", "keep", "dba", "user:dbora", "--note", IMAGE, token="ADMIN")
     # More records than one cached block of the proof holds.
     dev.psql("DEVELOPER", *["SELECT 1"] * 1100)
     recorded(dev, "traffic_ends")

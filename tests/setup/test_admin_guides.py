@@ -259,6 +259,16 @@ def alerts(page, site):
     assert "first-unmasked-access" in page.run(audrey, "detection_runs")
 
 
+def access_reviews(page, site):
+    ada = site("ada")
+    ada.output("writ identities groups user:dana developers dba")
+    assert "Review 1 has started" in page.run(ada, "reviews start")
+    assert re.search(r"dba +user:dana +not since", page.run(ada, "reviews list"))
+    assert "stays in auditors" in page.run(ada, "reviews keep")
+    assert "is removed from dba" in page.run(ada, "reviews remove")
+    assert "auditors for admins" in page.run(ada, "reviews settings")
+
+
 def slack(page, site):
     stand_in.install()
     ada, server = site("ada"), stand_in.Slack()
@@ -392,7 +402,8 @@ PAGES = {
     "guides/monitoring": monitoring, "guides/console": console, "guides/identities": identities, "guides/disclosures": disclosures,
     "guides/policy-cookbook": cookbook,
     "guides/api": api, "guides/single-sign-on": single_sign_on, "guides/scim": scim, "guides/notifications": notifications,
-    "guides/slack": slack, "guides/alerts": alerts, "guides/siem": siem, "guides/key-rotation": key_rotation, "guides/operations": operations,
+    "guides/slack": slack, "guides/alerts": alerts, "guides/access-reviews": access_reviews,
+    "guides/siem": siem, "guides/key-rotation": key_rotation, "guides/operations": operations,
     "guides/two-administrators": two_administrators, "guides/workload-identity": workload_identity,
 }
 

@@ -7,6 +7,7 @@ pub mod detections;
 pub mod disclosures;
 mod proof;
 mod tls;
+pub mod traffic;
 
 use std::path::Path;
 use std::pin::pin;

@@ -79,7 +79,7 @@ pub(crate) struct AddChannel {
     pub(crate) group: Vec<String>,
     /// Only this kind of event; repeat for more
     ///
-    /// The kinds are alert.raised, alert.closed, approval.requested, approval.decided, approval.expired, approval.cancelled,
+    /// The kinds are alert.raised, alert.closed, review.started, approval.requested, approval.decided, approval.expired, approval.cancelled,
     /// confirmation.requested, access.emergency, two_administrators.changed, edge.silent, edge.recovered and audit.gap.
     #[arg(long, value_name = "KIND")]
     pub(crate) event: Vec<String>,

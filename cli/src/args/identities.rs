@@ -53,7 +53,9 @@ pub(crate) enum IdentitiesCommand {
         #[arg(long, value_name = "DURATION", value_parser = parse_duration_ms)]
         valid: Option<u64>,
     },
-    /// Run an access review: keep or disable each account, and sign off
+    /// Run an account review: keep or disable each account, and sign off
+    ///
+    /// To review the members of groups, use `writ reviews`.
     ///
     /// The review covers all enabled accounts, except your own and those in your delegation chain.
     ///

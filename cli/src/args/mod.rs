@@ -46,7 +46,8 @@ pub(crate) use identity_providers::{
 };
 pub(crate) use lake::{EraseArgs, LakeArgs, LakeCommand};
 pub(crate) use monitoring::{
-    AlertsCommand, DetectionsCommand, DisclosedArgs, DisclosureIndexArgs, ExposureArgs, SearchArgs,
+    AlertsCommand, DetectionsCommand, DisclosedArgs, DisclosureIndexArgs, ExposureArgs,
+    ReviewDecisionArgs, ReviewSettingsArgs, ReviewsCommand, SearchArgs,
 };
 pub(crate) use policy::{
     ApplyPolicyArgs, ExplainArgs, ObserveArgs, PlanArgs, PlanFormat, PolicyApprovalArgs,
@@ -238,6 +239,9 @@ pub(crate) enum Command {
     /// Test and apply the SQL rules that watch the audit log
     #[command(subcommand)]
     Detections(DetectionsCommand),
+    /// Review who is in the guarded groups, and remove unneeded access
+    #[command(subcommand)]
+    Reviews(ReviewsCommand),
     /// Export and verify evidence packs for auditors
     Evidence {
         #[command(subcommand)]

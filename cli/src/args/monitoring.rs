@@ -1,4 +1,4 @@
-//! Arguments of `writ alerts` and `writ detections`, and of the commands for the disclosure index.
+//! Arguments of `writ alerts`, `writ detections` and `writ reviews`, and of the commands for the disclosure index.
 
 use std::path::PathBuf;
 
@@ -135,4 +135,54 @@ pub(crate) struct DisclosureIndexArgs {
     /// Stop indexing this service; repeatable
     #[arg(long, value_name = "SERVICE")]
     pub(crate) remove_service: Vec<String>,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ReviewsCommand {
+    /// List the open memberships, and when each was last needed
+    List {
+        /// Include the memberships that the latest review has kept or removed
+        #[arg(long)]
+        all: bool,
+    },
+    /// Keep members in a group
+    Keep(ReviewDecisionArgs),
+    /// Remove members from a group
+    ///
+    /// A membership that comes from your identity provider stays open until the provider has removed it.
+    Remove(ReviewDecisionArgs),
+    /// Start a review now
+    ///
+    /// Memberships that are still open keep their due date. The next scheduled review is one interval from now.
+    Start,
+    /// Show or change the schedule and the reviewers
+    Settings(ReviewSettingsArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ReviewDecisionArgs {
+    /// Name of the group
+    pub(crate) group: String,
+    /// The members, such as user:dana
+    #[arg(required = true)]
+    pub(crate) members: Vec<String>,
+    /// Your reason; it is logged with your name
+    #[arg(long)]
+    pub(crate) note: Option<String>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ReviewSettingsArgs {
+    /// Start a review at this interval, such as 90d
+    #[arg(long, value_name = "DURATION")]
+    pub(crate) every: Option<writ_model::DurationMs>,
+    /// Start reviews only with `writ reviews start`
+    #[arg(long, conflicts_with = "every")]
+    pub(crate) no_schedule: bool,
+    /// Time that reviewers have, such as 14d
+    #[arg(long, value_name = "DURATION")]
+    pub(crate) due_after: Option<writ_model::DurationMs>,
+    /// Let the members of REVIEWERS review GROUP, such as pii-readers=privacy; repeatable
+    #[arg(long, value_name = "GROUP=REVIEWERS")]
+    pub(crate) reviewer: Vec<String>,
 }

@@ -86,7 +86,7 @@ pub(crate) async fn run(
             return Ok(CommandOutcome::Done);
         }
         IdentitiesCommand::Review { answers } => {
-            return super::access_reviews::run(settings, answers.as_deref()).await;
+            return super::account_reviews::run(settings, answers.as_deref()).await;
         }
         IdentitiesCommand::Password { command } => return passwords::run(settings, command).await,
     };

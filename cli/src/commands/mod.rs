@@ -1,6 +1,6 @@
 //! The client commands. Most send a request to a server and print the response.
 
-mod access_reviews;
+mod account_reviews;
 pub(crate) mod agents;
 pub(crate) mod approvals;
 pub(crate) mod audit;

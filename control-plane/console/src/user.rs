@@ -53,7 +53,7 @@ impl Console {
             .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
     }
 
-    /// Returns `user`'s client for alerts, detection rules and the disclosure index.
+    /// Returns `user`'s client for alerts, detection rules, the disclosure index and access reviews.
     pub(crate) fn monitoring_client(
         &self,
         user: &SignedInUser,

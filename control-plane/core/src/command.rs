@@ -38,6 +38,7 @@ pub enum Command {
     Cluster(cluster::ClusterCommand),
     Notifications(notifications::NotificationCommand),
     Monitoring(crate::monitoring::MonitoringCommand),
+    Review(crate::reviews::ReviewCommand),
     #[serde(skip)]
     Slack(notifications::slack::SlackCommand),
     /// Casts an approving `vote` on the request for `change`. The last vote also makes the change.

@@ -62,6 +62,7 @@ pub(crate) fn decide_without_admin_approval(
         Command::Cluster(command) => cluster::decide(state, by, command),
         Command::Notifications(command) => notifications::decide(state, by, command),
         Command::Monitoring(command) => crate::monitoring::decide(state, by, command),
+        Command::Review(command) => crate::reviews::decide(state, by, command),
         Command::Slack(command) => notifications::slack::decide(state, by, command),
         Command::Batch(commands) => {
             let decided =

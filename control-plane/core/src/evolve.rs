@@ -5,22 +5,22 @@ use crate::approvals::{access, confirmation, evolve as approvals};
 use crate::databases::{self, apply_database_set, classifications};
 use crate::envelope::EventEnvelope;
 use crate::event::{
-    Event, approval_events, deployment_events, monitoring_events, notification_events, slack_events,
+    Event, approval_events, deployment_events, monitoring_events, notification_events,
+    review_events, slack_events,
 };
 use crate::federation::evolve as federation;
 use crate::fleet::{self, apply_records_diverged};
 use crate::identity::principals::{self, apply_groups_set};
 use crate::identity::{administrator_rule as rule, invitation, password, tokens};
 use crate::state::ControlState;
-use crate::{cluster, key_rotation, notifications, restore, scim};
+use crate::{cluster, key_rotation, notifications, restore, reviews, scim};
 
 /// Applies one event to `state`. This never fails: an event about a missing object changes nothing.
 /// The match is exhaustive, so that no event kind is forgotten. Some events exist only for the
 /// audit trail.
 pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
     let (at, by) = (envelope.at, &envelope.actor);
-    crate::identity::holders::evolve(state, envelope);
-    notifications::slack::evolve(state, envelope);
+    apply_to_observers(state, envelope);
     match &envelope.event {
         Event::ClusterBootstrapped { cluster } => state.cluster.clone_from(cluster),
         Event::LevelRaised { level, .. } => state.log.level = *level,
@@ -37,7 +37,8 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::LoggedIn { id, .. } => rule::apply_logged_in(state, id),
         Event::TwoAdministratorRuleSet { enabled, .. } => rule::apply_rule_set(state, *enabled),
         Event::WorkloadAdmitted { .. } => crate::fleet::workloads::apply_admitted(state, envelope),
-        Event::AccessReviewed { .. } | Event::CommandRefused { .. } | slack_events!() => {}
+        Event::AccessReviewed { .. } | Event::CommandRefused { .. } => {}
+        slack_events!() | review_events!() => {}
         Event::PrincipalAdded { principal } => principals::apply_added(state, envelope, principal),
         Event::PrincipalDisabled { id } => principals::apply_disabled(state, at, id),
         Event::PrincipalEnabled { id } => principals::apply_enabled(state, id),
@@ -86,6 +87,13 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         deployment_events!() => crate::approvals::deployments::evolve(state, at, &envelope.event),
         approval_events!() => evolve_approval(state, envelope),
     }
+}
+
+/// Updates the parts of the state that follow the events of other subjects, besides their own.
+fn apply_to_observers(state: &mut ControlState, envelope: &EventEnvelope) {
+    crate::identity::holders::evolve(state, envelope);
+    notifications::slack::evolve(state, envelope);
+    reviews::evolve(&mut state.log.reviews, envelope);
 }
 
 fn evolve_approval(state: &mut ControlState, envelope: &EventEnvelope) {

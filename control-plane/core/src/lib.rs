@@ -26,6 +26,7 @@ pub mod persistent_map;
 pub mod policy;
 pub mod refusal;
 pub mod restore;
+pub mod reviews;
 pub mod scim;
 pub mod state;
 

@@ -29,6 +29,7 @@ use crate::monitoring::MonitoringState;
 use crate::notifications::NotificationState;
 use crate::persistent_map::{CopyOnWrite, PersistentMap};
 use crate::restore::LostEvents;
+use crate::reviews::ReviewState;
 
 /// The format version of [`ControlState`]. Saved states with another version are unusable. Increment it
 /// whenever the same log would yield a different state or a different serialization.
@@ -65,6 +66,9 @@ pub struct LogStatus {
     /// The detections that examine the audit log, their alerts, and the disclosure index.
     #[serde(default, skip_serializing_if = "MonitoringState::is_unused")]
     pub monitoring: MonitoringState,
+    /// The access reviews of memberships.
+    #[serde(default, skip_serializing_if = "ReviewState::is_unused")]
+    pub reviews: ReviewState,
 }
 
 /// The control plane's entire state. It is cloned for each batch of events, and clones share

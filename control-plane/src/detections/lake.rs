@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
-use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -12,19 +10,11 @@ use tokio::time::Instant;
 use writ_lake_client::detections::RunError;
 use writ_lake_client::{LakeConnection, LakeError, LakeReader, columns};
 use writ_model::detection::{DetectionRule, Finding};
-use writ_model::{Actor, DurationMs};
-use writ_node::Clock;
-use writ_node::token::Audience;
 
-use crate::ids::IdGenerator;
-use crate::pki::keys::ControlPlaneKeys;
-use crate::pki::tokens;
+use crate::lake_login::{LAKE_TIMEOUT, LakeLogin, timed_out};
 
-const TOKEN_LIFETIME: DurationMs = DurationMs::from_seconds(60 * 60);
 /// The age at which a connection is replaced. A query that starts then still ends before the token does.
 const CONNECTION_AGE_MAX: Duration = Duration::from_secs(30 * 60);
-/// The timeout of connecting, and of asking for the newest records.
-const LAKE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The age up to which rules share one answer about the newest records.
 const POSITION_AGE_MAX: Duration = Duration::from_millis(900);
 /// The number of rules that run at once. Rules whose last run failed have one more place of their own.
@@ -65,9 +55,7 @@ struct Outage {
 
 /// The lake, as the principal of the detections reads it.
 pub(crate) struct LakeAccess {
-    address: String,
-    ca_file: PathBuf,
-    signer: (Arc<ControlPlaneKeys>, IdGenerator, Clock),
+    login: LakeLogin,
     idle: Mutex<Vec<(Instant, LakeConnection)>>,
     /// The places for healthy rules, and for failing ones.
     places: [Semaphore; 2],
@@ -76,15 +64,10 @@ pub(crate) struct LakeAccess {
 }
 
 impl LakeAccess {
-    /// `address` is the `host:port` of the lake's SQL endpoint.
-    pub(crate) fn new(
-        address: String,
-        ca_file: PathBuf,
-        signer: (Arc<ControlPlaneKeys>, IdGenerator, Clock),
-    ) -> Self {
+    pub(crate) fn new(login: LakeLogin) -> Self {
         let places = [CONCURRENT_RULES_MAX, 1].map(Semaphore::new);
         let (idle, position, outage) = Default::default();
-        Self { address, ca_file, signer, idle, places, position, outage }
+        Self { login, idle, places, position, outage }
     }
 
     /// Closes the connections, and forgets what another leader will find out again.
@@ -157,7 +140,7 @@ impl LakeAccess {
     ) -> Result<Vec<Finding>, RunError> {
         let [healthy, failing] = &self.places;
         let _place = if has_failed { failing } else { healthy }.acquire().await;
-        let (timeout, now) = (Duration::from_millis(rule.timeout.0), (self.signer.2)());
+        let (timeout, now) = (Duration::from_millis(rule.timeout.0), (self.login.clock)());
         let ran = self.with_connection(timeout, async |it| it.run_rule(rule, records, now).await);
         ran.await?.ok_or(RunError::TimedOut(rule.timeout))
     }
@@ -174,7 +157,7 @@ impl LakeAccess {
         let idle = std::iter::from_fn(|| self.idle.lock().pop()).find(is_usable);
         let (since, connection) = match idle {
             Some(known) => known,
-            None => (Instant::now(), self.connect().await?),
+            None => (Instant::now(), self.login.connect("writ detections").await?),
         };
         let Ok(result) = tokio::time::timeout(timeout, work(&connection.reader)).await else {
             return Ok(None);
@@ -183,27 +166,6 @@ impl LakeAccess {
         self.idle.lock().push((since, connection));
         Ok(Some(value))
     }
-
-    async fn connect(&self) -> Result<LakeConnection, LakeError> {
-        let (keys, ids, clock) = &self.signer;
-        let principal = writ_control_core::monitoring::detection_principal();
-        let principal =
-            principal.ok_or_else(|| LakeError("the detections have no principal".into()))?;
-        let (actor, now) = (Actor { principal, chain: Vec::new() }, clock());
-        let token =
-            tokens::sign((keys, ids), &actor, Audience::Lake, (now, now.plus(TOKEN_LIFETIME)));
-        let token = token.map_err(|error| LakeError(error.to_string()))?;
-        let address =
-            self.address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
-        let address = address.ok_or_else(|| LakeError("lake_sql is not HOST:PORT".into()))?;
-        let login = (actor.principal.id.name(), token.as_str());
-        let opening = LakeConnection::open(address, &self.ca_file, login, "writ detections");
-        tokio::time::timeout(LAKE_TIMEOUT, opening).await.map_err(|_| timed_out())?
-    }
-}
-
-fn timed_out() -> LakeError {
-    LakeError(format!("no answer within {} s", LAKE_TIMEOUT.as_secs()))
 }
 
 async fn read_position(

@@ -44,6 +44,7 @@ pub(crate) struct AdminHandler {
     pub(crate) leases: Arc<DeploymentLeases>,
     pub(crate) notifier: Arc<Notifier>,
     pub(crate) detector: Arc<crate::detections::Detector>,
+    pub(crate) reviews: Arc<crate::reviews::ReviewService>,
     pub(crate) local: Arc<LocalSettings>,
     pub(crate) stop: CancellationToken,
 }

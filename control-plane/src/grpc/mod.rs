@@ -21,6 +21,7 @@ pub(crate) mod leader_forwarding;
 pub(crate) mod listener;
 pub(crate) mod login;
 mod monitoring;
+mod reviews;
 pub(crate) mod sessions;
 pub(crate) mod stream_limits;
 pub(crate) mod tokens;

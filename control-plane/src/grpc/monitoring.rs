@@ -1,4 +1,4 @@
-//! The calls of `MonitoringService`: the disclosure index, detection rules and alerts.
+//! The calls of `MonitoringService`: the disclosure index, detection rules, alerts and access reviews.
 
 use std::sync::Arc;
 
@@ -8,6 +8,7 @@ use writ_control_core::Command;
 use writ_control_core::monitoring::MonitoringCommand;
 use writ_control_core::monitoring::alerts::Alert;
 use writ_control_core::monitoring::disclosures::DisclosureSearch;
+use writ_control_core::reviews::ReviewCommand;
 use writ_model::detection::{Finding, RuleFile};
 use writ_proto::v1;
 use writ_proto::v1::monitoring_service_server::MonitoringService;
@@ -16,6 +17,7 @@ use crate::auth::{self, caller::Caller};
 use crate::convert::{invalid_argument, parse_id, to_model, to_status, to_strings};
 use crate::detections::all_rules;
 use crate::grpc::admin_handler::{AdminHandler, not_found_error, outcome_to_submit_reply};
+use crate::grpc::reviews;
 
 type Reply<T> = Result<Response<T>, Status>;
 
@@ -24,7 +26,10 @@ pub(crate) struct MonitoringRpcs(pub(crate) Arc<AdminHandler>);
 
 impl MonitoringRpcs {
     async fn submit(&self, caller: &Caller, command: MonitoringCommand) -> Reply<v1::SubmitReply> {
-        let command = Command::Monitoring(command);
+        self.submit_command(caller, Command::Monitoring(command)).await
+    }
+
+    async fn submit_command(&self, caller: &Caller, command: Command) -> Reply<v1::SubmitReply> {
         let outcome = self.0.submit_or_request_approval(caller, command, String::new()).await?;
         Ok(Response::new(outcome_to_submit_reply(&outcome)))
     }
@@ -186,6 +191,36 @@ impl MonitoringService for MonitoringRpcs {
         let caller = auth::caller(&request)?;
         let v1::CloseAlertRequest { number, reason } = request.into_inner();
         self.submit(&caller, MonitoringCommand::CloseAlert { number, reason }).await
+    }
+
+    async fn list_reviews(
+        &self,
+        request: Request<v1::ListReviewsRequest>,
+    ) -> Reply<v1::ListReviewsReply> {
+        let caller = auth::caller(&request)?;
+        Ok(Response::new(reviews::list(&self.0, &caller, *request.get_ref()).await))
+    }
+
+    async fn start_review(&self, request: Request<v1::Empty>) -> Reply<v1::SubmitReply> {
+        self.submit_command(&auth::caller(&request)?, Command::Review(ReviewCommand::Start)).await
+    }
+
+    async fn decide_membership(
+        &self,
+        request: Request<v1::DecideMembershipRequest>,
+    ) -> Reply<v1::SubmitReply> {
+        let caller = auth::caller(&request)?;
+        let command = reviews::decision_command(&self.0, request.into_inner())?;
+        self.submit_command(&caller, Command::Review(command)).await
+    }
+
+    async fn set_review_settings(
+        &self,
+        request: Request<v1::ReviewSettings>,
+    ) -> Reply<v1::SubmitReply> {
+        let caller = auth::caller(&request)?;
+        let settings = reviews::parse_settings(request.into_inner())?;
+        self.submit_command(&caller, Command::Review(ReviewCommand::SetSettings { settings })).await
     }
 }
 

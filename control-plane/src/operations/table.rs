@@ -104,7 +104,7 @@ pub static OPERATIONS: &[Operation] = &[
         route("DELETE", "/tokens/{id}", "revoke_token", "Revoke a token, or stop a delegation.").with_request_field("revoke_token"),
         route("POST", "/cluster/two-administrators/options", "set_rule_options", "Change the open groups or step-up. For `admins`.")
             .with_request_field("set_rule_options"),
-        route("POST", "/access-reviews", "review_access", "Record an access review. For `admins`.").with_request_field("review_access"),
+        route("POST", "/access-reviews", "review_access", "Record an account review. For `admins`.").with_request_field("review_access"),
         route("PUT", "/environments/{name}", "set_environment", "Add or replace an environment. For `admins`.")
             .with_request_field("add_environment.environment"),
         route("POST", "/databases", "add_database", "Add or replace a database. For `admins`.").with_request_field("add_database.database"),
@@ -279,6 +279,20 @@ pub static OPERATIONS: &[Operation] = &[
     ]),
     monitoring_rpc("CloseAlert", Some(&READERS)).with_http_routes(&[
         route("POST", "/alerts/{number}/close", "close_alert", "Close an alert with a reason. For a person that it is not about."),
+    ]),
+
+    // Access reviews. `decide` checks the reviewer.
+    monitoring_rpc("ListReviews", ANY_GROUP).with_http_routes(&[
+        route("GET", "/reviews", "list_reviews", "List the memberships under review that you can see.").with_pagination("items", &["group", "principal"]),
+    ]),
+    monitoring_rpc("StartReview", ADMINS).with_http_routes(&[
+        route("POST", "/reviews", "start_review", "Start an access review of all guarded memberships."),
+    ]),
+    monitoring_rpc("DecideMembership", ANY_GROUP).with_http_routes(&[
+        route("POST", "/reviews/{group}/{principal}", "decide_membership", "Keep or remove a membership. For its reviewers."),
+    ]),
+    monitoring_rpc("SetReviewSettings", ADMINS).with_http_routes(&[
+        route("PUT", "/review-settings", "set_review_settings", "Replace the schedule and the reviewers of access reviews."),
     ]),
 
     // The fleet and the cluster.

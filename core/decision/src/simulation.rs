@@ -259,6 +259,12 @@ impl<'a> SimulatedSession<'a> {
         Ok(Self { policies, subject, context, limits, role })
     }
 
+    /// Returns the database role that the session's groups select.
+    #[must_use]
+    pub fn role(&self) -> Option<&str> {
+        self.role.as_deref()
+    }
+
     fn policy_context(&self) -> PolicyContext<'_> {
         let read_only = self.limits.read_only || self.context.channel.is_read_only();
         let session = SessionRules {

@@ -76,7 +76,10 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
         ],
     ),
     ("writ-edge-mcp", &["writ-model", "writ-node"]),
-    ("writ-lake-client", &["writ-model", "writ-audit", "writ-evidence", "writ-node"]),
+    (
+        "writ-lake-client",
+        &["writ-model", "writ-policy", "writ-decision", "writ-audit", "writ-evidence", "writ-node"],
+    ),
     (
         "writ-console",
         &[

@@ -1,5 +1,6 @@
-//! The commands for alerts, detection rules and the disclosure index.
+//! The commands for alerts, detection rules, the disclosure index and access reviews.
 
 pub(crate) mod alerts;
 pub(crate) mod detections;
 pub(crate) mod disclosures;
+pub(crate) mod reviews;

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
+use writ_decision::replay::traffic::StatementGroup;
 use writ_decision::replay::{DecisionChange, DecisionChanges, ReplayObstacle};
 use writ_model::DurationMs;
 use writ_model::text::{format_thousands, pluralize};
 use writ_policy::Policies;
 
-use super::traffic::StatementGroup;
 use crate::args::PlanFormat;
 use crate::output::{OutputFormat, escape_unprintable, render_grid, say};
 
@@ -27,7 +27,7 @@ struct StatementTally {
 
 impl StatementTally {
     fn add(&mut self, group: &StatementGroup) {
-        let (count, text) = (group.column_number("statements"), group.column_text("example"));
+        let (count, text) = (group.count, &group.examples[0]);
         self.count += count;
         if self.examples.iter().all(|(_, known)| known != text) {
             self.examples.push((count, text.to_owned()));
@@ -95,7 +95,7 @@ impl PlanReport {
         group: &StatementGroup,
         result: Result<DecisionChanges, ReplayObstacle>,
     ) {
-        let count: u64 = group.column_number("statements");
+        let count = group.count;
         self.statements += count;
         match result {
             Err(obstacle) => self.skipped.entry(obstacle).or_default().add(group),
@@ -103,7 +103,7 @@ impl PlanReport {
                 self.changed += if changes.is_empty() { 0 } else { count };
                 for (change, cause) in changes {
                     self.changes
-                        .entry((change, cause, group.column_text("actor_user").to_owned()))
+                        .entry((change, cause, group.actor.clone()))
                         .or_default()
                         .add(group);
                 }

@@ -5,14 +5,15 @@ use std::path::Path;
 
 use serde_json::json;
 use writ_decision::observe::{OBSERVED_HOLD_RULE, OBSERVED_REFUSAL_RULE, user_function_name};
+use writ_decision::replay::traffic::{RecordedTraffic, StatementGroup};
+use writ_lake_client::traffic::TrafficScope;
 use writ_model::config::{PolicyFile, policy_digest};
 use writ_model::text::pluralize;
 use writ_model::{DurationMs, PrincipalId, StatementFacts, StatementKind};
 use writ_policy::entity_id;
 
-use super::files;
 use super::report::truncate_sql;
-use super::traffic::{RecordedTraffic, StatementGroup};
+use super::{files, traffic};
 use crate::args::SuggestArgs;
 use crate::client;
 use crate::failure::{CommandOutcome, Failure, Result, file_error};
@@ -41,8 +42,8 @@ enum SuggestedPermission {
 
 impl SuggestedRule {
     fn add_statement_group(&mut self, group: &StatementGroup, facts: &StatementFacts) {
-        self.count += group.column_number::<u64>("statements");
-        self.examples.insert(truncate_sql(group.column_text("example")));
+        self.count += group.count;
+        self.examples.insert(truncate_sql(&group.examples[0]));
         let mut add = |attribute, values: Vec<&str>| {
             self.values.entry(attribute).or_default().extend(values.into_iter().map(str::to_owned))
         };
@@ -136,8 +137,7 @@ fn observe_mode_statements(
     traffic: &RecordedTraffic,
 ) -> impl Iterator<Item = (&StatementGroup, &StatementFacts)> {
     let groups = traffic.groups.iter().filter(|it| {
-        it.column_list("rules")
-            .any(|rule| [OBSERVED_HOLD_RULE, OBSERVED_REFUSAL_RULE].contains(&rule))
+        it.rules().any(|rule| [OBSERVED_HOLD_RULE, OBSERVED_REFUSAL_RULE].contains(&rule))
     });
     groups.filter_map(|group| Some((group, &traffic.facts_for_group(group)?.0)))
 }
@@ -149,9 +149,8 @@ fn suggest_rules(
     let mut all: BTreeMap<RuleKey, SuggestedRule> = BTreeMap::new();
     for (group, facts) in observe_mode_statements(traffic) {
         let (environment, database) =
-            (group.column_text("environment"), group.column_text("database"));
-        let held_by: Vec<&str> =
-            group.column_list("rules").filter(|rule| holds.contains(*rule)).collect();
+            (group.inputs.environment.as_str(), group.inputs.database.as_str());
+        let held_by: Vec<&str> = group.rules().filter(|rule| holds.contains(*rule)).collect();
         let kinds = facts.kinds.iter().map(|it| it.as_str()).collect();
         let exemption = (!held_by.is_empty())
             .then(|| SuggestedPermission::Exemption { holds: held_by.join(", "), kinds });
@@ -159,7 +158,7 @@ fn suggest_rules(
             .opaque
             .iter()
             .filter_map(user_function_name)
-            .filter(|_| group.column_list("rules").any(|it| it == OBSERVED_REFUSAL_RULE));
+            .filter(|_| group.rules().any(|it| it == OBSERVED_REFUSAL_RULE));
         let calls = calls
             .map(|(schema, name)| SuggestedPermission::Call(entity_id(&[database, schema, name])));
         for permission in calls.chain(exemption) {
@@ -169,13 +168,13 @@ fn suggest_rules(
         }
     }
     // A service that creates schemas, such as one per tenant, will use schemas that do not exist yet.
-    for group in traffic.groups.iter().filter(|it| it.column_text("decision") != "deny") {
+    for group in traffic.groups.iter().filter(|it| it.inputs.decision != "deny") {
         let creates = |facts: &StatementFacts| {
             facts.kinds.contains(&StatementKind::Create) && facts.ddl.kinds.contains("schema")
         };
         if traffic.facts_for_group(group).is_some_and(|(facts, _)| creates(facts)) {
             let here = all.iter_mut().filter(|(key, _)| {
-                key.0 == group.column_text("environment") && key.1 == group.column_text("database")
+                key.0 == group.inputs.environment && key.1 == group.inputs.database
             });
             here.for_each(|(_, rule)| rule.extend_to_future_schemas());
         }
@@ -193,7 +192,7 @@ fn write_templates_for_holds(
     for (group, facts) in observe_mode_statements(traffic)
         .filter(|(_, facts)| facts.opaque.is_empty() && facts.defines.is_empty())
     {
-        let mut texts = vec![group.column_text("example"), group.column_text("other_example")];
+        let mut texts = vec![group.examples[0].as_str(), &group.examples[1]];
         let Some(key) = writ_sql::template_key(texts[0]).filter(|_| !texts[0].contains('…'))
         else {
             continue;
@@ -204,8 +203,7 @@ fn write_templates_for_holds(
         else {
             continue;
         };
-        let database =
-            format!("{}/{}", group.column_text("environment"), group.column_text("database"));
+        let database = format!("{}/{}", group.inputs.environment, group.inputs.database);
         let name =
             format!("{}_{}", kind.as_str(), short_digest(&format!("{service} {database} {sql}")));
         let (database, sql, parameters) = (json!(database), json!(sql), json!(parameters));
@@ -243,16 +241,15 @@ pub(super) async fn run(
         .map(|it| it.id.to_string())
         .collect();
     let traffic =
-        RecordedTraffic::load((settings, lake), DurationMs(*since), Some(service), &[]).await?;
+        traffic::load((settings, lake), DurationMs(*since), TrafficScope::Actor(service), &[])
+            .await?;
     let rules: Vec<String> = suggest_rules(&traffic, &holds)
         .iter()
         .map(|(key, rule)| rule.to_cedar(service, key))
         .collect();
     if rules.is_empty() {
-        let (count, period) = (
-            traffic.groups.iter().map(|it| it.column_number::<u64>("statements")).sum(),
-            DurationMs(*since).describe(),
-        );
+        let (count, period) =
+            (traffic.groups.iter().map(|it| it.count).sum(), DurationMs(*since).describe());
         return Err(Failure::other(format!(
             "{service} sent {} in the last {period}, and observe mode lifted no hold; see `writ policy observe --help`",
             pluralize(count, "statement")

@@ -13,6 +13,7 @@ use serde::Deserialize;
 use writ_proto::v1;
 
 use crate::error::PageResult;
+use crate::pages::reviews::OpenReviews;
 use crate::user::{CurrentUser, SignedInUser};
 use crate::view::text::{Excerpt, PrincipalName, Untrusted};
 use crate::view::{self, Page, icons, live_region, query_url, time};
@@ -207,7 +208,7 @@ pub(crate) async fn show_inbox(
         && !has(InboxView::Waiting)
         && approvals.iter().all(|it| is_own_request(it, &user));
     let view = query.view.unwrap_or(if only_asks { InboxView::Mine } else { InboxView::Waiting });
-    Ok(render_page(&user, &approvals, (&query, view), None))
+    Ok(render_page(&user, &approvals, (&query, view), None).await)
 }
 
 /// Returns the pending and the recently ended requests that the user may see, oldest first.
@@ -216,8 +217,31 @@ pub(super) async fn load_approvals(user: &SignedInUser) -> PageResult<Vec<v1::Ap
     Ok(user.control_plane_client().list_approvals(request).await?.into_inner().approvals)
 }
 
+/// Renders the heading and the tabs. Without a `view`, the current tab is that of access reviews.
+pub(super) fn render_heading(
+    query: &InboxQuery,
+    user: &SignedInUser,
+    (approvals, reviews): (&[v1::Approval], &OpenReviews),
+    view: Option<InboxView>,
+) -> Markup {
+    let tabs = InboxView::ALL.map(|tab| {
+        let pending = approvals.iter().filter(|it| it.status() == v1::ApprovalStatus::Pending);
+        let label = tab.slug_and_label().1;
+        let label = match pending.filter(|it| tab.contains(it, user) && query.matches(it)).count() {
+            0 => label.to_owned(),
+            count => format!("{label} ({count})"),
+        };
+        (label, query.url("/inbox", tab), Some(tab) == view)
+    });
+    let tabs: Vec<_> = tabs.into_iter().chain(reviews.tab(view.is_none())).collect();
+    html! {
+        (view::heading("Inbox", "Statements, templates, access and configuration changes that wait for approval."))
+        (live_region("inbox-tabs", &view::tabs("Lists", &tabs)))
+    }
+}
+
 /// Renders one list and, if given, the id and the details of the open request beside it.
-pub(super) fn render_page(
+pub(super) async fn render_page(
     user: &SignedInUser,
     approvals: &[v1::Approval],
     (query, view): (&InboxQuery, InboxView),
@@ -226,26 +250,18 @@ pub(super) fn render_page(
     let members = |view: InboxView| {
         approvals.iter().filter(move |it| view.contains(it, user) && query.matches(it))
     };
-    let tabs = InboxView::ALL.map(|tab| {
-        let label = tab.slug_and_label().1;
-        let label =
-            match members(tab).filter(|it| it.status() == v1::ApprovalStatus::Pending).count() {
-                0 => label.to_owned(),
-                count => format!("{label} ({count})"),
-            };
-        (label, query.url("/inbox", tab), tab == view)
-    });
     // A queue grows at its end, so a new request moves no other. A history starts with the newest.
     let is_queue = matches!(view, InboxView::Waiting | InboxView::Others);
     let rows: Vec<&v1::Approval> =
         if is_queue { members(view).collect() } else { members(view).rev().collect() };
     // A queue is never cut, or one requester could push everybody else's requests out of it.
     let shown = if is_queue { rows.len() } else { ROWS_MAX };
+    let reviews = OpenReviews::load(user).await;
     let open_id = open.as_ref().map(|(id, _)| *id);
     let content = html! {
         .stack.inbox-top.has-request[open.is_some()] {
-            (view::heading("Inbox", "Statements, templates, access and configuration changes that wait for approval."))
-            (live_region("inbox-tabs", &view::tabs("Lists", &tabs)))
+            (render_heading(query, user, (approvals, &reviews), Some(view)))
+            @if open.is_none() && view == InboxView::Waiting { (reviews.render_notice()) }
             @if open.is_none() { (query.render_form(view, approvals)) }
         }
         .inbox.split[open.is_some()] {

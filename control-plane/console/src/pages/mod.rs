@@ -12,6 +12,7 @@ pub(crate) mod home;
 pub(crate) mod inbox;
 mod query;
 pub(crate) mod request;
+pub(crate) mod reviews;
 mod rules;
 mod system;
 
@@ -46,6 +47,8 @@ pub(crate) fn routes() -> Router<Arc<Console>> {
         .route("/query/runs/{id}/csv", get(query::download_csv))
         .route("/inbox", get(inbox::show_inbox))
         .route("/inbox/changes", get(inbox::stream_changes))
+        .route(reviews::PATH, get(reviews::show_reviews).post(reviews::submit_decisions))
+        .route("/inbox/reviews/start", post(reviews::start_review))
         .route("/approvals/{id}", get(request::show_request).post(request::submit_vote))
         .route("/approvals/{id}/end", post(request::end_request))
         .route("/dashboard", get(dashboard::show_dashboard))

@@ -8,6 +8,7 @@ use super::text::{PrincipalName, Untrusted};
 use super::{Page, icons, live_region};
 use crate::assets;
 use crate::pages::inbox::can_vote_now;
+use crate::pages::reviews::OpenReviews;
 use crate::user::{AUDITORS, OPERATORS, READERS, SignedInUser};
 
 /// An entry of the navigation.
@@ -85,6 +86,7 @@ pub(crate) async fn render_signed_in(page: &Page, user: &SignedInUser, path: &st
         user.control_plane_client().list_approvals(v1::ListApprovalsRequest::default()).await;
     let waiting = pending
         .map_or(0, |reply| reply.get_ref().approvals.iter().filter(|it| can_vote_now(it)).count());
+    let waiting = waiting + OpenReviews::load(user).await.waiting;
     let count = html! { @if waiting > 0 { span.pill { (waiting) span.hidden { " waiting" } } } };
     let navigation = html! {
         header.sidebar {

@@ -4,7 +4,9 @@
 ///
 /// Each release that adds an event kind or a field needs a new level. Otherwise earlier versions
 /// would silently ignore the addition and compute a different state.
-pub const LATEST_FORMAT_LEVEL: u32 = 20;
+pub const LATEST_FORMAT_LEVEL: u32 = 21;
+/// The level that added access reviews of memberships.
+pub(super) const REVIEW_LEVEL: u32 = 21;
 /// The level that added the disclosure index, detections, alerts, and channels for Teams and PagerDuty.
 pub(super) const MONITORING_LEVEL: u32 = 20;
 /// The level that added the console settings of environments, the engine of deployments, Slack apps and tickets.

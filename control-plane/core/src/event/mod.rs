@@ -3,26 +3,26 @@
 //! The names and fields here are the log format. Existing ones never change (C1). A new field needs
 //! `serde(default)`, and every addition must be declared in [`Event::min_format_level`].
 
+mod actor;
 mod hash;
 mod levels;
 mod properties;
 
+pub use actor::{ActorName, NodeKind};
 pub use hash::EventHash;
 pub use levels::LATEST_FORMAT_LEVEL;
 pub(crate) use levels::{CONSOLE_LEVEL, IMPACT_LEVEL, MIGRATION_LEVEL, OPEN_GROUPS_LEVEL};
 pub(crate) use properties::{
-    approval_events, deployment_events, monitoring_events, notification_events, slack_events,
+    approval_events, deployment_events, monitoring_events, notification_events, review_events,
+    slack_events,
 };
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
-use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 use writ_model::config::{ColumnClassification, Database, Environment, PolicyFile, TokenKey};
 use writ_model::detection::Finding;
 use writ_model::disclosure::DisclosureSettings;
-use writ_model::ids::IdError;
 use writ_model::login::LoginOptions;
 use writ_model::{
     ApprovalId, AuthenticationFacts, BindingDigest, ChannelName, ColumnRef, DatabaseKey,
@@ -42,62 +42,8 @@ use crate::monitoring::disclosures::DisclosureSearch;
 use crate::monitoring::rules::{DetectionSettings, RuleProgress};
 use crate::notifications::Channel;
 use crate::notifications::slack::{SlackAccount, SlackMessage};
+use crate::reviews::{Membership, MembershipUsage, ReviewSettings};
 use crate::scim::{ScimResource, ScimUser};
-
-/// The actor that caused an event: a principal, `node:NAME` or `system`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case", tag = "by", content = "id")]
-pub enum ActorName {
-    /// A person, a service or an agent.
-    Principal(PrincipalId),
-    /// A node that is enrolled or enrolling.
-    Node(EdgeId),
-    /// The control plane itself.
-    System,
-}
-
-impl fmt::Display for ActorName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Principal(id) => id.fmt(f),
-            Self::Node(id) => write!(f, "node:{id}"),
-            Self::System => f.write_str("system"),
-        }
-    }
-}
-
-impl FromStr for ActorName {
-    type Err = IdError;
-    /// Parses the `Display` format of [`ActorName`].
-    fn from_str(text: &str) -> Result<Self, IdError> {
-        match text.strip_prefix("node:") {
-            Some(name) => name.parse().map(Self::Node),
-            None if text == "system" => Ok(Self::System),
-            None => text.parse().map(Self::Principal),
-        }
-    }
-}
-
-/// The kind of an enrolled node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum NodeKind {
-    /// A proxy in front of databases.
-    Edge,
-    /// A lake.
-    Lake,
-}
-
-impl NodeKind {
-    /// Returns the name used in certificates and messages.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Edge => "edge",
-            Self::Lake => "lake",
-        }
-    }
-}
 
 /// A fact recorded in the control plane's log.
 #[allow(missing_docs)] // the fields carry the model's own names
@@ -552,6 +498,33 @@ pub enum Event {
     /// An administrator reviewed and signed off the access of these accounts.
     AccessReviewed {
         accounts: Vec<ReviewedAccount>,
+    },
+    ReviewSettingsSet {
+        settings: ReviewSettings,
+    },
+    /// An access review of `count` memberships began. The next events list them.
+    ReviewStarted {
+        review: u64,
+        due_at: Timestamp,
+        count: u64,
+        reviewers: BTreeSet<GroupName>,
+    },
+    ReviewItemsAdded {
+        review: u64,
+        due_at: Timestamp,
+        memberships: Vec<Membership>,
+    },
+    /// A reviewer decided on a membership. Other events end it.
+    MembershipReviewed {
+        review: u64,
+        id: PrincipalId,
+        group: GroupName,
+        keep: bool,
+        note: String,
+        /// What Writ knew about the membership's use.
+        usage: Option<MembershipUsage>,
+        /// True if the membership ends now, and that lifts no restriction.
+        only_reduces_access: bool,
     },
     TwoAdministratorRuleSet {
         enabled: bool,

@@ -7,7 +7,8 @@ use super::Event;
 use super::levels::{
     AGENT_LEVEL, CONFIG_CHANGE_LEVEL, CONSOLE_LEVEL, CREDENTIAL_LEVEL, ENGINE_LEVEL, IMPACT_LEVEL,
     MIGRATION_LEVEL, MONITORING_LEVEL, OPEN_GROUPS_LEVEL, PROTECTED_ENVIRONMENT_LEVEL,
-    TWO_ADMIN_SETTING_LEVEL, WORKLOAD_ENROLLMENT_LEVEL, WORKPLACE_LEVEL, WRITER_ROLE_LEVEL,
+    REVIEW_LEVEL, TWO_ADMIN_SETTING_LEVEL, WORKLOAD_ENROLLMENT_LEVEL, WORKPLACE_LEVEL,
+    WRITER_ROLE_LEVEL,
 };
 use crate::federation::trust::Trust;
 use crate::notifications::ChannelKind;
@@ -54,6 +55,17 @@ macro_rules! monitoring_events {
     };
 }
 pub(crate) use monitoring_events;
+
+/// A pattern that matches the events of access reviews of memberships.
+macro_rules! review_events {
+    () => {
+        Event::ReviewSettingsSet { .. }
+            | Event::ReviewStarted { .. }
+            | Event::ReviewItemsAdded { .. }
+            | Event::MembershipReviewed { .. }
+    };
+}
+pub(crate) use review_events;
 
 /// A pattern that matches the events of Slack apps.
 macro_rules! slack_events {
@@ -153,6 +165,7 @@ impl Event {
             | federation_events!()
             | notification_events!()
             | slack_events!()
+            | review_events!()
             | Self::LevelRaised { .. } => false,
         }
     }
@@ -169,6 +182,11 @@ impl Event {
     /// Returns the level of the newest optional field that the event uses.
     fn format_level_of_fields(&self) -> u32 {
         match self {
+            Self::ChannelSet { channel }
+                if channel.filter.events.contains(&NotificationKind::ReviewStarted) =>
+            {
+                REVIEW_LEVEL
+            }
             Self::ChannelSet { channel } if channel.needs_alerts() => MONITORING_LEVEL,
             _ if self.uses_workplace_fields() => WORKPLACE_LEVEL,
             Self::DatabaseSet { database, .. } if !database.engine.is_postgresql() => ENGINE_LEVEL,
@@ -307,6 +325,7 @@ impl Event {
             Self::TwoAdministratorRuleSet { .. } => TWO_ADMIN_SETTING_LEVEL,
             Self::TwoAdministratorOptionsSet { .. } => OPEN_GROUPS_LEVEL,
             Self::LoginNameDiffered { .. } => OPEN_GROUPS_LEVEL,
+            review_events!() => REVIEW_LEVEL,
             deployment_events!() => MIGRATION_LEVEL,
             slack_events!() => WORKPLACE_LEVEL,
             monitoring_events!() => MONITORING_LEVEL,

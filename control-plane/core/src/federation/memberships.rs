@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use writ_model::role::RoleRuleSubject;
-use writ_model::{GroupName, PrincipalId, PrincipalKind, Timestamp};
+use writ_model::{GroupName, PrincipalId, PrincipalKind, ProviderName, Timestamp};
 
 use super::ExternalAccount;
 use super::trust::GroupMapping;
@@ -79,15 +79,9 @@ impl ControlState {
         id: &PrincipalId,
         policy_restricts: impl Fn(&GroupName) -> bool,
     ) -> Result<(), Refusal> {
-        let selects_role = |group: &GroupName| {
-            self.databases
-                .values()
-                .flat_map(|it| &it.roles)
-                .any(|it| matches!(&it.subject, RoleRuleSubject::Group(own) if own == group))
-        };
         let mut withheld = self.withheld_mappings(id).into_iter().map(|it| it.group);
         let Some(group) = withheld.find(|it| {
-            (!ALWAYS_GUARDED_GROUPS.contains(&it.as_str()) && selects_role(it))
+            (!ALWAYS_GUARDED_GROUPS.contains(&it.as_str()) && self.selects_database_role(it))
                 || policy_restricts(it)
         }) else {
             return Ok(());
@@ -98,6 +92,27 @@ impl ControlState {
             "your membership of {group} is not approved yet, and the rules for that group must apply before you log in; an administrator can run `writ identities groups {id} {}`",
             all.join(" ")
         )))
+    }
+
+    /// Returns true if a database gives the members of `group` a role of their own.
+    pub(crate) fn selects_database_role(&self, group: &GroupName) -> bool {
+        let mut rules = self.databases.values().flat_map(|it| &it.roles);
+        rules.any(|it| matches!(&it.subject, RoleRuleSubject::Group(own) if own == group))
+    }
+
+    /// Returns the identity provider that puts `id` into `group`, and its name for that group.
+    #[must_use]
+    pub fn provider_of_membership(
+        &self,
+        id: &PrincipalId,
+        group: &GroupName,
+    ) -> Option<(&ProviderName, &str)> {
+        let federation = &self.credentials.federation;
+        let account = federation.accounts.get(id)?;
+        let mapping = account.granted.iter().find(|it| it.group == *group)?;
+        let mut providers = federation.providers.iter();
+        let (name, _) = providers.find(|(_, it)| it.settings.issuer.url == account.issuer)?;
+        Some((name, &mapping.provider_group))
     }
 
     /// Returns the mappings that SCIM asserts for `id`, to groups that the user is not in.

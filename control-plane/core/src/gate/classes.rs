@@ -68,6 +68,9 @@ macro_rules! records_and_maintenance {
         Event::AccessReviewed { .. }
             | Event::DisclosuresSearched { .. }
             | Event::AlertClosed { .. }
+            | Event::ReviewStarted { .. }
+            | Event::ReviewItemsAdded { .. }
+            | Event::MembershipReviewed { .. }
             | Event::CommandRefused { .. }
             | Event::GroupAdded { .. }
             | Event::LevelRaised { .. }
@@ -142,11 +145,28 @@ pub(super) fn needs_second_admin(state: &ControlState, event: &Event) -> bool {
         | Event::TrustAdded { .. }
         | Event::EdgeResumed { .. }
         | Event::DetectionRulesSet { .. }
+        | Event::ReviewSettingsSet { .. }
         | Event::ChannelSet { .. }
         | Event::ChannelRemoved { .. }
         | Event::TwoAdministratorOptionsSet { .. }
         | Event::TwoAdministratorRuleSet { enabled: false, .. } => true,
     }
+}
+
+/// Returns true if `event` only ends memberships whose removal a reviewer decided in `command_events`, and that lifts no restriction.
+pub(super) fn is_reviewed_reduction(
+    state: &ControlState,
+    command_events: &[Event],
+    event: &Event,
+) -> bool {
+    let Event::PrincipalGroupsSet { id: member, groups } = event else { return false };
+    let is_reviewed = |left| {
+        command_events.iter().any(|it| {
+            matches!(it, Event::MembershipReviewed { id, group, only_reduces_access: true, .. } if (id, group) == (member, left))
+        })
+    };
+    let old = state.groups_of(member);
+    groups.is_subset(&old) && old.difference(groups).all(is_reviewed)
 }
 
 fn override_may_widen_access(

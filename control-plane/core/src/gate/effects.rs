@@ -13,6 +13,7 @@ use super::classes::{count_protective_tags, find_column_override, needs_second_a
 use crate::event::{Event, EventHash};
 use crate::federation::trust::{Trust, TrustRemoval};
 use crate::monitoring::rules::DetectionSettings;
+use crate::reviews::ReviewSettings;
 use crate::state::ControlState;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
@@ -193,9 +194,8 @@ pub(super) fn event_effect(state: &ControlState, at: Timestamp, event: &Event) -
             Some(&state.rule_options),
             Some(options),
         ),
-        Event::DisclosureIndexSet { settings } => {
-            effect_of_setting_disclosure_index(state, settings)
-        }
+        Event::DisclosureIndexSet { settings: new } => effect_of_setting_index(state, new),
+        Event::ReviewSettingsSet { settings } => effect_of_setting_reviews(state, settings),
         Event::DetectionRulesSet { settings } => effect_of_setting_detections(state, settings),
         Event::ExternalAccountSet { .. } => return None,
         _ if !needs_second_admin(state, event) => return None,
@@ -210,7 +210,16 @@ fn effect_of_other_event(state: &ControlState, at: Timestamp, event: &Event) -> 
     }
 }
 
-fn effect_of_setting_disclosure_index(state: &ControlState, new: &DisclosureSettings) -> Effect {
+fn effect_of_setting_reviews(state: &ControlState, new: &ReviewSettings) -> Effect {
+    let value = |ReviewSettings { interval, due_after, reviewers }: &ReviewSettings| {
+        let every = interval.map_or_else(|| "never".to_owned(), |it| it.describe());
+        Some(json!({ "every": every, "due_after": due_after.describe(), "reviewers": reviewers }))
+    };
+    let old = value(&state.log.reviews.settings);
+    Effect::from_object_change("settings of access reviews".to_owned(), old, value(new))
+}
+
+fn effect_of_setting_index(state: &ControlState, new: &DisclosureSettings) -> Effect {
     let old = &*state.log.monitoring.disclosure_index;
     Effect::from_object_change("disclosure index".to_owned(), Some(old), Some(new))
 }

@@ -8,7 +8,7 @@ pub mod options;
 
 use writ_model::{BindingDigest, Timestamp};
 
-use self::classes::needs_second_admin;
+use self::classes::{is_reviewed_reduction, needs_second_admin};
 use self::effects::ChangedValue;
 use crate::approvals::config_changes::{self, ConfigChange, Proposal};
 use crate::cluster::ClusterCommand;
@@ -39,7 +39,9 @@ pub struct UnapprovedChange {
 /// Returns true if a principal needs a second administrator for `events`.
 #[must_use]
 pub fn needs_approval(state: &ControlState, at: Timestamp, events: &[Event]) -> bool {
-    events.iter().any(|it| needs_second_admin(state, it)) && state.needs_two_administrators(at)
+    let is_guarded =
+        |it| needs_second_admin(state, it) && !is_reviewed_reduction(state, events, it);
+    events.iter().any(is_guarded) && state.needs_two_administrators(at)
 }
 
 /// Returns `events`, with the use of their approval if they need one. Fails if they have none.

@@ -1,4 +1,4 @@
-//! Access reviews. An administrator decides for each account whether to keep it, and signs off the
+//! Account reviews. An administrator decides for each account whether to keep it, and signs off the
 //! list as it was shown.
 
 use std::collections::BTreeSet;

@@ -7,6 +7,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 use writ_model::detection::Severity;
+use writ_model::text::pluralize;
 use writ_model::{ApprovalId, EdgeId, EnvironmentName, GroupName, Timestamp};
 
 use super::ChannelFilter;
@@ -36,11 +37,13 @@ pub enum NotificationKind {
     AdministratorRule,
     AlertRaised,
     AlertClosed,
+    ReviewStarted,
 }
 
-const KIND_NAMES: [(NotificationKind, &str); 11] = [
+const KIND_NAMES: [(NotificationKind, &str); 12] = [
     (NotificationKind::AlertRaised, "alert.raised"),
     (NotificationKind::AlertClosed, "alert.closed"),
+    (NotificationKind::ReviewStarted, "review.started"),
     (NotificationKind::EmergencyAccess, "access.emergency"),
     (NotificationKind::ConfirmationRequested, "confirmation.requested"),
     (NotificationKind::ApprovalRequested, "approval.requested"),
@@ -57,10 +60,11 @@ impl NotificationKind {
         matches!(self, Self::AlertRaised | Self::AlertClosed)
     }
 
-    pub(super) fn is_about_approval(self) -> bool {
+    pub(super) fn has_approvers(self) -> bool {
         matches!(
             self,
             Self::EmergencyAccess
+                | Self::ReviewStarted
                 | Self::ConfirmationRequested
                 | Self::ApprovalRequested
                 | Self::ApprovalDecided
@@ -159,8 +163,32 @@ impl Notification {
             Some(id) => Self::from_approval_event(state, envelope, id),
             None => Self::from_admin_safeguard_event(state, envelope)
                 .or_else(|| Self::from_edge_event(state, envelope))
-                .or_else(|| Self::from_alert_event(state, envelope)),
+                .or_else(|| Self::from_alert_event(state, envelope))
+                .or_else(|| Self::from_review_event(envelope)),
         }
+    }
+
+    fn from_review_event(envelope: &EventEnvelope) -> Option<Self> {
+        let Event::ReviewStarted { review, due_at, count: count @ 1.., reviewers } =
+            &envelope.event
+        else {
+            return None;
+        };
+        let (count, period) =
+            (pluralize(*count, "membership"), due_at.since(envelope.at).describe());
+        Some(Self {
+            id: message_id(envelope),
+            kind: NotificationKind::ReviewStarted,
+            at: envelope.at,
+            title: format!("Access review {review} started"),
+            summary: format!("{count} must be kept or removed within {period}"),
+            path: "/inbox/reviews".to_owned(),
+            expires_at: None,
+            facts: NotificationFacts {
+                approvers: reviewers.iter().cloned().collect(),
+                ..Default::default()
+            },
+        })
     }
 
     fn from_alert_event(state: &ControlState, envelope: &EventEnvelope) -> Option<Self> {

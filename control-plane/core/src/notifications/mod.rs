@@ -64,7 +64,7 @@ impl ChannelKind {
 pub struct ChannelFilter {
     /// The environments.
     pub environments: BTreeSet<EnvironmentName>,
-    /// The approver groups. A channel with groups receives only messages about approvals.
+    /// The approver groups. A channel with groups receives only messages about approvals and access reviews.
     pub groups: BTreeSet<GroupName>,
     /// The kinds of message.
     pub events: BTreeSet<NotificationKind>,
@@ -233,7 +233,7 @@ fn check_channel(state: &ControlState, channel: &Channel, replace: bool) -> Resu
         let name = name.to_string();
         return Err(Refusal::NotFound { kind: "group", name, list: "writ identities list" });
     }
-    match filter.events.iter().find(|kind| !kind.is_about_approval()) {
+    match filter.events.iter().find(|kind| !kind.has_approvers()) {
         Some(kind) if !filter.groups.is_empty() => Err(Refusal::Invalid(format!(
             "{kind} has no approver group; remove --group, or use another channel for it"
         ))),

@@ -7,6 +7,7 @@ use crate::error::PageResult;
 use crate::lake::LakeSession;
 use crate::pages::audit::filter::AuditFilter;
 use crate::pages::inbox::can_vote_now;
+use crate::pages::reviews::{self, OpenReviews};
 use crate::pages::system::node_health;
 use crate::user::{OPERATORS, READERS, SignedInUser};
 use crate::view::text::{Excerpt, PrincipalName, Untrusted};
@@ -33,6 +34,7 @@ pub(super) async fn render(
     filter: &AuditFilter,
 ) -> PageResult<Markup> {
     let mut items = request_items(user).await?;
+    items.extend(review_item(&OpenReviews::load(user).await));
     items.extend(system_items(user).await?);
     items.extend(audit_items(lake, filter).await?);
     items.sort_by_key(|it| it.tone != Tone::Bad);
@@ -45,6 +47,16 @@ pub(super) async fn render(
             @if items.len() > ITEMS_MAX { p.hint { "And " (items.len() - ITEMS_MAX) " more." } }
         }
     })
+}
+
+fn review_item(open: &OpenReviews) -> Option<Item> {
+    let (tone, label, count, what) = match (open.overdue, open.waiting) {
+        (0, 0) => return None,
+        (0, count) => (Tone::Warning, "Access review", count, " for you to keep or remove"),
+        (count, _) => (Tone::Bad, "Review overdue", count, " not kept or removed in time"),
+    };
+    let text = html! { (pluralize(count as u64, "membership")) (what) };
+    Some(Item { tone, label, text, url: reviews::PATH.to_owned() })
 }
 
 async fn request_items(user: &SignedInUser) -> PageResult<Vec<Item>> {

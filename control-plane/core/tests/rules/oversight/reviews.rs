@@ -1,4 +1,4 @@
-//! Tests of access reviews: who may sign for whom, and that the signed list must be current. Also
+//! Tests of account reviews: who may sign for whom, and that the signed list must be current. Also
 //! tests how refused commands are logged.
 
 use writ_control_core::identity::review::{ACCOUNTS_PER_REVIEW_MAX, ReviewedAccount};

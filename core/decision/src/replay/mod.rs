@@ -1,12 +1,16 @@
-//! Decides a recorded statement again, under the policy in force and under a proposed one.
+//! Decides a recorded statement again, before and after a change: a proposed policy, or the end of a membership.
 //!
 //! The audit tables lack a few inputs of a decision, such as an agent's channel and a login's methods. Replay
 //! tries several values for each. It keeps those that reproduce the recorded decision under the policy of
 //! that time, and reports a result only if they all agree.
 
+pub mod history;
+pub mod traffic;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use writ_model::approval::template::RULE_PREFIX as TEMPLATE_RULE_PREFIX;
 use writ_model::config::PolicyFile;
 use writ_model::{
     Actor, AuthenticationFacts, ColumnMasks, ColumnRef, Decision, DelegatedContext, HoldTerms,
@@ -19,8 +23,6 @@ use writ_policy::{ColumnSensitivity, Policies, RequestContext, strings_in_rules_
 use crate::observe::{OBSERVED_HOLD_RULE, OBSERVED_REFUSAL_RULE};
 use crate::simulation::{SimulatedDatabase, SimulatedSession};
 
-/// The prefix of the rule that the record of a template's run names.
-const TEMPLATE_RULE_PREFIX: &str = "template.";
 /// A count that exceeds the thresholds in rules.
 const COUNT_ABOVE_THRESHOLDS: u64 = 1 << 50;
 
@@ -57,6 +59,8 @@ pub struct ReplayInputs {
     pub past_actor: Actor,
     /// The actor with the groups that it has now, and the temporary ones that it had then.
     pub current_actor: Actor,
+    /// That actor after the change.
+    pub proposed_actor: Actor,
     /// The request's context.
     pub context: RequestContext,
 }
@@ -84,6 +88,8 @@ pub enum DecisionChange {
     HarderApproval,
     /// A further or lower limit applies to it.
     TighterLimits,
+    /// It runs under another database role, whose privileges Writ does not know.
+    OtherRole,
 }
 
 impl DecisionChange {
@@ -107,6 +113,7 @@ impl DecisionChange {
             Self::Masked => "newly masked",
             Self::HarderApproval => "harder to approve",
             Self::TighterLimits => "tighter limits",
+            Self::OtherRole => "run under another role",
         }
     }
 }
@@ -252,6 +259,7 @@ impl UnrecordedInputs {
 struct ReplayedDecision {
     decision: Decision,
     masks: ColumnMasks,
+    role: Option<String>,
 }
 
 impl RecordedDecision<'_> {
@@ -262,7 +270,7 @@ impl RecordedDecision<'_> {
         inputs: &[ReplayInputs],
     ) -> Result<DecisionChanges, ReplayObstacle> {
         let mut agreed = None;
-        for ReplayInputs { past_actor, current_actor, context } in inputs {
+        for ReplayInputs { past_actor, current_actor, proposed_actor, context } in inputs {
             let then = self.decide(policies.recorded, past_actor, context);
             if !self.agrees_with_policy_decision(&then.decision) {
                 continue;
@@ -274,7 +282,7 @@ impl RecordedDecision<'_> {
             } else {
                 self.decide(policies.current, current_actor, context)
             };
-            let after = self.decide(policies.proposed, current_actor, context);
+            let after = self.decide(policies.proposed, proposed_actor, context);
             if self.is_opaque_due_to_masks() && before.masks != after.masks {
                 return Err(ReplayObstacle::DependsOnMasks);
             }
@@ -292,7 +300,8 @@ impl RecordedDecision<'_> {
         actor: &Actor,
         context: &RequestContext,
     ) -> ReplayedDecision {
-        let refused = |decision| ReplayedDecision { decision, masks: ColumnMasks::default() };
+        let refused =
+            |decision| ReplayedDecision { decision, masks: ColumnMasks::default(), role: None };
         let session = match SimulatedSession::connect(policies, (actor, self.database), context) {
             Ok(session) => session,
             Err(decision) => return refused(*decision),
@@ -301,6 +310,7 @@ impl RecordedDecision<'_> {
             Ok(masks) => ReplayedDecision {
                 decision: session.decide_facts(self.facts, self.sensitive),
                 masks,
+                role: session.role().map(str::to_owned),
             },
             Err(denial) => refused(crate::builtin_denial("masks", denial, writ_model::Epoch(0))),
         }
@@ -386,6 +396,8 @@ impl RecordedDecision<'_> {
         let connects = |it: &Decision| !matches!(it.verdict, Verdict::Deny(_));
         if connects(old) && connects(new) {
             changes.extend(self.mask_changes(&before.masks, &after.masks));
+            let other_role = (before.role != after.role).then(|| after.role.unwrap_or_default());
+            changes.extend(other_role.map(|role| (C::OtherRole, role)));
         }
         changes
     }

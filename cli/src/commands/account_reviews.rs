@@ -1,4 +1,4 @@
-//! `writ identities review`: an access review, in which an administrator keeps or disables each
+//! `writ identities review`: an account review, in which an administrator keeps or disables each
 //! account and signs off on the list as it was shown.
 
 use std::collections::BTreeMap;

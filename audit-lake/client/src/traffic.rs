@@ -1,0 +1,149 @@
+//! Reads recorded statements for a replay. The lake groups them, so that each distinct case is read once.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tokio_postgres::SimpleQueryRow;
+use writ_audit::RecordedFacts;
+use writ_decision::replay::traffic::{DecisionInputs, RecordedTraffic, StatementGroup};
+use writ_model::{PrincipalId, StatementFacts, Timestamp};
+use writ_policy::ColumnSensitivity;
+
+use crate::{LakeError, LakeReader, Result};
+
+/// The columns in which the statements of one group agree, besides those that the caller adds.
+const GROUP_BY_COLUMNS: [&str; 10] = [
+    "facts",
+    "actor_user",
+    "on_behalf_of",
+    "environment",
+    "database",
+    "decision",
+    "rules",
+    "epoch",
+    "rows_expected",
+    "delegation_id IS NOT NULL AS delegated",
+];
+const AGGREGATES: &str = "count(*) AS statements, (extract(epoch FROM min(time)) * 1000000)::bigint AS first_at, \
+     (extract(epoch FROM max(time)) * 1000000)::bigint AS last_at, min(statement_text) AS example, max(statement_text) AS other_example";
+/// An edge records facts at most a day before a statement that refers to them.
+const FACTS_AGE_MAX_MICROS: i64 = 2 * 24 * 60 * 60 * 1_000_000;
+
+/// The principals whose statements are read.
+#[derive(Debug, Clone, Copy)]
+pub enum TrafficScope<'a> {
+    /// All principals.
+    Everyone,
+    /// One principal.
+    Actor(&'a PrincipalId),
+    /// All users and agents, and these services.
+    PeopleAnd(&'a [PrincipalId]),
+}
+
+impl TrafficScope<'_> {
+    fn to_sql(self) -> String {
+        let quote = |id: &PrincipalId| format!("'{}'", id.to_string().replace('\'', "''"));
+        match self {
+            Self::Everyone => "true".to_owned(),
+            Self::Actor(id) => format!("actor_user = {}", quote(id)),
+            Self::PeopleAnd(services) => {
+                let listed: Vec<_> = services.iter().map(quote).chain(["''".to_owned()]).collect();
+                format!(
+                    "(actor_user NOT LIKE 'service:%' OR actor_user IN ({}))",
+                    listed.join(", ")
+                )
+            }
+        }
+    }
+}
+
+fn since_sql(column: &str, micros: i64) -> String {
+    format!("{column} >= to_timestamp(0) + interval '{} microseconds'", micros.max(0))
+}
+
+impl LakeReader {
+    /// Reads the statements from `since` on. `more_keys` are further columns to group by.
+    pub async fn read_traffic(
+        &self,
+        since: Timestamp,
+        scope: TrafficScope<'_>,
+        more_keys: &[&str],
+    ) -> Result<RecordedTraffic> {
+        let keys = [&GROUP_BY_COLUMNS, more_keys].concat();
+        let positions: Vec<String> = (1..=keys.len()).map(|it| it.to_string()).collect();
+        let query = format!(
+            "SELECT {}, {AGGREGATES} FROM statements WHERE {} AND effect <> 'dry_run' AND rules NOT LIKE 'deployment.%' AND {} GROUP BY {}",
+            keys.join(", "),
+            since_sql("time", since.0),
+            scope.to_sql(),
+            positions.join(", "),
+        );
+        let groups: Vec<_> = self.query_rows(&query).await?.iter().map(parse_group).collect();
+        let wanted: BTreeSet<&str> = groups.iter().map(|it| it.inputs.facts.as_str()).collect();
+        let query = format!(
+            "SELECT facts, content FROM facts WHERE {}",
+            since_sql("last_at", since.0.saturating_sub(FACTS_AGE_MAX_MICROS))
+        );
+        let mut facts = BTreeMap::new();
+        self.for_each_row(&query, |row| {
+            let key = row.get(0).filter(|key| wanted.contains(key));
+            facts.extend(key.and_then(|key| Some((key.to_owned(), parse_facts(row.get(1)?)?))));
+            Ok::<_, LakeError>(())
+        })
+        .await?;
+        Ok(RecordedTraffic { groups, facts })
+    }
+
+    /// Returns the time of each principal's latest query on the lake from `since` on.
+    pub async fn read_last_queries(
+        &self,
+        since: Timestamp,
+    ) -> Result<Vec<(PrincipalId, Timestamp)>> {
+        let query = format!(
+            "SELECT actor_user, on_behalf_of, max(time) AS last_at FROM questions WHERE {} GROUP BY 1, 2",
+            since_sql("time", since.0)
+        );
+        let mut found = Vec::new();
+        for row in self.query_rows(&query).await? {
+            let at = crate::columns::parse_timestamp(&row, "last_at")?;
+            let chain = [0, 1].into_iter().flat_map(|it| row.get(it)).flat_map(|it| it.split(','));
+            found.extend(chain.flat_map(|it| it.trim().parse()).map(|id| (id, at)));
+        }
+        Ok(found)
+    }
+}
+
+fn parse_group(row: &SimpleQueryRow) -> StatementGroup {
+    let text = |column: &str| row.try_get(column).ok().flatten().unwrap_or_default().to_owned();
+    let time = |column| Timestamp(text(column).parse().unwrap_or_default());
+    StatementGroup {
+        inputs: DecisionInputs {
+            facts: text("facts"),
+            environment: text("environment"),
+            database: text("database"),
+            decision: text("decision"),
+            rules: text("rules"),
+            rows_expected: text("rows_expected").parse().ok(),
+            is_delegated: text("delegated").starts_with('t'),
+            application_name: text("application_name"),
+            client_address: text("client_address"),
+            purpose: text("purpose"),
+            hour: text("hour"),
+        },
+        actor: text("actor_user"),
+        on_behalf_of: text("on_behalf_of"),
+        epoch: text("epoch").parse().unwrap_or_default(),
+        count: text("statements").parse().unwrap_or_default(),
+        first_at: time("first_at"),
+        last_at: time("last_at"),
+        examples: ["example", "other_example"].map(text),
+    }
+}
+
+fn parse_facts(content: &str) -> Option<(StatementFacts, Vec<ColumnSensitivity>)> {
+    let recorded: RecordedFacts = serde_json::from_str(content).ok()?;
+    let sensitive = recorded
+        .tagged_columns()
+        .map(|(column, tag)| ColumnSensitivity { column, tag: tag.clone() })
+        .collect();
+    Some((recorded.to_statement_facts()?, sensitive))
+}

@@ -1,0 +1,196 @@
+//! `writ reviews`: access reviews of the members of guarded groups.
+
+use serde_json::{Value, json};
+use writ_model::DurationMs;
+use writ_model::text::pluralize;
+use writ_proto::v1;
+
+use crate::args::{ReviewDecisionArgs, ReviewSettingsArgs, ReviewsCommand};
+use crate::client::{self, MonitoringClient};
+use crate::failure::{CommandOutcome, Failure, Result};
+use crate::output::{
+    OutputFormat, format_time, now_micros, print_note, print_object, print_result,
+    print_rows_wrapped,
+};
+use crate::settings::ClientSettings;
+
+/// Runs a `writ reviews` subcommand.
+pub(crate) async fn run(
+    settings: &ClientSettings,
+    command: ReviewsCommand,
+) -> Result<CommandOutcome> {
+    let client = &mut client::connect_monitoring(settings).await?;
+    match command {
+        ReviewsCommand::List { all } => list(settings.format, client, all).await?,
+        ReviewsCommand::Keep(members) => decide(settings, client, members, false).await?,
+        ReviewsCommand::Remove(members) => decide(settings, client, members, true).await?,
+        ReviewsCommand::Start => start(settings.format, client).await?,
+        ReviewsCommand::Settings(changes) => change_settings(settings, client, changes).await?,
+    }
+    Ok(CommandOutcome::Done)
+}
+
+async fn fetch_all(client: &mut MonitoringClient) -> Result<v1::ListReviewsReply> {
+    let request = v1::ListReviewsRequest { all: true, with_usage: false };
+    Ok(client.list_reviews(request).await?.into_inner())
+}
+
+fn format_date(micros: i64) -> String {
+    format_time(micros).chars().take(10).collect()
+}
+
+async fn start(format: OutputFormat, client: &mut MonitoringClient) -> Result<()> {
+    client.start_review(v1::Empty {}).await?;
+    let v1::ListReviewsReply { items, latest_review: review, .. } = fetch_all(client).await?;
+    let count = items.iter().filter(|it| it.review == review).count() as u64;
+    let earlier = match items.iter().filter(|it| it.review != review && it.is_open()).count() {
+        0 => String::new(),
+        count => format!(", besides {count} still open"),
+    };
+    let text = format!(
+        "Review {review} has started with {}{earlier}. Run `writ reviews list`.",
+        pluralize(count, "membership")
+    );
+    print_result(format, &text, &json!({ "review": review, "memberships": count }));
+    Ok(())
+}
+
+async fn list(format: OutputFormat, client: &mut MonitoringClient, all: bool) -> Result<()> {
+    let request = v1::ListReviewsRequest { all, with_usage: true };
+    let reply = client.list_reviews(request).await?.into_inner();
+    let columns = [
+        ("GROUP", "group"),
+        ("MEMBER", "principal"),
+        ("LAST NEEDED", "last_needed"),
+        ("WHY", "need_reason"),
+        ("STATE", "state"),
+    ];
+    let rows: Vec<Value> = reply.items.iter().map(item_to_json).collect();
+    let none = match reply.next_review_at_micros {
+        0 => "nothing to review".to_owned(),
+        at => format!("nothing to review; the next review starts on {}", format_date(at)),
+    };
+    print_rows_wrapped(format, &columns, &rows, &none);
+    if !reply.usage_problem.is_empty() {
+        print_note(&format!("warning: the last use is not known, because {}", reply.usage_problem));
+    }
+    if format == OutputFormat::Table && reply.items.iter().any(|it| it.is_in_callers_inbox) {
+        print_note(
+            "To decide, run `writ reviews keep GROUP MEMBER` or `writ reviews remove GROUP MEMBER`.",
+        );
+    }
+    Ok(())
+}
+
+fn describe_state(item: &v1::ReviewItem) -> String {
+    let overdue = if item.is_overdue(now_micros()) { "overdue since" } else { "due" };
+    let due = format!("{overdue} {}", format_date(item.due_at_micros));
+    match item.status.as_str() {
+        "waiting" if item.is_in_callers_inbox => format!("for you, {due}"),
+        "waiting" if item.why_caller_cannot_decide.is_empty() => {
+            format!("for {}, {due}", item.reviewer_group)
+        }
+        "waiting" => format!("for another reviewer, {due}"),
+        "awaiting_provider" => format!("waiting for {} to remove it, {due}", item.provider),
+        "kept" | "removed" => format!("{} by {}", item.status, item.decided_by),
+        "disabled" => "the member is disabled".to_owned(),
+        other => other.to_owned(),
+    }
+}
+
+fn item_to_json(item: &v1::ReviewItem) -> Value {
+    let date = format_date(item.need_at_micros);
+    let last_needed = match item.need.as_str() {
+        "needed" => date,
+        "unused" => format!("not since {date}"),
+        "restricting" => "it restricts".to_owned(),
+        other => other.to_owned(),
+    };
+    json!({
+        "group": item.group, "principal": item.principal, "review": item.review, "status": item.status, "state": describe_state(item),
+        "due_at": format_time(item.due_at_micros), "need": item.need, "need_at": format_time(item.need_at_micros),
+        "last_needed": last_needed, "need_reason": item.need_reason, "reviewer_group": item.reviewer_group,
+        "is_in_inbox": item.is_in_callers_inbox, "provider": item.provider, "provider_group": item.provider_group,
+        "decided_by": item.decided_by, "decided_at": format_time(item.decided_at_micros), "note": item.note,
+    })
+}
+
+async fn decide(
+    settings: &ClientSettings,
+    client: &mut MonitoringClient,
+    ReviewDecisionArgs { group, members, note }: ReviewDecisionArgs,
+    remove: bool,
+) -> Result<()> {
+    let (mut decided, mut result) = (Vec::new(), Ok(()));
+    for principal in members {
+        let (group, note) = (group.clone(), note.clone().unwrap_or_default());
+        let request =
+            v1::DecideMembershipRequest { principal: principal.clone(), group, remove, note };
+        result = client::finish_change(settings, client.decide_membership(request).await).await;
+        if result.is_err() {
+            break;
+        }
+        decided.push(principal);
+    }
+    let mut items = fetch_all(client).await.map(|it| it.items).unwrap_or_default();
+    items.retain(|it| it.group == group && decided.contains(&it.principal));
+    let sentence =
+        |v1::ReviewItem { principal, provider, provider_group, status, .. }: &v1::ReviewItem| {
+            match status.as_str() {
+                "kept" => format!("{principal} stays in {group}."),
+                "awaiting_provider" => format!(
+                    "{principal} is still in {group}. Remove the user from {provider_group} at {provider}; the review stays open until then."
+                ),
+                _ => format!("{principal} is removed from {group}."),
+            }
+        };
+    if !items.is_empty() {
+        let text = items.iter().map(sentence).collect::<Vec<_>>().join("\n");
+        print_result(settings.format, &text, &items.iter().map(item_to_json).collect());
+    }
+    result
+}
+
+async fn change_settings(
+    settings: &ClientSettings,
+    client: &mut MonitoringClient,
+    ReviewSettingsArgs { every, no_schedule, due_after, reviewer }: ReviewSettingsArgs,
+) -> Result<()> {
+    let mut reply = fetch_all(client).await?;
+    let denied = || Failure::other("only members of admins or auditors can see the settings");
+    let old = reply.settings.clone().ok_or_else(denied)?;
+    let mut new = old.clone();
+    new.interval_ms = every.map_or(if no_schedule { 0 } else { old.interval_ms }, |it| it.0.max(1));
+    new.due_after_ms = due_after.map_or(old.due_after_ms, |it| it.0);
+    for pair in &reviewer {
+        let invalid = || Failure::usage(format!("invalid reviewer `{pair}`; use GROUP=REVIEWERS"));
+        match pair.split_once('=').ok_or_else(invalid)? {
+            (group, "admins") => new.reviewers.remove(group),
+            (group, reviewers) => new.reviewers.insert(group.to_owned(), reviewers.to_owned()),
+        };
+    }
+    if new != old {
+        client::finish_change(settings, client.set_review_settings(new).await).await?;
+        reply = fetch_all(client).await?;
+    }
+    let v1::ReviewSettings { interval_ms, due_after_ms, reviewers } =
+        reply.settings.ok_or_else(denied)?;
+    let mut lines: Vec<_> =
+        reviewers.iter().map(|(group, by)| format!("{by} for {group}")).collect();
+    lines.sort();
+    lines.push(if lines.is_empty() { "admins" } else { "admins for all other groups" }.to_owned());
+    let value = json!({
+        "every": if interval_ms == 0 { "never".to_owned() } else { DurationMs(interval_ms).describe() },
+        "due_after": DurationMs(due_after_ms).describe(), "reviewers": reviewers, "reviewers_text": lines.join("\n"),
+        "latest_review": format_time(reply.started_at_micros), "next_review": format_time(reply.next_review_at_micros),
+    });
+    let fields = [
+        ("Every", "every"),
+        ("Due after", "due_after"),
+        ("Reviewers", "reviewers_text"),
+        ("Latest review", "latest_review"),
+        ("Next review", "next_review"),
+    ];
+    print_object(settings.format, &fields, &value);
+    Ok(())
+}

@@ -1,0 +1,235 @@
+//! The inbox's list of memberships under review.
+
+use axum::extract::Query;
+use axum::response::Response;
+use axum::{Extension, Form};
+use maud::{Markup, html};
+use serde::Deserialize;
+use writ_proto::v1;
+
+use super::inbox::{self, InboxQuery};
+use super::{FormFields, field_value, field_values, redirect_after_change};
+use crate::error::{PageError, PageResult};
+use crate::login::redirect;
+use crate::user::{ADMINS, CurrentUser, READERS, SignedInUser};
+use crate::view::text::{Excerpt, Message, PrincipalName, Untrusted};
+use crate::view::{self, Page, Tone, badge, pluralize, query_url, time};
+
+pub(crate) const PATH: &str = "/inbox/reviews";
+/// The most rows that a reviewer gets at once. The next ones appear as these are decided.
+const QUEUE_ROWS_MAX: usize = 200;
+
+/// The open items, as other pages announce them.
+#[derive(Default)]
+pub(crate) struct OpenReviews {
+    /// The number that wait for the user.
+    pub(crate) waiting: usize,
+    /// The number past their due date.
+    pub(crate) overdue: usize,
+    /// True if the user has a reason to open the list.
+    is_relevant: bool,
+}
+
+impl OpenReviews {
+    /// Counts the items. A failure gives none, because the list itself reports it.
+    pub(crate) async fn load(user: &SignedInUser) -> Self {
+        let mut client = user.console.monitoring_client(user);
+        let reply = client.list_reviews(v1::ListReviewsRequest::default()).await;
+        let items = reply.map(|it| it.into_inner().items).unwrap_or_default();
+        Self {
+            waiting: items.iter().filter(|it| it.is_in_callers_inbox).count(),
+            overdue: items.iter().filter(|it| it.is_overdue(user.now())).count(),
+            is_relevant: !items.is_empty() || user.is_in_any_group(READERS),
+        }
+    }
+
+    /// Returns the inbox's tab for the list.
+    pub(super) fn tab(&self, is_current: bool) -> Option<(String, String, bool)> {
+        let label = match self.waiting {
+            0 => "Access reviews".to_owned(),
+            count => format!("Access reviews ({count})"),
+        };
+        (self.is_relevant || is_current).then(|| (label, PATH.to_owned(), is_current))
+    }
+
+    /// Renders a link to the items that wait for the user.
+    pub(super) fn render_notice(&self) -> Markup {
+        html! { @if self.waiting > 0 {
+            p.notice.info { "An access review is open. " a href=(PATH) { "Review " (pluralize(self.waiting as u64, "membership")) } "." }
+        } }
+    }
+}
+
+#[derive(Deserialize)]
+pub(crate) struct ReviewsQuery {
+    #[serde(default)]
+    page: usize,
+}
+
+fn format_date(micros: i64) -> String {
+    time::format_iso(micros).chars().take(10).collect()
+}
+
+pub(crate) async fn show_reviews(
+    Extension(user): CurrentUser,
+    Query(query): Query<ReviewsQuery>,
+) -> PageResult {
+    let request = v1::ListReviewsRequest { all: true, with_usage: true };
+    let reply = user.console.monitoring_client(&user).list_reviews(request).await?.into_inner();
+    let (approvals, open) = (inbox::load_approvals(&user).await?, OpenReviews::load(&user).await);
+    let (mut own, mut others): (Vec<_>, Vec<_>) =
+        reply.items.iter().partition(|it| it.is_in_callers_inbox);
+    // The memberships that deserve a look come first.
+    own.sort_by_key(|it| {
+        ["unused", "redundant", "unknown"].iter().position(|name| *name == it.need).unwrap_or(3)
+    });
+    others.sort_by_key(|it| !it.is_open());
+    let (others_shown, pages) =
+        view::paginate(&others, query.page, |page| query_url(PATH, &[("page", page)]));
+    let page = ReviewsPage { user: &user };
+    let content = html! {
+        .stack {
+            (inbox::render_heading(&InboxQuery::default(), &user, (&approvals, &open), None))
+            @if !reply.usage_problem.is_empty() {
+                p.notice.warning { "The last use is not known, because " (Message(&reply.usage_problem)) "." }
+            }
+            section.card {
+                @if own.is_empty() { (view::empty_state("No membership is waiting for you", "A review lists the members of each guarded group, and when they last needed it.")) }
+                @else {
+                    h2 { (pluralize(own.len() as u64, "membership")) " to keep or remove" }
+                    (page.render_items("Waiting for you", &own[..own.len().min(QUEUE_ROWS_MAX)]))
+                    @if own.len() > QUEUE_ROWS_MAX { p.hint { "The next ones appear as you decide these." } }
+                }
+            }
+            @if !others.is_empty() {
+                section.card { h2 { "Other memberships" } (page.render_items("Other memberships", others_shown)) (pages) }
+            }
+            (page.render_schedule(&reply))
+        }
+    };
+    Ok(Page::new("Access reviews", content))
+}
+
+struct ReviewsPage<'a> {
+    user: &'a SignedInUser,
+}
+
+impl ReviewsPage<'_> {
+    fn render_schedule(&self, reply: &v1::ListReviewsReply) -> Markup {
+        let may_start =
+            self.user.is_in_any_group(ADMINS) && !reply.items.iter().any(v1::ReviewItem::is_open);
+        html! {
+            .toolbar {
+                p.hint {
+                    @if reply.latest_review > 0 { "Review " (reply.latest_review) " started on " (format_date(reply.started_at_micros)) ". " }
+                    @if reply.next_review_at_micros > 0 { "The next review starts on " (format_date(reply.next_review_at_micros)) ". " }
+                    @else { "No review is scheduled. " }
+                    @if reply.examined_at_micros > 0 { "Statements were replayed up to " (time::render_time(reply.examined_at_micros)) "." }
+                }
+                @if may_start { form method="post" action="/inbox/reviews/start" { (self.user.csrf_field()) button { "Start a review now" } } }
+            }
+        }
+    }
+
+    /// Renders a table, and a form around it if the user can decide on any row.
+    fn render_items(&self, name: &str, items: &[&v1::ReviewItem]) -> Markup {
+        let may_decide =
+            |it: &v1::ReviewItem| it.is_open() && it.why_caller_cannot_decide.is_empty();
+        let rows = html! {
+            @for it in items {
+                @let member = html! { (PrincipalName(&it.principal)) };
+                tr {
+                    th scope="row" {
+                        @if may_decide(it) { label.choice-inline { input type="checkbox" name="membership" value={ (it.group) " " (it.principal) }; " " (member) span.hidden { " in " (Untrusted(&it.group)) } } }
+                        @else { (member) }
+                    }
+                    td { (view::chips([&it.group])) @if !it.provider.is_empty() { small { "from " (Untrusted(&it.provider)) } } }
+                    td.wide { (render_need(it)) @if !it.need_reason.is_empty() { small { (Untrusted(&it.need_reason)) } } }
+                    td { (self.render_status(it)) }
+                }
+            }
+        };
+        let table = view::table(name, &["Member", "Group", "Last needed", "State"], &rows);
+        html! {
+            @if items.iter().any(|it| may_decide(it)) {
+                form.stack method="post" action=(PATH) {
+                    (self.user.csrf_field())
+                    (table)
+                    label.choice-inline { input.select-all type="checkbox" hidden; " Select all" }
+                    .filters {
+                        label.field { "Note (optional)" input name="note" maxlength="1000"; }
+                        // Enter in the note presses the first button, and must not decide anything.
+                        button type="submit" disabled hidden {}
+                        button name="decision" value="keep" { "Keep selected" }
+                        button.danger name="decision" value="remove" { "Remove selected" }
+                    }
+                }
+            } @else { (table) }
+        }
+    }
+
+    fn render_status(&self, item: &v1::ReviewItem) -> Markup {
+        let due = html! {
+            @if item.is_overdue(self.user.now()) { (badge(Tone::Bad, "Overdue")) " " }
+            span { "Due " (format_date(item.due_at_micros)) }
+        };
+        let decided = html! { small { "by " (PrincipalName(&item.decided_by)) @if !item.note.is_empty() { ": " q { (Excerpt(&item.note, 120)) } } } };
+        html! {
+            @match item.status.as_str() {
+                "waiting" => { (due) @if !item.is_in_callers_inbox { small { "for a reviewer in " (Untrusted(&item.reviewer_group)) } } }
+                "awaiting_provider" => {
+                    (badge(Tone::Warning, "Not removed yet"))
+                    small { "Remove the user from " code { (Untrusted(&item.provider_group)) } " at " (Untrusted(&item.provider)) ". " (due) }
+                }
+                "kept" => { (badge(Tone::Good, "Kept")) (decided) }
+                "removed" => { (badge(Tone::Neutral, "Removed")) (decided) }
+                "disabled" => (badge(Tone::Neutral, "Member disabled")),
+                _ => (badge(Tone::Neutral, "Ended")),
+            }
+        }
+    }
+}
+
+fn render_need(item: &v1::ReviewItem) -> Markup {
+    html! {
+        @match item.need.as_str() {
+            "needed" => (time::render_time(item.need_at_micros)),
+            "unused" => { (badge(Tone::Warning, "Unused")) " since " (format_date(item.need_at_micros)) }
+            "redundant" => (badge(Tone::Info, "Redundant")),
+            "restricting" => (badge(Tone::Info, "Restricts the member")),
+            "unknown" => (badge(Tone::Neutral, "Unknown")),
+            _ => span.muted { "Not examined" },
+        }
+    }
+}
+
+/// Decides the selected memberships. Removals that need a second administrator become requests.
+pub(crate) async fn submit_decisions(
+    Extension(user): CurrentUser,
+    Form(fields): Form<FormFields>,
+) -> PageResult<Response> {
+    let remove = match field_value(&fields, "decision") {
+        "keep" => false,
+        "remove" => true,
+        _ => return Err(PageError::invalid("Choose whether to keep or remove the memberships.")),
+    };
+    let (mut client, note) = (user.console.monitoring_client(&user), field_value(&fields, "note"));
+    let mut outcome = Err(PageError::invalid("Select at least one membership."));
+    for (group, principal) in
+        field_values(&fields, "membership").filter_map(|it| it.split_once(' '))
+    {
+        let [principal, group, note] = [principal, group, note].map(str::to_owned);
+        let request = v1::DecideMembershipRequest { principal, group, remove, note };
+        match client.decide_membership(request).await.map_err(PageError::from) {
+            Err(error) if error.request.is_none() => return Err(error),
+            Ok(_) if outcome.as_ref().is_err_and(|it: &PageError| it.request.is_some()) => {}
+            result => outcome = result,
+        }
+    }
+    redirect_after_change(&user, outcome, PATH)
+}
+
+pub(crate) async fn start_review(Extension(user): CurrentUser) -> PageResult<Response> {
+    user.console.monitoring_client(&user).start_review(v1::Empty {}).await?;
+    Ok(redirect(&user.console, PATH))
+}

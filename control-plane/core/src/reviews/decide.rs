@@ -1,0 +1,164 @@
+//! Decides the commands of access reviews.
+
+use writ_model::{BindingDigest, DurationMs, GroupName, PrincipalId, Timestamp};
+
+use super::{Membership, MembershipUsage, ReviewCommand, ReviewSettings};
+use crate::GROUP_ADMINS;
+use crate::decide::{CommandContext, check_length, require_group_member};
+use crate::event::{ActorName, Event};
+use crate::identity::principals;
+use crate::refusal::Refusal;
+use crate::state::ControlState;
+
+/// The most memberships in one event.
+const MEMBERSHIPS_PER_EVENT_MAX: usize = 1_000;
+/// The shortest interval and time to decide.
+const PERIOD_MIN: DurationMs = DurationMs::from_seconds(10);
+/// The longest ones. Every framework asks for a review at least once a year.
+const PERIOD_MAX: DurationMs = DurationMs::from_seconds(366 * 24 * 60 * 60);
+
+pub(crate) fn decide(
+    state: &ControlState,
+    (actor, at): CommandContext<'_>,
+    command: &ReviewCommand,
+) -> Result<Vec<Event>, Refusal> {
+    match command {
+        ReviewCommand::SetSettings { settings } => {
+            require_group_member(state, actor, &[GROUP_ADMINS])?;
+            check_settings(state, settings)?;
+            let is_new = *settings != *state.log.reviews.settings;
+            Ok(Vec::from_iter(
+                is_new.then(|| Event::ReviewSettingsSet { settings: settings.clone() }),
+            ))
+        }
+        ReviewCommand::Start if *actor == ActorName::System => {
+            // Only the log knows when the first review is due.
+            let is_due =
+                state.log.reviews.next_start(Timestamp(i64::MIN)).is_some_and(|it| it <= at);
+            Ok(if is_due { start_events(state, at) } else { Vec::new() })
+        }
+        ReviewCommand::Start => {
+            require_group_member(state, actor, &[GROUP_ADMINS])?;
+            Ok(start_events(state, at))
+        }
+        ReviewCommand::Decide { membership, keep, note, usage, unrestricted_in } => {
+            state.check_may_review((actor, at), &membership.id, &membership.group)?;
+            check_length("the note", note)?;
+            decide_item(state, at, membership, (*keep, note, *usage), *unrestricted_in)
+        }
+    }
+}
+
+fn check_settings(state: &ControlState, settings: &ReviewSettings) -> Result<(), Refusal> {
+    let ReviewSettings { interval, due_after, reviewers } = settings;
+    if !interval.iter().chain([due_after]).all(|it| (PERIOD_MIN..=PERIOD_MAX).contains(it)) {
+        return Err(Refusal::Invalid(format!(
+            "the interval and the time to decide must be between {} and {}",
+            PERIOD_MIN.describe(),
+            PERIOD_MAX.describe()
+        )));
+    }
+    let mut named = reviewers.iter().flat_map(|(group, reviewer)| [group, reviewer]);
+    if let Some(name) = named.find(|it| !state.groups.contains(it)) {
+        let name = name.to_string();
+        return Err(Refusal::NotFound { kind: "group", name, list: "writ identities list" });
+    }
+    match reviewers.values().find(|it| state.are_all_groups_unguarded([*it])) {
+        Some(group) => Err(Refusal::Invalid(format!(
+            "{group} cannot review, because one administrator can add anybody to it; choose a guarded group"
+        ))),
+        None => Ok(()),
+    }
+}
+
+fn start_events(state: &ControlState, at: Timestamp) -> Vec<Event> {
+    let reviews = &state.log.reviews;
+    let review = reviews.latest.map_or(1, |(number, _)| number.saturating_add(1));
+    let due_at = at.plus(reviews.settings.due_after);
+    let members = state.principals.values().filter(|it| !it.disabled);
+    let memberships: Vec<Membership> = members
+        .flat_map(|member| member.groups.iter().map(move |group| (&member.id, group)))
+        .filter(|(_, group)| !state.are_all_groups_unguarded([*group]))
+        .filter(|(id, group)| reviews.item(id, group).is_none_or(super::ReviewItem::is_complete))
+        .map(|(id, group)| Membership { id: id.clone(), group: group.clone() })
+        .collect();
+    let reviewers =
+        memberships.iter().flat_map(|it| reviews.settings.reviewer_of(&it.group).parse());
+    let (reviewers, count) = (reviewers.collect(), memberships.len() as u64);
+    let lists = memberships.chunks(MEMBERSHIPS_PER_EVENT_MAX);
+    let lists =
+        lists.map(|it| Event::ReviewItemsAdded { review, due_at, memberships: it.to_vec() });
+    [Event::ReviewStarted { review, due_at, count, reviewers }].into_iter().chain(lists).collect()
+}
+
+fn decide_item(
+    state: &ControlState,
+    at: Timestamp,
+    Membership { id, group }: &Membership,
+    (keep, note, usage): (bool, &str, Option<MembershipUsage>),
+    unrestricted_in: Option<BindingDigest>,
+) -> Result<Vec<Event>, Refusal> {
+    let item = state.log.reviews.item(id, group).ok_or_else(|| Refusal::NotFound {
+        kind: "membership under review",
+        name: format!("{id} in {group}"),
+        list: "writ reviews list",
+    })?;
+    let status = state.review_status(id, item);
+    if !status.is_open() {
+        return Err(Refusal::Conflict(format!(
+            "the review of {id} in {group} is closed as {}; to change the groups, run `writ identities groups`",
+            status.as_str()
+        )));
+    }
+    // The provider would restore the membership at the next login.
+    let ends_now = !keep && state.provider_of_membership(id, group).is_none();
+    let only_reduces_access = ends_now
+        && unrestricted_in == Some(state.policy_and_groups_digest(id))
+        && !state.selects_database_role(group);
+    let mut events = vec![Event::MembershipReviewed {
+        review: item.review,
+        id: id.clone(),
+        group: group.clone(),
+        keep,
+        note: note.trim().to_owned(),
+        usage,
+        only_reduces_access,
+    }];
+    if ends_now {
+        let mut groups = state.groups_of(id);
+        groups.remove(group);
+        events.extend(principals::set_groups(state, at, id, &groups)?);
+    }
+    Ok(events)
+}
+
+impl ControlState {
+    /// Fails unless `actor` may decide on the membership of `member` in `group`. Administrators can stand in for any reviewer.
+    pub fn check_may_review(
+        &self,
+        (actor, at): (&ActorName, Timestamp),
+        member: &PrincipalId,
+        group: &GroupName,
+    ) -> Result<(), Refusal> {
+        let mut groups = vec![self.log.reviews.settings.reviewer_of(group), GROUP_ADMINS];
+        groups.dedup();
+        let id = require_group_member(self, actor, &groups)?;
+        let refused = |why: String| Err(Refusal::NotAReviewer(id.to_string(), why));
+        if !self.is_individual_human(id) {
+            return refused(
+                "only a person can review access; log in under your own name".to_owned(),
+            );
+        }
+        let behind = |it: &&PrincipalId| self.principals.get(it)?.on_behalf_of.as_ref();
+        let mut chain = std::iter::successors(Some(member), behind).take(self.principals.len());
+        match chain.find(|it| self.may_be_one_person(id, it, at)) {
+            None => Ok(()),
+            Some(_) if member == id => {
+                refused("nobody reviews their own access; ask another reviewer".to_owned())
+            }
+            Some(_) => refused(format!(
+                "{member} acts for you, or one person has held the credentials of you both; ask another reviewer"
+            )),
+        }
+    }
+}

@@ -1,0 +1,280 @@
+//! Access reviews. A review lists every guarded membership, and a reviewer keeps or removes each.
+//!
+//! An item stays open, with its first due date, until it is kept or the membership has ended. A later review does not
+//! replace it.
+
+mod decide;
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use writ_model::{BindingDigest, DurationMs, GroupName, PrincipalId, Timestamp};
+
+pub(crate) use self::decide::decide;
+use crate::GROUP_ADMINS;
+use crate::envelope::EventEnvelope;
+use crate::event::{ActorName, Event};
+use crate::persistent_map::{CopyOnWrite, PersistentMap};
+use crate::state::ControlState;
+
+const DAY_SECONDS: u64 = 24 * 60 * 60;
+
+/// The schedule and the reviewers. This is part of the log format.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ReviewSettings {
+    /// The time from one review to the next. With `None`, only an administrator starts one.
+    pub interval: Option<DurationMs>,
+    /// The time that reviewers have.
+    pub due_after: DurationMs,
+    /// The group that reviews each group. Administrators review all other groups.
+    pub reviewers: BTreeMap<GroupName, GroupName>,
+}
+
+impl Default for ReviewSettings {
+    fn default() -> Self {
+        Self {
+            interval: Some(DurationMs::from_seconds(90 * DAY_SECONDS)),
+            due_after: DurationMs::from_seconds(14 * DAY_SECONDS),
+            reviewers: BTreeMap::new(),
+        }
+    }
+}
+
+impl ReviewSettings {
+    /// Returns the group whose members review `group`.
+    #[must_use]
+    pub fn reviewer_of(&self, group: &GroupName) -> &str {
+        self.reviewers.get(group).map_or(GROUP_ADMINS, GroupName::as_str)
+    }
+}
+
+/// A principal's permanent membership of a group. This is part of the log format.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Membership {
+    /// The member.
+    pub id: PrincipalId,
+    /// The group.
+    pub group: GroupName,
+}
+
+/// What a membership has done for its member. Of several findings, the greatest counts. This is part of the log format.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Need {
+    /// Nothing would have been decided differently without it.
+    Unused,
+    /// The member needed either this group or another one under review.
+    Redundant,
+    /// Some of the member's statements cannot be replayed.
+    Unknown,
+    /// The member would have had more access without it.
+    Restricting,
+    /// The member would have had less access without it.
+    Needed,
+}
+
+impl Need {
+    /// Returns the name in the log and in the API.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Unused => "unused",
+            Self::Redundant => "redundant",
+            Self::Unknown => "unknown",
+            Self::Restricting => "restricting",
+            Self::Needed => "needed",
+        }
+    }
+}
+
+/// A finding with its time. This is part of the log format.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct MembershipUsage {
+    /// The finding.
+    pub need: Need,
+    /// The latest activity with this finding. For an unused membership, it is the start of the examined period.
+    pub at: Timestamp,
+}
+
+/// A reviewer's decision.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReviewDecision {
+    /// The reviewer.
+    pub by: ActorName,
+    /// The time.
+    pub at: Timestamp,
+    /// True to keep the membership, false to remove it.
+    pub keep: bool,
+    /// The reviewer's note.
+    pub note: String,
+    /// What Writ knew about the membership's use.
+    pub usage: Option<MembershipUsage>,
+}
+
+/// One membership under review.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReviewItem {
+    /// The number of the review that listed it.
+    pub review: u64,
+    /// The time by which it must be kept or have ended.
+    pub due_at: Timestamp,
+    /// The latest decision.
+    pub decision: Option<ReviewDecision>,
+    /// True if the member has left the group.
+    has_ended: bool,
+}
+
+impl ReviewItem {
+    /// Returns true if the membership was kept or has ended.
+    fn is_complete(&self) -> bool {
+        self.has_ended || self.decision.as_ref().is_some_and(|it| it.keep)
+    }
+}
+
+/// The progress of an item.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ItemStatus {
+    /// It needs a decision.
+    Waiting,
+    /// The reviewer has removed it, and the identity provider still grants it.
+    AwaitingProvider,
+    /// The reviewer has kept it.
+    Kept,
+    /// The reviewer has removed it, and it has ended.
+    Removed,
+    /// It has ended without a decision.
+    Ended,
+    /// The member is disabled. The item is open again if the member is enabled.
+    Disabled,
+}
+
+impl ItemStatus {
+    /// Returns true if somebody must still act.
+    #[must_use]
+    pub fn is_open(self) -> bool {
+        matches!(self, Self::Waiting | Self::AwaitingProvider)
+    }
+
+    /// Returns the name in the API.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Waiting => "waiting",
+            Self::AwaitingProvider => "awaiting_provider",
+            Self::Kept => "kept",
+            Self::Removed => "removed",
+            Self::Ended => "ended",
+            Self::Disabled => "disabled",
+        }
+    }
+}
+
+/// The state of access reviews.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReviewState {
+    /// The settings.
+    pub settings: CopyOnWrite<ReviewSettings>,
+    /// The number and the start of the latest review.
+    pub latest: Option<(u64, Timestamp)>,
+    /// The items of that review, and those of earlier reviews that were incomplete when it began.
+    items: PersistentMap<PrincipalId, BTreeMap<GroupName, ReviewItem>>,
+}
+
+impl ReviewState {
+    /// Returns true if reviews were never used. The state then serializes as before they existed.
+    #[must_use]
+    pub fn is_unused(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Iterates over the items, with their members and groups.
+    pub fn items(&self) -> impl Iterator<Item = (&PrincipalId, &GroupName, &ReviewItem)> {
+        self.items.iter().flat_map(|(id, own)| own.iter().map(move |(group, it)| (id, group, it)))
+    }
+
+    fn item(&self, id: &PrincipalId, group: &GroupName) -> Option<&ReviewItem> {
+        self.items.get(id)?.get(group)
+    }
+
+    /// Returns the time of the next scheduled review in a cluster that was created at `created_at`.
+    #[must_use]
+    pub fn next_start(&self, created_at: Timestamp) -> Option<Timestamp> {
+        Some(self.latest.map_or(created_at, |(_, at)| at).plus(self.settings.interval?))
+    }
+}
+
+impl ControlState {
+    /// Returns the progress of an item of `member`.
+    #[must_use]
+    pub fn review_status(&self, member: &PrincipalId, item: &ReviewItem) -> ItemStatus {
+        let is_disabled = self.principals.get(member).is_none_or(|it| it.disabled);
+        match (item.decision.as_ref().map(|it| it.keep), item.has_ended) {
+            (Some(true), _) => ItemStatus::Kept,
+            (Some(false), true) => ItemStatus::Removed,
+            (None, true) => ItemStatus::Ended,
+            (_, false) if is_disabled => ItemStatus::Disabled,
+            (Some(false), false) => ItemStatus::AwaitingProvider,
+            (None, false) => ItemStatus::Waiting,
+        }
+    }
+}
+
+/// A command about access reviews.
+#[allow(missing_docs)] // the fields carry the model's own names
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReviewCommand {
+    SetSettings {
+        settings: ReviewSettings,
+    },
+    /// Starts a review. For the system, this does nothing unless one is due.
+    Start,
+    Decide {
+        membership: Membership,
+        keep: bool,
+        note: String,
+        usage: Option<MembershipUsage>,
+        /// [`ControlState::policy_and_groups_digest`] of a state in which no rule restricts the group's members.
+        unrestricted_in: Option<BindingDigest>,
+    },
+}
+
+/// Applies the events of reviews, and the end of memberships.
+pub(crate) fn evolve(state: &mut ReviewState, envelope: &EventEnvelope) {
+    let (by, at) = (&envelope.actor, envelope.at);
+    match &envelope.event {
+        Event::ReviewSettingsSet { settings } => (*state.settings).clone_from(settings),
+        Event::ReviewStarted { review, .. } => {
+            state.latest = Some((*review, at));
+            let mut incomplete = PersistentMap::<_, BTreeMap<_, _>>::default();
+            for (id, group, item) in state.items().filter(|(.., it)| !it.is_complete()) {
+                incomplete.update(id, |own| _ = own.insert(group.clone(), item.clone()));
+            }
+            state.items = incomplete;
+        }
+        Event::ReviewItemsAdded { review, due_at, memberships } => {
+            let new =
+                ReviewItem { review: *review, due_at: *due_at, decision: None, has_ended: false };
+            for Membership { id, group } in memberships {
+                state.items.update(id, |own| _ = own.insert(group.clone(), new.clone()));
+            }
+        }
+        Event::MembershipReviewed { id, group, keep, note, usage, .. } => {
+            if let Some(item) = state.items.get_mut(id).and_then(|own| own.get_mut(group)) {
+                let (by, keep, note, usage) = (by.clone(), *keep, note.clone(), *usage);
+                item.decision = Some(ReviewDecision { by, at, keep, note, usage });
+            }
+        }
+        Event::PrincipalGroupsSet { id, groups } if state.items.contains_key(id) => {
+            for (group, item) in state.items.get_mut(id).into_iter().flatten() {
+                // A membership that administrators grant again is a new one. One that the provider restores never ended.
+                if !groups.contains(group) || *by == ActorName::System {
+                    item.has_ended = !groups.contains(group);
+                }
+            }
+        }
+        _ => {}
+    }
+}

@@ -1,0 +1,153 @@
+//! Translates the calls about access reviews.
+
+use std::collections::BTreeMap;
+
+use tonic::Status;
+use writ_control_core::reviews::{
+    ItemStatus, Membership, ReviewCommand, ReviewItem, ReviewSettings,
+};
+use writ_control_core::{ActorName, ControlState};
+use writ_model::{DurationMs, GroupName, PrincipalId, Timestamp};
+use writ_proto::v1;
+
+use crate::auth::caller::Caller;
+use crate::convert::parse_id;
+use crate::grpc::admin_handler::AdminHandler;
+use crate::operations::READERS;
+use crate::reviews::Examination;
+
+pub(super) async fn list(
+    admin: &AdminHandler,
+    caller: &Caller,
+    v1::ListReviewsRequest { all, with_usage }: v1::ListReviewsRequest,
+) -> v1::ListReviewsReply {
+    let state = admin.leader.state();
+    let (reviews, sees_all) = (&state.log.reviews, state.is_member(caller.id(), &READERS));
+    let is_visible =
+        |group| sees_all || state.is_member(caller.id(), &[reviews.settings.reviewer_of(group)]);
+    let is_open = |id, item| state.review_status(id, item).is_open();
+    let mut listed: Vec<_> = reviews
+        .items()
+        .filter(|(id, group, item)| (all || is_open(id, item)) && is_visible(group))
+        .collect();
+    listed.sort_by_key(|(id, group, _)| (*group, *id));
+    let needs_usage = with_usage && listed.iter().any(|(id, _, item)| is_open(id, item));
+    let examination = if needs_usage { admin.reviews.examine().await } else { None };
+    let usage_problem = match examination.as_ref().map(|it| &it.usage) {
+        Some(Err(problem)) => problem.clone(),
+        None if needs_usage => "Writ is still replaying the members' statements".to_owned(),
+        Some(Ok(_)) | None => String::new(),
+    };
+    let mut writer = ItemWriter {
+        state: &state,
+        caller: (caller.id(), admin.leader.log_time()),
+        examination: examination.as_deref(),
+        members: BTreeMap::new(),
+    };
+    let (latest_review, started_at) = reviews.latest.unwrap_or_default();
+    v1::ListReviewsReply {
+        items: listed.into_iter().map(|it| writer.to_proto(it)).collect(),
+        settings: sees_all.then(|| settings_to_proto(&reviews.settings)),
+        latest_review,
+        started_at_micros: started_at.0,
+        next_review_at_micros: admin.reviews.next_start(&state).map_or(0, |it| it.0),
+        examined_at_micros: examination.as_ref().map_or(0, |it| it.at.0),
+        usage_problem,
+    }
+}
+
+/// Converts the items for one caller.
+struct ItemWriter<'a> {
+    state: &'a ControlState,
+    caller: (&'a PrincipalId, Timestamp),
+    examination: Option<&'a Examination>,
+    /// The members of the reviewer groups that were looked up.
+    members: BTreeMap<&'a str, Vec<ActorName>>,
+}
+
+impl<'a> ItemWriter<'a> {
+    /// Returns true unless other people are the reviewers of this membership, and one of them may decide.
+    fn is_for_caller(&mut self, id: &PrincipalId, group: &GroupName) -> bool {
+        let (state, (caller, at)) = (self.state, self.caller);
+        let reviewer = state.log.reviews.settings.reviewer_of(group);
+        if state.is_member(caller, &[reviewer]) {
+            return true;
+        }
+        let members = self.members.entry(reviewer).or_insert_with(|| {
+            let members = state.principals.keys().filter(|it| state.is_member(it, &[reviewer]));
+            members.cloned().map(ActorName::Principal).collect()
+        });
+        members.iter().all(|it| state.check_may_review((it, at), id, group).is_err())
+    }
+
+    fn to_proto(
+        &mut self,
+        (id, group, item): (&'a PrincipalId, &'a GroupName, &'a ReviewItem),
+    ) -> v1::ReviewItem {
+        let (state, (caller, at), decision) = (self.state, self.caller, item.decision.as_ref());
+        let status = state.review_status(id, item);
+        let refusal =
+            state.check_may_review((&ActorName::Principal(caller.clone()), at), id, group).err();
+        let found = self.examination.filter(|_| status.is_open()).and_then(|it| it.find(id, group));
+        let usage = found.map(|it| it.usage).or_else(|| decision?.usage);
+        let provider = state.provider_of_membership(id, group);
+        v1::ReviewItem {
+            principal: id.to_string(),
+            group: group.to_string(),
+            review: item.review,
+            due_at_micros: item.due_at.0,
+            status: status.as_str().to_owned(),
+            need: usage.map_or("", |it| it.need.as_str()).to_owned(),
+            need_at_micros: usage.map_or(0, |it| it.at.0),
+            need_reason: found.map(|it| it.reason.clone()).unwrap_or_default(),
+            reviewer_group: state.log.reviews.settings.reviewer_of(group).to_owned(),
+            provider: provider.map(|(name, _)| name.to_string()).unwrap_or_default(),
+            provider_group: provider.map_or("", |(_, name)| name).to_owned(),
+            decided_by: decision.map(|it| it.by.to_string()).unwrap_or_default(),
+            decided_at_micros: decision.map_or(0, |it| it.at.0),
+            note: decision.map(|it| it.note.clone()).unwrap_or_default(),
+            is_in_callers_inbox: status == ItemStatus::Waiting
+                && refusal.is_none()
+                && self.is_for_caller(id, group),
+            why_caller_cannot_decide: refusal.map(|it| it.to_string()).unwrap_or_default(),
+        }
+    }
+}
+
+pub(super) fn decision_command(
+    admin: &AdminHandler,
+    v1::DecideMembershipRequest { principal, group, remove, note }: v1::DecideMembershipRequest,
+) -> Result<ReviewCommand, Status> {
+    let (id, group) = (parse_id("principal", &principal)?, parse_id("group", &group)?);
+    let state = admin.leader.state();
+    let is_unrestricted =
+        remove && !admin.visibility.compiled_policies(&state)?.may_joining_group_restrict(&group);
+    Ok(ReviewCommand::Decide {
+        usage: admin.reviews.latest().and_then(|it| Some(it.find(&id, &group)?.usage)),
+        unrestricted_in: is_unrestricted.then(|| state.policy_and_groups_digest(&id)),
+        membership: Membership { id, group },
+        keep: !remove,
+        note,
+    })
+}
+
+pub(super) fn parse_settings(settings: v1::ReviewSettings) -> Result<ReviewSettings, Status> {
+    let v1::ReviewSettings { interval_ms, due_after_ms, reviewers } = settings;
+    let parse = |(group, reviewer): (String, String)| {
+        Ok((parse_id("reviewers", &group)?, parse_id("reviewers", &reviewer)?))
+    };
+    Ok(ReviewSettings {
+        interval: (interval_ms > 0).then_some(DurationMs(interval_ms)),
+        due_after: DurationMs(due_after_ms),
+        reviewers: reviewers.into_iter().map(parse).collect::<Result<_, Status>>()?,
+    })
+}
+
+fn settings_to_proto(settings: &ReviewSettings) -> v1::ReviewSettings {
+    let ReviewSettings { interval, due_after, reviewers } = settings;
+    v1::ReviewSettings {
+        interval_ms: interval.map_or(0, |it| it.0),
+        due_after_ms: due_after.0,
+        reviewers: reviewers.iter().map(|(a, b)| (a.to_string(), b.to_string())).collect(),
+    }
+}

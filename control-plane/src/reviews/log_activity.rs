@@ -1,0 +1,175 @@
+//! What the event log says about the use of groups: votes, requests and changes in Writ itself.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+
+use writ_control_core::reviews::ReviewSettings;
+use writ_control_core::{
+    ActorName, ApprovalRequest, Event, EventEnvelope, GROUP_ADMINS, GROUP_AUDITORS, GROUP_DBA,
+};
+use writ_decision::replay::history::{DecisionInputEvent, PolicyHistory};
+use writ_model::{
+    ApprovalId, DatabaseName, DurationMs, EnvironmentName, EventSeq, GroupName, PrincipalId,
+    Timestamp,
+};
+
+use crate::raft::RaftStore;
+
+/// The number of events in one read.
+const PAGE_EVENTS: usize = 1_000;
+
+/// A request that policy had to permit.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum PolicyRequest {
+    Access { group: GroupName, duration: DurationMs, emergency: bool },
+    Deployment { environment: EnvironmentName, database: DatabaseName, duration: DurationMs },
+}
+
+/// The activity of one principal. Each entry has the time of its latest occurrence.
+#[derive(Debug, Clone, Default)]
+pub(super) struct PrincipalActivity {
+    /// The start of each permanent membership.
+    pub(super) joined: BTreeMap<GroupName, Timestamp>,
+    /// The groups that would have permitted an action, with a phrase for that action.
+    pub(super) actions: BTreeMap<String, (Timestamp, &'static str)>,
+    pub(super) requests: BTreeMap<PolicyRequest, Timestamp>,
+}
+
+/// A fold over the event log.
+#[derive(Debug, Clone, Default)]
+pub(super) struct LogActivity {
+    last: EventSeq,
+    pub(super) history: PolicyHistory,
+    pub(super) principals: BTreeMap<PrincipalId, PrincipalActivity>,
+    /// The groups that any template of each name was proposed for.
+    pub(super) template_groups: BTreeMap<String, BTreeSet<GroupName>>,
+    /// The approver groups of the pending requests.
+    approvers: BTreeMap<ApprovalId, Vec<String>>,
+    review_settings: ReviewSettings,
+}
+
+impl LogActivity {
+    /// Adds the events that are not included yet, up to `last`.
+    pub(super) fn read_up_to(&mut self, store: &RaftStore, last: EventSeq) -> io::Result<()> {
+        while self.last < last {
+            let page = store.read_events(EventSeq(self.last.0 + 1), PAGE_EVENTS)?;
+            if page.is_empty() {
+                return Err(io::Error::other(format!("the log ends before event {}", last.0)));
+            }
+            page.iter().take_while(|it| it.seq <= last).try_for_each(|it| self.add_event(it))?;
+        }
+        Ok(())
+    }
+
+    fn add_event(&mut self, envelope: &EventEnvelope) -> io::Result<()> {
+        let (event, at) = (&envelope.event, envelope.at);
+        if DecisionInputEvent::KINDS.contains(&event.kind().as_str()) {
+            let change = serde_json::from_str(envelope.payload_json())?;
+            self.history.apply_event(change, envelope.epoch.0, (at.0, envelope.actor.to_string()));
+        }
+        if let (ActorName::Principal(actor), Some((groups, action))) =
+            (&envelope.actor, self.groups_that_permit(event))
+        {
+            // An agent needs its person's groups too.
+            let behind = |id: &PrincipalId| {
+                self.history.principal_at_epoch(id, u64::MAX)?.on_behalf_of.clone()
+            };
+            for id in std::iter::successors(Some(actor.clone()), behind) {
+                let actions = &mut self.principals.entry(id).or_default().actions;
+                actions.extend(groups.iter().map(|group| (group.clone(), (at, action))));
+            }
+        }
+        match event {
+            Event::PrincipalAdded { principal } => {
+                self.set_groups(&principal.id, &principal.groups, at)
+            }
+            Event::PrincipalGroupsSet { id, groups } => self.set_groups(id, groups, at),
+            Event::ReviewSettingsSet { settings } => self.review_settings.clone_from(settings),
+            Event::ApprovalRequested { id, request, .. } => self.add_request(id, request, at),
+            Event::ApprovalMoved { id, to, .. } => {
+                self.approvers.extend(self.approvers.get(id).cloned().map(|it| (to.clone(), it)));
+            }
+            Event::ApprovalGranted { id, .. }
+            | Event::ApprovalDenied { id, .. }
+            | Event::ApprovalCancelled { id, .. }
+            | Event::ApprovalExpired { id } => _ = self.approvers.remove(id),
+            _ => {}
+        }
+        self.last = envelope.seq;
+        Ok(())
+    }
+
+    fn set_groups(&mut self, id: &PrincipalId, groups: &BTreeSet<GroupName>, at: Timestamp) {
+        let joined = &mut self.principals.entry(id.clone()).or_default().joined;
+        *joined =
+            groups.iter().map(|it| (it.clone(), joined.get(it).copied().unwrap_or(at))).collect();
+    }
+
+    fn add_request(&mut self, id: &ApprovalId, request: &ApprovalRequest, at: Timestamp) {
+        let approvers = request.approver_groups().into_iter().map(str::to_owned).collect();
+        self.approvers.insert(id.clone(), approvers);
+        if let Some(template) = &request.template {
+            let groups = self.template_groups.entry(template.name.clone()).or_default();
+            groups.extend(template.groups.iter().cloned());
+        }
+        let access = request.access.clone().filter(|_| !request.is_for_observe_mode());
+        let access = access.map(|it| PolicyRequest::Access {
+            group: it.group,
+            duration: it.duration,
+            emergency: it.emergency,
+        });
+        let deployment = request.deployment.as_ref().map(|it| PolicyRequest::Deployment {
+            environment: request.environment.clone(),
+            database: request.database.clone(),
+            duration: it.duration,
+        });
+        if let Some(asked) = access.or(deployment) {
+            self.principals
+                .entry(request.principal.clone())
+                .or_default()
+                .requests
+                .insert(asked, at);
+        }
+    }
+
+    /// Returns the groups that let a principal cause `event`, and a phrase for it. An event that is not listed counts for
+    /// `admins`, so that a new kind of event cannot make a membership look unused.
+    fn groups_that_permit(&self, event: &Event) -> Option<(Vec<String>, &'static str)> {
+        let (groups, action): (&[&str], _) = match event {
+            Event::ApprovalVoted { id, .. } => {
+                return Some((self.approvers.get(id)?.clone(), "voted on a request"));
+            }
+            Event::MembershipReviewed { group, .. } => {
+                (&[self.review_settings.reviewer_of(group), GROUP_ADMINS], "reviewed access")
+            }
+            Event::ApprovalRequested { request, .. }
+                if request.config.is_none() && !request.is_for_observe_mode() =>
+            {
+                return None;
+            }
+            Event::ApprovalRequested { .. }
+            | Event::ClassificationOverridden { .. }
+            | Event::ClassificationReset { .. } => {
+                (&[GROUP_ADMINS, GROUP_DBA], "changed settings in Writ")
+            }
+            Event::ApprovalRevoked { .. } | Event::SessionKilled { .. } => {
+                (&[GROUP_ADMINS, GROUP_DBA], "ended a session or an approval")
+            }
+            Event::AlertClosed { .. } => (&[GROUP_ADMINS, GROUP_AUDITORS], "closed an alert"),
+            Event::TokenIssued { token } if token.delegation.is_some() => return None,
+            // The queries of a search are in the lake.
+            Event::DisclosuresSearched { .. }
+            | Event::InvitationUsed { .. }
+            | Event::LoggedIn { .. }
+            | Event::AccessGranted { .. }
+            | Event::AccessRevoked { .. }
+            | Event::SlackAccountLinked { .. }
+            | Event::SlackAccountUnlinked { .. }
+            | Event::CommandRefused { .. }
+            | Event::LevelRaised { .. } => return None,
+            _ if event.approval_id().is_some() => return None,
+            _ => (&[GROUP_ADMINS], "changed settings in Writ"),
+        };
+        Some((groups.iter().map(|it| (*it).to_owned()).collect(), action))
+    }
+}

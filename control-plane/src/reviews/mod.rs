@@ -1,0 +1,228 @@
+//! Starts access reviews on schedule, and finds out when each membership under review was last needed.
+//!
+//! The findings are not logged until a reviewer decides. The leader computes them again when somebody looks at an
+//! outdated set, so a membership that was needed yesterday does not appear as unused.
+
+mod log_activity;
+mod usage;
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
+use writ_control_core::reviews::ReviewCommand;
+use writ_control_core::{ActorName, Command, ControlState};
+use writ_decision::replay::traffic::TrafficReplayer;
+use writ_decision::simulation::DatabaseProfile;
+use writ_lake_client::traffic::TrafficScope;
+use writ_lake_client::{LakeError, columns};
+use writ_model::config::Database;
+use writ_model::{DurationMs, Epoch, EventSeq, GroupName, PrincipalId, PrincipalKind, Timestamp};
+
+use self::log_activity::LogActivity;
+use self::usage::{UsageFinding, UsageFindings, UsageInputs};
+use crate::lake_login::{self, LakeLogin};
+use crate::leader::LeaderHandle;
+use crate::raft::RaftStore;
+
+/// The examined period, unless the interval between reviews is longer.
+const PERIOD_MIN: DurationMs = DurationMs::from_seconds(90 * 24 * 60 * 60);
+/// The longest pause before the schedule is checked again, and the pause after a review could not be started.
+const SCHEDULE_CHECK_INTERVAL: Duration = Duration::from_secs(10 * 60);
+/// The longest that a request waits for new findings.
+const WAIT_MAX: Duration = Duration::from_secs(10);
+/// The timeout of an examination. It is shorter than the lifetime of the token for the lake.
+const EXAMINATION_TIMEOUT: Duration = Duration::from_secs(50 * 60);
+/// Findings are reused for this multiple of the time that they took, which limits the load on the lake.
+const REUSE_FACTOR: u32 = 10;
+
+/// The findings on all open items at one time.
+pub(crate) struct Examination {
+    /// The time up to which the lake's records were read.
+    pub(crate) at: Timestamp,
+    /// The findings, or the reason why there are none.
+    pub(crate) usage: Result<UsageFindings, String>,
+    basis: ExaminationBasis,
+    finished: Instant,
+    duration: Duration,
+}
+
+/// The epoch and the latest review, which together determine the groups, the policy and the items.
+type ExaminationBasis = (Epoch, Option<(u64, Timestamp)>);
+
+fn basis_of(state: &ControlState) -> ExaminationBasis {
+    (state.epoch, state.log.reviews.latest)
+}
+
+impl Examination {
+    pub(crate) fn find(&self, id: &PrincipalId, group: &GroupName) -> Option<&UsageFinding> {
+        self.usage.as_ref().ok()?.get(id)?.get(group)
+    }
+}
+
+/// The part of access reviews that needs a clock or the lake.
+pub(crate) struct ReviewService {
+    leader: Arc<LeaderHandle>,
+    store: Arc<RaftStore>,
+    lake: Option<LakeLogin>,
+    created_at: OnceLock<Timestamp>,
+    latest: watch::Sender<Option<Arc<Examination>>>,
+    is_wanted: Notify,
+}
+
+impl ReviewService {
+    pub(crate) fn new(
+        leader: Arc<LeaderHandle>,
+        store: Arc<RaftStore>,
+        lake: Option<LakeLogin>,
+    ) -> Self {
+        let (created_at, is_wanted) = Default::default();
+        Self { leader, store, lake, created_at, latest: watch::Sender::new(None), is_wanted }
+    }
+
+    /// Returns the time of the next scheduled review.
+    pub(crate) fn next_start(&self, state: &ControlState) -> Option<Timestamp> {
+        let created_at = self.created_at.get().copied().or_else(|| {
+            let first = self.store.read_events(EventSeq(1), 1).ok()?.pop()?;
+            Some(*self.created_at.get_or_init(|| first.at))
+        });
+        state.log.reviews.next_start(created_at?)
+    }
+
+    /// Returns the latest findings, however old they are.
+    pub(crate) fn latest(&self) -> Option<Arc<Examination>> {
+        self.latest.borrow().clone()
+    }
+
+    /// Returns current findings. If those take long, returns the previous ones while they are computed.
+    pub(crate) async fn examine(&self) -> Option<Arc<Examination>> {
+        let (basis, now) = (basis_of(&self.leader.state()), Instant::now());
+        let is_current = |it: &Option<Arc<Examination>>| {
+            it.as_ref().is_some_and(|it| {
+                it.basis >= basis && now <= it.finished + it.duration.saturating_mul(REUSE_FACTOR)
+            })
+        };
+        let mut latest = self.latest.subscribe();
+        let known = latest.borrow().clone();
+        if !is_current(&known) {
+            self.is_wanted.notify_one();
+            if known.is_none_or(|it| it.duration < WAIT_MAX) {
+                let _ = tokio::time::timeout(WAIT_MAX, latest.wait_for(is_current)).await;
+            }
+        }
+        self.latest()
+    }
+
+    /// Runs the schedule and the examinations whenever this node is the leader.
+    pub(crate) async fn run(self: Arc<Self>) {
+        loop {
+            self.leader.wait_until_leader().await;
+            tokio::select! {
+                () = self.leader.wait_until_not_leader() => {}
+                () = self.examine_on_demand() => {}
+                () = self.start_reviews_when_due() => return,
+            }
+            self.latest.send_replace(None);
+        }
+    }
+
+    async fn start_reviews_when_due(&self) {
+        let mut changes = self.leader.watch_state();
+        loop {
+            let (state, now) = (Arc::clone(&changes.borrow_and_update()), self.leader.log_time());
+            let next = self.next_start(&state);
+            let mut pause =
+                next.map_or(Duration::MAX, |it| Duration::from_millis(it.since(now).0 + 1));
+            if next.is_some_and(|it| it <= now) {
+                let command = Command::Review(ReviewCommand::Start);
+                if let Err(error) = self.leader.submit(ActorName::System, command).await {
+                    tracing::warn!(%error, "could not start the access review that is due");
+                    pause = SCHEDULE_CHECK_INTERVAL;
+                }
+            }
+            let changed = changes.wait_for(|it| self.next_start(it) != next);
+            if let Ok(Err(_stopped)) =
+                tokio::time::timeout(pause.min(SCHEDULE_CHECK_INTERVAL), changed).await
+            {
+                return;
+            }
+        }
+    }
+
+    async fn examine_on_demand(&self) {
+        let mut activity = Arc::default();
+        loop {
+            self.is_wanted.notified().await;
+            let (state, at, started) = (self.leader.state(), self.leader.now(), Instant::now());
+            let basis = basis_of(&state);
+            let finding = self.find_usage(state, at, &mut activity);
+            let usage = tokio::time::timeout(EXAMINATION_TIMEOUT, finding).await;
+            let usage =
+                usage.unwrap_or_else(|_| Err("the replay did not finish in time".to_owned()));
+            let (finished, duration) = (Instant::now(), started.elapsed());
+            self.latest.send_replace(Some(Arc::new(Examination {
+                at,
+                usage,
+                basis,
+                finished,
+                duration,
+            })));
+        }
+    }
+
+    async fn find_usage(
+        &self,
+        state: Arc<ControlState>,
+        now: Timestamp,
+        activity: &mut Arc<LogActivity>,
+    ) -> Result<UsageFindings, String> {
+        let unreadable = |error: LakeError| format!("the lake cannot be queried: {error}");
+        let login = self.lake.as_ref().ok_or(lake_login::UNKNOWN_ADDRESS)?;
+        let connection = login.connect("writ reviews").await.map_err(unreadable)?;
+        let period =
+            state.log.reviews.settings.interval.map_or(PERIOD_MIN, |it| it.max(PERIOD_MIN));
+        let since = Timestamp(now.0.saturating_sub_unsigned(period.0.saturating_mul(1_000)));
+
+        let (store, mut log, last) =
+            (Arc::clone(&self.store), std::mem::take(activity), state.last);
+        let databases = state.databases.values().map(|it| profile_of(&state, it)).collect();
+        let prepared = run_blocking(move || {
+            Arc::make_mut(&mut log).read_up_to(&store, last).map_err(|it| it.to_string())?;
+            let replayer = TrafficReplayer::new(log.history.clone(), since, databases, None);
+            Ok((log, replayer.ok_or("the policy does not compile")?))
+        });
+        let (log, replayer) = prepared.await?;
+        *activity = Arc::clone(&log);
+
+        let services = state.log.reviews.items().map(|(id, ..)| id.clone());
+        let mut services: Vec<_> =
+            services.filter(|it| it.kind() == PrincipalKind::Service).collect();
+        services.dedup();
+        let (lake, scope) = (&connection.reader, TrafficScope::PeopleAnd(&services));
+        let traffic = lake
+            .read_traffic(since, scope, replayer.context_columns())
+            .await
+            .map_err(unreadable)?;
+        let lake_queries = lake.read_last_queries(since).await.map_err(unreadable)?;
+        // Retention may have removed the start of the period.
+        let oldest = lake.query_rows("SELECT min(received_at) AS oldest FROM records").await;
+        let oldest =
+            oldest.map_err(unreadable)?.pop().map(|it| columns::parse_timestamp(&it, "oldest"));
+        let since = oldest.and_then(Result::ok).unwrap_or(now).max(since);
+        let inputs = UsageInputs { state, log, traffic, lake_queries, since };
+        run_blocking(move || Ok(inputs.examine(replayer))).await
+    }
+}
+
+async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, String> + Send + 'static,
+) -> Result<T, String> {
+    tokio::task::spawn_blocking(work).await.map_err(|error| error.to_string())?
+}
+
+fn profile_of(state: &ControlState, database: &Database) -> DatabaseProfile {
+    let Database { name, environment, engine, owner, tags, roles, .. } = database.clone();
+    let protected = Some(state.environments.get(&environment).is_none_or(|it| it.is_protected()));
+    DatabaseProfile { name, environment, engine, owner, tags, roles, protected }
+}

@@ -1,0 +1,233 @@
+//! Finds out when each membership under review was last needed, by deciding its member's activity again without it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use writ_control_core::ControlState;
+use writ_control_core::reviews::{MembershipUsage, Need};
+use writ_decision::replay::traffic::{
+    GroupRemoval, RecordedTraffic, ReplayResult, StatementGroup, TrafficReplayer,
+};
+use writ_decision::replay::{DecisionChange, ReplayObstacle};
+use writ_model::approval::access::RequestedAccess;
+use writ_model::approval::template::RULE_PREFIX;
+use writ_model::principal::lake_reach::{ENVIRONMENT_READER_PREFIX, READER_GROUPS};
+use writ_model::{GroupName, HoldTerms, PrincipalId, Timestamp};
+use writ_policy::{Policies, PolicySubject, strings_in_rules_with_attributes};
+
+use super::log_activity::{LogActivity, PolicyRequest};
+
+/// The finding on one membership.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct UsageFinding {
+    pub(crate) usage: MembershipUsage,
+    /// One sentence for the reviewer. It has no SQL, because a reviewer may not be an auditor.
+    pub(crate) reason: String,
+}
+
+/// The findings by member and group.
+pub(crate) type UsageFindings = BTreeMap<PrincipalId, BTreeMap<GroupName, UsageFinding>>;
+
+/// The effect of leaving a group on one statement or request, if there is one.
+type Effect = Option<(Need, String)>;
+
+/// Everything that an examination reads.
+pub(super) struct UsageInputs {
+    pub(super) state: Arc<ControlState>,
+    pub(super) log: Arc<LogActivity>,
+    pub(super) traffic: RecordedTraffic,
+    /// The latest query of each principal on the lake.
+    pub(super) lake_queries: Vec<(PrincipalId, Timestamp)>,
+    /// The start of the examined period.
+    pub(super) since: Timestamp,
+}
+
+/// The findings on the open items of one member.
+struct MemberUsage {
+    findings: BTreeMap<GroupName, UsageFinding>,
+    /// The start of the period in which each of these groups is examined.
+    since: BTreeMap<GroupName, Timestamp>,
+}
+
+impl MemberUsage {
+    /// Records an effect at `at`, unless a more important one is known.
+    fn record(&mut self, group: &GroupName, at: Timestamp, effect: Effect) {
+        let is_in_period = self.since.get(group).is_some_and(|since| *since <= at);
+        if let (Some((need, reason)), Some(known), true) =
+            (effect, self.findings.get_mut(group), is_in_period)
+        {
+            *known =
+                known.clone().max(UsageFinding { usage: MembershipUsage { need, at }, reason });
+        }
+    }
+
+    /// Examines one statement or request. `effect_of` takes the group that is left, and those that were left before.
+    fn examine(
+        &mut self,
+        at: Timestamp,
+        mut effect_of: impl FnMut(&GroupName, &BTreeSet<GroupName>) -> Effect,
+    ) {
+        let mut dispensable = BTreeSet::new();
+        for group in self.since.clone().into_keys() {
+            match effect_of(&group, &BTreeSet::new()) {
+                None => _ = dispensable.insert(group),
+                effect => self.record(&group, at, effect),
+            }
+        }
+        // Two groups that grant the same right each look unused, and must not both be removed.
+        for group in dispensable.iter().filter(|_| dispensable.len() > 1) {
+            let mut others = dispensable.clone();
+            others.remove(group);
+            if effect_of(group, &others).is_some() {
+                let others: Vec<&str> = others.iter().map(GroupName::as_str).collect();
+                let reason = format!("It would be needed without {}.", others.join(" and "));
+                self.record(group, at, Some((Need::Redundant, reason)));
+            }
+        }
+    }
+}
+
+impl UsageInputs {
+    pub(super) fn examine(&self, mut replayer: TrafficReplayer) -> UsageFindings {
+        let mut members = self.members_under_review();
+        for statements in &self.traffic.groups {
+            for id in statements.chain().flat_map(str::parse::<PrincipalId>) {
+                let Some(usage) = members.get_mut(&id) else { continue };
+                usage.examine(statements.last_at, |group, already_left| {
+                    let removal = GroupRemoval { member: &id, group, already_left };
+                    self.effect_of_template(statements, group).or_else(|| {
+                        let result = replayer.replay(&self.traffic, statements, Some(removal));
+                        describe_replay(statements, result)
+                    })
+                });
+            }
+        }
+        for (id, usage) in &mut members {
+            self.examine_log(replayer.current_policies(), id, usage);
+        }
+        for (id, at) in &self.lake_queries {
+            let Some(usage) = members.get_mut(id) else { continue };
+            for group in usage.since.clone().keys().filter(|it| self.grants_lake_access(it)) {
+                let reason = "The member queried the audit log.".to_owned();
+                usage.record(group, *at, Some((Need::Needed, reason)));
+            }
+        }
+        members.into_iter().map(|(id, it)| (id, it.findings)).collect()
+    }
+
+    fn members_under_review(&self) -> BTreeMap<PrincipalId, MemberUsage> {
+        let mut members = BTreeMap::new();
+        let items = self.state.log.reviews.items();
+        for (id, group, _) in items.filter(|(id, _, it)| self.state.review_status(id, it).is_open())
+        {
+            let joined = self.log.principals.get(id).and_then(|it| it.joined.get(group));
+            let at = joined.map_or(self.since, |it| self.since.max(*it));
+            let new = || MemberUsage { findings: BTreeMap::new(), since: BTreeMap::new() };
+            let member = members.entry(id.clone()).or_insert_with(new);
+            let reason = "Nothing would have been decided differently without it.".to_owned();
+            let usage = MembershipUsage { need: Need::Unused, at };
+            member.findings.insert(group.clone(), UsageFinding { usage, reason });
+            member.since.insert(group.clone(), at);
+        }
+        members
+    }
+
+    fn grants_lake_access(&self, group: &GroupName) -> bool {
+        let name = group.as_str();
+        READER_GROUPS.contains(&name)
+            || name.starts_with(ENVIRONMENT_READER_PREFIX)
+            || self.state.databases.values().any(|it| it.owner == name)
+    }
+
+    /// A template names its users itself, so the replay of policy does not show that it needs a group.
+    fn effect_of_template(&self, statements: &StatementGroup, group: &GroupName) -> Effect {
+        let name = statements.rules().find_map(|it| it.strip_prefix(RULE_PREFIX))?;
+        let is_for_group = self.log.template_groups.get(name)?.contains(group);
+        is_for_group.then(|| (Need::Needed, format!("The member ran the template {name}.")))
+    }
+
+    fn examine_log(&self, policies: &Policies, id: &PrincipalId, usage: &mut MemberUsage) {
+        let Some(activity) = self.log.principals.get(id) else { return };
+        for group in usage.since.clone().keys() {
+            if let Some((at, action)) = activity.actions.get(group.as_str()) {
+                usage.record(group, *at, Some((Need::Needed, format!("The member {action}."))));
+            }
+        }
+        // The log lacks the methods of the login.
+        let methods = strings_in_rules_with_attributes(&self.state.policies, &["amr"]);
+        let logins = [Vec::new(), methods.unwrap_or_default()];
+        for (request, at) in &activity.requests {
+            usage.examine(*at, |group, already_left| {
+                let terms = |leaves: bool| {
+                    let has_left =
+                        |it: &GroupName| already_left.contains(it) || (leaves && it == group);
+                    logins
+                        .each_ref()
+                        .map(|it| self.terms_of(policies, (id, &has_left), request, (*at, it)))
+                };
+                let what = match request {
+                    PolicyRequest::Access { group, .. } => format!("temporary access to {group}"),
+                    PolicyRequest::Deployment { database, .. } => {
+                        format!("a deployment to {database}")
+                    }
+                };
+                (terms(false) != terms(true))
+                    .then(|| (Need::Needed, format!("The member requested {what}.")))
+            });
+        }
+    }
+
+    /// Returns the terms on which policy permits a request of a principal that has left some groups.
+    fn terms_of(
+        &self,
+        policies: &Policies,
+        (id, has_left): (&PrincipalId, &dyn Fn(&GroupName) -> bool),
+        request: &PolicyRequest,
+        login: (Timestamp, &[String]),
+    ) -> Option<HoldTerms> {
+        let mut actor = self.state.resolve_actor_chain(id).ok()?;
+        actor.principal.groups.retain(|it| !has_left(it));
+        match request.clone() {
+            PolicyRequest::Access { group, duration, emergency } => {
+                let access = RequestedAccess { group, duration, emergency };
+                Some(policies.decide_access_request(&actor.principal, &access, login).ok()?.1)
+            }
+            PolicyRequest::Deployment { environment, database, duration } => {
+                let (_, database) = self.state.database_in_environment(&environment, &database)?;
+                let (actor, epoch) = (&actor, self.state.epoch);
+                let subject = PolicySubject { actor, database, is_protected: true, epoch };
+                Some(policies.decide_deployment(&subject, duration, login).ok()?.1)
+            }
+        }
+    }
+}
+
+fn describe_replay(statements: &StatementGroup, result: ReplayResult) -> Effect {
+    use DecisionChange as C;
+    let place = format!("{}/{}", statements.inputs.environment, statements.inputs.database);
+    let (change, cause) = match result {
+        // No group could have let it run.
+        Err(ReplayObstacle::NoFacts) if statements.inputs.decision == "deny" => return None,
+        Err(obstacle) => {
+            let why = obstacle.as_str().split(';').next().unwrap_or_default();
+            let reason = format!("Some statements on {place} cannot be replayed, because {why}.");
+            return Some((Need::Unknown, reason));
+        }
+        Ok(changes) => changes.into_iter().min_by_key(|(it, _)| (it.widens_access(), *it))?,
+    };
+    let outcome = match change {
+        C::Refused => "would have been refused".to_owned(),
+        C::Held => "would have needed approval".to_owned(),
+        C::Masked => format!("would have seen {cause} masked"),
+        C::HarderApproval => "would have needed more approval".to_owned(),
+        C::TighterLimits => "would have had tighter limits".to_owned(),
+        C::OtherRole => "would have run under another database role".to_owned(),
+        C::Allowed => "would have been allowed".to_owned(),
+        C::Approvable => "would have been held instead of refused".to_owned(),
+        C::Unmasked => format!("would have seen {cause} unmasked"),
+        C::EasierApproval => "would have needed less approval".to_owned(),
+        C::LooserLimits => "would have had looser limits".to_owned(),
+    };
+    let need = if change.widens_access() { Need::Restricting } else { Need::Needed };
+    Some((need, format!("Without it, a statement on {place} {outcome}.")))
+}

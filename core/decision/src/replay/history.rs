@@ -1,0 +1,155 @@
+//! Past policy sets and group memberships, folded from the control plane's events.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Deserialize;
+use writ_model::approval::access::TemporaryMembership;
+use writ_model::config::PolicyFile;
+use writ_model::{ApprovalId, GroupName, Principal, PrincipalId, Timestamp};
+
+/// The events that change the inputs of decisions, or approve such a change.
+#[allow(missing_docs)] // the log's own names
+#[derive(Debug, Deserialize)]
+#[serde(tag = "type", rename_all = "snake_case")]
+pub enum DecisionInputEvent {
+    PoliciesApplied { files: Vec<PolicyFile> },
+    PrincipalAdded { principal: Principal },
+    PrincipalGroupsSet { id: PrincipalId, groups: BTreeSet<GroupName> },
+    PrincipalDisabled { id: PrincipalId },
+    AccessGranted { id: PrincipalId, request: ApprovalId, group: GroupName, until: Timestamp },
+    AccessRevoked { id: PrincipalId, request: ApprovalId },
+    ApprovalVoted { id: ApprovalId, vote: Vote },
+    ApprovalUsed { id: ApprovalId },
+}
+
+impl DecisionInputEvent {
+    /// The names of these events in the log.
+    pub const KINDS: [&str; 8] = [
+        "policies_applied",
+        "principal_added",
+        "principal_groups_set",
+        "principal_disabled",
+        "access_granted",
+        "access_revoked",
+        "approval_voted",
+        "approval_used",
+    ];
+}
+
+/// The part of a vote that the history keeps.
+#[derive(Debug, Deserialize)]
+pub struct Vote {
+    approver: PrincipalId,
+}
+
+/// One policy set, without the default pack.
+#[derive(Debug, Clone, Default)]
+pub struct PolicyVersion {
+    /// The first epoch with this set.
+    pub epoch: u64,
+    /// The time of the change, in microseconds since the Unix epoch.
+    pub applied_at: i64,
+    /// Its author.
+    pub applied_by: String,
+    /// Its approvers.
+    pub approved_by: Vec<PrincipalId>,
+    /// The files.
+    pub files: Vec<PolicyFile>,
+}
+
+/// The policy sets and the principals of all epochs.
+#[derive(Debug, Clone)]
+pub struct PolicyHistory {
+    /// In order. Version 0 is the default pack alone.
+    pub versions: Vec<PolicyVersion>,
+    /// The states of each principal, by the epoch in which they began.
+    principals: BTreeMap<PrincipalId, BTreeMap<u64, Principal>>,
+    /// The voters of the approvals that have not been used yet.
+    voters: BTreeMap<ApprovalId, Vec<PrincipalId>>,
+    /// The time and the actor of the last use of an approval, with its voters.
+    last_used: Option<((i64, String), Vec<PrincipalId>)>,
+}
+
+impl Default for PolicyHistory {
+    fn default() -> Self {
+        let (principals, voters, last_used) = Default::default();
+        Self { versions: vec![PolicyVersion::default()], principals, voters, last_used }
+    }
+}
+
+impl PolicyHistory {
+    /// Adds the next event of the log, with its epoch, its time and its actor.
+    pub fn apply_event(
+        &mut self,
+        change: DecisionInputEvent,
+        epoch: u64,
+        (at_micros, actor): (i64, String),
+    ) {
+        use DecisionInputEvent as E;
+        match change {
+            E::PoliciesApplied { files } => {
+                let used =
+                    self.last_used.take().filter(|(by, _)| *by == (at_micros, actor.clone()));
+                let approved_by = used.map(|(_, voters)| voters).unwrap_or_default();
+                self.versions.push(PolicyVersion {
+                    epoch,
+                    applied_at: at_micros,
+                    applied_by: actor,
+                    approved_by,
+                    files,
+                })
+            }
+            E::ApprovalVoted { id, vote } => self.voters.entry(id).or_default().push(vote.approver),
+            E::ApprovalUsed { id } => {
+                self.last_used = self.voters.remove(&id).map(|it| ((at_micros, actor), it))
+            }
+            E::PrincipalAdded { principal } => {
+                _ = self.principals.insert(principal.id.clone(), [(epoch, principal)].into())
+            }
+            E::PrincipalGroupsSet { id, groups } => {
+                self.update_principal(&id, epoch, |it| it.groups = groups)
+            }
+            E::PrincipalDisabled { id } => {
+                self.update_principal(&id, epoch, |it| it.temporary.clear())
+            }
+            E::AccessRevoked { id, request } => self
+                .update_principal(&id, epoch, |it| it.temporary.retain(|it| it.request != request)),
+            E::AccessGranted { id, request, group, until } => {
+                self.update_principal(&id, epoch, |it| {
+                    it.temporary.retain(|it| it.until.0 > at_micros);
+                    it.temporary.push(TemporaryMembership { request, group, until });
+                })
+            }
+        }
+    }
+
+    fn update_principal(
+        &mut self,
+        id: &PrincipalId,
+        epoch: u64,
+        change: impl FnOnce(&mut Principal),
+    ) {
+        if let Some(mut principal) = self.principal_at_epoch(id, u64::MAX).cloned() {
+            change(&mut principal);
+            self.principals.entry(id.clone()).or_default().insert(epoch, principal);
+        }
+    }
+
+    /// Returns a principal as it was in `epoch`.
+    #[must_use]
+    pub fn principal_at_epoch(&self, id: &PrincipalId, epoch: u64) -> Option<&Principal> {
+        Some(self.principals.get(id)?.range(..=epoch).next_back()?.1)
+    }
+
+    /// Returns the number of the version that was in force in `epoch`.
+    #[must_use]
+    pub fn version_at_epoch(&self, epoch: u64) -> usize {
+        self.versions.partition_point(|it| it.epoch <= epoch).saturating_sub(1)
+    }
+
+    /// Returns the number of the version in force.
+    #[must_use]
+    pub fn current_version(&self) -> usize {
+        self.versions.len() - 1
+    }
+}

@@ -1,0 +1,300 @@
+//! Replays the recorded statements of a period, for `writ policy plan` and for access reviews.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use writ_model::config::PolicyFile;
+use writ_model::{Actor, GroupName, Principal, PrincipalId, StatementFacts, Timestamp};
+use writ_policy::{
+    ColumnSensitivity, Policies, RequestContext, strings_in_rules_with_attributes,
+    with_default_pack,
+};
+
+use super::history::PolicyHistory;
+use super::{
+    DecisionChanges, RecordedDecision, ReplayInputs, ReplayObstacle, ReplayPolicies,
+    UnrecordedInputs,
+};
+use crate::simulation::{DatabaseProfile, SimulatedDatabase, default_agent_delegation};
+
+/// Context attributes, and the lake's column that tells their values apart. It is read only if a rule needs it.
+const CONTEXT_ATTRIBUTE_COLUMNS: [(&[&str], &str); 4] = [
+    (&["application"], "application_name"),
+    (&["client"], "client_address"),
+    (&["purpose"], "purpose"),
+    (&["now", "hour", "weekday"], "date_trunc('hour', time) AS hour"),
+];
+
+/// The changes to a group's statements, or the reason why they are unknown.
+pub type ReplayResult = Result<DecisionChanges, ReplayObstacle>;
+
+/// The values that a result depends on, besides the actor and the policy of that time. Unread columns are empty.
+#[allow(missing_docs)] // the columns of the lake's table `statements`
+#[derive(Debug, Clone, Default)]
+pub struct DecisionInputs {
+    pub facts: String,
+    pub environment: String,
+    pub database: String,
+    pub decision: String,
+    pub rules: String,
+    pub rows_expected: Option<u64>,
+    pub is_delegated: bool,
+    pub application_name: String,
+    pub client_address: String,
+    pub purpose: String,
+    pub hour: String,
+}
+
+/// Statements that differ in nothing that policy reads.
+#[derive(Debug, Clone, Default)]
+pub struct StatementGroup {
+    /// The inputs of their decision.
+    pub inputs: DecisionInputs,
+    /// The principal that sent them.
+    pub actor: String,
+    /// The principals that it acted for, separated by commas.
+    pub on_behalf_of: String,
+    /// The epoch in which they were decided.
+    pub epoch: u64,
+    /// Their number.
+    pub count: u64,
+    /// The time of the first one.
+    pub first_at: Timestamp,
+    /// The time of the last one.
+    pub last_at: Timestamp,
+    /// The texts of two of them.
+    pub examples: [String; 2],
+}
+
+fn split_list(list: &str) -> impl Iterator<Item = &str> {
+    list.split(',').map(str::trim).filter(|it| !it.is_empty())
+}
+
+impl StatementGroup {
+    /// Returns the rules that decided the statements.
+    pub fn rules(&self) -> impl Iterator<Item = &str> {
+        split_list(&self.inputs.rules)
+    }
+
+    /// Returns the actor, and then the principals that it acted for.
+    pub fn chain(&self) -> impl Iterator<Item = &str> {
+        split_list(&self.actor).chain(split_list(&self.on_behalf_of))
+    }
+
+    /// Returns the part of the statements' context that the lake has.
+    fn request_context(&self, actor: &Actor, at: Timestamp) -> RequestContext {
+        let DecisionInputs { client_address: address, purpose, .. } = &self.inputs;
+        let mut delegated = default_agent_delegation(actor).filter(|_| self.inputs.is_delegated);
+        if let Some(delegated) = &mut delegated {
+            Arc::make_mut(&mut delegated.delegation).purpose.clone_from(purpose);
+        }
+        RequestContext {
+            client_address: address
+                .parse()
+                .ok()
+                .or_else(|| address.parse::<SocketAddr>().ok().map(|it| it.ip())),
+            application_name: self.inputs.application_name.clone(),
+            rows_expected: self.inputs.rows_expected,
+            delegated: delegated.map(Into::into),
+            ..RequestContext::at_time(at)
+        }
+    }
+}
+
+/// The recorded statements of a period.
+#[derive(Debug, Default)]
+pub struct RecordedTraffic {
+    /// The statements.
+    pub groups: Vec<StatementGroup>,
+    /// Their facts and the sensitive columns that they use, by the digest of the facts.
+    pub facts: BTreeMap<String, (StatementFacts, Vec<ColumnSensitivity>)>,
+}
+
+impl RecordedTraffic {
+    /// Returns the facts of a group's statements, and the sensitive columns that they use.
+    #[must_use]
+    pub fn facts_for_group(
+        &self,
+        group: &StatementGroup,
+    ) -> Option<&(StatementFacts, Vec<ColumnSensitivity>)> {
+        self.facts.get(&group.inputs.facts)
+    }
+}
+
+/// The end of a permanent membership.
+#[derive(Debug, Clone, Copy)]
+pub struct GroupRemoval<'a> {
+    /// The member.
+    pub member: &'a PrincipalId,
+    /// The group that the member leaves.
+    pub group: &'a GroupName,
+    /// The groups that the member is assumed to have left before.
+    pub already_left: &'a BTreeSet<GroupName>,
+}
+
+/// Decides recorded statements before and after a change, and remembers the results.
+#[derive(Debug)]
+pub struct TrafficReplayer {
+    history: PolicyHistory,
+    /// The versions that were in force during the period and still compile, by number.
+    versions: BTreeMap<usize, Arc<Policies>>,
+    current: Arc<Policies>,
+    proposed: Arc<Policies>,
+    databases: Vec<DatabaseProfile>,
+    unrecorded: UnrecordedInputs,
+    context_columns: Vec<&'static str>,
+    results: BTreeMap<String, ReplayResult>,
+}
+
+impl TrafficReplayer {
+    /// Prepares the replay of the statements from `since` on, optionally under a proposed policy with these files.
+    /// Returns `None` if the policy in force does not compile.
+    #[must_use]
+    pub fn new(
+        history: PolicyHistory,
+        since: Timestamp,
+        databases: Vec<DatabaseProfile>,
+        proposed: Option<(&[PolicyFile], Arc<Policies>)>,
+    ) -> Option<Self> {
+        // An edge can lag behind, so the version before the one in force at the start counts too.
+        let first =
+            history.versions.partition_point(|it| it.applied_at <= since.0).saturating_sub(2);
+        let past = || history.versions.iter().map(|it| &it.files).enumerate().skip(first);
+        let all: Vec<PolicyFile> = past()
+            .flat_map(|(_, files)| files.clone())
+            .chain(proposed.iter().flat_map(|(files, _)| files.to_vec()))
+            .chain(writ_policy::default_pack())
+            .collect();
+        let context_columns =
+            CONTEXT_ATTRIBUTE_COLUMNS.into_iter().filter_map(|(names, column)| {
+                strings_in_rules_with_attributes(&all, names).map(|_| column)
+            });
+        let compile = |files| Policies::compile(&with_default_pack(files)).ok().map(Arc::new);
+        let versions: BTreeMap<_, _> =
+            past().filter_map(|(number, files)| Some((number, compile(files)?))).collect();
+        let current = Arc::clone(versions.get(&history.current_version())?);
+        Some(Self {
+            proposed: proposed.map_or_else(|| Arc::clone(&current), |(_, it)| it),
+            context_columns: context_columns.collect(),
+            unrecorded: UnrecordedInputs::new(&all),
+            results: BTreeMap::new(),
+            history,
+            versions,
+            current,
+            databases,
+        })
+    }
+
+    /// Returns the further columns by which the lake must group the statements.
+    #[must_use]
+    pub fn context_columns(&self) -> &[&'static str] {
+        &self.context_columns
+    }
+
+    /// Returns the policy in force.
+    #[must_use]
+    pub fn current_policies(&self) -> &Arc<Policies> {
+        &self.current
+    }
+
+    /// Returns the history that the replay uses.
+    #[must_use]
+    pub fn history(&self) -> &PolicyHistory {
+        &self.history
+    }
+
+    /// Returns a group's actor as it was at `at`, as it is now, and as it would be after `removal`.
+    fn actors(
+        &self,
+        group: &StatementGroup,
+        at: Timestamp,
+        removal: Option<GroupRemoval<'_>>,
+    ) -> Option<[Actor; 3]> {
+        let ids: Vec<PrincipalId> =
+            group.chain().map(|id| id.parse().ok()).collect::<Option<_>>()?;
+        let actor = |groups_of: u64, has_left: &dyn Fn(&PrincipalId, &GroupName) -> bool| {
+            let member = |(place, id)| {
+                let then = self.history.principal_at_epoch(id, group.epoch)?.clone();
+                let mut groups = self.history.principal_at_epoch(id, groups_of)?.groups.clone();
+                groups.retain(|it| !has_left(id, it));
+                Some(Principal { groups, on_behalf_of: ids.get(place + 1_usize).cloned(), ..then })
+            };
+            let mut chain =
+                ids.iter().enumerate().map(member).collect::<Option<Vec<_>>>()?.into_iter();
+            Some(Actor { principal: chain.next()?, chain: chain.collect() }.with_groups_at(at))
+        };
+        let left_before = |id: &PrincipalId, name: &GroupName| {
+            removal.is_some_and(|it| it.member == id && it.already_left.contains(name))
+        };
+        let left_after = |id: &PrincipalId, name: &GroupName| {
+            left_before(id, name) || removal.is_some_and(|it| (it.member, it.group) == (id, name))
+        };
+        Some([
+            actor(group.epoch, &|_, _| false)?,
+            actor(u64::MAX, &left_before)?,
+            actor(u64::MAX, &left_after)?,
+        ])
+    }
+
+    /// Returns the database's entry as it is now. One that was removed has no owner and no tags.
+    fn current_database(&self, inputs: &DecisionInputs) -> Option<SimulatedDatabase> {
+        let (name, environment) = (inputs.database.parse().ok()?, inputs.environment.parse().ok()?);
+        let known =
+            self.databases.iter().find(|it| it.name == name && it.environment == environment);
+        let sibling = self.databases.iter().find(|it| it.environment == environment);
+        let removed = DatabaseProfile {
+            protected: sibling.map_or(Some(true), |it| it.protected),
+            name,
+            environment,
+            engine: Default::default(),
+            owner: String::new(),
+            tags: BTreeMap::new(),
+            roles: Vec::new(),
+        };
+        Some(known.cloned().unwrap_or(removed).into())
+    }
+
+    /// Returns the changes that the proposed policy and `removal` make to the statements of `group`.
+    pub fn replay(
+        &mut self,
+        traffic: &RecordedTraffic,
+        group: &StatementGroup,
+        removal: Option<GroupRemoval<'_>>,
+    ) -> ReplayResult {
+        let (facts, sensitive) = traffic.facts_for_group(group).ok_or(ReplayObstacle::NoFacts)?;
+        let number = self.history.version_at_epoch(group.epoch);
+        let recorded = self.versions.get(&number).ok_or(ReplayObstacle::NoHistory)?;
+        // Temporary access can end, and `context.now` can pass a limit, between a group's statements.
+        let moment = |at| {
+            self.actors(group, at, removal).map(|it| (at, it)).ok_or(ReplayObstacle::NoHistory)
+        };
+        let mut moments = vec![moment(group.first_at)?, moment(group.last_at)?];
+        moments.dedup_by(|one, other| one.1 == other.1 && group.inputs.hour.is_empty());
+        let actors: Vec<_> = moments.iter().map(|(_, actors)| actors).collect();
+        let key = format!("{:?}", (number, actors, &group.inputs));
+        if let Some(known) = self.results.get(&key) {
+            return known.clone();
+        }
+        let mut inputs = Vec::new();
+        for (at, [past, current, proposed]) in moments {
+            let known = group.request_context(&past, at);
+            let contexts =
+                self.unrecorded.possible_contexts(known, past.principal.id.kind(), facts);
+            inputs.extend(contexts.into_iter().map(|context| ReplayInputs {
+                past_actor: past.clone(),
+                current_actor: current.clone(),
+                proposed_actor: proposed.clone(),
+                context,
+            }));
+        }
+        let database = &self.current_database(&group.inputs).ok_or(ReplayObstacle::NoHistory)?;
+        let DecisionInputs { decision, rules, .. } = &group.inputs;
+        let statement = RecordedDecision { facts, sensitive, database, decision, rules };
+        let policies =
+            ReplayPolicies { recorded, current: &self.current, proposed: &self.proposed };
+        let result = statement.replay(policies, &inputs);
+        self.results.insert(key, result.clone());
+        result
+    }
+}
