@@ -100,6 +100,9 @@ pub(crate) struct Export {
     /// Termination list: a CSV file with user, last day and optional return date
     #[arg(long, value_name = "FILE")]
     pub(crate) leavers: Option<PathBuf>,
+    /// Management's responses: the sheet `findings` of an earlier export's workbook, filled in and saved as CSV
+    #[arg(long, value_name = "FILE")]
+    pub(crate) responses: Option<PathBuf>,
     /// Include SQL text and parameter values
     #[arg(long)]
     pub(crate) with_text: bool,
@@ -127,6 +130,9 @@ pub(crate) struct EvidenceLimits {
     /// Maximum days between access reviews [default: 92; required for FedRAMP]
     #[arg(long, value_name = "DAYS")]
     pub(crate) review_days: Option<u32>,
+    /// Days allowed for closing an alert
+    #[arg(long, value_name = "DAYS", default_value_t = writ_evidence::options::ALERT_DAYS_DEFAULT)]
+    pub(crate) alert_days: u32,
     /// Failed logins per user name and hour to list for review
     #[arg(long, value_name = "N", default_value_t = 5)]
     pub(crate) refused_burst: u32,

@@ -48,6 +48,7 @@ pub(crate) struct PackOptions {
     pub(crate) dormant_days: u32,
     pub(crate) leaver_hours: u32,
     pub(crate) review_days: u32,
+    pub(crate) alert_days: u32,
 }
 
 /// The result of one test, as in the pack's `results.json`.
@@ -124,6 +125,7 @@ impl EvidenceExport {
         command.arg(format!("--dormant-days={}", options.dormant_days));
         command.arg(format!("--leaver-hours={}", options.leaver_hours));
         command.arg(format!("--review-days={}", options.review_days));
+        command.arg(format!("--alert-days={}", options.alert_days));
         let name = format!(
             "writ-{}-{}-to-{}",
             options.framework,

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::checks::oversight::review_item_label;
 use crate::checks::{self, TestDefinition};
 use crate::moment::Moment;
 use crate::tables::{AccountRow, PopulationTables};
@@ -19,6 +20,9 @@ pub struct ItemDetail {
     pub user: String,
     /// The affected database, account, column or request.
     pub object: String,
+    /// Management's response, as stated by the preparer.
+    #[serde(default)]
+    pub response: Option<String>,
 }
 
 struct DetailCollector<'i> {
@@ -36,6 +40,7 @@ pub(crate) fn collect_item_details(
     if !items.is_empty() {
         collector.add_activity_details(tables, check.population);
         collector.add_approval_and_change_details(tables, check.population);
+        collector.add_oversight_details(tables, check.population);
         collector.add_account_and_system_details(tables, check);
     }
     collector.details
@@ -53,7 +58,7 @@ impl DetailCollector<'_> {
             return;
         }
         let user = if user.is_empty() { UNIDENTIFIED } else { user }.to_owned();
-        let detail = ItemDetail { time, user, object: object() };
+        let detail = ItemDetail { time, user, object: object(), response: None };
         if self.details.get(item).is_none_or(|known| detail < *known) {
             self.details.insert(item.to_owned(), detail);
         }
@@ -69,7 +74,8 @@ impl DetailCollector<'_> {
             }),
             "sessions" => tables.sessions.iter().for_each(|row| {
                 self.add_detail(&row.session_id, row.time, &row.actor_user, || {
-                    format!("Database {} (session {})", row.database, row.session_id)
+                    let client = row.client.as_ref().map_or("", |it| &it.client_address);
+                    format!("Database {}, from {client} (session {})", row.database, row.session_id)
                 });
             }),
             "access" => {
@@ -142,6 +148,42 @@ impl DetailCollector<'_> {
         }
     }
 
+    fn add_oversight_details(&mut self, tables: &PopulationTables, population: &str) {
+        match population {
+            "alerts" => tables.alerts.iter().for_each(|row| {
+                self.add_detail(&row.number.to_string(), row.time, &row.subject, || {
+                    let state = match row.closed_by.as_ref().zip(row.closed_at) {
+                        Some((by, at)) => format!("closed by {by} on {}", at.short()),
+                        None => "still open".to_owned(),
+                    };
+                    format!("Alert {} ({}), {state}", row.number, row.rule)
+                });
+            }),
+            "detection_days" => tables.detection_days.iter().for_each(|row| {
+                let day = row.day.parse().unwrap_or(tables.settings.period_start);
+                self.add_detail(&row.day, day, "System", || {
+                    format!("Detection rules (failed runs: {})", row.failures)
+                });
+            }),
+            "review_items" => tables.review_items.iter().for_each(|row| {
+                self.add_detail(&review_item_label(row), row.due_at, &row.principal, || {
+                    let state = match (row.closed_at, row.decision.as_deref()) {
+                        (Some(at), _) => format!("closed on {}", at.short()),
+                        (None, Some(_)) => "removal still pending".to_owned(),
+                        (None, None) => "not decided".to_owned(),
+                    };
+                    format!("Group {} in review {}, {state}", row.group_name, row.review)
+                });
+            }),
+            "deployments" => tables.deployments.iter().for_each(|row| {
+                self.add_detail(&row.approval_id, row.time, &row.actor_user, || {
+                    format!("Deployment {}: {}", row.approval_id, row.summary)
+                });
+            }),
+            _ => {}
+        }
+    }
+
     fn add_account_and_system_details(
         &mut self,
         tables: &PopulationTables,
@@ -187,13 +229,16 @@ fn describe_emergency_review(tables: &PopulationTables, change: &str) -> String 
 }
 
 fn describe_account_state(test: &str, account: &AccountRow) -> String {
+    // Access ends at the midnight after the last day.
+    let last_day = account.left_at.map(|at| at.plus_micros(-1).start_of_day().short());
+    let last_day = last_day.unwrap_or_default();
     match test {
         "leaver-disabled" => match account.disabled_at {
-            Some(at) => format!("Account not disabled until {}", at.short()),
-            None => "Account not disabled".to_owned(),
+            Some(at) => format!("Last day {last_day}; account not disabled until {}", at.short()),
+            None => format!("Last day {last_day}; account not disabled"),
         },
         "leaver-silent" => {
-            format!("Account used after termination (sessions: {})", account.sessions_after_leaving)
+            format!("Last day {last_day}; later sessions: {}", account.sessions_after_leaving)
         }
         "dormant" => format!("Account unused for {} days", account.idle_days.unwrap_or(0)),
         "reviewed" => {

@@ -18,6 +18,7 @@ use crate::moment::Moment;
 use crate::options::ExportOptions;
 use crate::pack::ManifestEntry;
 use crate::redaction::RedactedKind;
+use crate::responses::{self, Response};
 use crate::tables::{PopulationTables, ServerDay, TABLE_SCHEMAS, duckdb_load_sql};
 use crate::{fedramp, oscal, report};
 
@@ -55,6 +56,8 @@ pub struct TestResult {
     pub kind: TestKind,
     /// The expectation tested, or the subject of a review list.
     pub title: &'static str,
+    /// What went wrong in each item found, or the subject of a review list.
+    pub finding: &'static str,
     /// The population and the procedure in words.
     #[serde(skip)]
     pub description: TestDescription,
@@ -70,7 +73,12 @@ pub struct TestResult {
 }
 
 impl TestResult {
-    fn new(check: &TestDefinition, tables: &PopulationTables, is_conclusive: bool) -> Self {
+    fn new(
+        check: &TestDefinition,
+        tables: &PopulationTables,
+        responses: &[Response],
+        is_conclusive: bool,
+    ) -> Self {
         let findings = check.run(tables);
         let status = match check.kind {
             TestKind::Review if findings.cases > 0 => TestStatus::ManualReview,
@@ -79,13 +87,20 @@ impl TestResult {
             _ if findings.cases == 0 => TestStatus::NotTested,
             _ => TestStatus::NoExceptions,
         };
-        let details =
-            details::collect_item_details(tables, check, &findings.items).into_values().collect();
+        let with_response = |(item, detail): (String, ItemDetail)| {
+            let at = responses::find(responses, check.id, &item);
+            let response =
+                at.filter(|_| check.kind != TestKind::Review).and_then(|at| responses.get(at));
+            ItemDetail { response: response.map(|it| it.response.clone()), ..detail }
+        };
+        let details = details::collect_item_details(tables, check, &findings.items);
+        let details = details.into_iter().map(with_response).collect();
         let TestDefinition { id, kind, title, population, .. } = *check;
         Self {
             id,
             kind,
             title,
+            finding: check.description().finding.unwrap_or(title),
             description: check.description(),
             population,
             status,
@@ -114,6 +129,17 @@ pub struct SkippedTest {
     /// The system that holds the evidence.
     #[serde(rename = "elsewhere")]
     pub other_system: &'static str,
+}
+
+impl SkippedTest {
+    fn new(check: &TestDefinition) -> Self {
+        Self {
+            id: check.id,
+            title: check.title,
+            reason: "No termination list was provided",
+            other_system: "HR system; export again with --leavers FILE",
+        }
+    }
 }
 
 /// Connection totals over the days that could be reconciled.
@@ -205,7 +231,12 @@ impl Evidence {
                 .all(|row| checks::has_comparable_session_counts(row) && row.uncertain == 0);
         let outcome = |check: &TestDefinition| {
             let has_evidence = is_reconciled || !COUNTER_TESTS.contains(&check.id);
-            TestResult::new(check, &tables, has_evidence && integrity_errors.is_empty())
+            TestResult::new(
+                check,
+                &tables,
+                &options.responses,
+                has_evidence && integrity_errors.is_empty(),
+            )
         };
         let results = CHECKS
             .iter()
@@ -214,13 +245,7 @@ impl Evidence {
             .map(outcome)
             .collect();
         let skipped_tests =
-            CHECKS.iter().filter(|check| !can_run(check)).map(|check| SkippedTest {
-                id: check.id,
-                title: check.title,
-                reason: "No termination list was provided",
-                other_system: "HR system; export again with --leavers FILE",
-            });
-        let skipped_tests = skipped_tests.collect();
+            CHECKS.iter().filter(|check| !can_run(check)).map(SkippedTest::new).collect();
         Self {
             options,
             checkpoints,
@@ -255,6 +280,20 @@ impl Evidence {
     #[must_use]
     pub fn exception_count(&self) -> usize {
         self.results_of_kind(TestKind::Exception).map(|outcome| outcome.findings.items.len()).sum()
+    }
+
+    /// Returns each response, with its test and the items that it answers. The items are empty if it matches no exception or gap.
+    pub fn answered_items(&self) -> Vec<(&Response, Option<&TestResult>, Vec<&ItemDetail>)> {
+        let all = &self.options.responses;
+        let mut rows: Vec<_> =
+            all.iter().map(|it| (it, self.result(&it.test), Vec::new())).collect();
+        for test in self.results.iter().filter(|test| test.kind != TestKind::Review) {
+            for (item, detail) in test.findings.items.iter().zip(&test.details) {
+                let row = responses::find(all, test.id, item).and_then(|at| rows.get_mut(at));
+                row.into_iter().for_each(|(.., details)| details.push(detail));
+            }
+        }
+        rows
     }
 
     /// Returns the connection totals, or `None` if no day could be reconciled.

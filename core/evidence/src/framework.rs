@@ -93,7 +93,7 @@ mod tests {
     #[test]
     fn framework_controls_reference_only_existing_tests() {
         for (framework, count) in
-            [(Framework::Soc2, 9), (Framework::Nist80053, 32), (Framework::Fedramp, 12)]
+            [(Framework::Soc2, 10), (Framework::Nist80053, 33), (Framework::Fedramp, 12)]
         {
             let controls = framework.controls();
             assert_eq!(controls.covered.len(), count, "{framework:?}");

@@ -22,6 +22,7 @@ pub mod pack;
 pub mod record_line;
 mod redaction;
 mod report;
+pub mod responses;
 pub mod sample;
 pub mod tables;
 pub mod text;

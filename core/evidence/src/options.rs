@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::framework::Framework;
 use crate::leavers::Leaver;
 use crate::moment::{DAY_US, Moment};
+use crate::responses::Response;
 use crate::tables::PeriodSettings;
 
 /// A statement that started this long before the period ended must have an outcome, in microseconds.
@@ -23,6 +24,8 @@ pub const DORMANT_DAYS_DEFAULT: u32 = 90;
 pub const LEAVER_HOURS_DEFAULT: u32 = 24;
 /// The default of [`Thresholds::review_days`].
 pub const REVIEW_DAYS_DEFAULT: u32 = 92;
+/// The default of [`Thresholds::alert_days`].
+pub const ALERT_DAYS_DEFAULT: u32 = 7;
 
 /// The organization's thresholds, which the report states.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,6 +36,8 @@ pub struct Thresholds {
     pub leaver_hours: u32,
     /// Maximum number of days between access reviews.
     pub review_days: u32,
+    /// Days allowed for closing an alert.
+    pub alert_days: u32,
     /// Failed logins per user name and hour that are listed for review.
     pub failed_login_burst: u32,
     /// Rows per statement that count as bulk retrieval.
@@ -52,6 +57,7 @@ impl Thresholds {
             refused_burst: self.failed_login_burst.into(),
             bulk_rows: self.bulk_rows.into(),
             outcome_before: period_end.plus_micros(-OUTCOME_GRACE_US),
+            alert_days: Some(self.alert_days.into()),
         }
     }
 }
@@ -68,6 +74,9 @@ pub struct ExportOptions {
     pub with_text: bool,
     /// The termination list, if one was provided.
     pub leavers: Option<Vec<Leaver>>,
+    /// Management's responses to exceptions and gaps.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub responses: Vec<Response>,
     /// The URL where the pack will be published. The FedRAMP documents link to it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub published_at: Option<String>,
@@ -121,6 +130,10 @@ impl ExportOptions {
                 !names.into_iter().flatten().all(is_name),
                 "organization, system and preparer must each be one line of 1 to 120 characters",
             ),
+            (
+                !self.responses.iter().all(Response::is_valid),
+                "a response is not one line of at most 1000 characters",
+            ),
             (period_end <= period_start, "the period ends before it starts"),
             // An earlier cutoff would hide statements without an outcome.
             (
@@ -128,7 +141,10 @@ impl ExportOptions {
                 "`outcome_before` is not one day before the period ends",
             ),
             (
-                limits.iter().any(|limit| u32::try_from(*limit).is_err()),
+                limits
+                    .iter()
+                    .chain(&self.settings.alert_days)
+                    .any(|limit| u32::try_from(*limit).is_err()),
                 "a threshold is out of range",
             ),
             (

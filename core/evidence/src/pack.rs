@@ -19,10 +19,10 @@ use crate::merkle::OmittedRecords;
 use crate::options::ExportOptions;
 use crate::record_line::RecordLine;
 use crate::redaction;
-use crate::tables::{TABLE_SCHEMAS, first_format_with_column};
+use crate::tables::{TABLE_SCHEMAS, TableShape, first_format_with_column, first_format_with_table};
 
 /// The format version written. Earlier formats can still be verified.
-pub const FORMAT_VERSION: u32 = 8;
+pub const FORMAT_VERSION: u32 = 9;
 /// The manifest's file name.
 pub const MANIFEST_FILE: &str = "manifest.json";
 /// The file with the manifest's hash, in `sha256sum -c` format.
@@ -123,21 +123,23 @@ impl Manifest {
         })
     }
 
-    /// Returns true if the manifest lists the expected tables and columns.
+    /// Returns true if the manifest has the tables, columns and options of its format.
     pub(crate) fn has_expected_tables(&self) -> bool {
+        let is_current = self.format >= first_format_with_column("settings", "alert_days");
         self.tables == table_schemas_json(self.format)
+            && self.setup.settings.alert_days.is_some() == is_current
+            && (self.setup.responses.is_empty() || is_current)
     }
 }
 
 fn table_schemas_json(format: u32) -> serde_json::Value {
-    let columns = |columns: &[(&str, &str)]| {
-        let columns = columns.iter().filter(|(name, _)| format >= first_format_with_column(name));
-        columns.map(|(name, kind)| serde_json::json!([name, kind])).collect()
+    let table = |TableShape { name: table, columns }: &TableShape| {
+        let columns =
+            columns.iter().filter(|(name, _)| format >= first_format_with_column(table, name));
+        ((*table).to_owned(), columns.map(|(name, kind)| serde_json::json!([name, kind])).collect())
     };
-    let table = |shape: &crate::tables::TableShape| {
-        (shape.name.to_owned(), serde_json::Value::Array(columns(shape.columns)))
-    };
-    serde_json::Value::Object(TABLE_SCHEMAS.iter().map(table).collect())
+    let tables = TABLE_SCHEMAS.iter().filter(|it| format >= first_format_with_table(it.name));
+    serde_json::Value::Object(tables.map(table).collect())
 }
 
 /// Returns the content of `manifest.sha256`.
@@ -223,7 +225,7 @@ impl<'p> PackWriter<'p> {
         mut borders: BTreeSet<u64>,
         mut create: FileFactory<'p>,
     ) -> Result<Self, PackError> {
-        let fold = RecordFold::new(options, checkpoints, BTreeSet::new());
+        let fold = RecordFold::new((options, FORMAT_VERSION), checkpoints, BTreeSet::new());
         borders.insert(checkpoints.start_index());
         let records =
             GzEncoder::new(HashingWriter::new(create(RECORDS_FILE)?), Compression::fast());

@@ -11,7 +11,9 @@ use writ_audit::PublicKey;
 use writ_evidence::options::{DORMANT_DAYS_DEFAULT, LEAVER_HOURS_DEFAULT, REVIEW_DAYS_DEFAULT};
 use writ_evidence::sample::{Population, draw_sample};
 use writ_evidence::verify::{self, TrustRoots, VerificationReport};
-use writ_evidence::{Anchor, Evidence, ExportOptions, Framework, Moment, Thresholds, leavers};
+use writ_evidence::{
+    Anchor, Evidence, ExportOptions, Framework, Moment, Thresholds, leavers, responses,
+};
 
 use self::directory::{PackDirectory, StagingDirectory};
 use crate::args;
@@ -73,6 +75,17 @@ fn parse_anchors(lines: &[String]) -> Result<Vec<Anchor>> {
     lines.iter().map(read).collect()
 }
 
+fn parse_file<T, E: ToString>(
+    path: Option<&Path>,
+    parse: fn(&[u8]) -> std::result::Result<T, E>,
+) -> Result<Option<T>> {
+    let read = |path: &Path| {
+        let bytes = std::fs::read(path).map_err(|error| file_error(path, error))?;
+        parse(&bytes).map_err(|error| Failure::usage(error.to_string()))
+    };
+    path.map(read).transpose()
+}
+
 /// Validates the arguments and converts them to export options.
 fn export_options_from_args(export: &args::Export, now: Moment) -> Result<ExportOptions> {
     let (from, to) = (parse_time(&export.from)?, parse_time(&export.to)?);
@@ -87,8 +100,14 @@ fn export_options_from_args(export: &args::Export, now: Moment) -> Result<Export
             "the period has not ended: it ends {to}, and the time is {now} (UTC)"
         )));
     }
-    let args::EvidenceLimits { dormant_days, leaver_hours, review_days, refused_burst, bulk_rows } =
-        export.limits;
+    let args::EvidenceLimits {
+        dormant_days,
+        leaver_hours,
+        review_days,
+        alert_days,
+        refused_burst,
+        bulk_rows,
+    } = export.limits;
     let (framework, usual) = match export.framework {
         args::Framework::Soc2 => (Framework::Soc2, true),
         args::Framework::Nist80053 => (Framework::Nist80053, true),
@@ -103,18 +122,16 @@ fn export_options_from_args(export: &args::Export, now: Moment) -> Result<Export
         dormant_days: dormant_days.unwrap_or(DORMANT_DAYS_DEFAULT),
         leaver_hours: leaver_hours.unwrap_or(LEAVER_HOURS_DEFAULT),
         review_days: review_days.unwrap_or(REVIEW_DAYS_DEFAULT),
+        alert_days,
         failed_login_burst: refused_burst,
         bulk_rows,
-    };
-    let read = |path: &std::path::PathBuf| {
-        let bytes = std::fs::read(path).map_err(|error| file_error(path, error))?;
-        leavers::parse(&bytes).map_err(|error| Failure::usage(error.to_string()))
     };
     let setup = ExportOptions {
         framework,
         settings: limits.for_period(from, to),
         with_text: export.with_text,
-        leavers: export.leavers.as_ref().map(read).transpose()?,
+        leavers: parse_file(export.leavers.as_deref(), leavers::parse)?,
+        responses: parse_file(export.responses.as_deref(), responses::parse)?.unwrap_or_default(),
         published_at: export.published_at.as_ref().map(ToString::to_string),
         organization: export.organization.clone(),
         system: export.system.clone(),
@@ -143,6 +160,12 @@ async fn export(settings: &ClientSettings, export: &args::Export) -> Result<Comm
         }
     }
     let evidence = lake.write_pack(&setup, (&seals, &gone), borders, &beside).await?;
+    if let Some((unused, ..)) = evidence.answered_items().iter().find(|it| it.2.is_empty()) {
+        return Err(Failure::usage(format!(
+            "the response to `{}` of test `{}` answers no exception or gap in this period; correct or remove it",
+            unused.item, unused.test
+        )));
+    }
     beside.move_into_place()?;
     print_export_summary(settings.format, &export.out, &evidence);
     Ok(if evidence.integrity_errors.is_empty() { CommandOutcome::Done } else { CommandOutcome::No })

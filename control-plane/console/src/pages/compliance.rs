@@ -14,7 +14,9 @@ use serde::Deserialize;
 use writ_evidence::checks::{CHECKS, TestKind};
 use writ_evidence::evidence::TestStatus;
 use writ_evidence::framework::Control;
-use writ_evidence::options::{DORMANT_DAYS_DEFAULT, LEAVER_HOURS_DEFAULT, REVIEW_DAYS_DEFAULT};
+use writ_evidence::options::{
+    ALERT_DAYS_DEFAULT, DORMANT_DAYS_DEFAULT, LEAVER_HOURS_DEFAULT, REVIEW_DAYS_DEFAULT,
+};
 use writ_evidence::{Framework, Moment};
 use writ_model::text::format_thousands;
 
@@ -48,6 +50,7 @@ pub(crate) struct ComplianceQuery {
     dormant_days: Option<u32>,
     leaver_hours: Option<u32>,
     review_days: Option<u32>,
+    alert_days: Option<u32>,
     /// The id of the export whose results the page showed.
     export: String,
 }
@@ -83,6 +86,7 @@ impl ComplianceQuery {
             dormant_days: self.dormant_days.unwrap_or(DORMANT_DAYS_DEFAULT),
             leaver_hours: self.leaver_hours.unwrap_or(LEAVER_HOURS_DEFAULT),
             review_days: self.review_days.unwrap_or(REVIEW_DAYS_DEFAULT),
+            alert_days: self.alert_days.unwrap_or(ALERT_DAYS_DEFAULT),
         };
         Ok((framework, options))
     }
@@ -93,8 +97,9 @@ fn format_period_last_day(options: &PackOptions) -> String {
 }
 
 fn page_url(options: &PackOptions, framework: &str) -> String {
-    let [dormant, leaver, review] =
-        [options.dormant_days, options.leaver_hours, options.review_days].map(|it| it.to_string());
+    let [dormant, leaver, review, alert] =
+        [options.dormant_days, options.leaver_hours, options.review_days, options.alert_days]
+            .map(|it| it.to_string());
     query_url(
         "/compliance",
         &[
@@ -104,6 +109,7 @@ fn page_url(options: &PackOptions, framework: &str) -> String {
             ("dormant_days", &dormant),
             ("leaver_hours", &leaver),
             ("review_days", &review),
+            ("alert_days", &alert),
         ],
     )
 }
@@ -154,6 +160,7 @@ pub(crate) async fn show_compliance(
             (input("Dormant after (days)", "number", "dormant_days", &options.dormant_days.to_string()))
             (input("Disable leavers within (hours)", "number", "leaver_hours", &options.leaver_hours.to_string()))
             (input("Access review every (days)", "number", "review_days", &options.review_days.to_string()))
+            (input("Close alerts within (days)", "number", "alert_days", &options.alert_days.to_string()))
             button { "Apply" }
         }
         (live_region("results", &results))
@@ -254,7 +261,8 @@ fn render_control(control: &Control, pack: &EvidencePack) -> Markup {
 }
 
 fn render_test_result_row(id: &str, outcome: Option<&TestOutcome>) -> Markup {
-    let title = CHECKS.iter().find(|check| check.id == id).map_or(id, |check| check.title);
+    let check = CHECKS.iter().find(|check| check.id == id);
+    let title = check.map_or(id, |check| check.title);
     let Some(test) = outcome else {
         let advice =
             "This test needs a termination list. Run `writ evidence export` with `--leavers`.";
@@ -273,6 +281,7 @@ fn render_test_result_row(id: &str, outcome: Option<&TestOutcome>) -> Markup {
             td.wide {
                 (title)
                 @if !test.items.is_empty() {
+                    @if let Some(finding) = check.and_then(|it| it.description().finding) { small { (finding) ":" } }
                     ul.items {
                         @for it in &test.details { li { (PrincipalName(&it.user)) ": " (Excerpt(&it.object, 120)) ", " (time::render_time(it.time.micros())) } }
                         @if more > 0 { li { "The evidence pack lists " (format_thousands(more as u64)) " more." } }

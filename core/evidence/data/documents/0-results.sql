@@ -48,6 +48,14 @@ INSERT INTO kinds VALUES
     ('second-factor', 'exception', 'sessions'),
     ('session-limits', 'exception', 'sessions'),
     ('login-notice', 'exception', 'sessions'),
+    ('ticket-referenced', 'exception', 'approvals'),
+    ('deployment-approved', 'exception', 'deployments'),
+    ('deployment-bounded', 'exception', 'statements'),
+    ('review-completed', 'exception', 'review_items'),
+    ('review-independent', 'exception', 'review_items'),
+    ('detections-ran', 'exception', 'detection_days'),
+    ('alerts-closed', 'exception', 'alerts'),
+    ('alerts-independent', 'exception', 'alerts'),
     ('unmasked-reads', 'review', 'access'),
     ('break-glass', 'review', 'account_changes'),
     ('rules-then-data', 'review', 'rule_changes'),
@@ -70,6 +78,8 @@ CREATE TABLE checks AS
 SELECT kinds.rowid AS n, id, kind, population, replaced(text, '-- (.*)\n.*\n.*\n', '\1') AS title,
     (SELECT text -> printf('$."%s"', kinds.id) ->> 'population' FROM files WHERE name = 'documents/tests.json') AS unit,
     (SELECT text -> printf('$."%s"', kinds.id) ->> 'procedure' FROM files WHERE name = 'documents/tests.json') AS procedure,
+    coalesce((SELECT text -> printf('$."%s"', kinds.id) ->> 'finding' FROM files WHERE name = 'documents/tests.json'),
+             replaced(text, '-- (.*)\n.*\n.*\n', '\1')) AS finding,
     replaced(text, '.*\n.*\n(.*);\n', '\1') AS sql, has_leavers OR id NOT GLOB 'leaver-*' AS is_run,
     (SELECT cases FROM cases WHERE id = kinds.id AND day IS NULL) AS cases, (SELECT count(*) FROM items WHERE id = kinds.id) AS items
 FROM kinds JOIN files ON name = 'queries/' || id || '.sql', pack ORDER BY n;
@@ -113,13 +123,20 @@ SELECT *,
          WHEN status = 'inconclusive' OR items > 0 THEN 'look' ELSE 'soft' END AS tone
 FROM judged ORDER BY n;
 
--- The user, time and object of each item. If several rows match an item, the earliest is used.
+-- Management's responses, numbered. One without an item is for all items of its test that have none of their own.
+CREATE TABLE responses AS
+SELECT key AS n, value ->> 'test' AS id, value ->> 'item' AS item, value ->> 'response' AS response
+FROM files, json_each(text, '$.setup.responses') WHERE name = 'manifest.json' AND value ->> 'test' IN (SELECT id FROM kinds WHERE kind <> 'review');
+CREATE INDEX responses_by_item ON responses (id, item, n);
+
+-- The user, time, object and response of each item. If several rows match an item, the earliest is used.
 CREATE TABLE details AS
 WITH candidates (population, test, item, time, user, object) AS (
     SELECT 'statements', NULL, statement_id, time, actor_user,
         'Database ' || database || ': ' || statement_kinds || ' (statement ' || statement_id || ')'
     FROM statements WHERE statement_id IN (SELECT item FROM items)
-    UNION ALL SELECT 'sessions', NULL, session_id, time, actor_user, 'Database ' || database || ' (session ' || session_id || ')' FROM sessions
+    UNION ALL SELECT 'sessions', NULL, session_id, time, actor_user,
+        'Database ' || database || ', from ' || client_address || ' (session ' || session_id || ')' FROM sessions
     UNION ALL SELECT 'access', NULL, actor_user || ' ' || database || '.' || relation_name || '.' || column_name, time, actor_user,
         'Column ' || database || '.' || relation_name || '.' || column_name
     FROM access WHERE effect = 'forwarded' AND operation = 'read' AND tag IS NOT NULL AND masked = FALSE
@@ -142,24 +159,36 @@ WITH candidates (population, test, item, time, user, object) AS (
     FROM rule_changes
     UNION ALL SELECT 'refused_commands', NULL, actor || ' ' || command, time, actor, 'Command: ' || command FROM refused_commands
     UNION ALL SELECT 'accounts', id, principal, iif(id GLOB 'leaver-*', left_at, period_end), principal, CASE id
-        WHEN 'leaver-disabled' THEN 'Account not disabled' || coalesce(' until ' || short(disabled_at), '')
-        WHEN 'leaver-silent' THEN printf('Account used after termination (sessions: %d)', sessions_after_leaving)
+        WHEN 'leaver-disabled' THEN 'Last day ' || last_day || '; account not disabled' || coalesce(' until ' || short(disabled_at), '')
+        WHEN 'leaver-silent' THEN printf('Last day %s; later sessions: %d', last_day, sessions_after_leaving)
         WHEN 'dormant' THEN printf('Account unused for %d days', idle_days)
         WHEN 'reviewed' THEN printf('Account not reviewed for %d days', review_age_days)
         ELSE 'Agent account created by ' || added_by END
-    FROM accounts, settings, kinds WHERE population = 'accounts'
+    FROM (SELECT *, CASE WHEN left_at IS NOT NULL THEN substr(moment(us(left_at) - 1), 1, 10) END AS last_day FROM accounts), settings, kinds
+    WHERE population = 'accounts'
+    UNION ALL SELECT 'alerts', NULL, number || '', time, subject,
+        'Alert ' || number || ' (' || rule || '), ' || coalesce('closed by ' || closed_by || ' on ' || short(closed_at), 'still open') FROM alerts
+    UNION ALL SELECT 'detection_days', NULL, day, day || 'T00:00:00.000000', 'System', 'Detection rules (failed runs: ' || failures || ')'
+    FROM detection_days
+    UNION ALL SELECT 'review_items', NULL, review || ' ' || principal || ' ' || group_name, due_at, principal,
+        'Group ' || group_name || ' in review ' || review || ', '
+        || coalesce('closed on ' || short(closed_at), iif(decision IS NULL, 'not decided', 'removal still pending')) FROM review_items
+    UNION ALL SELECT 'deployments', NULL, approval_id, time, actor_user, 'Deployment ' || approval_id || ': ' || summary FROM deployments
     UNION ALL SELECT 'streams', NULL, source, period_end, 'System', 'Audit log of ' || source FROM streams, settings
     UNION ALL SELECT 'server_sessions', NULL, database || ' ' || day, max(day || 'T00:00:00.000000', period_start), '',
         'Database ' || database || '; see its server log for that day' FROM server_sessions, settings
     UNION ALL SELECT 'server_roles', NULL, database || ' ' || role, period_end, role, 'Login role on database ' || database
     FROM server_roles, settings
 ), ranked AS (
-    SELECT items.id, items.n, time, coalesce(nullif(user, ''), 'Unidentified') AS user, object,
+    SELECT items.id, items.n, item, time, coalesce(nullif(user, ''), 'Unidentified') AS user, object,
         row_number() OVER (PARTITION BY items.id, items.n ORDER BY time, coalesce(nullif(user, ''), 'Unidentified'), object) AS rank
     FROM candidates JOIN items USING (item) JOIN kinds ON kinds.id = items.id
     WHERE kinds.population = candidates.population AND coalesce(test, items.id) = items.id
 )
-SELECT id, n, time, user, object FROM ranked WHERE rank = 1 ORDER BY id, n;
+SELECT ranked.id, ranked.n, ranked.item, time, user, object, responses.n AS response_n, response
+FROM ranked LEFT JOIN responses ON responses.rowid = coalesce(
+    (SELECT min(rowid) FROM responses WHERE id = ranked.id AND item = ranked.item), (SELECT min(rowid) FROM responses WHERE id = ranked.id AND item = ''))
+WHERE rank = 1 ORDER BY ranked.id, ranked.n;
 
 CREATE TABLE tests_not_run AS
 SELECT id, title, 'No termination list was provided' AS why, 'HR system; export again with --leavers FILE' AS elsewhere
@@ -229,9 +258,10 @@ INSERT INTO documents SELECT 'results.json', pretty(json_object(
     'incomplete', (SELECT json_group_array(words) FROM incomplete),
     'not_proven', (SELECT json_group_array(words) FROM not_proven),
     'tests', (SELECT json_group_array(json_object(
-        'id', id, 'kind', kind, 'title', title, 'population', population, 'status', status, 'cases', cases,
+        'id', id, 'kind', kind, 'title', title, 'finding', finding, 'population', population, 'status', status, 'cases', cases,
         'items', (SELECT json_group_array(item) FROM items WHERE id = tests.id),
-        'details', (SELECT json_group_array(json_object('time', time, 'user', user, 'object', object)) FROM details WHERE id = tests.id)))
+        'details', (SELECT json_group_array(json_object('time', time, 'user', user, 'object', object, 'response', response))
+                    FROM details WHERE id = tests.id)))
         FROM tests),
     'not_shown', (SELECT json_group_array(json_object('id', id, 'title', title, 'why', why, 'elsewhere', elsewhere)) FROM tests_not_run),
     'leavers_without_account', (SELECT json_group_array(written) FROM unknown_leavers))), NULL;

@@ -27,7 +27,8 @@ UNION ALL SELECT 'Prepared by', NULL, coalesce(preparer, 'Not stated') || ', on 
 
 CREATE TABLE overall AS
 SELECT sum(items) AS items, sum(items > 0) AS failed, sum(cases > 0) AS tested, sum(cases = 0) AS empty,
-    group_concat('"' || title || '" (' || items || ')', '; ') FILTER (WHERE items > 0) AS list,
+    sum(status = 'no_exceptions') AS passed, group_concat(finding || ' (' || items || ')', '; ') FILTER (WHERE items > 0) AS list,
+    (SELECT count(response) FROM details JOIN kinds USING (id) WHERE kind = 'exception') AS answered,
     (SELECT group_concat(words, '; ') FROM incomplete) AS gaps
 FROM tests WHERE kind = 'exception';
 
@@ -35,12 +36,14 @@ INSERT INTO pieces
 SELECT 'Conclusion', CASE WHEN failed > 0 THEN 'bad' WHEN tested > 0 AND gaps IS NULL THEN 'good' ELSE 'look' END,
     CASE WHEN failed > 0 THEN 'Exceptions noted.' WHEN tested = 0 THEN 'No conclusion.' WHEN gaps IS NULL THEN 'No exceptions noted.'
          ELSE 'Qualified: the evidence is incomplete.' END FROM overall
-UNION ALL SELECT 'Conclusion', NULL, printf(' Testing found %s %d control test%s. %s',
-    iif(items = 0, 'no exceptions in', printf('%,d exception%s in %d of', items, iif(items = 1, '', 's'), failed)),
-    tested, iif(tested = 1, '', 's'),
+UNION ALL SELECT 'Conclusion', NULL, printf(' %s. %s',
+    iif(items = 0 AND tested = 0, 'No control test had occurrences to test',
+        printf('%d of %d control test%s passed', passed, tested, iif(tested = 1, '', 's'))
+        || iif(items = 0, '', printf(', and %d failed with %,d exception%s', failed, items, iif(items = 1, '', 's')))),
     iif(gaps IS NULL, 'No gaps were found in the audit log.', 'The audit log may not cover all database activity; see Completeness below.'))
 FROM overall
-UNION ALL SELECT 'Exceptions', NULL, coalesce('These tests failed: ' || list || '. Section 1 gives the user, time and object of each exception.', 'None.')
+UNION ALL SELECT 'Exceptions', NULL,
+    coalesce(list || printf('. Section 1 has the details. Management has responded to %,d of %,d.', answered, items), 'None.')
 FROM overall
 UNION ALL SELECT 'Completeness', iif(gaps IS NULL, 'good', 'bad'), iif(gaps IS NULL, 'Complete', 'Incomplete') FROM overall
 UNION ALL SELECT 'Completeness', NULL, coalesce(': ' || gaps, '')

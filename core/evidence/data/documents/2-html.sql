@@ -12,11 +12,11 @@ UNION ALL SELECT '</dl>';
 -- The first twenty items of each test, as one table for exceptions and gaps and one for review items.
 CREATE TABLE item_tables AS
 SELECT is_review, '<table>
-<tr><th>Test</th><th>User</th><th>Time (UTC)</th><th>Object</th></tr>
-' || group_concat('<tr><td>' || title || '</td><td>' || user || '</td><td>' || time || '</td><td>' || object || '</td></tr>' || char(10), '')
+<tr><th>Finding</th><th>User</th><th>Time (UTC)</th><th>Object</th></tr>
+' || group_concat('<tr><td>' || finding || '</td><td>' || user || '</td><td>' || time || '</td><td>' || object || '</td></tr>' || char(10), '')
     || '</table>' AS html
 FROM (
-    SELECT kind = 'review' AS is_review, title, iif(details.n <= 20, shown(CAST(user AS BLOB), 120), '') AS user,
+    SELECT kind = 'review' AS is_review, finding, iif(details.n <= 20, shown(CAST(user AS BLOB), 120), '') AS user,
         iif(details.n <= 20, short(time), '') AS time,
         iif(details.n <= 20, shown(CAST(object AS BLOB), 120), printf('%,d more in results.json', items - 20)) AS object
     FROM tests JOIN details USING (id) WHERE details.n <= 21 ORDER BY is_review, kind = 'completeness', tests.n, details.n
@@ -33,9 +33,18 @@ FROM (SELECT * FROM tests ORDER BY kind, n) GROUP BY kind;
 
 INSERT INTO page
 SELECT '<h2 class="page">1. Exceptions and gaps noted</h2>
-<p><span class="soft">Each entry needs a response from management. For a terminated user, the time is the termination; for any other account, '
+<p><span class="soft">Each entry needs a response from management. The time is that of the event, or else the deadline that was missed or '
     || 'the end of the period.</span></p>'
 UNION ALL SELECT coalesce((SELECT html FROM item_tables WHERE NOT is_review), '<p>No items.</p>')
+UNION ALL SELECT '<p><b>Management''s responses</b></p>
+<table>
+<tr><th>Response to</th><th>Response</th></tr>
+' || html || '</table>'
+FROM (SELECT group_concat(html, '') AS html FROM (
+    SELECT '<tr><td>' || finding || '<small>' || iif(count(*) = 1, shown(CAST(user AS BLOB), 120) || ', ' || short(time), printf('%,d entries', count(*)))
+        || '</small></td><td>' || shown(CAST(response AS BLOB), NULL) || '</td></tr>' || char(10) AS html
+    FROM details JOIN tests USING (id) WHERE response IS NOT NULL GROUP BY response_n ORDER BY response_n
+)) WHERE html IS NOT NULL
 UNION ALL SELECT '<h2>2. Tests of controls</h2>
 <p><span class="soft">Each test covers its whole population; no sampling was used. A test with no occurrences is not a pass.</span></p>'
 UNION ALL SELECT html FROM test_tables WHERE kind = 'exception'
@@ -87,17 +96,19 @@ SELECT printf('</table>
 <tr><td>Maximum inactivity before an account is dormant</td><td>%s days</td></tr>
 <tr><td>Deadline for disabling a terminated user</td><td>%s hours</td></tr>
 <tr><td>Access review interval</td><td>%s days</td></tr>
+<tr><td>Deadline for closing an alert</td><td>%s days</td></tr>
 <tr><td>Failed logins per user name and hour that are listed for review</td><td>%s</td></tr>
 <tr><td>Rows per statement that count as bulk retrieval</td><td>%s</td></tr>
 <tr><td>Statements that started before this time must have an outcome</td><td>%s</td></tr>
 </table>
 <p><span class="soft">The preparer chose these thresholds. Compare them with the written policy.</span></p>
-<h2>8. How to verify this report</h2>', dormant_days, leaver_hours, review_days, refused_burst, bulk_rows, short(outcome_before)) FROM settings
+<h2>8. How to verify this report</h2>', dormant_days, leaver_hours, review_days, alert_days, refused_burst, bulk_rows, short(outcome_before))
+FROM settings
 UNION ALL
 SELECT printf('<p>The records are verified against checkpoint %d of audit log <code>%s</code>: %,d records, Merkle root <code>%s</code>, signed '
     || 'with key <code>%s</code>. Verified in full: %,d records. Verified without SQL text: %,d. Redacted, so that only their existence is '
     || 'verified: %,d. This pack %s SQL text and parameter values. The report is not signed; the first two commands below re-create it from the '
-    || 'records. The organization, system, preparer, thresholds and termination list are stated by the preparer.</p>',
+    || 'records. The organization, system, preparer, thresholds, termination list and responses are stated by the preparer.</p>',
     number, shown(CAST(lake AS BLOB), NULL), size, root, shown(CAST(key AS BLOB), NULL), whole, bare, partial,
     iif(with_text, 'includes', 'does not include'))
 FROM checkpoints, sizes, pack WHERE place = 'last'

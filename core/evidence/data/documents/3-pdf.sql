@@ -33,7 +33,8 @@ INSERT INTO frames VALUES
 CREATE TABLE lanes (layout, lane, x, width);
 INSERT INTO lanes VALUES ('dt', 0, 1400, 8600), ('dt', 1, 10000, 38500), ('pre', 0, 1400, 48100);
 WITH shares (layout, hundredths) AS (VALUES
-    ('Test', '[30,18,20,32]'), ('Test performed', '[56,22,22]'), ('Control', '[16,32,52]'), ('Item', '[34,33,33]'), ('td', '[70,30]'))
+    ('Finding', '[25,18,20,37]'), ('Response to', '[25,75]'), ('Test performed', '[56,22,22]'), ('Control', '[16,32,52]'), ('Item', '[34,33,33]'),
+    ('td', '[70,30]'))
 INSERT INTO lanes
 SELECT layout, key, 495 * (sum(value) OVER (PARTITION BY layout ORDER BY key) - value), 495 * value - 1000 FROM shares, json_each(hundredths);
 

@@ -8,7 +8,8 @@ INSERT INTO heads VALUES
     ('report', NULL, 14), ('report', NULL, 120),
     ('tests', 'Test ID', 24), ('tests', 'Test', 60), ('tests', 'Test performed', 60), ('tests', 'Population', 24), ('tests', 'Rows tested', 14),
     ('tests', 'Items found', 14), ('tests', 'Result', 24),
-    ('findings', 'Test', 60), ('findings', 'Type', 14), ('findings', 'User', 24), ('findings', 'Time (UTC)', 24), ('findings', 'Object', 60),
+    ('findings', 'Finding', 60), ('findings', 'Type', 14), ('findings', 'User', 24), ('findings', 'Time (UTC)', 24), ('findings', 'Object', 60),
+    ('findings', 'Test ID', 24), ('findings', 'Item', 24), ('findings', 'Response', 60),
     ('not covered', 'Item', 60), ('not covered', 'Reason', 60), ('not covered', 'Source of evidence', 60);
 INSERT INTO heads
 SELECT its.key, heads.value ->> 0, 24 FROM files, json_each(text, '$.tables') its, json_each(its.value) heads WHERE name = 'manifest.json';
@@ -16,7 +17,7 @@ SELECT its.key, heads.value ->> 0, 24 FROM files, json_each(text, '$.tables') it
 CREATE TABLE columns AS SELECT *, row_number() OVER (PARTITION BY sheet ORDER BY rowid) AS place FROM heads;
 
 WITH found AS MATERIALIZED (
-    SELECT row_number() OVER (ORDER BY tests.n, details.n) + 1 AS row, title, user, time, object,
+    SELECT row_number() OVER (ORDER BY tests.n, details.n) + 1 AS row, finding, user, time, object, id, item, response,
         CASE kind WHEN 'exception' THEN 'Exception' WHEN 'review' THEN 'Review item' ELSE 'Gap' END AS type
     FROM tests CROSS JOIN details USING (id) WHERE details.n <= 5000
 ), not_shown AS (
@@ -34,11 +35,14 @@ UNION ALL SELECT 'report', rowid + 2, 1, 'VARCHAR', word FROM first_lines
 UNION ALL SELECT 'report', rowid + 2, 2, 'VARCHAR', text FROM first_lines
 UNION ALL SELECT 'tests', tests.rowid + 1, key + 1, iif(type = 'text', 'VARCHAR', 'BIGINT'), value
 FROM tests, json_each(json_array(tests.id, title, procedure, unit, cases, items, result))
-UNION ALL SELECT 'findings', row, 1, 'VARCHAR', title FROM found
+UNION ALL SELECT 'findings', row, 1, 'VARCHAR', finding FROM found
 UNION ALL SELECT 'findings', row, 2, 'VARCHAR', type FROM found
 UNION ALL SELECT 'findings', row, 3, 'VARCHAR', user FROM found
 UNION ALL SELECT 'findings', row, 4, 'TIMESTAMP', time FROM found
 UNION ALL SELECT 'findings', row, 5, 'VARCHAR', object FROM found
+UNION ALL SELECT 'findings', row, 6, 'VARCHAR', id FROM found
+UNION ALL SELECT 'findings', row, 7, 'VARCHAR', item FROM found
+UNION ALL SELECT 'findings', row, 8, 'VARCHAR', response FROM found
 UNION ALL SELECT 'not covered', row, key + 1, 'VARCHAR', value FROM not_shown, json_each(not_shown.json)
 UNION ALL SELECT sheet, row, 1, 'VARCHAR', more || ' more rows are in ' || file FROM left_out WHERE more > 0;
 
@@ -77,6 +81,6 @@ FROM title, pack;
 
 -- A digest of the list of parts and of the constant parts, such as sheet names and styles.
 INSERT INTO documents
-SELECT 'report.xlsx', '5386b01fa0a782b0857b5d54038ffbe849c114876033434bcc92269efc63412b',
+SELECT 'report.xlsx', '5bc530ef8e5dff5af327c7f4deceb881eff95cdffa2a5bfa6b36dd7854bfb4e6',
     digest(group_concat(name || ' ' || iif(name IN (SELECT file FROM documents), '', digest(text)), char(10)))
 FROM files WHERE name GLOB 'report.xlsx/*';

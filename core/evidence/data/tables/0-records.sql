@@ -9,7 +9,7 @@
 --   person(name)             a name in lower case, trimmed and without `user:`
 
 -- From the manifest.
-CREATE TABLE settings (period_start, period_end, dormant_days, leaver_hours, review_days, refused_burst, bulk_rows, outcome_before);
+CREATE TABLE settings (period_start, period_end, dormant_days, leaver_hours, review_days, refused_burst, bulk_rows, outcome_before, alert_days);
 CREATE TABLE leavers (written, left_at, returned_at);
 
 -- Each source's records since the first checkpoint. The script has checked that their sequence numbers are consecutive.

@@ -13,6 +13,7 @@ FROM (
 WHERE hash IS NOT hash_before;
 
 CREATE INDEX events_by_id ON events (id, n);
+CREATE INDEX events_by_time ON events (time);
 
 -- Gaps in the event numbers, which start at 1. The report must disclose them.
 CREATE TABLE events_missing AS

@@ -20,7 +20,10 @@ SELECT time, event_seq, iif(kind = 'access_granted' AND said(payload, 'emergency
         WHEN 'access_granted' THEN said(payload, 'group') || ' under request ' || said(payload, 'request')
         WHEN 'password_set' THEN 'password ' || CAST(said(payload, 'number') AS INTEGER)
         ELSE ''
-    END AS "after"
+    END AS "after",
+    -- The command that uses an approval of a change logs that use first, with the same time and actor.
+    coalesce((SELECT id FROM events WHERE time = e.time AND actor = e.actor AND n < e.n AND kind = 'approval_used' AND said(payload, 'key') = id
+              ORDER BY n DESC LIMIT 1), '') AS approval_id
 FROM events e, settings
 WHERE time >= period_start
   AND kind IN ('principal_added', 'principal_groups_set', 'principal_disabled', 'principal_enabled', 'password_set', 'password_removed',

@@ -20,7 +20,8 @@ SELECT id, since, until FROM spans WHERE is_shut;
 CREATE TABLE reviews AS
 SELECT said(account.value, 'id') AS id, e.n, e.time
 FROM events e, json_each(e.payload, '$.accounts') account
-WHERE e.kind = 'access_reviewed' AND account.type = 'object';
+WHERE e.kind = 'access_reviewed' AND account.type = 'object'
+UNION ALL SELECT id, n, time FROM events WHERE kind = 'membership_reviewed';
 
 ALTER TABLE leavers ADD COLUMN person;
 UPDATE leavers SET person = person(written);

@@ -27,7 +27,8 @@ SELECT
     -- The rule asked for no approver, and the person that the requester acts for confirmed.
     said(payload, 'request', 'quorum') = 0 AND said(payload, 'request', 'on_behalf_of') <> ''
         AND EXISTS (SELECT * FROM approval_steps WHERE id = request.id AND step = 'confirmed') AS confirmation_only,
-    said(payload, 'request', 'ticket') AS ticket
+    said(payload, 'request', 'ticket') AS ticket,
+    said(payload, 'request', 'ticket_patterns') <> '' AS ticket_required
 FROM approval_steps request, settings
 WHERE step = 'requested' AND (SELECT max(time) FROM approval_steps WHERE id = request.id) >= period_start
 ORDER BY id;

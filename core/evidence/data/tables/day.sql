@@ -6,7 +6,7 @@ PRAGMA temp_store = MEMORY;
 CREATE TEMP TABLE settings AS
 WITH today AS (SELECT min(day) AS day FROM days WHERE day NOT IN (SELECT day FROM cases WHERE day IS NOT NULL))
 SELECT day || 'T00:00:00.000000' AS period_start, date(day, '+1 day') || 'T00:00:00.000000' AS period_end, dormant_days, leaver_hours, review_days,
-    refused_burst, bulk_rows, min(outcome_before, date(day, '+1 day') || 'T00:00:00.000000') AS outcome_before, day
+    refused_burst, bulk_rows, alert_days, min(outcome_before, date(day, '+1 day') || 'T00:00:00.000000') AS outcome_before, day
 FROM today, main.settings;
 
 CREATE TEMP VIEW statements          AS SELECT t.* FROM settings CROSS JOIN main.statements t          ON time >= period_start AND time < period_end;
@@ -19,9 +19,20 @@ CREATE TEMP VIEW refused_commands    AS SELECT t.* FROM settings CROSS JOIN main
 CREATE TEMP VIEW record_reads        AS SELECT t.* FROM settings CROSS JOIN main.record_reads t        ON time >= period_start AND time < period_end;
 CREATE TEMP VIEW approval_uses       AS SELECT t.* FROM settings CROSS JOIN main.approval_uses t       ON substr(used_at, 1, 10) = day;
 CREATE TEMP VIEW server_sessions     AS SELECT t.* FROM settings CROSS JOIN main.server_sessions t     USING (day);
+CREATE TEMP VIEW detection_days      AS SELECT t.* FROM settings CROSS JOIN main.detection_days t      USING (day);
+
+CREATE TEMP TABLE alerts AS
+SELECT number, time, involved, closed_by, iif(closed_at < period_end, closed_at, NULL) AS closed_at
+FROM main.alerts, settings WHERE time < period_end AND coalesce(alerts.closed_at >= period_start, TRUE);
+
+CREATE TEMP TABLE review_items AS
+SELECT review, principal, group_name, due_at, decided_by, iif(decided_at < period_end, decided_at, NULL) AS decided_at,
+    iif(closed_at < period_end, closed_at, NULL) AS closed_at
+FROM main.review_items, settings WHERE time < period_end AND coalesce(review_items.closed_at >= period_start, TRUE);
 
 CREATE TEMP TABLE approvals AS
-SELECT approval_id, actor_user, on_behalf_of, approved_by, confirmation_only, iif(granted_at < period_end, granted_at, NULL) AS granted_at
+SELECT approval_id, actor_user, on_behalf_of, approved_by, confirmation_only, ticket, ticket_required,
+    iif(granted_at < period_end, granted_at, NULL) AS granted_at
 FROM main.approvals, settings
 WHERE day IN (substr(time, 1, 10), substr(granted_at, 1, 10), substr(used_at, 1, 10)) OR approval_id IN (SELECT approval_id FROM statements);
 

@@ -1,3 +1,3 @@
--- Audit log queries in the period.
+-- Audit log queries in the period. `detection_days` counts those of detection rules.
 CREATE TABLE record_reads AS
-SELECT time, lake_index, reader, statement_text FROM questions WHERE in_period;
+SELECT time, lake_index, reader, statement_text FROM questions WHERE in_period AND reader <> 'service:writ-detections';

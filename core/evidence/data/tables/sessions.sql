@@ -12,7 +12,7 @@ SELECT time, lake_index, session_id, actor_user, environment, database, authenti
                         AND other.lake_index > s.lake_index AND other.lake_index < c.lake_index)
     ORDER BY c.lake_index LIMIT 1
 ) AS ended_at, min(idle_timeout, 2147483647) AS idle_timeout_seconds, min(max_session, 2147483647) AS max_session_seconds,
-    NULL AS overrun_seconds, notice_sent, login_methods
+    NULL AS overrun_seconds, notice_sent, login_methods, client_address, application AS application_name
 FROM sessions_opened s LEFT JOIN session_controls USING (lake_index)
 WHERE in_period;
 

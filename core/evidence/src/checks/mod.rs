@@ -1,6 +1,8 @@
 //! The audit tests, each implemented in SQL and in Rust so that results can be reproduced without a database.
 //! `tests/packs/known.rs` checks them against known answers.
 
+mod lists;
+pub(crate) mod oversight;
 mod sequences;
 pub mod sessions;
 
@@ -9,10 +11,9 @@ use std::sync::LazyLock;
 
 use serde::{Deserialize, Serialize};
 
-use crate::checks::sequences::{find_failed_login_bursts, find_rule_change_then_read};
 use crate::moment::{DAY_US, Moment};
 use crate::tables::{
-    AccessRow, AccountRow, ApprovalRow, PopulationTables, ServerDay, ServerRole, StatementRow,
+    AccessRow, AccountRow, ApprovalRow, PopulationTables, ServerDay, StatementRow,
 };
 
 /// The kind of test, which determines how its items are interpreted.
@@ -61,6 +62,8 @@ pub struct TestDescription {
     pub population: &'static str,
     /// The test performed.
     pub procedure: &'static str,
+    /// What went wrong in each item found. A review list has none.
+    pub finding: Option<&'static str>,
 }
 
 static DESCRIPTIONS: LazyLock<BTreeMap<&str, TestDescription>> = LazyLock::new(|| {
@@ -414,17 +417,18 @@ pub const CHECKS: &[TestDefinition] = &[
     TestDefinition {
         id: "self-granted",
         kind: TestKind::Exception,
-        title: "Users did not change their own access",
+        title: "Users did not change their own access without approval",
         population: "account_changes",
         count_sql: "SELECT count(*) AS cases FROM account_changes",
-        sql: "SELECT CAST(event_seq AS varchar) AS item FROM account_changes WHERE actor = subject AND kind NOT IN ('emergency_access', 'access_revoked')",
+        sql: "SELECT CAST(event_seq AS varchar) AS item FROM account_changes WHERE actor = subject AND approval_id = '' AND kind NOT IN ('emergency_access', 'access_revoked')",
         run: |tables| {
             collect_findings(
                 &tables.account_changes,
                 |_| true,
                 |row| {
                     // `break-glass` lists emergency access, and users may give up their own access.
-                    let is_exempt = matches!(&*row.kind, EMERGENCY_ACCESS | "access_revoked");
+                    let is_exempt = matches!(&*row.kind, EMERGENCY_ACCESS | "access_revoked")
+                        || row.approval_id.as_ref().is_some_and(|id| !id.is_empty());
                     (row.actor == row.subject && !is_exempt).then(|| row.event_seq.to_string())
                 },
             )
@@ -449,135 +453,23 @@ pub const CHECKS: &[TestDefinition] = &[
     sessions::SECOND_FACTOR_TEST,
     sessions::TIME_LIMITS_TEST,
     sessions::LOGIN_NOTICE_TEST,
-    TestDefinition {
-        id: "unmasked-reads",
-        kind: TestKind::Review,
-        title: "Unmasked reads of sensitive data",
-        population: "access",
-        count_sql: "SELECT count(*) AS cases FROM access WHERE effect = 'forwarded' AND operation = 'read' AND tag IS NOT NULL",
-        sql: "SELECT DISTINCT actor_user || ' ' || database || '.' || relation_name || '.' || column_name AS item FROM access WHERE effect = 'forwarded' AND operation = 'read' AND tag IS NOT NULL AND masked = FALSE",
-        run: |tables| {
-            let is_case = |row: &AccessRow| {
-                &*row.effect == "forwarded" && &*row.operation == "read" && row.tag.is_some()
-            };
-            let column = |row: &AccessRow| {
-                let AccessRow { actor_user, database, relation_name, column_name, .. } = row;
-                format!("{actor_user} {database}.{relation_name}.{column_name}")
-            };
-            collect_findings(&tables.access, is_case, |row| (!row.masked).then(|| column(row)))
-        },
-    },
-    TestDefinition {
-        id: "break-glass",
-        kind: TestKind::Review,
-        title: "Emergency access",
-        population: "account_changes",
-        count_sql: "SELECT count(*) AS cases FROM account_changes WHERE kind = 'emergency_access'",
-        sql: "SELECT CAST(event_seq AS varchar) AS item FROM account_changes WHERE kind = 'emergency_access'",
-        run: |tables| {
-            collect_findings(
-                &tables.account_changes,
-                |row| &*row.kind == EMERGENCY_ACCESS,
-                |row| Some(row.event_seq.to_string()),
-            )
-        },
-    },
-    TestDefinition {
-        id: "rules-then-data",
-        kind: TestKind::Review,
-        title: "Configuration changes followed by unmasked access",
-        population: "rule_changes",
-        count_sql: "SELECT count(*) AS cases FROM rule_changes",
-        sql: "SELECT DISTINCT CAST(r.event_seq AS varchar) AS item FROM rule_changes r JOIN (SELECT actor_user, max(time) AS last FROM access WHERE effect = 'forwarded' AND tag IS NOT NULL AND masked = FALSE GROUP BY actor_user) a ON a.actor_user = r.actor AND a.last > r.time",
-        run: find_rule_change_then_read,
-    },
-    TestDefinition {
-        id: "by-hand",
-        kind: TestKind::Review,
-        title: "Manual schema changes in protected environments",
-        population: "statements",
-        count_sql: "SELECT count(*) AS cases FROM statements WHERE protected AND effect = 'forwarded' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('create,alter,drop,truncate', ','))",
-        sql: "SELECT statement_id AS item FROM statements WHERE protected AND effect = 'forwarded' AND actor_kind = 'user' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('create,alter,drop,truncate', ','))",
-        run: |tables| {
-            let is_case = |row: &StatementRow| {
-                is_in_protected_environment(row)
-                    && was_forwarded_to_database(row)
-                    && lists_intersect(&row.statement_kinds, "create,alter,drop,truncate")
-            };
-            collect_findings(&tables.statements, is_case, |row| {
-                statement_id(row).filter(|_| &*row.actor_kind == "user")
-            })
-        },
-    },
-    TestDefinition {
-        id: "bulk",
-        kind: TestKind::Review,
-        title: "Bulk data retrieval",
-        population: "statements",
-        count_sql: "SELECT count(*) AS cases FROM statements WHERE effect = 'forwarded' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('select,copy_out,cursor', ','))",
-        sql: "SELECT st.statement_id AS item FROM statements st CROSS JOIN settings s WHERE st.effect = 'forwarded' AND st.rows >= s.bulk_rows AND array_has_any(string_to_array(st.statement_kinds, ','), string_to_array('select,copy_out,cursor', ','))",
-        run: |tables| {
-            let many = tables.settings.bulk_rows;
-            let is_case = |row: &StatementRow| {
-                was_forwarded_to_database(row)
-                    && lists_intersect(&row.statement_kinds, "select,copy_out,cursor")
-            };
-            collect_findings(&tables.statements, is_case, |row| {
-                statement_id(row).filter(|_| row.rows.is_some_and(|rows| rows >= many))
-            })
-        },
-    },
-    TestDefinition {
-        id: "guessing",
-        kind: TestKind::Review,
-        title: "Repeated failed logins",
-        population: "connections_refused",
-        count_sql: "SELECT count(*) AS cases FROM connections_refused",
-        sql: "SELECT DISTINCT claimed_user AS item FROM (SELECT c.claimed_user, count(*) AS refused FROM connections_refused c GROUP BY c.claimed_user, date_trunc('hour', c.time)) hours CROSS JOIN settings s WHERE refused >= s.refused_burst",
-        run: find_failed_login_bursts,
-    },
-    TestDefinition {
-        id: "no-other-way-in",
-        kind: TestKind::Review,
-        title: "Database roles that can log in directly",
-        population: "server_roles",
-        count_sql: "SELECT count(*) AS cases FROM server_roles WHERE can_login = TRUE",
-        sql: "SELECT DISTINCT database || ' ' || role AS item FROM server_roles WHERE can_login = TRUE AND used_by_writ = FALSE",
-        run: |tables| {
-            let item = |row: &ServerRole| format!("{} {}", row.database, row.role);
-            collect_findings(
-                &tables.server_roles,
-                |row| row.can_login,
-                |row| (!row.used_by_writ).then(|| item(row)),
-            )
-        },
-    },
-    TestDefinition {
-        id: "refused-commands",
-        kind: TestKind::Review,
-        title: "Denied administrative commands",
-        population: "refused_commands",
-        count_sql: "SELECT count(*) AS cases FROM refused_commands",
-        sql: "SELECT DISTINCT actor || ' ' || command AS item FROM refused_commands",
-        run: |tables| {
-            collect_findings(
-                &tables.refused_commands,
-                |_| true,
-                |row| Some(format!("{} {}", row.actor, row.command)),
-            )
-        },
-    },
-    TestDefinition {
-        id: "log-readers",
-        kind: TestKind::Review,
-        title: "Access to the audit log",
-        population: "record_reads",
-        count_sql: "SELECT count(*) AS cases FROM record_reads",
-        sql: "SELECT DISTINCT reader AS item FROM record_reads",
-        run: |tables| {
-            collect_findings(&tables.record_reads, |_| true, |row| Some(row.reader.to_string()))
-        },
-    },
+    oversight::TICKETS,
+    oversight::DEPLOYMENT_APPROVALS,
+    oversight::DEPLOYMENT_LIMITS,
+    oversight::REVIEW_DEADLINES,
+    oversight::INDEPENDENT_REVIEWS,
+    oversight::DETECTION_RUNS,
+    oversight::ALERT_DEADLINES,
+    oversight::INDEPENDENT_CLOSURES,
+    lists::UNMASKED_READS,
+    lists::EMERGENCY_USES,
+    lists::RULES_THEN_DATA,
+    lists::MANUAL_CHANGES,
+    lists::BULK_READS,
+    lists::FAILED_LOGINS,
+    lists::DIRECT_LOGINS,
+    lists::REFUSED_COMMANDS,
+    lists::LOG_READERS,
 ];
 
 /// Returns a test's SQL file: the title, the population query and the item query.

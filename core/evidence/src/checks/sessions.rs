@@ -5,7 +5,7 @@ use writ_audit::record::SessionControls;
 
 use super::{TestDefinition, TestFindings, TestKind, collect_findings, lists_intersect};
 use crate::framework::Framework;
-use crate::tables::{PopulationTables, SessionRow};
+use crate::tables::{PopulationTables, SessionClient, SessionRow};
 
 /// The controls on a user's session. All are NULL for other sessions. A limit of 0 means none.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,17 +53,23 @@ fn find_failing_user_sessions(
     })
 }
 
+/// Returns true for an MCP call that crossed no network.
+fn is_local_mcp_call(client: &SessionClient) -> bool {
+    &*client.application_name == "writ-mcp"
+        && ["127.", "[::1]:"].iter().any(|it| client.client_address.starts_with(it))
+}
+
 pub(super) const ENCRYPTION_TEST: TestDefinition = TestDefinition {
     id: "encrypted",
     kind: TestKind::Exception,
     title: "Client connections are encrypted",
     population: "sessions",
-    count_sql: "SELECT count(*) AS cases FROM sessions",
-    sql: "SELECT session_id AS item FROM sessions WHERE tls IS NOT TRUE",
+    count_sql: "SELECT count(*) AS cases FROM sessions WHERE tls OR NOT (application_name = 'writ-mcp' AND (client_address LIKE '127.%' OR client_address LIKE '[::1]:%'))",
+    sql: "SELECT session_id AS item FROM sessions WHERE tls IS NOT TRUE AND NOT (application_name = 'writ-mcp' AND (client_address LIKE '127.%' OR client_address LIKE '[::1]:%'))",
     run: |tables| {
         collect_findings(
             &tables.sessions,
-            |_| true,
+            |row| row.tls == Some(true) || !row.client.as_ref().is_some_and(is_local_mcp_call),
             |row| (row.tls != Some(true)).then(|| row.session_id.to_string()),
         )
     },

@@ -48,6 +48,10 @@ pub(super) fn account_histories(events: &[TimedEvent]) -> AccountHistories {
             }
             continue;
         }
+        if kind == "membership_reviewed" {
+            let life = lives.get_mut(json_str_at(&event.payload(), "/id"));
+            life.into_iter().for_each(|life| life.reviewed.push(event.at));
+        }
         if !kind.starts_with("principal_") {
             continue;
         }

@@ -64,6 +64,9 @@ fn approval_from_request(
             used_at: None,
             confirmation_only: Some(false),
             ticket: Some(json_str_at(payload, "/request/ticket").into()),
+            ticket_required: Some(
+                !join_commas(json_strings_at(payload, "/request/ticket_patterns")).is_empty(),
+            ),
         },
         approved_by: BTreeSet::new(),
         last_event_at: event.at,

@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use super::{TimedEvent, json_str_at, json_strings_at};
 use crate::checks::EMERGENCY_ACCESS;
+use crate::moment::Moment;
 use crate::tables::{AccountChange, PeriodSettings, RefusedCommand, RuleChange};
 use crate::text::{StringInterner, join_commas};
 
@@ -17,8 +18,14 @@ pub(super) fn change_rows(
 ) -> (Vec<AccountChange>, Vec<RuleChange>) {
     let mut groups: HashMap<String, String> = HashMap::new();
     let (mut accounts, mut rules) = (Vec::new(), Vec::new());
+    // The command that uses an approval of a change logs that use first, with the same time and actor.
+    let mut approved: HashMap<(Moment, &str), String> = HashMap::new();
     for event in events {
         let (kind, payload) = (event.body.kind.as_str(), event.payload());
+        let (id, command) = (json_str_at(&payload, "/id"), (event.at, event.body.actor.as_str()));
+        if kind == "approval_used" && json_str_at(&payload, "/key") == id {
+            approved.insert(command, id.to_owned());
+        }
         let change = parse_account_change(kind, &payload, &mut groups);
         if event.at < settings.period_start {
             continue;
@@ -37,6 +44,7 @@ pub(super) fn change_rows(
                 actor,
                 before: before.into(),
                 after: after.into(),
+                approval_id: Some(names.intern(approved.get(&command).map_or("", String::as_str))),
             });
         } else if let Some(summary) = describe_rule_change(kind, &payload) {
             rules.push(RuleChange {

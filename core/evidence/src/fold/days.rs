@@ -9,7 +9,9 @@ use super::sessions::SessionFold;
 use super::streams::{Edge, StreamFold};
 use crate::checks::CHECKS;
 use crate::moment::{DAY_US, Moment};
-use crate::tables::{ApprovalRow, PeriodSettings, PopulationTables, ServerDay};
+use crate::tables::{
+    AlertRow, ApprovalRow, DetectionDay, PeriodSettings, PopulationTables, ReviewItemRow, ServerDay,
+};
 use crate::text::StringInterner;
 
 /// The result of one test on one day.
@@ -38,6 +40,26 @@ fn rows_of_day<R: Clone>(rows: &[R], time: impl Fn(&R) -> Moment, day: &PeriodSe
     let from = rows.partition_point(|row| time(row) < day.period_start);
     let to = rows.partition_point(|row| time(row) < day.period_end);
     rows.get(from..to).unwrap_or_default().to_vec()
+}
+
+/// Returns true if something that began at `from` and was closed at `to` was open during `day`.
+fn was_open(from: Moment, to: Option<Moment>, day: &PeriodSettings) -> bool {
+    from < day.period_end && to.is_none_or(|at| at >= day.period_start)
+}
+
+fn alert_on_day(row: &AlertRow, day: &PeriodSettings) -> Option<AlertRow> {
+    let closed_at = row.closed_at.filter(|at| *at < day.period_end);
+    was_open(row.time, closed_at, day).then(|| AlertRow { closed_at, ..row.clone() })
+}
+
+fn review_item_on_day(row: &ReviewItemRow, day: &PeriodSettings) -> Option<ReviewItemRow> {
+    let [closed_at, decided_at] =
+        [row.closed_at, row.decided_at].map(|at| at.filter(|at| *at < day.period_end));
+    was_open(row.time, closed_at, day).then(|| ReviewItemRow {
+        closed_at,
+        decided_at,
+        ..row.clone()
+    })
 }
 
 impl DailyHistory<'_, '_> {
@@ -111,6 +133,16 @@ impl DailyHistory<'_, '_> {
             },
             server_roles: tables.server_roles.clone(),
             record_reads: rows_of_day(&tables.record_reads, |row| row.time, &day),
+            alerts: tables.alerts.iter().filter_map(|row| alert_on_day(row, &day)).collect(),
+            detection_days: {
+                let is_its = |row: &&DetectionDay| *row.day == day.period_start.short();
+                tables.detection_days.iter().filter(is_its).cloned().collect()
+            },
+            review_items: {
+                let rows = tables.review_items.iter();
+                rows.filter_map(|row| review_item_on_day(row, &day)).collect()
+            },
+            deployments: tables.deployments.clone(),
             statements,
             settings: day,
         }

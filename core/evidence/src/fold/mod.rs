@@ -2,9 +2,12 @@
 //! it.
 
 mod accounts;
+mod alerts;
 mod approvals;
 mod changes;
 mod days;
+mod deployments;
+mod reviews;
 mod servers;
 mod sessions;
 mod statements;
@@ -15,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub use days::DailyResult;
 pub(crate) use streams::StreamCount;
 use writ_audit::{ControlEvent, DETACHABLE_VERSION, MerkleHash, Record, RecordBody, detachable};
+use writ_model::detection::DETECTION_PRINCIPAL;
 
 use crate::checkpoints::CheckpointRange;
 use crate::framework::Framework;
@@ -109,6 +113,8 @@ pub(crate) struct FoldOutput {
 #[derive(Debug)]
 pub(crate) struct RecordFold<'s> {
     options: &'s ExportOptions,
+    /// The format of the pack.
+    format: u32,
     /// The index from which every record must be present.
     start_index: u64,
     tree: MerkleTree,
@@ -132,7 +138,7 @@ pub(crate) struct RecordFold<'s> {
 impl<'s> RecordFold<'s> {
     /// Creates a fold that also keeps the Merkle root at each size in `borders`.
     pub(crate) fn new(
-        options: &'s ExportOptions,
+        (options, format): (&'s ExportOptions, u32),
         seals: &CheckpointRange,
         mut borders: BTreeSet<u64>,
     ) -> Self {
@@ -140,6 +146,7 @@ impl<'s> RecordFold<'s> {
         let leavers = options.leavers.as_deref().unwrap_or_default();
         Self {
             options,
+            format,
             start_index: seals.start_index(),
             tree: MerkleTree::default(),
             root_sizes: borders,
@@ -249,6 +256,9 @@ impl<'s> RecordFold<'s> {
                     sqlstate: self.names.intern(&refused.sqlstate),
                 })
             }
+            // `detection_days` counts the queries of detection rules.
+            RecordBody::Question(question)
+                if self.format >= 9 && question.principal.to_string() == DETECTION_PRINCIPAL => {}
             RecordBody::Question(question) if in_period => self.reads.push(RecordRead {
                 time: at,
                 lake_index: index,
@@ -320,6 +330,10 @@ impl<'s> RecordFold<'s> {
             server_sessions: servers.daily_rows(settings, &mut names),
             server_roles: servers.role_rows(&mut names),
             record_reads: reads,
+            alerts: alerts::alert_rows(&events, settings, &mut names),
+            detection_days: alerts::detection_days(&events, settings),
+            review_items: reviews::review_item_rows(&events, settings, &mut names),
+            deployments: deployments::deployment_rows(&events, settings, &mut names),
         };
         let days = (options.framework == Framework::Fedramp).then(|| {
             let known = days::DailyHistory { accounts: lives, sessions, streams: &streams, edges };
@@ -360,6 +374,11 @@ fn first_event_sequence_gap(events: &[TimedEvent]) -> Option<(u64, u64)> {
 /// Returns the string at `path`, or an empty string.
 fn json_str_at<'v>(value: &'v serde_json::Value, path: &str) -> &'v str {
     value.pointer(path).and_then(serde_json::Value::as_str).unwrap_or_default()
+}
+
+/// Returns the integer at `path`, or 0.
+fn json_int_at(value: &serde_json::Value, path: &str) -> i64 {
+    value.pointer(path).and_then(serde_json::Value::as_i64).unwrap_or_default()
 }
 
 /// Returns the strings in the array at `path`.

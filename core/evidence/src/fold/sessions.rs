@@ -7,7 +7,7 @@ use writ_model::SessionId;
 
 use crate::leavers::LeaverIndex;
 use crate::moment::Moment;
-use crate::tables::SessionRow;
+use crate::tables::{SessionClient, SessionRow};
 use crate::text::{SharedStr, StringInterner};
 
 #[derive(Debug)]
@@ -57,6 +57,10 @@ impl<'s> SessionFold<'s> {
             tls: Some(opened.tls),
             ended_at: None,
             controls: Some(opened.controls.as_ref().map(Into::into).unwrap_or_default()),
+            client: Some(SessionClient {
+                client_address: session.client_address.as_str().into(),
+                application_name: names.intern(&session.application_name),
+            }),
         };
         self.open.insert(row.session_id.clone(), self.rows.len());
         self.rows.push(row);

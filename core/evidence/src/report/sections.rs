@@ -2,7 +2,7 @@
 
 use sha2::{Digest, Sha256};
 
-use super::formatting::{format_thousands, truncate_and_escape};
+use super::formatting::{escape_invisible, format_thousands, truncate_and_escape};
 use super::{
     ContentBlock, ReportTable, Section, TableCell, TableRow, TextSpan, TextStyle, plain_text,
     styled_span, styled_test_result,
@@ -36,11 +36,17 @@ pub(super) fn build_sections(evidence: &Evidence, controls: &ControlCatalog) -> 
         build_findings_table(evidence, &[TestKind::Review]),
     ];
     review.extend(unknown_leavers_note(evidence));
+    let mut findings =
+        vec![build_findings_table(evidence, &[TestKind::Exception, TestKind::Completeness])];
+    if let Some(responses) = build_responses_table(evidence) {
+        let heading = vec![styled_span(TextStyle::Strong, "Management's responses")];
+        findings.extend([ContentBlock::Paragraph(heading), responses]);
+    }
     vec![
         section(
             "Exceptions and gaps noted",
-            "Each entry needs a response from management. For a terminated user, the time is the termination; for any other account, the end of the period.",
-            vec![build_findings_table(evidence, &[TestKind::Exception, TestKind::Completeness])],
+            "Each entry needs a response from management. The time is that of the event, or else the deadline that was missed or the end of the period.",
+            findings,
         ),
         section(
             "Tests of controls",
@@ -84,15 +90,38 @@ fn build_findings_table(evidence: &Evidence, kinds: &[TestKind]) -> ContentBlock
         let more =
             omitted_items_note(test.details.len()).map(|more| [String::new(), String::new(), more]);
         for cells in details.chain(more) {
-            let cells = [test.title.to_owned()].into_iter().chain(cells);
+            let cells = [test.finding.to_owned()].into_iter().chain(cells);
             rows.push(table_row(cells.map(|text| plain_text(text).into()).collect()));
         }
     }
     if rows.is_empty() {
         return ContentBlock::Paragraph(plain_text("No items."));
     }
-    let header = &["Test", "User", "Time (UTC)", "Object"];
-    ContentBlock::Table(ReportTable { header, width_percents: &[30, 18, 20, 32], rows })
+    let header = &["Finding", "User", "Time (UTC)", "Object"];
+    ContentBlock::Table(ReportTable { header, width_percents: &[25, 18, 20, 37], rows })
+}
+
+/// Lists management's responses, each with the items that it answers.
+fn build_responses_table(evidence: &Evidence) -> Option<ContentBlock> {
+    let mut rows = Vec::new();
+    for (response, test, details) in evidence.answered_items() {
+        let items = match details.as_slice() {
+            [] => continue,
+            [one] => format!("{}, {}", truncate_and_escape(&one.user), one.time.short()),
+            all => format!("{} entries", format_thousands(all.len() as u64)),
+        };
+        let finding = TableCell { text: plain_text(test?.finding), notes: vec![plain_text(items)] };
+        rows.push(table_row(vec![
+            finding,
+            plain_text(escape_invisible(&response.response)).into(),
+        ]));
+    }
+    let header = &["Response to", "Response"];
+    (!rows.is_empty()).then_some(ContentBlock::Table(ReportTable {
+        header,
+        width_percents: &[25, 75],
+        rows,
+    }))
 }
 
 fn build_test_results_table(evidence: &Evidence, kind: TestKind) -> ContentBlock {
@@ -216,6 +245,7 @@ fn thresholds_section(evidence: &Evidence) -> Section {
         ),
         ("Deadline for disabling a terminated user", format!("{} hours", settings.leaver_hours)),
         ("Access review interval", format!("{} days", settings.review_days)),
+        ("Deadline for closing an alert", format!("{} days", settings.alert_days.unwrap_or(0))),
         (
             "Failed logins per user name and hour that are listed for review",
             settings.refused_burst.to_string(),
@@ -261,7 +291,7 @@ fn verification_section(evidence: &Evidence) -> Section {
         say(", signed with key ".to_owned()),
         code(&seals.last.key.0),
         say(format!(
-            ". Verified in full: {whole} records. Verified without SQL text: {bare}. Redacted, so that only their existence is verified: {partial}. This pack {texts} SQL text and parameter values. The report is not signed; the first two commands below re-create it from the records. The organization, system, preparer, thresholds and termination list are stated by the preparer."
+            ". Verified in full: {whole} records. Verified without SQL text: {bare}. Redacted, so that only their existence is verified: {partial}. This pack {texts} SQL text and parameter values. The report is not signed; the first two commands below re-create it from the records. The organization, system, preparer, thresholds, termination list and responses are stated by the preparer."
         )),
     ];
     let script = vec![

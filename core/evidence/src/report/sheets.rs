@@ -86,28 +86,33 @@ fn tests_sheet(evidence: &Evidence) -> Sheet {
 
 fn findings_sheet(evidence: &Evidence) -> Sheet {
     let columns = [
-        ("Test", WIDE),
+        ("Finding", WIDE),
         ("Type", NARROW),
         ("User", MEDIUM),
         ("Time (UTC)", MEDIUM),
         ("Object", WIDE),
+        ("Test ID", MEDIUM),
+        ("Item", MEDIUM),
+        ("Response", WIDE),
     ];
     let mut sheet = Sheet::with_header("findings", &columns);
     let mut left = 0;
-    for TestResult { title, kind, details, .. } in &evidence.results {
+    for TestResult { id, finding, kind, findings, details, .. } in &evidence.results {
         let kind = match kind {
             TestKind::Completeness => "Gap",
             TestKind::Exception => "Exception",
             TestKind::Review => "Review item",
         };
-        for detail in details.iter().take(ROWS_MAX) {
-            let (user, time) = (text_cell(&detail.user), SheetCell::Time(detail.time));
+        for (item, detail) in findings.items.iter().zip(details).take(ROWS_MAX) {
             sheet.add_row([
-                text_cell(*title),
+                text_cell(*finding),
                 text_cell(kind),
-                user,
-                time,
+                text_cell(&detail.user),
+                SheetCell::Time(detail.time),
                 text_cell(&detail.object),
+                text_cell(*id),
+                text_cell(item),
+                detail.response.as_ref().map_or(SheetCell::Empty, text_cell),
             ]);
         }
         left += details.len().saturating_sub(ROWS_MAX);

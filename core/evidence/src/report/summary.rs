@@ -55,12 +55,14 @@ pub(super) fn overall_conclusion(evidence: &Evidence) -> RichText {
         (0, _) if is_complete => (TextStyle::Good, "No exceptions noted."),
         (0, _) => (TextStyle::Look, "Qualified: the evidence is incomplete."),
     };
+    let passed = tests().filter(|test| test.status == TestStatus::NoExceptions).count();
     let tests = format_count_with_noun(tested, "control test", "control tests");
     let mut reason = match evidence.exception_count() {
-        0 => format!(" Testing found no exceptions in {tests}."),
+        0 if tested == 0 => " No control test had occurrences to test.".to_owned(),
+        0 => format!(" {passed} of {tests} passed."),
         all => {
             let exceptions = format_count_with_noun(all, "exception", "exceptions");
-            format!(" Testing found {exceptions} in {failed} of {tests}.")
+            format!(" {passed} of {tests} passed, and {failed} failed with {exceptions}.")
         }
     };
     reason.push_str(if is_complete {
@@ -90,13 +92,17 @@ fn describe_exceptions(evidence: &Evidence) -> RichText {
     let failed = evidence
         .results_of_kind(TestKind::Exception)
         .filter(|test| !test.findings.items.is_empty());
-    let entry = |test: &TestResult| format!("\"{}\" ({})", test.title, test.findings.items.len());
+    let entry = |test: &TestResult| format!("{} ({})", test.finding, test.findings.items.len());
     let list = failed.map(entry).collect::<Vec<_>>().join("; ");
     if list.is_empty() {
         return plain_text("None.");
     }
+    let details = evidence.results_of_kind(TestKind::Exception).flat_map(|test| &test.details);
+    let answered = details.filter(|it| it.response.is_some()).count() as u64;
     plain_text(format!(
-        "These tests failed: {list}. Section 1 gives the user, time and object of each exception."
+        "{list}. Section 1 has the details. Management has responded to {} of {}.",
+        format_thousands(answered),
+        format_thousands(evidence.exception_count() as u64)
     ))
 }
 

@@ -13,10 +13,10 @@ use sha2::{Digest, Sha256};
 use super::{IN_MEMORY_FILE_BYTES_MAX, PackFiles, VerificationReport};
 use crate::evidence::{Evidence, RESULTS_FILE};
 use crate::pack::{MANIFEST_FILE, Manifest};
-use crate::tables::PopulationTables;
+use crate::tables::{PopulationTables, first_format_with_table};
 
-/// The digests of the SQL of formats 1 to 7. They start `SQL_DIGESTS` in `deploy/verify-evidence.py`.
-const SQL_DIGESTS: [&str; 7] = [
+/// The digests of the SQL of formats 1 to 8. They start `SQL_DIGESTS` in `deploy/verify-evidence.py`.
+const SQL_DIGESTS: [&str; 8] = [
     "95893bc2cd100a6904d962410e068798a646a497519a0db4d33172a05e5b0c22",
     "6602f1f32efeab926ee88771fe89c81f96aa42b51bf5e8e60070af5e87985bab",
     "b99b2ba5ee6bd1210dfbaf5cb64eb09cf11faa738113c271d60c4dcb1e5aa464",
@@ -24,6 +24,7 @@ const SQL_DIGESTS: [&str; 7] = [
     "53b9e01d4a61d9dc0913963a220eedca026f950922b1b0d9782072eceb136faf",
     "72be6c0630ede81780f95bd90c10da9924b0904daaeb9087c1b9d9859456bf3c",
     "2fed8169944314c0106715684d385c05db28fc260dce8cc84aae31bba458f422",
+    "78aee5b235ef15ce54435a712f47dbb3bf8b4c436116a2cce7d4842c308ce6b8",
 ];
 
 /// Returns the format that added a file.
@@ -34,7 +35,22 @@ fn first_format_with_file(file: &str) -> u32 {
         "queries/second-factor.sql" | "queries/session-limits.sql" | "queries/login-notice.sql" => {
             6
         }
-        _ => 1,
+        "queries/ticket-referenced.sql"
+        | "queries/deployment-approved.sql"
+        | "queries/deployment-bounded.sql"
+        | "queries/review-completed.sql"
+        | "queries/review-independent.sql"
+        | "queries/detections-ran.sql"
+        | "queries/alerts-closed.sql"
+        | "queries/alerts-independent.sql"
+        | "tables/alerts.sql"
+        | "tables/deployments.sql"
+        | "tables/review_items.sql" => 9,
+        _ => {
+            let table =
+                file.strip_prefix("populations/").and_then(|it| it.strip_suffix(".jsonl.gz"));
+            table.map_or(1, first_format_with_table)
+        }
     }
 }
 
@@ -59,6 +75,11 @@ pub(super) fn remove_newer_columns(tables: &mut PopulationTables, format: u32) {
     // A session with controls cannot be in an earlier format. Keeping them makes the verification fail.
     for row in &mut tables.sessions {
         row.controls.take_if(|it| format < 6 && it.notice_sent.is_none());
+    }
+    if format < 9 {
+        tables.sessions.iter_mut().for_each(|row| row.client = None);
+        tables.approvals.iter_mut().for_each(|row| row.ticket_required = None);
+        tables.account_changes.iter_mut().for_each(|row| row.approval_id = None);
     }
     if format < 8 {
         tables.approvals.iter_mut().for_each(|row| row.ticket = None);
@@ -108,7 +129,7 @@ pub(super) fn verify_legacy_files(
             verdict.unverified_files.push(name.clone());
         }
     }
-    names.retain(is_population);
+    names.retain(|name| is_population(name) && !is_newer(name));
     Ok(())
 }
 
@@ -122,11 +143,11 @@ fn stored_results_match_recomputed(
         let id = if id == "reviewed" && format == 1 { "dormant" } else { id };
         evidence.result(id).map(|test| test.findings.cases)
     };
-    // A pack that has items for the added test cannot be in an earlier format.
+    // A test that came with its records cannot have a population in an earlier format. Those of format 9 came later.
     let expected = || {
         evidence.results.iter().filter(|test| {
-            format >= first_format_with_file(&format!("queries/{}.sql", test.id))
-                || test.findings.cases > 0
+            let first = first_format_with_file(&format!("queries/{}.sql", test.id));
+            format >= first || (first < 9 && test.findings.cases > 0)
         })
     };
     stored.tests.len() == expected().count()

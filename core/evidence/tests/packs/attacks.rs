@@ -332,6 +332,10 @@ fn lake_with_all_events() -> (Lake, writ_audit::SignedCheckpoint, writ_audit::Si
         ("node_enrolled", json!({"name": "edge-3", "kind": "edge"})),
         ("node_removed", json!({"name": "edge-3"})),
         ("command_refused", json!({"command": "x", "reason": "y", "unnamed": 4})),
+        ("alert_raised", json!({"number": 1, "finding": {"involved": ["user:dana"]}})),
+        ("detections_ran", json!({"rules": {"a": {"runs": 1}}})),
+        ("review_items_added", json!({"review": 1, "memberships": [{"id": "user:dana"}]})),
+        ("deployment_started", json!({"id": "apr-9", "until": i64::MAX})),
     ] {
         lake.add_event(kind, "user:ada", payload);
     }

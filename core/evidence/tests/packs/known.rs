@@ -38,6 +38,10 @@ fn fixture_tables() -> PopulationTables {
         server_sessions: fixture_rows("server_sessions"),
         server_roles: fixture_rows("server_roles"),
         record_reads: fixture_rows("record_reads"),
+        alerts: fixture_rows("alerts"),
+        detection_days: fixture_rows("detection_days"),
+        review_items: fixture_rows("review_items"),
+        deployments: fixture_rows("deployments"),
     }
 }
 

@@ -182,8 +182,18 @@ impl Lake {
         self.add_record(CONTROL, RecordBody::ControlEvent(event));
     }
 
+    /// Records the use of a second administrator's approval. The next event belongs to the same command.
+    pub(crate) fn use_change_approval(&mut self, id: &str, actor: &str) {
+        self.add_event("approval_used", actor, json!({"id": id, "key": id}));
+        self.now -= 1_000_000;
+    }
+
     pub(crate) fn open_session(&mut self, id: &str, user: &str, tls: bool) {
-        let session = session(id, user);
+        self.open_session_of(session(id, user), tls);
+    }
+
+    pub(crate) fn open_session_of(&mut self, session: SessionProfile, tls: bool) {
+        let user = session.principal.to_string();
         let authentication = "token".to_owned();
         if let Some((counted, opened)) = &mut self.counts {
             (*counted, *opened) = (*counted + 1, *opened + 1);
@@ -363,6 +373,7 @@ pub(crate) fn export_options(with_text: bool) -> ExportOptions {
         dormant_days: 90,
         leaver_hours: 24,
         review_days: 92,
+        alert_days: 7,
         failed_login_burst: 5,
         bulk_rows: 1_000,
     };
@@ -371,6 +382,7 @@ pub(crate) fn export_options(with_text: bool) -> ExportOptions {
         settings: limits.for_period(hours_after("2026-04-01", 0), hours_after("2026-07-01", 0)),
         with_text,
         leavers: Some(leavers::parse(b"gone,2026-06-09\nstranger,2026-05-01").expect("a list")),
+        responses: Vec::new(),
         published_at: None,
         organization: Some("Acme, Inc.".to_owned()),
         system: None,

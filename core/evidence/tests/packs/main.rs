@@ -6,6 +6,7 @@ mod earlier_formats;
 mod known;
 mod lake;
 mod manifests;
+mod oversight;
 mod pack;
 mod random;
 mod retired;

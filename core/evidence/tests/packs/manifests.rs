@@ -35,8 +35,9 @@ fn malformed_or_altered_manifest_fields_are_rejected() {
         hex::encode(Sha256::digest(&whole.0[RECORDS_FILE]))
     );
     for (old, new) in [
-        ("\"format\": 8", "\"format\": 9"),
-        ("\"format\": 8,", "\"format\": 8,\n  \"attested_by\": \"us\","),
+        ("\"format\": 9", "\"format\": 10"),
+        (",\n      \"alert_days\": 7", ""),
+        ("\"format\": 9,", "\"format\": 9,\n  \"attested_by\": \"us\","),
         ("\"review_days\": 92", "\"review_days\": \"92\""),
         ("\"with_text\": false", "\"with_text\": 0"),
         ("\"Acme, Inc.\"", "\"\""),
@@ -60,7 +61,8 @@ fn malformed_or_altered_manifest_fields_are_rejected() {
 #[test]
 fn a_pack_built_with_invalid_export_options_is_rejected() {
     let (lake, first, last) = Lake::sample_quarter();
-    let changes: [fn(&mut ExportOptions); 5] = [
+    let changes: [fn(&mut ExportOptions); 6] = [
+        |setup| setup.responses = vec![crate::oversight::response("encrypted", "c2", "a\nb")],
         |setup| setup.writ_version.push_str(". All exceptions were accepted"),
         |setup| setup.published_at = Some("javascript:alert(1)".to_owned()),
         |setup| setup.settings.period_start = hours_after("2026-10-01", 0),

@@ -14,6 +14,7 @@ use writ_model::Timestamp;
 
 use crate::attacks::run_script;
 use crate::lake::{EDGE, Lake, hours_after, intent, server};
+use crate::oversight::response;
 use crate::pack::{Pack, export_options};
 
 /// The number of random lakes, unless `WRIT_LAKES` requests more.
@@ -54,7 +55,8 @@ fn random_approval_event(dice: &mut Dice) -> (String, Value) {
     let (id, key) = (format!("apr-{}", dice.below(12)), format!("held-{}", dice.below(6)));
     let digest = vec![dice.below(256); 32];
     let asked = json!({"idempotency_key": key, "principal": dice.pick(PEOPLE), "on_behalf_of": dice.pick_texts(),
-        "session": dice.pick(TEXTS), "statement_text": dice.pick(TEXTS), "binding_digest": digest});
+        "session": dice.pick(TEXTS), "statement_text": dice.pick(TEXTS), "binding_digest": digest,
+        "ticket_patterns": &TEXTS[..digest[0] as usize % 3], "ticket": TEXTS[digest[0] as usize % 2]});
     let ends = dice.pick(&["granted", "denied", "expired", "cancelled", "revoked"]);
     let vote = json!({"approver": dice.pick(PEOPLE), "approve": !dice.one_in(3)});
     let (step, payload) = match dice.below(10) {
@@ -75,6 +77,55 @@ fn add_random_access_event(dice: &mut Dice, lake: &mut Lake) {
         dice.pick(&["access_granted", "access_granted", "access_revoked"]),
         dice.pick(PEOPLE),
         payload,
+    );
+}
+
+/// Appends an event about alerts, detection rules, reviews or deployments.
+fn add_random_oversight_event(dice: &mut Dice, lake: &mut Lake) {
+    let (id, text, number) = (dice.pick(PEOPLE), dice.pick(TEXTS), dice.below(9));
+    let (group, later) = (dice.pick(&["a", "7"]), lake.now + dice.pick(&[-9, 3, 900]) * MINUTE_US);
+    let (run, review) = (format!("apr-{}", dice.below(13)), dice.below(2));
+    let finding = json!({"summary": text, "subject": dice.one_in(2).then_some(id), "involved": [id, dice.pick(PEOPLE)]});
+    let actor = if dice.one_in(3) { "system" } else { dice.pick(PEOPLE) };
+    let (kind, payload) = match dice.below(14) {
+        0 => (
+            "alert_raised",
+            json!({"number": number, "source": {"rule": text, "severity": "low"}, "finding": finding}),
+        ),
+        1 => ("alert_repeated", json!({"number": number, "finding": finding})),
+        2 => ("alert_closed", json!({"number": number, "reason": text})),
+        3 => (
+            "detections_ran",
+            json!({"rules": {"a": {"runs": number / 6, "failures": 1}, "b": {"runs": 0}}}),
+        ),
+        4 if dice.one_in(3) => ("review_started", json!({ "review": review })),
+        4 | 5 => (
+            "review_items_added",
+            json!({"review": review, "due_at": later, "memberships": [{"id": id, "group": group}]}),
+        ),
+        6 | 7 => (
+            "membership_reviewed",
+            json!({"review": review, "id": id, "group": group, "keep": dice.one_in(3), "usage": {"need": text}}),
+        ),
+        8 | 9 => ("principal_groups_set", json!({"id": id, "groups": [group]})),
+        10 => {
+            lake.use_change_approval(&run, dice.pick(&[actor, id]));
+            ("principal_groups_set", json!({"id": actor, "groups": []}))
+        }
+        11 => ("deployment_started", json!({"id": run, "until": later, "summary": text})),
+        12 => ("deployment_ended", json!({"id": run, "reason": text})),
+        _ => {
+            lake.add_event("deployment_started", id, json!({"id": "apr-1", "until": later}));
+            let mut intent = intent(&format!("deployed-{}", lake.now), id);
+            intent.profile.rules = vec!["deployment.approved".parse().expect("a rule")];
+            intent.approval = dice.pick(&["apr-1", &run]).parse().ok();
+            return lake.run_statement(intent, 1);
+        }
+    };
+    lake.add_event(
+        kind,
+        actor,
+        if dice.one_in(25) { json!({"left_out": {"bytes": 9}}) } else { payload },
     );
 }
 
@@ -268,6 +319,9 @@ fn random_pack(seed: u64) -> (Pack, Evidence) {
         if access_dice.one_in(10) {
             add_random_access_event(access_dice, &mut lake);
         }
+        if access_dice.one_in(2) {
+            add_random_oversight_event(access_dice, &mut lake);
+        }
         add_random_traffic(dice, &mut lake);
         // The last server is read for a part of the period alone.
         let is_read = now > hours_after("2026-04-02", 7) && now < hours_after("2026-04-05", 3);
@@ -281,6 +335,7 @@ fn random_pack(seed: u64) -> (Pack, Evidence) {
         dormant_days: 1,
         leaver_hours: 4,
         review_days: 1,
+        alert_days: 1,
         failed_login_burst: 2,
         bulk_rows: 9,
     };
@@ -288,6 +343,19 @@ fn random_pack(seed: u64) -> (Pack, Evidence) {
     setup.framework =
         dice.pick(&[Framework::Soc2, Framework::Nist80053, Framework::Fedramp, Framework::Fedramp]);
     setup.leavers = (!dice.one_in(6)).then(|| random_leavers(dice));
+    let items = [
+        ("encrypted", "id-1"),
+        ("encrypted", ""),
+        ("nothing-lost", ""),
+        ("bulk", ""),
+        ("dormant", "nobody"),
+    ];
+    let text = "<b>\"Ä\" \\ 😀\u{7f}</b>";
+    setup.responses = items
+        .iter()
+        .filter(|_| dice.one_in(2))
+        .map(|(test, item)| response(test, item, text))
+        .collect();
     Pack::export(&lake, (&first, &last), &setup, [].into())
 }
 
@@ -306,7 +374,16 @@ fn covered_sql_cases(evidence: &Evidence) -> impl Iterator<Item = String> {
     let streams = tables.streams.iter();
     let streams =
         streams.map(|row| format!("stream {} {:?}", row.records > 0, row.reaches_period_end));
-    days.chain(approvals).chain(accounts).chain(streams)
+    let items = tables
+        .review_items
+        .iter()
+        .map(|row| format!("item {:?} {}", row.decision, row.closed_at.is_some()));
+    let alerts = tables.alerts.iter().map(|row| format!("alert {}", row.closed_at.is_some()));
+    let runs = tables
+        .deployments
+        .iter()
+        .map(|row| format!("deployment {} {}", row.granted_at.is_some(), row.outcome.is_some()));
+    days.chain(approvals).chain(accounts).chain(streams).chain(items).chain(alerts).chain(runs)
 }
 
 #[test]
@@ -322,5 +399,5 @@ fn the_script_reproduces_the_exporters_output_for_random_lakes() {
         }
         seen.extend(covered_sql_cases(&evidence));
     }
-    assert!(seen.len() >= 25, "the lakes have too few of the rare cases: {seen:#?}");
+    assert!(seen.len() >= 35, "the lakes have too few of the rare cases: {seen:#?}");
 }

@@ -51,7 +51,8 @@ fn the_sample_quarter_reports_exactly_its_planted_exceptions() {
         "<dt>Organization</dt><dd>Acme, Inc.</dd>",
         "<dt>System</dt><dd>Databases accessed through Writ</dd>",
         "<dt>Prepared by</dt><dd>user:erin, on 2026-07-02</dd>",
-        "Exceptions noted.</span> Testing found 6 exceptions in 6 of 11 control tests.",
+        "Exceptions noted.</span> 5 of 11 control tests passed, and 6 failed with 6 exceptions.",
+        "Connection without TLS (1). Section 1 has the details. Management has responded to 0 of 6.",
         "Databases: shop. Activity: 4 accounts",
         "Complete</span>. Signed checkpoints cover 180 audit records from 2 sources",
         "<dt>Out of scope</dt><dd>Controls CC6.4, CC6.5,",
@@ -190,9 +191,9 @@ fn a_period_that_the_records_do_not_cover_is_not_complete() {
 fn the_report_says_when_an_exception_happened() {
     let report = Pack::sample_quarter(false).0.read_text("report.html");
     for row in [
-        "user:ada</td><td>2026-04-02 00:00:02</td><td>Database shop (session c2)",
+        "Connection without TLS</td><td>user:ada</td><td>2026-04-02 00:00:02</td><td>Database shop, from 10.0.0.7:50000 (session c2)",
         "user:dana</td><td>2026-04-02 00:01:11</td><td>Request apr-2, approved by user:dana",
-        "user:gone</td><td>2026-06-10</td><td>Account not disabled until 2026-06-11 09:00:02",
+        "user:gone</td><td>2026-06-10</td><td>Last day 2026-06-09; account not disabled until 2026-06-11 09:00:02",
         "user:ada</td><td>2026-04-02 00:01:03</td><td>Database shop: select (statement in-clear)",
     ] {
         assert!(report.contains(row), "{row} in {report}");

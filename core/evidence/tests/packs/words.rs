@@ -72,7 +72,7 @@ fn edited_conclusions_are_detected_in_every_report_format() {
             (&around, "Incomplete", "Complete"),
             (&around, "counted 2 ", "counted 1 "),
             (&around, "could not be", "could all be"),
-            (&quarter, "Testing found ", "Testing found 1"),
+            (&quarter, "5 of 11 ", "11 of 11 "),
             (&quarter, "1 exception", "no exception"),
             (&quarter, "1 item to review", "Nothing to review"),
             (&quarter, "2026-04-01 to", "2026-01-01 to"),

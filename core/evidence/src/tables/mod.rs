@@ -1,9 +1,15 @@
 //! The population tables: their row types and SQL schemas. Each table is stored as JSON Lines.
 
+mod oversight;
+mod schemas;
+
 use std::io::{self, Write};
 
 use serde::{Deserialize, Serialize};
 
+pub use self::oversight::{AlertRow, DeploymentRow, DetectionDay, ReviewItemRow};
+pub use self::schemas::{TABLE_SCHEMAS, TableShape, duckdb_load_sql};
+pub(crate) use self::schemas::{first_format_with_column, first_format_with_table};
 use crate::moment::Moment;
 use crate::text::SharedStr;
 
@@ -26,6 +32,9 @@ pub struct PeriodSettings {
     pub bulk_rows: i64,
     /// Statements that started before this time must have an outcome.
     pub outcome_before: Moment,
+    /// Days allowed for closing an alert. `None` before format 9.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub alert_days: Option<i64>,
 }
 
 /// A statement that a client sent.
@@ -102,6 +111,17 @@ pub struct SessionRow {
     /// `None` before format 6.
     #[serde(flatten)]
     pub controls: Option<crate::checks::sessions::SessionControlColumns>,
+    /// `None` before format 9.
+    #[serde(flatten)]
+    pub client: Option<SessionClient>,
+}
+
+/// The origin of a session.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(missing_docs)]
+pub struct SessionClient {
+    pub client_address: SharedStr,
+    pub application_name: SharedStr,
 }
 
 /// A failed login.
@@ -147,6 +167,9 @@ pub struct ApprovalRow {
     /// The ticket references that the rules required, comma-separated and empty if there are none. `None` before format 8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ticket: Option<SharedStr>,
+    /// True if the rules required a ticket reference. `None` before format 9.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ticket_required: Option<bool>,
 }
 
 /// An execution under an approval. The digests cover the text, values, session, role, search path and resolved names.
@@ -194,6 +217,9 @@ pub struct AccountChange {
     pub actor: SharedStr,
     pub before: SharedStr,
     pub after: SharedStr,
+    /// The second administrator's approval of the change, and empty if there is none. `None` before format 9.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub approval_id: Option<SharedStr>,
 }
 
 /// A change to policies, classifications, databases or environments.
@@ -279,246 +305,11 @@ pub struct PopulationTables {
     pub server_sessions: Vec<ServerDay>,
     pub server_roles: Vec<ServerRole>,
     pub record_reads: Vec<RecordRead>,
+    pub alerts: Vec<AlertRow>,
+    pub detection_days: Vec<DetectionDay>,
+    pub review_items: Vec<ReviewItemRow>,
+    pub deployments: Vec<DeploymentRow>,
 }
-
-/// The SQL schema of a table.
-#[derive(Debug, Serialize)]
-pub struct TableShape {
-    /// The name of the table and its file.
-    pub name: &'static str,
-    /// The name and SQL type of each column, in order.
-    pub columns: &'static [(&'static str, &'static str)],
-}
-
-const TIME: &str = "TIMESTAMP";
-const TEXT: &str = "VARCHAR";
-const NUMBER: &str = "BIGINT";
-const FLAG: &str = "BOOLEAN";
-
-/// Returns the format that added a column.
-pub(crate) fn first_format_with_column(column: &str) -> u32 {
-    match column {
-        "confirmation_only" | "protected" => 4,
-        "idle_timeout_seconds"
-        | "max_session_seconds"
-        | "overrun_seconds"
-        | "notice_sent"
-        | "login_methods" => 6,
-        "ticket" => 8,
-        _ => 1,
-    }
-}
-
-/// The schemas of all tables, in presentation order.
-pub const TABLE_SCHEMAS: &[TableShape] = &[
-    TableShape {
-        name: "settings",
-        columns: &[
-            ("period_start", TIME),
-            ("period_end", TIME),
-            ("dormant_days", NUMBER),
-            ("leaver_hours", NUMBER),
-            ("review_days", NUMBER),
-            ("refused_burst", NUMBER),
-            ("bulk_rows", NUMBER),
-            ("outcome_before", TIME),
-        ],
-    },
-    TableShape {
-        name: "statements",
-        columns: &[
-            ("time", TIME),
-            ("lake_index", NUMBER),
-            ("statement_id", TEXT),
-            ("actor_user", TEXT),
-            ("actor_kind", TEXT),
-            ("on_behalf_of", TEXT),
-            ("environment", TEXT),
-            ("database", TEXT),
-            ("statement_text", TEXT),
-            ("statement_kinds", TEXT),
-            ("decision", TEXT),
-            ("effect", TEXT),
-            ("rules", TEXT),
-            ("epoch", NUMBER),
-            ("approval_id", TEXT),
-            ("rows", NUMBER),
-            ("sqlstate", TEXT),
-            ("ended_at", TIME),
-            ("source", TEXT),
-            ("seq", NUMBER),
-            ("protected", FLAG),
-        ],
-    },
-    TableShape {
-        name: "access",
-        columns: &[
-            ("time", TIME),
-            ("lake_index", NUMBER),
-            ("statement_id", TEXT),
-            ("actor_user", TEXT),
-            ("environment", TEXT),
-            ("database", TEXT),
-            ("relation_name", TEXT),
-            ("column_name", TEXT),
-            ("operation", TEXT),
-            ("tag", TEXT),
-            ("masked", FLAG),
-            ("effect", TEXT),
-        ],
-    },
-    TableShape {
-        name: "sessions",
-        columns: &[
-            ("time", TIME),
-            ("lake_index", NUMBER),
-            ("session_id", TEXT),
-            ("actor_user", TEXT),
-            ("environment", TEXT),
-            ("database", TEXT),
-            ("authentication", TEXT),
-            ("tls", FLAG),
-            ("ended_at", TIME),
-            ("idle_timeout_seconds", NUMBER),
-            ("max_session_seconds", NUMBER),
-            ("overrun_seconds", NUMBER),
-            ("notice_sent", FLAG),
-            ("login_methods", TEXT),
-        ],
-    },
-    TableShape {
-        name: "connections_refused",
-        columns: &[
-            ("time", TIME),
-            ("lake_index", NUMBER),
-            ("client_address", TEXT),
-            ("claimed_user", TEXT),
-            ("database", TEXT),
-            ("sqlstate", TEXT),
-        ],
-    },
-    TableShape {
-        name: "approvals",
-        columns: &[
-            ("approval_id", TEXT),
-            ("time", TIME),
-            ("status", TEXT),
-            ("actor_user", TEXT),
-            ("on_behalf_of", TEXT),
-            ("statement_text", TEXT),
-            ("approved_by", TEXT),
-            ("granted_at", TIME),
-            ("used_at", TIME),
-            ("confirmation_only", FLAG),
-            ("ticket", TEXT),
-        ],
-    },
-    TableShape {
-        name: "approval_uses",
-        columns: &[
-            ("approval_id", TEXT),
-            ("session_id", TEXT),
-            ("statement_id", TEXT),
-            ("used_at", TIME),
-            ("approved_digest", TEXT),
-            ("used_digest", TEXT),
-        ],
-    },
-    TableShape {
-        name: "accounts",
-        columns: &[
-            ("principal", TEXT),
-            ("kind", TEXT),
-            ("groups", TEXT),
-            ("on_behalf_of", TEXT),
-            ("state_at_end", TEXT),
-            ("added_at", TIME),
-            ("added_by", TEXT),
-            ("disabled_at", TIME),
-            ("idle_days", NUMBER),
-            ("left_at", TIME),
-            ("hours_to_disable", NUMBER),
-            ("sessions_after_leaving", NUMBER),
-            ("review_age_days", NUMBER),
-        ],
-    },
-    TableShape {
-        name: "account_changes",
-        columns: &[
-            ("time", TIME),
-            ("event_seq", NUMBER),
-            ("kind", TEXT),
-            ("subject", TEXT),
-            ("actor", TEXT),
-            ("before", TEXT),
-            ("after", TEXT),
-        ],
-    },
-    TableShape {
-        name: "rule_changes",
-        columns: &[
-            ("time", TIME),
-            ("event_seq", NUMBER),
-            ("kind", TEXT),
-            ("actor", TEXT),
-            ("summary", TEXT),
-        ],
-    },
-    TableShape {
-        name: "refused_commands",
-        columns: &[
-            ("time", TIME),
-            ("event_seq", NUMBER),
-            ("actor", TEXT),
-            ("command", TEXT),
-            ("reason", TEXT),
-            ("unnamed", NUMBER),
-        ],
-    },
-    TableShape {
-        name: "streams",
-        columns: &[
-            ("source", TEXT),
-            ("first_seq", NUMBER),
-            ("last_seq", NUMBER),
-            ("records", NUMBER),
-            ("lost", NUMBER),
-            ("unclean_starts", NUMBER),
-            ("reaches_period_end", FLAG),
-        ],
-    },
-    TableShape {
-        name: "server_sessions",
-        columns: &[
-            ("database", TEXT),
-            ("day", TEXT),
-            ("counted_by_server", NUMBER),
-            ("opened_by_edges", NUMBER),
-            ("unsure", NUMBER),
-            ("counter_reset", FLAG),
-        ],
-    },
-    TableShape {
-        name: "server_roles",
-        columns: &[
-            ("database", TEXT),
-            ("role", TEXT),
-            ("can_login", FLAG),
-            ("superuser", FLAG),
-            ("used_by_writ", FLAG),
-            ("valid_until", TIME),
-        ],
-    },
-    TableShape {
-        name: "record_reads",
-        columns: &[
-            ("time", TIME),
-            ("lake_index", NUMBER),
-            ("reader", TEXT),
-            ("statement_text", TEXT),
-        ],
-    },
-];
 
 /// Type-erased access to a table's rows.
 pub(crate) trait TableRows {
@@ -572,6 +363,10 @@ impl PopulationTables {
             "server_sessions" => &self.server_sessions,
             "server_roles" => &self.server_roles,
             "record_reads" => &self.record_reads,
+            "alerts" => &self.alerts,
+            "detection_days" => &self.detection_days,
+            "review_items" => &self.review_items,
+            "deployments" => &self.deployments,
             other => return Err(io::Error::other(format!("unknown table `{other}`"))),
         })
     }
@@ -580,19 +375,4 @@ impl PopulationTables {
     pub fn write_table(&self, table: &str, out: &mut dyn Write) -> io::Result<()> {
         self.rows(table)?.write(usize::MAX, out)
     }
-}
-
-/// Returns SQL that loads all tables into DuckDB from the pack's directory.
-#[must_use]
-pub fn duckdb_load_sql() -> String {
-    let mut sql = String::from("-- In the pack's directory: duckdb -init queries/load.sql\n");
-    for TableShape { name, columns } in TABLE_SCHEMAS {
-        let columns: Vec<String> =
-            columns.iter().map(|(name, kind)| format!("\"{name}\": '{kind}'")).collect();
-        sql.push_str(&format!(
-            "CREATE TABLE {name} AS SELECT * FROM read_json('populations/{name}.jsonl.gz', format = 'newline_delimited', columns = {{{}}});\n",
-            columns.join(", ")
-        ));
-    }
-    sql
 }

@@ -1,0 +1,146 @@
+//! The lists for manual review.
+
+use super::sequences::{find_failed_login_bursts, find_rule_change_then_read};
+use super::{
+    EMERGENCY_ACCESS, TestDefinition, TestKind, collect_findings, is_in_protected_environment,
+    lists_intersect, statement_id, was_forwarded_to_database,
+};
+use crate::tables::{AccessRow, ServerRole, StatementRow};
+
+pub(super) const UNMASKED_READS: TestDefinition = TestDefinition {
+    id: "unmasked-reads",
+    kind: TestKind::Review,
+    title: "Unmasked reads of sensitive data",
+    population: "access",
+    count_sql: "SELECT count(*) AS cases FROM access WHERE effect = 'forwarded' AND operation = 'read' AND tag IS NOT NULL",
+    sql: "SELECT DISTINCT actor_user || ' ' || database || '.' || relation_name || '.' || column_name AS item FROM access WHERE effect = 'forwarded' AND operation = 'read' AND tag IS NOT NULL AND masked = FALSE",
+    run: |tables| {
+        let is_case = |row: &AccessRow| {
+            &*row.effect == "forwarded" && &*row.operation == "read" && row.tag.is_some()
+        };
+        let column = |row: &AccessRow| {
+            let AccessRow { actor_user, database, relation_name, column_name, .. } = row;
+            format!("{actor_user} {database}.{relation_name}.{column_name}")
+        };
+        collect_findings(&tables.access, is_case, |row| (!row.masked).then(|| column(row)))
+    },
+};
+
+pub(super) const EMERGENCY_USES: TestDefinition = TestDefinition {
+    id: "break-glass",
+    kind: TestKind::Review,
+    title: "Emergency access",
+    population: "account_changes",
+    count_sql: "SELECT count(*) AS cases FROM account_changes WHERE kind = 'emergency_access'",
+    sql: "SELECT CAST(event_seq AS varchar) AS item FROM account_changes WHERE kind = 'emergency_access'",
+    run: |tables| {
+        collect_findings(
+            &tables.account_changes,
+            |row| &*row.kind == EMERGENCY_ACCESS,
+            |row| Some(row.event_seq.to_string()),
+        )
+    },
+};
+
+pub(super) const RULES_THEN_DATA: TestDefinition = TestDefinition {
+    id: "rules-then-data",
+    kind: TestKind::Review,
+    title: "Configuration changes followed by unmasked access",
+    population: "rule_changes",
+    count_sql: "SELECT count(*) AS cases FROM rule_changes",
+    sql: "SELECT DISTINCT CAST(r.event_seq AS varchar) AS item FROM rule_changes r JOIN (SELECT actor_user, max(time) AS last FROM access WHERE effect = 'forwarded' AND tag IS NOT NULL AND masked = FALSE GROUP BY actor_user) a ON a.actor_user = r.actor AND a.last > r.time",
+    run: find_rule_change_then_read,
+};
+
+pub(super) const MANUAL_CHANGES: TestDefinition = TestDefinition {
+    id: "by-hand",
+    kind: TestKind::Review,
+    title: "Manual schema changes in protected environments",
+    population: "statements",
+    count_sql: "SELECT count(*) AS cases FROM statements WHERE protected AND effect = 'forwarded' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('create,alter,drop,truncate', ','))",
+    sql: "SELECT statement_id AS item FROM statements WHERE protected AND effect = 'forwarded' AND actor_kind = 'user' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('create,alter,drop,truncate', ','))",
+    run: |tables| {
+        let is_case = |row: &StatementRow| {
+            is_in_protected_environment(row)
+                && was_forwarded_to_database(row)
+                && lists_intersect(&row.statement_kinds, "create,alter,drop,truncate")
+        };
+        collect_findings(&tables.statements, is_case, |row| {
+            statement_id(row).filter(|_| &*row.actor_kind == "user")
+        })
+    },
+};
+
+pub(super) const BULK_READS: TestDefinition = TestDefinition {
+    id: "bulk",
+    kind: TestKind::Review,
+    title: "Bulk data retrieval",
+    population: "statements",
+    count_sql: "SELECT count(*) AS cases FROM statements WHERE effect = 'forwarded' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('select,copy_out,cursor', ','))",
+    sql: "SELECT st.statement_id AS item FROM statements st CROSS JOIN settings s WHERE st.effect = 'forwarded' AND st.rows >= s.bulk_rows AND array_has_any(string_to_array(st.statement_kinds, ','), string_to_array('select,copy_out,cursor', ','))",
+    run: |tables| {
+        let many = tables.settings.bulk_rows;
+        let is_case = |row: &StatementRow| {
+            was_forwarded_to_database(row)
+                && lists_intersect(&row.statement_kinds, "select,copy_out,cursor")
+        };
+        collect_findings(&tables.statements, is_case, |row| {
+            statement_id(row).filter(|_| row.rows.is_some_and(|rows| rows >= many))
+        })
+    },
+};
+
+pub(super) const FAILED_LOGINS: TestDefinition = TestDefinition {
+    id: "guessing",
+    kind: TestKind::Review,
+    title: "Repeated failed logins",
+    population: "connections_refused",
+    count_sql: "SELECT count(*) AS cases FROM connections_refused",
+    sql: "SELECT DISTINCT claimed_user AS item FROM (SELECT c.claimed_user, count(*) AS refused FROM connections_refused c GROUP BY c.claimed_user, date_trunc('hour', c.time)) hours CROSS JOIN settings s WHERE refused >= s.refused_burst",
+    run: find_failed_login_bursts,
+};
+
+pub(super) const DIRECT_LOGINS: TestDefinition = TestDefinition {
+    id: "no-other-way-in",
+    kind: TestKind::Review,
+    title: "Database roles that can log in directly",
+    population: "server_roles",
+    count_sql: "SELECT count(*) AS cases FROM server_roles WHERE can_login = TRUE",
+    sql: "SELECT DISTINCT database || ' ' || role AS item FROM server_roles WHERE can_login = TRUE AND used_by_writ = FALSE",
+    run: |tables| {
+        let item = |row: &ServerRole| format!("{} {}", row.database, row.role);
+        collect_findings(
+            &tables.server_roles,
+            |row| row.can_login,
+            |row| (!row.used_by_writ).then(|| item(row)),
+        )
+    },
+};
+
+pub(super) const REFUSED_COMMANDS: TestDefinition = TestDefinition {
+    id: "refused-commands",
+    kind: TestKind::Review,
+    title: "Denied administrative commands",
+    population: "refused_commands",
+    count_sql: "SELECT count(*) AS cases FROM refused_commands",
+    sql: "SELECT DISTINCT actor || ' ' || command AS item FROM refused_commands",
+    run: |tables| {
+        collect_findings(
+            &tables.refused_commands,
+            |_| true,
+            |row| Some(format!("{} {}", row.actor, row.command)),
+        )
+    },
+};
+
+pub(super) const LOG_READERS: TestDefinition = TestDefinition {
+    id: "log-readers",
+    kind: TestKind::Review,
+    title: "Access to the audit log",
+    population: "record_reads",
+    count_sql: "SELECT count(*) AS cases FROM record_reads",
+    sql: "SELECT DISTINCT reader AS item FROM record_reads",
+    run: |tables| {
+        collect_findings(&tables.record_reads, |_| true, |row| Some(row.reader.to_string()))
+    },
+};

@@ -1,0 +1,46 @@
+//! Builds the `deployments` table.
+
+use std::collections::HashMap;
+
+use super::{TimedEvent, json_int_at, json_str_at};
+use crate::moment::Moment;
+use crate::tables::{DeploymentRow, PeriodSettings};
+use crate::text::StringInterner;
+
+/// Returns the deployments that were running in the period.
+pub(super) fn deployment_rows(
+    events: &[TimedEvent],
+    settings: &PeriodSettings,
+    names: &mut StringInterner,
+) -> Vec<DeploymentRow> {
+    let mut granted: HashMap<String, Moment> = HashMap::new();
+    let mut rows: Vec<DeploymentRow> = Vec::new();
+    for event in events {
+        let id = || json_str_at(&event.payload(), "/id").to_owned();
+        match event.body.kind.as_str() {
+            "approval_granted" => _ = granted.entry(id()).or_insert(event.at),
+            "deployment_started" => rows.push(DeploymentRow {
+                approval_id: id().into(),
+                time: event.at,
+                actor_user: names.intern(&event.body.actor),
+                summary: json_str_at(&event.payload(), "/summary").into(),
+                granted_at: granted.get(&id()).copied(),
+                ends_at: Moment::from_micros(json_int_at(&event.payload(), "/until")),
+                outcome: None,
+            }),
+            "deployment_ended" => {
+                let id = id();
+                for row in
+                    rows.iter_mut().filter(|it| it.outcome.is_none() && *it.approval_id == id)
+                {
+                    row.ends_at = row.ends_at.min(event.at);
+                    row.outcome = Some(json_str_at(&event.payload(), "/reason").into());
+                }
+            }
+            _ => {}
+        }
+    }
+    let earliest_end = settings.period_start.plus_micros(-DeploymentRow::TOLERANCE_US);
+    rows.retain(|row| row.ends_at >= earliest_end);
+    rows
+}

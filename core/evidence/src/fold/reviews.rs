@@ -1,0 +1,101 @@
+//! Builds the `review_items` table.
+
+use std::collections::HashMap;
+
+use serde_json::Value;
+
+use super::{TimedEvent, json_int_at, json_str_at, json_strings_at};
+use crate::moment::Moment;
+use crate::tables::{PeriodSettings, ReviewItemRow};
+use crate::text::StringInterner;
+
+/// An item, and the changes that close it unless they are undone before the next review starts.
+struct TrackedItem {
+    row: ReviewItemRow,
+    left_group_at: Option<Moment>,
+    disabled_at: Option<Moment>,
+}
+
+impl TrackedItem {
+    fn close(&mut self, at: Option<Moment>) {
+        self.row.closed_at = self.row.closed_at.into_iter().chain(at).min();
+    }
+
+    fn make_changes_final(&mut self) {
+        self.close(self.left_group_at);
+        self.close(self.disabled_at);
+    }
+
+    /// Applies an event about the member.
+    fn apply_event(&mut self, event: &TimedEvent, payload: &Value, names: &mut StringInterner) {
+        let group = &*self.row.group_name;
+        match event.body.kind.as_str() {
+            "principal_disabled" => _ = self.disabled_at.get_or_insert(event.at),
+            "principal_enabled" => self.disabled_at = None,
+            "principal_groups_set" if !json_strings_at(payload, "/groups").contains(&group) => {
+                self.left_group_at.get_or_insert(event.at);
+            }
+            // The identity provider has restored it. A membership that administrators grant again is a new one.
+            "principal_groups_set" if event.body.actor == "system" => self.left_group_at = None,
+            "membership_reviewed"
+                if json_int_at(payload, "/review") == self.row.review
+                    && json_str_at(payload, "/group") == group =>
+            {
+                let keep = payload.get("keep") == Some(&true.into());
+                self.row.decision = Some(names.intern(if keep { "keep" } else { "remove" }));
+                self.row.decided_by = Some(names.intern(&event.body.actor));
+                self.row.decided_at = Some(event.at);
+                self.row.need = Some(names.intern(json_str_at(payload, "/usage/need")));
+                self.close(keep.then_some(event.at));
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Returns the memberships whose review was open in the period.
+pub(super) fn review_item_rows(
+    events: &[TimedEvent],
+    settings: &PeriodSettings,
+    names: &mut StringInterner,
+) -> Vec<ReviewItemRow> {
+    let mut items: Vec<TrackedItem> = Vec::new();
+    let mut by_member: HashMap<String, Vec<usize>> = HashMap::new();
+    for event in events {
+        match event.body.kind.as_str() {
+            "review_started" => items.iter_mut().for_each(TrackedItem::make_changes_final),
+            "review_items_added" => {
+                let payload = event.payload();
+                let listed = payload.get("memberships").and_then(Value::as_array);
+                for membership in listed.into_iter().flatten().filter(|it| it.is_object()) {
+                    let id = json_str_at(membership, "/id");
+                    let row = ReviewItemRow {
+                        review: json_int_at(&payload, "/review"),
+                        principal: names.intern(id),
+                        group_name: names.intern(json_str_at(membership, "/group")),
+                        time: event.at,
+                        due_at: Moment::from_micros(json_int_at(&payload, "/due_at")),
+                        decision: None,
+                        decided_by: None,
+                        decided_at: None,
+                        need: None,
+                        closed_at: None,
+                    };
+                    by_member.entry(id.to_owned()).or_default().push(items.len());
+                    items.push(TrackedItem { row, left_group_at: None, disabled_at: None });
+                }
+            }
+            kind if kind == "membership_reviewed" || kind.starts_with("principal_") => {
+                let payload = event.payload();
+                for at in by_member.get(json_str_at(&payload, "/id")).into_iter().flatten() {
+                    let item = items.get_mut(*at).into_iter();
+                    item.for_each(|item| item.apply_event(event, &payload, names));
+                }
+            }
+            _ => {}
+        }
+    }
+    items.iter_mut().for_each(TrackedItem::make_changes_final);
+    let rows = items.into_iter().map(|item| item.row);
+    rows.filter(|row| row.closed_at.is_none_or(|at| at >= settings.period_start)).collect()
+}
