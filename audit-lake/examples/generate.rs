@@ -2,12 +2,15 @@
 //! ingest rate, the number of files and the time to reopen the lake.
 //!
 //! Usage: `generate DIR [--statements N] [--sources N] [--batch N] [--text BYTES] [--faster N]
-//! [--waiting N] [--derive 0]`. Run by `loadtest/lake`.
+//! [--waiting N] [--derive 0] [--disclosed N]`. Run by `loadtest/lake` and `loadtest/disclosures`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use writ_audit::disclosure::{
+    DisclosedValues, Disclosure, DisclosureSource, PossibleDisclosure, ValueDigest,
+};
 use writ_audit::{
     BindValues, ChainState, ChainedRecord, ColumnUse, ConnectionRefused, ControlEvent,
     DecisionKind, Intent, Outcome, ProtocolKind, Record, RecordBody, RelationUse, SessionClosed,
@@ -15,7 +18,7 @@ use writ_audit::{
 };
 use writ_audit_lake::storage::{Lake, StorageConfig};
 use writ_audit_lake::{IngestHandle, IngestPort};
-use writ_model::{Epoch, StatementKind, Timestamp};
+use writ_model::{ColumnRef, Epoch, StatementKind, Timestamp};
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
@@ -45,6 +48,8 @@ const APPROVAL: u64 = 5_000;
 /// The number of active users. `IDLE` more users have an account but never use it.
 const PEOPLE: u64 = 200;
 const IDLE: u64 = 20;
+/// The number of people whose data the statements read.
+const CUSTOMERS: u64 = 1_000_000;
 
 /// The command-line options.
 struct Wanted {
@@ -62,6 +67,8 @@ struct Wanted {
     pending_batches_max: usize,
     /// True if the derived tables are built during ingest.
     derives_tables: bool,
+    /// The number of digests that each unmasked read of personal data records.
+    disclosed: u64,
 }
 
 impl Wanted {
@@ -76,6 +83,7 @@ impl Wanted {
             speedup: 1,
             pending_batches_max: 64,
             derives_tables: true,
+            disclosed: 0,
         };
         while let Some(option) = arguments.next() {
             let value: u64 = arguments.next().ok_or(format!("{option} needs a number"))?.parse()?;
@@ -86,6 +94,7 @@ impl Wanted {
                 "--text" => wanted.text = usize::try_from(value)?,
                 "--faster" => wanted.speedup = u32::try_from(value)?.max(1),
                 "--derive" => wanted.derives_tables = value > 0,
+                "--disclosed" => wanted.disclosed = value,
                 "--waiting" => wanted.pending_batches_max = usize::try_from(value)?,
                 _ => return Err(format!("{option} is not known").into()),
             }
@@ -111,7 +120,7 @@ impl Source {
 
     /// Returns the records of statement `n`: its intent, its outcome and any other records due at
     /// that time.
-    fn statement_records(&mut self, n: u64, text: usize) -> Result<Vec<ChainedRecord>, Error> {
+    fn statement_records(&mut self, n: u64, wanted: &Wanted) -> Result<Vec<ChainedRecord>, Error> {
         let at = BEGIN_US + n * STEP_US;
         let id = format!("st-{n:016}");
         let mut framed = Vec::new();
@@ -125,7 +134,11 @@ impl Source {
             };
             framed.push(self.chain_record(at, RecordBody::SessionOpened(opened))?);
         }
-        framed.push(self.chain_record(at, intent_body(&id, n, text)?)?);
+        framed.push(self.chain_record(at, intent_body(&id, n, wanted.text)?)?);
+        let any = pseudo_random(n);
+        if wanted.disclosed > 0 && any.is_multiple_of(PERSONAL) && !any.is_multiple_of(2) {
+            framed.push(self.chain_record(at + 800, disclosure_body(&id, n, wanted.disclosed)?)?);
+        }
         framed.push(self.chain_record(at + 900, outcome_body(&id, n)?)?);
         if n % SESSION == SESSION - 1 {
             let session = session_profile(n)?.session;
@@ -264,6 +277,21 @@ fn intent_body(id: &str, n: u64, text: usize) -> Result<RecordBody, Error> {
     }))
 }
 
+fn disclosure_body(id: &str, n: u64, value_count: u64) -> Result<RecordBody, Error> {
+    let any = pseudo_random(n);
+    let relation = format!("t{}", any % 40);
+    let column = ColumnRef { schema: "public".into(), relation, column: "email".into() };
+    let digest = |row| ValueDigest(pseudo_random(1 + any.wrapping_add(row) % CUSTOMERS));
+    let possible = any.is_multiple_of(MANY_ROWS).then_some(PossibleDisclosure::Expression);
+    Ok(RecordBody::Disclosure(Disclosure {
+        statement: id.parse()?,
+        session: session_profile(n)?,
+        source: DisclosureSource { column, tag: "pii.email".parse()?, groups: vec!["dev".into()] },
+        value_count,
+        values: DisclosedValues { digests: (0..value_count).map(digest).collect(), possible },
+    }))
+}
+
 fn outcome_body(id: &str, n: u64) -> Result<RecordBody, Error> {
     let any = pseudo_random(n);
     let sqlstate = any.is_multiple_of(FAILS).then(|| "42P01".to_owned());
@@ -294,7 +322,7 @@ async fn fill_lake(ingest: &IngestHandle, wanted: &Wanted) -> Result<(), Error> 
         for source in &mut sources {
             let mut framed = Vec::new();
             for n in next..(next + wanted.batch).min(wanted.statements) {
-                framed.extend(source.statement_records(n, wanted.text)?);
+                framed.extend(source.statement_records(n, wanted)?);
             }
             next += wanted.batch;
             if framed.is_empty() {
