@@ -257,6 +257,22 @@ def test_a_delegations_read_history_applies_on_another_edge(dev, monkeypatch):
     edge.wait(30)
 
 
+@pytest.mark.parametrize("number, proxy, tls", [(3, "127.0.0.1", "t"), (4, "10.0.0.1", "f")])
+def test_a_call_is_recorded_as_encrypted_only_if_a_trusted_proxy_forwards_it(dev, number, proxy, tls):
+    ports = {name: f"127.0.0.1:{dev.spare_port(port)}" for port, name in enumerate(["LISTEN", "METRICS_LISTEN", "MCP_LISTEN"])}
+    options = {**ports, "NAME": f"edge-{number}", "DATA_DIR": str(dev.work / f"edge-{number}"), "MCP_URL": f"https://{ports['MCP_LISTEN']}/mcp",
+               "JOIN_TOKEN": dev.writ("join-token", "edge", "--environment", "prod", token="ADMIN").stdout.strip()}
+    config = dev.work / f"edge-{number}.toml"
+    config.write_text(f'trusted_proxies = ["{proxy}"]\n' + (dev.dir / "edge.toml").read_text())
+    edge = dev.spawn(f"edge-{number}", dev.binary, "edge", "--config", config, **{f"WRIT_EDGE_{name}": it for name, it in options.items()})
+    agent = Delegation(dev, "work behind a proxy")
+    agent.dev = types.SimpleNamespace(env={"WRIT_MCP_URL": f"http://{ports['MCP_LISTEN']}/mcp"})
+    until("the edge", lambda: agent.rows("SELECT 1"), 60, 0.2, ignore=(OSError, AssertionError))
+    assert until("the session", lambda: dev.psql_lake(f"SELECT DISTINCT tls FROM sessions WHERE delegation_id = '{agent.id}'"), 60, 0.5) == tls
+    edge.terminate()
+    edge.wait(30)
+
+
 def test_change_outcomes_and_read_history_survive_an_edge_crash(dev):
     runs, agent, reader = counted_table(dev, "interrupted"), Delegation(dev, "survive a crash"), Delegation(dev, "read tickets")
     done, held = agent.call("propose_change", sql="INSERT INTO interrupted VALUES (4)"), agent.held("DELETE FROM interrupted")

@@ -5,13 +5,14 @@ import json
 import random
 import re
 import signal
+import urllib.parse
 
 import psycopg
 import pytest
 
 from agents.delegation import Delegation
 from corpus.wire import Url, Wire, bind, describe, execute, message, parse
-from mysql.servers import install_mariadb, url_of as mysql_url
+from mysql.servers import Server, install_mariadb, url_of as mysql_url, wait_until_classified
 from mysql.wire import Connection
 from testkit.dev import until
 
@@ -22,6 +23,7 @@ pytestmark = [pytest.mark.edge, pytest.mark.mysql, pytest.mark.control, pytest.m
 # The random statements read these customers only, so that a few searches cover all their values.
 CUSTOMERS = (1, 2, 3)
 COLUMNS = ("email", "ssn", "card_number")
+CARDS = ("4111111111111111", "5555555555554444", "4012888888881881", "378282246310005")
 STATEMENTS_PER_FORMAT = 80
 ITEMS = ["{t}.{c}", "{t}.{c}", "{t}.{c} AS other", "{t}.{c} AS {d}", "({t}.{c})", "upper({t}.{c})", "upper({t}.{c}) AS {c}",
          "concat({t}.full_name, ' ', {t}.{c})", "coalesce({t}.{c}, {t}.{d})", "CASE WHEN {t}.id = 2 THEN {t}.{c} END", "length({t}.{c})",
@@ -119,7 +121,32 @@ def email(dev, customer):
 
 @pytest.mark.parametrize("engine", ["postgresql", "mysql"])
 def test_every_received_value_is_found_and_no_masked_read_is(dev, engine, pytestconfig):
-    choose, connect = random.Random(pytestconfig.getoption("seed") or 1), {"postgresql": postgresql_client, "mysql": mysql_client}[engine]
+    check_random_statements(dev, engine, pytestconfig.getoption("seed"), wait_for_lake)
+
+
+@pytest.mark.long
+def test_the_same_holds_on_mysql_8(new_dev, pytestconfig):
+    server = Server(new_dev(), "mysql")
+    people = ", ".join(f"({n}, 'Ann Lee', 'ann{n}@example.com', '{100 + n}-45-6789', '{CARDS[n % len(CARDS)]}')" for n in range(1, 40))
+    with Connection(server.url) as app:
+        for sql in ("CREATE TABLE customers (id int PRIMARY KEY, full_name text, email varchar(80), ssn char(11), card_number varchar(19))",
+                    f"INSERT INTO customers VALUES {people}", "CREATE TABLE orders AS SELECT id FROM customers", *VIEWS):
+            app.query(sql).ok()
+    dev = server.dev.start("--database-url", server.url)
+    dev.env["WRIT_MYSQL_DIRECT_URL"] = server.url
+    wait_until_classified(dev, "app", *(f"app.customers.{it}" for it in COLUMNS))
+
+    def wait_for_last_statement(dev):
+        last = f"mark_mysql_developer_true_{STATEMENTS_PER_FORMAT - 1}"
+        until("the lake", lambda: dev.lake(f"SELECT 1 FROM statements WHERE statement_text LIKE '%{last}%'"), interval=0.3)
+
+    check_random_statements(dev, "mysql", pytestconfig.getoption("seed"), wait_for_last_statement)
+    dev.stop()
+    server.process.kill()
+
+
+def check_random_statements(dev, engine, seed, wait_for_lake):
+    choose, connect = random.Random(seed or 1), {"postgresql": postgresql_client, "mysql": mysql_client}[engine]
     replies, texts = {}, {}
     for who, is_binary in itertools.product(("ADMIN", "DEVELOPER"), (False, True)):
         run = connect(dev, who)
@@ -238,6 +265,41 @@ def test_a_search_says_why_and_under_which_access(dev):
     assert report["statements"]["total"] == 2
     assert as_json(dev, "audit", "exposure", "--principal", "agent:copilot")["tags"] == []
     assert "writ identities list" in dev.writ("audit", "exposure", "--principal", "dnaa", token="AUDITOR", check=False).stderr
+
+
+def test_a_search_covers_the_environments_of_its_auditor(dev):
+    value, direct = email(dev, 30), urllib.parse.urlsplit(dev.url("DIRECT"))
+    dev.writ("environments", "add", "staging", token="ADMIN")
+    ports = {name: f"127.0.0.1:{dev.spare_port(number)}" for number, name in enumerate(["LISTEN", "METRICS_LISTEN", "MCP_LISTEN"], 3)}
+    options = {**ports, "NAME": "edge-2", "ENVIRONMENT": "staging", "DATA_DIR": str(dev.work / "edge-2"),
+               "JOIN_TOKEN": dev.writ("join-token", "edge", "--environment", "staging", token="ADMIN").stdout.strip()}
+    config = dev.work / "edge-2.toml"
+    config.write_text(re.sub(r"(?ms)^(mysql_listen = [^\n]*|\[mysql_listen\].*)", "", (dev.dir / "edge.toml").read_text()))
+    edge = dev.spawn("edge-2", dev.binary, "edge", "--config", config, **{f"WRIT_EDGE_{name}": it for name, it in options.items()})
+    dev.writ("databases", "add", "copy", "--environment", "staging", "--owner", "dba", "--host", direct.hostname, "--port", str(direct.port),
+             "--dbname", "shop", "--username", direct.username, "--tls", "disable", "--password-file", dev.dir / "secrets/shop_app.password",
+             token="ADMIN", check=False)
+    wait_until_classified(dev, "copy", "public.customers.email")
+    read = "SELECT 1 AS mark_place, email FROM customers WHERE id = 30"
+
+    def places(token):
+        found = as_json(dev, "audit", "disclosed", "--value", value, token=token)["certain"]["statements"]
+        return {it["environment"] for it in found if "mark_place" in it["sql"]}
+
+    def read_in_staging():
+        dev.writ("connect", "staging/copy", "--edge", ports["LISTEN"], "--", "-c", read, token="ADMIN", check=False)
+        return "staging" in places("AUDITOR")
+
+    dev.psql("ADMIN", read)
+    until("the read in staging", read_in_staging, interval=2)
+    assert places("AUDITOR") == {"prod", "staging"}
+    digests = "SELECT DISTINCT digests FROM disclosures d JOIN statements s USING (statement_id) WHERE s.statement_text LIKE '%mark_place%'"
+    assert len(dev.lake(digests)) == 2, "each environment has its own key"
+    dev.writ("identities", "groups", "user:anna", "analysts", "auditors-staging", token="ADMIN")
+    until("the new group", lambda: places("ANALYST") == {"staging"}, interval=1, ignore=AssertionError)
+    dev.writ("identities", "groups", "user:anna", "analysts", token="ADMIN")
+    edge.terminate()
+    edge.wait(30)
 
 
 def test_a_service_and_a_tag_are_indexed_on_request(dev):
