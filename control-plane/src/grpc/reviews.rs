@@ -46,7 +46,7 @@ pub(super) async fn list(
     };
     let (latest_review, started_at) = reviews.latest.unwrap_or_default();
     v1::ListReviewsReply {
-        items: listed.into_iter().map(|it| writer.to_proto(it)).collect(),
+        items: listed.into_iter().map(|it| writer.write_item(it)).collect(),
         settings: sees_all.then(|| settings_to_proto(&reviews.settings)),
         latest_review,
         started_at_micros: started_at.0,
@@ -80,7 +80,7 @@ impl<'a> ItemWriter<'a> {
         members.iter().all(|it| state.check_may_review((it, at), id, group).is_err())
     }
 
-    fn to_proto(
+    fn write_item(
         &mut self,
         (id, group, item): (&'a PrincipalId, &'a GroupName, &'a ReviewItem),
     ) -> v1::ReviewItem {
