@@ -1,7 +1,7 @@
 -- title: Change of administrators
 -- severity: high
 -- interval: 30s
--- key: member
+-- key: summary
 -- on: control_event
 
 -- Somebody joined or left the group admins, or an administrator was enabled or disabled. The first administrator is not reported.

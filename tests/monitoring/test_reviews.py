@@ -2,7 +2,8 @@
 
 import pytest
 
-from approvals.helpers import approve, refusal, wait_for_edge
+from agents.delegation import Delegation
+from approvals.helpers import Deployment, approve, psql, refusal, wait_for_edge, writ_json
 from console.browsing import open_console, shows, violations
 from console.receivers import Receiver, channels
 from sso.people import Employee
@@ -126,3 +127,39 @@ def test_reviews_recur_and_work_without_the_lake(dev):
     assert "the last use is not known" in listed.stderr and "not since" not in listed.stdout
     dev.bring_back("lake")
     until("the findings", lambda: items(dev)["user:dbora", "dba"]["need"] == "needed", interval=0.5)
+
+
+def test_rights_that_do_not_change_a_statements_verdict_count_too(new_dev):
+    dev = new_dev().start()
+    dev.apply_policy("""
+        @id("test.match") permit (principal in Group::"matchers", action == Action::"Match", resource);
+        @id("test.compute") permit (principal in Group::"counters", action == Action::"ComputeOnMask", resource);
+        @id("test.short") @max_session("1h") permit (principal in Group::"brief", action == Action::"Connect", resource);
+        @id("test.login") permit (principal in Group::"logins", action == Action::"Connect", resource);
+        @id("test.release") @approvers("admins") permit (principal in Group::"releasers", action == Action::"RequestDeployment", resource);
+        @id("test.ask") @approvers("privacy") permit (principal == User::"dana", action == Action::"RequestAccess", resource == Group::"support");""")
+    set_groups(dev, "user:dana", "developers", "dba", "matchers", "brief")
+    set_groups(dev, "user:anna", "analysts", "counters")
+    set_groups(dev, "user:dbora", "developers", "dba")
+    set_groups(dev, "user:audrey", "auditors", "privacy", "logins", "releasers")
+    ssn = dev.direct("SELECT ssn FROM customers WHERE id = 1")
+    assert dev.psql("DEVELOPER", f"SELECT id FROM customers WHERE ssn = '{ssn}'") == "1"
+    dev.psql("DEVELOPER", "SELECT query FROM pg_stat_activity")
+    dev.psql("DBA1", "\\d customers", "SELECT count(*) FROM orders")
+    dev.psql("ANALYST", "SELECT count(*) FROM customers WHERE email LIKE '%a%'")
+    Deployment(dev, *psql("SELECT 1"), WRIT_TOKEN=dev.env["WRIT_TOKEN_AUDITOR"]).end()
+    request = writ_json(dev, "access", "request", "--group", "support", "--for", "1h", "--reason", "test", token="DEVELOPER")["id"]
+    dev.writ("approvals", "revoke", request, "--reason", "test", token="AUDITOR")
+    agent = Delegation(dev, "a ticket", who="ADMIN")
+    agent.rows("SELECT subject FROM support_tickets LIMIT 1")
+    assert "pack.agents-no-unbounded" in agent.psql("DELETE FROM orders").stderr
+    wait_for_lake(dev)
+
+    dev.writ("reviews", "start", token="ADMIN")
+    found = until("the findings", lambda: (it := items(dev))["user:dana", "dba"]["need"] and it)
+    expected = {("user:dana", "dba"): "needed", ("user:dbora", "dba"): "unused", ("user:dana", "matchers"): "unknown", ("user:dana", "brief"): "restricting",
+                ("user:anna", "counters"): "unknown", ("user:audrey", "logins"): "needed", ("user:audrey", "releasers"): "needed",
+                ("user:audrey", "privacy"): "needed"}
+    assert {it: found[it]["need"] for it in expected} == expected
+    assert found["agent:copilot", "agents"]["need"] != "unknown", "a refusal after untrusted text can be replayed"
+    assert "acts for you" in refusal(dev, "reviews", "keep", "agents", "agent:copilot", token="ADMIN")

@@ -43,7 +43,7 @@ pub(super) struct LogActivity {
     pub(super) principals: BTreeMap<PrincipalId, PrincipalActivity>,
     /// The groups that any template of each name was proposed for.
     pub(super) template_groups: BTreeMap<String, BTreeSet<GroupName>>,
-    /// The approver groups of the pending requests.
+    /// The approver groups of the requests that can be voted on or revoked.
     approvers: BTreeMap<ApprovalId, Vec<String>>,
     review_settings: ReviewSettings,
 }
@@ -89,8 +89,7 @@ impl LogActivity {
             Event::ApprovalMoved { id, to, .. } => {
                 self.approvers.extend(self.approvers.get(id).cloned().map(|it| (to.clone(), it)));
             }
-            Event::ApprovalGranted { id, .. }
-            | Event::ApprovalDenied { id, .. }
+            Event::ApprovalDenied { id, .. }
             | Event::ApprovalCancelled { id, .. }
             | Event::ApprovalExpired { id } => _ = self.approvers.remove(id),
             _ => {}
@@ -152,9 +151,12 @@ impl LogActivity {
             | Event::ClassificationReset { .. } => {
                 (&[GROUP_ADMINS, GROUP_DBA], "changed settings in Writ")
             }
-            Event::ApprovalRevoked { .. } | Event::SessionKilled { .. } => {
-                (&[GROUP_ADMINS, GROUP_DBA], "ended a session or an approval")
+            Event::ApprovalRevoked { id, .. } => {
+                let mut groups = self.approvers.get(id).cloned().unwrap_or_default();
+                groups.extend([GROUP_ADMINS, GROUP_DBA].map(str::to_owned));
+                return Some((groups, "revoked an approval"));
             }
+            Event::SessionKilled { .. } => (&[GROUP_ADMINS, GROUP_DBA], "ended a session"),
             Event::AlertClosed { .. } => (&[GROUP_ADMINS, GROUP_AUDITORS], "closed an alert"),
             Event::TokenIssued { token } if token.delegation.is_some() => return None,
             // The queries of a search are in the lake.

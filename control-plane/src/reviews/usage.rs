@@ -12,8 +12,8 @@ use writ_decision::replay::{DecisionChange, ReplayObstacle};
 use writ_model::approval::access::RequestedAccess;
 use writ_model::approval::template::RULE_PREFIX;
 use writ_model::principal::lake_reach::{ENVIRONMENT_READER_PREFIX, READER_GROUPS};
-use writ_model::{GroupName, HoldTerms, PrincipalId, Timestamp};
-use writ_policy::{Policies, PolicySubject, strings_in_rules_with_attributes};
+use writ_model::{GroupName, HoldTerms, PrincipalId, Timestamp, Verdict};
+use writ_policy::{Policies, PolicySubject, RequestContext, strings_in_rules_with_attributes};
 
 use super::log_activity::{LogActivity, PolicyRequest};
 
@@ -177,26 +177,32 @@ impl UsageInputs {
         }
     }
 
-    /// Returns the terms on which policy permits a request of a principal that has left some groups.
+    /// Returns the terms on which policy permits a request of a principal that has left some groups, and whether it may connect.
     fn terms_of(
         &self,
         policies: &Policies,
         (id, has_left): (&PrincipalId, &dyn Fn(&GroupName) -> bool),
         request: &PolicyRequest,
         login: (Timestamp, &[String]),
-    ) -> Option<HoldTerms> {
+    ) -> Option<(HoldTerms, bool)> {
         let mut actor = self.state.resolve_actor_chain(id).ok()?;
         actor.principal.groups.retain(|it| !has_left(it));
         match request.clone() {
             PolicyRequest::Access { group, duration, emergency } => {
                 let access = RequestedAccess { group, duration, emergency };
-                Some(policies.decide_access_request(&actor.principal, &access, login).ok()?.1)
+                Some((
+                    policies.decide_access_request(&actor.principal, &access, login).ok()?.1,
+                    true,
+                ))
             }
             PolicyRequest::Deployment { environment, database, duration } => {
                 let (_, database) = self.state.database_in_environment(&environment, &database)?;
                 let (actor, epoch) = (&actor, self.state.epoch);
                 let subject = PolicySubject { actor, database, is_protected: true, epoch };
-                Some(policies.decide_deployment(&subject, duration, login).ok()?.1)
+                // The requester must be able to see the database.
+                let connect = policies.decide_connect(&subject, &RequestContext::at_time(login.0));
+                let terms = policies.decide_deployment(&subject, duration, login).ok()?.1;
+                Some((terms, connect.verdict == Verdict::Allow))
             }
         }
     }

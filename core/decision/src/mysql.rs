@@ -29,6 +29,13 @@ use crate::unverified_calls::{
     APPROVAL_REQUEST_COMMENT, is_denied_as_opaque, suggest_approval_comment,
 };
 
+/// The columns that stand for the server's own data in policy, each with its tag.
+pub(crate) const SERVER_COLUMNS: [((&str, &str, &str), &str); 3] = [
+    (SERVER_DATA_COLUMN, SYSTEM_SENSITIVE),
+    (SERVER_COUNTERS_COLUMN, writ_sql::SERVER_ACTIVITY_TAG),
+    (writ_mysql::SERVER_STATISTICS_COLUMN, writ_sql::SERVER_STATISTICS_TAG),
+];
+
 /// The rule in the refusal of a statement whose rules need something that Writ does not have for MySQL.
 pub const MISSING_FEATURE_RULE: &str = "engine.unsupported";
 
@@ -50,14 +57,10 @@ impl ClassifiedMysqlCatalog {
     /// Determines the sensitive columns of `catalog`.
     #[must_use]
     pub fn new(catalog: Arc<MysqlCatalog>, known: KnownColumns) -> Self {
-        let of_server = [
-            (SERVER_DATA_COLUMN, SYSTEM_SENSITIVE),
-            (SERVER_COUNTERS_COLUMN, writ_sql::SERVER_ACTIVITY_TAG),
-            (writ_mysql::SERVER_STATISTICS_COLUMN, writ_sql::SERVER_STATISTICS_TAG),
-        ];
-        let of_server = of_server.into_iter().filter_map(|((schema, relation, column), tag)| {
-            Some(column_sensitivity(schema, relation, column, &tag.parse::<Tag>().ok()?))
-        });
+        let of_server =
+            SERVER_COLUMNS.into_iter().filter_map(|((schema, relation, column), tag)| {
+                Some(column_sensitivity(schema, relation, column, &tag.parse::<Tag>().ok()?))
+            });
         let all =
             add_sensitive_user_columns(&catalog.shared, &known, |_| false, of_server.collect());
         let sensitive =

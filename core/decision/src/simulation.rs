@@ -265,6 +265,27 @@ impl<'a> SimulatedSession<'a> {
         self.role.as_deref()
     }
 
+    /// Returns the session's idle timeout and time limit.
+    pub(crate) fn time_limits(&self) -> [Option<writ_model::DurationMs>; 2] {
+        let terms = self.policies.session_terms(&self.subject, self.context);
+        [terms.idle_timeout, terms.max_session]
+    }
+
+    /// Returns the number of kinds of server activity, such as statistics, that are not masked.
+    pub(crate) fn count_visible_server_activity(&self) -> usize {
+        let kinds = match self.subject.database.engine {
+            DatabaseEngine::Postgresql => &[
+                (writ_sql::SERVER_ACTIVITY_COLUMN, writ_sql::SERVER_ACTIVITY_TAG),
+                (writ_sql::SERVER_STATISTICS_COLUMN, writ_sql::SERVER_STATISTICS_TAG),
+            ][..],
+            DatabaseEngine::Mysql => &crate::mysql::SERVER_COLUMNS,
+        };
+        let masks = |(column, tag): &(_, &str)| {
+            self.masks_for_columns(&crate::sensitivity::server_activity_columns(*column, tag))
+        };
+        kinds.iter().filter(|it| masks(it).is_ok_and(|masks| masks.is_empty())).count()
+    }
+
     fn policy_context(&self) -> PolicyContext<'_> {
         let read_only = self.limits.read_only || self.context.channel.is_read_only();
         let session = SessionRules {

@@ -7,6 +7,9 @@ use writ_model::GroupName;
 use crate::compile::Policies;
 use crate::limits::LIMIT_ANNOTATIONS;
 
+/// The annotations of a `permit` that impose nothing on the principals that it matches.
+const PLAIN_ANNOTATIONS: [&str; 3] = ["id", "reason", "exempt_from"];
+
 /// How joining the group can change the value of an expression.
 #[derive(Debug, Clone, Copy, Default)]
 struct MembershipEffect {
@@ -102,16 +105,20 @@ impl Policies {
             // The groups that this rule excludes get more from `pack.people`.
             let may_become_false =
                 may_become_false && rule.annotation("id") != Some("pack.analysts");
+            // A mask or an approval step can replace a stricter one. The default pack's do not.
+            let is_own = !rule.annotation("id").is_some_and(|it| it.starts_with("pack."));
+            let has = |names: &[&str]| names.iter().any(|it| rule.annotation(it).is_some());
+            let has_terms =
+                is_own && rule.annotations().any(|(name, _)| !PLAIN_ANNOTATIONS.contains(&name));
             match rule.effect() {
-                Effect::Forbid => may_become_true,
+                Effect::Forbid => may_become_true || (may_become_false && is_own && has(&["mask"])),
                 Effect::Permit => {
                     may_become_false
                         || (may_become_true
-                            && LIMIT_ANNOTATIONS
-                                .iter()
-                                .chain(&crate::session_terms::ANNOTATIONS)
-                                .chain(&["mask", "audit", "record"])
-                                .any(|it| rule.annotation(it).is_some()))
+                            && (has_terms
+                                || has(&LIMIT_ANNOTATIONS)
+                                || has(&crate::session_terms::ANNOTATIONS)
+                                || has(&["mask", "audit", "record"])))
                 }
             }
         };
@@ -150,6 +157,14 @@ mod tests {
             (true, r#"forbid (principal in Group::"g", REST)"#),
             (true, r#"forbid (principal is User in Group::"g", REST)"#),
             (true, r#"forbid (principal, REST) when { principal is User in Group::"g" }"#),
+            (
+                true,
+                r#"@mask("partial(0,4)") forbid (principal, action == Action::"Unmasked", resource) unless { principal in Group::"g" }"#,
+            ),
+            (
+                true,
+                r#"@approvers("admins") permit (principal in Group::"g", action == Action::"RequestAccess", resource)"#,
+            ),
             (true, r#"@max_rows("1") permit (principal in Group::"g", REST)"#),
             (true, r#"permit (principal, REST) unless { principal.groups.containsAny(["g"]) }"#),
             (true, r#"permit (principal, REST) when { (principal in Group::"g") == false }"#),

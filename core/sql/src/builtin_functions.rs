@@ -221,7 +221,7 @@ fn is_harmless(name: &str) -> bool {
 }
 
 /// Returns true if a function reports WAL, positions, buffers, statistics or counters.
-fn reports_server_activity(name: &str) -> bool {
+pub(crate) fn reports_server_activity(name: &str) -> bool {
     !is_harmless(name)
         && (SERVER_ACTIVITY_NAMES.contains(name)
             || SERVER_ACTIVITY_PREFIXES.iter().any(|beginning| name.starts_with(beginning)))

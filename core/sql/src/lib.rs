@@ -54,7 +54,7 @@ pub use routines::fast_path::function_call_as_select;
 pub use routines::trigger_writes::trigger_writes;
 pub use side_channels::{
     SERVER_ACTIVITY_COLUMN, SERVER_ACTIVITY_TAG, SERVER_STATISTICS_COLUMN, SERVER_STATISTICS_TAG,
-    mask_server_activity, show_server_activity, unclassified_builtins,
+    mask_server_activity, may_read_server_activity, show_server_activity, unclassified_builtins,
 };
 pub use sql_text::ascii::to_ascii_sql;
 pub use sql_text::escape_strings::convert_to_escape_strings;

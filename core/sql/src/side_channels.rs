@@ -82,6 +82,24 @@ pub fn unclassified_builtins(catalog: &Catalog) -> Vec<String> {
     functions.chain(relations.map(|r| format!("relation {}", r.name))).collect()
 }
 
+/// Returns true if a statement with these facts may show what masks on server activity hide. It covers MySQL's tables too.
+#[must_use]
+pub fn may_read_server_activity(facts: &writ_model::StatementFacts) -> bool {
+    let is_activity = |read: &writ_model::RelationUse| match read.schema.as_str() {
+        "pg_catalog" if read.name == SESSION_SQL_COLUMN.1 => {
+            read.columns.contains(SESSION_SQL_COLUMN.2)
+        }
+        "pg_catalog" => allowed_system_columns(SYSTEM_RELATION_ALLOWLIST, &read.name)
+            .is_some_and(|shown| read.columns.iter().any(|it| !shown.contains(it.as_str()))),
+        "information_schema" => read.name == "processlist" || read.name.ends_with("_status"),
+        schema => ["performance_schema", "sys"].contains(&schema),
+    };
+    let mut functions = facts.functions.iter().filter_map(|it| it.strip_prefix("pg_catalog."));
+    facts.kinds.contains(&writ_model::StatementKind::Explain)
+        || facts.reads.iter().any(is_activity)
+        || functions.any(builtin_functions::reports_server_activity)
+}
+
 /// Adds masks for the system columns that report server activity. After [`show_server_activity`], statistics stay visible.
 pub fn mask_server_activity(catalog: &Catalog, masks: &mut ColumnMasks) {
     masks.hide_activity_stats();

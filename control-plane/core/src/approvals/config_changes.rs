@@ -180,7 +180,7 @@ pub(super) fn decide_request(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
     id: &ApprovalId,
-    UnapprovedChange { change, digest, step_up, values: _ }: &UnapprovedChange,
+    UnapprovedChange { change, digest, step_up, excluded_voters, values: _ }: &UnapprovedChange,
 ) -> Result<Vec<Event>, Refusal> {
     let ActorName::Principal(author) = actor else {
         return Err(Refusal::Invalid("only a principal can request a change".to_owned()));
@@ -217,7 +217,7 @@ pub(super) fn decide_request(
         id: id.clone(),
         edge,
         request,
-        excluded_voters: Vec::new(),
+        excluded_voters: excluded_voters.clone(),
         expires_at,
     }])
 }

@@ -162,6 +162,7 @@ fn check_not_requester(
     let mut behind = approval.excluded_voters.iter().chain(requester_chain.iter().map(|p| &p.id));
     if behind.any(|involved| approver.is_or_acts_for(involved)) {
         return no(match approval.is_unconfirmed() {
+            _ if request.config.is_some() => "it is about their own access",
             _ if request.is_for_observe_mode() => {
                 "they requested it; another administrator must approve"
             }

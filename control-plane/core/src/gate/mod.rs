@@ -6,7 +6,7 @@ mod classes;
 pub mod effects;
 pub mod options;
 
-use writ_model::{BindingDigest, Timestamp};
+use writ_model::{BindingDigest, PrincipalId, Timestamp};
 
 use self::classes::{is_reviewed_reduction, needs_second_admin};
 use self::effects::ChangedValue;
@@ -32,6 +32,8 @@ pub struct UnapprovedChange {
     pub values: Vec<ChangedValue>,
     /// True if the approvers must log in again.
     pub step_up: bool,
+    /// The principals that may not approve it, besides its author.
+    pub excluded_voters: Vec<PrincipalId>,
     /// The digest of its author, and of each object before and after it.
     pub digest: BindingDigest,
 }
@@ -167,5 +169,22 @@ pub(crate) fn describe_change(
     let change =
         ConfigChange { actions, policies, proposal: Some(proposal), ..ConfigChange::default() };
     let digest = BindingDigest(EventHash::digest(bound.as_bytes()).0);
-    Ok(UnapprovedChange { change, values, step_up, digest })
+    let excluded_voters = members_who_may_not_approve(state, &submission.actor, events);
+    Ok(UnapprovedChange { change, values, step_up, excluded_voters, digest })
+}
+
+/// Returns the members that a reviewer removes, unless the reviewer is an administrator. Otherwise one administrator could
+/// have a restriction on themselves lifted.
+fn members_who_may_not_approve(
+    state: &ControlState,
+    actor: &ActorName,
+    events: &[Event],
+) -> Vec<PrincipalId> {
+    let is_admin =
+        matches!(actor, ActorName::Principal(id) if state.is_member(id, &[crate::GROUP_ADMINS]));
+    let member = |event: &Event| match event {
+        Event::MembershipReviewed { id, .. } if !is_admin => Some(id.clone()),
+        _ => None,
+    };
+    events.iter().filter_map(member).collect()
 }

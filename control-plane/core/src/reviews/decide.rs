@@ -2,7 +2,7 @@
 
 use writ_model::{BindingDigest, DurationMs, GroupName, PrincipalId, Timestamp};
 
-use super::{Membership, MembershipUsage, ReviewCommand, ReviewSettings};
+use super::{Membership, MembershipUsage, Need, ReviewCommand, ReviewSettings};
 use crate::GROUP_ADMINS;
 use crate::decide::{CommandContext, check_length, require_group_member};
 use crate::event::{ActorName, Event};
@@ -114,7 +114,10 @@ fn decide_item(
     let ends_now = !keep && state.provider_of_membership(id, group).is_none();
     let only_reduces_access = ends_now
         && unrestricted_in == Some(state.policy_and_groups_digest(id))
-        && !state.selects_database_role(group);
+        && !state.selects_database_role(group)
+        && usage.is_none_or(|it| it.need != Need::Restricting)
+        // Otherwise a reviewer could remove the people who approve changes.
+        && group.as_str() != GROUP_ADMINS;
     let mut events = vec![Event::MembershipReviewed {
         review: item.review,
         id: id.clone(),
@@ -150,7 +153,11 @@ impl ControlState {
             );
         }
         let behind = |it: &&PrincipalId| self.principals.get(it)?.on_behalf_of.as_ref();
-        let mut chain = std::iter::successors(Some(member), behind).take(self.principals.len());
+        let tokens = self.credentials.tokens.outstanding.values().map(|it| &it.token);
+        let own_tokens = tokens.filter(|it| it.principal == *member && at < it.expires_at);
+        let delegators = own_tokens.filter_map(|it| Some(&it.delegation.as_ref()?.terms.person));
+        let sponsors = std::iter::successors(Some(member), behind).take(self.principals.len());
+        let mut chain = sponsors.chain(delegators);
         match chain.find(|it| self.may_be_one_person(id, it, at)) {
             None => Ok(()),
             Some(_) if member == id => {

@@ -17,7 +17,7 @@ use writ_model::{
     Limits, MaskKind, OpaqueReason, PrincipalKind, RuleId, SessionChannel, StatementFacts, Usage,
     Verdict,
 };
-use writ_policy::session::BUDGET_EXHAUSTED_RULE;
+use writ_policy::session::{BUDGET_EXHAUSTED_RULE, READ_UNTRUSTED_TEXT_RULE};
 use writ_policy::{ColumnSensitivity, Policies, RequestContext, strings_in_rules_with_attributes};
 
 use crate::observe::{OBSERVED_HOLD_RULE, OBSERVED_REFUSAL_RULE};
@@ -260,6 +260,17 @@ struct ReplayedDecision {
     decision: Decision,
     masks: ColumnMasks,
     role: Option<String>,
+    /// The session's idle timeout and time limit, in milliseconds.
+    session_limits: [u64; 2],
+    /// The number of kinds of server activity that the session sees. It is 0 if the statement reads none.
+    visible_activity: usize,
+}
+
+impl ReplayedDecision {
+    fn refused(decision: Decision) -> Self {
+        let (masks, role, session_limits, visible_activity) = Default::default();
+        Self { decision, masks, role, session_limits, visible_activity }
+    }
 }
 
 impl RecordedDecision<'_> {
@@ -286,7 +297,14 @@ impl RecordedDecision<'_> {
             if self.is_opaque_due_to_masks() && before.masks != after.masks {
                 return Err(ReplayObstacle::DependsOnMasks);
             }
+            let may_fail = self
+                .sensitive
+                .iter()
+                .any(|it| loses_use_of_mask(&before.masks, &after.masks, &it.column));
             let changes = self.diff_decisions(policies, before, after);
+            if may_fail && changes.is_empty() {
+                return Err(ReplayObstacle::DependsOnMasks);
+            }
             if *agreed.get_or_insert_with(|| changes.clone()) != changes {
                 return Err(ReplayObstacle::UnrecordedInput);
             }
@@ -300,8 +318,7 @@ impl RecordedDecision<'_> {
         actor: &Actor,
         context: &RequestContext,
     ) -> ReplayedDecision {
-        let refused =
-            |decision| ReplayedDecision { decision, masks: ColumnMasks::default(), role: None };
+        let refused = ReplayedDecision::refused;
         let session = match SimulatedSession::connect(policies, (actor, self.database), context) {
             Ok(session) => session,
             Err(decision) => return refused(*decision),
@@ -311,6 +328,11 @@ impl RecordedDecision<'_> {
                 decision: session.decide_facts(self.facts, self.sensitive),
                 masks,
                 role: session.role().map(str::to_owned),
+                session_limits: session.time_limits().map(|it| it.map_or(u64::MAX, |it| it.0)),
+                visible_activity: match writ_sql::may_read_server_activity(self.facts) {
+                    true => session.count_visible_server_activity(),
+                    false => 0,
+                },
             },
             Err(denial) => refused(crate::builtin_denial("masks", denial, writ_model::Epoch(0))),
         }
@@ -339,9 +361,10 @@ impl RecordedDecision<'_> {
             "mask" => "allow",
             other => other,
         };
-        let of_policy = self
-            .rule_ids()
-            .filter(|it| *it != OBSERVED_HOLD_RULE && !it.starts_with(TEMPLATE_RULE_PREFIX));
+        let of_policy = self.rule_ids().filter(|it| {
+            ![OBSERVED_HOLD_RULE, READ_UNTRUSTED_TEXT_RULE].contains(it)
+                && !it.starts_with(TEMPLATE_RULE_PREFIX)
+        });
         verdict == decision.verdict.as_str()
             && of_policy.collect::<BTreeSet<_>>()
                 == decision.rules.iter().map(RuleId::as_str).collect()
@@ -396,6 +419,22 @@ impl RecordedDecision<'_> {
         let connects = |it: &Decision| !matches!(it.verdict, Verdict::Deny(_));
         if connects(old) && connects(new) {
             changes.extend(self.mask_changes(&before.masks, &after.masks));
+            let is_lower =
+                |one: &[u64; 2], other: &[u64; 2]| one.iter().zip(other).all(|(a, b)| a <= b);
+            let limits = compare_strictness(
+                &before.session_limits,
+                &after.session_limits,
+                is_lower,
+                [C::LooserLimits, C::TighterLimits],
+            );
+            changes.extend(limits.into_iter().map(|kind| (kind, "session limits".to_owned())));
+            let activity = compare_strictness(
+                &before.visible_activity,
+                &after.visible_activity,
+                usize::le,
+                [C::Unmasked, C::Masked],
+            );
+            changes.extend(activity.into_iter().map(|kind| (kind, "server activity".to_owned())));
             let other_role = (before.role != after.role).then(|| after.role.unwrap_or_default());
             changes.extend(other_role.map(|role| (C::OtherRole, role)));
         }
@@ -441,6 +480,15 @@ impl RecordedDecision<'_> {
         }
         changes
     }
+}
+
+/// Returns true if a statement may no longer match or compute on a masked column. Its facts do not say whether it does.
+fn loses_use_of_mask(before: &ColumnMasks, after: &ColumnMasks, column: &ColumnRef) -> bool {
+    let masks = after.masks_of_relation(&column.schema, &column.relation);
+    masks.is_some_and(|it| it.contains_key(&column.column))
+        && [ColumnMasks::may_match_real_values, ColumnMasks::may_compute_on_mask]
+            .iter()
+            .any(|may| may(before, column) && !may(after, column))
 }
 
 /// Returns `looser` if `new` is less strict than `old` in any respect, and otherwise `tighter` if it is stricter.

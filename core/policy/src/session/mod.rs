@@ -91,3 +91,6 @@ pub fn builtin_denial(rule: &str, denial: Denial, epoch: Epoch) -> Decision {
 
 /// The rule that the record of a statement names if policy allowed it, and a budget was used up.
 pub const BUDGET_EXHAUSTED_RULE: &str = "budget.exhausted";
+
+/// The rule that the record of a refused write also names if its agent has read untrusted text. A detection looks for it.
+pub const READ_UNTRUSTED_TEXT_RULE: &str = "delegation.read-untrusted-text";

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use writ_audit::{ProtocolKind, StatementEffect};
 use writ_model::{ApprovalId, Denial, Verdict};
 use writ_policy::session::BUDGET_EXHAUSTED_RULE;
+use writ_policy::session::READ_UNTRUSTED_TEXT_RULE;
 
 use super::{PendingAdmission, messages};
 use crate::admission::AdmissionOutcome;
@@ -15,9 +16,6 @@ use crate::diagnostic::DiagnosticMessage;
 use crate::metering::cutoff::check_budgets;
 use crate::recording::{IntentParts, RunningStatement};
 use crate::usage::Budgets;
-
-/// The rule that the record of a refused write also names if its agent has read untrusted text. A detection looks for it.
-const READ_UNTRUSTED_TEXT_RULE: &str = "delegation.read-untrusted-text";
 
 pub(super) type Outcome<E> = AdmissionOutcome<<E as Engine>::Decision>;
 

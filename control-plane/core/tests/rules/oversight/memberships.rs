@@ -129,6 +129,21 @@ fn a_removal_needs_a_second_administrator_unless_it_only_reduces_access() {
 }
 
 #[test]
+fn a_reviewer_cannot_remove_an_administrator_alone_or_with_that_members_approval() {
+    let mut world = World::with_one_administrator();
+    world.ok(person("user:admin"), set_groups("user:dana", &["auditors"]));
+    world.ok(person(ADA), set_reviewer("admins", "auditors"));
+    let mut world = world.with_bob_logged_in();
+    world.ok(person(ADA), START);
+    let removal = decision(&world, (BOB, "admins"), false, true);
+    let request = world.propose(&person("user:dana"), &removal);
+    let refusal = world.refused(person(BOB), approve(&request, &removal));
+    assert!(refusal.to_string().contains("their own access"), "{refusal}");
+    world.ok(person(ADA), approve(&request, &removal));
+    assert!(items(&world, "admins").contains(&"user:bob 1 removed".to_owned()));
+}
+
+#[test]
 fn an_item_closes_when_the_membership_ends_and_pauses_while_the_member_is_disabled() {
     let mut world = World::with_one_administrator();
     world.ok(person(ADA), START);
