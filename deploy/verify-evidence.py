@@ -13,7 +13,7 @@ SQL_DIGESTS = ("95893bc2cd100a6904d962410e068798a646a497519a0db4d33172a05e5b0c22
                "b99b2ba5ee6bd1210dfbaf5cb64eb09cf11faa738113c271d60c4dcb1e5aa464", "75deeec35af3aca6cd9160e1aae715c978ef3ce7b5fe5d60796af3f80c698028",
                "53b9e01d4a61d9dc0913963a220eedca026f950922b1b0d9782072eceb136faf", "72be6c0630ede81780f95bd90c10da9924b0904daaeb9087c1b9d9859456bf3c",
                "2fed8169944314c0106715684d385c05db28fc260dce8cc84aae31bba458f422", "78aee5b235ef15ce54435a712f47dbb3bf8b4c436116a2cce7d4842c308ce6b8",
-               "a867a8a1016e296ce35f891ad95bc3b36b7d6dd750c90d9241e5abc1024da187")
+               "a5d58733ad82427ad05bba751d1cb0aba9005629ec6db61cc5bb3f2c6be25a25")
 EPOCH, LAST_SHOWN_US, COUNT_MAX, PART_BYTES_MAX = datetime.datetime(1970, 1, 1), 9_214_646_399_999_999, 1 << 50, 1 << 29
 KINDS = """select insert update delete merge truncate copy_in copy_out copy_server_file copy_program create alter drop grant role
  set_role set transaction cursor prepare explain notify lock maintenance do call discard server empty unknown alter_new""".split()

@@ -68,6 +68,9 @@ pub fn parse(bytes: &[u8]) -> Result<Vec<Response>, ResponsesError> {
         let row = row?;
         let cell = |at| row.get(at).unwrap_or_default().trim();
         let response = cell(text).split_whitespace().collect::<Vec<_>>().join(" ");
+        // Spreadsheets insert these, and the PDF's fonts lack them.
+        let response =
+            response.replace(['‘', '’'], "'").replace(['“', '”'], "\"").replace('—', "–");
         let new = Response { test: cell(test).to_owned(), item: cell(item).to_owned(), response };
         if new.response.is_empty() {
             continue;

@@ -60,6 +60,7 @@ INSERT INTO kinds VALUES
     ('break-glass', 'review', 'account_changes'),
     ('rules-then-data', 'review', 'rule_changes'),
     ('by-hand', 'review', 'statements'),
+    ('exempt-truncates', 'review', 'statements'),
     ('bulk', 'review', 'statements'),
     ('guessing', 'review', 'connections_refused'),
     ('no-other-way-in', 'review', 'server_roles'),

@@ -21,7 +21,15 @@ CREATE TABLE reviews AS
 SELECT said(account.value, 'id') AS id, e.n, e.time
 FROM events e, json_each(e.payload, '$.accounts') account
 WHERE e.kind = 'access_reviewed' AND account.type = 'object'
-UNION ALL SELECT id, n, time FROM events WHERE kind = 'membership_reviewed';
+UNION ALL
+SELECT said(member.value, 'id'), e.n, e.time
+FROM events e, json_each(e.payload, '$.memberships') member
+WHERE e.kind = 'review_items_added' AND member.type = 'object';
+
+-- The uses of each account: database sessions, commands and queries on the audit log.
+CREATE TABLE uses AS
+SELECT actor_user, time FROM sessions_opened UNION ALL SELECT actor, time FROM events UNION ALL SELECT reader, time FROM questions;
+CREATE INDEX uses_by_user ON uses (actor_user, time);
 
 ALTER TABLE leavers ADD COLUMN person;
 UPDATE leavers SET person = person(written);
@@ -44,7 +52,7 @@ WITH people AS (
         (SELECT max(since) FROM shut WHERE id = p.id AND since < away_until AND (until IS NULL OR until >= away_until)) AS disabled_at,
         -- An account is idle since it was last created, enabled or used.
         max(time, (SELECT coalesce(max(until), '') FROM shut WHERE id = p.id),
-                  (SELECT coalesce(max(time), '') FROM sessions_opened WHERE actor_user = p.id AND time < period_end)) AS idle_since,
+                  (SELECT coalesce(max(time), '') FROM uses WHERE actor_user = p.id AND time < period_end)) AS idle_since,
         coalesce((SELECT max(time) FROM reviews WHERE id = p.id AND n > p.n), time) AS reviewed_at
     FROM people p
 )

@@ -46,7 +46,7 @@ WITH people AS (
     SELECT *,
         (SELECT max(since) FROM shut WHERE id = p.id AND since < away_until AND (until IS NULL OR until >= away_until)) AS disabled_at,
         max(added_at, (SELECT coalesce(max(until), '') FROM shut WHERE id = p.id AND until < period_end),
-                      (SELECT coalesce(max(time), '') FROM sessions_opened WHERE actor_user = p.id AND time < period_end)) AS idle_since,
+                      (SELECT coalesce(max(time), '') FROM uses WHERE actor_user = p.id AND time < period_end)) AS idle_since,
         coalesce((SELECT max(time) FROM reviews WHERE id = p.id AND time < period_end AND n > p.n), added_at) AS reviewed_at
     FROM people p
 )

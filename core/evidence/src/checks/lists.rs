@@ -71,6 +71,33 @@ pub(super) const MANUAL_CHANGES: TestDefinition = TestDefinition {
     },
 };
 
+/// Returns true for a service's `TRUNCATE` that policy allows without an approval, such as that of an import job.
+pub(super) fn is_exempt_truncate(row: &StatementRow) -> bool {
+    (&*row.actor_kind, &*row.decision) == ("service", "allow")
+        && row.approval_id.as_deref().unwrap_or_default().is_empty()
+        && lists_intersect(&row.statement_kinds, "truncate")
+        && !lists_intersect(&row.statement_kinds, "drop,alter")
+}
+
+pub(super) const EXEMPT_TRUNCATES: TestDefinition = TestDefinition {
+    id: "exempt-truncates",
+    kind: TestKind::Review,
+    title: "Services that empty tables without an approval",
+    population: "statements",
+    count_sql: "SELECT count(*) AS cases FROM statements WHERE protected AND effect = 'forwarded' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('truncate', ','))",
+    sql: "SELECT statement_id AS item FROM statements WHERE protected AND effect = 'forwarded' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('truncate', ',')) AND actor_kind = 'service' AND decision = 'allow' AND coalesce(approval_id, '') = '' AND NOT array_has_any(string_to_array(statement_kinds, ','), string_to_array('drop,alter', ','))",
+    run: |tables| {
+        let is_case = |row: &StatementRow| {
+            is_in_protected_environment(row)
+                && was_forwarded_to_database(row)
+                && lists_intersect(&row.statement_kinds, "truncate")
+        };
+        collect_findings(&tables.statements, is_case, |row| {
+            statement_id(row).filter(|_| is_exempt_truncate(row))
+        })
+    },
+};
+
 pub(super) const BULK_READS: TestDefinition = TestDefinition {
     id: "bulk",
     kind: TestKind::Review,

@@ -312,13 +312,15 @@ pub const CHECKS: &[TestDefinition] = &[
         kind: TestKind::Exception,
         title: "Destructive changes in protected environments are approved",
         population: "statements",
-        count_sql: "SELECT count(*) AS cases FROM statements WHERE protected AND effect = 'forwarded' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('drop,truncate,alter', ','))",
-        sql: "SELECT statement_id AS item FROM statements WHERE protected AND effect = 'forwarded' AND coalesce(approval_id, '') = '' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('drop,truncate,alter', ','))",
+        count_sql: "SELECT count(*) AS cases FROM statements WHERE protected AND effect = 'forwarded' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('drop,truncate,alter', ',')) AND NOT (actor_kind = 'service' AND decision = 'allow' AND coalesce(approval_id, '') = '' AND NOT array_has_any(string_to_array(statement_kinds, ','), string_to_array('drop,alter', ',')))",
+        sql: "SELECT statement_id AS item FROM statements WHERE protected AND effect = 'forwarded' AND coalesce(approval_id, '') = '' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('drop,truncate,alter', ',')) AND NOT (actor_kind = 'service' AND decision = 'allow' AND coalesce(approval_id, '') = '' AND NOT array_has_any(string_to_array(statement_kinds, ','), string_to_array('drop,alter', ',')))",
         run: |tables| {
             let is_case = |row: &StatementRow| {
                 is_in_protected_environment(row)
                     && was_forwarded_to_database(row)
                     && lists_intersect(&row.statement_kinds, "drop,truncate,alter")
+                    // Only formats from 9 on have this threshold, and the list for these statements.
+                    && !(tables.settings.alert_days.is_some() && lists::is_exempt_truncate(row))
             };
             let unapproved =
                 |row: &StatementRow| row.approval_id.as_deref().unwrap_or_default().is_empty();
@@ -465,6 +467,7 @@ pub const CHECKS: &[TestDefinition] = &[
     lists::EMERGENCY_USES,
     lists::RULES_THEN_DATA,
     lists::MANUAL_CHANGES,
+    lists::EXEMPT_TRUNCATES,
     lists::BULK_READS,
     lists::FAILED_LOGINS,
     lists::DIRECT_LOGINS,

@@ -39,18 +39,16 @@ pub(super) fn account_histories(events: &[TimedEvent]) -> AccountHistories {
     let mut lives: BTreeMap<String, AccountHistory> = BTreeMap::new();
     for event in events {
         let kind = event.body.kind.as_str();
-        if kind == "access_reviewed" {
+        // `review-completed` tests that a listed membership is decided.
+        if kind == "access_reviewed" || kind == "review_items_added" {
             let payload = event.payload();
-            let accounts = payload.pointer("/accounts").and_then(serde_json::Value::as_array);
+            let list = if kind == "access_reviewed" { "/accounts" } else { "/memberships" };
+            let accounts = payload.pointer(list).and_then(serde_json::Value::as_array);
             for account in accounts.into_iter().flatten() {
                 let life = lives.get_mut(json_str_at(account, "/id"));
                 life.into_iter().for_each(|life| life.reviewed.push(event.at));
             }
             continue;
-        }
-        if kind == "membership_reviewed" {
-            let life = lives.get_mut(json_str_at(&event.payload(), "/id"));
-            life.into_iter().for_each(|life| life.reviewed.push(event.at));
         }
         if !kind.starts_with("principal_") {
             continue;
@@ -98,7 +96,7 @@ pub(super) fn account_rows(
         let shut_at = life.disabled_since(until);
         let enabled = life.disabled.iter().filter_map(|(_, enabled)| *enabled);
         let enabled = enabled.filter(|enabled| *enabled < end).max();
-        let used = [Some(life.added_at), enabled, sessions.last_session_before(principal, end)];
+        let used = [Some(life.added_at), enabled, sessions.last_use_before(principal, end)];
         let used = used.into_iter().flatten().max().unwrap_or(end);
         let hours = |left: Moment, shut: Moment| {
             let taken = shut.micros_since(left).max(0);

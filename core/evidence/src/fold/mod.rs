@@ -17,7 +17,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use days::DailyResult;
 pub(crate) use streams::StreamCount;
-use writ_audit::{ControlEvent, DETACHABLE_VERSION, MerkleHash, Record, RecordBody, detachable};
+use writ_audit::{
+    ControlEvent, DETACHABLE_VERSION, LakeQuery, MerkleHash, Record, RecordBody, detachable,
+};
 use writ_model::detection::DETECTION_PRINCIPAL;
 
 use crate::checkpoints::CheckpointRange;
@@ -256,15 +258,9 @@ impl<'s> RecordFold<'s> {
                     sqlstate: self.names.intern(&refused.sqlstate),
                 })
             }
-            // `detection_days` counts the queries of detection rules.
-            RecordBody::Question(question)
-                if self.format >= 9 && question.principal.to_string() == DETECTION_PRINCIPAL => {}
-            RecordBody::Question(question) if in_period => self.reads.push(RecordRead {
-                time: at,
-                lake_index: index,
-                reader: self.names.intern(&question.principal.to_string()),
-                statement_text: statements::recorded_sql(&question.text),
-            }),
+            RecordBody::Question(query) if at < settings.period_end => {
+                self.add_lake_query((at, index), &query, in_period);
+            }
             RecordBody::ControlEvent(body) if at < settings.period_end => {
                 self.events.push(TimedEvent { at, body });
             }
@@ -289,6 +285,23 @@ impl<'s> RecordFold<'s> {
         }
     }
 
+    fn add_lake_query(
+        &mut self,
+        (time, lake_index): (Moment, u64),
+        query: &LakeQuery,
+        in_period: bool,
+    ) {
+        let reader = self.names.intern(&query.principal.to_string());
+        if self.format >= 9 {
+            self.sessions.record_use(reader.clone(), time);
+        }
+        // `detection_days` counts the queries of detection rules.
+        if in_period && (self.format < 9 || &*reader != DETECTION_PRINCIPAL) {
+            let statement_text = statements::recorded_sql(&query.text);
+            self.reads.push(RecordRead { time, lake_index, reader, statement_text });
+        }
+    }
+
     /// Builds the tables.
     pub(crate) fn finish(self) -> FoldOutput {
         let Self { options, mut events, mut names, statements, mut sessions, streams, .. } = self;
@@ -296,6 +309,9 @@ impl<'s> RecordFold<'s> {
         // Several nodes may ship the same event, and a restored log ships its events again.
         events.sort_by_key(|event| (event.at, event.body.event_seq));
         events.dedup_by_key(|event| event.body.hash);
+        for event in events.iter().filter(|_| self.format >= 9) {
+            sessions.record_use(names.intern(&event.body.actor), event.at);
+        }
         let events_missing = first_event_sequence_gap(&events);
         let settings = &options.settings;
         let lives = accounts::account_histories(&events);

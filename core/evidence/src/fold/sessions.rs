@@ -14,7 +14,7 @@ use crate::text::{SharedStr, StringInterner};
 pub(super) struct SessionFold<'s> {
     rows: Vec<SessionRow>,
     open: HashMap<SharedStr, usize>,
-    /// Each principal's last session on each day.
+    /// Each principal's last use on each day.
     last_use_by_day: HashMap<SharedStr, BTreeMap<Moment, Moment>>,
     leavers: LeaverIndex<'s>,
     /// The session start times of terminated users.
@@ -36,10 +36,7 @@ impl<'s> SessionFold<'s> {
     ) {
         let session = &opened.session;
         let actor_user = names.intern(&session.principal.to_string());
-        let used = self.last_use_by_day.entry(actor_user.clone()).or_default();
-        // Key by the session's day: an edge that was offline delivers its records late.
-        let last = used.entry(at.start_of_day()).or_insert(at);
-        *last = at.max(*last);
+        self.record_use(actor_user.clone(), at);
         if self.leavers.find(&actor_user).is_some() {
             self.leaver_sessions.entry(actor_user.clone()).or_default().push(at);
         }
@@ -66,6 +63,17 @@ impl<'s> SessionFold<'s> {
         self.rows.push(row);
     }
 
+    pub(super) fn record_use(&mut self, principal: SharedStr, at: Moment) {
+        // Key by the day of the use: an edge that was offline delivers its records late.
+        let last = self
+            .last_use_by_day
+            .entry(principal)
+            .or_default()
+            .entry(at.start_of_day())
+            .or_insert(at);
+        *last = at.max(*last);
+    }
+
     pub(super) fn on_session_closed(&mut self, at: Moment, session: &SessionId) {
         let row = self.open.remove(session.as_str());
         if let Some(row) = row.and_then(|row| self.rows.get_mut(row)) {
@@ -76,8 +84,8 @@ impl<'s> SessionFold<'s> {
         }
     }
 
-    /// Returns the principal's last known session before `end`.
-    pub(super) fn last_session_before(&self, principal: &str, end: Moment) -> Option<Moment> {
+    /// Returns the principal's last known use before `end`.
+    pub(super) fn last_use_before(&self, principal: &str, end: Moment) -> Option<Moment> {
         self.last_use_by_day.get(principal)?.values().rfind(|at| **at < end).copied()
     }
 

@@ -36,6 +36,7 @@ fn first_format_with_file(file: &str) -> u32 {
             6
         }
         "queries/ticket-referenced.sql"
+        | "queries/exempt-truncates.sql"
         | "queries/deployment-approved.sql"
         | "queries/deployment-bounded.sql"
         | "queries/review-completed.sql"

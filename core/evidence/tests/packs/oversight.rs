@@ -147,6 +147,15 @@ fn a_local_mcp_call_and_an_approved_change_of_ones_own_groups_are_not_exceptions
 }
 
 #[test]
+fn an_account_that_only_administers_is_not_dormant() {
+    let evidence = export_quarter(|lake| {
+        lake.advance_to("2026-06-01");
+        lake.add_event("approval_voted", "user:ada", json!({"id": "apr-1"}));
+    });
+    assert_eq!(found(&evidence, "dormant"), "[agent:bot, user:dana, user:gone] of 4");
+}
+
+#[test]
 fn responses_appear_in_every_report_and_cannot_be_edited_there() {
     let (lake, first, last) = Lake::sample_quarter();
     let responses = vec![
