@@ -22,14 +22,16 @@ use crate::world::{World, ports};
 const ANYBODY: &str = "UseInvitation LogIn ListProviders StartLogin FinishLogin RefreshLogin LogOut LogInWorkload \
     RedeemConsoleLink ShowCa JoinCluster AdmitWorkload Enroll Renew";
 const DELEGATE: &str = "WhoAmI ListDatabases FindEdges ListDelegations";
-const USER: &str = "Submit ListEnvironments IssueToken ListTokens StartDelegation CreateConsoleLink ListApprovals \
+const USER: &str = "ListReviews DecideMembership \
+    Submit ListEnvironments IssueToken ListTokens StartDelegation CreateConsoleLink ListApprovals \
     ShowApproval WatchApprovals RequestAccess RequestDeployment RunDeployment ListSessions KillSession \
     DescribeAccess IssueConnectionToken RunQuery IssueSlackCode ShowSlackLink RemoveSlackLink StartDisclosureSearch";
 const DBA: &str = "ShowClassification ListRules ListEdges ShowPolicies ListIdentities";
 const AUDITOR: &str = "ListEvents ListPasswords ListTrusts ListChannels ClusterStatus ShowDisclosureIndex ListDetections \
     ListAlerts ShowAlert CloseAlert";
 const ADMINISTRATOR: &str = "Apply Invite ChangeTrust ObserveService AddChannel RemoveChannel TestChannel ShowChannelSecret IssueJoinToken \
-    PromoteNode RemoveNode LeadByNode FinalizeUpgrade RotateKeys RetireKeys SetAdministratorRule SetDisclosureIndex SetDetections";
+    PromoteNode RemoveNode LeadByNode FinalizeUpgrade RotateKeys RetireKeys SetAdministratorRule SetDisclosureIndex SetDetections \
+    StartReview SetReviewSettings";
 const EDGE: &str = "Subscribe ReportClassification RequestApproval WatchApproval UseGrant CancelApproval FinishApproval \
     FindApprovals SuspendTemplate ReportDeployment ServeQuery";
 
