@@ -304,7 +304,7 @@ def test_a_search_covers_the_environments_of_its_auditor(dev):
 
 def test_a_service_and_a_tag_are_indexed_on_request(dev):
     dev.writ("identities", "add", "service:crm", "--group", "developers", "--group", "pii-readers", token="ADMIN")
-    token = as_json(dev, "token", "issue", "service:crm", token="ADMIN")["token"]
+    token = as_json(dev, "token", "issue", "service:crm", "--for", "edge/prod", token="ADMIN")["token"]
     url = dev.url("ADMIN").replace(dev.password("ADMIN"), token).replace("//ada:", "//crm:")
     sql = "SELECT email, phone FROM customers WHERE id = 31"
     values = dev.direct(sql).split("|")
