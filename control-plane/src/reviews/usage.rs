@@ -74,7 +74,7 @@ impl MemberUsage {
                 effect => self.record(&group, at, effect),
             }
         }
-        // Two groups that grant the same right each look unused, and must not both be removed.
+        // Two groups that grant the same right would both appear unused, and must not both be removed.
         for group in dispensable.iter().filter(|_| dispensable.len() > 1) {
             let mut others = dispensable.clone();
             others.remove(group);

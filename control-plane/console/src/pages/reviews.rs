@@ -79,7 +79,7 @@ pub(crate) async fn show_reviews(
     let (approvals, open) = (inbox::load_approvals(&user).await?, OpenReviews::load(&user).await);
     let (mut own, mut others): (Vec<_>, Vec<_>) =
         reply.items.iter().partition(|it| it.is_in_callers_inbox);
-    // The memberships that deserve a look come first.
+    // The memberships that may be unnecessary come first.
     own.sort_by_key(|it| {
         ["unused", "redundant", "unknown"].iter().position(|name| *name == it.need).unwrap_or(3)
     });
