@@ -1,14 +1,28 @@
 //! Finds out whether joining a group can reduce a principal's access.
 
-use cedar_policy::{Effect, Policy};
+use std::sync::LazyLock;
+
+use cedar_policy::{Effect, Policy, PolicySet};
 use serde_json::{Value, json};
 use writ_model::GroupName;
 
-use crate::compile::Policies;
+use crate::compile::{Policies, default_pack};
 use crate::limits::LIMIT_ANNOTATIONS;
 
 /// The annotations of a `permit` that impose nothing on the principals that it matches.
 const PLAIN_ANNOTATIONS: [&str; 3] = ["id", "reason", "exempt_from"];
+
+/// The rules of the default pack, in Cedar's JSON format.
+static SHIPPED_RULES: LazyLock<Vec<Value>> = LazyLock::new(|| {
+    let sets: Vec<PolicySet> =
+        default_pack().iter().filter_map(|it| it.text.parse().ok()).collect();
+    sets.iter().flat_map(PolicySet::policies).filter_map(|it| it.to_json().ok()).collect()
+});
+
+/// Returns true if the default pack has exactly this rule. An ID proves nothing, because users can edit the pack.
+fn is_shipped(rule: &Policy) -> bool {
+    rule.to_json().is_ok_and(|it| SHIPPED_RULES.contains(&it))
+}
 
 /// How joining the group can change the value of an expression.
 #[derive(Debug, Clone, Copy, Default)]
@@ -99,14 +113,17 @@ impl Policies {
     /// Returns false only if joining `group` can add no refusal, mask, hold or limit.
     #[must_use]
     pub fn may_joining_group_restrict(&self, group: &GroupName) -> bool {
+        let is_shipped_as =
+            |rule: &Policy, id| rule.annotation("id") == Some(id) && is_shipped(rule);
         let restricts = |rule: &Policy| {
             let MembershipEffect { may_become_true, may_become_false } =
                 MembershipEffect::for_rule(rule, group.as_str());
-            // The groups that this rule excludes get more from `pack.people`.
-            let may_become_false =
-                may_become_false && rule.annotation("id") != Some("pack.analysts");
+            // The groups that `pack.analysts` excludes get more from `pack.people`.
+            let is_replaced_by_more = is_shipped_as(rule, "pack.analysts")
+                && self.set.policies().any(|it| is_shipped_as(it, "pack.people"));
+            let may_become_false = may_become_false && !is_replaced_by_more;
             // A mask or an approval step can replace a stricter one. The default pack's do not.
-            let is_own = !rule.annotation("id").is_some_and(|it| it.starts_with("pack."));
+            let is_own = !is_shipped(rule);
             let has = |names: &[&str]| names.iter().any(|it| rule.annotation(it).is_some());
             let has_terms =
                 is_own && rule.annotations().any(|(name, _)| !PLAIN_ANNOTATIONS.contains(&name));
@@ -142,6 +159,26 @@ mod tests {
         Policies::compile(&files)
             .expect("valid")
             .may_joining_group_restrict(&"g".parse().expect("name"))
+    }
+
+    #[test]
+    fn an_edited_rule_of_the_default_pack_is_checked_like_any_other() {
+        let may_restrict = |group: &str, from: &str, to: &str| {
+            let mut files = default_pack();
+            assert!(files.iter().any(|it| it.text.contains(from)), "{from}");
+            files.iter_mut().for_each(|it| it.text = it.text.replace(from, to));
+            Policies::compile(&files)
+                .expect("valid")
+                .may_joining_group_restrict(&group.parse().expect("name"))
+        };
+        for (group, from, to) in [
+            ("on-call", r#"@approvers("dba, admins")"#, r#"@approvers("admins")"#),
+            ("developers", r#"@access_mode("read_only")"#, ""),
+            ("developers", r#"@id("pack.people")"#, r#"@id("pack.staff")"#),
+        ] {
+            assert!(!may_restrict(group, from, &format!("// A comment.\n{from}")), "{from}");
+            assert!(may_restrict(group, from, to), "{from}");
+        }
     }
 
     #[test]
