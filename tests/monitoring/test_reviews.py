@@ -6,6 +6,7 @@ from agents.delegation import Delegation
 from approvals.helpers import Deployment, approve, psql, refusal, wait_for_edge, writ_json
 from console.browsing import open_console, shows, violations
 from console.receivers import Receiver, channels
+from mysql.servers import connect, install_mariadb
 from sso.people import Employee
 from sso.provisioning import principal
 from testkit import tools
@@ -163,3 +164,19 @@ def test_rights_that_do_not_change_a_statements_verdict_count_too(new_dev):
     assert {it: found[it]["need"] for it in expected} == expected
     assert found["agent:copilot", "agents"]["need"] != "unknown", "a refusal after untrusted text can be replayed"
     assert "acts for you" in refusal(dev, "reviews", "keep", "agents", "agent:copilot", token="ADMIN")
+
+
+def test_reads_of_mysqls_server_activity_count(new_dev):
+    install_mariadb()
+    dev = new_dev().start("--mysql")
+    statements = {("DEVELOPER", "user:dana"): "SHOW PROCESSLIST", ("ANALYST", "user:anna"): "SHOW STATUS",
+                  ("AUDITOR", "user:audrey"): "SELECT trx_state FROM information_schema.innodb_trx",
+                  ("DBA1", "user:dbora"): "SELECT table_name FROM information_schema.tables"}
+    for (who, name), sql in statements.items():
+        set_groups(dev, name, "developers", "dba", "auditors")
+        with connect(dev, who) as session:
+            session.rows(sql)
+    wait_for_lake(dev)
+    dev.writ("reviews", "start", token="ADMIN")
+    found = until("the findings", lambda: (it := items(dev))["user:dana", "dba"]["need"] and it)
+    assert [found[name, "dba"]["need"] for _, name in statements] == ["needed", "needed", "needed", "unused"]

@@ -271,14 +271,17 @@ impl<'a> SimulatedSession<'a> {
         [terms.idle_timeout, terms.max_session]
     }
 
-    /// Returns the number of kinds of server activity, such as statistics, that are not masked.
-    pub(crate) fn count_visible_server_activity(&self) -> usize {
+    /// Returns the number of kinds of server activity, such as statistics, that are not masked and that a statement may read.
+    pub(crate) fn count_visible_server_activity(&self, facts: &StatementFacts) -> usize {
         let kinds = match self.subject.database.engine {
-            DatabaseEngine::Postgresql => &[
+            DatabaseEngine::Postgresql if writ_sql::may_read_server_activity(facts) => &[
                 (writ_sql::SERVER_ACTIVITY_COLUMN, writ_sql::SERVER_ACTIVITY_TAG),
                 (writ_sql::SERVER_STATISTICS_COLUMN, writ_sql::SERVER_STATISTICS_TAG),
             ][..],
-            DatabaseEngine::Mysql => &crate::mysql::SERVER_COLUMNS,
+            DatabaseEngine::Mysql if writ_mysql::may_read_server_activity(facts) => {
+                &crate::mysql::SERVER_COLUMNS
+            }
+            DatabaseEngine::Postgresql | DatabaseEngine::Mysql => &[],
         };
         let masks = |(column, tag): &(_, &str)| {
             self.masks_for_columns(&crate::sensitivity::server_activity_columns(*column, tag))

@@ -140,6 +140,16 @@ pub(crate) fn system_schema(name: &str) -> Option<&'static str> {
     SYSTEM_SCHEMAS.into_iter().find(|it| it.eq_ignore_ascii_case(name))
 }
 
+/// Returns true if a statement with these facts may show what masks on server activity hide.
+#[must_use]
+pub fn may_read_server_activity(facts: &StatementFacts) -> bool {
+    let is_activity = |read: &RelationUse| match system_schema(&read.schema) {
+        Some("information_schema") => !DEFINITION_TABLES.contains(&read.name.as_str()),
+        schema => schema.is_some(),
+    };
+    facts.kinds.contains(&StatementKind::Explain) || facts.reads.iter().any(is_activity)
+}
+
 impl<'a> StatementAnalyzer<'a> {
     pub(crate) fn new(tokens: &'a Tokens, catalog: &'a MysqlCatalog, names: &'a NameScope) -> Self {
         Self {

@@ -18,6 +18,7 @@ use std::ops::Range;
 use writ_model::{ColumnMasks, ColumnRef, OpaqueReason, StatementFacts};
 
 use crate::analyzer::StatementAnalyzer;
+pub use crate::analyzer::may_read_server_activity;
 use crate::catalog::MysqlCatalog;
 pub use crate::column_flows::ColumnFlows;
 pub use crate::masking::{

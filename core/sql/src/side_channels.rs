@@ -82,7 +82,7 @@ pub fn unclassified_builtins(catalog: &Catalog) -> Vec<String> {
     functions.chain(relations.map(|r| format!("relation {}", r.name))).collect()
 }
 
-/// Returns true if a statement with these facts may show what masks on server activity hide. It covers MySQL's tables too.
+/// Returns true if a statement with these facts may show what masks on server activity hide.
 #[must_use]
 pub fn may_read_server_activity(facts: &writ_model::StatementFacts) -> bool {
     let is_activity = |read: &writ_model::RelationUse| match read.schema.as_str() {
@@ -91,8 +91,7 @@ pub fn may_read_server_activity(facts: &writ_model::StatementFacts) -> bool {
         }
         "pg_catalog" => allowed_system_columns(SYSTEM_RELATION_ALLOWLIST, &read.name)
             .is_some_and(|shown| read.columns.iter().any(|it| !shown.contains(it.as_str()))),
-        "information_schema" => read.name == "processlist" || read.name.ends_with("_status"),
-        schema => ["performance_schema", "sys"].contains(&schema),
+        _ => false,
     };
     let mut functions = facts.functions.iter().filter_map(|it| it.strip_prefix("pg_catalog."));
     facts.kinds.contains(&writ_model::StatementKind::Explain)

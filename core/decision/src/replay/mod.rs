@@ -329,10 +329,7 @@ impl RecordedDecision<'_> {
                 masks,
                 role: session.role().map(str::to_owned),
                 session_limits: session.time_limits().map(|it| it.map_or(u64::MAX, |it| it.0)),
-                visible_activity: match writ_sql::may_read_server_activity(self.facts) {
-                    true => session.count_visible_server_activity(),
-                    false => 0,
-                },
+                visible_activity: session.count_visible_server_activity(self.facts),
             },
             Err(denial) => refused(crate::builtin_denial("masks", denial, writ_model::Epoch(0))),
         }

@@ -9,7 +9,7 @@ use writ_model::{OpaqueReason, StatementKind};
 use super::ReadResult;
 use crate::analyzer::{ResolvedName, StatementAnalyzer, merge_use, relation_use};
 use crate::syntax::lexer::{TokenKind, syntax_error};
-use crate::{EdgeCall, KillStatement};
+use crate::{EdgeCall, KillStatement, SERVER_COUNTERS_COLUMN, SERVER_DATA_COLUMN};
 
 /// The variables that change how the server reads SQL or encodes results. The edge checks their new values.
 const CHECKED_VARIABLES: [&str; 5] = [
@@ -287,15 +287,20 @@ impl StatementAnalyzer<'_> {
             word if SHOWN_DEFINITIONS.contains(&word) => {}
             word if SHOWN_COUNTERS.contains(&word) => {
                 self.server_counters = Some(format!("SHOW {}", word.to_uppercase()));
+                self.add_system_read(SERVER_COUNTERS_COLUMN.0, SERVER_COUNTERS_COLUMN.1);
                 let has_pattern =
                     tokens.keyword(at + 1) == "like" && tokens.kind(at + 2) == TokenKind::String;
                 let is_plain =
                     word == "status" && tokens.len() == at + if has_pattern { 3 } else { 1 };
                 self.plain_status_words = is_plain.then_some(at..at + 1 + usize::from(has_pattern));
             }
-            "processlist" if tokens.len() == at + 1 => self.shows_process_list = true,
             word if SHOWN_ACTIVITY.contains(&word) => {
-                self.server_data = Some(format!("SHOW {}", word.to_uppercase()))
+                if word == "processlist" && tokens.len() == at + 1 {
+                    self.shows_process_list = true;
+                } else {
+                    self.server_data = Some(format!("SHOW {}", word.to_uppercase()));
+                }
+                self.add_system_read(SERVER_DATA_COLUMN.0, SERVER_DATA_COLUMN.1);
             }
             _ => return Err(self.unsupported(at + 1)),
         }
