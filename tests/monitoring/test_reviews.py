@@ -175,7 +175,9 @@ def test_reads_of_mysqls_server_activity_count(new_dev):
     for (who, name), sql in statements.items():
         set_groups(dev, name, "developers", "dba", "auditors")
         with connect(dev, who) as session:
-            session.rows(sql)
+            # The sample's database account lacks the privilege for InnoDB's tables. Writ has allowed the statement by then.
+            reply = session.query(sql)
+            assert not reply.error or "PROCESS privilege" in str(reply.error)
     wait_for_lake(dev)
     dev.writ("reviews", "start", token="ADMIN")
     found = until("the findings", lambda: (it := items(dev))["user:dana", "dba"]["need"] and it)
