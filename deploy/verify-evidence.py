@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Verifies an evidence pack from `writ evidence export` offline, using only Python's standard library.
 
-    python3 verify-evidence.py DIR [--key checkpoint.pub] [--anchor 'writ-anchor ...'] [--seed 'your words' --size 25]
+    python3 verify-evidence.py DIR [--key checkpoint.pub] [--witness-policy FILE] [--anchor 'writ-anchor ...'] [--seed 'your words' --size 25]
 
 Checks the files against the manifest and the records against the signed checkpoints. Then loads the records into SQLite and re-creates every
 table (tables/*.sql), test result (queries/*.sql) and document (documents/*.sql). Exits with 0, or lists the differences and exits with 1.
@@ -13,7 +13,7 @@ SQL_DIGESTS = ("95893bc2cd100a6904d962410e068798a646a497519a0db4d33172a05e5b0c22
                "b99b2ba5ee6bd1210dfbaf5cb64eb09cf11faa738113c271d60c4dcb1e5aa464", "75deeec35af3aca6cd9160e1aae715c978ef3ce7b5fe5d60796af3f80c698028",
                "53b9e01d4a61d9dc0913963a220eedca026f950922b1b0d9782072eceb136faf", "72be6c0630ede81780f95bd90c10da9924b0904daaeb9087c1b9d9859456bf3c",
                "2fed8169944314c0106715684d385c05db28fc260dce8cc84aae31bba458f422", "78aee5b235ef15ce54435a712f47dbb3bf8b4c436116a2cce7d4842c308ce6b8",
-               "a5d58733ad82427ad05bba751d1cb0aba9005629ec6db61cc5bb3f2c6be25a25")
+               "a5d58733ad82427ad05bba751d1cb0aba9005629ec6db61cc5bb3f2c6be25a25", "6350bb40da1d5448c931281c0e975eea9f54a11e92ae6a576d9f1b6b1fcd8732")
 EPOCH, LAST_SHOWN_US, COUNT_MAX, PART_BYTES_MAX = datetime.datetime(1970, 1, 1), 9_214_646_399_999_999, 1 << 50, 1 << 29
 KINDS = """select insert update delete merge truncate copy_in copy_out copy_server_file copy_program create alter drop grant role
  set_role set transaction cursor prepare explain notify lock maintenance do call discard server empty unknown alter_new""".split()
@@ -32,30 +32,36 @@ insert = lambda table, *values: cursor.execute(inserting(table, len(values)), va
 P, ORDER = 2**255 - 19, 2**252 + 27742317777372353535851937790883648493
 D, BASE = -121665 * pow(121666, -1, P) % P, (4 * pow(5, -1, P) % P).to_bytes(32, "little")
 
-
 def point(data):
     sign, y = divmod(int.from_bytes(data, "little"), 2**255)
     square = (y * y - 1) * pow(D * y * y + 1, P - 2, P) % P
     x = root * pow(2, (P - 1) // 4, P) % P if ((root := pow(square, (P + 3) // 8, P)) ** 2 - square) % P else root
     return None if y >= P or (x * x - square) % P or (x == 0 and sign) else (P - x if x & 1 != sign else x, y)
 
-
 def add(p, q):
     (x1, y1), (x2, y2), both = p, q, D * p[0] * q[0] * p[1] * q[1]
     return (x1 * y2 + x2 * y1) * pow(1 + both, -1, P) % P, (y1 * y2 + x1 * x2) * pow(1 - both, -1, P) % P
 
-
 def times(number, p):
-    result = 0, 1
-    while number:
-        result, p, number = (add(result, p) if number & 1 else result), add(p, p), number >> 1
-    return result
-
+    return add(times(number >> 1, add(p, p)), p if number & 1 else (0, 1)) if number else (0, 1)
 
 def signed_by(key, message, signature):
     s, challenge = (int.from_bytes(data, "little") for data in (signature[32:], hashlib.sha512(signature[:32] + key + message).digest()))
     r, a = point(signature[:32]), point(key)
     return len(signature) == 64 and s < ORDER and r and a and times(s, point(BASE)) == add(r, times(challenge % ORDER, a))
+
+def cosigners(policy, note, last, lake_key):
+    """Returns the witnesses that cosigned the last checkpoint, if they are a quorum. The formats are C2SP's tlog-policy and tlog-cosignature."""
+    rules, (body, _, signatures) = [line.split() for line in policy.splitlines()], note.partition("\n\n")
+    of, key_in = lambda kind: [rule[1:] for rule in rules if rule[:1] == [kind]], lambda vkey: base64.b64decode(vkey.split("+", 2)[2])[1:]
+    due = [f"{key.split('+')[0]}\n{last['size']}\n{base64.b64encode(last['root']).decode()}" for key, *_ in of("log") if key_in(key) == lake_key]
+    signed = [base64.b64decode(line.split()[2])[4:] for line in signatures.splitlines() if body in due]
+    message = lambda signature: f"cosignature/v1\ntime {int.from_bytes(signature[:8], 'big')}\n{body}\n".encode()
+    witnesses = {key_in(key): name for name, key, *_ in of("witness") if any(signed_by(key_in(key), message(it), it[8:]) for it in signed)}
+    agreed = {*witnesses.values()}
+    for name, needed, *members in of("group"):
+        agreed |= {name} if len(agreed & {*members}) >= max(1, int({"all": len(members), "any": 1}.get(needed, needed))) else set()
+    return [*witnesses.values()] if [name in agreed for name, in of("quorum")] == [True] else []
 
 
 # --- Records and checkpoints ---
@@ -96,7 +102,6 @@ FIELDS |= {f"?{kind}": lambda r, one=one: one(r) if r.byte() else None for kind,
 fields_of = functools.cache(lambda shape: [FIELDS[kind] for kind in shape.split()])
 repeated = functools.lru_cache(4096)(lambda data, shape: Reader(data).read(shape))  # many statements share a session and a decision
 
-
 def lines(directory, name):
     """Yields the lines of a gzip file. Rejects extra members and header fields, which tools interpret differently."""
     inflater, rest, file = zlib.decompressobj(31), b"", (directory / name).open("rb")
@@ -105,7 +110,6 @@ def lines(directory, name):
         yield from map(bytes.decode, whole)
     if rest or inflater.unused_data or not inflater.eof or file.seek(3) and file.read(1) != b"\0":
         wrong(name, "gzip file is truncated, or has extra members or header fields")
-
 
 def checkpoint(text):
     """Decodes a checkpoint, including the signed bytes, the key name and the signature."""
@@ -132,7 +136,6 @@ class Tree:
     def root(self):
         return functools.reduce(lambda right, left: sha256(b"\1", left, right), [digest for _, digest in reversed(self.subtrees)] or [sha256()])
 
-
 def apart(data):
     """Splits a record into its hashed bytes, its content without SQL text and values, and the separately stored text and values."""
     if data[0] != 4:
@@ -141,7 +144,6 @@ def apart(data):
     if data[end:] and sha256(data[end:]) != data[end - 32:end]:
         raise ValueError("a record's SQL text and values do not match their digest")
     return data[:end], data[5:end - 32], data[end:]
-
 
 def unproven(data, with_text):
     """Classifies a redacted record. Returns None if an export would not have redacted the record in this way."""
@@ -159,7 +161,6 @@ def unproven(data, with_text):
             rest = json.loads(payload) if part is None else json.loads(payload).get(part)
             return name if (always or not with_text) and isinstance(rest, dict) and not set(fields.split()) & set(rest) else None
 
-
 def take_statement(r, index, at, source, seq, leaf, quoted):
     name, session, profile, _, effect, approval = r.read("text blob blob byte byte ?text")
     _, user, behalf, _, _, db, environment, _ = repeated(session, "text text texts text text text text text")
@@ -171,7 +172,6 @@ def take_statement(r, index, at, source, seq, leaf, quoted):
         for _, relation, columns in relations:
             for column in columns or [("", None, False)]:
                 insert("access", *both, operation, relation, *column)
-
 
 def take(index, data, leaf, beside, sources, settings, shapes):
     """Inserts a record. `sources` tracks each source since the first checkpoint, and is None for earlier records."""
@@ -194,7 +194,6 @@ def take(index, data, leaf, beside, sources, settings, shapes):
         more += [("limited_roles", role) for role in r.read("number *text")[1]] if data[0] == 7 else []
         for name, *row in [("session_controls", *r.read("count count count byte texts"))] if data[0] == 8 else more:
             insert(name, index, *row)
-
 
 def read_records(directory, setup, first, last, anchors):
     """Rebuilds the Merkle tree and compares its roots with the signed checkpoints."""
@@ -235,16 +234,13 @@ def said(value, *path):
         return said(value.get(path[0]), *path[1:])
     return "" if path or value is None else value
 
-
 def plain(text, is_meant=lambda letter: letter.isprintable() or unicodedata.category(letter) == "Cn"):
     """Escapes visible characters, on which Unicode versions disagree. An invisible character never equals its escape."""
     return re.sub(NO_SIGN, lambda letter: f"\\u{{{ord(letter[0]):x}}}" if is_meant(letter[0]) else letter[0], text)
 
-
 def shown(text, most):
     text = (text := text.decode() if isinstance(text, bytes) else text) and plain(text[:most] + "…" * (text[:most] != text), bool)
     return text and text.replace("&", "&amp;").replace("<", "&lt;").replace(">", "&gt;").replace('"', "&quot;")
-
 
 def prepare(sql, tables, setup, last):
     """Creates the tables, loads the export options and registers the functions listed in each SQL directory's first file."""
@@ -266,7 +262,6 @@ def prepare(sql, tables, setup, last):
     for leaver in setup["leavers"] or ():
         insert("leavers", leaver["person"], leaver["left"], leaver.get("returned"))
 
-
 def compare(file, due, there):
     """Reports the first lines that differ from the expected content, ignoring lines that only moved."""
     differ = [*itertools.islice((its for its in enumerate(itertools.zip_longest(due, there, fillvalue=""), 1) if its[1][0] != its[1][1]), 10_000)]
@@ -274,7 +269,6 @@ def compare(file, due, there):
     for number, pair in differ[:1] + [(number, pair) for number, pair in differ[1:25] if pair[0] not in theres or pair[1] not in dues]:
         due, there = (line[max(len(os.path.commonprefix(pair)) - 100, 0):][:200].strip() for line in pair)
         wrong(file, f"line {number} does not match the records: found {there!a}, expected {due!a}")
-
 
 def compare_table(directory, table, columns):
     flag = "json(CASE WHEN [{0}] THEN 'true' WHEN NOT [{0}] THEN 'false' END)"
@@ -286,13 +280,11 @@ def compare_table(directory, table, columns):
         first = f"SELECT [{name}] FROM {rows} LIMIT 5000"
         database.execute(f"INSERT INTO cells SELECT ?, row_number() OVER () + 1, ?, ?, * FROM ({first})", [table, place, kind])
 
-
 def run_tests(sql, day):
     database.executescript(sql["tables/day.sql"] if day else "")
     for test, text in ((name[8:-4], text) for name, text in sql.items() if name.startswith("queries/")):
         for table, query in zip(("cases", "found"), text.split(";\n")):
             database.execute(f"INSERT INTO {table} SELECT DISTINCT ?, ?, * FROM ({query})", [day, test])
-
 
 def parts_of(workbook):
     """Yields the workbook's parts, and checks that the archive contains exactly what its central directory lists."""
@@ -307,7 +299,6 @@ def parts_of(workbook):
     if not listed or data != due + listed + struct.pack("<4s4x2H2I2x", b"PK\5\6", count, count, len(listed), len(due)):
         wrong("report.xlsx", "archive has unexpected bytes, so programs may read different workbooks from it")
 
-
 def compare_documents(directory, names, sql):
     """Re-creates each document with documents/*.sql and compares it with the stored file."""
     read = lambda name: (directory / name).read_bytes().decode("latin-1" if name.endswith(".pdf") else "utf-8")
@@ -317,7 +308,6 @@ def compare_documents(directory, names, sql):
     database.executescript("".join(text for name, text in sql.items() if re.fullmatch(r"documents/.*\.sql", name)))
     for file, due, there in database.execute("SELECT * FROM documents"):
         compare(file, *((plain(text) if file.startswith("report.") else text).split("\n") for text in (due, there or dict(files).get(file, ""))))
-
 
 def check_files(directory):
     """Checks the files against the manifest. Returns the manifest and the file names."""
@@ -333,16 +323,15 @@ def check_files(directory):
             wrong(name, "file was changed: its size or hash does not match the manifest")
     return json.loads(text), sorted(there)
 
-
-def confirm(options, last, trusted):
-    whose = "is the one that you provided" if options.key else "came from the pack; use --key FILE to check against a key that you trust"
+def confirm(options, last, trusted, witnesses):
+    whose = "is the one that you provided" if options.key or witnesses else "came from the pack; use --key FILE to check against a key that you trust"
     whose = whose if trusted else "is not in the pack, so signatures were NOT checked. Use --key FILE"
     print("Verified {size} records against checkpoint {number} of {lake} (key {key}).".format(**last), f"The key {whose}.")
+    print(f"Cosigned by {', '.join(witnesses)}." if witnesses else "No witness was checked; use --witness-policy FILE if the lake has witnesses.")
     print(*(line for line, in database.execute("SELECT * FROM summary")), sep="\n")
     if options.seed is not None:
         drawn = sorted((sha256(options.seed.encode(), b"\0", leaf), at) for at, leaf in database.execute("SELECT lake_index, leaf FROM statements"))
         print("Sample of the statements, by lake_index:", *(index for _, index in drawn[:options.size]))
-
 
 def check(directory, options):
     manifest, names = check_files(directory)
@@ -364,6 +353,9 @@ def check(directory, options):
         keys = map(bytes.fromhex, {trusted, manifest["key"]} - {None})
         if not all(signed_by(key, its["signed"], its["signature"]) and sha256(key)[:8].hex() == its["key"] for key in keys):
             wrong("manifest.json", f"checkpoint {its['number']} is not signed with this key; it names key {its['key']}")
+    note, policy = bytes.fromhex(manifest.get("cosigned", "")).decode(), options.witness_policy
+    if (witnesses := policy and cosigners(policy.read_text(), note, last, bytes.fromhex(manifest["key"] or ""))) == []:
+        wrong("manifest.json", "no quorum of your witnesses has cosigned the pack's last checkpoint, or your policy has no `log` line with its key")
     try:
         read_records(directory, manifest["setup"], first, last, anchors)
     except ERRORS as error:
@@ -375,13 +367,14 @@ def check(directory, options):
         run_tests(sql, day)
     if not found:
         compare_documents(directory, names, sql)
-    return None if found else confirm(options, last, trusted)
+    return None if found else confirm(options, last, trusted, witnesses)
 
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("directory", metavar="DIR", type=pathlib.Path)
     parser.add_argument("--key", type=pathlib.Path, help="the lake's public checkpoint key, obtained separately from the pack")
+    parser.add_argument("--witness-policy", type=pathlib.Path, help="the lake's key, its witnesses and their quorum")
     parser.add_argument("--anchor", action="append", default=[], help="earlier output of `writ evidence anchor`")
     parser.add_argument("--seed", help="draw a sample of statements with this seed")
     parser.add_argument("--size", type=int, default=25)

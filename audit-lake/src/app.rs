@@ -22,6 +22,7 @@ use writ_lake_store::ingest::CommitIntervals;
 use writ_lake_store::lake_state::{LakeState, LakeStatus};
 pub use writ_lake_store::layout::{CHECKPOINT_KEY_FILE, TABLES_DIRECTORY};
 use writ_lake_store::retention::RetentionConfig;
+use writ_lake_store::witnessing::WitnessConfig;
 use writ_model::PrincipalId;
 use writ_node::{
     Clock, FollowPorts, FollowerHandle, NodeCommand, NodeConfig, enroll_or_load,
@@ -68,6 +69,8 @@ pub struct LakeConfig {
     pub intervals: CommitIntervals,
     /// The retention rule for records.
     pub retention: RetentionConfig,
+    /// The witnesses that cosign the checkpoints.
+    pub witnesses: Option<WitnessConfig>,
     /// The workers across which large queries are distributed.
     pub workers: WorkerPoolConfig,
 }
@@ -194,8 +197,14 @@ impl LakeConfig {
         let directory = self.data_dir.join(TABLES_DIRECTORY);
         let key_file = self.data_dir.join(CHECKPOINT_KEY_FILE);
         let (intervals, retention) = (self.intervals, self.retention.clone());
-        let bucket = self.bucket.clone();
-        StorageConfig { bucket, intervals, retention, ..StorageConfig::new(directory, key_file) }
+        let (bucket, witnesses) = (self.bucket.clone(), self.witnesses.clone());
+        StorageConfig {
+            bucket,
+            intervals,
+            retention,
+            witnesses,
+            ..StorageConfig::new(directory, key_file)
+        }
     }
 }
 

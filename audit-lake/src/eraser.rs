@@ -4,16 +4,18 @@
 //! leaves the lake intact, and repeating the order finishes the job.
 
 use std::os::unix::fs::MetadataExt;
+use std::sync::Arc;
 
 use arrow::array::{Array, AsArray, RecordBatch};
 use arrow::datatypes::{Int64Type, TimestampMicrosecondType};
+use writ_audit::erasure::{ErasureFilter, ErasureOrder};
 use writ_audit::{Record, RecordBody, detachable};
 use writ_lake_query::lake_error::LakeError;
+use writ_lake_store::bucket::{Bucket, RemainingVersions};
 use writ_lake_store::delta::log::{CommittedFile, sha256_hex};
 use writ_lake_store::delta::table;
 use writ_lake_store::delta::table::{TableChange, file_error};
 use writ_lake_store::derived;
-use writ_lake_store::erasure::{ErasureFilter, ErasureOrder};
 use writ_lake_store::error::StoreError;
 use writ_lake_store::ingest::run_blocking;
 use writ_lake_store::lake_state::LakeState;
@@ -47,6 +49,9 @@ pub struct Eraser {
     counts: ErasureCounts,
     /// The files that contain erasable records.
     files: Vec<CommittedFile>,
+    /// The lake indexes of the erasable records in those files.
+    indexes: Vec<u64>,
+    bucket: Option<Arc<Bucket>>,
     /// The first lake index at which the derived tables contain erasable text.
     first_derived: Option<u64>,
 }
@@ -114,6 +119,8 @@ impl Eraser {
             now,
             counts: ErasureCounts::default(),
             files: Vec::new(),
+            indexes: Vec::new(),
+            bucket: config.bucket.clone(),
             first_derived: None,
         };
         run_blocking(|| eraser.scan_for_erasable(progress))?;
@@ -148,6 +155,7 @@ impl Eraser {
                     self.counts.approvals += u64::from(waited);
                     if detachable::strip_detachable_section(bytes).is_some() {
                         self.counts.erasable += 1;
+                        self.indexes.push(index);
                         self.first_derived.get_or_insert(index);
                     } else {
                         self.counts.legacy += 1;
@@ -176,10 +184,30 @@ impl Eraser {
         Ok(())
     }
 
+    /// Returns a function that finds the bucket's old object versions that hold the records' text. Call it after the erasure.
+    pub fn remaining_versions_finder(
+        &self,
+    ) -> impl FnOnce() -> Result<RemainingVersions, StoreError> + use<> {
+        // Files only grow by merging, but retention cuts the start off the oldest one.
+        let oldest = self.storage.opened.files.first().map(|it| it.first);
+        let first = self
+            .files
+            .first()
+            .map(|it| it.file.first)
+            .filter(|it| Some(*it) != oldest)
+            .unwrap_or(0);
+        let (bucket, indexes) = (self.bucket.clone(), self.indexes.clone());
+        move || {
+            bucket.map_or(Ok(RemainingVersions::default()), |it| {
+                it.find_remaining_versions(first, &indexes)
+            })
+        }
+    }
+
     /// Erases the records' text and values, on disk and in the bucket. `reason` is stored for
     /// auditors.
     pub fn erase(self, reason: &str, progress: ProgressCallback<'_>) -> Result<(), StoreError> {
-        let Self { storage, filter, now, files, first_derived, counts } = self;
+        let Self { storage, filter, now, files, first_derived, counts, .. } = self;
         let LockedStorage { directory, key, mirror, opened, checkpoint, lock: _lock } = storage;
         let (mut table, position) = (opened.table, opened.position);
         let Some(first_derived) = first_derived else { return Ok(()) };

@@ -21,6 +21,7 @@ use writ_lake_store::ingest::{
 use writ_lake_store::lake_state::{LakeState, LakeStatus};
 use writ_lake_store::retention::retention_clock::{RetentionClock, Uptime};
 use writ_lake_store::retention::{RetentionConfig, RetentionScheduler};
+use writ_lake_store::witnessing::{CheckpointSubmitter, WitnessConfig};
 use writ_lake_store::{checkpoints, derived};
 use writ_model::Timestamp;
 use writ_node::Clock;
@@ -47,6 +48,8 @@ pub struct StorageConfig {
     pub derives_tables: bool,
     /// The retention rule for records.
     pub retention: RetentionConfig,
+    /// The witnesses that cosign the checkpoints.
+    pub witnesses: Option<WitnessConfig>,
     /// The monotonic clock that keeps retention from trusting the system clock alone.
     pub uptime: Uptime,
 }
@@ -66,12 +69,13 @@ impl StorageConfig {
             replaced_file_ttl,
             derives_tables: true,
             retention,
+            witnesses: None,
             uptime,
         }
     }
 }
 
-/// The background tasks that derive tables and sync the bucket. Dropping this stops them.
+/// The background tasks that derive tables, sync the bucket and submit checkpoints. Dropping this stops them.
 #[derive(Debug)]
 struct BackgroundTasks {
     tasks: Vec<JoinHandle<()>>,
@@ -85,6 +89,7 @@ impl BackgroundTasks {
         key: Arc<SigningKey>,
         clock: Option<Clock>,
         mirror: Option<Arc<BucketMirror>>,
+        submitter: Option<CheckpointSubmitter>,
     ) -> Self {
         let stop = CancellationToken::new();
         let derive = |clock| {
@@ -99,7 +104,11 @@ impl BackgroundTasks {
         let deriving = clock.map(derive);
         let tidying =
             mirror.map(|it| tokio::spawn(it.sync_periodically(Arc::clone(shared), stop.clone())));
-        Self { tasks: tidying.into_iter().chain(deriving).collect(), stop: stop.drop_guard() }
+        let submitting = submitter.map(|it| tokio::spawn(it.run(stop.clone())));
+        Self {
+            tasks: [tidying, deriving, submitting].into_iter().flatten().collect(),
+            stop: stop.drop_guard(),
+        }
     }
 
     /// Stops the tasks, and waits until they have finished writing.
@@ -170,14 +179,7 @@ impl Lake {
         );
         let shared = Arc::new(shared.with_erasures(opened.table.erasures().to_vec()));
         let engine = SqlEngine::new(Arc::<LakeState>::clone(&shared))?;
-        let sources = match opened.table.source_environments() {
-            Some(served) => SourceCache::new(served.clone()),
-            // Earlier versions did not record the environments in the log, so scan the records
-            // once.
-            None => {
-                SourceCache::from_uncommitted_environments(engine.scan_source_environments().await?)
-            }
-        };
+        let sources = load_source_cache(&opened.table, &engine).await?;
         let status = shared.status();
         let received = match status.unsealed_records {
             0 => None,
@@ -194,6 +196,12 @@ impl Lake {
         )
         .await?;
         let derive_clock = config.derives_tables.then(|| Arc::clone(&clock));
+        let submitter = CheckpointSubmitter::open(
+            config.witnesses.as_ref(),
+            (&shared, &key),
+            mirror.clone(),
+            Arc::clone(&clock),
+        )?;
         let (ingest, writer, queue) = create_writer(WriterParts {
             checkpoints: CheckpointWriter::new(
                 opened.table.id().to_owned(),
@@ -210,7 +218,8 @@ impl Lake {
             retention: RetentionScheduler::new(retention.clone(), calendar, uptime),
         });
         let writer = tokio::spawn(writer.run(queue));
-        let background = BackgroundTasks::start(&shared, key, derive_clock, mirror.clone());
+        let background =
+            BackgroundTasks::start(&shared, key, derive_clock, mirror.clone(), submitter);
         Ok(Self {
             ingest,
             shared,
@@ -284,6 +293,19 @@ impl Lake {
         let _aborted = self.writer.await;
         self.background.stop_and_wait().await;
     }
+}
+
+async fn load_source_cache(
+    table: &RecordsTable,
+    engine: &SqlEngine,
+) -> Result<SourceCache, LakeError> {
+    Ok(match table.source_environments() {
+        Some(served) => SourceCache::new(served.clone()),
+        // Earlier versions did not record the environments in the log, so scan the records once.
+        None => {
+            SourceCache::from_uncommitted_environments(engine.scan_source_environments().await?)
+        }
+    })
 }
 
 /// Opens the table, prepares it for the next commit, and returns it with the latest checkpoint.

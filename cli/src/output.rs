@@ -32,10 +32,8 @@ pub(crate) fn print_note(text: &str) {
 }
 
 /// A progress reporter that prints at most one line every five seconds.
-#[cfg(feature = "lake")]
 pub(crate) struct ProgressReporter(std::cell::Cell<std::time::Instant>);
 
-#[cfg(feature = "lake")]
 impl ProgressReporter {
     const SAID_EVERY: std::time::Duration = std::time::Duration::from_secs(5);
 

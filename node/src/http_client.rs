@@ -1,6 +1,8 @@
 //! The HTTP client for every request that Writ sends. It never follows a redirect, because that
 //! could carry a secret to an address that nobody checked.
 
+use std::time::Duration;
+
 use reqwest::{Certificate, ClientBuilder, Response, redirect};
 
 use crate::error_chain;
@@ -46,6 +48,19 @@ pub async fn read_body(mut response: Response, bytes_max: usize) -> Result<Vec<u
         body.extend_from_slice(&chunk);
     }
     Ok(body)
+}
+
+/// Posts `body` to `url`, and returns the status and the body of the response, which must have at most `bytes_max` bytes.
+pub async fn post_text(
+    url: &str,
+    body: String,
+    timeout: Duration,
+    bytes_max: usize,
+) -> Result<(u16, Vec<u8>), String> {
+    let client =
+        builder(url, None, ProxyUse::ForHttps)?.timeout(timeout).build().map_err(describe_error)?;
+    let response = client.post(url).body(body).send().await.map_err(describe_error)?;
+    Ok((response.status().as_u16(), read_body(response, bytes_max).await?))
 }
 
 /// Formats an error with its causes. It omits the URL, which may contain a secret.

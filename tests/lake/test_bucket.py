@@ -197,6 +197,7 @@ def test_each_answered_statement_is_in_the_bucket_once(dev, servers):
     s3 = boto3.client("s3", "us-east-1", endpoint_url=direct["AWS_ENDPOINT"], aws_access_key_id=KEYS["AWS_ACCESS_KEY_ID"],
                       aws_secret_access_key=KEYS["AWS_SECRET_ACCESS_KEY"])
     s3.create_bucket(Bucket="audit")
+    s3.put_bucket_versioning(Bucket="audit", VersioningConfiguration={"Status": "Enabled"})
     dev.env.update(s3_variables(dev, RELAY), WRIT_LAKE_BUCKET=BUCKET)
     dev.start("--separate")
     answered, done = [], threading.Event()
@@ -217,7 +218,8 @@ def test_each_answered_statement_is_in_the_bucket_once(dev, servers):
     assert report["intact"] and not report["gaps"] and all(faults[fault] for fault in FAULTS), (report, faults)
     lost = read_by_others(dev, s3, answered)[0]
     s3.delete_object(Bucket="audit", Key=lost)
+    s3.delete_object(Bucket="audit", Key=s3.list_objects_v2(Bucket="audit", Prefix="lake/checkpoints/")["Contents"][-1]["Key"])
     control = verify_bucket(dev)
-    assert control.returncode == 1 and lost.rsplit("/", 1)[1] in control.stdout, control
+    assert control.returncode == 1 and lost.rsplit("/", 1)[1] in control.stdout and "hidden by a delete marker" in control.stdout, control
     wrong = ", ".join(f"{faults[fault]} {fault}" for fault in FAULTS)
     print(f"{KILLS} kills, {len(answered)} statements, {report['records']} records: no gap, no double. Writes that went wrong: {wrong}")

@@ -40,6 +40,14 @@ def test_proxies_and_the_public_address_of_the_lake_reach_the_configuration():
         assert line in manifests
 
 
+def test_the_witness_policy_becomes_a_file_of_the_lake(tmp_path):
+    (tmp_path / "policy").write_text("log KEY\nquorum one\n")
+    command = programs() / "helm", "template", "writ", CHART, "--kube-version=1.34.0", BUCKET
+    assert "witness" not in run(*command).stdout
+    manifests = run(*command, f"--set-file=lake.witnessPolicy={tmp_path / 'policy'}").stdout
+    assert 'witness_policy = "/etc/writ/witnesses.policy"' in manifests and '\n  witnesses.policy: "log KEY\\nquorum one\\n"' in manifests
+
+
 def test_each_mysql_database_gets_a_port_of_the_edges_service():
     manifests = run(programs() / "helm", "template", "writ", CHART, "--kube-version=1.34.0", BUCKET,
                     "--set=environments.prod.mysqlPorts.orders=3306,environments.prod.mysqlPorts.wiki=3307").stdout

@@ -17,6 +17,7 @@ from .paths import ROOT
 
 CACHE = pathlib.Path(os.environ.get("WRIT_TEST_TOOLS") or pathlib.Path.home() / ".cache/writ-test-tools").absolute()
 SYSTEM_PYTHON = "/usr/bin/python3"
+DEBIAN_KEYRING = "/usr/share/keyrings/debian-archive-keyring.gpg"
 INSTALL_SECONDS_MAX = 3600
 # psycopg2 is not listed: the tests use Debian's build.
 PYTEST_PACKAGES = ["pytest>=8", "pytest-xdist>=3.8", "pytest-timeout>=2.3", "psycopg[binary]", "jsonschema[format-nongpl]"]
@@ -115,12 +116,22 @@ def debian_root(*packages):
                                                     directory / "root")) / "root"
 
 
-def unpacked(package):
-    """Unpacks a Debian package without installing it, so that no service starts, and returns the directory."""
+def unpacked(package, release=None):
+    """Unpacks a Debian package without installing it, so that no service starts, and returns the directory.
+
+    A package from another `release` uses its own package lists, so that the machine's stay as they are.
+    """
     directory = CACHE / f"deb-{package}"
 
     def install():
-        run("apt-get", "download", package, cwd=directory)
+        apt = ["apt-get"]
+        if release:
+            (directory / "lists/partial").mkdir(parents=True)
+            (directory / "sources.list").write_text(f"deb [signed-by={DEBIAN_KEYRING}] http://deb.debian.org/debian {release} main\n")
+            apt += [f"-oDir::Etc::sourcelist={directory}/sources.list", "-oDir::Etc::sourceparts=/dev/null",
+                    f"-oDir::State::Lists={directory}/lists", f"-oDir::Cache={directory}", "-oAPT::Sandbox::User=root"]
+            run(*apt, "-qq", "update")
+        run(*apt, "download", package, cwd=directory)
         run("dpkg-deb", "--extract", next(directory.glob("*.deb")), directory)
 
     return _cached(directory, [package], install)
@@ -135,6 +146,17 @@ def haproxy():
 def nginx():
     """Returns the path of nginx."""
     return unpacked("nginx") / "usr/sbin/nginx"
+
+
+def litewitness():
+    """Returns the directory of `litewitness` and `witnessctl`. The version in Debian 13 is too old."""
+    debian("openssh-client")
+    return unpacked("torchwood", release="forky") / "usr/bin"
+
+
+def minio():
+    """Returns the path of the MinIO server."""
+    return conda("minio", "minio-server") / "minio"
 
 
 def postgres(major):

@@ -1,6 +1,7 @@
-//! Reads signed checkpoints, and the proof for records that retention has removed.
+//! Reads signed checkpoints, their cosignatures, and the proof for records that retention has removed.
 
 use tokio_postgres::SimpleQueryRow;
+use writ_audit::witness::CheckpointNote;
 use writ_audit::{
     ChainHash, Checkpoint, CheckpointHash, KeyId, MerkleHash, Retirement, SignedCheckpoint,
     SignedRetirement, SourceHead,
@@ -49,6 +50,21 @@ impl LakeReader {
 
     /// Returns the proof for records removed by retention, if any were removed.
     pub async fn fetch_retention_proof(&self) -> Result<Option<Retirement>> {
+        Ok(self.fetch_signed_retention_proof().await?.map(|it| it.content))
+    }
+
+    /// Returns the notes for witnesses that match `condition`.
+    pub async fn fetch_notes(&self, condition: &str) -> Result<Vec<CheckpointNote>> {
+        let rows =
+            self.query_rows(&format!("SELECT note FROM witnessed_checkpoints {condition}")).await?;
+        rows.iter()
+            .map(|row| {
+                required_column_text(row, "note")?.parse().map_err(|_| invalid_column_error("note"))
+            })
+            .collect()
+    }
+
+    pub(crate) async fn fetch_signed_retention_proof(&self) -> Result<Option<SignedRetirement>> {
         if self.query_number("SELECT min(lake_index) FROM records").await?.unwrap_or(0) == 0 {
             return Ok(None);
         }
@@ -62,7 +78,7 @@ impl LakeReader {
         self.for_each_row("SELECT proof FROM retirement", take).await?;
         let signed = found
             .ok_or_else(|| invalid_column_error("proof for the records removed by retention"))?;
-        Ok(Some(signed.content))
+        Ok(Some(signed))
     }
 
     /// Returns each source's last record among the first `records`, including removed ones.

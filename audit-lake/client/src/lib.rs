@@ -8,6 +8,7 @@ pub mod disclosures;
 mod proof;
 mod tls;
 pub mod traffic;
+pub mod verification;
 
 use std::path::Path;
 use std::pin::pin;

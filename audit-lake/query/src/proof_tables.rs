@@ -1,12 +1,10 @@
-//! The `retirement` and `erasures` tables, which expose the lake's signed proofs for deleted data.
-//!
-//! They let verifiers other than `writ audit verify` check the remaining records against the
-//! checkpoints. Both are empty until something is deleted.
+//! The tables that expose the lake's proofs: `retirement` and `erasures` for deleted data, and `witnessed_checkpoints` and
+//! `witnesses` for cosignatures. They let a verifier without the lake's files check the records.
 
 use std::sync::Arc;
 
 use datafusion::arrow::array::{
-    ArrayRef, Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray,
+    ArrayRef, BooleanArray, Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray,
 };
 use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit};
 use datafusion::catalog::TableProvider;
@@ -16,18 +14,20 @@ use datafusion::execution::TaskContext;
 use datafusion::physical_plan::SendableRecordBatchStream;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::streaming::PartitionStream;
+use writ_audit::erasure::SignedErasure;
 use writ_audit::merkle::MerkleFrontier;
 use writ_audit::retirement::SignedRetirement;
-use writ_lake_store::erasure::SignedErasure;
+use writ_audit::witness::CheckpointNote;
 use writ_lake_store::error::StoreError;
 use writ_lake_store::lake_view::LakeView;
 use writ_lake_store::records::row::to_bigint;
+use writ_lake_store::witnessing::{WitnessingState, read_archived_notes};
 use writ_model::time::Timestamp;
 
 use crate::lake_error::from_store_error;
 use crate::provider::ViewAsTable;
 
-/// A row of either table.
+/// A row of `retirement` or `erasures`.
 struct ProofRow {
     at: Timestamp,
     /// The number of records that were deleted, or whose text was erased.
@@ -36,7 +36,68 @@ struct ProofRow {
     signed: String,
 }
 
-type ProofLoader = fn(&dyn LakeView) -> std::result::Result<Vec<ProofRow>, StoreError>;
+/// Reads the columns of a table.
+type ColumnLoader = fn(&dyn LakeView) -> std::result::Result<Vec<ArrayRef>, StoreError>;
+
+fn time_column<T>(rows: &[T], get: impl Fn(&T) -> Option<Timestamp>) -> ArrayRef {
+    Arc::new(
+        rows.iter()
+            .map(|row| get(row).map(|it| it.0))
+            .collect::<TimestampMicrosecondArray>()
+            .with_timezone("UTC"),
+    )
+}
+
+fn number_column<T>(rows: &[T], get: impl Fn(&T) -> Option<u64>) -> ArrayRef {
+    Arc::new(rows.iter().map(|row| get(row).map(to_bigint)).collect::<Int64Array>())
+}
+
+fn text_column<T>(rows: &[T], get: impl Fn(&T) -> Option<String>) -> ArrayRef {
+    Arc::new(rows.iter().map(get).collect::<StringArray>())
+}
+
+fn proof_columns(rows: &[ProofRow]) -> Vec<ArrayRef> {
+    vec![
+        time_column(rows, |it| Some(it.at)),
+        number_column(rows, |it| it.records),
+        text_column(rows, |it| Some(it.rule.clone())),
+        text_column(rows, |it| Some(it.signed.clone())),
+    ]
+}
+
+fn witness_columns(lake: &dyn LakeView) -> Vec<ArrayRef> {
+    let rows = Vec::from_iter(WitnessingState::read(lake.directory()).witnesses);
+    vec![
+        text_column(&rows, |(name, _)| Some(name.clone())),
+        number_column(&rows, |(_, it)| Some(it.size)),
+        time_column(&rows, |(_, it)| it.cosigned_at),
+        number_column(&rows, |(_, it)| Some(it.failures)),
+        time_column(&rows, |(_, it)| it.failing_since),
+        text_column(&rows, |(_, it)| it.problem.clone()),
+    ]
+}
+
+fn witnessed_checkpoint_columns(
+    lake: &dyn LakeView,
+) -> std::result::Result<Vec<ArrayRef>, StoreError> {
+    let WitnessingState { notes, quorum_size, .. } = WitnessingState::read(lake.directory());
+    let mut rows: Vec<_> =
+        read_archived_notes(lake.directory())?.into_iter().map(|it| (true, it)).collect();
+    let is_archived = |note: &CheckpointNote| rows.iter().any(|(_, it)| it.body() == note.body());
+    let latest: Vec<_> = notes
+        .into_iter()
+        .filter(|it| !is_archived(it))
+        .map(|it| (Some(it.size) == quorum_size, it))
+        .collect();
+    rows.extend(latest);
+    Ok(vec![
+        text_column(&rows, |(_, it)| Some(it.origin.clone())),
+        number_column(&rows, |(_, it)| Some(it.size)),
+        text_column(&rows, |(_, it)| Some(it.root.to_string())),
+        Arc::new(rows.iter().map(|(has_quorum, _)| Some(*has_quorum)).collect::<BooleanArray>()),
+        text_column(&rows, |(_, it)| Some(it.to_string())),
+    ])
+}
 
 fn retirement_proof_rows(lake: &dyn LakeView) -> std::result::Result<Vec<ProofRow>, StoreError> {
     let proof = |signed: SignedRetirement| ProofRow {
@@ -62,45 +123,55 @@ fn erasure_proof_rows(lake: &dyn LakeView) -> std::result::Result<Vec<ProofRow>,
 struct ProofsPartition {
     lake: Arc<dyn LakeView>,
     schema: SchemaRef,
-    loader: ProofLoader,
+    loader: ColumnLoader,
 }
 
-/// Returns both tables with their names. Each scan reads the current proofs.
+/// Returns the tables with their names. Each scan reads the current proofs.
 pub(crate) fn build_table_providers(
     lake: &Arc<dyn LakeView>,
 ) -> Result<Vec<(&'static str, Arc<dyn TableProvider>)>> {
-    let time = DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into()));
-    let schema = Arc::new(Schema::new(vec![
-        Field::new("time", time, true),
-        Field::new("records", DataType::Int64, true),
-        Field::new("rule", DataType::Utf8, true),
-        Field::new("proof", DataType::Utf8, true),
-    ]));
-    let table = |(name, loader): (&'static str, ProofLoader)| {
+    let time = |name| {
+        Field::new(name, DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into())), true)
+    };
+    let (number, text) = (
+        |name| Field::new(name, DataType::Int64, true),
+        |name| Field::new(name, DataType::Utf8, true),
+    );
+    let proof = || vec![time("time"), number("records"), text("rule"), text("proof")];
+    let witness = vec![
+        text("witness"),
+        number("tree_size"),
+        time("cosigned_at"),
+        number("failures"),
+        time("failing_since"),
+        text("problem"),
+    ];
+    let note = vec![
+        text("origin"),
+        number("tree_size"),
+        text("root"),
+        Field::new("has_quorum", DataType::Boolean, true),
+        text("note"),
+    ];
+    let tables: [(_, _, ColumnLoader); 4] = [
+        ("retirement", proof(), |lake| Ok(proof_columns(&retirement_proof_rows(lake)?))),
+        ("erasures", proof(), |lake| Ok(proof_columns(&erasure_proof_rows(lake)?))),
+        ("witnesses", witness, |lake| Ok(witness_columns(lake))),
+        ("witnessed_checkpoints", note, witnessed_checkpoint_columns),
+    ];
+    let table = |(name, fields, loader): (&'static str, Vec<Field>, ColumnLoader)| {
+        let schema = Arc::new(Schema::new(fields));
         let stream =
             ProofsPartition { lake: Arc::clone(lake), schema: Arc::clone(&schema), loader };
-        let table = StreamingTable::try_new(Arc::clone(&schema), vec![Arc::new(stream)])?;
+        let table = StreamingTable::try_new(schema, vec![Arc::new(stream)])?;
         Ok((name, Arc::new(ViewAsTable(Arc::new(table))) as _))
     };
-    [("retirement", retirement_proof_rows as ProofLoader), ("erasures", erasure_proof_rows)]
-        .into_iter()
-        .map(table)
-        .collect()
+    tables.into_iter().map(table).collect()
 }
 
 impl ProofsPartition {
     fn load_batch(&self) -> Result<RecordBatch> {
-        let all = (self.loader)(&*self.lake).map_err(from_store_error)?;
-        let times: TimestampMicrosecondArray = all.iter().map(|one| Some(one.at.0)).collect();
-        let sizes: Int64Array = all.iter().map(|one| one.records.map(to_bigint)).collect();
-        let rules: StringArray = all.iter().map(|one| Some(&one.rule)).collect();
-        let proofs: StringArray = all.iter().map(|one| Some(&one.signed)).collect();
-        let columns: Vec<ArrayRef> = vec![
-            Arc::new(times.with_timezone("UTC")),
-            Arc::new(sizes),
-            Arc::new(rules),
-            Arc::new(proofs),
-        ];
+        let columns = (self.loader)(&*self.lake).map_err(from_store_error)?;
         Ok(RecordBatch::try_new(Arc::clone(&self.schema), columns)?)
     }
 }

@@ -524,7 +524,7 @@ pub(crate) mod tests {
         }
         fn erasure_orders(
             &self,
-        ) -> std::result::Result<Vec<writ_lake_store::erasure::SignedErasure>, StoreError> {
+        ) -> std::result::Result<Vec<writ_audit::erasure::SignedErasure>, StoreError> {
             Ok(Vec::new())
         }
     }

@@ -159,6 +159,9 @@ pub enum StoreError {
         /// The problem with the file.
         reason: String,
     },
+    /// The witness policy does not fit the lake.
+    #[error("{0}")]
+    Witnesses(String),
     /// Tables could not be derived from the records.
     #[error("deriving tables: {0}")]
     Derived(Box<dyn std::error::Error + Send + Sync>),

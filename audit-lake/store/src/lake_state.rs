@@ -7,11 +7,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::RwLock;
 use writ_audit::chain::ChainState;
 use writ_audit::checkpoint::Checkpoint;
+use writ_audit::erasure::SignedErasure;
 use writ_audit::keys::PublicKey;
+use writ_audit::merkle::MerkleFrontier;
 use writ_audit::retirement::SignedRetirement;
 
 use crate::delta::table::{DataFile, LakePosition, TableChange};
-use crate::erasure::SignedErasure;
 
 /// The state shared by the writer, the SQL sessions and the metrics.
 #[derive(Debug)]
@@ -22,6 +23,8 @@ pub struct LakeState {
     pub key: PublicKey,
     files: RwLock<Arc<Vec<DataFile>>>,
     checkpoint: RwLock<Option<Checkpoint>>,
+    /// The tree of the last checkpoint, if this process has written one.
+    sealed_tree: RwLock<Option<MerkleFrontier>>,
     position: RwLock<LakePosition>,
     retirement: RwLock<Option<SignedRetirement>>,
     /// The erasure orders. They do not change while the lake runs.
@@ -74,6 +77,7 @@ impl LakeState {
             key,
             files: RwLock::new(Arc::new(files)),
             checkpoint: RwLock::new(checkpoint),
+            sealed_tree: RwLock::default(),
             position: RwLock::new(position),
             retirement: RwLock::new(retired),
             erasures: Vec::new(),
@@ -106,6 +110,11 @@ impl LakeState {
     #[must_use]
     pub fn latest_checkpoint(&self) -> Option<Checkpoint> {
         self.checkpoint.read().clone()
+    }
+
+    /// Returns the tree of the last checkpoint, if this process has written one.
+    pub(crate) fn sealed_tree(&self) -> Option<MerkleFrontier> {
+        self.sealed_tree.read().clone()
     }
 
     /// The last checkpoint's number; 0: there is none.
@@ -166,8 +175,9 @@ impl LakeState {
         self.failed_commits.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(crate) fn set_checkpoint(&self, checkpoint: Checkpoint) {
+    pub(crate) fn set_checkpoint(&self, checkpoint: Checkpoint, tree: MerkleFrontier) {
         *self.checkpoint.write() = Some(checkpoint);
+        *self.sealed_tree.write() = Some(tree);
     }
 
     pub(crate) fn set_pending_record_count(&self, records: usize) {

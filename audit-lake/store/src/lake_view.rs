@@ -5,12 +5,12 @@ use std::fmt::Debug;
 use std::path::Path;
 use std::sync::Arc;
 
+use writ_audit::erasure::SignedErasure;
 use writ_audit::keys::PublicKey;
 use writ_audit::retirement::SignedRetirement;
 
 use crate::delta::table::DataFile;
 use crate::derived::{self, DerivedManifest};
-use crate::erasure::SignedErasure;
 use crate::error::StoreError;
 use crate::lake_state::LakeState;
 

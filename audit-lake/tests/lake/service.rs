@@ -55,6 +55,7 @@ pub fn config(data_dir: PathBuf) -> LakeConfig {
         intervals: QUICK,
         retention: RetentionConfig::default(),
         bucket: None,
+        witnesses: None,
         workers: WorkerPoolConfig::default(),
     }
 }

@@ -42,25 +42,40 @@ pub(crate) enum AuditCommand {
     },
     /// Stream statements to a SIEM as OCSF events
     Stream(StreamArgs),
-    /// Verify offline that the audit log is complete and unaltered
+    /// Verify that the audit log is complete and unaltered
     ///
     /// Exits with 1 if verification fails.
-    Verify {
-        /// The lake's directory, a copy of it, or its bucket (s3://NAME/PREFIX)
-        #[arg(env = "WRIT_LAKE_DIR")]
-        dir: PathBuf,
-        /// Public checkpoint key to trust [default: the key in DIR/keys]
-        #[arg(long, value_name = "FILE")]
-        key: Option<PathBuf>,
-        /// Checkpoint file that you saved from DIR/tables/checkpoints; repeatable
-        ///
-        /// Only a checkpoint kept outside the lake can reveal that the whole lake was rolled back.
-        #[arg(long, value_name = "FILE")]
-        checkpoint: Vec<PathBuf>,
-        /// Verify only the last DAYS days; older records are covered by the checkpoint of that time
-        #[arg(long, value_name = "DAYS")]
-        days: Option<u32>,
-    },
+    Verify(VerifyArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct VerifyArgs {
+    /// The lake's directory, a copy of it, or its bucket (s3://NAME/PREFIX) [default: read the running lake with your login]
+    #[arg(env = "WRIT_LAKE_DIR")]
+    pub(crate) dir: Option<PathBuf>,
+    /// Public checkpoint key to trust [default: the lake's own]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) key: Option<PathBuf>,
+    /// Witness policy: the lake's key, its witnesses and their quorum
+    ///
+    /// The witnesses reveal a rollback, and a history that was rewritten with the lake's key.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) witness_policy: Option<PathBuf>,
+    /// Check only the stored cosignatures, and do not ask the witnesses
+    #[arg(long, requires = "witness_policy")]
+    pub(crate) offline: bool,
+    /// Earlier output of `writ evidence anchor`; repeatable
+    #[arg(long, value_name = "LINE")]
+    pub(crate) anchor: Vec<String>,
+    /// Checkpoint file that you saved from DIR/tables/checkpoints; repeatable
+    #[arg(long, value_name = "FILE", requires = "dir")]
+    pub(crate) checkpoint: Vec<PathBuf>,
+    /// Verify only the last DAYS days; older records are covered by the checkpoint of that time
+    #[arg(long, value_name = "DAYS", requires = "dir")]
+    #[cfg_attr(not(feature = "lake"), allow(dead_code))]
+    pub(crate) days: Option<u32>,
+    #[command(flatten)]
+    pub(crate) lake: LakeAddress,
 }
 
 #[derive(Debug, Args)]

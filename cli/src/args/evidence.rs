@@ -49,6 +49,9 @@ pub(crate) struct Trusted {
     /// The lake's public checkpoint key, obtained separately from the pack
     #[arg(long, value_name = "FILE")]
     pub(crate) key: Option<PathBuf>,
+    /// Witness policy, obtained separately from the pack; a quorum must have cosigned the records
+    #[arg(long, value_name = "FILE")]
+    pub(crate) witness_policy: Option<PathBuf>,
     /// Earlier output of `writ evidence anchor` (repeatable)
     #[arg(long, value_name = "LINE")]
     pub(crate) anchor: Vec<String>,

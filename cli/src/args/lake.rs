@@ -26,6 +26,16 @@ pub(crate) enum LakeCommand {
     ///
     /// This is a dry run unless you add --yes.
     Erase(EraseArgs),
+    /// Print the lake's `log` line for a witness policy
+    ///
+    /// A witness's operator needs the same line. It contains only the public key.
+    LogKey {
+        /// Name under which witnesses know the lake, such as writ.example.org/audit
+        origin: String,
+        /// The lake's public checkpoint key
+        #[arg(long, value_name = "FILE", default_value = "/var/lib/writ/lake/keys/checkpoint.pub")]
+        key: PathBuf,
+    },
 }
 
 #[derive(Debug, Args)]

@@ -29,7 +29,7 @@ use std::path::PathBuf;
 
 pub(crate) use agents::{AgentCommand, DelegationArgs, McpArgs, McpClient, McpCommand, RunAgent};
 pub(crate) use approvals::{AccessCommand, ApprovalsCommand, MigrateArgs, TemplatesCommand};
-pub(crate) use audit::{AuditCommand, LakeAddress, StreamArgs};
+pub(crate) use audit::{AuditCommand, LakeAddress, StreamArgs, VerifyArgs};
 pub(crate) use channels::{AddChannel, ChannelsCommand};
 use clap::{Args, Parser, Subcommand};
 pub(crate) use cluster::ClusterCommand;

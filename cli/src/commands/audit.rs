@@ -58,9 +58,7 @@ pub(crate) async fn run(
         AuditCommand::Index(args) => disclosures::configure_index(settings, args).await,
         AuditCommand::Tail { lake } => tail(settings, &lake).await,
         AuditCommand::Stream(stream) => super::stream::run(settings, &stream).await,
-        AuditCommand::Verify { dir, key, checkpoint, days } => {
-            super::verify::run(settings, &dir, key.as_deref(), (&checkpoint, days))
-        }
+        AuditCommand::Verify(args) => super::verify::run(settings, &args).await,
     }
 }
 

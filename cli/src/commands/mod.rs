@@ -24,4 +24,4 @@ mod questions;
 
 mod sessions;
 mod stream;
-mod verify;
+pub(crate) mod verify;

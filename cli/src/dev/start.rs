@@ -335,6 +335,8 @@ fn lake_config(dir: &Path, choices: &DevSettings, join_token: Option<String>) ->
         legal_hold: None,
         legal_hold_lifted: None,
         bucket: None,
+        witness_policy: None,
+        witness_seconds: None,
         workers: Vec::new(),
         worker_share_bytes: None,
         host_names: certificate_host_names(),

@@ -3,7 +3,10 @@
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
+use serde_json::json;
+use writ_audit::erasure::ErasureFilter;
 use writ_audit_lake::app::{self, LakeConfig, LakePorts};
 use writ_audit_lake::eraser::{Eraser, ErasureCounts};
 use writ_audit_lake::{CommitIntervals, SqlHost, SqlProgram, worker};
@@ -11,9 +14,10 @@ use writ_evidence::Moment;
 use writ_lake_pg_server::sql_process;
 pub(crate) use writ_lake_pg_server::sql_process::configure_runtime as prepare_sql;
 use writ_lake_query::workers::{DEFAULT_SCAN_BYTES_PER_CORE, WorkerPoolConfig};
-use writ_lake_store::bucket::Bucket;
-use writ_lake_store::erasure::ErasureFilter;
+use writ_lake_store::bucket::{Bucket, RemainingVersions};
+use writ_lake_store::error::StoreError;
 use writ_lake_store::retention::RetentionConfig;
+use writ_lake_store::witnessing::{DEFAULT_SUBMISSION_INTERVAL, WitnessConfig};
 use writ_model::Timestamp;
 use writ_node::NodeConfig;
 use writ_proto::v1::NodeKind;
@@ -21,6 +25,7 @@ use writ_proto::v1::NodeKind;
 use super::startup::{RunningPlane, clock, now};
 use super::{LakeFile, WorkerFile, load_given_or_default_path, sd_notify, wait_for_stop_signal};
 use crate::args::EraseArgs;
+use crate::commands::verify::witnesses::read_policy;
 use crate::failure::{CommandOutcome, Failure, Result};
 use crate::output::{ProgressReporter, print_result};
 use crate::settings::ClientSettings;
@@ -33,7 +38,12 @@ const REASON_BYTES_MAX: usize = 500;
 fn config_from_file(file: LakeFile) -> Result<LakeConfig> {
     let bucket = file.bucket.as_deref().map(Bucket::open).transpose();
     let share_bytes = file.worker_share_bytes.unwrap_or(DEFAULT_SCAN_BYTES_PER_CORE);
+    let policy = file.witness_policy.as_deref().map(read_policy).transpose()?;
+    let interval = file
+        .witness_seconds
+        .map_or(DEFAULT_SUBMISSION_INTERVAL, |it| Duration::from_secs(it.max(1)));
     Ok(LakeConfig {
+        witnesses: policy.map(|policy| WitnessConfig { policy, interval }),
         bucket: bucket.map_err(|error| Failure::usage(error.to_string()))?.map(Arc::new),
         name: file.name,
         data_dir: file.data_dir,
@@ -147,17 +157,24 @@ pub(super) async fn erase(settings: &ClientSettings, erase: &EraseArgs) -> Resul
     let looked = |done, all| progress.report("scanned up to record", done, all);
     let eraser = Eraser::open_and_find_records(&storage, (of, now()), &looked).await;
     let eraser = eraser.map_err(|error| Failure::other(error.to_string()))?;
-    let tally = eraser.counts();
+    let (tally, mut remaining) = (eraser.counts(), Ok(RemainingVersions::default()));
     if *yes {
+        let find_remaining_versions = eraser.remaining_versions_finder();
         let erased = |done, all| progress.report("erased up to record", done, all);
         let done = tokio::task::block_in_place(|| eraser.erase(reason, &erased));
         done.map_err(|error| {
             Failure::other(format!("{error}; run the same command again to resume"))
         })?;
+        remaining = tokio::task::block_in_place(find_remaining_versions);
     }
     let ErasureCounts { erasable, legacy, approvals } = tally;
-    let json = serde_json::json!({ "erased": yes, "records": erasable, "earlier": legacy, "approvals": approvals });
-    print_result(settings.format, &describe_erasure(tally, *yes), &json);
+    let versions = remaining.as_ref().ok().map(|it| json!({ "count": it.count, "locked": it.locked, "locked_until": it.locked_until, "held": it.held }));
+    let json = json!({ "erased": yes, "records": erasable, "earlier": legacy, "approvals": approvals, "old_versions": versions });
+    print_result(
+        settings.format,
+        &(describe_erasure(tally, *yes) + &describe_remaining_versions(&remaining)),
+        &json,
+    );
     Ok(if erasable == 0 { CommandOutcome::No } else { CommandOutcome::Done })
 }
 
@@ -172,7 +189,7 @@ fn describe_erasure(
             format!("The SQL text and values of {records} would be erased permanently. Add --yes to erase them.")
         }
         (_, true) => format!(
-            "Erased the SQL text and values of {records}; start the lake again.\nNames quoted in a refusal remain in `reason` and `facts`. Copies may remain in backups, evidence packs with SQL text, a SIEM, edge spools and old object versions in a bucket."
+            "Erased the SQL text and values of {records}; start the lake again.\nNames quoted in a refusal remain in `reason` and `facts`. Copies may remain in backups, evidence packs with SQL text, a SIEM, edge spools and replicas of the bucket."
         ),
     };
     if legacy > 0 {
@@ -186,4 +203,27 @@ fn describe_erasure(
         );
     }
     text
+}
+
+fn describe_remaining_versions(
+    found: &std::result::Result<RemainingVersions, StoreError>,
+) -> String {
+    let RemainingVersions { count, locked, locked_until, held } = match found {
+        Ok(found) if found.count == 0 => return String::new(),
+        Ok(found) => found,
+        Err(error) => {
+            return format!(
+                "\nOld object versions in the bucket may still hold the text. They could not be listed: {error}"
+            );
+        }
+    };
+    let mut text =
+        format!("\nOld object versions in the bucket that still hold the text: {count}.");
+    if let Some(until) = locked_until {
+        text += &format!(" Object Lock keeps {locked} of them, the last until {until}.");
+    }
+    if *held > 0 {
+        text += &format!(" A legal hold of the bucket keeps {held} of them.");
+    }
+    text + " A lifecycle rule for noncurrent versions deletes each one once it is unlocked."
 }

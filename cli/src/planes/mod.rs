@@ -88,8 +88,7 @@ async fn run_lake_server(mut file: LakeFile) -> Result<CommandOutcome> {
     run_until_shutdown(lake::start(file).await?).await
 }
 
-/// Runs a lake or a worker until it receives a shutdown signal, or erases records in a stopped
-/// lake.
+/// Runs a lake or a worker until it receives a shutdown signal, or runs a command on a lake's files.
 pub(crate) async fn run_lake(
     settings: &ClientSettings,
     LakeArgs { config, command }: LakeArgs,
@@ -100,6 +99,9 @@ pub(crate) async fn run_lake(
             lake::run_worker(load_given_or_default_path(worker.config.as_deref())?).await
         }
         Some(LakeCommand::Erase(erase)) => lake::erase(settings, &erase).await,
+        Some(LakeCommand::LogKey { origin, key }) => {
+            crate::commands::verify::witnesses::print_log_line(settings, &origin, &key)
+        }
     }
 }
 

@@ -313,6 +313,12 @@ pub(crate) struct LakeFile {
     /// The text of a legal hold that has been lifted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) legal_hold_lifted: Option<String>,
+    /// The witness policy, which lists the witnesses that cosign the checkpoints.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) witness_policy: Option<PathBuf>,
+    /// The interval between submissions to the witnesses, in seconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) witness_seconds: Option<u64>,
     /// The `host:port` of each worker that large queries are distributed to.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) workers: Vec<String>,

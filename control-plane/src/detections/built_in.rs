@@ -20,6 +20,7 @@ const BUILT_IN_RULES: &[(&str, &str)] = rule_files![
     "repeated-refusals",
     "sensitive-data-copied",
     "unusual-volume",
+    "witness-failing",
 ];
 
 /// A rule in force, or a disabled one.

@@ -11,6 +11,7 @@ pub mod codec;
 pub mod detachable;
 pub mod disclosure;
 mod encoding;
+pub mod erasure;
 pub mod facts;
 pub mod hot_path;
 pub mod keys;
@@ -21,6 +22,7 @@ pub mod record;
 pub mod retirement;
 pub mod signed;
 pub mod stream_names;
+pub mod witness;
 
 #[cfg(test)]
 mod fixtures;

@@ -71,7 +71,7 @@ pub fn empty_root() -> MerkleHash {
 }
 
 /// The largest power of two below `size`; `size` must be at least 2.
-fn left_subtree_size(size: u64) -> u64 {
+pub(crate) fn left_subtree_size(size: u64) -> u64 {
     1 << (63 - size.saturating_sub(1).max(1).leading_zeros())
 }
 

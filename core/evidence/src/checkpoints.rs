@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use writ_audit::witness::{CheckpointNote, CosignedTree, WitnessPolicy, WitnessTestimony};
 use writ_audit::{MerkleHash, PublicKey, SignatureError, SignedCheckpoint, SourceHead};
 
 use crate::fold::StreamCount;
@@ -20,6 +21,8 @@ pub struct CheckpointRange {
     pub last: SignedCheckpoint,
     /// The public key that the lake reported.
     pub key: Option<PublicKey>,
+    /// The last checkpoint with the cosignatures of the lake's witnesses, if it has any.
+    pub cosigned: Option<CheckpointNote>,
 }
 
 /// A mismatch between the records and the signed checkpoints.
@@ -155,6 +158,27 @@ impl CheckpointRange {
             signed.verify(keys).err().map(|error| IntegrityError::Signature { checkpoint, error })
         };
         all.filter_map(wrong).collect()
+    }
+
+    /// Returns the witnesses that cosigned the last checkpoint, or the reason why they are no quorum of `policy`.
+    pub(crate) fn check_cosignatures(
+        &self,
+        policy: &WitnessPolicy,
+    ) -> Result<CosignedTree, String> {
+        let note = self
+            .cosigned
+            .clone()
+            .ok_or("the pack has no cosignatures; it needs a lake with witnesses")?;
+        let lake = self
+            .key
+            .and_then(|key| policy.lake_with_key(key).ok())
+            .ok_or("your witness policy has no `log` line with the pack's key")?;
+        let mut testimony = WitnessTestimony::new(policy, lake);
+        testimony.add_notes([note]);
+        let (tree, _) = testimony.judge(&[(self.end_index(), self.last.content.root)].into(), 0);
+        tree.ok_or_else(|| {
+            "no quorum of your witnesses has cosigned the pack's last checkpoint".to_owned()
+        })
     }
 
     fn check_stream_counts(&self, found: &BTreeMap<String, StreamCount>) -> Vec<IntegrityError> {

@@ -8,6 +8,7 @@ use flate2::write::GzEncoder;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use writ_audit::merkle::leaf_hash;
+use writ_audit::witness::CheckpointNote;
 use writ_audit::{
     DecodeError, MerkleFrontier, MerkleHash, PublicKey, Record, SignedCheckpoint, detachable,
 };
@@ -22,7 +23,7 @@ use crate::redaction;
 use crate::tables::{TABLE_SCHEMAS, TableShape, first_format_with_column, first_format_with_table};
 
 /// The format version written. Earlier formats can still be verified.
-pub const FORMAT_VERSION: u32 = 9;
+pub const FORMAT_VERSION: u32 = 10;
 /// The manifest's file name.
 pub const MANIFEST_FILE: &str = "manifest.json";
 /// The file with the manifest's hash, in `sha256sum -c` format.
@@ -53,6 +54,9 @@ pub struct Manifest {
     first_checkpoint: Option<String>,
     last_checkpoint: String,
     key: Option<String>,
+    /// The last checkpoint as a note with its cosignatures, in hexadecimal. `None` before format 10.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    cosigned: Option<String>,
     /// Each table's columns, for programs that load the populations.
     tables: serde_json::Value,
     /// All files except the manifest and its hash.
@@ -82,6 +86,7 @@ impl Manifest {
             first_checkpoint: seals.first.as_ref().map(hex),
             last_checkpoint: hex(&seals.last),
             key: seals.key.map(|key| key.to_string()),
+            cosigned: seals.cosigned.as_ref().map(|note| hex::encode(note.to_string())),
             tables: table_schemas_json(FORMAT_VERSION),
             files,
         }
@@ -116,7 +121,12 @@ impl Manifest {
             SignedCheckpoint::decode(&bytes).map_err(|error| seal(&error))
         };
         let key = |text: &String| text.parse::<PublicKey>().map_err(|error| seal(&error));
+        let note = |text: &String| {
+            let bytes = hex::decode(text).map_err(|error| seal(&error))?;
+            String::from_utf8_lossy(&bytes).parse::<CheckpointNote>().map_err(|error| seal(&error))
+        };
         Ok(CheckpointRange {
+            cosigned: self.cosigned.as_ref().map(note).transpose()?,
             first: self.first_checkpoint.as_ref().map(read).transpose()?,
             last: read(&self.last_checkpoint)?,
             key: self.key.as_ref().map(key).transpose()?,
@@ -129,6 +139,7 @@ impl Manifest {
         self.tables == table_schemas_json(self.format)
             && self.setup.settings.alert_days.is_some() == is_current
             && (self.setup.responses.is_empty() || is_current)
+            && (self.cosigned.is_none() || self.format >= 10)
     }
 }
 

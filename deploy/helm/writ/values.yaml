@@ -76,6 +76,8 @@ lake:
   # A Secret with the variables AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and, if needed, AWS_REGION and AWS_ENDPOINT.
   # With IAM roles for service accounts, set serviceAccountAnnotations instead.
   existingSecret: ""
+  # The text of a witness policy. See docs/guides/witnesses.md.
+  witnessPolicy: ""
   # The name at which all nodes and auditors reach the lake. The default is the Service's name in this cluster.
   hostName: ""
   # The HOST:PORT at which users reach the lake's SQL port, if it differs. The host is added to the certificate.

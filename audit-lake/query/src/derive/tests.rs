@@ -142,7 +142,7 @@ struct FakeLakeView {
 }
 
 impl LakeView for FakeLakeView {
-    fn erasure_orders(&self) -> Result<Vec<writ_lake_store::erasure::SignedErasure>, StoreError> {
+    fn erasure_orders(&self) -> Result<Vec<writ_audit::erasure::SignedErasure>, StoreError> {
         Ok(Vec::new())
     }
 

@@ -8,8 +8,15 @@ use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 /// S3's error code for a missing bucket.
 pub(super) const NO_SUCH_BUCKET_CODE: &str = "NoSuchBucket";
 
+/// The error for a request for versions that the store has refused.
+pub(super) const VERSIONS_DENIED: &str = "access to object versions was denied";
+
 /// Pairs of an error substring and the advice for it. The first match is used.
-const ADVICE_BY_ERROR: [(&str, &str); 6] = [
+const ADVICE_BY_ERROR: [(&str, &str); 7] = [
+    (
+        VERSIONS_DENIED,
+        "access denied: this needs s3:ListBucketVersions, and an erasure also s3:GetObjectVersion and s3:GetObjectRetention",
+    ),
     (NO_SUCH_BUCKET_CODE, "there is no such bucket: create it, or check its name"),
     (
         "169.254.",

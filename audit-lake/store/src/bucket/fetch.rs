@@ -8,8 +8,7 @@ use writ_audit::keys::PublicKey;
 
 use super::Bucket;
 use super::layout::{
-    self, CHECKPOINTS, DELTA_LOG_DIRECTORY, LOG_HEADS_DIRECTORY, PUBLIC_KEY_OBJECT, RECORDS_FILE,
-    SNAPSHOTS,
+    self, CHECKPOINTS, DELTA_LOG_DIRECTORY, LOG_HEADS_DIRECTORY, RECORDS_FILE, SNAPSHOTS,
 };
 use crate::checkpoints;
 use crate::checkpoints::keys;
@@ -32,13 +31,11 @@ pub fn fetch(
     directory: &Path,
     progress: ProgressCallback<'_>,
 ) -> Result<Vec<Finding>, StoreError> {
-    let key = bucket
-        .get(PUBLIC_KEY_OBJECT)?
-        .ok_or_else(|| bucket.setup_error("there is no lake in it"))?;
+    let key = bucket.read_public_key()?;
     let public = keys::public_key_path(Path::new(CHECKPOINT_KEY_FILE));
-    layout::store_download(directory, &public.to_string_lossy(), &key.bytes)?;
+    layout::store_download(directory, &public.to_string_lossy(), key.as_bytes())?;
     let lake = directory.join(TABLES_DIRECTORY);
-    let key: Option<PublicKey> = String::from_utf8_lossy(&key.bytes).parse().ok();
+    let key: Option<PublicKey> = key.parse().ok();
     let mut unsigned = BTreeSet::new();
     let mut copy = |name: &str| {
         let Some(object) = bucket.get(name)? else { return Ok(false) };

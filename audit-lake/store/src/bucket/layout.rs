@@ -16,12 +16,14 @@ use crate::delta::{delta_checkpoints, log};
 use crate::error::StoreError;
 pub(super) use crate::layout::LOG_HEADS_DIRECTORY;
 use crate::records::data_files;
+pub(super) use crate::witnessing::DIRECTORY as COSIGNATURES;
+use crate::witnessing::STATE_FILE;
 
 /// The Delta log directory.
 pub(super) const DELTA_LOG_DIRECTORY: &str = "records/_delta_log";
 /// The directories of everything except data files.
-pub(crate) const METADATA_DIRECTORIES: [&str; 4] =
-    [CHECKPOINTS, LOG_HEADS_DIRECTORY, DELTA_LOG_DIRECTORY, SNAPSHOTS];
+pub(crate) const METADATA_DIRECTORIES: [&str; 5] =
+    [COSIGNATURES, CHECKPOINTS, LOG_HEADS_DIRECTORY, DELTA_LOG_DIRECTORY, SNAPSHOTS];
 /// The object that holds the public key of the bucket's lake.
 pub(super) const PUBLIC_KEY_OBJECT: &str = "checkpoint.pub";
 
@@ -49,6 +51,7 @@ pub(super) fn is_history_file(name: &str) -> bool {
 /// Returns true if the file may be overwritten later.
 pub(super) fn is_mutable(name: &str) -> bool {
     direct_child_name(LOG_HEADS_DIRECTORY, name).is_some()
+        || direct_child_name(COSIGNATURES, name) == Some(STATE_FILE)
         || direct_child_name(DELTA_LOG_DIRECTORY, name)
             == Some(delta_checkpoints::LAST_CHECKPOINT_FILE)
 }
@@ -63,7 +66,7 @@ pub(super) fn list_local_metadata(lake: &Path) -> Result<BTreeSet<String>, Store
             names => names.map_err(file_error(&path))?,
         };
         names.retain(|name| match directory {
-            LOG_HEADS_DIRECTORY => !atomic_file::is_temporary(name),
+            LOG_HEADS_DIRECTORY | COSIGNATURES => !atomic_file::is_temporary(name),
             DELTA_LOG_DIRECTORY => {
                 log::version_from_name(name).is_some()
                     || delta_checkpoints::is_checkpoint_file(name)
@@ -94,6 +97,24 @@ impl SupersedingFiles {
                 .filter_map(checkpoint_bundles::parse_checkpoint_range)
                 .collect(),
         }
+    }
+
+    /// Returns, for each directory of history files, a name before which the files are all superseded.
+    pub(super) fn first_needed_names(&self) -> [(&'static str, String); 3] {
+        let mut checkpoint = 1;
+        for bundle in self.bundles.iter().filter(|it| it.start() < it.end()) {
+            checkpoint = if bundle.contains(&checkpoint) {
+                bundle.end().saturating_add(1)
+            } else {
+                checkpoint
+            };
+        }
+        let name = |number: u64| format!("{number:020}");
+        [
+            (CHECKPOINTS, name(checkpoint)),
+            (DELTA_LOG_DIRECTORY, name(self.snapshot)),
+            (SNAPSHOTS, name(self.snapshot)),
+        ]
     }
 
     /// Returns true if a snapshot or bundle makes the file `name` redundant.

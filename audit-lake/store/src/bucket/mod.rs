@@ -10,6 +10,7 @@ pub mod fetch;
 mod layout;
 mod mirror;
 mod object;
+mod versions;
 
 use std::borrow::Cow;
 use std::sync::{Arc, mpsc};
@@ -22,13 +23,17 @@ pub use fetch::fetch;
 pub(crate) use layout::METADATA_DIRECTORIES;
 pub use mirror::BucketMirror;
 use object::SignedObject;
-use object_store::aws::{AmazonS3Builder, S3ConditionalPut};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, S3ConditionalPut};
+use object_store::client::{HttpConnector, ReqwestConnector};
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 use object_store::{
-    Attribute, Error, ObjectStore, ObjectStoreExt, PutMode, PutOptions, RetryConfig,
+    Attribute, ClientOptions, Error, ObjectStore, ObjectStoreExt, PutMode, PutOptions, RetryConfig,
 };
 use tokio::runtime::{Builder, Runtime};
+pub use versions::RemainingVersions;
+use versions::VersionClient;
+use writ_audit::witness::CheckpointNote;
 
 use crate::error::StoreError;
 
@@ -50,6 +55,8 @@ const SIGNATURE_ATTRIBUTE: Attribute = Attribute::Metadata(Cow::Borrowed("signat
 pub struct Bucket {
     address: String,
     store: Arc<dyn ObjectStore>,
+    /// `None` for a store other than S3.
+    versions: Option<VersionClient>,
     /// A dedicated runtime for requests, so that any other thread can block on them.
     runtime: Option<Runtime>,
 }
@@ -86,6 +93,12 @@ impl Bucket {
         let (max_retries, retry_timeout) = (RETRIES_MAX, RETRY_TIMEOUT);
         let builder = AmazonS3Builder::from_env();
         check_endpoint(&builder).map_err(|reason| wrong(reason.to_owned()))?;
+        let region = builder
+            .get_config_value(&AmazonS3ConfigKey::Region)
+            .unwrap_or_else(|| "us-east-1".to_owned());
+        // The check above has rejected an endpoint without TLS, unless it is allowed.
+        let http = ReqwestConnector::default().connect(&ClientOptions::new().with_allow_http(true));
+        let http = http.map_err(|error| wrong(error.to_string()))?;
         let store = builder
             .with_bucket_name(name)
             // Amazon S3 requires a checksum under Object Lock.
@@ -94,7 +107,10 @@ impl Bucket {
             .with_retry(RetryConfig { max_retries, retry_timeout, ..RetryConfig::default() })
             .build()
             .map_err(|error| wrong(error.to_string()))?;
-        Self::from_store(address, Arc::new(PrefixStore::new(store, prefix)))
+        let mut bucket =
+            Self::from_store(address, Arc::new(PrefixStore::new(store.clone(), prefix.clone())))?;
+        bucket.versions = Some(VersionClient { store, http, region, prefix });
+        Ok(bucket)
     }
 
     /// Wraps any object store that supports conditional writes. `address` names it in messages.
@@ -102,9 +118,23 @@ impl Bucket {
         let address = address.trim_end_matches('/').to_owned();
         let mut thread = Builder::new_multi_thread();
         match thread.worker_threads(1).thread_name("writ-bucket").enable_all().build() {
-            Ok(thread) => Ok(Self { address, store, runtime: Some(thread) }),
+            Ok(thread) => Ok(Self { address, store, versions: None, runtime: Some(thread) }),
             Err(error) => Err(StoreError::BucketSetup { address, reason: error.to_string() }),
         }
+    }
+
+    /// Returns the public key that the bucket's lake has stored, as text.
+    pub fn read_public_key(&self) -> Result<String, StoreError> {
+        let key = self
+            .get(layout::PUBLIC_KEY_OBJECT)?
+            .ok_or_else(|| self.setup_error("there is no lake in it"))?;
+        Ok(String::from_utf8_lossy(&key.bytes).into_owned())
+    }
+
+    /// Returns the notes that a verifier needs.
+    pub fn read_latest_notes(&self) -> Result<Vec<CheckpointNote>, StoreError> {
+        let read = |name: &str| Ok(self.get(name)?.map(|it| it.bytes.to_vec()).unwrap_or_default());
+        crate::witnessing::latest_notes_from(&self.list(layout::COSIGNATURES)?, read)
     }
 
     fn setup_error(&self, reason: impl Into<String>) -> StoreError {

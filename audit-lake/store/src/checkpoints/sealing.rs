@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use writ_audit::checkpoint::{Checkpoint, SignedCheckpoint};
 use writ_audit::keys::SigningKey;
+use writ_audit::merkle::MerkleFrontier;
 use writ_model::time::Timestamp;
 
 use crate::bucket::BucketMirror;
@@ -18,7 +19,7 @@ pub struct CheckpointWriter {
     pub(crate) key: Arc<SigningKey>,
     mirror: Option<Arc<BucketMirror>>,
     /// A checkpoint whose write failed. It may exist anyway, so its number is never reused.
-    in_doubt: Option<SignedCheckpoint>,
+    in_doubt: Option<(SignedCheckpoint, MerkleFrontier)>,
 }
 
 impl CheckpointWriter {
@@ -50,15 +51,15 @@ impl CheckpointWriter {
             at,
             previous: last.map(Checkpoint::hash),
         };
-        self.in_doubt = Some(checkpoint.sign(&self.key));
+        self.in_doubt = Some((checkpoint.sign(&self.key), committed.frontier.clone()));
         self.write_pending_checkpoint(shared)
     }
 
     fn write_pending_checkpoint(&mut self, shared: &LakeState) -> Result<(), StoreError> {
-        let Some(signed) = &self.in_doubt else { return Ok(()) };
+        let Some((signed, tree)) = &self.in_doubt else { return Ok(()) };
         self.mirror.as_ref().map_or(Ok(()), |mirror| mirror.upload_checkpoint(signed))?;
         checkpoints::write(&shared.directory, signed)?;
-        shared.set_checkpoint(signed.content.clone());
+        shared.set_checkpoint(signed.content.clone(), tree.clone());
         self.in_doubt = None;
         Ok(())
     }

@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
+use writ_audit::erasure::SignedErasure;
 use writ_audit::retirement::SignedRetirement;
 
 use crate::delta::actions::{action_timestamp, check_matches_expected};
 use crate::delta::table::{DataFile, LakePosition};
 use crate::delta::{actions, delta_checkpoints, snapshots};
-use crate::erasure::SignedErasure;
 use crate::records::columns;
 use crate::verify::Finding;
 

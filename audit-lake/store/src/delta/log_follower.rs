@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use writ_audit::erasure::SignedErasure;
 use writ_audit::keys::PublicKey;
 use writ_audit::retirement::SignedRetirement;
 
 use crate::delta::log::DeltaLog;
 use crate::delta::table::{DataFile, file_error};
 use crate::delta::{log, snapshots, table};
-use crate::erasure::SignedErasure;
 use crate::error::StoreError;
 use crate::lake_view::LakeView;
 use crate::verify::Finding;

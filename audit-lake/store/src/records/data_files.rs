@@ -295,7 +295,12 @@ pub fn records_per_read_batch(file: &DataFile) -> usize {
 /// Returns a new file name. Its random part keeps a retry from colliding with a file left by an
 /// interrupted commit.
 fn generate_file_name(first: u64, count: u64) -> String {
-    format!("records-{first:020}-{count}-{}.parquet", ulid::Ulid::new())
+    format!("{}-{count}-{}.parquet", name_prefix(first), ulid::Ulid::new())
+}
+
+/// Returns the start of the name of a file whose first record has this lake index. Names sort by it.
+pub(crate) fn name_prefix(first: u64) -> String {
+    format!("records-{first:020}")
 }
 
 /// Returns the first lake index and the record count in a file name. Returns `None` for a name that

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use writ_audit::checkpoint::{Checkpoint, SignedCheckpoint};
 use writ_audit::keys::PublicKey;
+use writ_audit::merkle::MerkleHash;
 use writ_model::time::Timestamp;
 
 use super::{Finding, VerifyError, list_file_names};
@@ -241,6 +242,11 @@ impl TrustedCheckpoints {
         let numbers = self.by_size.get(&at.frontier.size()).into_iter().flatten();
         let mut sealed = numbers.filter_map(|number| self.trusted.get(number));
         sealed.any(|seal| seal.root == at.frontier.root() && seal.heads == at.source_heads())
+    }
+
+    /// Returns the root in the checkpoint of this tree size.
+    pub(super) fn root_at(&self, size: u64) -> Option<MerkleHash> {
+        Some(self.trusted.get(self.by_size.get(&size)?.first()?)?.root)
     }
 
     /// Returns the number of records that the checkpoints had sealed at this time.

@@ -42,6 +42,18 @@ pub enum Finding {
         /// Its name below the prefix.
         name: String,
     },
+    /// A versioned bucket has an object that is no longer visible, and that the lake has not deleted.
+    #[error(
+        "{name} in the bucket is hidden by {by} of {at}; an earlier version of it still exists"
+    )]
+    Hidden {
+        /// Its name below the prefix.
+        name: String,
+        /// What hides it.
+        by: &'static str,
+        /// The time at which it was hidden, in RFC 3339 format.
+        at: String,
+    },
     /// A snapshot of the table is not what the lake wrote.
     #[error("snapshots/{version:020}.json was altered: {reason}")]
     SnapshotDamaged {

@@ -18,6 +18,7 @@ pub use derived::check as check_derived;
 pub use finding::Finding;
 use writ_audit::checkpoint::SignedCheckpoint;
 use writ_audit::keys::PublicKey;
+use writ_audit::merkle::MerkleHash;
 use writ_model::time::Timestamp;
 
 use crate::delta::{delta_checkpoints, log, snapshots, table};
@@ -61,6 +62,8 @@ pub struct VerifyReport {
     /// The number of older records that were not read. A checkpoint seals them, and later records
     /// are verified from it.
     pub skipped: u64,
+    /// The number of records that retention deleted.
+    pub removed: u64,
     /// The records that retention deleted with a valid proof.
     pub retired: Option<String>,
     /// The valid erasure orders.
@@ -74,6 +77,8 @@ pub struct VerifyReport {
     pub leftovers: Vec<String>,
     /// Files that are newer than the last commit: a running lake is about to commit them.
     pub uncommitted: Vec<String>,
+    /// The roots at the requested tree sizes, from the checkpoints that were compared with the records.
+    pub roots: BTreeMap<u64, MerkleHash>,
     /// The problems found. Empty if the lake is intact.
     pub findings: Vec<Finding>,
 }
@@ -123,11 +128,7 @@ impl fmt::Display for VerifyReport {
         for name in &self.uncommitted {
             writeln!(f, "ignored, not committed yet: {name}")?;
         }
-        for finding in &self.findings {
-            writeln!(f, "TAMPERED: {finding}")?;
-        }
-        let verdict = if self.is_intact() { "intact" } else { "NOT intact" };
-        write!(f, "the lake is {verdict}")
+        self.findings.iter().try_for_each(|finding| writeln!(f, "TAMPERED: {finding}"))
     }
 }
 
@@ -140,6 +141,8 @@ pub struct VerifyOptions<'a> {
     /// Checkpoints that were stored elsewhere. Only these can reveal that the lake was rolled back
     /// together with its own checkpoints.
     pub external: &'a [SignedCheckpoint],
+    /// The tree sizes whose roots the report is to have.
+    pub tree_sizes: &'a [u64],
     /// Skips records received before this time, which the checkpoint of that time seals. `None`
     /// reads all records.
     pub since: Option<Timestamp>,
@@ -151,7 +154,7 @@ const IGNORE_PROGRESS: ProgressCallback<'static> = &|_, _| ();
 
 impl Default for VerifyOptions<'_> {
     fn default() -> Self {
-        Self { external: &[], since: None, progress: IGNORE_PROGRESS }
+        Self { external: &[], tree_sizes: &[], since: None, progress: IGNORE_PROGRESS }
     }
 }
 
@@ -159,7 +162,7 @@ impl Default for VerifyOptions<'_> {
 pub fn verify_lake(
     lake: &Path,
     keys: &[PublicKey],
-    VerifyOptions { external, since, progress }: VerifyOptions<'_>,
+    VerifyOptions { external, tree_sizes, since, progress }: VerifyOptions<'_>,
     derive: crate::derived::Deriver,
 ) -> Result<VerifyReport, VerifyError> {
     if keys.is_empty() {
@@ -195,7 +198,13 @@ pub fn verify_lake(
     check_erasure_orders(&mut log, keys, &mut report);
     let from = since.map_or(0, |since| seals.records_sealed_at(since));
     let begun = records::verify_files(&table, &log, (&seals, heads), (from, progress), &mut report);
-    report.skipped = begun - log.first_retained_position().frontier.size();
+    report.roots = tree_sizes
+        .iter()
+        .filter(|it| **it <= report.sealed)
+        .filter_map(|it| Some((*it, seals.root_at(*it)?)))
+        .collect();
+    report.removed = log.first_retained_position().frontier.size();
+    report.skipped = begun - report.removed;
     derived::check(lake, (said, keys), (&log, begun), derive, &mut report.findings);
     report.leftovers.extend(unreferenced_files(&table, &log)?);
     // Commits are sequential, so a file that is being written is newer than the last commit.

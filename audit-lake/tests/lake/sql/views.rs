@@ -162,6 +162,8 @@ async fn every_table_of_an_empty_lake_returns_no_rows() {
         "checkpoints",
         "retirement",
         "erasures",
+        "witnesses",
+        "witnessed_checkpoints",
         "connections_refused",
         "gaps",
         "facts",

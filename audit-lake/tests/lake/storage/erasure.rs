@@ -4,11 +4,11 @@
 use std::path::Path;
 
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
+use writ_audit::erasure::ErasureFilter;
 use writ_audit::{ChainedRecord, DecisionKind, RecordBody, RetentionRule};
 use writ_audit_lake::eraser::{Eraser, ErasureCounts};
 use writ_audit_lake::storage::StorageConfig;
 use writ_audit_lake::verify::{Finding, verify};
-use writ_lake_store::erasure::ErasureFilter;
 use writ_model::Timestamp;
 
 use crate::storage::retention::{Clocks, DAY_US, open, verify_lake, wait_until};

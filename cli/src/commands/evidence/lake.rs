@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use tokio_postgres::SimpleQueryRow;
+use writ_audit::witness::CheckpointNote;
 use writ_audit::{ControlEvent, MerkleFrontier, MerkleHash, Record, RecordBody};
 use writ_evidence::checkpoints::CLOCK_SKEW_MARGIN_US;
 use writ_evidence::moment::DAY_US;
@@ -29,6 +30,8 @@ const RECORDS_PER_QUERY: u64 = 20_000;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum wait for the lake's next checkpoint. The lake normally signs every few seconds.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum wait for the cosignatures of a checkpoint. The lake normally submits one every minute.
+const COSIGNATURE_TIMEOUT: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Time allowed for late records to arrive after the period ends, in microseconds.
 const LATE_RECORD_GRACE_US: i64 = DAY_US;
@@ -115,6 +118,36 @@ impl EvidenceReader {
         Ok(())
     }
 
+    /// Returns the first note with a quorum that covers `records`, or `None` if the witnesses do not provide one in time.
+    async fn wait_for_cosignatures(&self, records: u64) -> Result<Option<CheckpointNote>> {
+        // Notes of an earlier origin are from before the lake was restored.
+        let is_current = "origin IN (SELECT origin FROM witnessed_checkpoints WHERE tree_size IN (SELECT tree_size FROM witnesses))";
+        let condition = format!(
+            "WHERE has_quorum AND tree_size >= {records} AND {is_current} ORDER BY tree_size LIMIT 1"
+        );
+        let (begun, mut has_waited) = (Instant::now(), false);
+        loop {
+            if let Some(note) = self.lake.fetch_notes(&condition).await?.pop() {
+                return Ok(Some(note));
+            }
+            let Some(fewest_failures) =
+                self.lake.query_number("SELECT min(failures) FROM witnesses").await?
+            else {
+                return Ok(None);
+            };
+            if fewest_failures > 1 || begun.elapsed() > COSIGNATURE_TIMEOUT {
+                print_note(
+                    "warning: the pack has no cosignatures, because too few witnesses cosign; see the lake's table `witnesses`",
+                );
+                return Ok(None);
+            }
+            if !std::mem::replace(&mut has_waited, true) {
+                print_note("waiting for the witnesses to cosign the last checkpoint");
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
     /// Returns an anchor for the latest checkpoint.
     pub(super) async fn latest_checkpoint_anchor(&self) -> Result<Anchor> {
         self.wait_for_checkpoint(Moment::from_micros(0)).await?;
@@ -156,6 +189,17 @@ impl EvidenceReader {
             last => last,
         };
         let (mut last, key) = last.ok_or_else(|| Failure::other("the lake has no records"))?;
+        let cosigned = self.wait_for_cosignatures(last.content.tree_size).await?;
+        if let Some(note) = &cosigned {
+            let found = self
+                .lake
+                .find_checkpoint(&format!(
+                    "WHERE tree_size = {} AND root = '{}'",
+                    note.size, note.root
+                ))
+                .await?;
+            (last, _) = found.ok_or_else(|| Failure::other("the lake does not have the checkpoint that its witnesses cosigned; run `writ audit verify`"))?;
+        }
         last.content.heads =
             self.lake.fetch_source_heads(last.content.tree_size, retired.as_ref()).await?;
         let mut first = first.map(|(first, _)| first);
@@ -166,7 +210,7 @@ impl EvidenceReader {
         let key = key
             .map(|key| key.parse().map_err(|_| invalid_column_error("public_key")))
             .transpose()?;
-        Ok((CheckpointRange { first, last, key }, gone))
+        Ok((CheckpointRange { first, last, key, cosigned }, gone))
     }
 
     /// Writes a pack with all records between the checkpoints and the earlier records that the tests need.

@@ -16,6 +16,8 @@ use writ_evidence::{
 };
 
 use self::directory::{PackDirectory, StagingDirectory};
+use super::verify::read_public_key;
+use super::verify::witnesses::{describe_cosigners, read_policy};
 use crate::args;
 use crate::failure::{CommandOutcome, Failure, Result, file_error};
 use crate::output::{OutputFormat, now_micros, print_result, say};
@@ -68,7 +70,8 @@ fn parse_time(text: &str) -> Result<Moment> {
         .map_err(|error: writ_evidence::moment::MomentError| Failure::usage(error.to_string()))
 }
 
-fn parse_anchors(lines: &[String]) -> Result<Vec<Anchor>> {
+/// Parses the lines of `--anchor`.
+pub(super) fn parse_anchors(lines: &[String]) -> Result<Vec<Anchor>> {
     let read = |line: &String| {
         line.parse().map_err(|e: writ_evidence::anchor::AnchorError| Failure::usage(e.to_string()))
     };
@@ -191,13 +194,12 @@ fn print_export_summary(format: OutputFormat, out: &Path, evidence: &Evidence) {
 
 /// Verifies a pack against the given key and anchors.
 fn verify_pack(dir: &Path, trusted: &args::Trusted) -> Result<VerificationReport> {
-    let key = |path: &std::path::PathBuf| {
-        let text = std::fs::read_to_string(path).map_err(|error| file_error(path, error))?;
-        text.parse::<PublicKey>().map_err(|error| file_error(path, error))
-    };
-    let keys: Vec<PublicKey> = trusted.key.iter().map(key).collect::<Result<_>>()?;
+    let keys: Vec<PublicKey> =
+        trusted.key.iter().map(|it| read_public_key(it)).collect::<Result<_>>()?;
+    let policy = trusted.witness_policy.as_deref().map(read_policy).transpose()?;
     let anchors = parse_anchors(&trusted.anchor)?;
-    let trusted = TrustRoots { keys: &keys, anchors: &anchors, version: VERSION };
+    let trusted =
+        TrustRoots { keys: &keys, anchors: &anchors, witnesses: policy.as_ref(), version: VERSION };
     verify::verify(&PackDirectory::new(dir), &trusted).map_err(|error| {
         Failure::other(format!("cannot read evidence pack {}: {error}", dir.display()))
     })
@@ -218,7 +220,7 @@ fn verify(
     let is_intact = findings.is_empty();
     let text = match &verdict.evidence {
         Some(evidence) if is_intact => {
-            describe_verification(evidence, &verdict.unverified_files, trusted.key.is_some())
+            describe_verification(evidence, &verdict, trusted.key.is_some())
         }
         _ => format!("{}\nVerification FAILED.", findings.join("\n")),
     };
@@ -229,6 +231,7 @@ fn verify(
         "findings": findings,
         "not_proven": not_proven,
         "unverified_files": verdict.unverified_files,
+        "cosigned_by": verdict.cosigned.iter().flat_map(|it| &it.witnesses).map(|(name, _)| name).collect::<Vec<_>>(),
     });
     print_result(settings.format, &text, &json);
     Ok(if is_intact { CommandOutcome::Done } else { CommandOutcome::No })
@@ -237,7 +240,7 @@ fn verify(
 /// Describes what a successful verification proved, and what it did not.
 fn describe_verification(
     evidence: &Evidence,
-    unverified_files: &[String],
+    VerificationReport { unverified_files, cosigned, .. }: &VerificationReport,
     has_key: bool,
 ) -> String {
     let last = &evidence.checkpoints.last;
@@ -265,7 +268,12 @@ fn describe_verification(
             evidence.counts.stripped
         ));
     }
-    let key = match (has_key, evidence.checkpoints.key.is_some()) {
+    lines.push(match (cosigned, &evidence.checkpoints.cosigned) {
+        (Some(tree), _) => format!("Cosigned by {}.", describe_cosigners(tree)),
+        (None, Some(_)) => "The pack's cosignatures were NOT checked. Use --witness-policy FILE.".to_owned(),
+        (None, None) => "The pack has no cosignatures, so only an anchor can reveal a history that was rewritten with the lake's key.".to_owned(),
+    });
+    let key = match (has_key || cosigned.is_some(), evidence.checkpoints.key.is_some()) {
         (true, _) => "The signatures match the key that you provided.",
         (false, true) => {
             "The key came from the pack. Use --key FILE to check against a key that you trust."

@@ -4,13 +4,13 @@ PRAGMA temp_store = DEFAULT;
 -- The manifest must have exactly these fields and types: a threshold given as text would compare wrongly, and free text would appear in the report.
 -- In the pattern, @ is a time, # a number, % a string, ~ a name, = a line and & hexadecimal digits.
 WITH shape (pattern) AS (
-    SELECT '\A{"format":9,"setup":{"framework":"(soc2|nist-800-53|fedramp)","settings":{"period_start":@,"period_end":@,"dormant_days":#,'
+    SELECT '\A{"format":10,"setup":{"framework":"(soc2|nist-800-53|fedramp)","settings":{"period_start":@,"period_end":@,"dormant_days":#,'
         || '"leaver_hours":#,"review_days":#,"refused_burst":#,"bulk_rows":#,"outcome_before":@,"alert_days":#},"with_text":(true|false),'
         || '"leavers":(null|\[({"person":%,"left":@(,"returned":@)?},?)*\]),("responses":\[({"test":=,"item":=,"response":=},?)+\],)?'
         || '("published_at":"https?://[^"]*",)?'
         || '("organization":~,)?("system":~,)?("preparer":~,)?"made_at":@,'
-        || '"made_by":"writ [0-9A-Za-z.+-]{1,40}"},"first_checkpoint":(null|&),"last_checkpoint":&,"key":(null|&),"tables":{[^{}]*},'
-        || '"files":\[({"name":%,"bytes":\d+,"sha256":&},?)*\]}\Z'
+        || '"made_by":"writ [0-9A-Za-z.+-]{1,40}"},"first_checkpoint":(null|&),"last_checkpoint":&,"key":(null|&),("cosigned":&,)?'
+        || '"tables":{[^{}]*},"files":\[({"name":%,"bytes":\d+,"sha256":&},?)*\]}\Z'
 ), written (pattern) AS (
     SELECT replace(replace(replace(replace(replace(replace(pattern, '=', '"([^"\\]|\\["\\]){0,1000}"'), '~', '"([^"\\]|\\["\\]){1,120}"'),
         '@', '"[0-9T:.-]{26}"'), '#', '[0-9]{1,10}'), '%', '"([^"\\]|\\.)*"'), '&', '"[0-9a-f]+"')

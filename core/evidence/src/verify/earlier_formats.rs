@@ -15,8 +15,8 @@ use crate::evidence::{Evidence, RESULTS_FILE};
 use crate::pack::{MANIFEST_FILE, Manifest};
 use crate::tables::{PopulationTables, first_format_with_table};
 
-/// The digests of the SQL of formats 1 to 8. They start `SQL_DIGESTS` in `deploy/verify-evidence.py`.
-const SQL_DIGESTS: [&str; 8] = [
+/// The digests of the SQL of formats 1 to 9. They start `SQL_DIGESTS` in `deploy/verify-evidence.py`.
+const SQL_DIGESTS: [&str; 9] = [
     "95893bc2cd100a6904d962410e068798a646a497519a0db4d33172a05e5b0c22",
     "6602f1f32efeab926ee88771fe89c81f96aa42b51bf5e8e60070af5e87985bab",
     "b99b2ba5ee6bd1210dfbaf5cb64eb09cf11faa738113c271d60c4dcb1e5aa464",
@@ -25,6 +25,7 @@ const SQL_DIGESTS: [&str; 8] = [
     "72be6c0630ede81780f95bd90c10da9924b0904daaeb9087c1b9d9859456bf3c",
     "2fed8169944314c0106715684d385c05db28fc260dce8cc84aae31bba458f422",
     "78aee5b235ef15ce54435a712f47dbb3bf8b4c436116a2cce7d4842c308ce6b8",
+    "a5d58733ad82427ad05bba751d1cb0aba9005629ec6db61cc5bb3f2c6be25a25",
 ];
 
 /// Returns the format that added a file.

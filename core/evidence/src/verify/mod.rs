@@ -15,6 +15,7 @@ use diff::FileComparer;
 use gzip::StrictGzipReader;
 use sha2::{Digest, Sha256};
 use writ_audit::PublicKey;
+use writ_audit::witness::{CosignedTree, WitnessPolicy};
 
 use crate::anchor::Anchor;
 use crate::checkpoints::CheckpointRange;
@@ -67,6 +68,8 @@ pub struct TrustRoots<'t> {
     pub keys: &'t [PublicKey],
     /// Anchors that the auditor recorded earlier.
     pub anchors: &'t [Anchor],
+    /// The witnesses, a quorum of which must have cosigned the records.
+    pub witnesses: Option<&'t WitnessPolicy>,
     /// This program's name and version, as recorded in packs.
     pub version: &'t str,
 }
@@ -80,6 +83,8 @@ pub struct VerificationReport {
     pub evidence: Option<Evidence>,
     /// The documents of a pack in an earlier format. They were compared only with the unsigned manifest, not re-created from the records.
     pub unverified_files: Vec<String>,
+    /// The trusted witnesses that have cosigned the records, if they are a quorum.
+    pub cosigned: Option<CosignedTree>,
 }
 
 impl VerificationReport {
@@ -333,6 +338,10 @@ fn fold_and_verify_records(
             .check_signatures(trusted.keys)
             .iter()
             .for_each(|doubt| verdict.add_failure(MANIFEST_FILE, doubt));
+    }
+    match trusted.witnesses.map(|policy| seals.check_cosignatures(policy)).transpose() {
+        Ok(cosigned) => verdict.cosigned = cosigned,
+        Err(reason) => verdict.add_failure(MANIFEST_FILE, reason),
     }
     for anchor in trusted.anchors {
         if let Some(what) = describe_anchor_mismatch(&evidence, anchor) {

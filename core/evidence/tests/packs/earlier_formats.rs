@@ -1,6 +1,6 @@
 //! Compatibility with earlier formats. Each archive was exported by the last version that wrote its format.
 //! `format-1.tar.gz` is the test quarter, and `format-3.tar.gz` has one confirmed request. `format-8.tar.gz` is from
-//! a real instance, with an alert, the queries of detection rules and a loopback MCP call.
+//! a real instance, with an alert, the queries of detection rules and a loopback MCP call. `format-9.tar.gz` is from the example `large`.
 
 use std::io::Read;
 
@@ -71,7 +71,7 @@ fn a_forged_format_1_report_fails_the_script_and_writ_lists_it_as_unverified() {
 #[test]
 fn a_current_pack_cannot_pass_as_format_1() {
     let mut pack = Pack::sample_quarter(false).0;
-    let manifest = pack.read_text("manifest.json").replace("\"format\": 9", "\"format\": 1");
+    let manifest = pack.read_text("manifest.json").replace("\"format\": 10", "\"format\": 1");
     pack.set_file("manifest.json", &manifest);
     pack.rehash_manifest();
     assert_detected("a downgrade", &pack, "manifest.json", "not those of format 1");
@@ -97,6 +97,14 @@ fn a_format_8_pack_verifies_without_the_tests_that_came_later() {
     let items = |test| &evidence.result(test).expect(test).findings.items;
     assert!(items("log-readers").contains("service:writ-detections"));
     assert!(!items("encrypted").is_empty() && !evidence.tables.alerts.is_empty());
+    let (code, text) = run_script(&pack, &[]);
+    assert_eq!(code, 0, "{text}");
+}
+
+#[test]
+fn a_format_9_pack_verifies() {
+    let pack = unpack(include_bytes!("format-9.tar.gz"));
+    assert_eq!(pack.verify().findings, []);
     let (code, text) = run_script(&pack, &[]);
     assert_eq!(code, 0, "{text}");
 }

@@ -35,9 +35,9 @@ fn malformed_or_altered_manifest_fields_are_rejected() {
         hex::encode(Sha256::digest(&whole.0[RECORDS_FILE]))
     );
     for (old, new) in [
-        ("\"format\": 9", "\"format\": 10"),
+        ("\"format\": 10", "\"format\": 11"),
         (",\n      \"alert_days\": 7", ""),
-        ("\"format\": 9,", "\"format\": 9,\n  \"attested_by\": \"us\","),
+        ("\"format\": 10,", "\"format\": 10,\n  \"attested_by\": \"us\","),
         ("\"review_days\": 92", "\"review_days\": \"92\""),
         ("\"with_text\": false", "\"with_text\": 0"),
         ("\"Acme, Inc.\"", "\"\""),

@@ -69,6 +69,7 @@ impl Pack {
             first: Some(first.clone()),
             last: last.clone(),
             key: Some(lake.key.public_key()),
+            cosigned: None,
         };
         let files = Rc::new(RefCell::new(Self::default()));
         let create = |name: &str| {

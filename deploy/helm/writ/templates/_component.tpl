@@ -9,6 +9,7 @@ NetworkPolicy. The argument is a map with these keys:
   replicas, service, config, graceSeconds
   ports      a list of {name, port}; a port with `internal` accepts only Writ's own nodes
   secrets    the Secrets to mount, by the name of their directory in /var/run/writ
+  files      more files for /etc/writ, by name; an empty one is left out
   env, envFrom    optional additions to the container
 */}}
 {{- define "writ.component" -}}
@@ -39,6 +40,11 @@ metadata:
 data:
   {{ .plane }}.toml: |
     {{- $config | nindent 4 }}
+  {{- range $file, $text := .files }}
+  {{- if $text }}
+  {{ $file }}: {{ toJson $text }}
+  {{- end }}
+  {{- end }}
 ---
 apiVersion: v1
 kind: Service
@@ -90,7 +96,7 @@ spec:
   template:
     metadata:
       labels: {{ toJson $labels }}
-      annotations: {{ merge (dict "checksum/config" (sha256sum $config)) .values.podAnnotations | toJson }}
+      annotations: {{ merge (dict "checksum/config" (print $config (toJson .files) | sha256sum)) .values.podAnnotations | toJson }}
     spec:
       serviceAccountName: {{ $name }}
       # The variables of a Service named writ-edge would look like options.

@@ -1,4 +1,4 @@
-//! Erases statement text, bind values and the digests of disclosed values from records, under an order that the lake signs.
+//! Signed orders to erase statement text, bind values and the digests of disclosed values from records.
 //!
 //! Hash chains and Merkle trees cover only their digests, so every proof still holds. The order
 //! distinguishes an erasure from tampering (L2).
@@ -7,11 +7,12 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use writ_audit::disclosure::Disclosure;
-use writ_audit::keys::{PublicKey, SigningKey};
-use writ_audit::record::{Record, RecordBody};
 use writ_model::ids::{EnvironmentName, PrincipalId, StatementId};
 use writ_model::time::Timestamp;
+
+use crate::disclosure::Disclosure;
+use crate::keys::{PublicKey, SigningKey};
+use crate::record::{Record, RecordBody};
 
 /// The domain-separation prefix of a signed order.
 const SIGNING_CONTEXT: &[u8] = b"writ erasure v1\n";
@@ -117,7 +118,7 @@ pub struct SignedErasure {
 
 impl SignedErasure {
     /// Returns true if one of `keys` signed the order.
-    pub(crate) fn is_signed_by(&self, keys: &[PublicKey]) -> bool {
+    pub fn is_signed_by(&self, keys: &[PublicKey]) -> bool {
         let (bytes, signature) = (self.order.bytes_to_sign(), hex::decode(&self.signature));
         signature.is_ok_and(|signature| {
             keys.iter().any(|key| key.is_valid_signature(&bytes, &signature))

@@ -1,0 +1,309 @@
+//! Verifies a lake through its SQL endpoint (L2). It trusts the lake's key, and nothing else that the lake says.
+//!
+//! It recomputes each source's hash chain and the Merkle tree from the records' canonical bytes, and compares them with the latest
+//! checkpoint. It cannot see the lake's files, so it does not show that other queries are answered from the same records.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tokio_postgres::SimpleQueryRow;
+use writ_audit::erasure::{ErasureOrder, SignedErasure};
+use writ_audit::merkle::leaf_hash;
+use writ_audit::{
+    ChainHash, ChainState, ChainedRecordRef, MerkleFrontier, MerkleHash, PublicKey, Record,
+    RecordBody, SignedCheckpoint, SourceHead, detachable,
+};
+
+use crate::columns::{
+    decode_hash, decode_hex, invalid_column_error, parse_u64, required_column_text,
+};
+use crate::{LakeError, LakeReader, Result};
+
+const RECORDS_PER_QUERY: u64 = 20_000;
+/// The start of the name of a control plane's stream. The lake withholds the bytes of no other source's records.
+const CONTROL_PLANE_PREFIX: &str = "control-plane:";
+/// The number of findings after which the verification stops.
+const FINDINGS_MAX: usize = 100;
+
+/// The result of a verification through SQL.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RemoteReport {
+    /// The lake's ID.
+    pub lake: String,
+    /// The number of the checkpoint that seals the records.
+    pub checkpoint: u64,
+    /// The number of records that it seals, including those that retention deleted.
+    pub sealed: u64,
+    /// The number of records that retention deleted with a valid proof.
+    pub removed: u64,
+    /// The number of control-plane events of which the lake gave only the hashes.
+    pub withheld: u64,
+    /// Every source and its last record's number.
+    pub sources: BTreeMap<String, u64>,
+    /// The valid erasure orders.
+    pub erased: Vec<String>,
+    /// The gaps that the sources recorded (L1).
+    pub gaps: Vec<String>,
+    /// The roots at the requested tree sizes.
+    pub roots: BTreeMap<u64, MerkleHash>,
+    /// The problems found. Empty if the records are intact.
+    pub findings: Vec<String>,
+}
+
+/// The state of a verification. It reads nothing itself.
+#[derive(Default)]
+struct RecordVerifier {
+    report: RemoteReport,
+    tree_sizes: BTreeSet<u64>,
+    tree: MerkleFrontier,
+    heads: BTreeMap<String, ChainState>,
+    erasures: Vec<ErasureOrder>,
+}
+
+impl RecordVerifier {
+    fn add_record(&mut self, bytes: &[u8], chain: ChainHash) {
+        let index = self.tree.size();
+        let mut report =
+            |problem: String| self.report.findings.push(format!("record {index}: {problem}"));
+        match Record::decode(bytes) {
+            Err(error) => report(error.to_string()),
+            Ok(record) => {
+                if detachable::is_detachable_stripped(bytes)
+                    && !self.erasures.iter().any(|it| it.covers(index, &record))
+                {
+                    report("its text and values were removed without an erasure order".to_owned());
+                }
+                let head = self.heads.entry(record.source.clone()).or_default();
+                if let Err(error) =
+                    head.verify_and_advance(ChainedRecordRef { seq: record.seq, bytes, chain })
+                {
+                    report(format!("source {}: {error}", record.source.escape_debug()));
+                    // One altered record must not make all later ones findings.
+                    *head = ChainState { seq: record.seq, chain };
+                }
+                if let RecordBody::Gap(gap) = &record.body {
+                    self.report.gaps.push(format!("{}: {gap}", record.source));
+                }
+            }
+        }
+        self.add_leaf(leaf_hash(bytes));
+    }
+
+    fn add_withheld_record(&mut self, source: &str, next: ChainState, leaf: MerkleHash) {
+        let before = self.heads.insert(source.to_owned(), next).unwrap_or_default();
+        if !source.starts_with(CONTROL_PLANE_PREFIX) || before.seq.checked_add(1) != Some(next.seq)
+        {
+            self.report
+                .findings
+                .push(format!("record {}: the lake withheld its content", self.tree.size()));
+        }
+        self.report.withheld += 1;
+        self.add_leaf(leaf);
+    }
+
+    fn add_leaf(&mut self, leaf: MerkleHash) {
+        self.tree.push(leaf);
+        self.keep_root_if_requested();
+    }
+
+    fn keep_root_if_requested(&mut self) {
+        if self.tree_sizes.contains(&self.tree.size()) {
+            self.report.roots.insert(self.tree.size(), self.tree.root());
+        }
+    }
+
+    fn add_row(&mut self, row: &SimpleQueryRow) -> Result<()> {
+        let hash = |column| decode_hash(required_column_text(row, column)?, column);
+        let chain = ChainHash(hash("chain")?);
+        match required_column_text(row, "record") {
+            Ok(bytes) => self.add_record(&decode_hex(bytes, "record")?, chain),
+            Err(_) => self.add_withheld_record(
+                required_column_text(row, "source")?,
+                ChainState { seq: parse_u64(row, "seq")?, chain },
+                MerkleHash(hash("leaf")?),
+            ),
+        }
+        Ok(())
+    }
+
+    /// Compares the records with `signed`. Its signature also covers the heads, which come from the records.
+    fn finish(mut self, mut signed: SignedCheckpoint, key: PublicKey) -> RemoteReport {
+        let (number, sealed, found) =
+            (signed.content.number, signed.content.tree_size, self.tree.size());
+        let head = |(source, it): (&String, &ChainState)| SourceHead {
+            source: source.clone(),
+            seq: it.seq,
+            chain: it.chain,
+        };
+        signed.content.heads = self.heads.iter().map(head).collect();
+        let problem = if found != sealed {
+            Some(format!(
+                "checkpoint {number} seals {sealed} records, but the lake's answers end at {found}"
+            ))
+        } else if signed.content.root != self.tree.root() {
+            Some(format!(
+                "the records are not what checkpoint {number} sealed: one of them was edited, removed, inserted or moved"
+            ))
+        } else {
+            signed.verify(&[key]).err().map(|error| format!("checkpoint {number}: {error}"))
+        };
+        self.report.findings.extend(problem);
+        let sources = self.heads.into_iter().map(|(source, it)| (source, it.seq)).collect();
+        RemoteReport { checkpoint: number, sealed, sources, ..self.report }
+    }
+}
+
+impl LakeReader {
+    /// Returns the latest checkpoint, without its heads, and the key that the lake says it signs with.
+    pub async fn latest_checkpoint(&self) -> Result<(SignedCheckpoint, PublicKey)> {
+        let found = self.find_checkpoint("ORDER BY number DESC").await?;
+        let (signed, key) = found.ok_or_else(|| {
+            LakeError("the lake has no checkpoint yet; try again in a few seconds".to_owned())
+        })?;
+        Ok((
+            signed,
+            key.and_then(|it| it.parse().ok()).ok_or_else(|| invalid_column_error("public_key"))?,
+        ))
+    }
+
+    /// Verifies all sealed records against `key`. `progress` receives the number of verified records and the total.
+    pub async fn verify_records(
+        &self,
+        key: PublicKey,
+        tree_sizes: BTreeSet<u64>,
+        progress: &dyn Fn(u64, u64),
+    ) -> Result<RemoteReport> {
+        let (signed, _) = self.latest_checkpoint().await?;
+        let (lake, end) = (signed.content.lake.clone(), signed.content.tree_size);
+        let mut verifier = RecordVerifier {
+            report: RemoteReport { lake, ..RemoteReport::default() },
+            tree_sizes,
+            ..RecordVerifier::default()
+        };
+        self.load_deletion_proofs(&mut verifier, key).await?;
+        while verifier.tree.size() < end && verifier.report.findings.len() < FINDINGS_MAX {
+            let from = verifier.tree.size();
+            let to = end.min(from + RECORDS_PER_QUERY);
+            progress(from, end);
+            let query = format!(
+                "SELECT source, seq, chain, leaf, record FROM records WHERE lake_index >= {from} AND lake_index < {to} ORDER BY lake_index"
+            );
+            self.for_each_row(&query, |row| verifier.add_row(row)).await?;
+            if verifier.tree.size() != to {
+                break;
+            }
+        }
+        Ok(verifier.finish(signed, key))
+    }
+
+    /// Starts the verifier after the records that retention deleted, and gives it the valid erasure orders.
+    async fn load_deletion_proofs(
+        &self,
+        verifier: &mut RecordVerifier,
+        key: PublicKey,
+    ) -> Result<()> {
+        if let Some(signed) = self.fetch_signed_retention_proof().await? {
+            verifier.tree = MerkleFrontier::from_bytes(&signed.content.frontier)
+                .map_err(|_| invalid_column_error("proof"))?;
+            verifier.heads = signed
+                .content
+                .heads
+                .iter()
+                .map(|it| (it.source.clone(), ChainState { seq: it.seq, chain: it.chain }))
+                .collect();
+            verifier.keep_root_if_requested();
+            let (report, removed) = (&mut verifier.report, verifier.tree.size());
+            match signed.verify(&[key]).is_ok_and(|it| it.lake == report.lake) {
+                true => report.removed = removed,
+                false => report.findings.push(format!(
+                    "the first {removed} records were removed without a valid retention proof"
+                )),
+            }
+        }
+        for row in self.query_rows("SELECT proof FROM erasures").await? {
+            let signed: SignedErasure = serde_json::from_str(required_column_text(&row, "proof")?)
+                .map_err(|_| invalid_column_error("proof"))?;
+            if signed.is_signed_by(&[key]) && signed.order.lake == verifier.report.lake {
+                verifier.report.erased.push(signed.order.to_string());
+                verifier.erasures.push(signed.order);
+            } else {
+                verifier.report.findings.push(format!(
+                    "the lake has an erasure order that it did not sign: {}",
+                    signed.order
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use writ_audit::{ChainedRecord, Checkpoint, RetentionRule, SigningKey};
+    use writ_model::Timestamp;
+
+    use super::*;
+
+    fn key() -> SigningKey {
+        SigningKey::from_seed(&[1; 32]).expect("a seed")
+    }
+
+    fn records(days: [u32; 3]) -> Vec<ChainedRecord> {
+        let mut state = ChainState::default();
+        let record = |days| {
+            let body = RecordBody::Retention(RetentionRule { days: Some(days), legal_hold: None });
+            let bytes =
+                Record { source: "edge-1".into(), seq: state.seq + 1, at: Timestamp(1), body }
+                    .to_bytes();
+            let (seq, chain) = state.append(&bytes);
+            ChainedRecord { seq, bytes, chain }
+        };
+        days.map(record).into()
+    }
+
+    /// Returns the findings for the records that `answer` adds, if the lake has sealed `records([1, 2, 3])`.
+    fn findings(answer: impl FnOnce(&mut RecordVerifier)) -> String {
+        let sealed = records([1, 2, 3]);
+        let leaves: Vec<_> = sealed.iter().map(|it| leaf_hash(&it.bytes)).collect();
+        let heads = vec![SourceHead { source: "edge-1".into(), seq: 3, chain: sealed[2].chain }];
+        let root = writ_audit::merkle::root(&leaves);
+        let checkpoint = Checkpoint {
+            lake: "lake".into(),
+            number: 1,
+            tree_size: 3,
+            root,
+            heads,
+            at: Timestamp(1),
+            previous: None,
+        };
+        let mut verifier = RecordVerifier::default();
+        answer(&mut verifier);
+        verifier.finish(checkpoint.sign(&key()), key().public_key()).findings.join("\n")
+    }
+
+    #[test]
+    fn an_edited_missing_or_withheld_record_is_a_finding() {
+        let (sealed, edited) = (records([1, 2, 3]), records([1, 9, 3]));
+        let of = |records: &[&ChainedRecord]| {
+            findings(|verifier| {
+                records.iter().for_each(|it| verifier.add_record(&it.bytes, it.chain))
+            })
+        };
+        assert_eq!(of(&[&sealed[0], &sealed[1], &sealed[2]]), "");
+        assert!(of(&[&edited[0], &edited[1], &edited[2]]).contains("not what checkpoint 1 sealed"));
+        assert!(of(&[&sealed[0], &edited[1], &sealed[2]]).starts_with("record 2: source edge-1"));
+        assert!(of(&[&sealed[0], &sealed[1]]).contains("answers end at 2"));
+        let withheld = |source| {
+            findings(|verifier| {
+                sealed[..2].iter().for_each(|it| verifier.add_record(&it.bytes, it.chain));
+                let seq = if source == "edge-1" { 3 } else { 1 };
+                verifier.add_withheld_record(
+                    source,
+                    ChainState { seq, chain: sealed[2].chain },
+                    leaf_hash(&sealed[2].bytes),
+                );
+            })
+        };
+        assert_eq!(withheld("edge-1"), "record 2: the lake withheld its content");
+        assert!(withheld("control-plane:1").contains("it was altered"), "the heads are signed");
+    }
+}

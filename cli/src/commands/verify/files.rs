@@ -1,0 +1,174 @@
+//! Reads a lake from its directory or its bucket.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use serde_json::json;
+use writ_audit::witness::CheckpointNote;
+use writ_audit::{PublicKey, SignedCheckpoint};
+use writ_audit_lake::app::{CHECKPOINT_KEY_FILE, TABLES_DIRECTORY};
+use writ_lake_store::bucket::{Bucket, fetch};
+use writ_lake_store::checkpoints::{self, keys};
+use writ_lake_store::verify::{VerifyOptions, VerifyReport};
+use writ_lake_store::witnessing;
+use writ_model::Timestamp;
+
+use super::{LakeSource, VerifiedLake};
+use crate::args::VerifyArgs;
+use crate::failure::{Failure, Result};
+use crate::output::{ProgressReporter, now_micros};
+
+const DAY_US: i64 = 24 * 3_600 * 1_000_000;
+
+enum LakeLocation {
+    Directory(PathBuf),
+    Bucket(Box<Bucket>),
+}
+
+/// A lake's files, and the options that apply only to files.
+pub(super) struct StoredLake {
+    location: LakeLocation,
+    /// The checkpoints that the auditor has kept.
+    external: Vec<SignedCheckpoint>,
+    since: Option<Timestamp>,
+}
+
+fn to_failure(error: impl std::fmt::Display) -> Failure {
+    Failure::other(error.to_string())
+}
+
+/// Returns the directory with `records/`, given that directory or a data directory.
+fn tables_directory(dir: &Path) -> PathBuf {
+    Some(dir.join(TABLES_DIRECTORY)).filter(|it| it.is_dir()).unwrap_or_else(|| dir.to_owned())
+}
+
+impl StoredLake {
+    /// Opens a directory, or a bucket if `dir` is a URL.
+    pub(super) fn open(dir: &Path, args: &VerifyArgs) -> Result<Self> {
+        let location = match dir.to_str().filter(|it| it.contains("://")) {
+            Some(address) => LakeLocation::Bucket(Box::new(
+                Bucket::open(address).map_err(|it| Failure::usage(it.to_string()))?,
+            )),
+            None => LakeLocation::Directory(dir.to_owned()),
+        };
+        let external = args
+            .checkpoint
+            .iter()
+            .map(|it| checkpoints::read(it).map_err(to_failure))
+            .collect::<Result<_>>()?;
+        let since =
+            args.days.map(|days| Timestamp(now_micros().saturating_sub(i64::from(days) * DAY_US)));
+        Ok(Self { location, external, since })
+    }
+
+    fn verify_directory(
+        &self,
+        dir: &Path,
+        key: PublicKey,
+        tree_sizes: &[u64],
+    ) -> Result<VerifyReport> {
+        let reporter = ProgressReporter::new();
+        let progress = |done, all| reporter.report("verified up to record", done, all);
+        let options = VerifyOptions {
+            external: &self.external,
+            tree_sizes,
+            since: self.since,
+            progress: &progress,
+        };
+        writ_audit_lake::verify::verify_with(&tables_directory(dir), &[key], options)
+            .map_err(to_failure)
+    }
+
+    /// Verifies a temporary copy of the bucket. Also returns what the bucket's versions could not exclude.
+    fn verify_bucket(
+        &self,
+        bucket: &Bucket,
+        key: PublicKey,
+        tree_sizes: &[u64],
+    ) -> Result<(VerifyReport, Option<String>)> {
+        let mut builder = tempfile::Builder::new();
+        if let Some(private) = writ_node::platform::permissions(0o700) {
+            builder.permissions(private);
+        }
+        let copy = builder.prefix("writ-verify-").tempdir();
+        let copy = copy.map_err(|it| {
+            Failure::other(format!("could not create a temporary directory: {it}; set TMPDIR"))
+        })?;
+        let reporter = ProgressReporter::new();
+        let unsigned =
+            fetch(bucket, copy.path(), &|done, all| reporter.report("copied file", done, all))
+                .map_err(to_failure)?;
+        let mut report = self.verify_directory(copy.path(), key, tree_sizes)?;
+        let (hidden, limit) = match bucket.find_hidden_objects() {
+            Ok(Some(hidden)) => (hidden, None),
+            Ok(None) => (
+                Vec::new(),
+                Some(
+                    "the deletion of the newest objects, because the bucket keeps no versions"
+                        .to_owned(),
+                ),
+            ),
+            Err(error) => (
+                Vec::new(),
+                Some(format!("delete markers, because the versions could not be listed: {error}")),
+            ),
+        };
+        report.findings.extend(unsigned.into_iter().chain(hidden));
+        Ok((report, limit))
+    }
+}
+
+impl LakeSource for StoredLake {
+    async fn own_key(&self) -> Result<PublicKey> {
+        match &self.location {
+            LakeLocation::Directory(dir) => {
+                keys::load_public(&keys::public_key_path(&dir.join(CHECKPOINT_KEY_FILE)))
+                    .map_err(to_failure)
+            }
+            LakeLocation::Bucket(bucket) => {
+                bucket.read_public_key().map_err(to_failure)?.parse().map_err(to_failure)
+            }
+        }
+    }
+
+    async fn latest_notes(&self) -> Result<Vec<CheckpointNote>> {
+        match &self.location {
+            LakeLocation::Directory(dir) => {
+                witnessing::read_latest_notes(&tables_directory(dir)).map_err(to_failure)
+            }
+            LakeLocation::Bucket(bucket) => bucket.read_latest_notes().map_err(to_failure),
+        }
+    }
+
+    async fn verify(&self, key: PublicKey, tree_sizes: BTreeSet<u64>) -> Result<VerifiedLake> {
+        let sizes = Vec::from_iter(tree_sizes);
+        let (report, limit) = match &self.location {
+            LakeLocation::Directory(dir) => (self.verify_directory(dir, key, &sizes)?, None),
+            LakeLocation::Bucket(bucket) => self.verify_bucket(bucket, key, &sizes)?,
+        };
+        let json = json!({
+            "records": report.records,
+            "skipped": report.skipped,
+            "files": report.files,
+            "checkpoints": report.checkpoints,
+            "sources": report.sources,
+            "erased": report.erased,
+            "gaps": report.gaps,
+            "leftovers": report.leftovers,
+            "uncommitted": report.uncommitted,
+        });
+        let (text, findings) =
+            (report.to_string(), report.findings.iter().map(ToString::to_string).collect());
+        let VerifyReport { lake: id, sealed, removed, roots, .. } = report;
+        Ok(VerifiedLake {
+            id,
+            sealed,
+            removed,
+            roots,
+            text,
+            findings,
+            not_excluded: limit.into_iter().collect(),
+            json,
+        })
+    }
+}

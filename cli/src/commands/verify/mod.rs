@@ -1,0 +1,184 @@
+//! `writ audit verify`: verifies a lake from its files, its bucket or its SQL endpoint, and compares it with its witnesses.
+
+#[cfg(feature = "lake")]
+mod files;
+mod remote;
+pub(crate) mod witnesses;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use serde_json::{Value, json};
+use writ_audit::witness::{CheckpointNote, WitnessTestimony};
+use writ_audit::{MerkleHash, PublicKey};
+use writ_evidence::Anchor;
+
+use crate::args::VerifyArgs;
+use crate::failure::{CommandOutcome, Failure, Result, file_error};
+use crate::output::print_result;
+use crate::settings::ClientSettings;
+
+const WITHOUT_WITNESSES: &str = "a rollback, or a new history signed with the lake's key; use --witness-policy FILE or --anchor LINE";
+const WITH_ANCHOR_ONLY: &str =
+    "a rollback or a new history after your latest anchor or checkpoint; use --witness-policy FILE";
+const WITHOUT_ASKING: &str =
+    "a rollback to an earlier cosigned state, because no witness was asked";
+
+/// A way to read a lake.
+trait LakeSource {
+    /// Returns the key that the lake says it signs with.
+    async fn own_key(&self) -> Result<PublicKey>;
+
+    /// Returns the latest notes for witnesses.
+    async fn latest_notes(&self) -> Result<Vec<CheckpointNote>>;
+
+    /// Verifies the records against `key`, and returns the roots at `tree_sizes` with the result.
+    async fn verify(&self, key: PublicKey, tree_sizes: BTreeSet<u64>) -> Result<VerifiedLake>;
+}
+
+/// The result of verifying a lake's records.
+struct VerifiedLake {
+    id: String,
+    /// The number of records that a checkpoint seals, including the `removed` ones.
+    sealed: u64,
+    /// The number of records that retention has deleted.
+    removed: u64,
+    roots: BTreeMap<u64, MerkleHash>,
+    /// The lines of the report, with the findings.
+    text: String,
+    findings: Vec<String>,
+    /// The kinds of tampering that the verification could not have found.
+    not_excluded: Vec<String>,
+    /// The other fields of the JSON result.
+    json: Value,
+}
+
+impl VerifiedLake {
+    fn add_line(&mut self, line: &str) {
+        self.text += &format!("{line}\n");
+    }
+
+    fn add_finding(&mut self, finding: String) {
+        self.add_line(&format!("FAILED: {finding}"));
+        self.findings.push(finding);
+    }
+
+    fn check_anchor(&mut self, anchor: &Anchor) {
+        let Anchor { lake, records, root, .. } = anchor;
+        if *lake != self.id {
+            self.add_finding(format!("your anchor is for lake {lake}, not for this one"));
+        } else if *records < self.removed {
+            self.not_excluded.push(format!(
+                "a change since your anchor of {records} records, which retention has deleted"
+            ));
+        } else if self.roots.get(records) != Some(root) {
+            self.add_finding(format!("the lake does not extend your anchor of {records} records: it was rewritten or rolled back"));
+        }
+    }
+
+    fn check_witnesses(&mut self, testimony: &WitnessTestimony<'_>) {
+        let (cosigned, findings) = testimony.judge(&self.roots, self.removed);
+        testimony.unconfirmed().iter().for_each(|line| self.add_line(line));
+        if let Some(tree) = &cosigned {
+            self.add_line(&format!(
+                "witnessed: the first {} records, by {}",
+                tree.size,
+                witnesses::describe_cosigners(tree)
+            ));
+            if self.sealed > tree.size {
+                self.not_excluded.push(format!(
+                    "a change to the last {} records, which no quorum has cosigned yet",
+                    self.sealed - tree.size
+                ));
+            }
+        }
+        self.json["witnessed"] = json!(cosigned.map(|it| it.size));
+        findings.iter().for_each(|it| self.add_finding(it.to_string()));
+    }
+}
+
+/// Runs the command.
+pub(crate) async fn run(settings: &ClientSettings, args: &VerifyArgs) -> Result<CommandOutcome> {
+    let mut lake = match &args.dir {
+        None => {
+            verify_source(&remote::RemoteLake::connect(settings, &args.lake).await?, args).await?
+        }
+        #[cfg(feature = "lake")]
+        Some(dir) => verify_source(&files::StoredLake::open(dir, args)?, args).await?,
+        #[cfg(not(feature = "lake"))]
+        Some(_) => {
+            return Err(Failure::other(
+                "this build cannot read a lake's files; leave out DIR to verify the lake with your login",
+            ));
+        }
+    };
+    let is_intact = lake.findings.is_empty();
+    if is_intact {
+        lake.not_excluded
+            .clone()
+            .iter()
+            .for_each(|it| lake.add_line(&format!("not excluded: {it}")));
+    }
+    let has_own_key = args.key.is_none() && args.witness_policy.is_none();
+    if has_own_key {
+        lake.add_line("The key was read from the lake itself; use --key FILE to verify against a key that you trust.");
+    }
+    let VerifiedLake { id, sealed, text, findings, not_excluded, mut json, .. } = lake;
+    for (name, value) in [
+        ("intact", json!(is_intact)),
+        ("key_of_the_lake", json!(has_own_key)),
+        ("lake", json!(id)),
+        ("sealed", json!(sealed)),
+        ("findings", json!(findings)),
+        ("not_excluded", json!(not_excluded)),
+    ] {
+        json[name] = value;
+    }
+    print_result(
+        settings.format,
+        &format!("{text}the lake is {}", if is_intact { "intact" } else { "NOT intact" }),
+        &json,
+    );
+    Ok(if is_intact { CommandOutcome::Done } else { CommandOutcome::No })
+}
+
+/// Reads a public checkpoint key.
+pub(crate) fn read_public_key(path: &Path) -> Result<PublicKey> {
+    let text = std::fs::read_to_string(path).map_err(|error| file_error(path, error))?;
+    text.parse().map_err(|error| file_error(path, error))
+}
+
+async fn verify_source(source: &impl LakeSource, args: &VerifyArgs) -> Result<VerifiedLake> {
+    let anchors = super::evidence::parse_anchors(&args.anchor)?;
+    let policy = args.witness_policy.as_deref().map(witnesses::read_policy).transpose()?;
+    let key = match &args.key {
+        Some(path) => read_public_key(path)?,
+        None => source.own_key().await?,
+    };
+    let mut testimony = None;
+    let is_online = !args.offline
+        && policy.iter().flat_map(|it| it.witnesses()).any(|it| it.submission_url.is_some());
+    if let Some(policy) = &policy {
+        let origin =
+            policy.lake_with_key(key).map_err(|error| Failure::other(error.to_string()))?;
+        let testimony = testimony.insert(WitnessTestimony::new(policy, origin));
+        testimony.add_notes(source.latest_notes().await?);
+        if is_online {
+            witnesses::ask_all(policy, testimony, source).await?;
+        }
+    }
+    let sizes = testimony
+        .iter()
+        .flat_map(WitnessTestimony::tree_sizes)
+        .chain(anchors.iter().map(|it| it.records));
+    let mut lake = source.verify(key, sizes.collect()).await?;
+    anchors.iter().for_each(|it| lake.check_anchor(it));
+    testimony.iter().for_each(|it| lake.check_witnesses(it));
+    let limit = match (&policy, anchors.is_empty() && args.checkpoint.is_empty()) {
+        (Some(_), _) => (!is_online).then_some(WITHOUT_ASKING),
+        (None, true) => Some(WITHOUT_WITNESSES),
+        (None, false) => Some(WITH_ANCHOR_ONLY),
+    };
+    lake.not_excluded.extend(limit.map(str::to_owned));
+    Ok(lake)
+}

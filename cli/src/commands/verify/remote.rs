@@ -1,0 +1,92 @@
+//! Reads a lake through its SQL endpoint, with an auditor's login.
+
+use std::collections::BTreeSet;
+
+use serde_json::json;
+use writ_audit::PublicKey;
+use writ_audit::witness::CheckpointNote;
+use writ_lake_client::LakeReader;
+use writ_lake_client::verification::RemoteReport;
+
+use super::{LakeSource, VerifiedLake};
+use crate::args::LakeAddress;
+use crate::commands::audit;
+use crate::failure::{Failure, Result};
+use crate::output::ProgressReporter;
+use crate::settings::ClientSettings;
+
+const WITHOUT_FILES: &str = "other answers to other queries, or altered files; verify the lake's directory or bucket to check its tables";
+
+/// A connection to a lake.
+pub(super) struct RemoteLake(LakeReader);
+
+impl RemoteLake {
+    /// Connects as the signed-in user, who must be allowed to read all records.
+    pub(super) async fn connect(settings: &ClientSettings, lake: &LakeAddress) -> Result<Self> {
+        let client = audit::connect(settings, lake).await?;
+        match audit::query_read_restriction(&client).await {
+            None => Ok(Self(LakeReader::new(client))),
+            Some(scope) => Err(Failure::other(format!(
+                "you can read only the records {scope}, but verification needs all records; members of `auditors` and `admins` can read them"
+            ))),
+        }
+    }
+}
+
+impl LakeSource for RemoteLake {
+    async fn own_key(&self) -> Result<PublicKey> {
+        Ok(self.0.latest_checkpoint().await?.1)
+    }
+
+    async fn latest_notes(&self) -> Result<Vec<CheckpointNote>> {
+        let needed = "NOT has_quorum OR tree_size IN (SELECT tree_size FROM witnesses UNION SELECT max(tree_size) FROM witnessed_checkpoints WHERE has_quorum)";
+        Ok(self.0.fetch_notes(&format!("WHERE {needed}")).await?)
+    }
+
+    async fn verify(&self, key: PublicKey, tree_sizes: BTreeSet<u64>) -> Result<VerifiedLake> {
+        let progress = ProgressReporter::new();
+        let report = self
+            .0
+            .verify_records(key, tree_sizes, &|done, all| {
+                progress.report("verified up to record", done, all)
+            })
+            .await?;
+        let RemoteReport {
+            lake,
+            checkpoint,
+            sealed,
+            removed,
+            withheld,
+            sources,
+            erased,
+            gaps,
+            roots,
+            findings,
+        } = report;
+        let records = sealed.saturating_sub(removed);
+        let mut lines = vec![format!(
+            "lake {lake}: {records} records from {} sources, sealed by checkpoint {checkpoint}",
+            sources.len()
+        )];
+        lines.extend((removed > 0).then(|| {
+            format!("removed by retention, with a valid proof: the first {removed} records")
+        }));
+        lines.extend(erased.iter().map(|it| format!("erased, by the lake's signed order: {it}")));
+        lines.extend(gaps.iter().map(|it| format!("gap: {it}")));
+        lines.extend((withheld > 0).then(|| format!("verified by hash only, because they have database addresses: {withheld} of the records")));
+        lines.extend(findings.iter().map(|it| format!("TAMPERED: {it}")));
+        // The lake chose most of this text.
+        let text = lines.iter().map(|it| it.replace(char::is_control, " ") + "\n").collect();
+        let json = json!({ "records": records, "withheld": withheld, "sources": sources, "erased": erased, "gaps": gaps });
+        Ok(VerifiedLake {
+            id: lake,
+            sealed,
+            removed,
+            roots,
+            text,
+            findings,
+            not_excluded: vec![WITHOUT_FILES.to_owned()],
+            json,
+        })
+    }
+}

@@ -1,0 +1,81 @@
+//! Reads a witness policy, and asks its witnesses for their latest trees.
+
+use std::path::Path;
+
+use serde_json::json;
+use writ_audit::witness::{
+    CosignedTree, VerifierKey, WitnessPolicy, WitnessReply, WitnessTestimony,
+};
+use writ_evidence::Moment;
+use writ_node::http_client::post_text;
+
+use super::LakeSource;
+use crate::failure::{CommandOutcome, Failure, Result, file_error};
+use crate::output::print_result;
+use crate::settings::ClientSettings;
+
+/// The maximum number of requests to a witness. A running lake can submit a checkpoint between any two.
+const REQUESTS_MAX: usize = 6;
+
+/// Reads a policy file.
+pub(crate) fn read_policy(path: &Path) -> Result<WitnessPolicy> {
+    let text = std::fs::read_to_string(path).map_err(|error| file_error(path, error))?;
+    text.parse().map_err(|error| file_error(path, error))
+}
+
+/// Prints the policy's line for the lake with this origin and public key.
+pub(crate) fn print_log_line(
+    settings: &ClientSettings,
+    origin: &str,
+    key: &Path,
+) -> Result<CommandOutcome> {
+    let key = VerifierKey::for_lake(origin, super::read_public_key(key)?)
+        .map_err(|it| Failure::usage(format!("invalid origin: {it}")))?;
+    print_result(
+        settings.format,
+        &format!("log {key}"),
+        &json!({ "origin": origin, "key": key.to_string() }),
+    );
+    Ok(CommandOutcome::Done)
+}
+
+/// Lists the witnesses of a tree with the times of their cosignatures.
+pub(crate) fn describe_cosigners(tree: &CosignedTree) -> String {
+    let all: Vec<_> = tree
+        .witnesses
+        .iter()
+        .map(|(name, at)| format!("{name} ({} UTC)", Moment::from(*at).short()))
+        .collect();
+    all.join(", ")
+}
+
+/// Asks each witness that has a URL to confirm one of the lake's notes as its latest.
+pub(super) async fn ask_all<'p>(
+    policy: &'p WitnessPolicy,
+    testimony: &mut WitnessTestimony<'p>,
+    lake: &impl LakeSource,
+) -> Result<()> {
+    for _ in 0..REQUESTS_MAX {
+        let questions = policy.witnesses().iter().filter_map(|it| {
+            Some((it, it.submission_url.as_deref()?, testimony.next_question(it)?.clone()))
+        });
+        let calls = questions.map(async |(witness, url, note)| {
+            let response = post_text(
+                url,
+                note.submission(note.size, &[]),
+                WitnessReply::TIMEOUT,
+                WitnessReply::BYTES_MAX,
+            )
+            .await;
+            (witness, note, WitnessReply::from_response(response))
+        });
+        for (witness, note, reply) in futures::future::join_all(calls.collect::<Vec<_>>()).await {
+            testimony.add_reply(witness, note, reply);
+        }
+        if !testimony.needs_newer_notes() {
+            break;
+        }
+        testimony.add_notes(lake.latest_notes().await?);
+    }
+    Ok(())
+}

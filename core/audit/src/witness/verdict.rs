@@ -1,0 +1,186 @@
+//! Compares what witnesses have cosigned with the records that a verifier has read.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use writ_model::Timestamp;
+
+use super::{CheckpointNote, VerifierKey, Witness, WitnessPolicy, WitnessReply};
+use crate::merkle::MerkleHash;
+
+/// A reason why the witnesses do not confirm a lake.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum WitnessFinding {
+    /// A witness reports a tree for which the lake has no note.
+    #[error(
+        "witness {witness} has seen {size} records, but the lake has no such checkpoint: the lake was rolled back or rewritten, \
+         or the witness is faulty; for an old copy of the lake, use --offline"
+    )]
+    UnknownTree {
+        /// The witness's name.
+        witness: String,
+        /// The size of its latest tree.
+        size: u64,
+    },
+    /// A witness has another tree of the same size.
+    #[error(
+        "witness {0} has cosigned another history: the lake was rewritten, or the witness is faulty"
+    )]
+    OtherHistory(String),
+    /// The records do not match a cosigned note.
+    #[error(
+        "witnesses cosigned the first {0} records, and the lake's records differ from them: it was rewritten or rolled back"
+    )]
+    OtherRecords(u64),
+    /// The stored cosignatures are not a quorum.
+    #[error(
+        "no quorum of witnesses has cosigned the records: the lake has not reached them yet, or its history was replaced"
+    )]
+    NoQuorum,
+    /// The witnesses that confirmed the latest size are not a quorum.
+    #[error(
+        "too few witnesses confirmed the lake's latest size, so a rollback cannot be excluded; try again, or use --offline"
+    )]
+    NotConfirmed,
+}
+
+/// The records that a quorum has cosigned.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CosignedTree {
+    /// The number of records.
+    pub size: u64,
+    /// The witnesses that have cosigned at least these records, each with the time of its cosignature.
+    pub witnesses: Vec<(String, Timestamp)>,
+}
+
+/// A lake's notes, and what its witnesses answered when they were asked.
+///
+/// Ask the witnesses before reading the records. A running lake then has every tree that they report.
+#[derive(Debug)]
+pub struct WitnessTestimony<'p> {
+    policy: &'p WitnessPolicy,
+    lake: &'p VerifierKey,
+    /// The notes that the lake has signed.
+    notes: Vec<CheckpointNote>,
+    /// The last reply of each witness that was asked. `None` stands for a valid cosignature.
+    replies: BTreeMap<&'p str, Option<WitnessReply>>,
+}
+
+impl<'p> WitnessTestimony<'p> {
+    /// Starts without notes. `lake` is the lake's entry in `policy`.
+    #[must_use]
+    pub fn new(policy: &'p WitnessPolicy, lake: &'p VerifierKey) -> Self {
+        Self { policy, lake, notes: Vec::new(), replies: BTreeMap::new() }
+    }
+
+    /// Adds stored notes. Ignores those that the lake did not sign under its origin.
+    pub fn add_notes(&mut self, notes: impl IntoIterator<Item = CheckpointNote>) {
+        self.notes.extend(notes.into_iter().filter(|it| it.is_signed_by(self.lake)));
+    }
+
+    /// Returns the note to submit to `witness` with its own size as the old size, or `None` if there is nothing to ask.
+    ///
+    /// Such a request changes nothing. The witness cosigns the note again if it is its latest, and otherwise reports its size.
+    #[must_use]
+    pub fn next_question(&self, witness: &Witness) -> Option<&CheckpointNote> {
+        match self.replies.get(witness.name.as_str()) {
+            None => self.notes.iter().max_by_key(|it| it.size),
+            Some(Some(WitnessReply::OtherSize(size))) => {
+                self.notes.iter().find(|it| it.size == *size)
+            }
+            Some(_) => None,
+        }
+    }
+
+    /// Records the reply of `witness` to a question about `note`.
+    pub fn add_reply(
+        &mut self,
+        witness: &'p Witness,
+        mut note: CheckpointNote,
+        reply: WitnessReply,
+    ) {
+        let is_cosigned = matches!(&reply, WitnessReply::Cosigned(lines) if note.add_cosignature(&witness.key, lines).is_some());
+        self.replies.insert(&witness.name, (!is_cosigned).then_some(reply));
+        self.notes.push(note);
+    }
+
+    /// Returns true if a witness reported a size that a running lake's newer notes may explain.
+    #[must_use]
+    pub fn needs_newer_notes(&self) -> bool {
+        self.replies.values().any(|it| matches!(it, Some(WitnessReply::OtherSize(1..))))
+    }
+
+    /// Returns the tree sizes whose roots [`WitnessTestimony::judge`] needs.
+    #[must_use]
+    pub fn tree_sizes(&self) -> BTreeSet<u64> {
+        self.notes.iter().map(|it| it.size).collect()
+    }
+
+    /// Describes each witness that was asked and did not confirm a tree.
+    #[must_use]
+    pub fn unconfirmed(&self) -> Vec<String> {
+        let failed = self.replies.iter().filter_map(|(name, reply)| Some((name, reply.as_ref()?)));
+        failed.map(|(name, reply)| format!("witness {name} {}", reply.describe_failure())).collect()
+    }
+
+    /// Returns the largest tree that a quorum has cosigned, and the problems. `roots` has the roots of the verified records by tree
+    /// size. Retention has deleted the first `removed` records, so smaller trees have no root.
+    #[must_use]
+    pub fn judge(
+        &self,
+        roots: &BTreeMap<u64, MerkleHash>,
+        removed: u64,
+    ) -> (Option<CosignedTree>, Vec<WitnessFinding>) {
+        let witnesses = self.policy.witnesses();
+        let is_cosigned = |note: &&CheckpointNote| {
+            note.size >= removed && witnesses.iter().any(|it| note.cosigned_at(&it.key).is_some())
+        };
+        let (matching, other): (Vec<_>, Vec<_>) = self
+            .notes
+            .iter()
+            .filter(is_cosigned)
+            .partition(|it| roots.get(&it.size) == Some(&it.root));
+        let mut findings: Vec<_> = other
+            .iter()
+            .map(|it| it.size)
+            .min()
+            .map(WitnessFinding::OtherRecords)
+            .into_iter()
+            .collect();
+        findings.extend(self.replies.iter().filter_map(|(name, reply)| match reply.as_ref()? {
+            WitnessReply::OtherSize(size @ 1..) => {
+                Some(WitnessFinding::UnknownTree { witness: (*name).to_owned(), size: *size })
+            }
+            WitnessReply::Inconsistent => Some(WitnessFinding::OtherHistory((*name).to_owned())),
+            WitnessReply::OtherSize(0)
+            | WitnessReply::Cosigned(_)
+            | WitnessReply::UnknownLake
+            | WitnessReply::Failed(_) => None,
+        }));
+        // A cosignature of a larger tree also covers the smaller ones.
+        let cosigned_at = |witness: &Witness, size| {
+            matching
+                .iter()
+                .filter(|it| it.size >= size)
+                .filter_map(|it| it.cosigned_at(&witness.key))
+                .min()
+        };
+        let sizes = matching.iter().map(|it| it.size);
+        let size =
+            sizes.filter(|size| self.policy.is_quorum(|it| cosigned_at(it, *size).is_some())).max();
+        let is_confirmed = self.replies.is_empty()
+            || self.policy.is_quorum(|it| self.replies.get(it.name.as_str()) == Some(&None));
+        if findings.is_empty() {
+            findings.extend(size.map_or(Some(WitnessFinding::NoQuorum), |_| {
+                (!is_confirmed).then_some(WitnessFinding::NotConfirmed)
+            }));
+        }
+        let tree = |size| CosignedTree {
+            size,
+            witnesses: witnesses
+                .iter()
+                .filter_map(|it| Some((it.name.clone(), cosigned_at(it, size)?)))
+                .collect(),
+        };
+        (size.map(tree), findings)
+    }
+}
