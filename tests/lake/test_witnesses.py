@@ -57,6 +57,7 @@ def variant(policy, old, new):
 def test_a_quorum_cosigns_despite_a_faulty_witness_and_every_verifier_checks_it(dev):
     dev.start("--separate", detections=True)
     real, faulty = [Witness(dev, name, dev.spare_port(number)) for number, name in enumerate(["north", "south"])], FaultyWitness("west", dev.spare_port(2))
+    until("the first checkpoint", lambda: dev.psql_lake("SELECT 1 FROM checkpoints LIMIT 1"), interval=0.5)
     assert "rollback" in verify_remotely(dev)["not_excluded"][-1]
     policy = use_witnesses(dev, [*real, faulty], 2)
     apply_rules(dev, "witness-failing")
