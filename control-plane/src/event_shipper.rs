@@ -175,7 +175,7 @@ impl EventShipper {
     }
 
     async fn connect_and_ship(&mut self) -> Result<(), String> {
-        let channel = self.connector.lake_channel(&self.lake)?;
+        let channel = self.connector.lake_channel(&self.lake).await?;
         let mut heads = ControlLogServiceClient::new(channel.clone());
         let mut lake = IngestServiceClient::new(channel);
         self.find_lake_stream_to_resume(&mut lake).await?;

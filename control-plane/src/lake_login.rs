@@ -23,7 +23,7 @@ pub(crate) const UNKNOWN_ADDRESS: &str =
 /// The address of the lake, and the means to sign a token for it.
 #[derive(Clone)]
 pub(crate) struct LakeLogin {
-    /// The `host:port` of the lake's SQL endpoint.
+    /// The `host:port` of the SQL endpoints of the lake and its standbys, separated by commas.
     pub(crate) address: String,
     pub(crate) ca_file: PathBuf,
     pub(crate) keys: Arc<ControlPlaneKeys>,
@@ -41,11 +41,8 @@ impl LakeLogin {
         let period = (now, now.plus(TOKEN_LIFETIME));
         let token = tokens::sign((&self.keys, &self.ids), &actor, Audience::Lake, period);
         let token = token.map_err(|error| LakeError(error.to_string()))?;
-        let address =
-            self.address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
-        let address = address.ok_or_else(|| LakeError("lake_sql is not HOST:PORT".into()))?;
         let login = (actor.principal.id.name(), token.as_str());
-        let opening = LakeConnection::open(address, &self.ca_file, login, application);
+        let opening = LakeConnection::open(&self.address, &self.ca_file, login, application);
         tokio::time::timeout(LAKE_TIMEOUT, opening).await.map_err(|_| timed_out())?
     }
 }

@@ -1,5 +1,5 @@
 //! Connection failover for a multi-node control plane. Every node serves requests, so the first one
-//! that accepts is used.
+//! that accepts is used. Of several lakes only the writer serves, so the one that answers is used.
 
 use std::future::Future;
 use std::io;
@@ -9,6 +9,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
@@ -17,10 +19,52 @@ use tonic::transport::{Channel, Endpoint};
 
 /// The connect timeout for one node, if there are others to try.
 const FAILOVER_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time that each of several lakes has to answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Splits a comma-separated list of URLs, such as `https://cp-1:7443,https://cp-2:7443`.
 pub fn split_urls(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim).filter(|url| !url.is_empty())
+}
+
+/// Splits `HOST:PORT`.
+#[must_use]
+pub fn split_host_and_port(address: &str) -> Option<(&str, u16)> {
+    address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)))
+}
+
+/// Makes an attempt at each address at the same time, and returns the first that succeeds. If there are several addresses, the error has
+/// the reason for each.
+pub async fn first_to_answer<T, F>(attempts: Vec<(String, F)>) -> Result<T, String>
+where
+    F: Future<Output = Result<T, String>>,
+{
+    let (mut running, mut reasons) = (FuturesUnordered::new(), Vec::new());
+    let is_only = attempts.len() == 1;
+    for (address, attempt) in attempts {
+        if is_only {
+            return attempt.await;
+        }
+        running.push(async move {
+            let result = tokio::time::timeout(ANSWER_TIMEOUT, attempt)
+                .await
+                .unwrap_or_else(|_| Err("no answer".to_owned()));
+            result.map_err(|reason| {
+                if reason.starts_with(&address) { reason } else { format!("{address}: {reason}") }
+            })
+        });
+    }
+    while let Some(result) = running.next().await {
+        match result {
+            Ok(answer) => return Ok(answer),
+            Err(reason) => reasons.push(reason),
+        }
+    }
+    Err(if reasons.is_empty() {
+        "the list of addresses is empty".to_owned()
+    } else {
+        reasons.join("; ")
+    })
 }
 
 /// The node to try first, which is the last one that accepted a connection, and the node URLs
@@ -156,6 +200,24 @@ mod tests {
         assert_eq!(reached().await, ports[2]);
         drop((first, second));
         any.clone().connect_first_reachable().await.expect_err("nobody is there");
+    }
+
+    #[tokio::test]
+    async fn first_answer_wins_over_refusals_and_silence() {
+        let attempt = async |address: &'static str| match address {
+            "silent" => std::future::pending().await,
+            "standby" => Err("refused".to_owned()),
+            _ => Ok(address),
+        };
+        let ask = |list| {
+            first_to_answer(split_urls(list).map(|it| (it.to_owned(), attempt(it))).collect())
+        };
+        assert_eq!(ask("silent, standby, writer").await, Ok("writer"));
+        assert_eq!(
+            ask("silent, standby").await,
+            Err("standby: refused; silent: no answer".to_owned())
+        );
+        assert_eq!(ask("standby").await, Err("refused".to_owned()));
     }
 
     #[test]

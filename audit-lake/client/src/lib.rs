@@ -13,12 +13,12 @@ pub mod verification;
 use std::path::Path;
 use std::pin::pin;
 
-use futures::TryStreamExt;
+use futures::{TryFutureExt, TryStreamExt};
 use tokio_postgres::config::SslMode;
 use tokio_postgres::{SimpleQueryMessage, SimpleQueryRow};
 use tokio_util::task::AbortOnDropHandle;
-use writ_node::error_chain;
 use writ_node::peer::PeerRole;
+use writ_node::{endpoints, error_chain};
 
 pub use proof::{RecordProof, SubtreeCache};
 pub use tls::RustlsConnector;
@@ -45,17 +45,38 @@ pub fn format_error(error: &tokio_postgres::Error) -> String {
 pub struct LakeConnection {
     /// The connection's reader.
     pub reader: LakeReader,
+    /// The `HOST:PORT` of the lake that answered.
+    pub address: String,
     _socket: AbortOnDropHandle<Result<(), tokio_postgres::Error>>,
 }
 
 impl LakeConnection {
-    /// Logs in to a lake whose certificate is from a CA in `ca_file`.
+    /// Logs in to the writer among the comma-separated `HOST:PORT` `addresses`. Its certificate must be from a CA in `ca_file`.
     pub async fn open(
-        (host, port): (&str, u16),
+        addresses: &str,
+        ca_file: &Path,
+        login: (&str, &str),
+        application_name: &str,
+    ) -> Result<Self> {
+        let mut attempts = Vec::new();
+        for address in endpoints::split_urls(addresses) {
+            attempts.push((
+                address.to_owned(),
+                Self::open_one(address, ca_file, login, application_name)
+                    .map_err(|LakeError(reason)| reason),
+            ));
+        }
+        endpoints::first_to_answer(attempts).await.map_err(LakeError)
+    }
+
+    async fn open_one(
+        address: &str,
         ca_file: &Path,
         (user, token): (&str, &str),
         application_name: &str,
     ) -> Result<Self> {
+        let (host, port) = endpoints::split_host_and_port(address)
+            .ok_or_else(|| LakeError(format!("invalid lake address `{address}`; use HOST:PORT")))?;
         let tls = RustlsConnector::new(ca_file, PeerRole::Lake)?;
         let mut config = tokio_postgres::Config::new();
         config.host(host).port(port).ssl_mode(SslMode::Require).dbname("lake");
@@ -64,6 +85,7 @@ impl LakeConnection {
             config.connect(tls).await.map_err(|error| LakeError(format_error(&error)))?;
         Ok(Self {
             reader: LakeReader::new(client),
+            address: address.to_owned(),
             _socket: AbortOnDropHandle::new(tokio::spawn(socket)),
         })
     }

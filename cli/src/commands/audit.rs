@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use tokio_postgres::SimpleQueryMessage;
 use writ_node::Backoff;
+use writ_node::endpoints;
 use writ_node::peer::PeerRole;
 
 use super::monitoring::disclosures;
@@ -62,10 +63,14 @@ pub(crate) async fn run(
     }
 }
 
-async fn resolve_lake_target(settings: &ClientSettings, lake: &LakeAddress) -> Result<PgTarget> {
+/// Returns a target for the lake and for each of its standbys.
+async fn resolve_lake_targets(
+    settings: &ClientSettings,
+    lake: &LakeAddress,
+) -> Result<Vec<PgTarget>> {
     // A URL takes precedence, and carries its own credentials.
     if let Some(url) = lake.lake_url.as_deref().filter(|url| !url.is_empty()) {
-        return PgTarget::parse(url);
+        return Ok(vec![PgTarget::parse(url)?]);
     }
     let address = match lake.lake.clone().filter(|it| !it.is_empty()) {
         Some(given) => given,
@@ -90,21 +95,41 @@ async fn resolve_lake_target(settings: &ClientSettings, lake: &LakeAddress) -> R
             "the control plane does not know the lake's address; set lake_sql in its configuration, or pass --lake HOST:PORT",
         ));
     }
-    let (host, port) = address
-        .rsplit_once(':')
-        .and_then(|(host, port)| Some((host, port.parse().ok()?)))
-        .ok_or_else(|| {
+    let split = |address| {
+        endpoints::split_host_and_port(address).ok_or_else(|| {
             Failure::usage(format!("invalid lake address `{address}`; use HOST:PORT"))
-        })?;
-    let password = token_exchange::for_lake(settings).await?;
-    Ok(PgTarget {
+        })
+    };
+    let addresses = endpoints::split_urls(&address).map(split).collect::<Result<Vec<_>>>()?;
+    let (login, ca) = (token_exchange::for_lake(settings).await?, settings.ca_path()?);
+    let target = |(host, port): (&str, u16)| PgTarget {
         host: host.to_owned(),
         port,
-        user: password.principal,
-        password: password.token,
+        user: login.principal.clone(),
+        password: login.token.clone(),
         dbname: LAKE_DATABASE.to_owned(),
-        ca: Some(settings.ca_path()?.to_owned()),
-    })
+        ca: Some(ca.to_owned()),
+    };
+    Ok(addresses.into_iter().map(target).collect())
+}
+
+/// Connects to the lake that answers.
+async fn connect_to_writer(
+    settings: &ClientSettings,
+    lake: &LakeAddress,
+) -> Result<(tokio_postgres::Client, PgTarget)> {
+    let mut attempts = Vec::new();
+    for target in resolve_lake_targets(settings, lake).await? {
+        attempts.push((format!("{}:{}", target.host, target.port), async move {
+            Ok((
+                pg_client::connect(&target, PeerRole::Lake)
+                    .await
+                    .map_err(|failure| failure.to_string())?,
+                target,
+            ))
+        }));
+    }
+    endpoints::first_to_answer(attempts).await.map_err(Failure::other)
 }
 
 /// A query result: column names and rows.
@@ -166,7 +191,7 @@ pub(super) async fn connect(
     settings: &ClientSettings,
     lake: &LakeAddress,
 ) -> Result<tokio_postgres::Client> {
-    pg_client::connect(&resolve_lake_target(settings, lake).await?, PeerRole::Lake).await
+    Ok(connect_to_writer(settings, lake).await?.0)
 }
 
 /// Returns the scope of the records that the session may read, such as `of user:dana`, or `None` if
@@ -182,8 +207,7 @@ pub(super) async fn connect_and_warn_if_restricted(
     settings: &ClientSettings,
     lake: &LakeAddress,
 ) -> Result<tokio_postgres::Client> {
-    let target = resolve_lake_target(settings, lake).await?;
-    let client = pg_client::connect(&target, PeerRole::Lake).await?;
+    let (client, target) = connect_to_writer(settings, lake).await?;
     let whose = |token: &str| decode_claims(token).map(|claimed| claimed.sub);
     if let (Some(given), Some(asks)) =
         (settings.explicit_token().and_then(whose), whose(&target.password))

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::net::TcpStream;
+use writ_node::endpoints;
 use writ_node::http_client::{self, ProxyUse};
 use writ_proto::v1;
 
@@ -120,8 +121,16 @@ pub(super) async fn check_client_ports_reachable(
     let edges = nodes.iter().filter(|it| it.connected).map(|it| (it.id.clone(), &it.address));
     let lake = status.cluster.iter().map(|it| ("the lake's SQL port".to_owned(), &it.lake_sql));
     let probe = async |(name, address): (String, &String)| {
-        let connected = tokio::time::timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await;
-        let error = connected.unwrap_or_else(|late| Err(late.into())).err()?;
+        let connect = async |address: &str| {
+            let connected = tokio::time::timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await;
+            connected.unwrap_or_else(|late| Err(late.into())).map_err(|error| error.to_string())
+        };
+        // Of a lake and its standbys, only one listens.
+        let error = endpoints::first_to_answer(
+            endpoints::split_urls(address).map(|it| (it.to_owned(), connect(it))).collect(),
+        )
+        .await
+        .err()?;
         Some(format!("this machine cannot reach {name} at {address}: {error}"))
     };
     let results = join_all(

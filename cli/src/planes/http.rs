@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use writ_console::{ConsolePorts, ConsoleSettings};
 use writ_control_plane::app::{ConsoleBackend, ConsoleConfig, ConsoleFactory, HttpConfig};
+use writ_node::endpoints;
 
 use super::ControlPlaneFile;
 use super::http_options::{ListenerOptions, public_origin};
@@ -39,13 +40,14 @@ pub(super) fn scim_and_console_configs(
 
 /// Returns the function that builds the console once the control plane runs.
 pub(super) fn console_factory(config: &ControlPlaneFile) -> Result<ConsoleFactory> {
-    let address = |text: &String| {
-        let parsed = text
-            .rsplit_once(':')
-            .and_then(|(host, port)| Some((host.to_owned(), port.parse().ok()?)));
-        parsed.ok_or_else(|| Failure::usage(format!("invalid lake_sql `{text}`; use HOST:PORT")))
-    };
-    let lake = config.lake.lake_sql.as_ref().map(address).transpose()?;
+    let lake = config.lake.lake_sql.clone();
+    if let Some(text) = lake
+        .iter()
+        .flat_map(|it| endpoints::split_urls(it))
+        .find(|it| endpoints::split_host_and_port(it).is_none())
+    {
+        return Err(Failure::usage(format!("invalid lake_sql `{text}`; use HOST:PORT")));
+    }
     let program = std::env::current_exe().map_err(|error| file_error(Path::new("writ"), error))?;
     let export_dir = config.data_dir.join("console-exports");
     Ok(Arc::new(move |backend| {

@@ -1,7 +1,7 @@
 //! `writ join`: adds this machine to a cluster.
 
 use serde_json::json;
-use writ_node::NodeConfig;
+use writ_node::{NodeConfig, endpoints};
 use writ_proto::v1;
 
 use super::configs::NewConfig;
@@ -22,7 +22,10 @@ pub(super) async fn set_up_node(
     args: &MachineArgs,
 ) -> Result<CommandOutcome> {
     // The other nodes already expect the lake under one name.
-    let expected = token.cluster.lake_ingest.rsplit_once(':').filter(|_| plane == Plane::Lake);
+    let first_lake = endpoints::split_urls(&token.cluster.lake_ingest)
+        .next()
+        .and_then(endpoints::split_host_and_port);
+    let expected = first_lake.filter(|_| plane == Plane::Lake);
     let host = args.host.clone().or(expected.map(|(host, _)| host.to_owned()));
     let host = machine::public_host_name(&MachineArgs { host, ..args.clone() })?;
     if plane == Plane::ControlPlane && tokio::net::lookup_host((host.as_str(), 0)).await.is_err() {
@@ -30,11 +33,9 @@ pub(super) async fn set_up_node(
             "{host} does not resolve; give --host a name at which all nodes, including this one, reach this machine"
         )));
     }
-    let ingest_port =
-        token.cluster.lake_ingest.rsplit(':').next().and_then(|it| it.parse::<u16>().ok());
-    let port_base = args
-        .port_base
-        .or(ingest_port.and_then(|it| it.checked_sub(super::configs::LAKE_INGEST_PORT_OFFSET)));
+    let port_base =
+        args.port_base.or(first_lake
+            .and_then(|(_, port)| port.checked_sub(super::configs::LAKE_INGEST_PORT_OFFSET)));
     let args = &MachineArgs { port_base, ..args.clone() };
     let credentials = machine::ask_for_credentials(args, plane == Plane::Edge)?;
     let (config, mut setup) = (NewConfig::new(plane, &host, args), PendingSetup::default());

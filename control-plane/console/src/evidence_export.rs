@@ -110,10 +110,10 @@ pub(crate) struct EvidenceExport {
 impl EvidenceExport {
     /// Starts an export as `user`. It replaces the session's previous export.
     pub(crate) async fn start(user: &SignedInUser, options: PackOptions) -> PageResult<Arc<Self>> {
-        let (host, port, login) = user.fetch_lake_address_and_token().await?;
+        let (address, login) =
+            user.log_in_to_lake().await.map(|(lake, login)| (lake.address, login))?;
         let (console, started_at) = (Arc::clone(&user.console), Moment::from_micros(user.now()));
-        let url =
-            lake_url((host, port), &user.principal.id, &login.token, &console.settings.ca_file);
+        let url = lake_url(&address, &user.principal.id, &login.token, &console.settings.ca_file);
         let to = match options.to {
             Some(to) => to,
             None => latest_counter_coverage_time(user, options.from, started_at).await?,
@@ -172,8 +172,8 @@ async fn latest_counter_coverage_time(
     Ok(last.map(Moment::from_micros).filter(|last| from < *last && *last < now).unwrap_or(now))
 }
 
-fn lake_url((host, port): (&str, u16), user: &str, token: &str, ca_file: &Path) -> Option<String> {
-    let mut url = Url::parse(&format!("postgresql://{host}:{port}/lake")).ok()?;
+fn lake_url(address: &str, user: &str, token: &str, ca_file: &Path) -> Option<String> {
+    let mut url = Url::parse(&format!("postgresql://{address}/lake")).ok()?;
     url.set_username(user).ok()?;
     url.set_password(Some(token)).ok()?;
     url.query_pairs_mut().append_pair("sslrootcert", ca_file.to_str()?);

@@ -82,17 +82,25 @@ pub(crate) struct LakeSession {
 }
 
 impl SignedInUser {
-    /// Returns the lake's host and port, and a token for it.
-    pub(crate) async fn fetch_lake_address_and_token(
-        &self,
-    ) -> PageResult<(&str, u16, v1::IssueTokenReply)> {
-        let (host, port) = self.console.settings.lake.as_ref().ok_or_else(|| {
+    /// Logs in to the lake with a new token.
+    pub(crate) async fn log_in_to_lake(&self) -> PageResult<(LakeConnection, v1::IssueTokenReply)> {
+        let addresses = self.console.settings.lake.as_ref().ok_or_else(|| {
             PageError::lake_failure(
                 "no lake is configured; set `lake_sql` in the control plane's configuration",
             )
         })?;
         let request = v1::IssueTokenRequest { audience: "lake".to_owned(), ..Default::default() };
-        Ok((host, *port, self.control_plane_client().issue_token(request).await?.into_inner()))
+        let login = self.control_plane_client().issue_token(request).await?.into_inner();
+        let opening = LakeConnection::open(
+            addresses,
+            &self.console.settings.ca_file,
+            (&self.principal.id, &login.token),
+            "writ console",
+        );
+        let lake = tokio::time::timeout(CONNECT_TIMEOUT, opening)
+            .await
+            .map_err(|_| PageError::lake_failure("the lake did not answer in time"))?;
+        Ok((lake.map_err(PageError::lake_failure)?, login))
     }
 
     /// Connects to the lake, or reuses an idle connection.
@@ -121,11 +129,7 @@ impl SignedInUser {
     }
 
     async fn connect_to_lake(&self) -> PageResult<UserConnection> {
-        let (host, port, login) = self.fetch_lake_address_and_token().await?;
-        let (ca_file, user) =
-            (&self.console.settings.ca_file, (&*self.principal.id, &*login.token));
-        let lake = LakeConnection::open((host, port), ca_file, user, "writ console").await;
-        let lake = lake.map_err(PageError::lake_failure)?;
+        let (lake, login) = self.log_in_to_lake().await?;
         let rows = lake
             .reader
             .query_rows("SELECT session_scope()")

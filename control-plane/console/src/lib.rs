@@ -41,8 +41,8 @@ pub struct ConsoleSettings {
     pub url: String,
     /// The URL of this node's gRPC port.
     pub control_plane_url: String,
-    /// The host and port of the lake's SQL endpoint. Without it, pages that need the lake say so.
-    pub lake: Option<(String, u16)>,
+    /// The `HOST:PORT` of the lake and its standbys, separated by commas. Without it, pages that need the lake say so.
+    pub lake: Option<String>,
     /// The file with the CA certificates that verify the lake.
     pub ca_file: PathBuf,
     /// The `writ` binary, which exports evidence packs and checks the installation.

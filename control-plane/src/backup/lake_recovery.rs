@@ -200,7 +200,7 @@ pub(super) async fn recover_events(
     nodes: &PeerConnector,
     lake: &LakeEndpoint,
 ) -> Result<Option<UnprovenEvents>, String> {
-    let channel = nodes.lake_channel(&lake.address)?;
+    let channel = nodes.lake_channel(&lake.address).await?;
     let mut streams = IngestServiceClient::new(channel.clone());
     let mut logs =
         ControlLogServiceClient::new(channel).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);

@@ -6,8 +6,9 @@ use std::time::Duration;
 use tonic::transport::{Channel, Endpoint, Identity};
 use writ_model::{DurationMs, Timestamp};
 use writ_node::peer::{EnrollmentCheck, ExpectedPeer, PeerRole};
-use writ_node::{Clock, peer};
+use writ_node::{Clock, endpoints, peer};
 use writ_proto::v1;
+use writ_proto::v1::ingest_service_client::IngestServiceClient;
 
 use crate::pki::ca::CertificateSubject;
 use crate::pki::keys::{ControlPlaneKeys, KeySet};
@@ -19,6 +20,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for a keep-alive ping.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Interval between keep-alive pings to the lake. Each has 20 seconds.
+const LAKE_KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Maximum number of concurrent requests on one connection to another node. The server allows at
 /// most 200.
@@ -83,13 +86,35 @@ impl PeerConnector {
         Ok(endpoint.connect_lazy())
     }
 
-    /// Returns a channel to the lake. Every node authenticates to the lake as the node that created
-    /// the log.
-    pub(crate) fn lake_channel(&self, address: &str) -> Result<Channel, String> {
-        let trusted = &self.keys.current_key_set().trusted_pem;
-        Ok(self
-            .build_mtls_endpoint(self.identity.founder_id, address, PeerRole::Lake, trusted)?
-            .connect_lazy())
+    /// Returns a channel to the writer among the comma-separated lake `addresses`. Every node authenticates to the lake as the node that
+    /// created the log.
+    pub(crate) async fn lake_channel(&self, addresses: &str) -> Result<Channel, String> {
+        let mut attempts = Vec::new();
+        let has_standby = endpoints::split_urls(addresses).nth(1).is_some();
+        for address in endpoints::split_urls(addresses) {
+            let endpoint = self.build_mtls_endpoint(
+                self.identity.founder_id,
+                address,
+                PeerRole::Lake,
+                &self.keys.current_key_set().trusted_pem,
+            )?;
+            let channel = endpoint
+                .http2_keep_alive_interval(LAKE_KEEP_ALIVE_INTERVAL)
+                .keep_alive_while_idle(true)
+                .connect_lazy();
+            let request =
+                v1::ResumeRequest { source: format!("control-plane:{}", self.identity.founder_id) };
+            attempts.push((address.to_owned(), async move {
+                if has_standby {
+                    IngestServiceClient::new(channel.clone())
+                        .resume(request)
+                        .await
+                        .map_err(|status| status.message().to_owned())?;
+                }
+                Ok(channel)
+            }));
+        }
+        endpoints::first_to_answer(attempts).await
     }
 
     fn build_mtls_endpoint(

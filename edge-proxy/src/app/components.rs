@@ -287,7 +287,7 @@ impl EdgeComponents {
                 let route = shipper::mtls_route_to_lake(
                     self.identity.subscribe(),
                     pushed_config,
-                    format!("https://{lake}"),
+                    lake.clone(),
                 );
                 self.start_shipping(route).await?;
             }

@@ -80,7 +80,12 @@ impl FakeLake {
             .add_service(IngestServiceServer::new(self))
             .serve_with_incoming(TcpListenerStream::new(listener));
         tokio::spawn(serving);
-        let connect = move || Ok(Endpoint::from_shared(url.clone()).expect("a URL").connect_lazy());
+        let connect = move || {
+            Ok(vec![(
+                url.clone(),
+                Endpoint::from_shared(url.clone()).expect("a URL").connect_lazy(),
+            )])
+        };
         let (_, config) = watch::channel(Arc::default());
         LakeRoute { connect: Arc::new(connect), config }
     }

@@ -24,7 +24,7 @@ use writ_audit::{ChainHash, ChainState, ChainedRecord};
 use writ_model::EdgeId;
 use writ_model::config::EdgeConfig;
 use writ_node::peer::{EnrollmentCheck, ExpectedPeer, PeerIdentity, PeerRole};
-use writ_node::{Backoff, NodeIdentity};
+use writ_node::{Backoff, NodeIdentity, endpoints};
 use writ_proto::v1::ingest_service_client::IngestServiceClient;
 use writ_proto::{GRPC_MESSAGE_BYTES_MAX, v1};
 
@@ -45,8 +45,8 @@ const RECONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Dura
 /// Timeout for the lake's reply to `Resume`.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Creates a channel to the lake, using the edge's current certificate.
-pub type LakeConnector = Arc<dyn Fn() -> Result<Channel, String> + Send + Sync>;
+/// Returns the address of each lake with a channel to it, using the edge's current certificate.
+pub type LakeConnector = Arc<dyn Fn() -> Result<Vec<(String, Channel)>, String> + Send + Sync>;
 
 /// The means of connecting to the lake.
 #[derive(Clone)]
@@ -76,20 +76,24 @@ fn is_lake_enrolled(config: &EdgeConfig, lake: &PeerIdentity, key: &[u8; 32]) ->
     !config.lists_lakes || known.is_some_and(|known| known.key.is_none_or(|known| known == *key))
 }
 
-/// Returns a route that connects to an enrolled lake at `https://host:port` over mutual TLS, using
-/// the edge's current certificate.
+/// Returns a route that connects to an enrolled lake over mutual TLS, using the edge's current
+/// certificate. `addresses` has the `host:port` of the lake and of its standbys, separated by commas.
 #[must_use]
 pub fn mtls_route_to_lake(
     identity: watch::Receiver<Arc<NodeIdentity>>,
     config: watch::Receiver<Arc<EdgeConfig>>,
-    lake_url: String,
+    addresses: String,
 ) -> LakeRoute {
     let seen = config.clone();
     let enrolled: EnrollmentCheck =
         Arc::new(move |lake, key| is_lake_enrolled(&seen.borrow(), lake, key));
     let connect = move || {
-        let lake = ExpectedPeer::require_enrolled(PeerRole::Lake, Arc::clone(&enrolled));
-        identity.borrow().channel(&lake_url, lake).map_err(|error| error.to_string())
+        let open = |address: &str| {
+            let lake = ExpectedPeer::require_enrolled(PeerRole::Lake, Arc::clone(&enrolled));
+            let channel = identity.borrow().channel(&format!("https://{address}"), lake);
+            Ok((address.to_owned(), channel.map_err(|error| error.to_string())?))
+        };
+        endpoints::split_urls(&addresses).map(open).collect()
     };
     LakeRoute { connect: Arc::new(connect), config }
 }
@@ -234,18 +238,30 @@ struct InFlightBatches {
     sent: Mutex<VecDeque<u64>>,
 }
 
-/// Ships records over one connection, until it ends.
-async fn ship_over_connection(spool: &Spool, ports: &ShipPorts) -> Result<(), ShipError> {
-    let channel = (ports.route.connect)().map_err(ShipError::Connection)?;
+/// Asks a lake for the end of the chain of `source`. Only the writer answers.
+async fn request_resume_point(
+    channel: Channel,
+    source: &str,
+) -> Result<(IngestServiceClient<Channel>, v1::ResumeReply), String> {
     let mut client = IngestServiceClient::new(channel)
         .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-    let source = spool.source_name();
     let request = v1::ResumeRequest { source: source.to_owned() };
-    let reply = tokio::time::timeout(RESUME_TIMEOUT, client.resume(request))
-        .await
-        .map_err(|_| ShipError::Connection("the lake did not respond in time".to_owned()))??
-        .into_inner();
+    let reply = tokio::time::timeout(RESUME_TIMEOUT, client.resume(request)).await;
+    let reply = reply.map_err(|_| "the lake did not respond in time".to_owned())?;
+    Ok((client, reply.map_err(|status| ShipError::from(status).to_string())?.into_inner()))
+}
+
+/// Ships records over one connection, until it ends.
+async fn ship_over_connection(spool: &Spool, ports: &ShipPorts) -> Result<(), ShipError> {
+    let (lakes, source) =
+        ((ports.route.connect)().map_err(ShipError::Connection)?, spool.source_name());
+    let attempts = lakes
+        .into_iter()
+        .map(|(address, channel)| (address, request_resume_point(channel, source)))
+        .collect();
+    let (mut client, reply) =
+        endpoints::first_to_answer(attempts).await.map_err(ShipError::Connection)?;
     let from = match find_resume_point(spool, source, &reply) {
         // The spool switched to a new stream in the meantime, so the reply does not apply.
         Err(_) if spool.source_name() != source => return Ok(()),

@@ -181,7 +181,9 @@ impl Rig {
                 return Err("no route".to_owned());
             }
             let endpoint = Endpoint::from_shared(format!("http://{address}"));
-            endpoint.map(|endpoint| endpoint.connect_lazy()).map_err(|error| error.to_string())
+            endpoint
+                .map(|endpoint| vec![(address.to_string(), endpoint.connect_lazy())])
+                .map_err(|error| error.to_string())
         });
         let (send, status) = watch::channel(ShipStatus::Connecting);
         let metrics = ShipMetrics::default();
