@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use tokio::net::TcpListener;
@@ -26,12 +27,13 @@ use writ_lake_store::witnessing::WitnessConfig;
 use writ_model::PrincipalId;
 use writ_node::{
     Clock, FollowPorts, FollowerHandle, NodeCommand, NodeConfig, enroll_or_load,
-    ensure_private_directory, metrics_port, start_follower,
+    ensure_private_directory, start_follower,
 };
 use writ_proto::v1;
 
 use crate::auth::TokenAuthenticator;
 use crate::storage::{Lake, StorageConfig};
+use crate::worker_registry::WorkerRegistry;
 use crate::{grpc, metrics, tls};
 
 /// An error that prevents the lake from starting.
@@ -71,8 +73,10 @@ pub struct LakeConfig {
     pub retention: RetentionConfig,
     /// The witnesses that cosign the checkpoints.
     pub witnesses: Option<WitnessConfig>,
-    /// The workers across which large queries are distributed.
-    pub workers: WorkerPoolConfig,
+    /// The size of the files that one core of a worker scans, in bytes.
+    pub worker_share_bytes: usize,
+    /// The longest that records wait to be added to the derived tables. `None` selects the default.
+    pub derive_delay: Option<Duration>,
 }
 
 /// The lake's external dependencies.
@@ -125,7 +129,6 @@ pub fn start(
 async fn start_services(config: LakeConfig, ports: LakePorts) -> Result<RunningLake, StartError> {
     // Another part of the same process may have installed it already: the same one.
     let _installed = rustls::crypto::aws_lc_rs::default_provider().install_default();
-    config.workers.urls()?;
     ensure_private_directory(&config.data_dir)
         .map_err(|source| StoreError::File { path: config.data_dir.clone(), source })?;
     let ingest_listener = listen::bind(config.ingest_listen, "ingest_listen").await?;
@@ -151,6 +154,11 @@ async fn start_services(config: LakeConfig, ports: LakePorts) -> Result<RunningL
     let follower = start_follower(node, identity, config_follower_ports(&ports.clock))?;
     let engine = lake.engine();
     let shared = lake.lake_state();
+    let workers = WorkerRegistry::new(
+        lake.mirror().map(|_| lake.public_key()),
+        follower.config.clone(),
+        config.worker_share_bytes,
+    );
     let mut running = RunningLake {
         ingest_address: bound_address(&ingest_listener, "ingest_listen")?,
         sql_address: bound_address(&sql_listener, "sql_listen")?,
@@ -163,13 +171,13 @@ async fn start_services(config: LakeConfig, ports: LakePorts) -> Result<RunningL
         stop: CancellationToken::new(),
         tasks: TaskTracker::new(),
     };
-    running.supervise_sql_and_workers(&engine, supervisor, config.workers);
+    running.supervise_sql_and_workers(&engine, supervisor, &workers);
     if let Some(listener) = metrics_listener {
-        running.serve_metrics(listener, shared);
+        running.serve_metrics(listener, shared, workers.watch_pool());
     }
     running.spawn_until_stopped(begun);
     running.spawn_ingest_and_sql_servers(
-        ingest_listener,
+        (ingest_listener, workers),
         sql_listener,
         configs,
         (connector, recorder, ports.clock),
@@ -177,7 +185,7 @@ async fn start_services(config: LakeConfig, ports: LakePorts) -> Result<RunningL
     Ok(running)
 }
 
-fn node_config(config: &LakeConfig) -> NodeConfig {
+pub(crate) fn node_config(config: &LakeConfig) -> NodeConfig {
     NodeConfig {
         kind: v1::NodeKind::Lake,
         name: config.name.clone(),
@@ -199,6 +207,8 @@ impl LakeConfig {
         let (intervals, retention) = (self.intervals, self.retention.clone());
         let (bucket, witnesses) = (self.bucket.clone(), self.witnesses.clone());
         StorageConfig {
+            name: self.name.clone(),
+            derive_delay: self.derive_delay,
             bucket,
             intervals,
             retention,
@@ -234,21 +244,25 @@ impl RunningLake {
         &self,
         engine: &SqlEngine,
         supervisor: Option<SessionSupervisors>,
-        team: WorkerPoolConfig,
+        workers: &Arc<WorkerRegistry>,
     ) {
         let (rosters, roster) = watch::channel(WorkerRoster::default());
         let here = supervisor.is_none().then(|| Arc::clone(engine.workers()));
-        // Without workers, the SQL process needs no private key.
-        if !team.addresses.is_empty() {
-            self.spawn_until_stopped(WorkerRoster::watch_updates(
-                team,
-                &self.follower,
-                move |roster| match &here {
+        self.spawn_until_stopped(Arc::clone(workers).expire_periodically());
+        self.spawn_until_stopped(WorkerRoster::watch_updates(
+            workers.watch_pool(),
+            &self.follower,
+            move |roster| {
+                // Without workers, the SQL process needs no private key.
+                let roster = roster.or_empty_without_workers();
+                match &here {
                     Some(workers) => workers.set_roster(roster),
-                    None => drop(rosters.send_replace(roster)),
-                },
-            ));
-        }
+                    None => drop(
+                        rosters.send_if_modified(|last| std::mem::replace(last, roster) != *last),
+                    ),
+                }
+            },
+        ));
         if let Some(supervisor) = supervisor {
             self.tasks.spawn(supervisor.run(roster, self.stop.clone()));
         }
@@ -256,7 +270,7 @@ impl RunningLake {
 
     fn spawn_ingest_and_sql_servers(
         &mut self,
-        ingest_listener: TcpListener,
+        (ingest_listener, workers): (TcpListener, Arc<WorkerRegistry>),
         sql_listener: TcpListener,
         configs: tls::PortTlsConfigs,
         (connector, recorder, clock): (SessionConnector, Arc<LakeRecorder>, Clock),
@@ -276,11 +290,19 @@ impl RunningLake {
         if let Some(lake) = &self.lake {
             let config = self.follower.config.clone();
             let stop = self.stop.clone();
-            let serving =
-                grpc::serve(ingest_listener, lake.ingest(), config, ingest_tls_seen, stop);
+            let serving = grpc::serve(
+                ingest_listener,
+                (lake.ingest(), lake.mirror(), workers),
+                config,
+                ingest_tls_seen,
+                stop,
+            );
             self.tasks.spawn(serving);
         }
-        let authenticator = Arc::new(TokenAuthenticator::from_follower(&self.follower));
+        let authenticator = Arc::new(TokenAuthenticator::from_follower(
+            &self.follower,
+            self.lake.as_ref().and_then(Lake::mirror),
+        ));
         let connector = Arc::new(connector);
         let (tls, stop, usage) = (sql_tls_seen, self.stop.clone(), Arc::clone(&self.usage));
         let ports =
@@ -289,17 +311,25 @@ impl RunningLake {
         self.tasks.close();
     }
 
-    fn serve_metrics(&self, listener: TcpListener, lake: Arc<LakeState>) {
-        let config = self.follower.config.clone();
+    fn serve_metrics(
+        &self,
+        listener: TcpListener,
+        lake: Arc<LakeState>,
+        workers: watch::Receiver<WorkerPoolConfig>,
+    ) {
+        let (config, counted, usage) =
+            (self.follower.config.clone(), Arc::clone(&lake), Arc::clone(&self.usage));
         let not_ready = move || {
-            (config.borrow().epoch.0 == 0).then_some("no configuration yet: nobody can log in")
+            let unconfigured =
+                (config.borrow().epoch.0 == 0).then_some("no configuration yet: nobody can log in");
+            unconfigured.or(lake
+                .has_last_commit_failed()
+                .then_some("records cannot be committed; see the lake's log for the cause"))
         };
-        let router = metrics::router(lake, Arc::clone(&self.usage), not_ready);
-        let (stop, stopped) = watch::channel(false);
-        self.spawn_until_stopped(async move {
-            metrics_port::serve(listener, router, stopped).await;
-            drop(stop);
-        });
+        let render = move || {
+            metrics::render_lake(&counted.status(), &usage, workers.borrow().addresses.len())
+        };
+        self.spawn_until_stopped(metrics::serve(listener, render, not_ready));
     }
 
     /// Runs `task` until it ends or the lake stops.

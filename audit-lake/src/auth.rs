@@ -6,6 +6,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use writ_lake_pg_server::{AuditorIdentity, AuthError, Authenticator};
 use writ_lake_query::scope::{ENVIRONMENT_READER_PREFIX, PrincipalReach, READER_GROUPS, ReadScope};
+use writ_lake_store::bucket::BucketMirror;
 use writ_model::config::EdgeConfig;
 use writ_model::{Actor, DurationMs, Timestamp};
 use writ_node::token::{Audience, TokenError, TokenVerifier};
@@ -22,16 +23,22 @@ pub(crate) struct TokenAuthenticator {
     pub(crate) last_contact: watch::Receiver<LastContact>,
     /// Set once this lake is removed from the fleet, after which it gets no more access updates.
     pub(crate) removed: watch::Receiver<Option<NodeRemoval>>,
+    /// The lake's bucket, if logins depend on it.
+    pub(crate) mirror: Option<Arc<BucketMirror>>,
 }
 
 impl TokenAuthenticator {
     /// Creates an authenticator that uses the followed configuration.
-    pub(crate) fn from_follower(followed: &FollowerHandle) -> Self {
+    pub(crate) fn from_follower(
+        followed: &FollowerHandle,
+        mirror: Option<Arc<BucketMirror>>,
+    ) -> Self {
         let FollowerHandle { config, last_contact, removed, .. } = followed;
         Self {
             config: config.clone(),
             last_contact: last_contact.clone(),
             removed: removed.clone(),
+            mirror,
         }
     }
 
@@ -82,6 +89,13 @@ impl Authenticator for TokenAuthenticator {
                 id.name()
             );
             return Err(AuthError::BadToken(text));
+        }
+        // A client that knows several lakes takes the one that accepts its login.
+        if self.mirror.as_ref().is_some_and(|it| !it.is_term_confirmed()) {
+            return Err(AuthError::NotAllowed(
+                "the lake cannot reach its bucket, so it cannot record queries; see the lake's log"
+                    .to_owned(),
+            ));
         }
         let scope = readable_scope_for_actor(token.actor(), &config)?;
         Ok(AuditorIdentity { token, scope })
@@ -194,6 +208,7 @@ mod tests {
                 config: config_seen,
                 last_contact: last_heard,
                 removed: removed_seen,
+                mirror: None,
             };
             Self { config, last_contact: heard, removed, authenticator, token }
         }

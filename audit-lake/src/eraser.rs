@@ -27,6 +27,9 @@ use writ_model::Timestamp;
 use crate::legal_hold::active_holds_message;
 use crate::storage::{LockedStorage, StorageConfig};
 
+/// The assumed maximum by which the lake's clock was set back after it received a record, in milliseconds.
+const CLOCK_SKEW_MS_MAX: u64 = 3_600_000;
+
 /// Counts of the selected records.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ErasureCounts {
@@ -54,6 +57,8 @@ pub struct Eraser {
     bucket: Option<Arc<Bucket>>,
     /// The first lake index at which the derived tables contain erasable text.
     first_derived: Option<u64>,
+    /// The receive time of the first erasable record, in microseconds of Unix time. 0 if it is unknown.
+    first_received_at: Option<i64>,
 }
 
 /// One row of a file of records.
@@ -122,6 +127,7 @@ impl Eraser {
             indexes: Vec::new(),
             bucket: config.bucket.clone(),
             first_derived: None,
+            first_received_at: None,
         };
         run_blocking(|| eraser.scan_for_erasable(progress))?;
         Ok(eraser)
@@ -143,7 +149,7 @@ impl Eraser {
             let file = std::slice::from_ref(&listed.file);
             for part in data_files::read_batches(opened.table.directory(), file) {
                 for row in decode_rows(&part?) {
-                    let StoredRecordRow { index, bytes, record, .. } = row?;
+                    let StoredRecordRow { index, bytes, record, received_at, .. } = row?;
                     if let RecordBody::Retention(rule) = &record.body {
                         hold.clone_from(&rule.legal_hold);
                     }
@@ -157,6 +163,7 @@ impl Eraser {
                         self.counts.erasable += 1;
                         self.indexes.push(index);
                         self.first_derived.get_or_insert(index);
+                        self.first_received_at.get_or_insert(received_at.unwrap_or(0));
                     } else {
                         self.counts.legacy += 1;
                     }
@@ -177,7 +184,7 @@ impl Eraser {
                     && detachable::strip_detachable_section(bytes).is_some()
                 {
                     self.counts.erasable += 1;
-                    self.first_derived = Some(0);
+                    (self.first_derived, self.first_received_at) = (Some(0), Some(0));
                 }
             }
         }
@@ -197,9 +204,12 @@ impl Eraser {
             .filter(|it| Some(*it) != oldest)
             .unwrap_or(0);
         let (bucket, indexes) = (self.bucket.clone(), self.indexes.clone());
+        let since_ms = self
+            .first_received_at
+            .map(|at| u64::try_from(at / 1_000).unwrap_or(0).saturating_sub(CLOCK_SKEW_MS_MAX));
         move || {
-            bucket.map_or(Ok(RemainingVersions::default()), |it| {
-                it.find_remaining_versions(first, &indexes)
+            bucket.zip(since_ms).map_or(Ok(RemainingVersions::default()), |(it, since_ms)| {
+                it.find_remaining_versions((first, &indexes), since_ms)
             })
         }
     }
@@ -208,7 +218,8 @@ impl Eraser {
     /// auditors.
     pub fn erase(self, reason: &str, progress: ProgressCallback<'_>) -> Result<(), StoreError> {
         let Self { storage, filter, now, files, first_derived, counts, .. } = self;
-        let LockedStorage { directory, key, mirror, opened, checkpoint, lock: _lock } = storage;
+        let LockedStorage { directory, key, mirror, publisher, opened, checkpoint, lock: _lock } =
+            storage;
         let (mut table, position) = (opened.table, opened.position);
         let Some(first_derived) = first_derived else { return Ok(()) };
         let (lake, records) = (table.id().to_owned(), position.frontier.size());
@@ -222,6 +233,7 @@ impl Eraser {
         }
         .sign(&key);
         derived::truncate_tables_from_index(&directory, first_derived, &key)?;
+        publisher.map_or(Ok(()), |it| it.publish_after_erasure(now))?;
         for CommittedFile { file, sha256: committed } in files {
             // Rewriting a tampered file would make it look authentic.
             let path = table.directory().join(&file.path);

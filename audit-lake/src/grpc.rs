@@ -16,18 +16,22 @@ use tonic::{Request, Response, Status, Streaming};
 use writ_audit::record::RECORD_VERSION;
 use writ_audit::{ChainHash, ChainedRecord};
 use writ_lake_pg_server::listen;
+use writ_lake_store::bucket::BucketMirror;
 use writ_lake_store::error::IngestError;
 use writ_lake_store::ingest::peer::ShipRefusal;
 use writ_lake_store::ingest::{IngestHandle, IngestPort, PendingCommit, peer};
 use writ_model::config::EdgeConfig;
 use writ_model::{EdgeId, EnvironmentName};
 use writ_node::handshake_limit::HandshakeLimiter;
-use writ_node::peer::{PeerError, PeerIdentity, PeerRole, public_key_digest};
+use writ_node::peer::{PeerIdentity, PeerRole};
 use writ_node::preface_timeout::{PREFACE_WAIT_MAX, PrefaceTimeout};
 use writ_proto::v1::ingest_service_server::{IngestService, IngestServiceServer};
+use writ_proto::v1::worker_registry_service_server::WorkerRegistryServiceServer;
 use writ_proto::{GRPC_MESSAGE_BYTES_MAX, v1};
 
 use crate::read_back;
+use crate::tls::peer_identity;
+use crate::worker_registry::WorkerRegistry;
 
 /// The maximum number of uncommitted batches per source, before backpressure applies.
 const BATCHES_IN_FLIGHT_MAX: usize = 32;
@@ -39,6 +43,7 @@ const SHUTDOWN_GRACE_MAX: Duration = Duration::from_secs(5);
 
 struct IngestHandler {
     ingest: IngestHandle,
+    mirror: Option<Arc<BucketMirror>>,
     config: watch::Receiver<Arc<EdgeConfig>>,
     stop: CancellationToken,
     tasks: TaskTracker,
@@ -56,19 +61,6 @@ fn to_grpc_status(error: &IngestError) -> Status {
         | IngestError::NotItsEnvironment { .. } => Status::invalid_argument(text),
         IngestError::Commit(_) | IngestError::Stopping => Status::unavailable(text),
     }
-}
-
-/// Returns the peer in a request's client certificate, and the SHA-256 of its key.
-pub(crate) fn peer_identity<T>(request: &Request<T>) -> Result<(PeerIdentity, [u8; 32]), Status> {
-    let certificates = request.peer_certs().unwrap_or_default();
-    let leaf = certificates.first().ok_or_else(|| {
-        Status::unauthenticated("no client certificate; connect with the one from enrolment")
-    })?;
-    let unknown = |error: PeerError| Status::permission_denied(error.to_string());
-    Ok((
-        PeerIdentity::from_certificate(leaf).map_err(unknown)?,
-        public_key_digest(leaf).map_err(unknown)?,
-    ))
 }
 
 /// An authenticated client that ships records.
@@ -202,6 +194,16 @@ impl IngestService for IngestHandler {
     ) -> Result<Response<v1::ResumeReply>, Status> {
         let said = &request.get_ref().source;
         check_source_matches_cert(&IngestPeer::from_request(&request, &self.config)?.source, said)?;
+        if let Some(mirror) = self.mirror.clone() {
+            // A former writer would answer with an old position, which the source would report as a rollback.
+            let confirmed = tokio::task::spawn_blocking(move || {
+                mirror.confirm_term().map_err(IngestError::from)
+            })
+            .await;
+            confirmed
+                .unwrap_or(Err(IngestError::Stopping))
+                .map_err(|error| to_grpc_status(&error))?;
+        }
         let state = self.ingest.resume(said).await.map_err(|error| to_grpc_status(&error))?;
         Ok(Response::new(v1::ResumeReply {
             seq: state.seq,
@@ -235,20 +237,22 @@ impl IngestService for IngestHandler {
 /// Serves ingest until `stop` is cancelled. Every batch already received is still acknowledged.
 pub(crate) async fn serve(
     listener: TcpListener,
-    ingest: IngestHandle,
+    (ingest, mirror, workers): (IngestHandle, Option<Arc<BucketMirror>>, Arc<WorkerRegistry>),
     config: watch::Receiver<Arc<EdgeConfig>>,
     tls: watch::Receiver<Arc<ServerConfig>>,
     stop: CancellationToken,
 ) {
     let tasks = TaskTracker::new();
     let read_back = read_back::control_log_service(Arc::clone(ingest.lake_state()), config.clone());
-    let service = IngestHandler { ingest, config, stop: stop.clone(), tasks: tasks.clone() };
+    let service =
+        IngestHandler { ingest, mirror, config, stop: stop.clone(), tasks: tasks.clone() };
     let service =
         IngestServiceServer::new(service).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
     let (accepting, incoming) = incoming_connections(listener, tls, stop.clone());
     let serving = tonic::transport::Server::builder()
         .add_service(service)
         .add_service(read_back)
+        .add_service(WorkerRegistryServiceServer::from_arc(workers))
         .serve_with_incoming_shutdown(incoming, stop.cancelled_owned());
     let (served, ()) = tokio::join!(serving, accepting);
     if let Err(error) = served {

@@ -19,6 +19,15 @@ use writ_node::atomic_file::{self, FileAccess};
 /// records, but startup does not scan those.
 const LEGAL_HOLD_FILE: &str = "legal_hold.txt";
 
+/// The marker file, next to the keys, that says that the records may have holds that [`LEGAL_HOLD_FILE`] lacks.
+const STALE_MARKER_FILE: &str = "legal_hold.stale";
+
+/// Makes the next start also look for holds in the records, because another lake has written them.
+pub(crate) fn expect_holds_of_another_lake(private: &Path) -> Result<(), StoreError> {
+    let marker = private.join(STALE_MARKER_FILE);
+    atomic_file::write(&marker, b"", FileAccess::Shared).map_err(file_error(&marker))
+}
+
 /// Returns the effective retention rule for a lake that starts with `options` and keeps its keys in
 /// `private`. `records` is `None` if the lake has no records.
 pub(crate) async fn resolve_retention_and_holds(
@@ -31,14 +40,21 @@ pub(crate) async fn resolve_retention_and_holds(
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         read => Some(read.map_err(file_error(&file))?),
     };
-    let before = match (&kept, records) {
-        (None, Some(records)) => last_recorded_holds(records).await?,
-        _ => kept.clone(),
+    let marker = private.join(STALE_MARKER_FILE);
+    let recorded = match records.filter(|_| kept.is_none() || marker.exists()) {
+        Some(records) => last_recorded_holds(records).await?,
+        None => None,
     };
-    let holds = add_and_lift_holds(before.as_deref(), options)?;
+    let holds = add_and_lift_holds(
+        Some(&[kept.clone(), recorded].map(Option::unwrap_or_default).join(";")),
+        options,
+    )?;
     if kept.as_ref() != Some(&holds) {
         atomic_file::write(&file, holds.as_bytes(), FileAccess::Shared)
             .map_err(file_error(&file))?;
+    }
+    if marker.exists() {
+        std::fs::remove_file(&marker).map_err(file_error(&marker))?;
     }
     let legal_hold = Some(holds).filter(|holds| !holds.is_empty());
     legal_hold.as_ref().inspect(|holds| tracing::info!("{}", active_holds_message(holds)));

@@ -8,10 +8,12 @@ mod grpc;
 mod legal_hold;
 mod metrics;
 mod read_back;
+pub mod standby;
 pub mod storage;
 mod tls;
 pub mod verify;
 pub mod worker;
+mod worker_registry;
 
 pub use writ_lake_pg_server::launch::SqlProgram;
 pub use writ_lake_pg_server::sql_host::SqlHost;

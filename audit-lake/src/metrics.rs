@@ -1,48 +1,46 @@
-//! The lake's metrics and health endpoints.
+//! The metrics and health endpoints of a lake, a standby and a worker.
 
 use std::fmt::Write;
-use std::sync::Arc;
+use std::future::ready;
 
 use axum::Router;
 use axum::http::{StatusCode, header};
 use axum::routing::get;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
 use writ_lake_pg_server::PortUsage;
-use writ_lake_store::lake_state::{LakeState, LakeStatus};
+use writ_lake_store::lake_state::LakeStatus;
+use writ_node::metrics_port;
 
 /// The format of the metrics.
 const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// Returns the routes. `not_ready` returns the reason why the lake cannot serve readers yet, if
-/// any.
-pub(crate) fn router(
-    lake: Arc<LakeState>,
-    sql: Arc<PortUsage>,
+/// A metric's name without its prefix, its description and its value.
+pub(crate) type Metric = (&'static str, &'static str, u64);
+
+/// Serves the metrics and the health checks until the future is dropped. `not_ready` returns the reason why the process is not ready, if any.
+pub(crate) async fn serve(
+    listener: TcpListener,
+    render: impl Fn() -> String + Clone + Send + Sync + 'static,
     not_ready: impl Fn() -> Option<&'static str> + Clone + Send + Sync + 'static,
-) -> Router {
-    let counted = Arc::clone(&lake);
-    let metrics = move || {
-        let text = render(&counted.status(), &sql);
-        async move { ([(header::CONTENT_TYPE, CONTENT_TYPE)], text) }
-    };
-    let ready = move || {
-        let reason =
-            not_ready().or_else(|| lake.has_last_commit_failed().then_some(COMMIT_FAILURE_MESSAGE));
-        let answer = match reason {
+) {
+    let metrics = move || ready(([(header::CONTENT_TYPE, CONTENT_TYPE)], render()));
+    let readiness = move || {
+        ready(match not_ready() {
             None => (StatusCode::OK, "ok\n".to_owned()),
             Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
-        };
-        async move { answer }
+        })
     };
-    Router::new()
+    let router = Router::new()
         .route("/metrics", get(metrics))
         .route("/livez", get(|| async { "ok\n" }))
-        .route("/readyz", get(ready))
+        .route("/readyz", get(readiness));
+    let (_running, stopped) = watch::channel(false);
+    metrics_port::serve(listener, router, stopped).await;
 }
 
-const COMMIT_FAILURE_MESSAGE: &str =
-    "records cannot be committed; see the lake's log for the cause";
-
-fn render(status: &LakeStatus, sql: &PortUsage) -> String {
+/// Returns the metrics of a writer.
+pub(crate) fn render_lake(status: &LakeStatus, sql: &PortUsage, workers: usize) -> String {
     let LakeStatus {
         records,
         files,
@@ -64,6 +62,7 @@ fn render(status: &LakeStatus, sql: &PortUsage) -> String {
         ("underived_records", "Records not yet in the derived tables", *underived_records),
         ("checkpoint", "Number of the last signed checkpoint", *checkpoint),
         ("sql_sessions", "Open SQL sessions", sql.session_count()),
+        ("workers", "Workers that have announced themselves", workers as u64),
     ];
     let counters = [
         ("failed_commits", "Commits that failed", *failed_commits),
@@ -76,6 +75,11 @@ fn render(status: &LakeStatus, sql: &PortUsage) -> String {
         ("sql_questions", "SQL queries that were recorded", sql.query_count()),
         ("sql_refused", "Refused SQL connections", sql.refused_connection_count()),
     ];
+    render(&gauges, &counters)
+}
+
+/// Formats metrics whose names start with `writ_lake_`.
+pub(crate) fn render(gauges: &[Metric], counters: &[Metric]) -> String {
     let mut text = String::new();
     let mut line = |name: &str, help: &str, kind: &str, ending: &str, value: u64| {
         // Writing to a string cannot fail.
@@ -108,7 +112,7 @@ mod tests {
             written_records: 7,
             sources: vec![("edge-1".to_owned(), 7)],
         };
-        let text = render(&status, &PortUsage::default());
+        let text = render_lake(&status, &PortUsage::default(), 0);
         for line in [
             "# TYPE writ_lake_records gauge",
             "writ_lake_records 7",

@@ -9,10 +9,15 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use writ_audit::{Checkpoint, PublicKey, SigningKey};
 use writ_lake_query::lake_error::LakeError;
 use writ_lake_query::sql::SqlEngine;
-use writ_lake_store::bucket::{Bucket, BucketMirror, claim};
+use writ_lake_store::bucket::{
+    Bucket, BucketMirror, TablePublisher, WriterTerm, claim, copy_from_bucket, replace_local_tables,
+};
 use writ_lake_store::checkpoints::checkpoint_bundles;
 use writ_lake_store::checkpoints::sealing::CheckpointWriter;
-use writ_lake_store::delta::table::{LakePosition, OpenedTable, REPLACED_FILE_TTL, RecordsTable};
+use writ_lake_store::delta::table::{
+    LakePosition, OpenedTable, REPLACED_FILE_TTL, RecordsTable, file_error,
+};
+use writ_lake_store::derived::task::{DEFAULT_DELAY, DEFAULT_DELAY_WITH_BUCKET, DeriveTask};
 use writ_lake_store::error::StoreError;
 use writ_lake_store::ingest::source_cache::SourceCache;
 use writ_lake_store::ingest::{
@@ -25,12 +30,18 @@ use writ_lake_store::witnessing::{CheckpointSubmitter, WitnessConfig};
 use writ_lake_store::{checkpoints, derived};
 use writ_model::Timestamp;
 use writ_node::Clock;
+use writ_node::atomic_file::{self, FileAccess};
 
 use crate::legal_hold;
+
+/// The file, in the lake's directory, with the number of the last term in which this directory was the writer's.
+const TERM_FILE: &str = "term";
 
 /// The lake's storage configuration.
 #[derive(Debug, Clone)]
 pub struct StorageConfig {
+    /// The lake's name. It writes only if its bucket names it as the writer.
+    pub name: String,
     /// The lake's directory: `records/` (the Delta table) and `checkpoints/`.
     pub directory: PathBuf,
     /// The bucket that stores the lake, of which the directory is then a copy. With `None`, the
@@ -46,6 +57,8 @@ pub struct StorageConfig {
     /// True to maintain the derived tables. Without them, all queries read the records and are
     /// slower.
     pub derives_tables: bool,
+    /// The longest that records wait to be derived. `None` selects the default.
+    pub derive_delay: Option<Duration>,
     /// The retention rule for records.
     pub retention: RetentionConfig,
     /// The witnesses that cosign the checkpoints.
@@ -62,6 +75,8 @@ impl StorageConfig {
         let uptime = Uptime::system();
         let replaced_file_ttl = Duration::from_millis(REPLACED_FILE_TTL.0);
         Self {
+            name: "lake".to_owned(),
+            derive_delay: None,
             directory,
             bucket: None,
             key_file,
@@ -73,6 +88,26 @@ impl StorageConfig {
             uptime,
         }
     }
+
+    fn derive_task(
+        &self,
+        (lake, key): (&Arc<LakeState>, &Arc<SigningKey>),
+        clock: &Clock,
+        publisher: Option<Arc<TablePublisher>>,
+    ) -> Option<DeriveTask> {
+        self.derives_tables.then(|| DeriveTask {
+            lake: Arc::clone(lake),
+            key: Arc::clone(key),
+            clock: Arc::clone(clock),
+            derive: writ_lake_query::derive::derive_tables,
+            delay: self.derive_delay.unwrap_or(if publisher.is_some() {
+                DEFAULT_DELAY_WITH_BUCKET
+            } else {
+                DEFAULT_DELAY
+            }),
+            publisher,
+        })
+    }
 }
 
 /// The background tasks that derive tables, sync the bucket and submit checkpoints. Dropping this stops them.
@@ -83,25 +118,20 @@ struct BackgroundTasks {
 }
 
 impl BackgroundTasks {
-    /// Starts the tasks. Tables are derived only if there is a `clock`.
     fn start(
         shared: &Arc<LakeState>,
-        key: Arc<SigningKey>,
-        clock: Option<Clock>,
+        derive: Option<DeriveTask>,
         mirror: Option<Arc<BucketMirror>>,
         submitter: Option<CheckpointSubmitter>,
     ) -> Self {
         let stop = CancellationToken::new();
-        let derive = |clock| {
-            tokio::spawn(derived::derive_continuously(
-                Arc::clone(shared),
-                key,
-                clock,
-                writ_lake_query::derive::derive_tables,
-                stop.clone(),
-            ))
-        };
-        let deriving = clock.map(derive);
+        let deriving = derive.map(|it| tokio::spawn(it.run(stop.clone())));
+        if let Some(mirror) = mirror.clone() {
+            // It only reads, so nobody waits for it.
+            tokio::spawn(
+                stop.clone().run_until_cancelled_owned(mirror.confirm_term_periodically()),
+            );
+        }
         let tidying =
             mirror.map(|it| tokio::spawn(it.sync_periodically(Arc::clone(shared), stop.clone())));
         let submitting = submitter.map(|it| tokio::spawn(it.run(stop.clone())));
@@ -125,6 +155,7 @@ pub(crate) struct LockedStorage {
     pub(crate) lock: std::fs::File,
     pub(crate) key: Arc<SigningKey>,
     pub(crate) mirror: Option<Arc<BucketMirror>>,
+    pub(crate) publisher: Option<Arc<TablePublisher>>,
     pub(crate) opened: OpenedTable,
     /// The latest checkpoint.
     pub(crate) checkpoint: Option<Checkpoint>,
@@ -133,20 +164,64 @@ pub(crate) struct LockedStorage {
 impl LockedStorage {
     /// Locks and opens the lake's files, creating them if needed.
     pub(crate) async fn open(config: &StorageConfig, now: Timestamp) -> Result<Self, LakeError> {
-        let directory = create_directories(&config.directory)?;
-        let lock = lock_directory(&directory)?;
-        writ_lake_store::layout::remove_temporary_files(&directory);
-        let key = Arc::new(run_blocking(|| {
-            claim(config.bucket.as_deref(), &directory, &config.key_file)
-        })?);
-        let join = |bucket| {
-            run_blocking(|| BucketMirror::attach(bucket, directory.clone(), Arc::clone(&key)))
-        };
-        let mirror = config.bucket.clone().map(join).transpose()?.map(Arc::new);
+        let (directory, lock, key) = lock_and_claim(config)?;
+        let attach = |bucket| run_blocking(|| attach_as_writer(config, bucket, &directory, &key));
+        let mirror = config.bucket.as_ref().map(attach).transpose()?.map(Arc::new);
         let (mut opened, checkpoint) = open_table(&directory, mirror.clone(), now).await?;
         opened.table.replaced_file_ttl = config.replaced_file_ttl;
-        Ok(Self { directory, lock, key, mirror, opened, checkpoint })
+        let with_bucket = config.bucket.clone().zip(mirror.clone());
+        let publisher = with_bucket.map(|it| {
+            Arc::new(TablePublisher::new(
+                it,
+                directory.clone(),
+                Arc::clone(&key),
+                config.replaced_file_ttl,
+            ))
+        });
+        Ok(Self { directory, lock, key, mirror, publisher, opened, checkpoint })
     }
+}
+
+/// Locks the lake's directory and claims its bucket. Returns the directory's canonical path, the lock and the checkpoint key.
+pub(crate) fn lock_and_claim(
+    config: &StorageConfig,
+) -> Result<(PathBuf, std::fs::File, Arc<SigningKey>), StoreError> {
+    let directory = create_directories(&config.directory)?;
+    let lock = lock_directory(&directory)?;
+    writ_lake_store::layout::remove_temporary_files(&directory);
+    let key = run_blocking(|| claim(config.bucket.as_deref(), &directory, &config.key_file))?;
+    Ok((directory, lock, Arc::new(key)))
+}
+
+/// Attaches the directory to a bucket that names this lake as its writer. First copies what another lake has changed there.
+fn attach_as_writer(
+    config: &StorageConfig,
+    bucket: &Arc<Bucket>,
+    directory: &Path,
+    key: &Arc<SigningKey>,
+) -> Result<BucketMirror, StoreError> {
+    let WriterTerm { number, lake } = bucket.current_or_first_term(&config.name, key)?;
+    if lake != config.name {
+        return Err(StoreError::NotTheWriter(lake));
+    }
+    let (term_file, term) = (directory.join(TERM_FILE), number.to_string());
+    if std::fs::read_to_string(&term_file).ok().as_ref() != Some(&term) {
+        copy_from_bucket(bucket, directory, key)?;
+        legal_hold::expect_holds_of_another_lake(config.key_file.parent().unwrap_or(directory))?;
+        atomic_file::write(&term_file, term.as_bytes(), FileAccess::Shared)
+            .map_err(file_error(&term_file))?;
+    }
+    let mirror = BucketMirror::attach(
+        Arc::clone(bucket),
+        directory.to_owned(),
+        Arc::clone(key),
+        Some(number),
+    )?;
+    if mirror.was_directory_behind() {
+        // The directory may be a copy from before an erasure.
+        replace_local_tables(bucket, directory, key.public_key(), u64::MAX)?;
+    }
+    Ok(mirror)
 }
 
 /// An open lake with a running writer, but no network listeners.
@@ -167,7 +242,7 @@ pub struct Lake {
 impl Lake {
     /// Opens or creates the lake, and starts its writer.
     pub async fn open(config: &StorageConfig, clock: Clock) -> Result<Self, LakeError> {
-        let LockedStorage { directory, lock, key, mirror, opened, checkpoint } =
+        let LockedStorage { directory, lock, key, mirror, publisher, opened, checkpoint } =
             LockedStorage::open(config, clock()).await?;
         let position = opened.position;
         let (public_key, retired) = (key.public_key(), opened.table.retirement().cloned());
@@ -195,7 +270,7 @@ impl Lake {
             (status.records > 0).then_some(&engine),
         )
         .await?;
-        let derive_clock = config.derives_tables.then(|| Arc::clone(&clock));
+        let derive = config.derive_task((&shared, &key), &clock, publisher);
         let submitter = CheckpointSubmitter::open(
             config.witnesses.as_ref(),
             (&shared, &key),
@@ -218,8 +293,7 @@ impl Lake {
             retention: RetentionScheduler::new(retention.clone(), calendar, uptime),
         });
         let writer = tokio::spawn(writer.run(queue));
-        let background =
-            BackgroundTasks::start(&shared, key, derive_clock, mirror.clone(), submitter);
+        let background = BackgroundTasks::start(&shared, derive, mirror.clone(), submitter);
         Ok(Self {
             ingest,
             shared,
@@ -260,6 +334,10 @@ impl Lake {
     /// Returns the lake's shared state.
     pub(crate) fn lake_state(&self) -> Arc<LakeState> {
         Arc::clone(&self.shared)
+    }
+
+    pub(crate) fn mirror(&self) -> Option<Arc<BucketMirror>> {
+        self.mirror.clone()
     }
 
     /// Returns the current status.

@@ -10,8 +10,10 @@ use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+use tonic::{Request, Status};
 use writ_lake_query::lake_error::LakeError;
 use writ_node::NodeIdentity;
+use writ_node::peer::{PeerError, PeerIdentity, public_key_digest};
 
 /// The ALPN protocol of gRPC.
 const ALPN_H2: &[u8] = b"h2";
@@ -90,4 +92,17 @@ pub(crate) async fn apply_certificate_renewals(
             Err(error) => tracing::error!(%error, "the renewed certificate is not usable"),
         }
     }
+}
+
+/// Returns the peer in a request's client certificate, and the SHA-256 of its key.
+pub(crate) fn peer_identity<T>(request: &Request<T>) -> Result<(PeerIdentity, [u8; 32]), Status> {
+    let certificates = request.peer_certs().unwrap_or_default();
+    let leaf = certificates.first().ok_or_else(|| {
+        Status::unauthenticated("no client certificate; connect with the one from enrolment")
+    })?;
+    let unknown = |error: PeerError| Status::permission_denied(error.to_string());
+    Ok((
+        PeerIdentity::from_certificate(leaf).map_err(unknown)?,
+        public_key_digest(leaf).map_err(unknown)?,
+    ))
 }

@@ -1,7 +1,5 @@
 //! Errors that prevent a lake process from starting or serving.
 
-use std::path::PathBuf;
-
 use datafusion::error::DataFusionError;
 use writ_lake_store::error::StoreError;
 
@@ -36,16 +34,6 @@ pub enum LakeError {
     /// Enrolment or the configuration watch failed.
     #[error(transparent)]
     Node(#[from] writ_node::NodeError),
-    /// An entry in `workers` is not a valid address.
-    #[error(
-        "`{0}` in `workers` is not a valid address; write HOST:PORT, with a host from the worker's `host_names`"
-    )]
-    Worker(String),
-    /// A worker cannot find the lake's files.
-    #[error(
-        "{0} has no records/ and derived/; mount the lake's `tables` directory there, read-only"
-    )]
-    NoTables(PathBuf),
     /// The SQL engine could not be set up.
     #[error("SQL: {0}")]
     Sql(#[from] DataFusionError),

@@ -23,6 +23,7 @@ use datafusion::prelude::{ident, lit};
 use object_store::ObjectStore;
 use object_store::local::LocalFileSystem;
 use writ_lake_pg_dialect::passthrough_exec::ExecutionStrategy;
+use writ_lake_store::bucket::BucketReader;
 use writ_lake_store::delta::table;
 use writ_lake_store::delta::table::DataFile;
 use writ_lake_store::derived;
@@ -52,6 +53,13 @@ pub(crate) fn register_object_stores(runtime: &RuntimeEnv, lake: &Path) -> Resul
         }
     }
     Ok(())
+}
+
+/// Registers a bucket's files in place of the lake's directories.
+pub(crate) fn register_bucket(runtime: &RuntimeEnv, files: &Arc<BucketReader>) -> Result<()> {
+    [RECORDS_URL, DERIVED_URL]
+        .into_iter()
+        .try_for_each(|url| register_object_store(runtime, url, Arc::<BucketReader>::clone(files)))
 }
 
 fn register_object_store(

@@ -1,7 +1,6 @@
 //! SQL over the lake: one DataFusion session per connection, over a shared read-only catalog.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray};
@@ -84,18 +83,15 @@ impl std::fmt::Debug for SessionTemplate {
     }
 }
 
-/// Creates the DataFusion runtime for queries over the lake in `lake`.
-pub fn build_runtime(
-    lake: &Path,
+/// Creates a DataFusion runtime that has no files yet.
+pub(crate) fn build_runtime(
     shares: &Arc<QueryMemoryPool>,
     spill: SpillManager,
 ) -> Result<Arc<RuntimeEnv>> {
-    let runtime = RuntimeEnvBuilder::new()
+    RuntimeEnvBuilder::new()
         .with_memory_pool(shares.share_for_person(INTERNAL_MEMORY_SHARE_NAME))
         .with_disk_manager_builder(DiskManager::builder().with_temp_file_factory(Arc::new(spill)))
-        .build_arc()?;
-    register_object_stores(&runtime, lake)?;
-    Ok(runtime)
+        .build_arc()
 }
 
 impl SqlEngine {
@@ -107,7 +103,8 @@ impl SqlEngine {
     /// Creates an engine whose queries take their memory from `shares`.
     pub fn with_memory_pool(lake: Arc<dyn LakeView>, shares: Arc<QueryMemoryPool>) -> Result<Self> {
         let (spill, (templates, workers)) = (SpillManager::new(None)?, Default::default());
-        let runtime = build_runtime(lake.directory(), &shares, spill.clone())?;
+        let runtime = build_runtime(&shares, spill.clone())?;
+        register_object_stores(&runtime, lake.directory())?;
         Ok(Self { lake, runtime, memory: shares, spill, templates, workers })
     }
 
@@ -497,6 +494,8 @@ impl PartitionStream for CheckpointsPartition {
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use std::path::Path;
+
     use writ_lake_store::delta::table::DataFile;
     use writ_lake_store::error::StoreError;
 

@@ -1,14 +1,15 @@
-//! The worker server. It runs parts of plans for enrolled lakes, over a mounted copy of the lake's
-//! files. Its only state is its certificate.
+//! The worker server. It runs parts of plans for enrolled lakes, over the files in the lake's
+//! bucket. Its only state is its certificate.
 
+mod announcer;
 mod cancellation;
 mod watchdog;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Instant;
 
-use datafusion::execution::object_store::ObjectStoreUrl;
 use datafusion_distributed::{
     DistributedExt, Worker, WorkerPlanRewriteEvent, WorkerPlanRewriteEventResponse,
     WorkerQueryContext,
@@ -20,27 +21,26 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::{Request, Status};
 use writ_lake_pg_dialect::passthrough_exec::ExecutionStrategy;
 use writ_lake_pg_server::listen;
+use writ_lake_query::internal_udfs;
 use writ_lake_query::lake_error::LakeError;
-use writ_lake_query::memory::memory_pool::QueryMemoryPool;
-use writ_lake_query::memory::spill::SpillManager;
-use writ_lake_query::sql::QUERY_MEMORY_BYTES_MAX;
 use writ_lake_query::workers::plan_codec::PlanSettings;
 use writ_lake_query::workers::{
     VERSION, WorkerChannelResolver, WorkerPool, WorkerPoolConfig, WorkerRoster,
+    build_worker_runtime,
 };
-use writ_lake_query::{internal_udfs, sql};
-use writ_lake_store::delta::table;
+use writ_lake_store::bucket::{Bucket, BucketReader};
 use writ_lake_store::delta::table::file_error;
-use writ_lake_store::derived;
-use writ_node::peer::PeerRole;
+use writ_lake_store::ingest::run_blocking;
 use writ_node::{
     Clock, FollowerHandle, NodeConfig, enroll_or_load, ensure_private_directory, start_follower,
 };
 
+use self::announcer::WorkerAnnouncer;
 use self::cancellation::{CancelOnRequestEnd, UntilEnded};
 use self::watchdog::StuckWorkDetector;
 use crate::auth::TokenAuthenticator;
-use crate::{app, grpc, tls};
+use crate::worker_registry::{ANNOUNCEMENT_TTL, require_enrolled_lake};
+use crate::{app, grpc, metrics, tls};
 
 /// The spill directory, relative to the worker's data directory.
 const SPILL_DIRECTORY: &str = "sql-spill";
@@ -55,8 +55,14 @@ pub struct WorkerConfig {
     pub node: NodeConfig,
     /// The listen address for the lake and the other workers (gRPC, mTLS).
     pub listen: SocketAddr,
-    /// The lake's tables directory, which the worker only reads.
-    pub tables: PathBuf,
+    /// The `host:port` at which they reach it. The default is its first host name and the port of `listen`.
+    pub advertised_address: Option<String>,
+    /// The listen address for metrics and health checks.
+    pub metrics_listen: Option<SocketAddr>,
+    /// The lake's bucket, which the worker only reads.
+    pub bucket: Arc<Bucket>,
+    /// The ingest addresses of the lake and its standbys, separated by commas.
+    pub lake_ingest: String,
 }
 
 /// A running worker. Dropping it stops the worker, and its clients fail over to others.
@@ -96,10 +102,10 @@ impl RunningWorker {
 /// [`sql_process`](writ_lake_pg_server::sql_process).
 pub async fn start(config: WorkerConfig, clock: Clock) -> Result<RunningWorker, LakeError> {
     let _installed = rustls::crypto::aws_lc_rs::default_provider().install_default();
-    let WorkerConfig { node, listen, tables } = config;
-    if ![table::DIRECTORY, derived::DIRECTORY].iter().all(|below| tables.join(below).is_dir()) {
-        return Err(LakeError::NoTables(tables));
-    }
+    let WorkerConfig { node, listen, advertised_address, metrics_listen, bucket, lake_ingest } =
+        config;
+    let (key, files) =
+        (run_blocking(|| bucket.read_checkpoint_key())?, Arc::new(BucketReader::new(bucket)));
     ensure_private_directory(&node.data_dir).map_err(file_error(&node.data_dir))?;
     // A killed worker leaves its spill files behind.
     let spill = node.data_dir.join(SPILL_DIRECTORY);
@@ -107,16 +113,23 @@ pub async fn start(config: WorkerConfig, clock: Clock) -> Result<RunningWorker, 
     ensure_private_directory(&spill).map_err(file_error(&spill))?;
     let listener = listen::bind(listen, "listen").await?;
     let address = app::bound_address(&listener, "listen")?;
+    let host = node.host_names.first().map_or("localhost", String::as_str);
+    let advertised = advertised_address.unwrap_or_else(|| {
+        host.parse().map_or(format!("{host}:{}", address.port()), |ip| {
+            SocketAddr::new(ip, address.port()).to_string()
+        })
+    });
     let identity = enroll_or_load(&node).await?;
     let configs = tls::build_configs(&identity)?;
     let followed = start_follower(node, identity, app::config_follower_ports(&clock))?;
     let stop = CancellationToken::new();
     let others = Arc::new(WorkerPool::default());
     let told = Arc::clone(&others);
-    let roster =
-        WorkerRoster::watch_updates(WorkerPoolConfig::default(), &followed, move |roster| {
-            told.set_roster(roster)
-        });
+    let roster = WorkerRoster::watch_updates(
+        watch::channel(WorkerPoolConfig::default()).1,
+        &followed,
+        move |roster| told.set_roster(roster),
+    );
     tokio::spawn(stop.clone().run_until_cancelled_owned(roster));
     let (own_tls, tls) = watch::channel(configs.ingest);
     let unused = watch::channel(configs.sql).0;
@@ -126,26 +139,63 @@ pub async fn start(config: WorkerConfig, clock: Clock) -> Result<RunningWorker, 
         unused,
         stop.clone(),
     ));
-    let known = Arc::new(TokenAuthenticator::from_follower(&followed));
+    let known = Arc::new(TokenAuthenticator::from_follower(&followed, None));
     let admit = move |request| admit_enrolled_lake(request, &known, &clock);
-    let (worker, stuck_work) =
-        (build_worker(&tables, spill, others)?, StuckWorkDetector::default());
+    let (worker, stuck_work) = (build_worker(&files, spill, others)?, StuckWorkDetector::default());
     tokio::spawn(serve(listener, tls, (worker, admit, stuck_work.clone()), stop.clone()));
+    let (accepted_at, last_accepted) = watch::channel(None);
+    if let Some(address) = metrics_listen {
+        let serving = serve_metrics(
+            listen::bind(address, "metrics_listen").await?,
+            Arc::clone(&files),
+            last_accepted,
+        );
+        tokio::spawn(stop.clone().run_until_cancelled_owned(serving));
+    }
+    let (identity, config) = (followed.identity.clone(), followed.config.clone());
+    let announcer = WorkerAnnouncer {
+        lakes: lake_ingest,
+        address: advertised,
+        key,
+        files,
+        identity,
+        config,
+        accepted_at,
+    };
+    tokio::spawn(stop.clone().run_until_cancelled_owned(announcer.run()));
     Ok(RunningWorker { address, stuck_work, _follower: followed, _stop: stop.drop_guard() })
 }
 
+async fn serve_metrics(
+    listener: TcpListener,
+    files: Arc<BucketReader>,
+    last_accepted: watch::Receiver<Option<Instant>>,
+) {
+    let render = move || {
+        metrics::render(
+            &[],
+            &[(
+                "worker_read_bytes",
+                "Bytes that this worker has read from the bucket",
+                files.read_bytes(),
+            )],
+        )
+    };
+    let not_ready = move || {
+        last_accepted
+            .borrow()
+            .is_none_or(|at| at.elapsed() > ANNOUNCEMENT_TTL)
+            .then_some("no lake has accepted this worker; see its log")
+    };
+    metrics::serve(listener, render, not_ready).await;
+}
+
 fn build_worker(
-    tables: &std::path::Path,
+    files: &Arc<BucketReader>,
     spill: PathBuf,
     others: Arc<WorkerPool>,
 ) -> Result<Worker, LakeError> {
-    let runtime = sql::build_runtime(
-        tables,
-        &QueryMemoryPool::new(QUERY_MEMORY_BYTES_MAX),
-        SpillManager::new(Some(spill))?,
-    )?;
-    // A plan chooses its own file paths, so allow only the lake's directories.
-    runtime.deregister_object_store(ObjectStoreUrl::local_filesystem().as_ref())?;
+    let runtime = build_worker_runtime(files, spill)?;
     let functions = internal_udfs::all_udfs();
     let session = move |WorkerQueryContext { builder, headers }| {
         let builder =
@@ -171,14 +221,9 @@ fn admit_enrolled_lake(
     known: &TokenAuthenticator,
     clock: &Clock,
 ) -> Result<Request<()>, Status> {
-    let (peer, key) = grpc::peer_identity(&request)?;
     let config =
         known.require_fresh_config(clock()).map_err(|why| Status::unavailable(why.to_string()))?;
-    if peer.role != PeerRole::Lake
-        || writ_lake_query::workers::enrolled_key_digests(&config).get(&peer.name) != Some(&key)
-    {
-        return Err(Status::permission_denied(format!("{peer} is not an enrolled lake")));
-    }
+    require_enrolled_lake(&request, &config)?;
     Ok(request)
 }
 

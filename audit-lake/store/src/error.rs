@@ -143,6 +143,9 @@ pub enum StoreError {
         "another lake has written to {0}, so this one has stopped writing; no acknowledged record is lost. Run only one lake per bucket. If this lake has just replaced one that crashed, the last write of that one arrived late: start this lake again, and it resumes from the bucket"
     )]
     Superseded(String),
+    /// The bucket names another lake as its writer.
+    #[error("this lake is a standby, because {0} writes to the bucket")]
+    NotTheWriter(String),
     /// A checkpoint file is not usable.
     #[error("checkpoint {path}: {reason}; run `writ audit verify`")]
     Checkpoint {
@@ -179,7 +182,9 @@ impl From<StoreError> for IngestError {
     fn from(error: StoreError) -> Self {
         Self::Commit(match error {
             StoreError::Bucket { .. } => "its bucket is not accepting writes".to_owned(),
-            StoreError::Superseded(_) => "another lake has written to its bucket".to_owned(),
+            StoreError::Superseded(_) | StoreError::NotTheWriter(_) => {
+                "another lake has written to its bucket".to_owned()
+            }
             error => error.to_string(),
         })
     }

@@ -21,7 +21,6 @@ use writ_audit::{ChainedRecord, DecisionKind};
 use writ_audit_lake::SqlHost;
 use writ_audit_lake::app::{self, LakeConfig, LakePorts, RunningLake};
 use writ_audit_lake::verify::verify;
-use writ_lake_query::workers::WorkerPoolConfig;
 use writ_lake_store::retention::RetentionConfig;
 use writ_node::token::Audience;
 use writ_proto::v1;
@@ -37,6 +36,16 @@ pub struct Service {
     pub authority: Authority,
     pub dir: tempfile::TempDir,
     pub running: RunningLake,
+}
+
+/// Returns the whole response to a GET request.
+pub async fn http_get(address: SocketAddr, path: &str) -> String {
+    let mut socket = TcpStream::connect(address).await.expect("connected");
+    let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
+    socket.write_all(request.as_bytes()).await.expect("asked");
+    let mut answer = String::new();
+    socket.read_to_string(&mut answer).await.expect("answered");
+    answer
 }
 
 pub fn config(data_dir: PathBuf) -> LakeConfig {
@@ -56,7 +65,8 @@ pub fn config(data_dir: PathBuf) -> LakeConfig {
         retention: RetentionConfig::default(),
         bucket: None,
         witnesses: None,
-        workers: WorkerPoolConfig::default(),
+        worker_share_bytes: 1,
+        derive_delay: None,
     }
 }
 
@@ -503,14 +513,7 @@ async fn driver_binds_parameters_and_gets_sqlstates_for_refusals() {
 async fn metrics_port_serves_metrics_and_health_checks() {
     let service = Service::start().await;
     let address = service.running.metrics_address().expect("a port");
-    let get = async |path: &str| {
-        let mut socket = TcpStream::connect(address).await.expect("connected");
-        let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
-        socket.write_all(request.as_bytes()).await.expect("asked");
-        let mut answer = String::new();
-        socket.read_to_string(&mut answer).await.expect("answered");
-        answer
-    };
+    let get = async |path: &str| http_get(address, path).await;
     let mut client = service.edge("edge-1").await;
     let framed = Source::new("edge-1").statements(2);
     let (acks, _) = ship(&mut client, vec![batch("edge-1", &framed)]).await;

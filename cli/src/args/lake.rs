@@ -20,6 +20,11 @@ pub(crate) struct LakeArgs {
 pub(crate) enum LakeCommand {
     /// Run a worker, which executes parts of a lake's large queries
     Worker(ServerArgs),
+    /// Make the standby lake on this machine the writer
+    ///
+    /// The former writer stops writing and becomes a standby. It need not be reachable. Edges, workers and the control plane
+    /// switch to this lake if it is in their `lake_ingest` and `lake_sql`.
+    Promote(ServerArgs),
     /// Erase SQL text and bind values from a stopped lake
     ///
     /// The records still show who did what and when, and all proofs stay valid.

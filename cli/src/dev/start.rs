@@ -337,7 +337,7 @@ fn lake_config(dir: &Path, choices: &DevSettings, join_token: Option<String>) ->
         bucket: None,
         witness_policy: None,
         witness_seconds: None,
-        workers: Vec::new(),
+        derive_seconds: None,
         worker_share_bytes: None,
         host_names: certificate_host_names(),
         control_plane: control_plane_url(choices),

@@ -211,7 +211,6 @@ mod tests {
         let variables = [
             ("WRIT_LAKE_SQL_LISTEN", "127.0.0.1:9"),
             ("WRIT_LAKE_HOST_NAMES", r#"["a", "b"]"#),
-            ("WRIT_LAKE_WORKERS", "w1:1, w2:2"),
             ("WRIT_LAKE_NAME", "2024"),
             ("WRIT_LAKE_RETENTION_DAYS", "30"),
             // Clients and Kubernetes use these.
@@ -221,10 +220,9 @@ mod tests {
         ];
         let lake = parse_lake(LAKE, &variables).expect("a configuration");
         assert_eq!((lake.sql_listen.port(), lake.ingest_listen.port()), (9, 1));
-        assert_eq!(
-            (lake.host_names, lake.workers),
-            (vec!["a".into(), "b".into()], vec!["w1:1".into(), "w2:2".into()])
-        );
+        let separated =
+            parse_lake(LAKE, &[("WRIT_LAKE_HOST_NAMES", "c, d")]).expect("a configuration");
+        assert_eq!([lake.host_names, separated.host_names], [["a", "b"], ["c", "d"]]);
         assert_eq!((lake.name.as_str(), lake.retention_days), ("2024", Some(30)));
     }
 
@@ -250,7 +248,13 @@ mod tests {
     #[test]
     fn every_option_is_documented() {
         let reference = include_str!("../../../docs/reference/configuration.md");
-        let all = [ControlPlaneFile::options(), EdgeFile::options(), LakeFile::options()].concat();
+        let all = [
+            ControlPlaneFile::options(),
+            EdgeFile::options(),
+            LakeFile::options(),
+            WorkerFile::options(),
+        ]
+        .concat();
         let missing: Vec<_> =
             all.iter().filter(|name| !reference.contains(&format!("`{name}`"))).collect();
         assert!(all.len() > 70 && missing.is_empty(), "{missing:?}");

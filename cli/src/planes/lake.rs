@@ -1,19 +1,21 @@
-//! Runs the lake, its SQL process and its workers, and erases records in a stopped lake.
+//! Runs the lake, its SQL process and its workers, promotes a standby, and erases records in a stopped lake.
 
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::json;
+use tokio::net::TcpStream;
 use writ_audit::erasure::ErasureFilter;
 use writ_audit_lake::app::{self, LakeConfig, LakePorts};
 use writ_audit_lake::eraser::{Eraser, ErasureCounts};
-use writ_audit_lake::{CommitIntervals, SqlHost, SqlProgram, worker};
+use writ_audit_lake::standby::{self, StandbyControl};
+use writ_audit_lake::{CommitIntervals, LakeError, SqlHost, SqlProgram, worker};
 use writ_evidence::Moment;
 use writ_lake_pg_server::sql_process;
 pub(crate) use writ_lake_pg_server::sql_process::configure_runtime as prepare_sql;
-use writ_lake_query::workers::{DEFAULT_SCAN_BYTES_PER_CORE, WorkerPoolConfig};
+use writ_lake_query::workers::DEFAULT_SCAN_BYTES_PER_CORE;
 use writ_lake_store::bucket::{Bucket, RemainingVersions};
 use writ_lake_store::error::StoreError;
 use writ_lake_store::retention::RetentionConfig;
@@ -27,7 +29,7 @@ use super::{LakeFile, WorkerFile, load_given_or_default_path, sd_notify, wait_fo
 use crate::args::EraseArgs;
 use crate::commands::verify::witnesses::read_policy;
 use crate::failure::{CommandOutcome, Failure, Result};
-use crate::output::{ProgressReporter, print_result};
+use crate::output::{ProgressReporter, print_note, print_result};
 use crate::settings::ClientSettings;
 use crate::setup::layout::check_root_may_write;
 
@@ -35,16 +37,26 @@ use crate::setup::layout::check_root_may_write;
 /// erasure and in every later snapshot of the table.
 const REASON_BYTES_MAX: usize = 500;
 
+/// The time that a standby has to record its promotion in the bucket.
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(120);
+const PROMOTION_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+fn open_bucket(address: &str) -> Result<Arc<Bucket>> {
+    Bucket::open(address).map(Arc::new).map_err(|error| Failure::usage(error.to_string()))
+}
+
+fn lake_failure(error: impl std::fmt::Display) -> Failure {
+    Failure::other(format!("lake: {error}"))
+}
+
 fn config_from_file(file: LakeFile) -> Result<LakeConfig> {
-    let bucket = file.bucket.as_deref().map(Bucket::open).transpose();
-    let share_bytes = file.worker_share_bytes.unwrap_or(DEFAULT_SCAN_BYTES_PER_CORE);
     let policy = file.witness_policy.as_deref().map(read_policy).transpose()?;
     let interval = file
         .witness_seconds
         .map_or(DEFAULT_SUBMISSION_INTERVAL, |it| Duration::from_secs(it.max(1)));
     Ok(LakeConfig {
         witnesses: policy.map(|policy| WitnessConfig { policy, interval }),
-        bucket: bucket.map_err(|error| Failure::usage(error.to_string()))?.map(Arc::new),
+        bucket: file.bucket.as_deref().map(open_bucket).transpose()?,
         name: file.name,
         data_dir: file.data_dir,
         ingest_listen: file.ingest_listen,
@@ -60,22 +72,114 @@ fn config_from_file(file: LakeFile) -> Result<LakeConfig> {
             legal_hold: file.legal_hold,
             legal_hold_lifted: file.legal_hold_lifted,
         },
-        workers: WorkerPoolConfig { addresses: file.workers, share_bytes },
+        worker_share_bytes: file.worker_share_bytes.unwrap_or(DEFAULT_SCAN_BYTES_PER_CORE),
+        derive_delay: file.derive_seconds.map(|it| Duration::from_secs(it.max(1))),
     })
 }
 
-/// Starts a lake.
-pub(super) async fn start(file: LakeFile) -> Result<RunningPlane> {
+fn lake_ports() -> LakePorts {
     // `/proc/self/exe` is this binary, even if an upgrade has replaced the file on disk.
     let program =
         SqlProgram { program: "/proc/self/exe".into(), arguments: vec!["lake-sql".into()] };
-    let running = app::start(
-        config_from_file(file)?,
-        LakePorts { clock: clock(), sql: SqlHost::Process(program) },
-    )
-    .await
-    .map_err(|e| Failure::other(format!("lake: {e}")))?;
-    Ok(RunningPlane::Lake(Box::new(running)))
+    LakePorts { clock: clock(), sql: SqlHost::Process(program) }
+}
+
+/// Starts a lake that is the writer.
+pub(super) async fn start(file: LakeFile) -> Result<RunningPlane> {
+    Ok(RunningPlane::Lake(Box::new(
+        app::start(config_from_file(file)?, lake_ports()).await.map_err(lake_failure)?,
+    )))
+}
+
+/// Runs a lake, as a standby and as the writer, until it receives a shutdown signal.
+pub(super) async fn run_server(file: LakeFile) -> Result<CommandOutcome> {
+    let (config, mut standby_lock) = (config_from_file(file)?, None);
+    let running = loop {
+        match app::start(config.clone(), lake_ports()).await {
+            Err(LakeError::Store(StoreError::NotTheWriter(writer))) => {
+                tracing::info!(
+                    writer,
+                    "this lake is a standby; to make it the writer, run `writ lake promote` on this machine"
+                );
+                drop(standby_lock.take());
+                sd_notify::notify_ready();
+                let clock = clock();
+                tokio::select! {
+                    promoted = standby::follow_until_promoted(&config, &clock) => standby_lock = Some(promoted.map_err(lake_failure)?),
+                    asked = wait_for_stop_signal() => return asked.map(|()| CommandOutcome::Done),
+                }
+            }
+            started => break started.map_err(lake_failure)?,
+        }
+    };
+    let was_standby = standby_lock.take().is_some();
+    sd_notify::notify_ready();
+    let ended = tokio::select! {
+        asked = wait_for_stop_signal() => asked,
+        error = running.wait_superseded() => {
+            // After a promotion, the former writer's last commit may still arrive.
+            if was_standby || matches!(error, StoreError::NotTheWriter(_)) {
+                tracing::warn!(%error, "restarting the lake");
+                running.abort().await;
+                return Err(reexec_self());
+            }
+            Err(Failure::other(error.to_string()))
+        }
+    };
+    RunningPlane::Lake(Box::new(running)).shutdown().await;
+    ended.map(|()| CommandOutcome::Done)
+}
+
+/// Makes the standby that runs on this machine the writer, and waits until it serves.
+pub(super) async fn promote(settings: &ClientSettings, file: &LakeFile) -> Result<CommandOutcome> {
+    let (control, name, started) =
+        (StandbyControl::new(&file.data_dir), &file.name, Instant::now());
+    let is_standby = || control.is_running().map_err(lake_failure);
+    let is_serving = async || TcpStream::connect(file.ingest_listen).await.is_ok();
+    if !is_standby()? {
+        if !is_serving().await {
+            return Err(Failure::other(format!(
+                "{name} is not running; start it first, and it follows the bucket as a standby"
+            )));
+        }
+        print_result(
+            settings.format,
+            &format!("{name} is not a standby. Nothing was changed."),
+            &json!({ "writer": name, "promoted": false }),
+        );
+        return Ok(CommandOutcome::Done);
+    }
+    control.request_promotion().map_err(lake_failure)?;
+    print_note(&format!(
+        "Promoting {name}: it stops the former writer and copies the newest files."
+    ));
+    let stopped = wait_for_stop_signal();
+    tokio::pin!(stopped);
+    while is_standby()? {
+        let is_interrupted =
+            tokio::time::timeout(PROMOTION_POLL_INTERVAL, &mut stopped).await.is_ok();
+        if is_interrupted
+            || (control.is_promotion_pending() && started.elapsed() > PROMOTION_TIMEOUT)
+        {
+            control.clear_request();
+            return Err(Failure::other(format!(
+                "{name} is not the writer yet, but may still become it; see its log, and run this command again"
+            )));
+        }
+    }
+    if !is_serving().await {
+        return Err(Failure::other(format!("{name} has stopped; its log says why")));
+    }
+    let seconds = started.elapsed().as_secs_f64();
+    let text = format!(
+        "{name} is the writer now ({seconds:.1} s). The former writer becomes a standby when it reaches the bucket."
+    );
+    print_result(
+        settings.format,
+        &text,
+        &json!({ "writer": name, "promoted": true, "seconds": seconds }),
+    );
+    Ok(CommandOutcome::Done)
 }
 
 /// Runs the SQL process for the lake that spawned this process.
@@ -92,11 +196,15 @@ pub(super) async fn run_worker(file: WorkerFile) -> Result<CommandOutcome> {
         name,
         data_dir,
         listen,
-        tables,
+        advertised_address,
+        metrics_listen,
+        bucket,
+        lake_ingest,
         host_names,
         control_plane,
         ca_file,
         join_token,
+        workload_token_file: _,
     } = file;
     let (kind, environment) = (NodeKind::Lake, None);
     let node = NodeConfig {
@@ -112,24 +220,36 @@ pub(super) async fn run_worker(file: WorkerFile) -> Result<CommandOutcome> {
     let failed = |error: &dyn std::fmt::Display| Failure::other(format!("worker: {error}"));
     sql_process::set_process_name("writ");
     sql_process::set_rlimits_and_oom_score().map_err(|error| failed(&error))?;
-    let running = worker::start(worker::WorkerConfig { node, listen, tables }, clock()).await;
+    let config = worker::WorkerConfig {
+        node,
+        listen,
+        advertised_address,
+        metrics_listen,
+        bucket: open_bucket(&bucket)?,
+        lake_ingest,
+    };
+    let running = worker::start(config, clock()).await;
     let running = running.map_err(|error| failed(&error))?;
-    running.on_stuck(reexec_self).map_err(|error| failed(&error))?;
-    tracing::info!(address = %running.address(), "the worker is ready; add it to a lake's `workers` to use it");
+    running.on_stuck(restart_stuck_worker).map_err(|error| failed(&error))?;
+    tracing::info!(address = %running.address(), "the worker is ready");
     sd_notify::notify_ready();
     wait_for_stop_signal().await.map(|()| CommandOutcome::Done)
 }
 
-/// Re-executes this program with its original arguments.
-fn reexec_self() {
+fn restart_stuck_worker() {
     tracing::warn!(
         "a statement kept running after it was ended, or used too much memory; restarting the worker"
     );
+    tracing::error!(error = %reexec_self(), "the worker stops");
+    std::process::exit(1)
+}
+
+/// Re-executes this program with its original arguments. Returns only if that fails.
+fn reexec_self() -> Failure {
     let mut arguments = std::env::args_os();
     let mut program = std::process::Command::new("/proc/self/exe");
     let error = program.arg0(arguments.next().unwrap_or_default()).args(arguments).exec();
-    tracing::error!(%error, "could not restart the worker");
-    std::process::exit(1)
+    Failure::other(format!("could not restart: {error}"))
 }
 
 fn parse_optional<T: std::str::FromStr<Err: ToString>>(text: Option<&String>) -> Result<Option<T>> {
@@ -168,7 +288,7 @@ pub(super) async fn erase(settings: &ClientSettings, erase: &EraseArgs) -> Resul
         remaining = tokio::task::block_in_place(find_remaining_versions);
     }
     let ErasureCounts { erasable, legacy, approvals } = tally;
-    let versions = remaining.as_ref().ok().map(|it| json!({ "count": it.count, "locked": it.locked, "locked_until": it.locked_until, "held": it.held }));
+    let versions = remaining.as_ref().ok().map(|it| json!({ "count": it.count, "derived": it.derived, "locked": it.locked, "locked_until": it.locked_until, "held": it.held }));
     let json = json!({ "erased": yes, "records": erasable, "earlier": legacy, "approvals": approvals, "old_versions": versions });
     print_result(
         settings.format,
@@ -208,7 +328,7 @@ fn describe_erasure(
 fn describe_remaining_versions(
     found: &std::result::Result<RemainingVersions, StoreError>,
 ) -> String {
-    let RemainingVersions { count, locked, locked_until, held } = match found {
+    let RemainingVersions { count, derived, locked, locked_until, held } = match found {
         Ok(found) if found.count == 0 => return String::new(),
         Ok(found) => found,
         Err(error) => {
@@ -217,8 +337,10 @@ fn describe_remaining_versions(
             );
         }
     };
-    let mut text =
-        format!("\nOld object versions in the bucket that still hold the text: {count}.");
+    let mut text = format!(
+        "\nOld object versions in the bucket that may still hold the text: {count} ({} of the records, {derived} of the derived tables).",
+        count - derived
+    );
     if let Some(until) = locked_until {
         text += &format!(" Object Lock keeps {locked} of them, the last until {until}.");
     }

@@ -69,23 +69,21 @@ pub(crate) async fn run_edge(args: &EdgeServerArgs) -> Result<CommandOutcome> {
         return sd_notify::replace_edge(config).await;
     }
     file.take_over |= args.take_over;
-    if let Some(token_file) =
-        file.workload_token_file.as_deref().filter(|_| !writ_node::is_enrolled(&file.data_dir))
-    {
-        file.join_token =
-            Some(workload::fetch_join_token(&file.control_plane, &file.ca_file, token_file).await?);
-    }
+    let node = (&*file.control_plane, &*file.ca_file, &*file.data_dir);
+    use_workload_token(&mut file.join_token, file.workload_token_file.as_deref(), node).await?;
     run_until_shutdown(startup::start_edge(file).await?).await
 }
 
-async fn run_lake_server(mut file: LakeFile) -> Result<CommandOutcome> {
-    if let Some(token_file) =
-        file.workload_token_file.as_deref().filter(|_| !writ_node::is_enrolled(&file.data_dir))
-    {
-        file.join_token =
-            Some(workload::fetch_join_token(&file.control_plane, &file.ca_file, token_file).await?);
+/// Exchanges the workload token, if there is one, for a join token, unless the node is enrolled.
+async fn use_workload_token(
+    join_token: &mut Option<String>,
+    token_file: Option<&Path>,
+    (control_plane, ca_file, data_dir): (&str, &Path, &Path),
+) -> Result<()> {
+    if let Some(token_file) = token_file.filter(|_| !writ_node::is_enrolled(data_dir)) {
+        *join_token = Some(workload::fetch_join_token(control_plane, ca_file, token_file).await?);
     }
-    run_until_shutdown(lake::start(file).await?).await
+    Ok(())
 }
 
 /// Runs a lake or a worker until it receives a shutdown signal, or runs a command on a lake's files.
@@ -94,9 +92,22 @@ pub(crate) async fn run_lake(
     LakeArgs { config, command }: LakeArgs,
 ) -> Result<CommandOutcome> {
     match command {
-        None => run_lake_server(load_given_or_default_path(config.as_deref())?).await,
+        None => {
+            let mut file: LakeFile = load_given_or_default_path(config.as_deref())?;
+            let node = (&*file.control_plane, &*file.ca_file, &*file.data_dir);
+            use_workload_token(&mut file.join_token, file.workload_token_file.as_deref(), node)
+                .await?;
+            lake::run_server(file).await
+        }
         Some(LakeCommand::Worker(worker)) => {
-            lake::run_worker(load_given_or_default_path(worker.config.as_deref())?).await
+            let mut file: WorkerFile = load_given_or_default_path(worker.config.as_deref())?;
+            let node = (&*file.control_plane, &*file.ca_file, &*file.data_dir);
+            use_workload_token(&mut file.join_token, file.workload_token_file.as_deref(), node)
+                .await?;
+            lake::run_worker(file).await
+        }
+        Some(LakeCommand::Promote(lake)) => {
+            lake::promote(settings, &load_given_or_default_path(lake.config.as_deref())?).await
         }
         Some(LakeCommand::Erase(erase)) => lake::erase(settings, &erase).await,
         Some(LakeCommand::LogKey { origin, key }) => {

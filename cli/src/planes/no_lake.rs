@@ -30,3 +30,14 @@ pub(super) async fn erase(
 ) -> Result<CommandOutcome> {
     Err(missing_feature_error("lake"))
 }
+
+pub(super) async fn run_server(_file: LakeFile) -> Result<CommandOutcome> {
+    Err(missing_feature_error("lake"))
+}
+
+pub(super) async fn promote(
+    _settings: &ClientSettings,
+    _file: &LakeFile,
+) -> Result<CommandOutcome> {
+    Err(missing_feature_error("lake"))
+}

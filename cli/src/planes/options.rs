@@ -319,9 +319,9 @@ pub(crate) struct LakeFile {
     /// The interval between submissions to the witnesses, in seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) witness_seconds: Option<u64>,
-    /// The `host:port` of each worker that large queries are distributed to.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) workers: Vec<String>,
+    /// The longest that records wait to be added to the derived tables, in seconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) derive_seconds: Option<u64>,
     /// The amount of file data that makes up the work of one worker core, in bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) worker_share_bytes: Option<usize>,
@@ -349,8 +349,16 @@ pub(crate) struct WorkerFile {
     pub(crate) data_dir: PathBuf,
     /// The listen address for the lake and other workers.
     pub(crate) listen: SocketAddr,
-    /// The mount point of the lake's table directory.
-    pub(crate) tables: PathBuf,
+    /// The `host:port` at which they reach it, if it is not the first host name and the port of `listen`.
+    #[serde(default)]
+    pub(crate) advertised_address: Option<String>,
+    /// The listen address for `/metrics`, `/livez` and `/readyz`.
+    #[serde(default)]
+    pub(crate) metrics_listen: Option<SocketAddr>,
+    /// The lake's bucket, as `s3://NAME/PREFIX`.
+    pub(crate) bucket: String,
+    /// The `host:port` of the ingest endpoints of the lake and its standbys, separated by commas.
+    pub(crate) lake_ingest: String,
     /// The host names and addresses at which the worker is reached.
     pub(crate) host_names: Vec<String>,
     /// The control plane's URL, as `https://host:port`.
@@ -360,6 +368,9 @@ pub(crate) struct WorkerFile {
     /// A join token for a lake. Only needed for enrollment, at the first start.
     #[serde(default)]
     pub(crate) join_token: Option<String>,
+    /// A Kubernetes service account token, which replaces the join token.
+    #[serde(default)]
+    pub(crate) workload_token_file: Option<PathBuf>,
 }
 
 fn first_node() -> u64 {

@@ -188,10 +188,10 @@ impl FakeLakeView {
         derive_next_part(
             self.directory(),
             &files,
-            records * RECORD_BYTES as u64,
-            None,
+            (records * RECORD_BYTES as u64, None),
             &key(),
             derive_tables,
+            &|_| (),
         )
         .expect("derived")
     }

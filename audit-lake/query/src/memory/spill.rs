@@ -237,8 +237,8 @@ mod tests {
         file
     }
 
-    fn query_disk_manager(directory: &Path, spill: &SpillManager) -> Arc<DiskManager> {
-        let runtime = crate::sql::build_runtime(directory, &QueryMemoryPool::new(1), spill.clone());
+    fn query_disk_manager(spill: &SpillManager) -> Arc<DiskManager> {
+        let runtime = crate::sql::build_runtime(&QueryMemoryPool::new(1), spill.clone());
         Arc::clone(&runtime.expect("a runtime").disk_manager)
     }
 
@@ -262,7 +262,7 @@ mod tests {
     fn dropping_a_spill_file_does_not_block_and_it_counts_until_deleted() {
         let directory = tempfile::tempdir().expect("a directory");
         let spill = SpillManager::new(Some(directory.path().into())).expect("a directory");
-        let file = write_spill_file(&query_disk_manager(Path::new(""), &spill), b"rows");
+        let file = write_spill_file(&query_disk_manager(&spill), b"rows");
         let left =
             || (spill.update_disk_limit_and_get_usage(0), files_below(directory.path()).len());
         let (at_the_disk, (ended, has_ended)) = (spill.dirty.lock(), std::sync::mpsc::channel());
@@ -283,7 +283,7 @@ mod tests {
         let (runtime, spill) =
             (runtime.expect("a runtime"), SpillManager::new(None).expect("a directory"));
         spill.update_disk_limit_and_get_usage(SPILL_BYTES_MAX - 8);
-        let disk = query_disk_manager(Path::new(""), &spill);
+        let disk = query_disk_manager(&spill);
         let (first, next) = (write_spill_file(&disk, b"rows"), write_spill_file(&disk, b""));
         let mut next = next.open_writer().expect("a writer");
         assert!(next.write(b"rows").is_err(), "the control: the first still runs");
@@ -305,7 +305,7 @@ mod tests {
             let all =
                 |disk| (0..files).map(|_| write_spill_file(&disk, &bytes)).collect::<Vec<_>>();
             let spill = |at: &Path| SpillManager::new(Some(at.into())).expect("a directory");
-            let ours = |at: &Path| query_disk_manager(at, &spill(at));
+            let ours = |at: &Path| query_disk_manager(&spill(at));
             assert!(
                 stays_within_dirty_limit(DIRTY_BYTES_MAX, |at| close_last(at, all(ours(at)))),
                 "{files} files"
@@ -322,8 +322,7 @@ mod tests {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build();
         let (runtime, spill) =
             (runtime.expect("a runtime"), SpillManager::new(None).expect("a directory"));
-        let (disk, (ran, has_run)) =
-            (query_disk_manager(Path::new(""), &spill), std::sync::mpsc::channel());
+        let (disk, (ran, has_run)) = (query_disk_manager(&spill), std::sync::mpsc::channel());
         let _at_the_disk = spill.dirty.lock();
         runtime.spawn(async move {
             tokio::spawn(async move { ran.send(()) });
@@ -336,7 +335,7 @@ mod tests {
     async fn spilled_data_round_trips_and_its_space_is_released() {
         let spill = SpillManager::new(None).expect("a directory");
         let bytes: Vec<u8> = (0..251).cycle().take(DIRTY_BYTES_MAX + 5).collect();
-        let file = write_spill_file(&query_disk_manager(Path::new(""), &spill), &bytes);
+        let file = write_spill_file(&query_disk_manager(&spill), &bytes);
         let read: Vec<_> = file.read_stream().expect("a stream").try_collect().await.expect("read");
         assert!(read.concat() == bytes);
         assert_eq!(

@@ -1,6 +1,6 @@
 //! Distributes large queries across workers with `datafusion-distributed`.
 //!
-//! Workers are processes on other machines that read the lake's files and run parts of a plan. They
+//! Workers are processes on other machines that read the lake's bucket and run parts of a plan. They
 //! are only an optimization: the lake itself runs any query that they cannot.
 
 pub mod plan_codec;
@@ -8,11 +8,14 @@ mod planner;
 mod streams;
 
 use std::collections::{BTreeMap, HashMap};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use datafusion::error::{DataFusionError, Result};
+use datafusion::execution::object_store::ObjectStoreUrl;
+use datafusion::execution::runtime_env::RuntimeEnv;
 use datafusion_distributed::grpc::{BoxCloneSyncChannel, create_worker_client};
 use datafusion_distributed::{ChannelResolver, GetWorkerInfoRequest, WorkerChannel};
 use parking_lot::Mutex;
@@ -21,13 +24,16 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tonic::transport::{Channel, Endpoint, Identity};
 use url::Url;
+use writ_lake_store::bucket::BucketReader;
 use writ_model::config::EdgeConfig;
 use writ_node::config_follower::FollowerHandle;
 use writ_node::identity::NodeIdentity;
 use writ_node::peer;
 use writ_node::peer::{ExpectedPeer, PeerIdentity, PeerRole};
 
-use crate::lake_error::LakeError;
+use crate::memory::memory_pool::QueryMemoryPool;
+use crate::memory::spill::SpillManager;
+use crate::{provider, sql};
 
 /// The default size of the files that one core scans, in bytes.
 pub const DEFAULT_SCAN_BYTES_PER_CORE: usize = 16 * 1024 * 1024;
@@ -52,17 +58,23 @@ pub struct WorkerPoolConfig {
     pub share_bytes: usize,
 }
 
-impl WorkerPoolConfig {
-    /// Returns the workers' URLs. The error names the first invalid address.
-    pub fn urls(&self) -> Result<Vec<Url>, LakeError> {
-        let url = |address: &String| {
-            let url = Url::parse(&format!("https://{address}")).ok();
-            let has_port = address.rsplit_once(':').is_some_and(|it| it.1.parse::<u16>().is_ok());
-            let is_plain = |url: &Url| has_port && url.path() == "/" && url.username().is_empty();
-            url.filter(is_plain).ok_or_else(|| LakeError::Worker(address.clone()))
-        };
-        self.addresses.iter().map(url).collect()
-    }
+/// Returns the URL of a worker, or `None` if `address` is not `HOST:PORT`.
+pub fn worker_url(address: &str) -> Option<Url> {
+    let has_port = writ_node::endpoints::split_host_and_port(address).is_some();
+    Url::parse(&format!("https://{address}"))
+        .ok()
+        .filter(|url| has_port && url.path() == "/" && url.username().is_empty())
+}
+
+/// Creates a worker's DataFusion runtime. A plan chooses its own file paths, so it can read only `files`.
+pub fn build_worker_runtime(files: &Arc<BucketReader>, spill: PathBuf) -> Result<Arc<RuntimeEnv>> {
+    let runtime = sql::build_runtime(
+        &QueryMemoryPool::new(sql::QUERY_MEMORY_BYTES_MAX),
+        SpillManager::new(Some(spill))?,
+    )?;
+    runtime.deregister_object_store(ObjectStoreUrl::local_filesystem().as_ref())?;
+    provider::register_bucket(&runtime, files)?;
+    Ok(runtime)
 }
 
 /// The SHA-256 of the key of each enrolled lake and worker, by its name.
@@ -92,33 +104,41 @@ impl std::fmt::Debug for WorkerRoster {
 }
 
 impl WorkerRoster {
-    /// Calls `tell` with the roster now. The returned future calls it again whenever a certificate
+    /// Calls `tell` with the roster now. The returned future calls it again whenever `team` changes, a certificate
     /// is renewed or a node is enrolled or removed (C6).
     pub fn watch_updates<F: Fn(Self) + Send + 'static>(
-        team: WorkerPoolConfig,
+        mut team: watch::Receiver<WorkerPoolConfig>,
         followed: &FollowerHandle,
         tell: F,
     ) -> impl Future<Output = ()> + Send + use<F> {
         let (mut identity, mut config) = (followed.identity.clone(), followed.config.clone());
-        let of = move |identity: &watch::Receiver<Arc<NodeIdentity>>, keys| {
+        let of = |team: &watch::Receiver<WorkerPoolConfig>,
+                  identity: &watch::Receiver<Arc<NodeIdentity>>,
+                  keys| {
             let NodeIdentity { certificate_pem, key_pem, ca_pem, .. } =
                 (**identity.borrow()).clone();
-            Self { team: team.clone(), certificate_pem, key_pem, ca_pem, keys }
+            Self { team: team.borrow().clone(), certificate_pem, key_pem, ca_pem, keys }
         };
-        let mut told = of(&identity, enrolled_key_digests(&config.borrow()));
+        let mut told = of(&team, &identity, enrolled_key_digests(&config.borrow()));
         tell(told.clone());
         async move {
             while tokio::select! {
                 changed = identity.changed() => changed.is_ok(),
                 changed = config.changed() => changed.is_ok(),
+                Ok(()) = team.changed() => true,
             } {
-                let now = of(&identity, enrolled_key_digests(&config.borrow()));
+                let now = of(&team, &identity, enrolled_key_digests(&config.borrow()));
                 if now != told {
                     told = now;
                     tell(told.clone());
                 }
             }
         }
+    }
+
+    /// Returns an empty roster, without the private key, if there are no workers.
+    pub fn or_empty_without_workers(self) -> Self {
+        if self.team.addresses.is_empty() { Self::default() } else { self }
     }
 
     /// C6: opens a channel that accepts only a lake certificate with the key enrolled for its name.
@@ -170,9 +190,8 @@ impl WorkerPool {
     fn reachable_workers(&self) -> Vec<Url> {
         let mut ways = self.0.lock();
         ways.unreachable.retain(|_, since| since.elapsed() < UNREACHABLE_WORKER_BACKOFF);
-        let mut urls = ways.roster.team.urls().unwrap_or_default();
-        urls.retain(|url| !ways.unreachable.contains_key(url));
-        urls
+        let urls = ways.roster.team.addresses.iter().filter_map(|it| worker_url(it));
+        urls.filter(|url| !ways.unreachable.contains_key(url)).collect()
     }
 
     fn client_for_worker(&self, url: &Url) -> Result<Box<dyn WorkerChannel>> {
@@ -241,14 +260,11 @@ mod tests {
 
     #[test]
     fn worker_address_must_be_host_and_port() {
-        let urls = |address: &str| {
-            WorkerPoolConfig { addresses: vec![address.into()], share_bytes: 1 }.urls()
-        };
         for right in ["worker-1.example.org:7406", "10.0.0.7:443", "[::1]:7406"] {
-            urls(right).expect(right);
+            worker_url(right).expect(right);
         }
         for wrong in ["", "worker", "https://worker:7406", "worker:x", "a:b@worker:7406", "w/x:1"] {
-            assert!(urls(wrong).expect_err(wrong).to_string().contains("HOST:PORT"));
+            assert_eq!(worker_url(wrong), None);
         }
     }
 }

@@ -6,10 +6,10 @@ use std::path::Path;
 
 use writ_audit::keys::PublicKey;
 
-use super::Bucket;
 use super::layout::{
     self, CHECKPOINTS, DELTA_LOG_DIRECTORY, LOG_HEADS_DIRECTORY, RECORDS_FILE, SNAPSHOTS,
 };
+use super::{Bucket, publication};
 use crate::checkpoints;
 use crate::checkpoints::keys;
 use crate::delta::log;
@@ -36,7 +36,9 @@ pub fn fetch(
     layout::store_download(directory, &public.to_string_lossy(), key.as_bytes())?;
     let lake = directory.join(TABLES_DIRECTORY);
     let key: Option<PublicKey> = key.parse().ok();
-    let mut unsigned = BTreeSet::new();
+    // The derived tables come first, so that the records cover them.
+    let tables = key.map(|key| publication::fetch_tables(bucket, &lake, key)).transpose()?;
+    let mut unsigned = BTreeSet::from_iter(tables.into_iter().flatten());
     let mut copy = |name: &str| {
         let Some(object) = bucket.get(name)? else { return Ok(false) };
         // Data files are verified by their commits.
@@ -49,7 +51,11 @@ pub fn fetch(
     };
     for read in 1..=DOWNLOAD_ATTEMPTS_MAX {
         if read > 1 {
-            std::fs::remove_dir_all(&lake).map_err(file_error(&lake))?;
+            for path in
+                [CHECKPOINTS, LOG_HEADS_DIRECTORY, SNAPSHOTS, RECORDS_FILE].map(|it| lake.join(it))
+            {
+                std::fs::remove_dir_all(&path).map_err(file_error(&path))?;
+            }
         }
         // List in the verifier's order: a running lake never refers to anything uncommitted.
         let mut names = Vec::new();

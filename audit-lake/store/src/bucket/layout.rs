@@ -1,5 +1,5 @@
-//! The layout of a lake's bucket. It holds every file except the derived tables, under the same
-//! relative path as in the lake's directory.
+//! The layout of a lake's bucket. It holds every file under the same relative path as in the lake's
+//! directory, except for the [derived tables](super::publication).
 
 use std::collections::BTreeSet;
 use std::io;

@@ -3,12 +3,12 @@
 //! Commits and checkpoints go to the bucket first, with a conditional write that fails if their
 //! number is taken. If two lakes share a bucket, one of them therefore learns that it is
 //! superseded, and the history never forks (L1, L3). Files that are only optimizations are uploaded
-//! later.
+//! later. A [promotion](super::writers) supersedes the former writer too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,16 +21,18 @@ use writ_audit::keys::SigningKey;
 use super::layout::{
     self, CHECKPOINTS, DELTA_LOG_DIRECTORY, RECORDS_FILE, SNAPSHOTS, SupersedingFiles,
 };
-use super::{Bucket, SignedObject};
-use crate::checkpoints;
+use super::{Bucket, SignedObject, follow};
+use crate::checkpoints::{self, checkpoint_bundles};
 use crate::delta::log;
-use crate::delta::log::{CommittedFile, DeltaLog};
+use crate::delta::log::DeltaLog;
 use crate::delta::table::{DataFile, file_error};
 use crate::error::StoreError;
 use crate::lake_state::LakeState;
 
 /// The interval between background syncs of the files that are not uploaded immediately.
 const SYNC_INTERVAL: Duration = Duration::from_secs(20);
+/// The interval at which an idle lake checks that it is still the writer.
+const TERM_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The number of downloaded files between progress messages at startup.
 const PROGRESS_INTERVAL_FILES: usize = 100;
 
@@ -53,15 +55,24 @@ pub struct BucketMirror {
     /// file even though it is not visible locally.
     last_added_file: Mutex<Option<String>>,
     superseded: CancellationToken,
+    /// The number of this lake's term as the writer. `None` for a standby.
+    term: Option<u64>,
+    /// The lake that was promoted in place of this one.
+    successor: OnceLock<String>,
+    /// True if the last check of the term succeeded.
+    is_term_confirmed: AtomicBool,
+    /// True if the bucket had commits that the directory lacked.
+    was_behind: bool,
 }
 
 impl BucketMirror {
     /// Downloads every file that `lake` lacks, except data files. The bucket must have been
-    /// [claimed](super::claim) with `key`.
+    /// [claimed](super::claim) with `key`. Only a mirror with the number of a `term` writes.
     pub fn attach(
         bucket: Arc<Bucket>,
         lake: PathBuf,
         key: Arc<SigningKey>,
+        term: Option<u64>,
     ) -> Result<Self, StoreError> {
         let here = layout::list_local_metadata(&lake)?;
         let mut there = BTreeSet::new();
@@ -80,13 +91,48 @@ impl BucketMirror {
             version: AtomicU64::new(0),
             last_added_file: Mutex::default(),
             superseded: CancellationToken::new(),
+            term,
+            successor: OnceLock::new(),
+            is_term_confirmed: AtomicBool::new(true),
+            was_behind: there
+                .difference(&here)
+                .any(|name| layout::parse_commit_version(name).is_some()),
         };
         mirror.check_history_not_diverged(&here, &there)?;
         let lacks = there
             .difference(&here)
             .filter(|name| layout::direct_child_name(RECORDS_FILE, name).is_none());
         mirror.download(lacks.map(|name| (name.as_str(), None)).collect())?;
+        follow::remove_superseded_files(&mirror.lake, &here, &there)?;
         Ok(mirror)
+    }
+
+    /// Returns true if the bucket had commits that the directory lacked.
+    pub fn was_directory_behind(&self) -> bool {
+        self.was_behind
+    }
+
+    pub(super) fn remote_names(&self) -> BTreeSet<String> {
+        self.remote_objects.lock().clone()
+    }
+
+    /// Returns true if the bucket has the directory's latest checkpoint. Their logs have no commit in common once the directory is far behind.
+    fn has_latest_local_checkpoint(&self, there: &BTreeSet<String>) -> Result<bool, StoreError> {
+        let Some(latest) = checkpoint_bundles::read_latest(&self.lake)? else { return Ok(false) };
+        let holds_it = |name: &&String| {
+            let numbers = layout::direct_child_name(CHECKPOINTS, name)
+                .and_then(checkpoint_bundles::parse_checkpoint_range);
+            numbers.is_some_and(|it| it.contains(&latest.content.number))
+        };
+        let Some(name) = there.iter().rfind(holds_it) else { return Ok(false) };
+        let Some(object) = self.bucket.get(name)? else { return Ok(false) };
+        // The reader needs a file of this name, which must not join the directory's checkpoints yet.
+        let scratch = self.lake.join("scratch");
+        layout::store_download(&self.lake, &format!("scratch/{name}"), &object.bytes)?;
+        let found = checkpoint_bundles::open_file(&scratch.join(name))
+            .is_ok_and(|mut all| all.any(|it| it.is_ok_and(|it| it == latest)));
+        std::fs::remove_dir_all(&scratch).map_err(file_error(&scratch))?;
+        Ok(found)
     }
 
     /// Checks that one history extends the other. Comparing the last common commit suffices,
@@ -107,6 +153,11 @@ impl BucketMirror {
                 return Ok(());
             }
             Some(name) => format!("its {name} differs from the one in {}", self.lake.display()),
+            None if here.iter().rfind(is_commit) < there.iter().find(is_commit)
+                && self.has_latest_local_checkpoint(there)? =>
+            {
+                return Ok(());
+            }
             None => format!("it has no commit in common with {}", self.lake.display()),
         };
         Err(self.bucket.setup_error(format!(
@@ -118,38 +169,37 @@ impl BucketMirror {
     /// lacks.
     pub(crate) fn copy_missing_files_both_ways(&self, log: &DeltaLog) -> Result<(), StoreError> {
         self.version.store(log.version, Ordering::SeqCst);
-        let files: Vec<&CommittedFile> = log.files.values().collect();
-        let there = self.remote_objects.lock().clone();
-        let names: Vec<String> =
-            files.iter().map(|listed| data_file_object_name(&listed.file)).collect();
-        let mut lacks = Vec::new();
-        for (name, listed) in names.iter().zip(&files) {
-            match (self.lake.join(name).exists(), there.contains(name)) {
-                (true, true) => {}
-                (true, false) => self.upload_data_file(&listed.file)?,
-                (false, _) => lacks.push((name.as_str(), Some(listed.sha256.as_str()))),
-            }
-        }
+        self.download_data_files(log)?;
+        log.files.values().try_for_each(|listed| self.upload_data_file(&listed.file))?;
         // As on disk, keep data files that no commit refers to: they may be the only copy of their
         // records.
-        let committed = log.position.frontier.size();
+        let (there, committed) = (self.remote_names(), log.position.frontier.size());
         let is_newer = |name: &&String| {
             layout::parse_data_file_range(name)
                 .is_some_and(|(first, n)| first.saturating_add(n) > committed)
                 && !self.lake.join(name).exists()
         };
-        lacks.extend(there.iter().filter(is_newer).map(|name| (name.as_str(), None)));
-        self.download(lacks)?;
+        self.download(there.iter().filter(is_newer).map(|name| (name.as_str(), None)).collect())?;
         self.upload_metadata(&mut self.mutable_files.lock())?;
         tracing::info!(bucket = ?self.bucket, records = committed, "the bucket is up to date");
         Ok(())
     }
 
+    /// Downloads the files of `log` that the directory lacks.
+    pub(super) fn download_data_files(&self, log: &DeltaLog) -> Result<(), StoreError> {
+        let names: Vec<_> =
+            log.files.values().map(|it| (data_file_object_name(&it.file), &it.sha256)).collect();
+        let missing = names.iter().filter(|(name, _)| !self.lake.join(name).exists());
+        self.download(
+            missing.map(|(name, sha256)| (name.as_str(), Some(sha256.as_str()))).collect(),
+        )
+    }
+
     /// Downloads files by name. Those that the table needs come with their expected SHA-256.
-    fn download(&self, files: Vec<(&str, Option<&str>)>) -> Result<(), StoreError> {
+    pub(super) fn download(&self, files: Vec<(&str, Option<&str>)>) -> Result<(), StoreError> {
         let all = files.len();
         for (done, (name, sha256)) in files.into_iter().enumerate() {
-            if done.is_multiple_of(PROGRESS_INTERVAL_FILES) {
+            if all > PROGRESS_INTERVAL_FILES && done.is_multiple_of(PROGRESS_INTERVAL_FILES) {
                 tracing::info!(done, all, bucket = ?self.bucket, "copying the lake's files");
             }
             // Only what the bucket has listed: a commit could name any path.
@@ -224,6 +274,7 @@ impl BucketMirror {
         self.version.store(version, Ordering::SeqCst);
         self.sign_and_upload_new_object(commit_object_name(version), text.to_owned().into())?;
         self.check_version_not_pruned(version)?;
+        self.confirm_term()?;
         self.has_committed.store(true, Ordering::Relaxed);
         Ok(())
     }
@@ -274,9 +325,35 @@ impl BucketMirror {
         Ok(both)
     }
 
+    /// Asks the bucket whether this lake is still the writer. Fails if it is not, or if the bucket does not answer.
+    pub fn confirm_term(&self) -> Result<(), StoreError> {
+        let Some(term) = self.term else { return self.fail_if_superseded(true) };
+        let next = self.bucket.read_term(term.saturating_add(1), self.key.public_key());
+        self.is_term_confirmed.store(matches!(next, Ok(None)), Ordering::Relaxed);
+        self.fail_if_superseded(
+            next?.map(|next| self.successor.get_or_init(|| next.lake)).is_some(),
+        )
+    }
+
+    /// Returns true if the bucket confirmed this lake as the writer when it was last asked.
+    pub fn is_term_confirmed(&self) -> bool {
+        self.is_term_confirmed.load(Ordering::Relaxed)
+    }
+
+    /// Confirms the term periodically, until the future is dropped.
+    pub async fn confirm_term_periodically(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(TERM_CHECK_INTERVAL).await;
+            let mirror = Arc::clone(&self);
+            // The periodic sync logs the same errors.
+            let _noted = tokio::task::spawn_blocking(move || mirror.confirm_term()).await;
+        }
+    }
+
     /// Fails if another lake has committed a later version. An idle lake would not notice
     /// otherwise.
     fn check_no_newer_commit(&self) -> Result<(), StoreError> {
+        self.confirm_term()?;
         let version = self.version.load(Ordering::SeqCst);
         let is_passed = self.bucket.get(&commit_object_name(version + 1))?.is_some()
             || self.has_snapshot_at_or_after(version + 1)?;
@@ -354,11 +431,16 @@ impl BucketMirror {
     /// nothing more.
     pub async fn wait_superseded(&self) -> StoreError {
         self.superseded.cancelled().await;
+        // The promoted lake's first commit may have been noticed before its term.
+        let _superseded = crate::ingest::run_blocking(|| self.confirm_term());
         self.superseded_error()
     }
 
     fn superseded_error(&self) -> StoreError {
-        StoreError::Superseded(self.bucket.address.clone())
+        match self.successor.get() {
+            Some(writer) => StoreError::NotTheWriter(writer.clone()),
+            None => StoreError::Superseded(self.bucket.address.clone()),
+        }
     }
 }
 

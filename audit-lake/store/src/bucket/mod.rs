@@ -7,10 +7,15 @@
 mod claim;
 mod diagnostics;
 pub mod fetch;
+mod follow;
 mod layout;
 mod mirror;
 mod object;
+mod publication;
+mod publisher;
+mod reader;
 mod versions;
+mod writers;
 
 use std::borrow::Cow;
 use std::sync::{Arc, mpsc};
@@ -20,6 +25,7 @@ use std::{fmt, io};
 pub use claim::claim;
 use diagnostics::{NO_SUCH_BUCKET_CODE, check_endpoint, explain_error};
 pub use fetch::fetch;
+pub use follow::copy_from_bucket;
 pub(crate) use layout::METADATA_DIRECTORIES;
 pub use mirror::BucketMirror;
 use object::SignedObject;
@@ -30,10 +36,14 @@ use object_store::prefix::PrefixStore;
 use object_store::{
     Attribute, ClientOptions, Error, ObjectStore, ObjectStoreExt, PutMode, PutOptions, RetryConfig,
 };
+pub use publication::replace_local_tables;
+pub use publisher::TablePublisher;
+pub use reader::BucketReader;
 use tokio::runtime::{Builder, Runtime};
 pub use versions::RemainingVersions;
 use versions::VersionClient;
 use writ_audit::witness::CheckpointNote;
+pub use writers::WriterTerm;
 
 use crate::error::StoreError;
 
@@ -124,11 +134,18 @@ impl Bucket {
     }
 
     /// Returns the public key that the bucket's lake has stored, as text.
-    pub fn read_public_key(&self) -> Result<String, StoreError> {
+    fn read_public_key(&self) -> Result<String, StoreError> {
         let key = self
             .get(layout::PUBLIC_KEY_OBJECT)?
             .ok_or_else(|| self.setup_error("there is no lake in it"))?;
         Ok(String::from_utf8_lossy(&key.bytes).into_owned())
+    }
+
+    /// Returns the public key that the bucket's lake has stored.
+    pub fn read_checkpoint_key(&self) -> Result<writ_audit::PublicKey, StoreError> {
+        self.read_public_key()?
+            .parse()
+            .map_err(|error| self.setup_error(format!("{}: {error}", layout::PUBLIC_KEY_OBJECT)))
     }
 
     /// Returns the notes that a verifier needs.

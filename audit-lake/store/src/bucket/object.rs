@@ -18,19 +18,34 @@ pub(super) struct SignedObject {
     pub(super) signature: String,
 }
 
-fn bytes_to_sign(name: &str, bytes: &[u8]) -> Vec<u8> {
-    [SIGNING_CONTEXT, &Sha256::digest(bytes), name.as_bytes()].concat()
+fn bytes_to_sign(name: &str, sha256: &[u8]) -> Vec<u8> {
+    [SIGNING_CONTEXT, sha256, name.as_bytes()].concat()
+}
+
+/// Returns true if `signature` is that of `key` for an object with this name and SHA-256.
+pub(super) fn is_valid_signature(
+    name: &str,
+    sha256: &[u8; 32],
+    signature: &str,
+    key: PublicKey,
+) -> bool {
+    key.is_valid_signature(
+        &bytes_to_sign(name, sha256),
+        &hex::decode(signature).unwrap_or_default(),
+    )
 }
 
 impl SignedObject {
     /// Signs an object. The result is deterministic.
     pub(super) fn sign(name: &str, bytes: Bytes, key: &SigningKey) -> Self {
-        Self { signature: hex::encode(key.sign(&bytes_to_sign(name, &bytes))), bytes }
+        Self {
+            signature: hex::encode(key.sign(&bytes_to_sign(name, &Sha256::digest(&bytes)))),
+            bytes,
+        }
     }
 
     /// Returns true if `key` signed this object under `name`.
     pub(super) fn is_signed_by(&self, name: &str, key: PublicKey) -> bool {
-        let signature = hex::decode(&self.signature).unwrap_or_default();
-        key.is_valid_signature(&bytes_to_sign(name, &self.bytes), &signature)
+        is_valid_signature(name, &Sha256::digest(&self.bytes).into(), &self.signature, key)
     }
 }

@@ -4,14 +4,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use object_store::aws::{AmazonS3, AwsAuthorizer};
 use object_store::client::{HttpClient, HttpRequest, HttpRequestBody, HttpResponse};
 use object_store::path::Path;
 use object_store::signer::Signer;
 use serde::Deserialize;
+use writ_audit::keys::PublicKey;
 
-use super::Bucket;
 use super::layout::{self, CHECKPOINTS, RECORDS_FILE, SNAPSHOTS, SupersedingFiles};
+use super::{Bucket, publication};
+use crate::derived::DerivedTable;
 use crate::error::StoreError;
 use crate::verify::Finding;
 
@@ -56,6 +59,8 @@ struct ObjectVersion {
 pub struct RemainingVersions {
     /// The number of versions.
     pub count: u64,
+    /// The number of them that are derived files. These are counted by their age, so some may not hold the text.
+    pub derived: u64,
     /// The number of them that have a retention period.
     pub locked: u64,
     /// The end of the longest retention period, in RFC 3339 format.
@@ -64,7 +69,7 @@ pub struct RemainingVersions {
     pub held: u64,
 }
 
-fn request_error(
+pub(super) fn request_error(
     reason: impl Into<Box<dyn std::error::Error + Send + Sync>>,
 ) -> object_store::Error {
     object_store::Error::Generic { store: "S3", source: reason.into() }
@@ -87,6 +92,11 @@ impl VersionClient {
             .await?;
         url.query_pairs_mut().clear().extend_pairs(query);
         *request.uri_mut() = url.as_str().parse().map_err(request_error)?;
+        if method == "HEAD" {
+            request
+                .headers_mut()
+                .insert("x-amz-checksum-mode", "ENABLED".parse().map_err(request_error)?);
+        }
         let credential = self.store.credentials().get_credential().await?;
         AwsAuthorizer::new(&credential, "s3", &self.region).authorize(&mut request, None);
         let response = self.http.execute(request).await.map_err(request_error)?;
@@ -95,6 +105,17 @@ impl VersionClient {
             403 => Err(request_error(super::diagnostics::VERSIONS_DENIED)),
             status => Err(request_error(format!("the store answered with HTTP status {status}"))),
         }
+    }
+
+    /// Returns an object's ETag, if the SHA-256 that the store has computed for it matches a signature by `key`.
+    pub(super) async fn etag_if_signed(&self, name: &str, key: PublicKey) -> Option<String> {
+        let response = self.send("HEAD", &self.key(name), &[]).await.ok()?;
+        let header = |name: &str| response.headers().get(name)?.to_str().ok();
+        let sha256 =
+            BASE64_STANDARD.decode(header("x-amz-checksum-sha256")?).ok()?.try_into().ok()?;
+        let etag = header("etag")?.to_owned();
+        super::object::is_valid_signature(name, &sha256, header("x-amz-meta-signature")?, key)
+            .then_some(etag)
     }
 
     fn key(&self, name: &str) -> String {
@@ -143,12 +164,13 @@ impl VersionClient {
 impl Bucket {
     fn list_versions(
         &self,
-        directory: &'static str,
+        directory: &str,
         from: String,
         to: String,
     ) -> Result<Vec<ObjectVersion>, StoreError> {
         let Some(client) = self.versions.clone() else { return Ok(Vec::new()) };
-        self.run_request(directory, async move |_, _| client.list(directory, &from, &to).await)
+        let owned = directory.to_owned();
+        self.run_request(directory, async move |_, _| client.list(&owned, &from, &to).await)
     }
 
     fn list_superseding_files(&self) -> Result<SupersedingFiles, StoreError> {
@@ -185,31 +207,39 @@ impl Bucket {
         Ok(Some(by_name.into_iter().filter_map(finding).collect()))
     }
 
-    /// Returns the old versions of data files that hold any of the sorted lake `indexes`. No such file starts before index `first`.
+    /// Returns the old versions of the data files that hold any of the sorted lake `indexes`, and of the derived files that were written after
+    /// `since_ms`, in milliseconds of Unix time. No such data file starts before index `first`.
     pub fn find_remaining_versions(
         &self,
-        first: u64,
-        indexes: &[u64],
+        (first, indexes): (u64, &[u64]),
+        since_ms: u64,
     ) -> Result<RemainingVersions, StoreError> {
-        let (Some(client), Some(last)) = (&self.versions, indexes.last()) else {
-            return Ok(RemainingVersions::default());
-        };
+        let Some(client) = &self.versions else { return Ok(RemainingVersions::default()) };
         let name = crate::records::data_files::name_prefix;
         let holds_index = |(first, count): (u64, u64)| {
             indexes
                 .get(indexes.partition_point(|it| *it < first))
                 .is_some_and(|it| it - first < count)
         };
+        let mut versions = self.list_versions(
+            RECORDS_FILE,
+            name(first),
+            name(indexes.last().map_or(0, |last| last + 1)),
+        )?;
+        versions.retain(|it| layout::parse_data_file_range(&it.key).is_some_and(holds_index));
+        for table in DerivedTable::all() {
+            let from = format!("{}-{}", table.name(), ulid::Ulid::from_parts(since_ms, 0));
+            versions.extend(self.list_versions(
+                &publication::table_directory(table),
+                from,
+                format!("{}.", table.name()),
+            )?);
+        }
         let mut remaining = RemainingVersions::default();
-        for ObjectVersion { key, version_id, is_latest, e_tag, .. } in
-            self.list_versions(RECORDS_FILE, name(first), name(last + 1))?
+        for ObjectVersion { key, version_id, .. } in
+            versions.into_iter().filter(|it| !it.is_latest && it.e_tag.is_some())
         {
-            if is_latest
-                || e_tag.is_none()
-                || !layout::parse_data_file_range(&key).is_some_and(holds_index)
-            {
-                continue;
-            }
+            remaining.derived += u64::from(layout::parse_data_file_range(&key).is_none());
             let (client, full_key) = (client.clone(), client.key(&key));
             let head = self.run_request(&key, async move |_, _| {
                 Ok(client

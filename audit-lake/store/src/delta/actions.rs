@@ -61,7 +61,8 @@ fn delta_schema(version: u32) -> Result<Value, ArrowError> {
     to_delta_struct_type(columns::schema_for_version(version).fields())
 }
 
-fn to_delta_struct_type(fields: &Fields) -> Result<Value, ArrowError> {
+/// Returns a Delta schema with these columns.
+pub(crate) fn to_delta_struct_type(fields: &Fields) -> Result<Value, ArrowError> {
     let fields = fields.iter().map(|field| {
         Ok(json!({
             "name": field.name(),

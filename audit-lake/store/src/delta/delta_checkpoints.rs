@@ -5,8 +5,10 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, Field, Schema};
 use arrow::error::ArrowError;
+use parquet::arrow::ArrowWriter;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use serde_json::{Value, json};
 use writ_node::atomic_file::{self, FileAccess};
@@ -69,6 +71,25 @@ fn schema() -> Schema {
     ])
 }
 
+fn to_batches(
+    actions: &[Value],
+) -> Result<impl Iterator<Item = Result<RecordBatch, StoreError>>, StoreError> {
+    let mut decoder = arrow::json::ReaderBuilder::new(Arc::new(schema())).build_decoder()?;
+    Ok(actions.chunks(ACTIONS_PER_BATCH).filter_map(move |actions| {
+        let rows: Result<_, ArrowError> = decoder.serialize(actions).and_then(|()| decoder.flush());
+        rows.map_err(StoreError::from).transpose()
+    }))
+}
+
+/// Returns the name and the bytes of a checkpoint with these actions.
+pub(crate) fn encode(version: u64, actions: &[Value]) -> Result<(String, Vec<u8>), StoreError> {
+    let mut writer = ArrowWriter::try_new(Vec::new(), Arc::new(schema()), None)?;
+    for batch in to_batches(actions)? {
+        writer.write(&batch?)?;
+    }
+    Ok((format!("{version:020}{FILE_SUFFIX}"), writer.into_inner()?))
+}
+
 /// Writes a checkpoint of `log`, with the timestamp `millis`.
 ///
 /// It has no tombstones. `deltalake` would keep one for each removed file for a week, about a
@@ -83,17 +104,11 @@ pub(crate) fn create(table: &Path, log: &DeltaLog, millis: i64) -> Result<(), St
         heads.map(|(source, head)| json!({ "txn": { "appId": source, "version": head.seq } })),
     );
     all.extend(log.files.values().map(|listed| actions::build_add_action(listed, millis, false)));
-    let schema = Arc::new(schema());
-    let mut decoder = arrow::json::ReaderBuilder::new(Arc::clone(&schema)).build_decoder()?;
-    let rows = all.chunks(ACTIONS_PER_BATCH).filter_map(|actions| {
-        let rows: Result<_, ArrowError> = decoder.serialize(actions).and_then(|()| decoder.flush());
-        rows.map_err(StoreError::from).transpose()
-    });
     let (whole, directory) = (checkpoint_path(table, log.version), table.join(log::DIRECTORY));
     let beside = directory.join("checkpoint.tmp");
     // An interruption may have left one.
     let _none = std::fs::remove_file(&beside);
-    data_files::write_batches(&beside, schema, all.len() as u64, rows)?;
+    data_files::write_batches(&beside, Arc::new(schema()), all.len() as u64, to_batches(&all)?)?;
     atomic_file::rename(&beside, &whole).map_err(file_error(&whole))?;
     let newest = json!({ "version": log.version, "size": all.len() }).to_string();
     atomic_file::write(&directory.join(LAST_CHECKPOINT_FILE), newest.as_bytes(), FileAccess::Shared)

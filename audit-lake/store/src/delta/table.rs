@@ -225,6 +225,26 @@ pub fn file_error(path: &Path) -> impl FnOnce(std::io::Error) -> StoreError + '_
     |source| StoreError::File { path: path.to_owned(), source }
 }
 
+/// Deletes the data files in `table` whose records the visible `files` have too, or no longer have.
+pub(crate) fn remove_redundant_data_files(
+    table: &Path,
+    files: &[DataFile],
+) -> Result<(), StoreError> {
+    let committed = files.last().map_or(0, DataFile::end_index);
+    let visible: BTreeSet<&str> = files.iter().map(|file| file.path.as_str()).collect();
+    for name in log::sorted_file_names(table).map_err(file_error(table))? {
+        let Some((first, count)) = data_files::parse_index_range_from_name(&name) else {
+            continue;
+        };
+        if first.saturating_add(count) <= committed && !visible.contains(name.as_str()) {
+            let path = table.join(&name);
+            std::fs::remove_file(&path).map_err(file_error(&path))?;
+            tracing::debug!(%name, "removed a file whose records are in other files");
+        }
+    }
+    Ok(())
+}
+
 impl RecordsTable {
     /// Opens or creates the table of the lake in `lake`.
     pub async fn open(lake: &Path) -> Result<OpenedTable, StoreError> {
@@ -332,19 +352,7 @@ impl RecordsTable {
     /// Deletes uncommitted files of interrupted writes whose records are now in another file. Files
     /// with newer records are kept, because they may be the only copy.
     pub fn remove_redundant_orphan_files(&self, files: &[DataFile]) -> Result<(), StoreError> {
-        let committed = files.last().map_or(0, DataFile::end_index);
-        let visible: BTreeSet<&str> = files.iter().map(|file| file.path.as_str()).collect();
-        for name in log::sorted_file_names(&self.directory).map_err(file_error(&self.directory))? {
-            let Some((first, count)) = data_files::parse_index_range_from_name(&name) else {
-                continue;
-            };
-            if first.saturating_add(count) <= committed && !visible.contains(name.as_str()) {
-                let path = self.directory.join(&name);
-                std::fs::remove_file(&path).map_err(file_error(&path))?;
-                tracing::info!(%name, "removed a file left by an interrupted write");
-            }
-        }
-        Ok(())
+        remove_redundant_data_files(&self.directory, files)
     }
 
     /// Writes rows to a new, uncommitted Parquet file.

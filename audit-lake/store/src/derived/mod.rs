@@ -10,6 +10,7 @@
 
 pub mod merging;
 pub mod tables;
+pub mod task;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -23,14 +24,11 @@ use bytes::Bytes;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use serde::{Deserialize, Serialize};
 pub use tables::{DerivedRows, Deriver, OpenRecords, storage_schema};
-use tokio_util::sync::CancellationToken;
 use writ_audit::keys::{PublicKey, SigningKey};
-use writ_node::Clock;
 use writ_node::atomic_file::{self, FileAccess};
 
 use crate::delta::table::{DataFile, REPLACED_FILE_TTL, file_error, sync_to_disk};
 use crate::error::StoreError;
-use crate::lake_state::LakeState;
 use crate::records::data_files::WrittenFile;
 use crate::records::value_sizes::LongValueSizes;
 use crate::records::{columns, data_files};
@@ -43,20 +41,9 @@ pub const MANIFEST_FILE: &str = "tables.json";
 const SIGNING_CONTEXT: &[u8] = b"writ derived tables v1\n";
 /// The size of the records that one step derives and holds in memory, in bytes.
 pub const STEP_BYTES: u64 = 16 * 1024 * 1024;
-/// The smallest step size. A failed step is retried at half the size, down to this.
-const STEP_BYTES_MIN: u64 = 1024 * 1024;
 /// The size above which the records of open statements and sessions are set aside, instead of being
 /// reread in every step.
 pub const OPEN_RECORD_BYTES_MAX: u64 = 32 * 1024 * 1024;
-/// The interval between checks for a due step.
-const STEP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The nice value of a step. Under CPU contention it gets a third of the time of a normal thread.
-const NICENESS: i32 = 5;
-/// The pause after even the smallest step has failed.
-const FAILURE_RETRY_DELAY: Duration = Duration::from_secs(60);
-/// The longest that records wait to be derived, however few they are, in microseconds. Retention
-/// deletes them in whole parts.
-const DERIVE_DELAY_US_MAX: i64 = 24 * 3_600 * 1_000_000;
 /// The assumed compression ratio of a file whose record size an earlier version did not store.
 const ASSUMED_COMPRESSION_RATIO: u64 = 5;
 
@@ -84,7 +71,17 @@ impl DerivedTable {
     pub(crate) const OF_PARTS: [Self; 5] =
         [Self::Statements, Self::Access, Self::Sessions, Self::Events, Self::Disclosures];
 
-    fn name(self) -> &'static str {
+    /// Returns the table of a file, or `None` if `name` is not `TABLE-ULID.parquet`.
+    pub(crate) fn from_file_name(name: &str) -> Option<Self> {
+        let (table, id) = name.strip_suffix(".parquet")?.split_once('-')?;
+        Self::all().find(|it| it.name() == table && ulid::Ulid::from_string(id).is_ok())
+    }
+
+    pub(crate) fn all() -> impl Iterator<Item = Self> {
+        Self::OF_PARTS.into_iter().chain([Self::Open])
+    }
+
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Statements => "statements",
             Self::Access => "access",
@@ -187,6 +184,11 @@ impl DerivedManifest {
         }
     }
 
+    /// Returns the files of all tables.
+    pub(crate) fn all_files(&self) -> impl Iterator<Item = &DerivedFile> {
+        self.parts.iter().flat_map(DerivedPart::all_files).chain(&self.open)
+    }
+
     fn is_well_formed(&self) -> bool {
         let ends = self.parts.iter().flat_map(|part| part.steps.iter().copied());
         let is_whole = |part: &DerivedPart| {
@@ -216,8 +218,7 @@ impl DerivedManifest {
         if begin != Some(first) {
             // The deleted range does not end at a part boundary, so rebuild everything.
             let all = std::mem::replace(self, Self { begin: first, ..Self::default() });
-            let files = all.parts.iter().flat_map(DerivedPart::all_files).chain(&all.open);
-            return files.cloned().collect();
+            return all.all_files().cloned().collect();
         }
         let parts: Vec<DerivedPart> = self.parts.drain(..gone).collect();
         let mut files: Vec<DerivedFile> =
@@ -233,9 +234,9 @@ impl DerivedManifest {
 }
 
 /// The manifest as it is stored.
-#[derive(Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct SignedDerivedManifest {
-    derived: DerivedManifest,
+    pub(crate) derived: DerivedManifest,
     /// The signature by the lake's checkpoint key, in hexadecimal.
     signature: String,
 }
@@ -319,28 +320,29 @@ fn next_step_end_index(files: &[DataFile], from: u64, bytes: u64) -> Option<u64>
 pub struct DeriveTimes {
     pub(crate) started_at: i64,
     pub(crate) now: i64,
+    /// The longest that records wait, in microseconds.
+    pub(crate) delay_us: i64,
 }
 
 /// Runs one step: derives the next part from `bytes` of records, or from fewer if they have waited
-/// too long. Returns true if it derived any.
+/// too long. Returns true if it derived any. `before_visible` gets the new manifest before queries do.
 ///
 /// Only the lake's own process may call this, and never concurrently.
 pub fn derive_next_part(
     lake: &Path,
     files: &Arc<Vec<DataFile>>,
-    bytes: u64,
-    patience: Option<DeriveTimes>,
+    (bytes, patience): (u64, Option<DeriveTimes>),
     key: &SigningKey,
     derive: Deriver,
+    before_visible: &dyn Fn(&DerivedManifest),
 ) -> Result<bool, StoreError> {
     let first = files.first().map_or(0, |file| file.first);
     let mut derived = manifest_or_empty(lake, key.public_key()).reset_if_begins_after(first);
     let directory = lake.join(DIRECTORY);
     let mut replaced = derived.drop_parts_before(first);
     let from = derived.derived_end_index();
-    let is_late = patience.is_some_and(|DeriveTimes { started_at, now }| {
-        derived.parts.last().map_or(started_at, |part| part.newest)
-            < now.saturating_sub(DERIVE_DELAY_US_MAX)
+    let is_late = patience.is_some_and(|DeriveTimes { started_at, now, delay_us }| {
+        derived.parts.last().map_or(started_at, |part| part.newest) < now.saturating_sub(delay_us)
     });
     let all = || files.last().map(DataFile::end_index).filter(|end| is_late && *end > from);
     let Some(end) = next_step_end_index(files, from, bytes).or_else(all) else {
@@ -377,6 +379,7 @@ pub fn derive_next_part(
         derived.open.push(put((DerivedTable::Open, RecordBatch::new_empty(schema)))?.1);
     }
     replaced.extend(merging::merge_parts_if_due(&directory, &mut derived)?);
+    before_visible(&derived);
     write_manifest(&directory, &derived, key)?;
     remove_stale_files(&directory, &derived, replaced)?;
     Ok(true)
@@ -484,9 +487,8 @@ fn unreferenced_files(
     directory: &Path,
     derived: &DerivedManifest,
 ) -> Result<Vec<PathBuf>, StoreError> {
-    let files = derived.parts.iter().flat_map(DerivedPart::all_files).chain(&derived.open);
     let named: BTreeSet<&str> =
-        files.map(|file| file.path.as_str()).chain([MANIFEST_FILE]).collect();
+        derived.all_files().map(|file| file.path.as_str()).chain([MANIFEST_FILE]).collect();
     let mut names =
         crate::delta::log::sorted_file_names(directory).map_err(file_error(directory))?;
     names.retain(|name| !named.contains(name.as_str()));
@@ -528,64 +530,14 @@ pub fn truncate_tables_from_index(
         (Some(_), None) => {}
     }
     write_manifest(&directory, &derived, key)?;
+    remove_unreferenced_files(&directory, &derived)
+}
+
+/// Deletes the files that the manifest does not refer to. There must be no concurrent readers.
+pub(crate) fn remove_unreferenced_files(
+    directory: &Path,
+    derived: &DerivedManifest,
+) -> Result<(), StoreError> {
     let remove = |path: &PathBuf| std::fs::remove_file(path).map_err(file_error(path));
-    unreferenced_files(&directory, &derived)?.iter().try_for_each(remove)
-}
-
-/// Runs a step on a low-priority thread, so that ingest and queries take precedence.
-fn run_at_low_priority<T: Send>(step: impl FnOnce() -> T + Send) -> T {
-    let run = || {
-        // On Linux this affects only the current thread. If it fails, the step runs at normal
-        // priority.
-        let _refused = rustix::process::nice(NICENESS);
-        step()
-    };
-    let done = std::thread::scope(|scope| scope.spawn(run).join());
-    done.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-}
-
-/// Derives new records step by step until `stop` is cancelled. Queries read the remainder from the
-/// records.
-pub async fn derive_continuously(
-    lake: Arc<LakeState>,
-    key: Arc<SigningKey>,
-    clock: Clock,
-    derive: Deriver,
-    stop: CancellationToken,
-) {
-    let (mut bytes, mut pause, started_at) = (STEP_BYTES, STEP_CHECK_INTERVAL, clock().0);
-    while stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
-        let (lake, key) = (Arc::clone(&lake), Arc::clone(&key));
-        let patience = DeriveTimes { started_at, now: clock().0 };
-        let next = move || {
-            let is_more = derive_next_part(
-                &lake.directory,
-                &lake.files(),
-                bytes,
-                Some(patience),
-                &key,
-                derive,
-            );
-            lake.set_derived_end_index(
-                manifest_or_empty(&lake.directory, key.public_key()).derived_end_index(),
-            );
-            is_more
-        };
-        let error = match tokio::task::spawn_blocking(|| run_at_low_priority(next)).await {
-            Ok(Ok(is_more)) => {
-                (bytes, pause) =
-                    (STEP_BYTES, if is_more { Duration::ZERO } else { STEP_CHECK_INTERVAL });
-                continue;
-            }
-            Ok(Err(error)) => error.to_string(),
-            Err(error) => error.to_string(),
-        };
-        if bytes > STEP_BYTES_MIN {
-            bytes /= 2;
-            tracing::warn!(%error, "could not update the derived tables; retrying with a smaller step");
-        } else {
-            pause = FAILURE_RETRY_DELAY;
-            tracing::error!(%error, "could not update the derived tables; queries will be slower; retrying in a minute");
-        }
-    }
+    unreferenced_files(directory, derived)?.iter().try_for_each(remove)
 }

@@ -1,33 +1,35 @@
 //! Tests that workers do not change query results, that losing a worker fails no query, and that
 //! workers serve only enrolled lakes (C6).
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use datafusion_distributed::GetWorkerInfoRequest;
 use datafusion_distributed::grpc::{BoxCloneSyncChannel, create_worker_client};
 use futures::{StreamExt, TryStreamExt};
+use object_store::{ObjectStore, ObjectStoreExt, PutOptions};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio_util::task::AbortOnDropHandle;
 use writ_audit::DecisionKind;
 use writ_audit_lake::app::{self, LakeConfig, LakePorts};
 use writ_audit_lake::{SqlHost, worker};
-use writ_lake_query::workers::WorkerPoolConfig;
 use writ_node::NodeConfig;
 use writ_proto::v1;
 
-use crate::service::{Service, channel_to, config};
+use crate::service::{Service, channel_to, config, http_get};
 use crate::sql::cancellation::{IN_TIME, as_erin};
 use crate::sql::sql_port::subprocess_host;
+use crate::storage::bucket::Place;
 use crate::storage::retention::{Clocks, open, wait_until};
-use crate::support::files::{Files, append, clock, list_files, parquet_files};
+use crate::support::files::{Files, append, clock, list_files};
 use crate::support::node::{Authority, Certified};
 use crate::support::source::{Source, intent, outcome};
 
 /// A worker behind a relay. Dropping it cuts the relay, which simulates the loss of the machine.
 struct Worker {
     running: worker::RunningWorker,
-    address: String,
     _relay: AbortOnDropHandle<()>,
 }
 
@@ -35,7 +37,7 @@ impl Worker {
     async fn start(
         authority: &Authority,
         own: Certified,
-        (data_dir, tables): (PathBuf, &Path),
+        (data_dir, place, lake): (PathBuf, &Place, SocketAddr),
     ) -> Self {
         authority.init_data_dir(&data_dir, own);
         let LakeConfig { name, host_names, control_plane, ca_file, ingest_listen: listen, .. } =
@@ -51,10 +53,19 @@ impl Worker {
             join_token,
             data_dir,
         };
-        let config = worker::WorkerConfig { node, listen, tables: tables.to_owned() };
+        let way = TcpListener::bind(listen).await.expect("bound");
+        let advertised_address = Some(way.local_addr().expect("an address").to_string());
+        let (bucket, lake_ingest) = (Arc::new(place.bucket()), lake.to_string());
+        let config = worker::WorkerConfig {
+            node,
+            listen,
+            advertised_address,
+            metrics_listen: None,
+            bucket,
+            lake_ingest,
+        };
         let running = worker::start(config, clock()).await.expect("started");
-        let (way, behind) = (TcpListener::bind(listen).await.expect("bound"), running.address());
-        let address = way.local_addr().expect("an address").to_string();
+        let behind = running.address();
         let relay = tokio::spawn(async move {
             let mut open = JoinSet::new();
             while let Ok((mut one, _)) = way.accept().await {
@@ -65,7 +76,7 @@ impl Worker {
                 );
             }
         });
-        Self { running, address, _relay: AbortOnDropHandle::new(relay) }
+        Self { running, _relay: AbortOnDropHandle::new(relay) }
     }
 }
 
@@ -74,8 +85,9 @@ struct Cluster {
     distributed: Service,
     local: Service,
     workers: Vec<Worker>,
-    /// The copy of the lake's files that the workers read.
-    mounted: Files,
+    place: Place,
+    /// The files with which both lakes started.
+    original: Files,
 }
 
 fn copy_directory(from: &Path, to: &Path) {
@@ -105,10 +117,10 @@ impl Cluster {
         Self::start_with_files(derived_lake().await, enrolled, sql).await
     }
 
-    async fn start_with_files(mounted: Files, enrolled: usize, sql: SqlHost) -> Self {
+    async fn start_with_files(original: Files, enrolled: usize, sql: SqlHost) -> Self {
         let mut authority = Authority::new();
         let (dir, other) = (tempfile::tempdir().expect("dir"), tempfile::tempdir().expect("dir"));
-        [&dir, &other].iter().for_each(|to| copy_directory(mounted.dir.path(), to.path()));
+        [&dir, &other].iter().for_each(|to| copy_directory(original.dir.path(), to.path()));
         let names = ["lake-1", "worker-1", "worker-2", "worker-3"];
         let all = names.map(|name| authority.certify(&[&format!("writ://lake/{name}")]));
         names
@@ -116,22 +128,33 @@ impl Cluster {
             .zip(&all)
             .take(1 + enrolled)
             .for_each(|(name, its)| authority.enrol(name, its, ""));
-        let mut workers = Vec::new();
-        for (name, own) in names.iter().zip(all.clone()).skip(1) {
-            let places = (dir.path().join(name), &*mounted.lake());
-            workers.push(Worker::start(&authority, own, places).await);
-        }
         authority.init_data_dir(dir.path(), all[0].clone());
-        let addresses = workers.iter().map(|worker| worker.address.clone()).collect();
-        let config = LakeConfig {
-            workers: WorkerPoolConfig { addresses, share_bytes: 1 },
-            ..config(dir.path().to_owned())
-        };
+        let (place, mut workers) = (Place::default(), Vec::new());
+        let config =
+            LakeConfig { bucket: Some(Arc::new(place.bucket())), ..config(dir.path().to_owned()) };
         let running = app::start(config, LakePorts { clock: clock(), sql }).await.expect("started");
+        for (name, own) in names.iter().zip(all.clone()).skip(1) {
+            workers.push(
+                Worker::start(
+                    &authority,
+                    own,
+                    (dir.path().join(name), &place, running.ingest_address()),
+                )
+                .await,
+            );
+        }
+        wait_until("published", async || !place.object_names("_last_checkpoint").await.is_empty())
+            .await;
+        let (metrics, expected) = (
+            running.metrics_address().expect("metrics"),
+            format!("\nwrit_lake_workers {enrolled}\n"),
+        );
+        wait_until("announced", async || http_get(metrics, "/metrics").await.contains(&expected))
+            .await;
         let second = Authority::new();
         second.enrol_lake(other.path());
         let local = Service::start_in(second, other, SqlHost::InProcess).await;
-        Self { distributed: Service { authority, dir, running }, local, workers, mounted }
+        Self { distributed: Service { authority, dir, running }, local, workers, place, original }
     }
 
     /// Deletes the lake's own derived files, so that any result from those tables must come from
@@ -140,15 +163,6 @@ impl Cluster {
         for file in list_files(&self.distributed.dir.path().join("tables/derived"), "parquet") {
             std::fs::remove_file(file).expect("removed");
         }
-    }
-
-    /// Updates the workers' copy with the lake's new records, as a shared mount would.
-    fn sync_worker_files(&self) {
-        let records = self.mounted.lake().join("records");
-        assert!(!parquet_files(&self.mounted.lake()).is_empty());
-        std::fs::remove_dir_all(&records).expect("removed");
-        let own = self.distributed.dir.path().join("tables/records");
-        std::os::unix::fs::symlink(own, records).expect("linked");
     }
 
     async fn assert_same_rows(&self, who: &str, sql: &str) -> Vec<String> {
@@ -172,7 +186,6 @@ const BY_PERSON: &str = "SELECT actor_user, count(*), sum(\"rows\") FROM stateme
 #[tokio::test(flavor = "multi_thread")]
 async fn three_workers_return_the_same_results_as_a_single_lake() {
     let cluster = Cluster::start(3, SqlHost::InProcess).await;
-    cluster.sync_worker_files();
     cluster.delete_local_derived();
     for (name, sql, _) in crate::sql::questions::expected_answers() {
         assert!(!cluster.assert_same_rows("user:erin", &sql).await.is_empty(), "{name}");
@@ -197,9 +210,7 @@ async fn three_workers_return_the_same_results_as_a_single_lake() {
 #[tokio::test(flavor = "multi_thread")]
 async fn workers_have_the_same_limits_and_errors_as_a_single_lake() {
     let cluster = Cluster::start(3, subprocess_host()).await;
-    // Also where workers do not find its newest files.
     cluster.assert_same_rows("user:erin", BY_PERSON).await;
-    cluster.sync_worker_files();
     for sql in [
         "SELECT sum(length(repeat(statement_text, 100000000))) FROM statements",
         "SELECT sum(seq / (seq - seq)) FROM statements",
@@ -226,7 +237,6 @@ async fn workers_have_the_same_limits_and_errors_as_a_single_lake() {
 #[tokio::test(flavor = "multi_thread")]
 async fn queries_fail_over_from_a_lost_worker_unless_already_streaming() {
     let mut cluster = Cluster::start(3, SqlHost::InProcess).await;
-    cluster.sync_worker_files();
     let all = cluster.assert_same_rows("user:erin", BY_PERSON).await;
     cluster.delete_local_derived();
     drop(cluster.workers.pop());
@@ -249,7 +259,7 @@ async fn queries_fail_over_from_a_lost_worker_unless_already_streaming() {
         .await
         .expect_err("the control: it is blind");
     copy_directory(
-        &cluster.mounted.lake().join("derived"),
+        &cluster.original.lake().join("derived"),
         &cluster.distributed.dir.path().join("tables/derived"),
     );
     assert_eq!(cluster.assert_same_rows("user:erin", BY_PERSON).await, all, "the lake alone");
@@ -258,7 +268,6 @@ async fn queries_fail_over_from_a_lost_worker_unless_already_streaming() {
 #[tokio::test(flavor = "multi_thread")]
 async fn alone_unfetched_cursor_on_workers_does_not_block_other_queries() {
     let cluster = Cluster::start(2, SqlHost::InProcess).await;
-    cluster.sync_worker_files();
     cluster.delete_local_derived();
     let client = as_erin(&cluster.distributed).await;
     let long = "SELECT repeat(a.statement_id, 100), b.seq FROM statements a JOIN statements b USING (source)";
@@ -291,7 +300,6 @@ async fn distributed_sort_merge_does_not_deadlock_on_full_buffers() {
     }
     lake.close().await.expect("closed");
     let cluster = Cluster::start_with_files(files, 2, SqlHost::InProcess).await;
-    cluster.sync_worker_files();
     cluster.delete_local_derived();
     let sorted = "SELECT seq, statement_text FROM statements ORDER BY seq DESC";
     let answered = tokio::time::timeout(IN_TIME, cluster.assert_same_rows("user:erin", sorted));
@@ -301,7 +309,6 @@ async fn distributed_sort_merge_does_not_deadlock_on_full_buffers() {
 #[tokio::test(flavor = "multi_thread")]
 async fn only_enrolled_lakes_and_workers_exchange_work() {
     let cluster = Cluster::start(0, SqlHost::InProcess).await;
-    cluster.sync_worker_files();
     cluster.delete_local_derived();
     cluster.distributed.query_as("user:erin", BY_PERSON).await.expect_err("none of them is asked");
 
@@ -311,7 +318,11 @@ async fn only_enrolled_lakes_and_workers_exchange_work() {
             .map(|who| authority.certify(&[&format!("writ://{who}")]));
     authority.enrol("l", &lake, "");
     authority.enrol("e", &edge, "prod");
-    let places = (cluster.distributed.dir.path().join("w"), &*cluster.mounted.lake());
+    let places = (
+        cluster.distributed.dir.path().join("w"),
+        &cluster.place,
+        cluster.distributed.running.ingest_address(),
+    );
     let worker = Worker::start(&authority, own, places).await;
     let ask = async |who| {
         let channel = channel_to(&authority, worker.running.address(), who);
@@ -325,4 +336,71 @@ async fn only_enrolled_lakes_and_workers_exchange_work() {
         );
     }
     assert!(ask(None).await.is_err());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn workers_do_not_read_a_file_that_was_replaced_in_the_bucket() {
+    let cluster = Cluster::start(2, SqlHost::InProcess).await;
+    cluster.delete_local_derived();
+    let all = cluster.assert_same_rows("user:erin", BY_PERSON).await;
+    let (objects, name) =
+        (&cluster.place.0, cluster.place.object_names("statements/statements-").await.remove(0));
+    let object = objects.get(&name).await.expect("there");
+    let signed = PutOptions::from(object.attributes.clone());
+    let bytes = object.bytes().await.expect("read");
+    // The file stays readable: only the name of its writer changes.
+    let (mut altered, writer) =
+        (bytes.to_vec(), bytes.windows(10).rposition(|it| it == b"parquet-rs").expect("a footer"));
+    altered[writer] = b'P';
+    objects.put_opts(&name, altered.into(), signed.clone()).await.expect("written");
+    // First the ETag differs, and then the signature. The lake itself has no such file.
+    for _ in 0..3 {
+        cluster.distributed.query_as("user:erin", BY_PERSON).await.expect_err("altered");
+    }
+    objects.put_opts(&name, bytes.into(), signed).await.expect("restored");
+    wait_until("answered", async || {
+        cluster.distributed.query_as("user:erin", BY_PERSON).await.is_ok()
+    })
+    .await;
+    assert_eq!(cluster.assert_same_rows("user:erin", BY_PERSON).await, all);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lake_accepts_only_enrolled_workers_of_its_own_bucket() {
+    let (mut authority, dir, place) =
+        (Authority::new(), tempfile::tempdir().expect("dir"), Place::default());
+    let [own, worker, same_name, edge] = ["lake/lake-1", "lake/w", "lake/w", "edge/e"]
+        .map(|who| authority.certify(&[&format!("writ://{who}")]));
+    [("lake-1", &own, ""), ("w", &worker, ""), ("e", &edge, "prod")]
+        .into_iter()
+        .for_each(|(name, its, environment)| authority.enrol(name, its, environment));
+    authority.init_data_dir(dir.path(), own);
+    let config =
+        LakeConfig { bucket: Some(Arc::new(place.bucket())), ..config(dir.path().to_owned()) };
+    let running = app::start(config, LakePorts { clock: clock(), sql: SqlHost::InProcess })
+        .await
+        .expect("started");
+    let key = running.public_key().to_string();
+    for (who, address, checkpoint_key, refusal) in [
+        (&worker, "w:1", &*key, None),
+        (&same_name, "w:1", &key, Some("not an enrolled lake")),
+        (&edge, "w:1", &key, Some("not an enrolled lake")),
+        (&worker, "w:1", "00", Some("another lake")),
+        (&worker, "w", &key, Some("HOST:PORT")),
+    ] {
+        let channel = channel_to(&authority, running.ingest_address(), Some(who.clone()));
+        let announcement = v1::WorkerAnnouncement {
+            address: address.into(),
+            checkpoint_key: checkpoint_key.into(),
+        };
+        let error = v1::worker_registry_service_client::WorkerRegistryServiceClient::new(channel)
+            .announce(announcement)
+            .await
+            .err();
+        assert!(
+            error.is_some() == refusal.is_some()
+                && error.iter().zip(refusal).all(|(it, part)| it.message().contains(part)),
+            "{error:?}"
+        );
+    }
 }

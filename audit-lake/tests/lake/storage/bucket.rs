@@ -18,14 +18,14 @@ use crate::support::files::{Files, QUICK, append, clock, count, filled_lake, par
 use crate::support::source::Source;
 
 /// Intervals with which the lake writes a checkpoint only when it is closed.
-const SEALS_LAST: CommitIntervals =
+pub const SEALS_LAST: CommitIntervals =
     CommitIntervals { checkpoint: Duration::from_secs(3_600), ..QUICK };
 
 #[derive(Default)]
-struct Place(Arc<Unreliable>);
+pub struct Place(pub Arc<Unreliable>);
 
 impl Place {
-    fn bucket(&self) -> Bucket {
+    pub fn bucket(&self) -> Bucket {
         Bucket::from_store("s3://audit", Arc::<Unreliable>::clone(&self.0)).expect("a bucket")
     }
 
@@ -43,7 +43,7 @@ impl Place {
     }
 
     /// Verifies a fresh copy of the bucket's contents.
-    fn verify_copy(&self, files: &Files) -> VerifyReport {
+    pub fn verify_copy(&self, files: &Files) -> VerifyReport {
         let copy = Files::new();
         let unsigned = fetch(&self.bucket(), copy.dir.path(), &|_, _| ()).expect("fetched");
         let mut report = verify(&copy.lake(), &[files.public_key()]).expect("verified");
@@ -51,27 +51,27 @@ impl Place {
         report
     }
 
-    fn assert_sealed(&self, files: &Files, records: u64) {
+    pub fn assert_sealed(&self, files: &Files, records: u64) {
         let report = self.verify_copy(files);
         assert!(report.is_intact(), "{report}");
         assert_eq!((report.records, report.sealed), (records, records));
     }
 
-    async fn object_names(&self, part: &str) -> Vec<Path> {
+    pub async fn object_names(&self, part: &str) -> Vec<Path> {
         let names = self.0.list(None).map_ok(|object| object.location);
         let all: Vec<Path> = names.try_collect().await.expect("listed");
         all.into_iter().filter(|name| name.as_ref().contains(part)).collect()
     }
 }
 
-async fn wait_until_sealed(lake: &Lake) {
+pub async fn wait_until_sealed(lake: &Lake) {
     while lake.status().unsealed_records > 0 {
         tokio::task::yield_now().await;
     }
 }
 
 /// Returns an empty data directory with the same signing key as `files`.
-fn another_machine(files: &Files) -> Files {
+pub fn another_machine(files: &Files) -> Files {
     let other = Files::new();
     std::fs::create_dir(other.dir.path().join("keys")).expect("made");
     std::fs::copy(files.key_path(), other.key_path()).expect("copied");

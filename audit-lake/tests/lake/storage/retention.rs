@@ -49,6 +49,10 @@ pub async fn open_with(
     hold: Option<&str>,
     cadence: CommitIntervals,
 ) -> Lake {
+    open_with_config(files.config(cadence), clocks, hold).await
+}
+
+pub async fn open_with_config(config: StorageConfig, clocks: &Clocks, hold: Option<&str>) -> Lake {
     let retention = RetentionConfig {
         days: Some(400),
         legal_hold: hold.map(str::to_owned),
@@ -58,7 +62,7 @@ pub async fn open_with(
     let elapsed_us =
         move || Duration::from_micros(elapsed_us.load(Ordering::SeqCst).unsigned_abs());
     let uptime = Uptime::new(elapsed_us);
-    let config = StorageConfig { retention, uptime, ..files.config(cadence) };
+    let config = StorageConfig { retention, uptime, ..config };
     let clock = move || Timestamp(NOW.0 + wall_us.load(Ordering::SeqCst));
     Lake::open(&config, Arc::new(clock)).await.expect("opened")
 }

@@ -125,9 +125,7 @@ impl LakeSource for StoredLake {
                 keys::load_public(&keys::public_key_path(&dir.join(CHECKPOINT_KEY_FILE)))
                     .map_err(to_failure)
             }
-            LakeLocation::Bucket(bucket) => {
-                bucket.read_public_key().map_err(to_failure)?.parse().map_err(to_failure)
-            }
+            LakeLocation::Bucket(bucket) => bucket.read_checkpoint_key().map_err(to_failure),
         }
     }
 

@@ -1,0 +1,223 @@
+//! The derived tables as they are stored in a bucket, and the code that reads them back.
+//!
+//! | Object | Content |
+//! |---|---|
+//! | `derived/TABLE/FILE` | A file of the table. |
+//! | `derived/versions/N.json` | A [`Publication`]: the manifest of all tables. |
+//! | `derived/TABLE/_delta_log/` | For other engines, a Delta commit and a checkpoint of each version. They follow from the publications. |
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use writ_audit::keys::PublicKey;
+
+use super::{Bucket, layout};
+use crate::delta::table::file_error;
+use crate::delta::{actions, log};
+use crate::derived::{
+    self, DerivedFile, DerivedManifest, DerivedTable, MANIFEST_FILE, SignedDerivedManifest,
+};
+use crate::error::StoreError;
+
+pub(super) const VERSIONS_DIRECTORY: &str = "derived/versions";
+
+/// One version of all derived tables.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Publication {
+    /// Its number, which is also the version of each Delta table.
+    pub(super) version: u64,
+    /// Its time, in milliseconds of Unix time.
+    pub(super) at_ms: i64,
+    /// The Delta `metaData` action of each table.
+    pub(super) metadata: BTreeMap<DerivedTable, Value>,
+    pub(super) manifest: SignedDerivedManifest,
+}
+
+pub(super) fn table_directory(table: DerivedTable) -> String {
+    format!("{}/{}", derived::DIRECTORY, table.name())
+}
+
+pub(super) fn log_directory(table: DerivedTable) -> String {
+    format!("{}/{}", table_directory(table), log::DIRECTORY)
+}
+
+pub(super) fn version_object_name(version: u64) -> String {
+    format!("{VERSIONS_DIRECTORY}/{}", log::commit_name(version))
+}
+
+/// Returns the object of a derived file, or `None` if no derived file has such a name.
+pub(super) fn file_object_name(file: &str) -> Option<String> {
+    DerivedTable::from_file_name(file).map(|table| format!("{}/{file}", table_directory(table)))
+}
+
+/// Returns the objects of all files in `manifest`.
+pub(super) fn file_object_names(manifest: &DerivedManifest) -> BTreeSet<String> {
+    manifest.all_files().filter_map(|file| file_object_name(&file.path)).collect()
+}
+
+impl Publication {
+    /// Returns the files of a Delta table by name. Empty files are left out.
+    fn table_files(&self, table: DerivedTable) -> BTreeMap<&str, &DerivedFile> {
+        let files = self.manifest.derived.table_files_newest_first(table, 0);
+        files.into_iter().filter(|it| it.rows > 0).map(|it| (it.path.as_str(), it)).collect()
+    }
+
+    fn add_action(&self, file: &DerivedFile) -> Value {
+        json!({ "add": {
+            "path": file.path,
+            "partitionValues": {},
+            "size": file.size_bytes,
+            "modificationTime": self.at_ms,
+            "dataChange": true,
+            "stats": json!({ "numRecords": file.rows }).to_string(),
+            "tags": { actions::SHA256_TAG: file.sha256 },
+        } })
+    }
+
+    fn definition_actions(&self, table: DerivedTable) -> [Value; 2] {
+        [
+            json!({ "protocol": actions::protocol_action() }),
+            json!({ "metaData": self.metadata.get(&table) }),
+        ]
+    }
+
+    /// Returns the actions of this version's Delta checkpoint.
+    pub(super) fn checkpoint_actions(&self, table: DerivedTable) -> Vec<Value> {
+        self.definition_actions(table)
+            .into_iter()
+            .chain(self.table_files(table).into_values().map(|it| self.add_action(it)))
+            .collect()
+    }
+
+    /// Returns the Delta commit that leads from `previous` to this version.
+    pub(super) fn commit_text(&self, table: DerivedTable, previous: Option<&Self>) -> String {
+        let (now, before) =
+            (self.table_files(table), previous.map(|it| it.table_files(table)).unwrap_or_default());
+        let records = self.manifest.derived.derived_end_index();
+        let mut all = vec![
+            json!({ "commitInfo": { "timestamp": self.at_ms, "operation": "WRITE", "userMetadata": format!("records before {records}") } }),
+        ];
+        if previous.and_then(|it| it.metadata.get(&table)) != self.metadata.get(&table) {
+            all.extend(self.definition_actions(table));
+        }
+        let removed = before.keys().filter(|name| !now.contains_key(*name));
+        all.extend(removed.map(|name| json!({ "remove": { "path": name, "deletionTimestamp": self.at_ms, "dataChange": true } })));
+        all.extend(
+            now.values()
+                .filter(|it| !before.contains_key(it.path.as_str()))
+                .map(|it| self.add_action(it)),
+        );
+        all.iter().map(|action| format!("{action}\n")).collect()
+    }
+
+    /// Downloads the files that the directory `lake` lacks, and returns the names of those that are missing or altered.
+    fn download_files(&self, bucket: &Bucket, lake: &Path) -> Result<Vec<&str>, StoreError> {
+        let mut unusable = Vec::new();
+        for file in self.manifest.derived.all_files() {
+            let (object, local) =
+                (file_object_name(&file.path), format!("{}/{}", derived::DIRECTORY, file.path));
+            if object.is_some() && lake.join(&local).exists() {
+                continue;
+            }
+            match object.map(|it| bucket.get(&it)).transpose()?.flatten() {
+                Some(object) if log::sha256_hex(&object.bytes) == file.sha256 => {
+                    layout::store_download(lake, &local, &object.bytes)?
+                }
+                _ => unusable.push(file.path.as_str()),
+            }
+        }
+        Ok(unusable)
+    }
+
+    fn store_manifest(&self, lake: &Path) -> Result<(), StoreError> {
+        let text = serde_json::to_vec(&self.manifest)
+            .map_err(|error| StoreError::State(error.to_string()))?;
+        layout::store_download(lake, &format!("{}/{MANIFEST_FILE}", derived::DIRECTORY), &text)
+    }
+}
+
+impl Bucket {
+    /// Returns the publication `version`, if it exists and `key` has signed it.
+    pub(super) fn read_publication(
+        &self,
+        version: u64,
+        key: PublicKey,
+    ) -> Result<Option<Publication>, StoreError> {
+        let name = version_object_name(version);
+        let signed = self.get(&name)?.filter(|object| object.is_signed_by(&name, key));
+        Ok(signed.and_then(|object| serde_json::from_slice(&object.bytes).ok()))
+    }
+
+    /// Returns the newest publication that `key` has signed.
+    pub(super) fn read_latest_publication(
+        &self,
+        key: PublicKey,
+    ) -> Result<Option<Publication>, StoreError> {
+        let names = self.list(VERSIONS_DIRECTORY)?;
+        let versions = names.iter().rev().filter_map(|name| {
+            log::version_from_name(layout::direct_child_name(VERSIONS_DIRECTORY, name)?)
+        });
+        versions
+            .filter_map(|version| self.read_publication(version, key).transpose())
+            .next()
+            .transpose()
+    }
+}
+
+/// Replaces the derived tables in the directory `lake` with the bucket's, unless those cover more than the directory's `records`. If one of
+/// their files is unusable, the lake will rebuild all of them.
+pub fn replace_local_tables(
+    bucket: &Bucket,
+    lake: &Path,
+    key: PublicKey,
+    records: u64,
+) -> Result<(), StoreError> {
+    let latest = bucket.read_latest_publication(key)?;
+    let Some(latest) = latest.filter(|it| it.manifest.derived.derived_end_index() <= records)
+    else {
+        return Ok(());
+    };
+    let directory = lake.join(derived::DIRECTORY);
+    if let Some(file) = latest.download_files(bucket, lake)?.first() {
+        tracing::warn!(
+            file,
+            "a derived file in the bucket is missing or altered, so the bucket's derived tables are not used"
+        );
+        let manifest = directory.join(MANIFEST_FILE);
+        if manifest.exists() {
+            std::fs::remove_file(&manifest).map_err(file_error(&manifest))?;
+        }
+    } else {
+        latest.store_manifest(lake)?;
+    }
+    derived::remove_unreferenced_files(&directory, &latest.manifest.derived)
+}
+
+/// Downloads the derived tables for the verifier, which compares them with the records. Returns the objects that other engines could read,
+/// but that `key` has not signed.
+pub(super) fn fetch_tables(
+    bucket: &Bucket,
+    lake: &Path,
+    key: PublicKey,
+) -> Result<Vec<String>, StoreError> {
+    let (mut latest, mut verified) = (bucket.read_latest_publication(key)?, BTreeSet::new());
+    while let Some(current) = latest.take() {
+        if !current.download_files(bucket, lake)?.is_empty() {
+            // A running lake may have replaced the file. Otherwise the verifier reports it.
+            latest = bucket.read_latest_publication(key)?.filter(|it| it.version > current.version);
+        }
+        current.store_manifest(lake)?;
+        verified = file_object_names(&current.manifest.derived);
+    }
+    let directories = DerivedTable::all().flat_map(|it| [table_directory(it), log_directory(it)]);
+    let mut unsigned = Vec::new();
+    for directory in directories.chain([VERSIONS_DIRECTORY.to_owned()]) {
+        for name in bucket.list(&directory)?.into_iter().filter(|it| !verified.contains(it)) {
+            unsigned
+                .extend(bucket.get(&name)?.filter(|it| !it.is_signed_by(&name, key)).map(|_| name));
+        }
+    }
+    Ok(unsigned)
+}

@@ -1,0 +1,79 @@
+//! Names the one lake that may write to a bucket.
+//!
+//! Each promotion adds a signed, numbered object to `writers/`. A lake with another name than the newest one is a standby. A writer looks
+//! for the next number after it uploads a commit and before it acknowledges it, so a promoted lake finds every acknowledged record.
+
+use serde::{Deserialize, Serialize};
+use writ_audit::keys::{PublicKey, SigningKey};
+
+use super::{Bucket, SignedObject, layout};
+use crate::delta::log;
+use crate::error::StoreError;
+
+const DIRECTORY: &str = "writers";
+
+/// The period in which one lake is the writer.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WriterTerm {
+    /// 1 for the first writer, and one more after each promotion.
+    pub number: u64,
+    /// The writer's name.
+    pub lake: String,
+}
+
+fn object_name(number: u64) -> String {
+    format!("{DIRECTORY}/{}", log::commit_name(number))
+}
+
+impl Bucket {
+    /// Returns the current term. If the bucket has none, `lake` becomes its first writer.
+    pub fn current_or_first_term(
+        &self,
+        lake: &str,
+        key: &SigningKey,
+    ) -> Result<WriterTerm, StoreError> {
+        let names = self.list(DIRECTORY)?;
+        let numbers = names
+            .iter()
+            .filter_map(|name| log::version_from_name(layout::direct_child_name(DIRECTORY, name)?));
+        let number = match numbers.max() {
+            Some(number) => number,
+            None => self.start_term(1, lake, key).map(|()| 1)?,
+        };
+        self.read_term(number, key.public_key())?.ok_or_else(|| self.unsigned_term_error(number))
+    }
+
+    /// Makes `lake` the writer, unless it is already.
+    pub fn promote(&self, lake: &str, key: &SigningKey) -> Result<WriterTerm, StoreError> {
+        loop {
+            let term = self.current_or_first_term(lake, key)?;
+            if term.lake == lake {
+                return Ok(term);
+            }
+            self.start_term(term.number.saturating_add(1), lake, key)?;
+        }
+    }
+
+    /// Writes a term, unless its number is taken.
+    fn start_term(&self, number: u64, lake: &str, key: &SigningKey) -> Result<(), StoreError> {
+        let (name, term) = (object_name(number), WriterTerm { number, lake: lake.to_owned() });
+        let text =
+            serde_json::to_vec(&term).map_err(|error| self.setup_error(error.to_string()))?;
+        self.put_immutable(&name, &SignedObject::sign(&name, text.into(), key)).map(drop)
+    }
+
+    /// Returns the term `number`, if it exists and `key` has signed it.
+    pub(super) fn read_term(
+        &self,
+        number: u64,
+        key: PublicKey,
+    ) -> Result<Option<WriterTerm>, StoreError> {
+        let name = object_name(number);
+        let signed = self.get(&name)?.filter(|object| object.is_signed_by(&name, key));
+        Ok(signed.and_then(|object| serde_json::from_slice(&object.bytes).ok()))
+    }
+
+    fn unsigned_term_error(&self, number: u64) -> StoreError {
+        self.setup_error(format!("{} is not signed by this lake's key. Find out who else writes there, and delete that object", object_name(number)))
+    }
+}

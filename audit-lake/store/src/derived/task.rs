@@ -1,0 +1,110 @@
+//! The background task that extends the derived tables, and publishes them in the bucket.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio_util::sync::CancellationToken;
+use writ_audit::keys::SigningKey;
+use writ_node::Clock;
+
+use super::{
+    DeriveTimes, DerivedManifest, Deriver, STEP_BYTES, derive_next_part, manifest_or_empty,
+};
+use crate::bucket::TablePublisher;
+use crate::error::StoreError;
+use crate::lake_state::LakeState;
+
+/// The default for [`DeriveTask::delay`] without a bucket. Retention deletes records in whole parts.
+pub const DEFAULT_DELAY: Duration = Duration::from_secs(24 * 3_600);
+/// The default with a bucket, where other engines see only what has been derived. A shorter delay makes more files.
+pub const DEFAULT_DELAY_WITH_BUCKET: Duration = Duration::from_secs(3_600);
+/// The smallest step size. A failed step is retried at half the size, down to this.
+const STEP_BYTES_MIN: u64 = 1024 * 1024;
+/// The interval between checks for a due step.
+const STEP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The nice value of a step. Under CPU contention it gets a third of the time of a normal thread.
+const NICENESS: i32 = 5;
+/// The pause after even the smallest step has failed.
+const FAILURE_RETRY_DELAY: Duration = Duration::from_secs(60);
+
+/// The inputs of the task.
+pub struct DeriveTask {
+    /// The lake.
+    pub lake: Arc<LakeState>,
+    /// The key that signs the manifest.
+    pub key: Arc<SigningKey>,
+    /// The wall clock.
+    pub clock: Clock,
+    /// The query engine.
+    pub derive: Deriver,
+    /// The longest that records wait to be derived, however few they are.
+    pub delay: Duration,
+    /// The publisher, if the lake has a bucket.
+    pub publisher: Option<Arc<TablePublisher>>,
+}
+
+/// Runs a step on a low-priority thread, so that ingest and queries take precedence.
+fn run_at_low_priority<T: Send>(step: impl FnOnce() -> T + Send) -> T {
+    let run = || {
+        // On Linux this affects only the current thread. If it fails, the step runs at normal
+        // priority.
+        let _refused = rustix::process::nice(NICENESS);
+        step()
+    };
+    let done = std::thread::scope(|scope| scope.spawn(run).join());
+    done.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+impl DeriveTask {
+    /// Derives new records step by step until `stop` is cancelled. Queries read the remainder from the records.
+    pub async fn run(self, stop: CancellationToken) {
+        // In a bucket, the tables should exist from the start.
+        let started_at = if self.publisher.is_some() { i64::MIN } else { (self.clock)().0 };
+        let (task, mut bytes, mut pause) = (Arc::new(self), STEP_BYTES, STEP_CHECK_INTERVAL);
+        while stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
+            let task = Arc::clone(&task);
+            let next = move || task.run_step(bytes, started_at);
+            let error = match tokio::task::spawn_blocking(|| run_at_low_priority(next)).await {
+                Ok(Ok(is_more)) => {
+                    (bytes, pause) =
+                        (STEP_BYTES, if is_more { Duration::ZERO } else { STEP_CHECK_INTERVAL });
+                    continue;
+                }
+                Ok(Err(error)) => error.to_string(),
+                Err(error) => error.to_string(),
+            };
+            if bytes > STEP_BYTES_MIN {
+                bytes /= 2;
+                tracing::warn!(%error, "could not update the derived tables; retrying with a smaller step");
+            } else {
+                pause = FAILURE_RETRY_DELAY;
+                tracing::error!(%error, "could not update the derived tables; queries will be slower; retrying in a minute");
+            }
+        }
+    }
+
+    /// Returns true if it derived any records.
+    fn run_step(&self, bytes: u64, started_at: i64) -> Result<bool, StoreError> {
+        let Self { lake, key, clock, derive, delay, publisher } = self;
+        let times = DeriveTimes {
+            started_at,
+            now: clock().0,
+            delay_us: i64::try_from(delay.as_micros()).unwrap_or(i64::MAX),
+        };
+        let upload = |next: &DerivedManifest| {
+            publisher.iter().for_each(|it| it.upload_ahead_of_queries(next))
+        };
+        let is_more = derive_next_part(
+            &lake.directory,
+            &lake.files(),
+            (bytes, Some(times)),
+            key,
+            *derive,
+            &upload,
+        );
+        let manifest = manifest_or_empty(&lake.directory, key.public_key());
+        lake.set_derived_end_index(manifest.derived_end_index());
+        publisher.iter().for_each(|it| it.publish_if_due(&manifest, *delay, clock()));
+        is_more
+    }
+}
