@@ -58,7 +58,8 @@ def test_each_mysql_database_gets_a_port_of_the_edges_service():
 def test_install_upgrade_and_roll_back(cluster):
     everything = [BUCKET, "--set=serviceMonitor.enabled=true,edge.persistence.enabled=false,edge.maskKeySecret=mask,environments.staging.replicas=1",
                   "--set=controlPlane.console.url=https://writ.example.com,controlPlane.console.existingSecret=tls",
-                  "--set=environments.prod.mcpUrl=https://mcp.example.com/mcp,edge.options.spool_bytes_max=4000000000,environments.prod.mysqlPorts.orders=3306"]
+                  "--set=environments.prod.mcpUrl=https://mcp.example.com/mcp,edge.options.spool_bytes_max=4000000000,environments.prod.mysqlPorts.orders=3306",
+                  "--set=lake.workers.replicas=2,lake.workers.existingSecret=reader"]
     regions = [[f"--values={CHART}/examples/three-regions.yaml", f"--values={CHART}/examples/{region}.yaml", "--set=multiRegion.caCertificate=PEM"]
                for region in ("east", "central", "west")]
     validate = ["apply", "--dry-run=server", "--validate=strict", "--warnings-as-errors", "--filename=-"]
@@ -86,8 +87,8 @@ def test_the_pods_form_a_cluster_by_themselves(cluster, podman, network, tmp_pat
     until("the bucket", lambda: network.run(tools.SYSTEM_PYTHON, "-c", create, check=False).returncode == 0, 60, 1)
     keys = {"AWS_ENDPOINT": endpoint, "AWS_ALLOW_HTTP": "true", "AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "test", "AWS_REGION": "us-east-1"}
     cluster.kubectl("create", "secret", "generic", "bucket", *(f"--from-literal={name}={value}" for name, value in keys.items()))
-    cluster.helm("install", "writ", CHART, BUCKET, "--set=lake.existingSecret=bucket,environments.prod.replicas=1")
-    until("the Pods", lambda: len(cluster.pods()) == 5, 60, 1)
+    cluster.helm("install", "writ", CHART, BUCKET, "--set=lake.existingSecret=bucket,environments.prod.replicas=1,lake.workers.replicas=1")
+    until("the Pods", lambda: len(cluster.pods()) == 6, 60, 1)
     # The node that creates the cluster starts last.
     pods = {name.removeprefix("writ-"): PodRunner(cluster, podman, pod) for name, pod in sorted(cluster.pods().items(), reverse=True)}
     first, second, edge = pods["control-plane-0"], pods["control-plane-1"], pods["edge-prod-0"]
@@ -102,10 +103,11 @@ def test_the_pods_form_a_cluster_by_themselves(cluster, podman, network, tmp_pat
         return sorted(member["id"] for member in (answer("cluster", "status") or {}).get("members", []) if member["role"] == "voter")
 
     def connected():
-        return sorted(node["id"] for node in answer("edges", "list") if node["state"] == "up to date") == ["writ-edge-prod-0", "writ-lake-0"]
+        return sorted(node["id"] for node in answer("edges", "list") if node["state"] == "up to date") == ["writ-edge-prod-0", "writ-lake-0", "writ-lake-worker-0"]
 
     until("three voters", lambda: voters() == [1, 2, 3], 60, 1)
     until("the edge and the lake", connected, 60, 1)
+    assert f"{pods['lake-worker-0'].host}:7406" in pods["lake-0"].log.read_text()
 
     assert edge.stop() == 0
     edge.lose_disk()

@@ -94,6 +94,21 @@ lake:
   podAnnotations: {}
   serviceAccountAnnotations: {}
   extraEnv: []
+  # Pods that run parts of large queries. They read the bucket, and the lake finds them by itself. See docs/reference/lake-workers.md.
+  workers:
+    replicas: 0
+    # A Secret like the lake's. Workers only need to read. The default is the lake's Secret.
+    existingSecret: ""
+    # The limit of the temporary disk space, for queries that outgrow memory.
+    scratchSize: 20Gi
+    resources:
+      requests: {cpu: "2", memory: 1536Mi}
+    nodeSelector: {}
+    tolerations: []
+    affinity: {}
+    podAnnotations: {}
+    serviceAccountAnnotations: {}
+    extraEnv: []
 
 # For one Writ cluster across several Kubernetes clusters. See examples/.
 multiRegion:

@@ -3,8 +3,9 @@ Renders the objects of one component: its ServiceAccount, ConfigMap, Services, S
 NetworkPolicy. The argument is a map with these keys:
 
   root       the chart's context
-  id         control-plane, lake or edge-ENVIRONMENT
-  plane      the subcommand
+  id         control-plane, lake, lake-worker or edge-ENVIRONMENT
+  plane      the name of the configuration file
+  args       the subcommand, if it is not `plane`
   values     the section of the values with the pod's settings
   replicas, service, config, graceSeconds
   ports      a list of {name, port}; a port with `internal` accepts only Writ's own nodes
@@ -121,7 +122,7 @@ spec:
         - name: {{ .plane }}
           image: {{ printf "%s:%s" $root.Values.image.repository ($root.Values.image.tag | default $root.Chart.AppVersion) | quote }}
           imagePullPolicy: {{ $root.Values.image.pullPolicy }}
-          args: [{{ .plane }}]
+          args: {{ .args | default (list .plane) | toJson }}
           env:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: WRIT_LOG_FORMAT, value: json}

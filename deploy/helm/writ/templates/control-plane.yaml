@@ -4,6 +4,7 @@
 {{- if .isHome }}
 {{- $_ := set (first $rules) "first_pod" (print $name "-control-plane-0") }}
 {{- $rules = append $rules (dict "id" "lake" "kind" "lake") }}
+{{- if .root.Values.lake.workers.replicas }}{{ $rules = append $rules (dict "id" "lake-worker" "kind" "lake") }}{{ end }}
 {{- end }}
 {{- range $environment, $_ := .root.Values.environments }}
 {{- $rules = append $rules (dict "id" (print "edge-" $environment) "kind" "edge" "environment" $environment) }}
