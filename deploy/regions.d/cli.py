@@ -6,6 +6,7 @@ import itertools
 import json
 import os
 import signal
+import socket
 import subprocess
 import sys
 import urllib.request
@@ -77,6 +78,12 @@ def measured(port):
         return "-", "not running"
 
 
+def lake_role(lab, lake):
+    """Only the writer opens its ingest port."""
+    with socket.socket() as probe:
+        return "not running" if not lab.pid(lake.name) else "standby" if probe.connect_ex((lab.own_host(lake), lake.port)) else "writer"
+
+
 def status(lab):
     links = lab.links()
     with concurrent.futures.ThreadPoolExecutor() as pool:
@@ -86,6 +93,7 @@ def status(lab):
               [(node.name, node.region, lab.pid(node.name) or "-", state) for node, state in zip(lab.nodes, nodes)])
         table(["EDGE", "REGION", "PROCESS", "EPOCH", "LAST CONTACT"],
               [(edge.name, edge.region, lab.pid(edge.name) or "-", *state) for edge, state in zip(lab.edges, edges)])
+    table(["LAKE", "REGION", "PROCESS", "ROLE"], [(lake.name, lake.region, lab.pid(lake.name) or "-", lake_role(lab, lake)) for lake in lab.lakes])
     if links is None:
         raise Failure("the relay is not running; restart it with `deploy/regions start`")
     by_way = {(link["from"], link["to"]): link for link in links}
@@ -120,7 +128,7 @@ def within(lab, region, command):
 
 def run(lab, options):
     """Starts all regions. Returns when they are ready with --detach, and otherwise when interrupted."""
-    lab.prepare(options.port_base, os.environ.get("WRIT_BINARY") or lab.kept["writ"])
+    lab.prepare(options.port_base, os.environ.get("WRIT_BINARY") or lab.kept["writ"], options.standby)
 
     def ended(*_):
         raise KeyboardInterrupt
@@ -148,6 +156,7 @@ def arguments():
     parser = argparse.ArgumentParser(prog="deploy/regions", parents=[directory], description=__doc__, allow_abbrev=False)
     parser.add_argument("--port-base", metavar="N", type=int, help=f"first of the {PORTS} ports to use [default: {PORT_BASE}]")
     parser.add_argument("--detach", action="store_true", help="return when everything is ready")
+    parser.add_argument("--standby", action="store_true", help="store the lake in a bucket, and run a standby lake in west")
     commands = parser.add_subparsers(dest="command", metavar="COMMAND")
     add = lambda name, text: commands.add_parser(name, parents=[directory], help=text, description=text)
     add("status", "Show the leader, the followers and the state of each link")

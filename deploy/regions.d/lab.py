@@ -2,13 +2,14 @@
 
 The first region is a `writ dev` instance, which includes the lake and the sample database. The other regions have only nodes and edges.
 The nodes and the lake advertise only addresses of the relay (`relay.py`), so all traffic to them passes through it. Edges connect to the
-database directly, as if it were in their own region.
+database directly, as if it were in their own region. With `--standby`, the second region also has the lake's bucket and a standby lake.
 """
 
 import json
 import os
 import re
 import shlex
+import shutil
 import signal
 import socket
 import subprocess
@@ -19,7 +20,8 @@ import urllib.parse
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 # The control-plane nodes in each region. The first region also has the lake and the database.
 REGIONS = {"east": [1, 2], "west": [3, 4], "north": [5]}
-HOME = "east"
+HOME, STANDBY_REGION = "east", "west"
+BUCKET = "audit"
 ENVIRONMENTS = ("prod", "staging")
 PEOPLE = {"DEVELOPER": None, "ADMIN": None, "DBA1": None, "DBA2": None, "AUDITOR": None, "AGENT": "agent:copilot"}
 PORT_BASE = 7450
@@ -90,7 +92,7 @@ class Lab:
     def __init__(self, directory):
         self.dir = os.path.abspath(directory)
         self.file = os.path.join(self.dir, "regions.json")
-        self.kept = {"port_base": PORT_BASE, "writ": None, "pids": {}}
+        self.kept = {"port_base": PORT_BASE, "writ": None, "pids": {}, "standby": False}
         if os.path.exists(self.file):
             with open(self.file, encoding="utf-8") as file:
                 self.kept.update(json.load(file))
@@ -104,13 +106,33 @@ class Lab:
         self.lake = Server(self, "lake", HOME, base + 2, "lake")
         # All ports of 127.0.0.1 in the range are in use, so the console and MCP have an address of their own.
         self.console, self.mcp, self.api = (f"127.0.0.200:{base + offset}" for offset in range(3))
-        self.servers = [*self.nodes, self.lake, *self.edges]
+        self.standby = Server(self, f"lake-{STANDBY_REGION}", STANDBY_REGION, self.lake.port, "lake")
+        self.bucket = Server(self, "bucket", STANDBY_REGION, base, None)
+        self.lakes = [self.lake, self.standby] if self.kept["standby"] else [self.lake]
+        self.servers = [*self.nodes, *self.lakes, *self.edges]
 
     # ---- addresses -------------------------------------------------------------------------------------------------
 
     def host(self, server):
-        """The relay's address for a node or the lake."""
-        return f"127.0.2.{self.nodes.index(server) + 1 if server in self.nodes else 100}"
+        """The relay's address for a node, a lake or the bucket."""
+        return f"127.0.2.{self.nodes.index(server) + 1 if server in self.nodes else 100 + [self.lake, self.standby, self.bucket].index(server)}"
+
+    def own_host(self, server):
+        """The address on which a server listens."""
+        return {self.standby: "127.0.0.201", self.bucket: "127.0.0.202"}.get(server, "127.0.0.1")
+
+    def lake_addresses(self, offset=0):
+        """Returns the lakes' ingest addresses, or with an offset of 1 their SQL addresses."""
+        return ",".join(f"{self.host(lake)}:{lake.port + offset}" for lake in self.lakes)
+
+    def lake_options(self):
+        """Returns the options that tell a control-plane node about the lakes."""
+        return {"lake_ingest": self.lake_addresses(), **({"lake_sql": self.lake_addresses(1)} if self.kept["standby"] else {})}
+
+    def bucket_variables(self):
+        variables = {"AWS_ACCESS_KEY_ID": "demo", "AWS_SECRET_ACCESS_KEY": "demo", "AWS_REGION": "us-east-1", "AWS_DEFAULT_REGION": "us-east-1",
+                     "AWS_ALLOW_HTTP": "true", "AWS_ENDPOINT": f"http://{self.address(self.bucket)}"}
+        return variables if self.kept["standby"] else {}
 
     def urls(self, region):
         """Returns the URLs of all nodes, the nearest first."""
@@ -144,7 +166,8 @@ class Lab:
         log = os.path.join(self.dir, "log", f"{name}.log")
         os.makedirs(os.path.dirname(log), exist_ok=True)
         with open(log, "ab") as output:
-            process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True)
+            process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True,
+                                       env={**os.environ, **self.bucket_variables()})
         self.kept["pids"][name] = process.pid
         self.keep()
         return process
@@ -152,7 +175,8 @@ class Lab:
     def start(self, server):
         if self.pid(server.name):
             return
-        if server.is_dev:
+        # `writ dev` would wait for a standby to serve.
+        if server.is_dev and not (server is self.lake and self.kept["standby"]):
             self.writ("dev", "start", server.plane, "--data-dir", self.home())
             self.take_pids()
         else:
@@ -162,7 +186,7 @@ class Lab:
         """Records the IDs of the processes that `writ dev` started."""
         env = read_env(self.home("dev.env"))
         for server in self.servers:
-            if server.is_dev:
+            if server.is_dev and not self.pid(server.name):
                 self.kept["pids"][server.name] = int(env["WRIT_PID_" + server.plane.upper().replace("-", "_")])
         self.keep()
 
@@ -180,7 +204,7 @@ class Lab:
     # ---- writ commands ---------------------------------------------------------------------------------------------
 
     def writ(self, *args, env=None, check=True, text=None, seconds=240):
-        more = {"WRIT_CONTROL_PLANE": self.urls(HOME), "WRIT_CA": self.home("control-plane", "ca.pem"), **(env or {})}
+        more = {"WRIT_CONTROL_PLANE": self.urls(HOME), "WRIT_CA": self.home("control-plane", "ca.pem"), **self.bucket_variables(), **(env or {})}
         done = subprocess.run([self.kept["writ"], *args], env={**os.environ, **more}, input=text or "", capture_output=True, text=True,
                               timeout=seconds)
         if check and done.returncode != 0:
@@ -196,7 +220,7 @@ class Lab:
 
     # ---- startup ---------------------------------------------------------------------------------------------------
 
-    def prepare(self, port_base, writ):
+    def prepare(self, port_base, writ, standby):
         """Creates the data directory. Fails if it is in use or the ports are unavailable."""
         if any(map(self.pid, self.kept["pids"])):
             raise Failure(f"already running in {self.dir}; stop it with `deploy/regions stop --data-dir {self.dir}`")
@@ -205,7 +229,7 @@ class Lab:
         # PostgreSQL may run as another user, who must be able to traverse the directory.
         os.makedirs(self.dir, exist_ok=True)
         os.chmod(self.dir, 0o711 if os.geteuid() == 0 else 0o700)
-        self.kept.update(port_base=port_base or self.kept["port_base"], writ=os.path.abspath(writ), pids={})
+        self.kept.update(port_base=port_base or self.kept["port_base"], writ=os.path.abspath(writ), pids={}, standby=standby or self.kept["standby"])
         self.keep()
         self.__init__(self.dir)
         self.check_ports()
@@ -215,6 +239,8 @@ class Lab:
             os.remove(path)
         say("relay: starting")
         self.start_relay()
+        if self.kept["standby"]:
+            self.start_bucket()
         # Start the existing members first: the first node has no quorum without them.
         for node in self.nodes[1:]:
             if os.path.exists(os.path.join(node.data, "member.json")):
@@ -223,13 +249,15 @@ class Lab:
         say(f"{HOME}: starting a control-plane node, the lake, an edge and the database")
         self.start_home()
         self.add_staging()
+        if self.kept["standby"]:
+            self.start_standby()
         for edge in self.edges:
             if not edge.is_dev:
                 self.start_edge(edge)
         for node in self.nodes[1:]:
             self.join(node)
         say("edges: waiting until all are up to date")
-        until("all edges to catch up", lambda: len([e for e in self.answer("edges", "list") if e["state"] == "up to date"]) > len(self.edges))
+        until("all edges to catch up", lambda: len([e for e in self.answer("edges", "list") if e["state"] == "up to date"]) >= len(self.edges + self.lakes))
         self.write_env_files()
 
     def check_ports(self):
@@ -242,8 +270,10 @@ class Lab:
                     raise Failure(f"port {port} is taken ({error}); choose another --port-base ({PORTS} consecutive ports are needed)") from None
 
     def start_relay(self):
-        places = [{"at": [self.host(server), server.port], "to": ["127.0.0.1", server.port], "region": server.region}
-                  for server in [*self.nodes, self.lake]]
+        ports = [(server, server.port) for server in [*self.nodes, *self.lakes]]
+        if self.kept["standby"]:
+            ports += [(self.bucket, self.bucket.port), *((lake, lake.port + 1) for lake in self.lakes)]
+        places = [{"at": [self.host(server), port], "to": [self.own_host(server), port], "region": server.region} for server, port in ports]
         write_private(os.path.join(self.dir, "relay.json"),
                       json.dumps({"regions": list(REGIONS), "round_trip_ms": ROUND_TRIP_MS, "places": places}))
         process = self.spawn("relay", sys.executable, os.path.join(ROOT, "deploy", "regions.d", "relay.py"), self.dir)
@@ -252,10 +282,10 @@ class Lab:
     def start_home(self):
         node, lake, edge = self.nodes[0], self.lake, self.edges[0]
         options = {
-            "control-plane": {"host_names": self.host_names(node), "lake_ingest": self.address(self.lake),
+            "control-plane": {"host_names": self.host_names(node), **self.lake_options(),
                               "console_listen": self.console, "http_listen": self.api},
-            "lake": {"host_names": self.host_names(lake), "control_plane": self.urls(HOME)},
-            "edge": {"name": edge.name, "control_plane": self.urls(HOME), "lake_ingest": self.address(self.lake),
+            "lake": {"host_names": self.host_names(lake), "control_plane": self.urls(HOME), **({"bucket": f"s3://{BUCKET}/writ"} if self.kept["standby"] else {})},
+            "edge": {"name": edge.name, "control_plane": self.urls(HOME), "lake_ingest": self.lake_addresses(),
                      "mcp_listen": self.mcp, "console_url": f"http://{self.console}"},
         }
         env = {f"WRIT_{plane}_{name}".upper().replace("-", "_"): value if isinstance(value, str) else json.dumps(value)
@@ -268,6 +298,29 @@ class Lab:
                 others = [line for line in file if line.partition(" = ")[0] not in values]
             write_private(path, toml(values) + "".join(others))
         self.take_pids()
+
+    def start_bucket(self):
+        say(f"{STANDBY_REGION}: starting an S3 server (the first time, this installs moto)")
+        python = subprocess.run([sys.executable, "-c", "from testkit import tools; print(tools.venv('moto', 'moto[server]'))"], text=True,
+                                cwd=os.path.join(ROOT, "tests"), stdout=subprocess.PIPE, check=True).stdout.strip()
+        os.makedirs(os.path.dirname(self.bucket.data), exist_ok=True)
+        process = self.spawn("bucket", python, os.path.join(ROOT, "deploy", "regions.d", "bucket.py"), self.own_host(self.bucket),
+                             str(self.bucket.port), BUCKET, self.bucket.data)
+        with open(os.path.join(self.dir, "log", "bucket.log"), encoding="utf-8") as log:
+            until("the S3 server", lambda: f"ready: {process.pid}\n" in log.readlines())
+
+    def start_standby(self):
+        standby, key = self.standby, os.path.join("keys", "checkpoint.key")
+        say(f"{standby.name}: starting")
+        os.makedirs(os.path.join(standby.data, "keys"), exist_ok=True)
+        shutil.copy(os.path.join(self.lake.data, key), os.path.join(standby.data, key))
+        listen = {f"{name}_listen": f"{self.own_host(standby)}:{standby.port + offset}" for offset, name in enumerate(["ingest", "sql", "metrics"])}
+        options = {"name": standby.name, "data_dir": standby.data, "bucket": f"s3://{BUCKET}/writ", **listen, "host_names": self.host_names(standby),
+                   "control_plane": self.urls(standby.region), "ca_file": self.home("control-plane", "ca.pem")}
+        if not os.path.exists(os.path.join(standby.data, "identity.pb")):
+            options["join_token"] = self.answer("join-token", "lake")["join_token"]
+        write_private(standby.config, toml(options))
+        self.start(standby)
 
     def add_staging(self):
         """Adds the staging environment, with its own sample database."""
@@ -301,7 +354,7 @@ class Lab:
         options = {
             "name": edge.name, "environment": environment, "data_dir": edge.data, "listen": f"127.0.0.1:{edge.port}",
             "host_names": ["localhost", "127.0.0.1"], "control_plane": self.urls(edge.region),
-            "ca_file": self.home("control-plane", "ca.pem"), "lake_ingest": self.address(self.lake),
+            "ca_file": self.home("control-plane", "ca.pem"), "lake_ingest": self.lake_addresses(),
             "metrics_listen": f"127.0.0.1:{edge.port + 1}", "credentials_dir": self.home("secrets"),
         }
         if not os.path.exists(os.path.join(edge.data, "identity.pb")):
@@ -315,7 +368,7 @@ class Lab:
             say(f"{node.name}: joining")
             os.makedirs(os.path.dirname(node.config), exist_ok=True)
             write_private(node.config, toml({"data_dir": node.data, "listen": f"127.0.0.1:{node.port}", "host_names": self.host_names(node),
-                                             "lake_ingest": self.address(self.lake)}))
+                                             "console_listen": f"127.0.0.200:{node.port}", **self.lake_options()}))
             token = json.loads(self.writ("cluster", "invite", "--config", self.nodes[0].config, "--json"))["join_token"]
             self.writ("cluster", "join", "--config", node.config, text=token)
         self.start(node)
@@ -344,6 +397,9 @@ class Lab:
         write_private(path, "".join(services))
         env.update(WRIT_CONTROL_PLANE=self.urls(HOME), WRIT_CONSOLE=f"http://{self.console}", PGSERVICEFILE=path,
                    WRIT_MCP_URL=f"http://{self.mcp}/mcp", WRIT_API_URL=f"http://{self.api}/api/v1", WRIT_REGIONS_DIR=self.dir)
+        if self.kept["standby"]:
+            # Without these, commands ask the control plane for both lakes.
+            env.update(WRIT_LAKE="", WRIT_LAKE_URL="", WRIT_LAKE_DIR="")
         env.update({f"WRIT_PID_CONTROL_PLANE_{number + 1}": self.pid(node.name) for number, node in enumerate(self.nodes)})
         write_env(os.path.join(self.dir, "dev.env"), env)
 
@@ -364,10 +420,11 @@ class Lab:
     def stop(self):
         was_up = any(map(self.pid, self.kept["pids"]))
         self.end(edge.name for edge in self.edges)
+        self.end(lake.name for lake in self.lakes if self.kept["standby"])
         if self.kept["writ"] and os.path.exists(self.home("dev.toml")):
             self.writ("dev", "stop", "--data-dir", self.home(), check=False)
         self.end(server.name for server in self.servers)
-        self.end(["relay"])
+        self.end(["bucket", "relay"])
         if os.path.exists(path := os.path.join(self.dir, "dev.env")):
             os.remove(path)
         print(f"Stopped. The data is kept in {self.dir}." if was_up else "Nothing was running.")
