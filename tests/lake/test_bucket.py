@@ -26,13 +26,14 @@ import pytest
 from testkit import tools
 from testkit.dev import until
 
+from .buckets import BUCKET, KEYS, install_tools
+
 pytestmark = [pytest.mark.lake]
 
 KILLS = int(os.environ.get("BUCKET_KILLS", "9"))
-BUCKET, MINIO = "s3://audit/lake", os.environ.get("MINIO")
+MINIO = os.environ.get("MINIO")
 # Numbers of spare ports.
 SERVER, RELAY = 0, 1
-KEYS = {"AWS_ACCESS_KEY_ID": "writ-test", "AWS_SECRET_ACCESS_KEY": "writ-test-secret", "AWS_REGION": "us-east-1", "AWS_ALLOW_HTTP": "true"}
 PATIENCE_SECONDS = 120
 FAULTS = ["503", "answer lost", "twice", "slow"]
 faults = collections.Counter()
@@ -73,7 +74,7 @@ class Relay(http.server.BaseHTTPRequestHandler):
 @pytest.fixture(scope="module")
 def dev(new_dev):
     """An instance that is not started yet, because the bucket must exist first."""
-    tools.importable("bucket", "duckdb", "deltalake", "moto[s3]", "flask", "flask-cors")
+    install_tools()
     return new_dev()
 
 

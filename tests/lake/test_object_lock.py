@@ -12,6 +12,7 @@ from testkit import tools
 from testkit.dev import until
 from testkit.paths import ROOT
 
+from .buckets import install_tools
 from .witnesses import Witness, use_witnesses, verify, wait_until_cosigned
 
 pytestmark = [pytest.mark.lake, pytest.mark.long]
@@ -60,7 +61,7 @@ class Store:
 
 @pytest.fixture
 def dev(new_dev):
-    tools.importable("bucket", "duckdb", "deltalake", "moto[s3]", "flask", "flask-cors")
+    install_tools()
     tools.minio(), tools.litewitness()
     dev = new_dev()
     yield dev
@@ -111,6 +112,12 @@ def test_an_erasure_reports_the_locked_versions_and_the_lakes_own_deletions_are_
 
     dev.psql("DEVELOPER", "SELECT 'hunter2' AS by_mistake")
     wait_for_lake(dev)
+    dev.kill("LAKE", signal.SIGTERM)
+    published = store.latest().keys()
+    dev.bring_back("lake", WRIT_LAKE_DERIVE_SECONDS="1")
+    until("the derived tables", lambda: any("/derived/versions/" in it for it in store.latest().keys() - published), interval=0.5)
+    dev.kill("LAKE", signal.SIGTERM)
+    dev.bring_back("lake")
     # Each query is a commit. The second snapshot makes the lake delete commits.
     dev.run(["psql", dev.env["WRIT_LAKE_URL"], "-Xq", *(f"-cSELECT {number} FROM erasures" for number in range(520))], timeout=500)
     until("the deletion of old commits", lambda: f"writ/records/_delta_log/{1:020}.json" not in store.latest(), interval=1)
@@ -120,10 +127,14 @@ def test_an_erasure_reports_the_locked_versions_and_the_lakes_own_deletions_are_
 
     def has_text(version):
         (dev.work / "copy.parquet").write_bytes(store.s3.get_object(Bucket=BUCKET, Key=version["Key"], VersionId=version["VersionId"])["Body"].read())
-        return duckdb.execute("SELECT 1 FROM read_parquet(?) WHERE statement_text LIKE '%hunter2%'", [str(dev.work / "copy.parquet")]).fetchall()
+        return duckdb.execute("SELECT 1 FROM read_parquet(?) AS it WHERE it::text LIKE '%hunter2%'", [str(dev.work / "copy.parquet")]).fetchall()
 
-    remaining = [it for it in store.versions() if "/records/records-" in it["Key"] and has_text(it)]
-    assert reported["count"] == reported["locked"] == len(remaining) > 1 and not any(it["IsLatest"] for it in remaining)
+    files = [it for it in store.versions() if it["Key"].endswith(".parquet") and "_delta_log" not in it["Key"]]
+    records, derived = ([it for it in files if f"/{directory}/" in it["Key"] and has_text(it)] for directory in ("records", "derived"))
+    assert reported["count"] - reported["derived"] == len(records) > 1 and derived and not any(it["IsLatest"] for it in records + derived)
+    # The lake counts derived files by their age.
+    remaining = records + [it for it in files if "/derived/" in it["Key"] and not it["IsLatest"]]
+    assert reported["count"] == reported["locked"] == len(remaining)
     ends = [store.s3.get_object_retention(Bucket=BUCKET, Key=it["Key"], VersionId=it["VersionId"])["Retention"]["RetainUntilDate"] for it in remaining]
     assert datetime.datetime.fromisoformat(reported["locked_until"]) == max(ends)
     report = verify(dev, ADDRESS, **store.login(AUDITOR_POLICY))

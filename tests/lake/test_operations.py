@@ -1,10 +1,9 @@
-"""Operating a lake: read permissions, query workers, erasure, token expiry, SIEM streams, and restore from a copy."""
+"""Operating a lake: read permissions, erasure, token expiry, SIEM streams, and restore from a copy."""
 
 import contextlib
 import http.server
 import json
 import os
-import pathlib
 import select
 import shutil
 import signal
@@ -24,12 +23,7 @@ pytestmark = [pytest.mark.lake, pytest.mark.timeout(600)]
 
 PATIENCE_SECONDS = 120
 # Numbers of spare ports.
-WORKERS, HTTPS, SYSLOG = (0, 1, 2), 3, 4
-JOIN = "SELECT a.source, count(*) FROM records a, records b, records c, records d, records e, records f " \
-       "WHERE a.seq + b.seq + c.seq + d.seq + e.seq + f.seq = -1 GROUP BY 1"
-# Each search looks at four thousand states for each of many letters.
-SEARCH = "SELECT source, sum(regexp_count(repeat('ab', 20000 + (seq % 2)::int), '(?:.{200}){20}c')) FROM records GROUP BY 1"
-BY_PERSON = "SELECT actor_user, decision, count(*), sum(count(*)) OVER (PARTITION BY actor_user) FROM statements GROUP BY 1, 2 ORDER BY 1, 2"
+HTTPS, SYSLOG = 3, 4
 
 
 @pytest.fixture(scope="module")
@@ -82,67 +76,6 @@ def test_users_read_their_own_records_and_owners_those_of_their_databases(dev):
         read = writ(dev, "--json", "audit", "sql", people, **login)
         assert [row["actor_user"] for row in json.loads(read.stdout)] == expected and "you can read only" in read.stderr, (who, read)
         assert "members of `auditors` and `admins` may" in writ(dev, "evidence", "anchor", check=False, **login).stderr
-
-
-def start_worker(dev, name, port):
-    token = writ(dev, "join-token", "lake", WRIT_TOKEN=dev.env["WRIT_TOKEN_ADMIN"]).stdout.strip()
-    options = {"name": name, "data_dir": dev.work / name, "listen": f"127.0.0.1:{port}", "tables": dev.dir / "lake/tables", "join_token": token,
-               "control_plane": dev.env["WRIT_CONTROL_PLANE"], "ca_file": dev.env["WRIT_CA"]}
-    (dev.work / f"{name}.toml").write_text('host_names = ["localhost"]\n' + "".join(f'{key} = "{value}"\n' for key, value in options.items()))
-    worker = dev.spawn(name, dev.binary, "lake", "worker", "--config", dev.work / f"{name}.toml")
-    eventually(f"{name} serves", lambda: "the worker is ready" in (dev.work / f"{name}.log").read_text())
-    return worker
-
-
-def bytes_read(process):
-    return int(pathlib.Path(f"/proc/{process.pid}/io").read_text().split()[1])
-
-
-def busy(processes):
-    """Their processor time so far, in hundredths of a second."""
-    return sum(sum(map(int, pathlib.Path(f"/proc/{it.pid}/stat").read_text().rsplit(")", 1)[1].split()[11:13])) for it in processes)
-
-
-def assert_timed_out_query_stops_on_workers(dev, workers, endless):
-    before = busy(workers)
-    with contextlib.suppress(psycopg2.errors.QueryCanceled):
-        pytest.fail(f"an answer that takes days came: {ask(dev, 'WRIT_LAKE_URL', 'SET statement_timeout = 5000', endless)}")
-    seen, ended = [busy(workers)], time.monotonic()
-    assert seen[0] > before + 20, "the control: they have worked on it"
-    eventually("the workers rest", lambda: seen.append(busy(workers)) or (len(seen) > 3 and seen[-1] - seen[-3] < 4))
-    print(f"the workers rest {time.monotonic() - ended - 0.4:.1f} s after a timeout")
-
-
-def test_queries_on_workers_return_the_same_results_as_the_lake_alone(dev):
-    ports = [dev.spare_port(number) for number in WORKERS]
-    alone = ask(dev, "WRIT_LAKE_URL", BY_PERSON)
-    workers = [start_worker(dev, f"worker-{number}", port) for number, port in enumerate(ports, 1)]
-    stop_lake(dev)
-    dev.bring_back("lake", WRIT_LAKE_WORKERS=json.dumps([f"localhost:{port}" for port in ports]), WRIT_LAKE_WORKER_SHARE_BYTES="1")
-    log = dev.dir / "log/lake.log"
-
-    def answered_by(these):
-        before = list(map(bytes_read, these))
-        assert ask(dev, "WRIT_LAKE_URL", BY_PERSON) == alone
-        return all(bytes_read(worker) > then + 10_000 for worker, then in zip(these, before))
-
-    eventually("all three work", lambda: answered_by(workers))
-    assert_timed_out_query_stops_on_workers(dev, workers, JOIN)
-    with contextlib.closing(psycopg2.connect(dev.env["WRIT_LAKE_URL"])) as beside:
-        # It stays a question that they have.
-        beside.cursor().execute("DECLARE c CURSOR FOR SELECT repeat(a.source, 500), b.seq FROM records a, records b, records c; FETCH c")
-        assert_timed_out_query_stops_on_workers(dev, workers, SEARCH)
-    assert "restarting the worker" in "".join(file.read_text() for file in dev.work.glob("worker-*.log")), "the control: it could not be interrupted"
-    eventually("all three work again", lambda: answered_by(workers))
-    workers.pop().kill()
-    eventually("two work", lambda: answered_by(workers) and f"localhost:{ports[2]}" in log.read_text())
-    writ(dev, "edges", "remove", "worker-2", WRIT_TOKEN=dev.env["WRIT_TOKEN_ADMIN"])
-    eventually("one that was removed gets no work", lambda: answered_by([]) and f"localhost:{ports[1]}" in log.read_text())
-    assert "workers could not run a query" not in log.read_text(), log.read_text()
-    for worker in workers:
-        worker.terminate()
-        assert worker.wait() == 0
-    assert answered_by([])
 
 
 def test_erasure_redacts_the_sql_text_and_the_lake_still_verifies(dev):

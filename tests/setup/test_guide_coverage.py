@@ -17,8 +17,10 @@ NOT_RUN = {
     "guides/load-balancers": "It needs HAProxy and nginx. See network/test_load_balancers.py.",
     "guides/managed-databases": "It needs a cloud account or Vault. See credentials/.",
     "guides/object-lock": "It needs an S3 server. lake/test_object_lock.py applies its configuration to MinIO.",
+    "guides/other-engines": "It needs an S3 server. lake/test_other_engines.py runs its programs.",
     "guides/query-page": "It needs a browser. See console/test_query_page.py.",
     "guides/regions": "Its commands start their own cluster with deploy/regions. See e2e/test_regions.py.",
+    "guides/standby-lake": "It needs an S3 server and two regions. See e2e/test_regions.py.",
     "guides/tracing": "It has settings, but no commands. See e2e/test_tracing.py.",
     "guides/witnesses": "It needs witness servers. See lake/test_witnesses.py.",
 }
