@@ -223,15 +223,20 @@ impl TablePublisher {
             .map(|it| self.bucket.read_publication(it, self.key.public_key()));
         let previous = previous.transpose()?.flatten();
         for table in DerivedTable::OF_PARTS {
-            let in_log = |file: &str| format!("{}/{file}", publication::log_directory(table));
+            let directory = publication::log_directory(table);
+            let (in_log, present) =
+                (|file: &str| format!("{directory}/{file}"), self.bucket.list(&directory)?);
             let actions = current.checkpoint_actions(table);
-            let (checkpoint, bytes) = delta_checkpoints::encode(current.version, &actions)?;
-            self.put(
-                &in_log(&log::commit_name(current.version)),
+            let commit = (
+                log::commit_name(current.version),
                 current.commit_text(table, previous.as_ref()).into(),
-                PutMode::Create,
-            )?;
-            self.put(&in_log(&checkpoint), bytes, PutMode::Create)?;
+            );
+            for (file, bytes) in [commit, delta_checkpoints::encode(current.version, &actions)?] {
+                // MinIO closes the connection after it has refused an upload, which would fail the next one.
+                if !present.contains(&in_log(&file)) {
+                    self.put(&in_log(&file), bytes, PutMode::Create)?;
+                }
+            }
             let pointer = json!({ "version": current.version, "size": actions.len() });
             self.put(
                 &in_log(delta_checkpoints::LAST_CHECKPOINT_FILE),
