@@ -173,7 +173,7 @@ def test_the_standby_takes_over_when_the_lakes_region_is_cut_under_load(new_dev,
         until("every statement, once", lambda: recorded() == ran, 120, 1)
         until("the control plane to follow", lambda: ask("SELECT 1 FROM control_events WHERE payload LIKE '%while-cut%'"), 120, 1)
         assert not ask("SELECT kind FROM control_events WHERE kind LIKE '%diverged%' UNION ALL SELECT kind FROM gaps WHERE kind = 'gap'")
-        # The way back needs no cut.
+        # A promotion also works while the writer runs.
         assert promote("east", "lake.toml")["promoted"]
         until("the second lake to become a standby", lambda: roles() == ["writer", "standby"])
         assert recorded() == ran

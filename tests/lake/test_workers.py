@@ -82,9 +82,9 @@ def ask_all_questions(dev, end):
     """Returns the sorted rows of each predefined question, for the time before `end`."""
     answers = {}
     for question in json.loads(dev.writ("--json", "audit", "ask").stdout):
-        values = {"until": end, "limit": "10000", "rows": "10"}
+        values = {"until": end, "limit": "10000", "rows": "10", **{"readers": {"table": "customers"}, "changes": {"table": "orders"}, "seen-by": {"person": "ada"}, "activity": {"person": "dana"}}.get(question["name"], {})}
         arguments = [f"{it['name']}={values[it['name']]}" for it in question["parameters"] if it["name"] in values]
-        answers[question["name"]] = sorted(map(json.dumps, json.loads(dev.writ("--json", "audit", "ask", question["name"], *arguments, check=False).stdout)))
+        answers[question["name"]] = sorted(map(json.dumps, json.loads(dev.writ("--json", "audit", "ask", question["name"], *arguments).stdout)))
     return answers
 
 

@@ -5,14 +5,26 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-use writ_audit::{RecordBody, RetentionRule, SignedRetirement};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use sha2::{Digest, Sha256};
+use tokio::sync::mpsc;
+use writ_audit::merkle::verify_consistency;
+use writ_audit::witness::{CheckpointNote, VerifierKey, WitnessPolicy};
+use writ_audit::{Checkpoint, MerkleHash, PublicKey, RecordBody, RetentionRule, SignedRetirement};
+use writ_audit_lake::app::{self, LakeConfig, LakePorts};
 use writ_audit_lake::storage::{Lake, StorageConfig};
 use writ_audit_lake::verify::{Finding, VerifyReport, verify};
-use writ_audit_lake::{CommitIntervals, Uptime};
+use writ_audit_lake::{CommitIntervals, SqlHost, Uptime};
+use writ_lake_client::LakeReader;
+use writ_lake_store::checkpoints::checkpoint_bundles;
 use writ_lake_store::retention::RetentionConfig;
+use writ_lake_store::witnessing::WitnessConfig;
 use writ_model::Timestamp;
 
-use crate::support::files::{Files, NOW, QUICK, append, count, parquet_files, query};
+use crate::service;
+use crate::sql::cancellation::as_erin;
+use crate::support::files::{Files, NOW, QUICK, append, clock, count, parquet_files, query};
+use crate::support::node::Authority;
 use crate::support::source::{Source, intent};
 
 /// A generous timeout.
@@ -230,4 +242,72 @@ async fn retention_deletes_a_small_lake_one_week_at_a_time() {
     wait_until("gone", async || query(&lake, first).await == ["8"]).await;
     lake.close().await.expect("closed");
     assert!(verify_lake(&files).is_intact());
+}
+
+/// Returns the policy of a witness that has seen `seen`. It cosigns nothing, and reports whether each proof from that tree is valid.
+async fn witness_that_has_seen(
+    seen: Checkpoint,
+    key: PublicKey,
+) -> (WitnessPolicy, mpsc::UnboundedReceiver<bool>) {
+    let (verdicts, received) = mpsc::unbounded_channel();
+    let answer = async move |request: String| {
+        let (head, note) = request.split_once("\n\n").expect("a note");
+        if let Some(proof) = head.strip_prefix(&format!("old {}\n", seen.tree_size)) {
+            let hash = |line| {
+                MerkleHash(
+                    BASE64_STANDARD.decode(line).expect("base64").try_into().expect("a hash"),
+                )
+            };
+            let (note, proof): (CheckpointNote, Vec<_>) =
+                (note.parse().expect("a note"), proof.lines().map(hash).collect());
+            let _ended = verdicts.send(
+                verify_consistency(seen.tree_size, seen.root, note.size, note.root, &proof).is_ok(),
+            );
+        }
+        (axum::http::StatusCode::CONFLICT, seen.tree_size.to_string())
+    };
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("bound");
+    let (address, own_key) = (listener.local_addr().expect("bound"), [4; 33]);
+    tokio::spawn(axum::serve(listener, axum::Router::new().fallback(answer)).into_future());
+    let id = hex::encode(&Sha256::digest([&b"w\n"[..], &own_key].concat())[..4]);
+    let log = VerifierKey::for_lake("example.org/audit", key).expect("an origin");
+    let policy = format!(
+        "log {log}\nwitness w w+{id}+{} http://{address}/\nquorum w\n",
+        BASE64_STANDARD.encode(own_key)
+    );
+    (policy.parse().expect("a policy"), received)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn witnesses_and_auditors_with_a_login_get_valid_proofs_after_retention() {
+    let (files, clocks) = (Files::new(), Clocks::default());
+    let (lake, mut edge) = aged_lake(&files, &clocks).await;
+    append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
+    lake.close().await.expect("closed");
+    let seen =
+        checkpoint_bundles::read_latest(&files.lake()).expect("read").expect("sealed").content;
+    let lake = open(&files, &clocks, None).await;
+    append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
+    wait_until("gone", async || count(&lake).await == "9").await;
+    lake.close().await.expect("closed");
+
+    let (authority, key) = (Authority::new(), files.public_key());
+    let (policy, mut verdicts) = witness_that_has_seen(seen, key).await;
+    authority.enrol_lake(files.dir.path());
+    let witnesses = Some(WitnessConfig { policy, interval: Duration::from_millis(100) });
+    let config = LakeConfig { witnesses, ..service::config(files.dir.path().to_owned()) };
+    let running = app::start(config, LakePorts { clock: clock(), sql: SqlHost::InProcess })
+        .await
+        .expect("started");
+    assert_eq!(tokio::time::timeout(IN_TIME, verdicts.recv()).await, Ok(Some(true)));
+    let service = service::Service { authority, dir: files.dir, running };
+    let reader = LakeReader::new(as_erin(&service).await);
+    let report =
+        reader.verify_records(key, Default::default(), &|_, _| ()).await.expect("verified");
+    assert!(
+        report.findings.is_empty() && report.removed == 10 && report.sealed >= 19,
+        "{report:?}"
+    );
+    let control = reader.verify_records(PublicKey([7; 32]), Default::default(), &|_, _| ()).await;
+    assert!(!control.is_ok_and(|it| it.findings.is_empty()), "with another key");
 }
