@@ -197,7 +197,7 @@ impl IngestService for IngestHandler {
         if let Some(mirror) = self.mirror.clone() {
             // A former writer would answer with an old position, which the source would report as a rollback.
             let confirmed = tokio::task::spawn_blocking(move || {
-                mirror.confirm_term().map_err(IngestError::from)
+                mirror.confirm_term_and_bucket().map_err(IngestError::from)
             })
             .await;
             confirmed

@@ -19,13 +19,13 @@ use writ_node::atomic_file::{self, FileAccess};
 /// records, but startup does not scan those.
 const LEGAL_HOLD_FILE: &str = "legal_hold.txt";
 
-/// The marker file, next to the keys, that says that the records may have holds that [`LEGAL_HOLD_FILE`] lacks.
-const STALE_MARKER_FILE: &str = "legal_hold.stale";
-
-/// Makes the next start also look for holds in the records, because another lake has written them.
-pub(crate) fn expect_holds_of_another_lake(private: &Path) -> Result<(), StoreError> {
-    let marker = private.join(STALE_MARKER_FILE);
-    atomic_file::write(&marker, b"", FileAccess::Shared).map_err(file_error(&marker))
+/// Makes the next start take the holds from the records, because another lake may have added or lifted some.
+pub(crate) fn forget_stored_holds(private: &Path) -> Result<(), StoreError> {
+    let file = private.join(LEGAL_HOLD_FILE);
+    match std::fs::remove_file(&file) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.map_err(file_error(&file)),
+    }
 }
 
 /// Returns the effective retention rule for a lake that starts with `options` and keeps its keys in
@@ -40,21 +40,14 @@ pub(crate) async fn resolve_retention_and_holds(
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         read => Some(read.map_err(file_error(&file))?),
     };
-    let marker = private.join(STALE_MARKER_FILE);
-    let recorded = match records.filter(|_| kept.is_none() || marker.exists()) {
-        Some(records) => last_recorded_holds(records).await?,
-        None => None,
+    let before = match (&kept, records) {
+        (None, Some(records)) => last_recorded_holds(records).await?,
+        _ => kept.clone(),
     };
-    let holds = add_and_lift_holds(
-        Some(&[kept.clone(), recorded].map(Option::unwrap_or_default).join(";")),
-        options,
-    )?;
+    let holds = add_and_lift_holds(before.as_deref(), options)?;
     if kept.as_ref() != Some(&holds) {
         atomic_file::write(&file, holds.as_bytes(), FileAccess::Shared)
             .map_err(file_error(&file))?;
-    }
-    if marker.exists() {
-        std::fs::remove_file(&marker).map_err(file_error(&marker))?;
     }
     let legal_hold = Some(holds).filter(|holds| !holds.is_empty());
     legal_hold.as_ref().inspect(|holds| tracing::info!("{}", active_holds_message(holds)));

@@ -92,8 +92,16 @@ impl BucketCopy {
     /// Copies the bucket unless this lake is the writer. Returns true if it is.
     fn copy_unless_writer(&self) -> Result<bool, StoreError> {
         let started = Instant::now();
-        if self.bucket.current_or_first_term(&self.name, &self.key)?.lake == self.name {
-            return Ok(true);
+        match self.bucket.current_term(self.key.public_key())? {
+            Some(term) if term.lake == self.name => return Ok(true),
+            Some(_) => {}
+            None => {
+                let reason = "no lake writes to it; start the writer, or if its disk is lost too, run `writ lake promote`".to_owned();
+                return Err(StoreError::BucketSetup {
+                    address: format!("{:?}", self.bucket),
+                    reason,
+                });
+            }
         }
         let records = copy_from_bucket(&self.bucket, &self.directory, &self.key)?;
         self.records.store(records, Ordering::Relaxed);

@@ -10,7 +10,7 @@ use writ_audit::{Checkpoint, PublicKey, SigningKey};
 use writ_lake_query::lake_error::LakeError;
 use writ_lake_query::sql::SqlEngine;
 use writ_lake_store::bucket::{
-    Bucket, BucketMirror, TablePublisher, WriterTerm, claim, copy_from_bucket, replace_local_tables,
+    Bucket, BucketMirror, TablePublisher, claim, copy_from_bucket, replace_local_tables,
 };
 use writ_lake_store::checkpoints::checkpoint_bundles;
 use writ_lake_store::checkpoints::sealing::CheckpointWriter;
@@ -36,6 +36,8 @@ use crate::legal_hold;
 
 /// The file, in the lake's directory, with the number of the last term in which this directory was the writer's.
 const TERM_FILE: &str = "term";
+/// The content of that file in a standby's directory.
+const STANDBY_TERM: &str = "standby";
 
 /// The lake's storage configuration.
 #[derive(Debug, Clone)]
@@ -200,22 +202,39 @@ fn attach_as_writer(
     directory: &Path,
     key: &Arc<SigningKey>,
 ) -> Result<BucketMirror, StoreError> {
-    let WriterTerm { number, lake } = bucket.current_or_first_term(&config.name, key)?;
-    if lake != config.name {
-        return Err(StoreError::NotTheWriter(lake));
-    }
-    let (term_file, term) = (directory.join(TERM_FILE), number.to_string());
-    if std::fs::read_to_string(&term_file).ok().as_ref() != Some(&term) {
+    let term_file = directory.join(TERM_FILE);
+    let last = std::fs::read_to_string(&term_file).unwrap_or_default();
+    let store = |text: &str| {
+        atomic_file::write(&term_file, text.as_bytes(), FileAccess::Shared)
+            .map_err(file_error(&term_file))
+    };
+    // A standby's copy may lack acknowledged records, so only a promotion gives it an empty bucket.
+    let term = if last == STANDBY_TERM {
+        bucket.current_term(key.public_key())?
+    } else {
+        Some(bucket.current_or_first_term(&config.name, key)?)
+    };
+    let term = match term {
+        Some(term) if term.lake == config.name => term,
+        other => {
+            store(STANDBY_TERM)?;
+            return Err(StoreError::NotTheWriter(
+                other.map_or_else(|| "no lake".to_owned(), |it| it.lake),
+            ));
+        }
+    };
+    if last != term.number.to_string() {
         copy_from_bucket(bucket, directory, key)?;
-        legal_hold::expect_holds_of_another_lake(config.key_file.parent().unwrap_or(directory))?;
-        atomic_file::write(&term_file, term.as_bytes(), FileAccess::Shared)
-            .map_err(file_error(&term_file))?;
+        if last == STANDBY_TERM || term.number > 1 {
+            legal_hold::forget_stored_holds(config.key_file.parent().unwrap_or(directory))?;
+        }
+        store(&term.number.to_string())?;
     }
     let mirror = BucketMirror::attach(
         Arc::clone(bucket),
         directory.to_owned(),
         Arc::clone(key),
-        Some(number),
+        Some(term),
     )?;
     if mirror.was_directory_behind() {
         // The directory may be a copy from before an erasure.

@@ -7,6 +7,7 @@ database directly, as if it were in their own region. With `--standby`, the seco
 
 import json
 import os
+import pathlib
 import re
 import shlex
 import shutil
@@ -304,6 +305,8 @@ class Lab:
         python = subprocess.run([sys.executable, "-c", "from testkit import tools; print(tools.venv('moto', 'moto[server]'))"], text=True,
                                 cwd=os.path.join(ROOT, "tests"), stdout=subprocess.PIPE, check=True).stdout.strip()
         os.makedirs(os.path.dirname(self.bucket.data), exist_ok=True)
+        # The server forgets the promotions, and so must the lake that starts first.
+        pathlib.Path(self.lake.data, "tables", "term").unlink(missing_ok=True)
         process = self.spawn("bucket", python, os.path.join(ROOT, "deploy", "regions.d", "bucket.py"), self.own_host(self.bucket),
                              str(self.bucket.port), BUCKET, self.bucket.data)
         with open(os.path.join(self.dir, "log", "bucket.log"), encoding="utf-8") as log:

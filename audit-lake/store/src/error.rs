@@ -181,7 +181,9 @@ impl From<StoreError> for IngestError {
     /// has the details.
     fn from(error: StoreError) -> Self {
         Self::Commit(match error {
-            StoreError::Bucket { .. } => "its bucket is not accepting writes".to_owned(),
+            StoreError::Bucket { .. } | StoreError::BucketSetup { .. } => {
+                "its bucket is not accepting writes".to_owned()
+            }
             StoreError::Superseded(_) | StoreError::NotTheWriter(_) => {
                 "another lake has written to its bucket".to_owned()
             }

@@ -37,9 +37,9 @@ pub(crate) enum LakeCommand {
     LogKey {
         /// Name under which witnesses know the lake, such as writ.example.org/audit
         origin: String,
-        /// The lake's public checkpoint key
-        #[arg(long, value_name = "FILE", default_value = "/var/lib/writ/lake/keys/checkpoint.pub")]
-        key: PathBuf,
+        /// The lake's public checkpoint key [default: /var/lib/writ/lake/keys/checkpoint.pub]
+        #[arg(long, value_name = "FILE")]
+        key: Option<PathBuf>,
     },
 }
 

@@ -111,6 +111,9 @@ pub(crate) async fn run_lake(
         }
         Some(LakeCommand::Erase(erase)) => lake::erase(settings, &erase).await,
         Some(LakeCommand::LogKey { origin, key }) => {
+            let key = key.unwrap_or_else(|| {
+                crate::setup::layout::data_dir(Plane::Lake.name()).join("keys/checkpoint.pub")
+            });
             crate::commands::verify::witnesses::print_log_line(settings, &origin, &key)
         }
     }

@@ -22,7 +22,7 @@ pub(crate) fn config_file(name: &str) -> PathBuf {
 }
 
 /// Returns the data directory of the service `name`.
-pub(super) fn data_dir(name: &str) -> PathBuf {
+pub(crate) fn data_dir(name: &str) -> PathBuf {
     path_under_root_dir("var/lib/writ").join(name)
 }
 

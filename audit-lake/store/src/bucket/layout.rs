@@ -24,6 +24,8 @@ pub(super) const DELTA_LOG_DIRECTORY: &str = "records/_delta_log";
 /// The directories of everything except data files.
 pub(crate) const METADATA_DIRECTORIES: [&str; 5] =
     [COSIGNATURES, CHECKPOINTS, LOG_HEADS_DIRECTORY, DELTA_LOG_DIRECTORY, SNAPSHOTS];
+/// The directory of the [writers' terms](super::writers). It exists only in the bucket.
+pub(super) const WRITERS: &str = "writers";
 /// The object that holds the public key of the bucket's lake.
 pub(super) const PUBLIC_KEY_OBJECT: &str = "checkpoint.pub";
 
@@ -35,6 +37,11 @@ pub(super) fn direct_child_name<'a>(directory: &str, name: &'a str) -> Option<&'
 /// Returns the version if `name` is a commit.
 pub(super) fn parse_commit_version(name: &str) -> Option<u64> {
     log::version_from_name(direct_child_name(DELTA_LOG_DIRECTORY, name)?)
+}
+
+/// Returns the number if `name` is a writer's term.
+pub(super) fn parse_term_number(name: &str) -> Option<u64> {
+    log::version_from_name(direct_child_name(WRITERS, name)?)
 }
 
 /// Returns the first lake index and the record count if `name` is a data file.

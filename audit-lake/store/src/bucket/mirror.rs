@@ -21,7 +21,7 @@ use writ_audit::keys::SigningKey;
 use super::layout::{
     self, CHECKPOINTS, DELTA_LOG_DIRECTORY, RECORDS_FILE, SNAPSHOTS, SupersedingFiles,
 };
-use super::{Bucket, SignedObject, follow};
+use super::{Bucket, SignedObject, WriterTerm, follow};
 use crate::checkpoints::{self, checkpoint_bundles};
 use crate::delta::log;
 use crate::delta::log::DeltaLog;
@@ -55,10 +55,10 @@ pub struct BucketMirror {
     /// file even though it is not visible locally.
     last_added_file: Mutex<Option<String>>,
     superseded: CancellationToken,
-    /// The number of this lake's term as the writer. `None` for a standby.
-    term: Option<u64>,
-    /// The lake that was promoted in place of this one.
-    successor: OnceLock<String>,
+    /// This lake's term as the writer. `None` for a standby.
+    term: Option<WriterTerm>,
+    /// Set when the term has ended: the promoted lake, or `None` if the bucket has lost the term.
+    successor: OnceLock<Option<String>>,
     /// True if the last check of the term succeeded.
     is_term_confirmed: AtomicBool,
     /// True if the bucket had commits that the directory lacked.
@@ -67,12 +67,12 @@ pub struct BucketMirror {
 
 impl BucketMirror {
     /// Downloads every file that `lake` lacks, except data files. The bucket must have been
-    /// [claimed](super::claim) with `key`. Only a mirror with the number of a `term` writes.
+    /// [claimed](super::claim) with `key`. Only a mirror with a `term` writes.
     pub fn attach(
         bucket: Arc<Bucket>,
         lake: PathBuf,
         key: Arc<SigningKey>,
-        term: Option<u64>,
+        term: Option<WriterTerm>,
     ) -> Result<Self, StoreError> {
         let here = layout::list_local_metadata(&lake)?;
         let mut there = BTreeSet::new();
@@ -327,11 +327,25 @@ impl BucketMirror {
 
     /// Asks the bucket whether this lake is still the writer. Fails if it is not, or if the bucket does not answer.
     pub fn confirm_term(&self) -> Result<(), StoreError> {
-        let Some(term) = self.term else { return self.fail_if_superseded(true) };
-        let next = self.bucket.read_term(term.saturating_add(1), self.key.public_key());
+        let Some(term) = &self.term else { return self.fail_if_superseded(true) };
+        let next = self.bucket.read_term(term.number.saturating_add(1), self.key.public_key());
         self.is_term_confirmed.store(matches!(next, Ok(None)), Ordering::Relaxed);
         self.fail_if_superseded(
-            next?.map(|next| self.successor.get_or_init(|| next.lake)).is_some(),
+            next?.map(|next| self.successor.get_or_init(|| Some(next.lake))).is_some(),
+        )
+    }
+
+    /// Like [`Self::confirm_term`], but also fails if the bucket no longer has this lake's own term, because it was emptied or set back.
+    pub fn confirm_term_and_bucket(&self) -> Result<(), StoreError> {
+        self.confirm_term()?;
+        let own = self
+            .term
+            .as_ref()
+            .map(|it| self.bucket.read_term(it.number, self.key.public_key()))
+            .transpose()?
+            .flatten();
+        self.fail_if_superseded(
+            (own != self.term).then(|| self.successor.get_or_init(|| None)).is_some(),
         )
     }
 
@@ -346,7 +360,8 @@ impl BucketMirror {
             tokio::time::sleep(TERM_CHECK_INTERVAL).await;
             let mirror = Arc::clone(&self);
             // The periodic sync logs the same errors.
-            let _noted = tokio::task::spawn_blocking(move || mirror.confirm_term()).await;
+            let _noted =
+                tokio::task::spawn_blocking(move || mirror.confirm_term_and_bucket()).await;
         }
     }
 
@@ -438,7 +453,8 @@ impl BucketMirror {
 
     fn superseded_error(&self) -> StoreError {
         match self.successor.get() {
-            Some(writer) => StoreError::NotTheWriter(writer.clone()),
+            Some(Some(writer)) => StoreError::NotTheWriter(writer.clone()),
+            Some(None) => self.bucket.setup_error("it no longer names this lake as its writer, so somebody has emptied it or set it back; find out who, and start the lake again to upload what is missing"),
             None => StoreError::Superseded(self.bucket.address.clone()),
         }
     }

@@ -179,11 +179,16 @@ impl Bucket {
         ))
     }
 
-    /// Returns a finding for each commit, checkpoint or snapshot that a delete marker or other content hides (L2). The commits vouch for
+    /// Returns a finding for each commit, checkpoint, snapshot or writer's term that a delete marker or other content hides (L2). The commits vouch for
     /// the data files. Returns `None` if the bucket keeps no versions.
     pub fn find_hidden_objects(&self) -> Result<Option<Vec<Finding>>, StoreError> {
         let mut by_name: BTreeMap<String, Vec<ObjectVersion>> = BTreeMap::new();
-        for (directory, from) in self.list_superseding_files()?.first_needed_names() {
+        for (directory, from) in self
+            .list_superseding_files()?
+            .first_needed_names()
+            .into_iter()
+            .chain([(layout::WRITERS, String::new())])
+        {
             // The names are numbers, and a colon follows the digits.
             for version in self.list_versions(directory, from, ":".to_owned())? {
                 by_name.entry(version.key.clone()).or_default().push(version);
@@ -201,8 +206,10 @@ impl Bucket {
             let by = if latest.e_tag.is_none() { "a delete marker" } else { "a newer version" };
             let is_hidden = contents.len() > usize::from(latest.e_tag.is_some());
             let is_deleted_by_lake = latest.e_tag.is_none() && superseding.supersedes(&name);
-            (is_hidden && !is_deleted_by_lake && layout::is_history_file(&name))
-                .then(|| Finding::Hidden { name, by, at: latest.last_modified.clone() })
+            (is_hidden
+                && !is_deleted_by_lake
+                && (layout::is_history_file(&name) || layout::parse_term_number(&name).is_some()))
+            .then(|| Finding::Hidden { name, by, at: latest.last_modified.clone() })
         };
         Ok(Some(by_name.into_iter().filter_map(finding).collect()))
     }

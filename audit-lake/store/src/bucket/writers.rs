@@ -6,11 +6,10 @@
 use serde::{Deserialize, Serialize};
 use writ_audit::keys::{PublicKey, SigningKey};
 
-use super::{Bucket, SignedObject, layout};
+use super::layout::{self, WRITERS};
+use super::{Bucket, SignedObject};
 use crate::delta::log;
 use crate::error::StoreError;
-
-const DIRECTORY: &str = "writers";
 
 /// The period in which one lake is the writer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,25 +21,32 @@ pub struct WriterTerm {
 }
 
 fn object_name(number: u64) -> String {
-    format!("{DIRECTORY}/{}", log::commit_name(number))
+    format!("{WRITERS}/{}", log::commit_name(number))
 }
 
 impl Bucket {
+    /// Returns the current term, or `None` if no lake has written to the bucket.
+    pub fn current_term(&self, key: PublicKey) -> Result<Option<WriterTerm>, StoreError> {
+        let latest =
+            self.list(WRITERS)?.iter().filter_map(|name| layout::parse_term_number(name)).max();
+        latest
+            .map(|number| {
+                self.read_term(number, key)?.ok_or_else(|| self.unsigned_term_error(number))
+            })
+            .transpose()
+    }
+
     /// Returns the current term. If the bucket has none, `lake` becomes its first writer.
     pub fn current_or_first_term(
         &self,
         lake: &str,
         key: &SigningKey,
     ) -> Result<WriterTerm, StoreError> {
-        let names = self.list(DIRECTORY)?;
-        let numbers = names
-            .iter()
-            .filter_map(|name| log::version_from_name(layout::direct_child_name(DIRECTORY, name)?));
-        let number = match numbers.max() {
-            Some(number) => number,
-            None => self.start_term(1, lake, key).map(|()| 1)?,
-        };
-        self.read_term(number, key.public_key())?.ok_or_else(|| self.unsigned_term_error(number))
+        if let Some(term) = self.current_term(key.public_key())? {
+            return Ok(term);
+        }
+        self.start_term(1, lake, key)?;
+        self.read_term(1, key.public_key())?.ok_or_else(|| self.unsigned_term_error(1))
     }
 
     /// Makes `lake` the writer, unless it is already.

@@ -179,16 +179,48 @@ async fn erasure_reaches_the_derived_tables_of_the_bucket_and_of_a_standby() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn legal_hold_of_the_other_lake_applies_after_a_promotion_back() {
+async fn legal_holds_that_the_other_lake_places_or_lifts_apply_after_a_promotion() {
     let place = Place::default();
     let east = Site::east(&place);
     east.open().await.close().await.expect("closed");
-    let west = east.west();
+    let (west, mut own_records) = (east.west(), Source::new("lake:west"));
+    for hold in [Some("case 17"), None] {
+        west.promote();
+        let lake = open_with_config(west.config(), &Clocks::default(), hold).await;
+        let rule = writ_audit::RecordBody::Retention(lake.retention().to_recorded_rule());
+        append(&lake, "lake:west", own_records.records([rule])).await.expect("appended");
+        lake.close().await.expect("closed");
+        east.promote();
+        let lake = east.open().await;
+        assert_eq!(lake.retention().legal_hold.as_deref(), hold);
+        lake.close().await.expect("closed");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn emptied_bucket_stops_the_writer_and_goes_to_a_standby_only_by_promotion() {
+    let (place, mut edge) = (Place::default(), Source::new("edge-1"));
+    let east = Site::east(&place);
+    let (lake, west) = (east.open().await, east.west());
+    append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
+    wait_until_sealed(&lake).await;
+    west.assert_standby_of("east").await;
+    west.follow().expect("copied");
+    append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
+    wait_until_sealed(&lake).await;
+    let empty_the_bucket = async || {
+        for name in place.object_names("").await {
+            place.0.delete(&name).await.expect("deleted");
+        }
+    };
+    empty_the_bucket().await;
+    assert!(lake.wait_superseded().await.to_string().contains("emptied"));
+    lake.abort().await;
+    west.assert_standby_of("no lake").await;
+    east.open().await.close().await.expect("closed");
+    place.assert_sealed(&east.files, 4);
+
+    empty_the_bucket().await;
     west.promote();
-    let lake = open_with_config(west.config(), &Clocks::default(), Some("case 17")).await;
-    let rule = writ_audit::RecordBody::Retention(lake.retention().to_recorded_rule());
-    append(&lake, "lake:west", Source::new("lake:west").records([rule])).await.expect("appended");
-    lake.close().await.expect("closed");
-    east.promote();
-    assert_eq!(east.open().await.retention().legal_hold.as_deref(), Some("case 17"));
+    assert_eq!(count(&west.open().await).await, "2", "the control: its copy is older");
 }
