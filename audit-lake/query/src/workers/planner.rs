@@ -175,10 +175,12 @@ impl DistributableQuery {
         state.config_mut().set_extension(Arc::new(ForWorkers));
         let mut session = SessionStateBuilder::new_from_existing(state);
         session.query_planner().take();
+        // The planner keeps a plan with only one task on the lake, so a single worker gets two.
+        let task_slots = if urls.len() == 1 { [urls, urls].concat() } else { urls.to_vec() };
         let state = PlanSettings::from_plan(&self.plan, self.state.config())?
             .attach_to_session(session)?
             .with_distributed_planner()
-            .with_distributed_worker_resolver(FixedWorkerResolver(urls.to_vec()))
+            .with_distributed_worker_resolver(FixedWorkerResolver(task_slots))
             .with_distributed_channel_resolver(WorkerChannelResolver(Arc::clone(&self.workers)))
             .with_distributed_file_scan_config_bytes_per_partition(
                 self.workers.scan_bytes_per_core(),

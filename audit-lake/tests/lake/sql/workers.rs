@@ -404,3 +404,10 @@ async fn lake_accepts_only_enrolled_workers_of_its_own_bucket() {
         );
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_single_worker_gets_the_work() {
+    let cluster = Cluster::start(1, SqlHost::InProcess).await;
+    cluster.delete_local_derived();
+    assert!(!cluster.assert_same_rows("user:erin", BY_PERSON).await.is_empty());
+}
