@@ -14,7 +14,7 @@ from testkit.dev import WritDev, until
 QUERIES = {
     "statements by person": "SELECT actor_user, count(*), sum(\"rows\") FROM statements GROUP BY 1 ORDER BY 1",
     "unmasked reads": "SELECT actor_user, count(*) FROM access WHERE tag IS NOT NULL AND NOT masked GROUP BY 1 ORDER BY 1",
-    "text search": "SELECT count(*) FROM records WHERE statement_text LIKE '%no such text%'",
+    "text search": "SELECT count(*) FROM records WHERE kind = 'intent' AND statement_text LIKE '%no such text%'",
 }
 RUNS = 3
 
