@@ -36,10 +36,11 @@ def dev(new_dev):
             dev.psql(who, "SELECT ssn FROM customers LIMIT 1", "SELECT 'hunter2' AS by_mistake")
         return open_table(dev, "access").version() > 18
 
-    until("the tables", lambda: open_table(dev, "disclosures"), ignore=Exception, interval=0.5)
-    until("many versions", read_more, 300, 0.5)
+    until("the tables", lambda: open_table(dev, "disclosures"), 240, 0.5, ignore=Exception)
+    # The lake derives at a low priority, so each version can take many seconds on a busy machine.
+    until("many versions", read_more, 900, 0.5)
     wait_for_lake(dev)
-    until("the last version", lambda: query(dev, "statements", "SELECT count(*) FROM statements") == [(int(dev.psql_lake("SELECT count(*) FROM statements")),)], interval=1)
+    until("the last version", lambda: query(dev, "statements", "SELECT count(*) FROM statements") == [(int(dev.psql_lake("SELECT count(*) FROM statements")),)], 240, 1)
     dev.expected = [(name, int(count)) for name, count in (line.split("|") for line in dev.psql_lake(QUESTION).splitlines())]
     assert [name for name, _ in dev.expected] == ["user:ada"], "the developer's reads are masked"
     return dev
@@ -110,5 +111,5 @@ def test_an_erasure_reaches_the_tables(dev):
     dev.writ("lake", "erase", "--config", dev.dir / "lake.toml", "--principal", "user:dana", "--reason", "ticket 7", "--yes")
     assert not any(count for name, count, _ in query(dev, "statements", secrets) if name == "user:dana")
     dev.bring_back("lake")
-    until("the rebuilt tables", lambda: query(dev, "statements", secrets) == [ada, ("user:dana", 0, of_dana)], interval=1)
+    until("the rebuilt tables", lambda: query(dev, "statements", secrets) == [ada, ("user:dana", 0, of_dana)], 240, 1)
     assert verify(dev, BUCKET)["intact"]
