@@ -220,9 +220,11 @@ def test_each_answered_statement_is_in_the_bucket_once(dev, servers):
     lost = read_by_others(dev, s3, answered)[0]
     s3.delete_object(Bucket="audit", Key=lost)
     s3.delete_object(Bucket="audit", Key=s3.list_objects_v2(Bucket="audit", Prefix="lake/checkpoints/")["Contents"][-1]["Key"])
-    s3.delete_object(Bucket="audit", Key=f"lake/writers/{1:020}.json")
+    # moto leaves the first version out of a listing, so the second term is hidden.
+    s3.put_object(Bucket="audit", Key=f"lake/writers/{2:020}.json")
+    s3.delete_object(Bucket="audit", Key=f"lake/writers/{2:020}.json")
     control = verify_bucket(dev)
-    assert f"writers/{1:020}.json in the bucket is hidden" in control.stdout, control
+    assert f"writers/{2:020}.json in the bucket is hidden" in control.stdout, control
     assert control.returncode == 1 and lost.rsplit("/", 1)[1] in control.stdout and "hidden by a delete marker" in control.stdout, control
     wrong = ", ".join(f"{faults[fault]} {fault}" for fault in FAULTS)
     print(f"{KILLS} kills, {len(answered)} statements, {report['records']} records: no gap, no double. Writes that went wrong: {wrong}")

@@ -34,9 +34,9 @@ def dev(new_dev):
     def read_more():
         for who in ("ADMIN", "DEVELOPER"):
             dev.psql(who, "SELECT ssn FROM customers LIMIT 1", "SELECT 'hunter2' AS by_mistake")
-        return open_table(dev, "access").version() > 18
+        return evaluate(dev, "access", "table.version()") > 18
 
-    until("the tables", lambda: open_table(dev, "disclosures"), 240, 0.5, ignore=Exception)
+    until("the tables", lambda: evaluate(dev, "disclosures", "True"), 240, 0.5, ignore=AssertionError)
     # The lake derives at a low priority, so each version can take many seconds on a busy machine.
     until("many versions", read_more, 900, 0.5)
     wait_for_lake(dev)
@@ -46,17 +46,15 @@ def dev(new_dev):
     return dev
 
 
-def open_table(dev, name):
-    import deltalake  # installed by the fixture
+def evaluate(dev, name, expression):
+    """Returns a Python expression over the Delta table `table`. It runs in a new process: delta-rs has hung in one that other tests had used."""
+    program = f"import json\nfrom deltalake import *\ntable = DeltaTable('{BUCKET}/derived/{name}')\nprint(json.dumps({expression}, default=str))"
+    return json.loads(dev.run([tools.python_of("bucket"), "-c", program]).stdout)
 
-    return deltalake.DeltaTable(f"{BUCKET}/derived/{name}", storage_options=dev.s3_variables)
 
-
-def query(dev, table, sql):
-    import deltalake  # installed by the fixture
-
-    rows = deltalake.QueryBuilder().register(table, open_table(dev, table)).execute(sql).read_all()
-    return list(zip(*(column.to_pylist() for column in rows.columns)))
+def query(dev, name, sql):
+    columns = evaluate(dev, name, f"[it.to_pylist() for it in QueryBuilder().register({name!r}, table).execute({sql!r}).read_all().columns]")
+    return list(zip(*columns))
 
 
 def run_guide(dev, python, program, location):
@@ -98,7 +96,7 @@ def test_spark_answers_as_the_lake_does(dev):
 def test_each_table_has_its_documented_schema(dev):
     assert list(SCHEMAS) == ["statements", "access", "sessions", "disclosures", "events"]
     for name, documented in SCHEMAS.items():
-        fields = json.loads(open_table(dev, name).schema().to_json())["fields"]
+        fields = json.loads(evaluate(dev, name, "table.schema().to_json()"))["fields"]
         assert ", ".join(f"{it['name']} {it['type']}" for it in fields) == " ".join(documented.split()), name
         assert query(dev, name, f"SELECT * FROM {name} LIMIT 1"), name
 
