@@ -39,9 +39,12 @@ use object_store::{
 pub use publication::replace_local_tables;
 pub use publisher::TablePublisher;
 pub use reader::BucketReader;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tokio::runtime::{Builder, Runtime};
 pub use versions::RemainingVersions;
 use versions::VersionClient;
+use writ_audit::keys::{PublicKey, SigningKey};
 use writ_audit::witness::CheckpointNote;
 pub use writers::WriterTerm;
 
@@ -142,7 +145,7 @@ impl Bucket {
     }
 
     /// Returns the public key that the bucket's lake has stored.
-    pub fn read_checkpoint_key(&self) -> Result<writ_audit::PublicKey, StoreError> {
+    pub fn read_checkpoint_key(&self) -> Result<PublicKey, StoreError> {
         self.read_public_key()?
             .parse()
             .map_err(|error| self.setup_error(format!("{}: {error}", layout::PUBLIC_KEY_OBJECT)))
@@ -219,6 +222,28 @@ impl Bucket {
             }
             Err(error) => Err(error),
         })
+    }
+
+    /// Downloads a JSON object. Returns `None` unless it exists, `key` has signed it, and it is a `T`.
+    fn get_signed_json<T: DeserializeOwned>(
+        &self,
+        name: &str,
+        key: PublicKey,
+    ) -> Result<Option<T>, StoreError> {
+        let signed = self.get(name)?.filter(|object| object.is_signed_by(name, key));
+        Ok(signed.and_then(|object| serde_json::from_slice(&object.bytes).ok()))
+    }
+
+    /// Creates an immutable, signed JSON object. Returns the same as [`Self::put_immutable`].
+    fn put_signed_json(
+        &self,
+        name: &str,
+        value: &impl Serialize,
+        key: &SigningKey,
+    ) -> Result<bool, StoreError> {
+        let text =
+            serde_json::to_vec(value).map_err(|error| StoreError::State(error.to_string()))?;
+        self.put_immutable(name, &SignedObject::sign(name, text.into(), key))
     }
 
     /// Uploads an object. Returns false if `mode` is [`PutMode::Create`] and the object exists.

@@ -145,9 +145,7 @@ impl Bucket {
         version: u64,
         key: PublicKey,
     ) -> Result<Option<Publication>, StoreError> {
-        let name = version_object_name(version);
-        let signed = self.get(&name)?.filter(|object| object.is_signed_by(&name, key));
-        Ok(signed.and_then(|object| serde_json::from_slice(&object.bytes).ok()))
+        self.get_signed_json(&version_object_name(version), key)
     }
 
     /// Returns the newest publication that `key` has signed.

@@ -178,9 +178,7 @@ impl TablePublisher {
         self.mirror.confirm_term()?;
         let next = self.next_publication(state.latest.take(), manifest, now)?;
         let name = publication::version_object_name(next.version);
-        let text =
-            serde_json::to_vec(&next).map_err(|error| StoreError::State(error.to_string()))?;
-        if !self.bucket.put_immutable(&name, &SignedObject::sign(&name, text.into(), &self.key))? {
+        if !self.bucket.put_signed_json(&name, &next, &self.key)? {
             return Err(self.bucket.setup_error(format!(
                 "{name} exists already; if this repeats, run `writ audit verify`"
             )));

@@ -6,8 +6,8 @@
 use serde::{Deserialize, Serialize};
 use writ_audit::keys::{PublicKey, SigningKey};
 
+use super::Bucket;
 use super::layout::{self, WRITERS};
-use super::{Bucket, SignedObject};
 use crate::delta::log;
 use crate::error::StoreError;
 
@@ -62,10 +62,8 @@ impl Bucket {
 
     /// Writes a term, unless its number is taken.
     fn start_term(&self, number: u64, lake: &str, key: &SigningKey) -> Result<(), StoreError> {
-        let (name, term) = (object_name(number), WriterTerm { number, lake: lake.to_owned() });
-        let text =
-            serde_json::to_vec(&term).map_err(|error| self.setup_error(error.to_string()))?;
-        self.put_immutable(&name, &SignedObject::sign(&name, text.into(), key)).map(drop)
+        let term = WriterTerm { number, lake: lake.to_owned() };
+        self.put_signed_json(&object_name(number), &term, key).map(drop)
     }
 
     /// Returns the term `number`, if it exists and `key` has signed it.
@@ -74,9 +72,7 @@ impl Bucket {
         number: u64,
         key: PublicKey,
     ) -> Result<Option<WriterTerm>, StoreError> {
-        let name = object_name(number);
-        let signed = self.get(&name)?.filter(|object| object.is_signed_by(&name, key));
-        Ok(signed.and_then(|object| serde_json::from_slice(&object.bytes).ok()))
+        self.get_signed_json(&object_name(number), key)
     }
 
     fn unsigned_term_error(&self, number: u64) -> StoreError {
