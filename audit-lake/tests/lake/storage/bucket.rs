@@ -257,11 +257,11 @@ async fn bucket_is_pruned_but_losing_the_disk_deletes_nothing_from_it() {
         }
         lake.close().await.expect("closed");
     }
-    for (part, most) in [("_delta_log", 520), ("records-", 60), ("checkpoints", 400)] {
+    for (part, most) in [("records/_delta_log", 520), ("records-", 60), ("checkpoints", 400)] {
         let objects = place.object_names(part).await.len();
         assert!(objects <= most, "{objects} of {part}");
     }
-    assert_eq!(place.object_names("_last_checkpoint").await.len(), 1);
+    assert_eq!(place.object_names("records/_delta_log/_last_checkpoint").await.len(), 1);
     place.assert_sealed(&files, 2 * COMMITS);
 
     let other = another_machine(&files);
