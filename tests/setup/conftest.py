@@ -1,9 +1,11 @@
 """Simulated machines without systemd. Each has its own WRIT_ROOT, home directory and loopback address."""
 
+import json
 import os
 import re
 import socket
 import subprocess
+import tomllib
 import urllib.parse
 
 import pytest
@@ -28,7 +30,7 @@ class LocalMachine:
     def run(self, line, input=""):
         """Runs a command, and starts the services that it says to start."""
         done = subprocess.run(self.site.localized(line), shell=True, cwd=self.home, env=self.env, input=input, capture_output=True, text=True, timeout=90)
-        for command in re.findall(r"To start the \S+, run: (.*)", done.stderr):
+        for command in [] if "--no-start" in line else re.findall(r"To start the \S+, run: (.*)", done.stderr):
             self.start(command.split())
         return done
 
@@ -39,13 +41,29 @@ class LocalMachine:
 
     def start(self, command):
         """Starts a service, and waits for its notification as systemd does."""
-        path, log = self.home / "notify", self.site.dev.work / f"{self.host}-{command[1]}.log"
-        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notifications, open(log, "a", encoding="utf-8") as file:
+        path = self.home / "notify"
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notifications, open(self.log_path(command[1]), "a", encoding="utf-8") as file:
             notifications.bind(str(path))
             notifications.settimeout(60)
             self.services[command[1]] = subprocess.Popen(command, env={**self.env, "NOTIFY_SOCKET": str(path)}, stdout=file, stderr=file)
             assert notifications.recv(64) == b"READY=1\n"
         path.unlink()
+
+    def stop(self, service):
+        self.services[service].terminate()
+        self.services[service].wait()
+
+    def restart(self, service):
+        self.stop(service)
+        self.start(self.services[service].args)
+
+    def log_path(self, service):
+        return self.site.dev.work / f"{self.host}-{service}.log"
+
+    def set_options(self, service, options):
+        """Changes options in a service's configuration file."""
+        path = self.home / f"root/etc/writ/{service}.toml"
+        self.write(path, "".join(f"{name} = {json.dumps(value)}\n" for name, value in (tomllib.loads(path.read_text()) | options).items()))
 
 
 class Site:

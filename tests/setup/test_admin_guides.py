@@ -49,20 +49,13 @@ def refused(machine, line, message):
     assert done.returncode != 0 and message in done.stdout + done.stderr, done
 
 
-def stop(machine, service):
-    machine.services[service].terminate()
-    machine.services[service].wait()
-
-
 def configure(site, text, **addresses):
     """Sets a page's options with this site's addresses and certificate, and restarts the control plane."""
     first, options = site("cp1"), tomllib.loads(text)
     local = {"http_cert_file": f"{first.home}/web.pem", "http_key_file": f"{first.home}/web.key", **addresses}
     assert local.keys() <= options.keys()
-    path = first.home / "root/etc/writ/control-plane.toml"
-    first.write(path, "".join(f"{name} = {json.dumps(value)}\n" for name, value in (tomllib.loads(path.read_text()) | options | local).items()))
-    stop(first, "control-plane")
-    first.start(first.services["control-plane"].args)
+    first.set_options("control-plane", options | local)
+    first.restart("control-plane")
 
 
 def open_http_listener(site):
@@ -336,7 +329,7 @@ def operate_edges(page, site):
         line = inline(page, "writ join TOKEN --host NAME --credential shop")
         machine.output(line.replace("NAME", machine.host).replace("TOKEN", token), site.password)
         shows(dana, f"WRIT_EDGE={machine.host}:{site.block + 1} {COUNT_ORDERS}", "2000")
-        stop(machine, "edge")
+        machine.stop("edge")
 
     join(site("edge2"), ada.output(page.take("join-token edge")[0]))
     [added] = edge_names(site) - {name}
@@ -352,7 +345,7 @@ def restore_control_plane(page, site):
     query = page.take("audit sql")[0] + page.take("WHERE source", {"5120": 1})[0]
     shows(site("audrey"), query + " --json", "after-backup")
     page.take("systemctl stop")
-    stop(first, "control-plane")
+    first.stop("control-plane")
     shutil.rmtree(first.home / "root/var/lib/writ/control-plane")
     page.run(first, "install -d", {"-o writ -g writ ": "", "/var": "root/var"})
     first.output(page.take("cluster restore", local)[0], key)

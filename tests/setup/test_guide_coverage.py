@@ -4,7 +4,7 @@ import pytest
 
 from testkit.paths import ROOT
 
-from . import test_admin_guides, test_guides
+from . import test_admin_guides, test_guides, test_standby_guide
 
 pytestmark = [pytest.mark.control, pytest.mark.quick]
 
@@ -20,7 +20,6 @@ NOT_RUN = {
     "guides/other-engines": "It needs an S3 server. lake/test_other_engines.py runs its programs.",
     "guides/query-page": "It needs a browser. See console/test_query_page.py.",
     "guides/regions": "Its commands start their own cluster with deploy/regions. See e2e/test_regions.py.",
-    "guides/standby-lake": "It needs an S3 server and two regions. See e2e/test_regions.py.",
     "guides/tracing": "It has settings, but no commands. See e2e/test_tracing.py.",
     "guides/witnesses": "It needs witness servers. See lake/test_witnesses.py.",
 }
@@ -28,6 +27,6 @@ NOT_RUN = {
 
 def test_every_guide_is_run_on_an_installation_or_listed_with_a_reason():
     pages = [str(path.relative_to(ROOT / "docs").with_suffix("")) for path in (ROOT / "docs/guides").rglob("*.md")]
-    listed = [RUN_BY_TEST_INSTALL, *test_guides.PAGES, *test_admin_guides.PAGES, *NOT_RUN]
+    listed = [RUN_BY_TEST_INSTALL, *test_guides.PAGES, *test_admin_guides.PAGES, test_standby_guide.PAGE, *NOT_RUN]
     assert sorted(pages) == sorted(path for path in listed if path.startswith("guides/")), "list each page once, in PAGES or NOT_RUN"
     assert all(NOT_RUN.values())

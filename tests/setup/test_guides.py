@@ -199,9 +199,7 @@ def agents(page, site):
     edge, ada, dana = site("writ"), site("ada"), site("dana")
     page.run(ada, "identities add")
     edge.write("root/etc/writ/edge.toml", f'mcp_listen = "writ.example.org:{site.block + 11}"\n' + (edge.home / "root/etc/writ/edge.toml").read_text())
-    edge.services["edge"].terminate()
-    edge.services["edge"].wait()
-    edge.start(edge.services["edge"].args)
+    edge.restart("edge")
     dana.write("call.sh", page.take("curl", {"WRIT_TOKEN_AGENT": "WRIT_TOKEN"})[0])
     for program in "psql -c 'SELECT count(*) FROM orders'", "sh call.sh":
         shows(dana, page.take("agent run", {"claude": program})[0], "2000")
@@ -267,9 +265,7 @@ def mysql(page, site):
     page.run(site("ada"), "databases add", {"db.example.com": f"{server.url.split('@')[1].split('/')[0]} --tls require"})
     settings = edge.home / "root/etc/writ/edge.toml"
     settings.write_text(page.block("toml").replace("0.0.0.0:3306", f"{edge.host}:{port}") + settings.read_text())
-    edge.services["edge"].terminate()
-    edge.services["edge"].wait()
-    edge.start(edge.services["edge"].args)
+    edge.restart("edge")
     edge.output("writ join", site("cp1").output("writ identities invite user:ada"))
     page.run(edge, "harden", {"root": "operator"})
     dana.env["PATH"] = f"{mysql_programs()}:{dana.env['PATH']}"

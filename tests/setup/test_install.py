@@ -79,8 +79,7 @@ def test_a_token_does_not_work_on_another_cluster_at_the_same_address(site):
     genuine, impostor, user = site("genuine"), site("impostor"), site("laptop")
     genuine.output("writ init control-plane --host cp1.example.org")
     invitation = genuine.output("writ identities invite user:admin")
-    genuine.services["control-plane"].terminate()
-    genuine.services["control-plane"].wait()
+    genuine.stop("control-plane")
     impostor.output("writ init control-plane --host cp1.example.org")
     assert "is not the cluster that issued this token" in user.run(f"writ join {invitation}").stderr
     assert "user:admin" in user.output("writ join", input=impostor.output("writ identities invite user:admin"))
