@@ -120,12 +120,12 @@ def computes_on_masks(dev):
 
 @pytest.fixture(scope="module")
 def chromium():
-    """Debian's Chromium, driven by Playwright."""
-    tools.debian("chromium")
+    """Debian's Chromium, driven by Playwright. The build without windows needs a seventh of the CPU time to open a page."""
+    tools.debian("chromium-headless-shell")
     tools.importable("playwright", "playwright")
     from playwright.sync_api import sync_playwright
     with sync_playwright() as playwright:
-        yield playwright.chromium.launch(executable_path=shutil.which("chromium"), args=["--disable-quic"])
+        yield playwright.chromium.launch(executable_path=shutil.which("chromium-headless-shell"), args=["--disable-quic"])
 
 
 # ---- scheduling ----------------------------------------------------------------------------------------------------

@@ -22,6 +22,7 @@ from .tracing import Collector
 SSN = re.compile(r"\b\d{3}-\d{2}-\d{4}\b")
 # The wait for a condition that has no deadline of its own. It must suffice on a busy machine.
 PATIENCE_SECONDS = 60.0
+POLL_PAUSE_SECONDS_MAX = 2
 START_SECONDS_MAX = 300
 RECOVERY_SECONDS_MAX = 60
 LOG_LINES_SHOWN = 30
@@ -39,17 +40,20 @@ def until(what, condition, seconds=PATIENCE_SECONDS, interval=0.02, ignore=()):
     """Polls `condition` and returns its first true value. An exception of a type in `ignore` counts as false.
 
     The last attempt starts after the deadline, because a slow attempt shows only the state at its start.
+    In a long wait, slow attempts become rarer, because they take CPU time from what they wait for.
     """
-    deadline = time.monotonic() + seconds
+    started = time.monotonic()
     last, is_late = None, False
     while not is_late:
-        is_late = time.monotonic() >= deadline
+        attempted = time.monotonic()
+        is_late = attempted >= started + seconds
         try:
             if last := condition():
                 return last
         except ignore as error:
             last = error
-        time.sleep(interval)
+        now = time.monotonic()
+        time.sleep(max(interval, min(2 * (now - attempted), (attempted - started) / 4, started + seconds - now, POLL_PAUSE_SECONDS_MAX)))
     raise AssertionError(f"{what}: not within {seconds} s (last: {last!r})")
 
 
