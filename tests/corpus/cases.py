@@ -60,7 +60,8 @@ class Case:
         self.whole = headers.get("send") == "whole"
         # An edge may learn of a change before or after a pending statement is approved, so its message varies.
         self.asks = "\napprove" in self.text
-        self.changes = any(f"\n{word} " in self.text for word in ("past", "colleague"))
+        # Otherwise the edge would notice the change during the next run, and ask again for a statement that is held then.
+        self.needs_catalog_reload = bool(self.cleanup) or any(f"\n{word} " in self.text for word in ("past", "colleague"))
 
     @property
     def ordinary(self):
@@ -259,7 +260,7 @@ class Corpus:
                    for n, s in zip(NAMES, self.servers)]
         runs = self.both(targets, case, mode)
         self.clean(case, self.servers[:2])
-        if case.changes:
+        if case.needs_catalog_reload:
             self.reload_edge_catalog()
         result = Result(case, mode, who)
         result.judge(runs, self.planted, self.oid_limit)
