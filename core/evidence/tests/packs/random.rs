@@ -83,7 +83,8 @@ fn add_random_access_event(dice: &mut Dice, lake: &mut Lake) {
 /// Appends an event about alerts, detection rules, reviews or deployments.
 fn add_random_oversight_event(dice: &mut Dice, lake: &mut Lake) {
     let (id, text, number) = (dice.pick(PEOPLE), dice.pick(TEXTS), dice.below(9));
-    let (group, later) = (dice.pick(&["a", "7"]), lake.now + dice.pick(&[-9, 3, 900]) * MINUTE_US);
+    // Not "a": SQLite would read the text "a\0b" as that group, and a real group's name has no NUL.
+    let (group, later) = (dice.pick(&["b", "7"]), lake.now + dice.pick(&[-9, 3, 900]) * MINUTE_US);
     let (run, review) = (format!("apr-{}", dice.below(13)), dice.below(2));
     let finding = json!({"summary": text, "subject": dice.one_in(2).then_some(id), "involved": [id, dice.pick(PEOPLE)]});
     let actor = if dice.one_in(3) { "system" } else { dice.pick(PEOPLE) };
