@@ -120,7 +120,7 @@ def computes_on_masks(dev):
 
 @pytest.fixture(scope="module")
 def chromium():
-    """Debian's Chromium, driven by Playwright. The build without windows needs a seventh of the CPU time to open a page."""
+    """Debian's Chromium, driven by Playwright. The headless shell opens a context in a seventh of the full browser's CPU time."""
     tools.debian("chromium-headless-shell")
     tools.importable("playwright", "playwright")
     from playwright.sync_api import sync_playwright

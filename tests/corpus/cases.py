@@ -60,7 +60,7 @@ class Case:
         self.whole = headers.get("send") == "whole"
         # An edge may learn of a change before or after a pending statement is approved, so its message varies.
         self.asks = "\napprove" in self.text
-        # Otherwise the edge would notice the change during the next run, and ask again for a statement that is held then.
+        # The edge must learn of changed definitions before the next run. If it learns during a hold, it asks for approval twice.
         self.needs_catalog_reload = bool(self.cleanup) or any(f"\n{word} " in self.text for word in ("past", "colleague"))
 
     @property
