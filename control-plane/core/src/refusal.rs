@@ -73,6 +73,14 @@ pub enum Refusal {
     /// C7: the command changes the configuration, and no second administrator has approved it.
     #[error("nothing has changed, because a second administrator must approve this")]
     NeedsApproval(Box<UnapprovedChange>),
+    /// C7: a node or the system would cause an event that needs a second administrator.
+    #[error("{actor} cannot cause the event {event}; two administrators must make this change")]
+    NotExempt {
+        /// The node, or the system.
+        actor: String,
+        /// The kind of event.
+        event: String,
+    },
     /// The command conflicts with an existing object or a limit.
     #[error("{0}")]
     Conflict(String),
@@ -147,6 +155,7 @@ impl Refusal {
             Self::Actor(_)
             | Self::Conflict(_)
             | Self::NeedsApproval(_)
+            | Self::NotExempt { .. }
             | Self::Scim { scim_type: "uniqueness", .. }
             | Self::ApprovalState { .. }
             | Self::HowMany { .. }

@@ -4,6 +4,7 @@
 pub(crate) mod batch_writer;
 mod log_clock;
 mod outcome;
+mod refusal_alerts;
 pub(crate) mod refusal_log;
 
 pub use outcome::{CommandOutcome, SubmitError};
@@ -23,6 +24,7 @@ use writ_node::token::SignatureCache;
 use crate::ids::{REQUEST, RequestId};
 use crate::leader::batch_writer::{BatchWriter, OutcomeLookup, QueuedCommand};
 use crate::leader::log_clock::LogClock;
+use crate::leader::refusal_alerts::UnattendedCommand;
 use crate::leader::refusal_log::{RefusalRateLimiter, truncate_reason};
 use crate::raft::cluster_view::{ClusterView, wait_until};
 use crate::raft::{PeerTracker, Raft, RaftNode, cluster_view};
@@ -156,7 +158,7 @@ impl LeaderHandle {
         command: Command,
     ) -> Result<CommandOutcome, SubmitError> {
         let ActorName::Principal(person) = &actor else {
-            return self.enqueue_and_wait(actor, command).await;
+            return self.submit_unattended(actor, command).await;
         };
         let (person, name) = (person.clone(), refusal_log::command_name(&command));
         let outcome = self.enqueue_and_wait(actor, command).await;
@@ -164,6 +166,35 @@ impl LeaderHandle {
             && refusal.kind() == RefusalKind::Forbidden
         {
             self.record_refusal(&person, name, refusal.to_string()).await;
+        }
+        outcome
+    }
+
+    /// Decides a command of a node or of the system. An unexpected refusal is logged and raises an
+    /// alert, subject to a rate limit.
+    async fn submit_unattended(
+        &self,
+        actor: ActorName,
+        command: Command,
+    ) -> Result<CommandOutcome, SubmitError> {
+        let sender = actor.to_string();
+        let described = UnattendedCommand::describe(&actor, &command);
+        let outcome = self.enqueue_and_wait(actor, command).await;
+
+        let Err(SubmitError::Refused(refusal)) = &outcome else { return outcome };
+        let Some(summary) = described.alert_summary(refusal) else { return outcome };
+        tracing::error!(summary, "refused a command of a node or of the system");
+
+        let at = self.log_time();
+        let entry = (described.name.clone(), summary.clone());
+        let Some(note) = self.refusal_limiter.refusal_command_if_under_limit(&sender, entry, at)
+        else {
+            return outcome;
+        };
+        for command in [note, described.into_alert(summary, at)] {
+            if let Err(error) = self.enqueue_and_wait(ActorName::System, command).await {
+                tracing::warn!(who = sender, %error, "could not record a refused command");
+            }
         }
         outcome
     }

@@ -238,3 +238,37 @@ async fn list_truncates_the_statement_and_show_returns_it_in_full() {
     let shown = ben.show_approval(v1::ShowApprovalRequest { id }).await.expect("shown");
     assert_eq!(shown.into_inner().request.expect("a request").statement_text, text);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refused_deployment_report_raises_one_alert_that_names_the_copies() {
+    let world = World::new().await;
+    world.add_shop().await;
+    let edge = world.edge("edge-1").await;
+    let column = writ_model::ColumnRef {
+        schema: "public".into(),
+        relation: "payroll".into(),
+        column: "copy".into(),
+    };
+    let copies = [(column, "pii.salary".parse().expect("a tag"))].into();
+    let report =
+        writ_model::approval::deployment::DeploymentReport { copies, ..Default::default() };
+    let report_json = serde_json::to_string(&report).expect("JSON");
+    let request = v1::ReportDeploymentRequest { id: "apr-lost".into(), report_json };
+
+    for _ in 0..2 {
+        let refusal = edge.client().report_deployment(request.clone()).await.expect_err("unknown");
+        assert_eq!(refusal.code(), Code::NotFound);
+    }
+
+    let mut request = tonic::Request::new(v1::ListAlertsRequest::default());
+    let bearer = format!("Bearer {}", world.admin_token());
+    request.metadata_mut().insert("authorization", bearer.parse().expect("a header"));
+    let mut monitoring =
+        v1::monitoring_service_client::MonitoringServiceClient::new(world.channel());
+    let listed = monitoring.list_alerts(request).await;
+    let alerts = listed.expect("listed").into_inner().alerts;
+    let [alert] = alerts.as_slice() else { panic!("{alerts:?}") };
+    assert_eq!(alert.rule, "refused-node-command");
+    assert_eq!(alert.count, 2);
+    assert!(alert.summary.contains("public.payroll.copy (pii.salary)"), "{alert:?}");
+}

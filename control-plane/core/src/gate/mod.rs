@@ -4,6 +4,7 @@
 
 mod classes;
 pub mod effects;
+mod exemptions;
 pub mod options;
 
 use writ_model::{BindingDigest, PrincipalId, Timestamp};
@@ -11,15 +12,11 @@ use writ_model::{BindingDigest, PrincipalId, Timestamp};
 use self::classes::{is_reviewed_reduction, needs_second_admin};
 use self::effects::ChangedValue;
 use crate::approvals::config_changes::{self, ConfigChange, Proposal};
-use crate::cluster::ClusterCommand;
-use crate::command::{Command, Submission};
+use crate::command::Submission;
 use crate::decide::chain_events;
 use crate::envelope::ChainError;
 use crate::event::{ActorName, Event, EventHash};
-use crate::federation::FederationCommand;
 use crate::federation::trust::Trust;
-use crate::fleet::FleetCommand;
-use crate::identity::IdentityCommand;
 use crate::refusal::Refusal;
 use crate::state::ControlState;
 
@@ -64,64 +61,16 @@ pub(crate) fn enforce_approval(
             events,
         ),
         ActorName::System | ActorName::Node(_) => {
-            match events.iter().find(|it| {
-                needs_second_admin(state, it) && !is_exempt_from_approval(state, command, it)
-            }) {
+            let unlisted = events.iter().find(|event| {
+                needs_second_admin(state, event) && !exemptions::is_exempt(state, command, event)
+            });
+            match unlisted {
                 None => Ok(events),
-                Some(event) => Err(Refusal::Conflict(format!(
-                    "{actor} cannot cause the event {}; two administrators must make this change",
-                    event.kind()
-                ))),
+                Some(event) => {
+                    Err(Refusal::NotExempt { actor: actor.to_string(), event: event.kind() })
+                }
             }
         }
-    }
-}
-
-/// Returns true if a command that no principal sent may cause a guarded event.
-fn is_exempt_from_approval(state: &ControlState, command: &Command, event: &Event) -> bool {
-    use Command::{Cluster, Federation, Fleet, Identity};
-    use FederationCommand::{LogInUser, Provision};
-    match (command, event) {
-        // The provider has signed the claims, and the mappings are approved.
-        (
-            Federation(LogInUser { .. }),
-            Event::PrincipalAdded { .. }
-            | Event::PrincipalGroupsSet { .. }
-            | Event::ExternalAccountSet { .. },
-        ) => true,
-        // An administrator has seen the SCIM token, so it adds nobody to a guarded group.
-        (Federation(Provision { .. }), Event::PrincipalGroupsSet { id, groups }) => {
-            state.are_all_groups_unguarded(groups.difference(&state.groups_of(id)))
-        }
-        (
-            Federation(Provision { .. }),
-            Event::PrincipalEnabled { .. } | Event::ExternalAccountSet { .. },
-        ) => true,
-        (Federation(Provision { .. }), Event::PrincipalAdded { principal }) => {
-            principal.groups.is_empty()
-        }
-        // These need the keys or the configuration file of a control plane machine.
-        (Identity(IdentityCommand::Invite { .. }), Event::InvitationIssued { .. })
-        | (
-            Cluster(ClusterCommand::SetAdministratorRule { .. }),
-            Event::TwoAdministratorRuleSet { .. } | Event::TwoAdministratorOptionsSet { .. },
-        )
-        | (Cluster(ClusterCommand::InviteNode { .. }), Event::ControlNodeInvited { .. })
-        | (
-            Fleet(FleetCommand::AdmitWorkload { .. }),
-            Event::JoinTokenIssued { .. }
-            | Event::ControlNodeInvited { .. }
-            | Event::EnvironmentSet { .. },
-        ) => true,
-        // After a declared restore, a node reports changes that were approved and then lost.
-        (
-            Fleet(FleetCommand::PassEpoch { .. }),
-            Event::PoliciesApplied { .. }
-            | Event::PrincipalGroupsSet { .. }
-            | Event::ClassificationOverridden { .. }
-            | Event::NodeRemoved { .. },
-        ) => true,
-        _ => false,
     }
 }
 

@@ -19,6 +19,7 @@ use writ_edge_postgres::used_columns::UsedColumns;
 use writ_model::approval::deployment::DeploymentReport;
 use writ_model::config::{DatabaseEngine, PrincipalLookup};
 use writ_model::{Delegation, DelegationId};
+use writ_node::Backoff;
 use writ_node::atomic_file::{self, FileAccess};
 use writ_proto::v1;
 
@@ -38,6 +39,8 @@ const CLASSIFICATION_WAIT_MAX: Duration = Duration::from_secs(60);
 const GRANT_CHECKS_MAX: usize = 20;
 /// The number of attempts to read the database after a deployment.
 const ATTEMPTS_MAX: usize = 10;
+/// The delays between attempts to send a report that the control plane has refused.
+const REFUSAL_BACKOFF: Backoff = Backoff::new(Duration::from_secs(60), Duration::from_secs(86_400));
 /// The settings of the connection. A locked table is skipped.
 const CONNECTION_SETTINGS: [(&str, &str); 6] = [
     ("application_name", APPLICATION_NAME),
@@ -284,26 +287,37 @@ impl ApprovalClient {
         }
     }
 
+    /// Returns once the control plane has accepted the report. A refused report is sent again,
+    /// because its copies stay unmasked until then.
     async fn send_report(&self, id: &str, report: &DeploymentReport) {
         let report_json = serde_json::to_string(report).unwrap_or_default();
-        let (request, mut backoff) =
-            (v1::ReportDeploymentRequest { id: id.to_owned(), report_json }, RETRY_BACKOFF);
-        while let Ok(mut client) = self.client() {
+        let request = v1::ReportDeploymentRequest { id: id.to_owned(), report_json };
+        let mut outage_backoff = RETRY_BACKOFF;
+        let mut refusal_backoff = REFUSAL_BACKOFF;
+
+        loop {
+            let Ok(mut client) = self.client() else {
+                outage_backoff.wait().await;
+                continue;
+            };
             let Err(status) = call_with_timeout(client.report_deployment(request.clone())).await
             else {
                 return;
             };
-            if !matches!(
+
+            if matches!(
                 status.code(),
                 Code::Unavailable | Code::DeadlineExceeded | Code::Unknown | Code::Cancelled
             ) {
-                return tracing::warn!(
-                    deployment = id,
-                    reason = status.message(),
-                    "the control plane refused a deployment's report"
-                );
+                outage_backoff.wait().await;
+                continue;
             }
-            backoff.wait().await;
+            tracing::error!(
+                deployment = id,
+                reason = status.message(),
+                "the control plane refused a deployment's report; the edge keeps it and will send it again"
+            );
+            refusal_backoff.wait().await;
         }
     }
 }

@@ -3,8 +3,8 @@
 use writ_control_core::approvals::ApprovalCommand;
 use writ_control_core::approvals::deployments::{DeploymentCommand, PermittedDeployment};
 use writ_control_core::{ActorName, Command};
-use writ_model::approval::deployment::RequestedDeployment;
-use writ_model::{DurationMs, HoldTerms};
+use writ_model::approval::deployment::{DeploymentReport, RequestedDeployment};
+use writ_model::{ColumnRef, DurationMs, HoldTerms};
 
 use crate::world::*;
 
@@ -58,4 +58,27 @@ fn deployment_token_is_issued_once_and_only_to_the_requesting_run() {
     assert_eq!(kinds(&world.ok(ActorName::System, end())), ["deployment_ended", "token_revoked"]);
     assert_eq!(world.ok(dana(), start("apr-1", "own")), [], "the grant is spent");
     assert_eq!(kinds(&world.ok(dana(), start("apr-2", "own"))), started);
+}
+
+#[test]
+fn an_edge_masks_the_copies_of_a_deployment_while_two_administrators_are_needed() {
+    let mut world = World::with_two_administrators();
+    assert!(world.state.needs_two_administrators(world.now), "control");
+    world.ok(person("user:dana"), request_deployment(&world, "apr-1", "user:dana"));
+    world.ok(person(ADA), vote(&"apr-1".parse().expect("id"), true));
+    world.ok(person("user:dana"), start("apr-1", "own"));
+
+    let masked = world.ok(node("edge-1"), report_copy("pii.salary"));
+    assert_eq!(kinds(&masked), ["classification_overridden", "deployment_reported"]);
+
+    let retagged = world.ok(node("edge-1"), report_copy("pii.email"));
+    assert_eq!(kinds(&retagged), ["deployment_reported"], "another tag could have a weaker mask");
+}
+
+fn report_copy(tag: &str) -> Command {
+    let column =
+        ColumnRef { schema: "public".into(), relation: "payroll".into(), column: "copy".into() };
+    let copies = [(column, tag.parse().expect("a tag"))].into();
+    let report = DeploymentReport { copies, ..DeploymentReport::default() };
+    command("apr-1", DeploymentCommand::Report(Box::new(report)))
 }
