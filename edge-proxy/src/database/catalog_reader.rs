@@ -5,8 +5,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use writ_edge_postgres::catalog::{
-    CATALOG_FINGERPRINT_QUERY, DefinitionOids, LOCKED_DEFINITIONS_QUERY, ParsedCatalog,
-    catalog_query_without, parse_locked_definition_oids, parse_partial_catalog,
+    BUILT_INS_FINGERPRINT_QUERY, BuiltInObjects, CATALOG_FINGERPRINT_QUERY, DefinitionOids,
+    LOCKED_DEFINITIONS_QUERY, ParsedCatalog, catalog_query_without, parse_catalog_with_built_ins,
+    parse_locked_definition_oids,
 };
 use writ_model::Catalog;
 use writ_model::config::Database;
@@ -30,20 +31,26 @@ const READ_ATTEMPTS_MAX: u32 = 3;
 const STATEMENT_TIMEOUT_SQLSTATE: &str = "57014";
 
 /// Reads the current catalog. `before` is the previous catalog, and `unread` lists the definitions
-/// that could not be read for it.
+/// that could not be read for it. If `built_ins` are given, they are not read again.
 pub(super) async fn read_catalog(
     upstream: &mut UpstreamConnection,
     before: Option<Arc<Catalog>>,
     unread: &DefinitionOids,
+    built_ins: Option<BuiltInObjects>,
 ) -> Result<ParsedCatalog, DatabaseReadError> {
     let mut left_out = DefinitionOids::default();
     if !unread.is_empty() {
         left_out = query_locked_definitions(upstream).await?;
     }
+
     let mut tries = 0;
     let json = loop {
         let without = (tries < READ_ATTEMPTS_MAX).then_some(&left_out);
-        match run_query(upstream, &catalog_query_without(without)).await {
+        let mut query = catalog_query_without(without);
+        if built_ins.is_some() {
+            query = BuiltInObjects::omit_from_query(&query).into();
+        }
+        match run_query(upstream, &query).await {
             Ok(rows) => break expect_single_text_value(rows)?,
             // An object that a definition references is locked, or was dropped concurrently.
             Err(DatabaseReadError::Query(error))
@@ -56,9 +63,12 @@ pub(super) async fn read_catalog(
             Err(error) => return Err(error),
         }
     };
+
     // Megabytes in a large database: not on a thread that serves clients.
-    let parsed =
-        tokio::task::spawn_blocking(move || parse_partial_catalog(&json, before.as_deref())).await;
+    let parsed = tokio::task::spawn_blocking(move || {
+        parse_catalog_with_built_ins(&json, before.as_deref(), built_ins.unwrap_or_default())
+    })
+    .await;
     Ok(parsed.map_err(|_| DatabaseReadError::Shape)??)
 }
 
@@ -96,6 +106,8 @@ struct PostgresCatalogSource {
     connection: Option<UpstreamConnection>,
     /// The catalog fingerprint of the published view. Empty before the first view.
     fingerprint: String,
+    /// The fingerprint of the built-in objects in the published view.
+    built_ins_fingerprint: String,
     /// The definitions that could not be read for the published view.
     unread: DefinitionOids,
     views: ViewPublisher,
@@ -179,8 +191,17 @@ impl PostgresCatalogSource {
         upstream: &mut UpstreamConnection,
         known: Option<&DatabaseView>,
     ) -> Result<Arc<Catalog>, DatabaseReadError> {
+        let built_ins_fingerprint =
+            expect_single_text_value(run_query(upstream, BUILT_INS_FINGERPRINT_QUERY).await?)?;
+        let built_ins = match known {
+            Some(view) if built_ins_fingerprint == self.built_ins_fingerprint => {
+                BuiltInObjects::from_catalog(&view.catalog)
+            }
+            _ => None,
+        };
         let before = known.map(|view| Arc::clone(&view.catalog));
-        let reading = read_catalog(upstream, before, &self.unread).await?;
+        let reading = read_catalog(upstream, before, &self.unread, built_ins).await?;
+
         // E3: new code may copy masked values, and its analysis can take seconds. Masked sessions wait for
         // that, as they do after this edge's own DDL.
         let versions = &reading.catalog.implicit_code().versions;
@@ -189,10 +210,12 @@ impl PostgresCatalogSource {
         if has_new_code && self.observations.ddl.is_catalog_current() {
             drop(self.observations.ddl.mark_transaction_ending());
         }
+
         self.grants = grants::read_privileges(upstream, &self.database).await?;
         self.unread = reading.omitted;
         let catalog = Arc::new(reading.catalog);
         self.views.sample_new_catalog(&catalog).await;
+        self.built_ins_fingerprint = built_ins_fingerprint;
         Ok(catalog)
     }
 
@@ -208,7 +231,9 @@ impl PostgresCatalogSource {
         {
             return Ok(Arc::clone(catalog));
         }
-        let reading = read_catalog(upstream, Some(Arc::clone(catalog)), &self.unread).await?;
+        let built_ins = BuiltInObjects::from_catalog(catalog);
+        let reading =
+            read_catalog(upstream, Some(Arc::clone(catalog)), &self.unread, built_ins).await?;
         if reading.omitted == self.unread {
             return Ok(Arc::clone(catalog));
         }
@@ -246,6 +271,7 @@ impl DatabaseWatch {
                 clock,
                 connection: None,
                 fingerprint: String::new(),
+                built_ins_fingerprint: String::new(),
                 unread: DefinitionOids::default(),
                 views: ViewPublisher::new(sampler, publish),
                 grants: grants::PrivilegesByLogin::new(),

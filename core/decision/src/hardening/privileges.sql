@@ -55,7 +55,8 @@ WITH limited AS ($role), main AS ($main), logins (oid, is_main) AS (
         OR ((p.is_public OR p.names_role) AND p.asks_role))) END
   UNION ALL
   SELECT c.oid FROM relations AS c JOIN pg_catalog.pg_rewrite AS w ON w.ev_class OPERATOR(pg_catalog.=) c.oid
-  WHERE c.is_view AND w.ev_action::pg_catalog.text OPERATOR(pg_catalog.~) $asks_role
+  -- Without CASE, the server would search the definitions of all system views before the join.
+  WHERE CASE WHEN c.is_view THEN w.ev_action::pg_catalog.text OPERATOR(pg_catalog.~) $asks_role END
 ), paths AS (
   -- A role that has no row here uses the server's default.
   SELECT DISTINCT ON (r.is_main) r.is_main, pg_catalog.translate(pg_catalog.substr(setting, 13), '" ', '') AS path

@@ -10,9 +10,11 @@ use std::collections::BTreeSet;
 use serde::Deserialize;
 use writ_model::catalog::{Catalog, Column, Function, Relation, RelationKind, Volatility};
 
+mod built_ins;
 mod implicit_code;
 mod locked_definitions;
 
+pub use built_ins::{BUILT_INS_FINGERPRINT_QUERY, BuiltInObjects};
 pub use locked_definitions::{
     DefinitionOids, LOCAL_CATALOG_QUERY, LOCKED_DEFINITIONS_QUERY, OMITTED_DEFINITION,
     catalog_query_without, parse_locked_definition_oids,
@@ -313,11 +315,29 @@ pub fn parse_partial_catalog(
     json: &str,
     before: Option<&Catalog>,
 ) -> Result<ParsedCatalog, CatalogError> {
-    let CatalogJson { server_version_num, relations, own, fixed, functions, implicit_code } =
-        serde_json::from_str(json).map_err(json_error)?;
-    let mut relations =
-        relations.into_iter().map(relation_from_row).collect::<Result<Vec<_>, _>>()?;
-    let functions = functions.into_iter().map(function_from_row).collect::<Result<Vec<_>, _>>()?;
+    parse_catalog_with_built_ins(json, before, BuiltInObjects::default())
+}
+
+/// Like [`parse_partial_catalog`], for a query that left out `built_ins`.
+pub fn parse_catalog_with_built_ins(
+    json: &str,
+    before: Option<&Catalog>,
+    built_ins: BuiltInObjects,
+) -> Result<ParsedCatalog, CatalogError> {
+    let parsed: CatalogJson = serde_json::from_str(json).map_err(json_error)?;
+    let CatalogJson { server_version_num, own, fixed, implicit_code, .. } = parsed;
+
+    let BuiltInObjects { mut relations, mut functions } = built_ins;
+    for row in parsed.relations {
+        relations.push(relation_from_row(row)?);
+    }
+    for row in parsed.functions {
+        functions.push(function_from_row(row)?);
+    }
+    // The order must not depend on whether the built-in objects were read or reused.
+    relations.sort_by_key(|relation| relation.oid);
+    functions.sort_by_key(|function| function.oid);
+
     let mut implicit_code =
         implicit_code.map(implicit_code::ImplicitCodeJson::into_model).transpose()?;
     let omitted = locked_definitions::fill_omitted_definitions(
@@ -325,6 +345,7 @@ pub fn parse_partial_catalog(
         implicit_code.as_mut(),
         before,
     );
+
     let catalog = Catalog::new(server_version_num, relations, functions);
     let catalog = match implicit_code {
         Some(implicit_code) => catalog.with_implicit_code(implicit_code),
@@ -527,6 +548,7 @@ mod tests {
         for query in [
             CATALOG_QUERY,
             CATALOG_FINGERPRINT_QUERY,
+            BUILT_INS_FINGERPRINT_QUERY,
             NAME_RESOLUTION_QUERY,
             LOCKED_DEFINITIONS_QUERY,
         ] {

@@ -37,6 +37,7 @@ SELECT pg_catalog.json_build_object(
       FROM pg_catalog.pg_attribute AS t
       JOIN pg_catalog.pg_type AS y ON y.oid OPERATOR(pg_catalog.=) t.atttypid
       WHERE t.attnum OPERATOR(pg_catalog.>) 0::pg_catalog.int2 AND NOT t.attisdropped
+        AND t.attrelid OPERATOR(pg_catalog.>=) /* first OID */ 0::pg_catalog.oid
       GROUP BY t.attrelid
     ) AS a ON a.attrelid OPERATOR(pg_catalog.=) c.oid
     LEFT JOIN (
@@ -44,6 +45,7 @@ SELECT pg_catalog.json_build_object(
       FROM pg_catalog.pg_inherits AS i GROUP BY i.inhrelid
     ) AS p ON p.inhrelid OPERATOR(pg_catalog.=) c.oid
     WHERE c.relkind OPERATOR(pg_catalog.=) ANY ('{r,p,v,m,f,S,c}'::pg_catalog."char"[])
+      AND c.oid OPERATOR(pg_catalog.>=) /* first OID */ 0::pg_catalog.oid
       AND (c.relpersistence OPERATOR(pg_catalog.<>) 't'::pg_catalog."char")
       AND n.nspname OPERATOR(pg_catalog.<>) 'pg_toast'::pg_catalog.name),
   'fixed', pg_catalog.current_setting('transaction_isolation')
@@ -73,4 +75,5 @@ SELECT pg_catalog.json_build_object(
         f.provolatile::pg_catalog.text, f.prosecdef)), '[]'::pg_catalog.json)
     FROM pg_catalog.pg_proc AS f
     JOIN pg_catalog.pg_namespace AS n ON n.oid OPERATOR(pg_catalog.=) f.pronamespace
-    JOIN pg_catalog.pg_language AS l ON l.oid OPERATOR(pg_catalog.=) f.prolang),
+    JOIN pg_catalog.pg_language AS l ON l.oid OPERATOR(pg_catalog.=) f.prolang
+    WHERE f.oid OPERATOR(pg_catalog.>=) /* first OID */ 0::pg_catalog.oid),

@@ -34,7 +34,7 @@ fn is_unread(text: &str) -> bool {
 
 async fn read_after(upstream: &mut UpstreamConnection, before: &ParsedCatalog) -> ParsedCatalog {
     let catalog = Arc::new(before.catalog.clone());
-    read_catalog(upstream, Some(catalog), &before.omitted).await.expect("a catalog")
+    read_catalog(upstream, Some(catalog), &before.omitted, None).await.expect("a catalog")
 }
 
 #[tokio::test]
@@ -43,7 +43,7 @@ async fn catalog_read_skips_locked_definitions_and_updates_the_rest() {
     let (mut edge, mut other) = (reader(&server).await, server.connect().await);
     other.query(MADE).await.expect("made");
     let before =
-        read_catalog(&mut edge, None, &DefinitionOids::default()).await.expect("a catalog");
+        read_catalog(&mut edge, None, &DefinitionOids::default(), None).await.expect("a catalog");
     assert!(before.omitted.is_empty());
 
     other
@@ -77,7 +77,7 @@ async fn locked_view_definition_is_discarded_after_a_column_rename() {
     let (mut edge, mut other) = (reader(&server).await, server.connect().await);
     other.query(MADE).await.expect("made");
     let before =
-        read_catalog(&mut edge, None, &DefinitionOids::default()).await.expect("a catalog");
+        read_catalog(&mut edge, None, &DefinitionOids::default(), None).await.expect("a catalog");
     let swap = "ALTER TABLE people RENAME ssn TO passing; ALTER TABLE people RENAME name TO ssn;
         ALTER TABLE people RENAME passing TO name";
     other.query(swap).await.expect("renamed");
@@ -97,7 +97,7 @@ async fn untraceable_lock_marks_all_view_definitions_unread() {
     let over_system = "CREATE VIEW large AS SELECT oid FROM pg_catalog.pg_largeobject_metadata";
     other.query(&format!("{MADE}; {over_system}")).await.expect("made");
     let before =
-        read_catalog(&mut edge, None, &DefinitionOids::default()).await.expect("a catalog");
+        read_catalog(&mut edge, None, &DefinitionOids::default(), None).await.expect("a catalog");
     let change = "CREATE OR REPLACE FUNCTION f() RETURNS int LANGUAGE sql AS 'SELECT 2'";
     other.query(change).await.expect("replaced");
     let lock = "BEGIN; LOCK TABLE pg_catalog.pg_largeobject_metadata IN ACCESS EXCLUSIVE MODE";

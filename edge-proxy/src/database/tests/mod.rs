@@ -1,5 +1,6 @@
 //! Tests against a real PostgreSQL: catalog queries, change detection and resampling.
 
+mod built_ins;
 mod census;
 mod locks;
 mod name_resolution;
