@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::str::FromStr;
+use std::sync::LazyLock;
 
 use cedar_policy::{
     Effect, Policy, PolicyId, PolicySet, ResourceConstraint, Schema, ValidationMode,
@@ -17,6 +18,14 @@ use crate::limits::{
     LIMIT_ANNOTATIONS, RuleLimits, applies_to_action, missing_byte_budget_warning,
 };
 use crate::{access, columns, holds, session_terms, tokens};
+
+/// The validators for rules about statements and for rules about access. Parsing their schemas is slow.
+static VALIDATORS: LazyLock<Result<[Validator; 2], Box<cedar_policy::CedarSchemaError>>> =
+    LazyLock::new(|| {
+        let (statements, _) = Schema::from_cedarschema_str(SCHEMA)?;
+        let (access, _) = Schema::from_cedarschema_str(access::SCHEMA)?;
+        Ok([Validator::new(statements), Validator::new(access)])
+    });
 
 /// The action that permits seeing a column unmasked.
 pub(crate) const UNMASKED_ACTION: &str = "Unmasked";
@@ -212,12 +221,9 @@ impl Policies {
             counts_usage: false,
             depends_on_time: false,
         };
-        let validator = |text| {
-            Schema::from_cedarschema_str(text).map(|(it, _)| Validator::new(it)).map_err(Box::new)
-        };
-        let validators = match (validator(SCHEMA), validator(access::SCHEMA)) {
-            (Ok(statements), Ok(access)) => [statements, access],
-            (Err(error), _) | (_, Err(error)) => {
+        let validators = match &*VALIDATORS {
+            Ok(validators) => validators,
+            Err(error) => {
                 let problem = PolicyProblem {
                     file: "pack/writ.cedarschema".to_owned(),
                     line: 1,
@@ -228,7 +234,7 @@ impl Policies {
             }
         };
         for file in files {
-            policies.add_file(file, &validators, &mut problems);
+            policies.add_file(file, validators, &mut problems);
         }
         policies.masks_by_tag = policies.set.policies().all(depends_only_on_tags);
         policies.detect_used_features();
