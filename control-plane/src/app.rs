@@ -59,8 +59,8 @@ pub use writ_control_core::federation::trust::TokenIssuer;
 pub use writ_control_core::fleet::workloads::WorkloadRole;
 
 pub use crate::config::{
-    ConnectionTimeouts, ControlPlaneConfig, DEFAULT_TOKEN_LIFETIME, FEDERATED_TOKEN_LIFETIME,
-    FirstLogin,
+    ConnectionTimeouts, ControlPlaneConfig, DEFAULT_ELECTION_TIMEOUT, DEFAULT_TOKEN_LIFETIME,
+    FEDERATED_TOKEN_LIFETIME, FirstLogin,
 };
 pub use crate::console::{ConsoleBackend, ConsoleConfig, ConsoleFactory};
 pub use crate::federation::node_admission::EnrollmentRule;
@@ -138,17 +138,22 @@ pub fn start(
     Box::pin(start_services(config, ports))
 }
 
+fn prepare_data_directory(config: &ControlPlaneConfig) -> Result<(), StartError> {
+    let path = config.data_dir.clone();
+    if backup::is_unfinished(&path) {
+        return Err(StartError::Unrestored(path));
+    }
+    ensure_private_directory(&path).map_err(|source| StartError::File { path, source })
+}
+
 async fn start_services(
     config: ControlPlaneConfig,
     ports: ControlPlanePorts,
 ) -> Result<RunningControlPlane, StartError> {
     // Another part of this process may already have installed the same provider.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
-    let dir = config.data_dir.clone();
-    if backup::is_unfinished(&dir) {
-        return Err(StartError::Unrestored(dir));
-    }
-    ensure_private_directory(&dir).map_err(|source| StartError::File { path: dir, source })?;
+    prepare_data_directory(&config)?;
+
     // Bind the port first, so that a second control plane fails before it modifies anything.
     let listen = |source| StartError::Listen { address: config.listen, source };
     let listener = TcpListener::bind(config.listen).await.map_err(listen)?;
@@ -157,6 +162,7 @@ async fn start_services(
         (crate::http::bind_all(&config).await?, config.bind_metrics().await?);
     let admission = NodeAdmission::new(&config.enrollment, config.kubernetes.as_ref());
     let admission = admission.map_err(StartError::Enrollment)?;
+
     let store = Arc::new(RaftStore::open(&config.data_dir.join("raft"), ports.durability)?);
     let keys_dir = config.data_dir.join("keys");
     let keys =
@@ -165,12 +171,14 @@ async fn start_services(
     let identity = MemberIdentity::load_or_create(&config.data_dir, &store, config.node_id, &ids)?;
     let connector = PeerConnector { keys: Arc::clone(&keys), clock: ports.clock.clone(), identity };
     let threads = RaftRuntime::new()?;
+    let advertised = config.advertised_address(address);
     let log =
-        raft::start(Arc::clone(&store), connector.clone(), config.advertised_address(address));
+        raft::start(Arc::clone(&store), connector.clone(), advertised, config.election_timeout);
     let node = threads.run(log).await?;
     let (raft, unchecked) = (node.raft.clone(), node.last_unverified);
     let leader = Arc::new(LeaderHandle::start(node, ports.clock.clone(), ports.check_policies));
     let (ca_file, admin_token_file) = bootstrap(&config, &keys, &ids, &leader).await?;
+
     let parts = AppComponents {
         local: Arc::new(config.local_settings()),
         fleet: Arc::default(),

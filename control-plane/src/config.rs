@@ -15,6 +15,9 @@ use crate::kubernetes::KubernetesApi;
 use crate::local_settings::LocalSettings;
 use crate::start_error::StartError;
 
+/// The default for [`ControlPlaneConfig::election_timeout`].
+pub const DEFAULT_ELECTION_TIMEOUT: Duration = Duration::from_millis(450);
+
 /// The configuration of a control plane node.
 #[derive(Debug, Clone)]
 pub struct ControlPlaneConfig {
@@ -56,6 +59,8 @@ pub struct ControlPlaneConfig {
     pub ca_config_map: Option<String>,
     /// The timeouts of the gRPC listener's connections.
     pub timeouts: ConnectionTimeouts,
+    /// The timeout of the first election after a leader is lost. Raft's other timers follow it.
+    pub election_timeout: Duration,
 }
 
 /// The timeouts that close idle connections to the gRPC listener.
@@ -133,6 +138,7 @@ impl ControlPlaneConfig {
             kubernetes: None,
             ca_config_map: None,
             timeouts: ConnectionTimeouts::default(),
+            election_timeout: DEFAULT_ELECTION_TIMEOUT,
         }
     }
 }

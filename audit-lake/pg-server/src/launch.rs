@@ -24,6 +24,8 @@ use writ_lake_query::workers::WorkerRoster;
 const TEMP_SOCKET_NAME: &str = "sql.sock";
 /// The environment variable that holds the lake's public checkpoint key.
 pub(crate) const PUBLIC_KEY_ENV_VAR: &str = "WRIT_LAKE_KEY";
+/// The environment variable that holds [`SqlProgram::nice`].
+pub(crate) const NICE_ENV_VAR: &str = "WRIT_SQL_PROCESS_NICE";
 /// Allocator settings that return freed memory to the system promptly: mimalloc after a delay in
 /// milliseconds and without huge pages, and the C library at once for large blocks. Otherwise the
 /// memory of successive large queries would add up.
@@ -42,6 +44,8 @@ pub struct SqlProgram {
     pub program: PathBuf,
     /// Its arguments. The tables directory is appended to them.
     pub arguments: Vec<String>,
+    /// The amount that the process adds to the nice value that it inherits.
+    pub nice: u8,
 }
 
 /// A handle to an unlinked Unix socket. No other process can connect to it, and it leaves no file
@@ -116,6 +120,7 @@ impl ProcessLauncher {
             .envs(ALLOCATOR_ENV_VARS)
             .envs([account])
             .env(PUBLIC_KEY_ENV_VAR, self.key.to_string())
+            .env(NICE_ENV_VAR, self.program.nice.to_string())
             .stdin(Stdio::from(listener))
             .stdout(Stdio::from(OwnedFd::from(watched)))
             // Only the lake should receive Ctrl-C. It then stops this process.

@@ -25,16 +25,13 @@ use writ_lake_query::sql::{QUERY_MEMORY_BYTES_MAX, SqlEngine};
 use writ_lake_query::workers::{WorkerPool, WorkerRoster};
 use writ_lake_store::delta::log_follower::LogFollower;
 
-use crate::launch::{PUBLIC_KEY_ENV_VAR, ProcessLauncher, SqlProgram};
+use crate::launch::{NICE_ENV_VAR, PUBLIC_KEY_ENV_VAR, ProcessLauncher, SqlProgram};
 use crate::listen::ACCEPT_RETRY_DELAY;
 use crate::runners::RunnerPool;
 use crate::session::{QueryExecutor, RunnerLocation, SqlSessions};
 
 /// The stack size of each thread, in bytes. Planning is recursive. Only the used part takes memory.
 const STACK_BYTES: usize = 256 * 1024 * 1024;
-/// The nice value of SQL processes. Under CPU contention, queries get a third of the time that
-/// ingest gets.
-const NICENESS: i32 = 5;
 /// The maximum number of threads for blocking file I/O.
 const BLOCKING_THREADS_MAX: usize = 16;
 /// The address space limit excluding stacks, in bytes. The process dies if it needs more.
@@ -62,8 +59,8 @@ fn worker_thread_count() -> usize {
 pub fn configure_runtime(runtime: &mut tokio::runtime::Builder) -> &mut tokio::runtime::Builder {
     // Threads and runners inherit the session process's priority. If this fails, they run at normal
     // priority.
-    if std::env::var_os(SESSION_SLOT_ENV_VAR).is_some() {
-        let _refused = rustix::process::nice(NICENESS);
+    if let Some(nice) = std::env::var(NICE_ENV_VAR).ok().and_then(|value| value.parse().ok()) {
+        let _refused = rustix::process::nice(nice);
     }
     runtime
         .worker_threads(worker_thread_count())
@@ -109,7 +106,7 @@ async fn serve_sessions(listener: UnixListener, tables: &Path, key: PublicKey) -
     let mut arguments: Vec<_> =
         std::env::args_os().skip(1).map(|it| it.to_string_lossy().into()).collect();
     arguments.pop();
-    let program = SqlProgram { program: "/proc/self/exe".into(), arguments };
+    let program = SqlProgram { program: "/proc/self/exe".into(), arguments, nice: 0 };
     let launch = ProcessLauncher { program, tables: tables.to_owned(), key };
     let account =
         LedgerSlot::open(&std::env::var(SESSION_SLOT_ENV_VAR).map_err(io::Error::other)?)?;

@@ -289,6 +289,7 @@ async fn start_control_plane(
         console_url: choices.in_container.then(|| format!("http://{}", choices.console_addr())),
         metrics_listen: Some(choices.metrics_addr(Plane::ControlPlane)),
         shares_host: false,
+        election_timeout_ms: None,
         kubernetes: None,
         lake: crate::planes::LakeQueryOptions {
             lake_sql: Some(format!("{HOST}:{}", choices.lake_sql_addr().port())),
@@ -338,6 +339,7 @@ fn lake_config(dir: &Path, choices: &DevSettings, join_token: Option<String>) ->
         witness_policy: None,
         witness_seconds: None,
         derive_seconds: None,
+        query_nice: None,
         worker_share_bytes: None,
         host_names: certificate_host_names(),
         control_plane: control_plane_url(choices),

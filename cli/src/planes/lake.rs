@@ -33,6 +33,9 @@ use crate::output::{ProgressReporter, print_note, print_result};
 use crate::settings::ClientSettings;
 use crate::setup::layout::check_root_may_write;
 
+/// Under CPU contention, queries then get a third of the time that ingest gets.
+const DEFAULT_QUERY_NICE: u8 = 5;
+
 /// Maximum length of an erasure's reason, in bytes. The reason is stored in each commit of the
 /// erasure and in every later snapshot of the table.
 const REASON_BYTES_MAX: usize = 500;
@@ -77,25 +80,32 @@ fn config_from_file(file: LakeFile) -> Result<LakeConfig> {
     })
 }
 
-fn lake_ports() -> LakePorts {
+fn lake_ports(query_nice: Option<u8>) -> LakePorts {
     // `/proc/self/exe` is this binary, even if an upgrade has replaced the file on disk.
-    let program =
-        SqlProgram { program: "/proc/self/exe".into(), arguments: vec!["lake-sql".into()] };
+    let program = SqlProgram {
+        program: "/proc/self/exe".into(),
+        arguments: vec!["lake-sql".into()],
+        nice: query_nice.unwrap_or(DEFAULT_QUERY_NICE),
+    };
     LakePorts { clock: clock(), sql: SqlHost::Process(program) }
 }
 
 /// Starts a lake that is the writer.
 pub(super) async fn start(file: LakeFile) -> Result<RunningPlane> {
+    let ports = lake_ports(file.query_nice);
     Ok(RunningPlane::Lake(Box::new(
-        app::start(config_from_file(file)?, lake_ports()).await.map_err(lake_failure)?,
+        app::start(config_from_file(file)?, ports).await.map_err(lake_failure)?,
     )))
 }
 
 /// Runs a lake, as a standby and as the writer, until it receives a shutdown signal.
 pub(super) async fn run_server(file: LakeFile) -> Result<CommandOutcome> {
-    let (config, mut standby_lock) = (config_from_file(file)?, None);
+    let query_nice = file.query_nice;
+    let config = config_from_file(file)?;
+
+    let mut standby_lock = None;
     let running = loop {
-        match app::start(config.clone(), lake_ports()).await {
+        match app::start(config.clone(), lake_ports(query_nice)).await {
             Err(LakeError::Store(StoreError::NotTheWriter(writer))) => {
                 tracing::info!(
                     writer,

@@ -62,6 +62,9 @@ pub(crate) struct ControlPlaneFile {
     /// Allows edges and lakes to use this node's host names.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) shares_host: bool,
+    /// Raft's election timeout, in milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) election_timeout_ms: Option<u64>,
     /// The settings for running in Kubernetes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) kubernetes: Option<KubernetesOptions>,
@@ -322,6 +325,9 @@ pub(crate) struct LakeFile {
     /// The longest that records wait to be added to the derived tables, in seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) derive_seconds: Option<u64>,
+    /// The nice value of the processes that run queries, relative to the lake's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) query_nice: Option<u8>,
     /// The amount of file data that makes up the work of one worker core, in bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) worker_share_bytes: Option<usize>,

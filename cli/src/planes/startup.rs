@@ -135,10 +135,22 @@ pub(super) async fn start_control_plane(file: ControlPlaneFile) -> Result<Runnin
             .transpose()?,
         ca_config_map: file.kubernetes.and_then(|it| it.ca_config_map),
         timeouts: writ_control_plane::app::ConnectionTimeouts::default(),
+        election_timeout: parse_election_timeout(file.election_timeout_ms)?,
     };
     let running =
         start(config, ports).await.map_err(|e| Failure::other(format!("control plane: {e}")))?;
     Ok(RunningPlane::ControlPlane(Box::new(running)))
+}
+
+#[cfg(feature = "control-plane")]
+fn parse_election_timeout(milliseconds: Option<u64>) -> Result<std::time::Duration> {
+    match milliseconds {
+        None => Ok(writ_control_plane::app::DEFAULT_ELECTION_TIMEOUT),
+        Some(milliseconds @ 200..=2_000) => Ok(std::time::Duration::from_millis(milliseconds)),
+        Some(other) => Err(Failure::usage(format!(
+            "election_timeout_ms is {other}; set a value from 200 to 2000"
+        ))),
+    }
 }
 
 /// Creates a proof of access to the control plane's keys, for inviting `id`.

@@ -9,14 +9,14 @@ use tokio::sync::watch;
 
 use crate::raft::{PeerTracker, Raft};
 
-/// A node that has not replied for this long is considered unresponsive.
-const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// A leader is considered lost after this long without a reply from a majority. A follower
-/// considers its leader lost after this long without a message from it.
-const LEADER_LOSS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval at which a node checks for a lost leader.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Returns the time without a reply from a majority after which a leader is considered lost: about a
+/// second by default. A follower waits as long for a message from its leader.
+fn leader_loss_timeout(raft: &Raft) -> Duration {
+    Duration::from_millis(raft.config().election_timeout_max * 9 / 4)
+}
 
 /// The leader and the members of the cluster, as this node sees them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -42,9 +42,9 @@ impl ClusterView {
         let decides_alone = voters.iter().eq([&own_id]);
         // By then the others have elected a new leader, or cannot elect one.
         let is_cut_off = |leader: u64| match leader == own_id {
-            true => !decides_alone && time_since_quorum_ack(raft) > Some(LEADER_LOSS_TIMEOUT),
+            true => !decides_alone && time_since_quorum_ack(raft) > Some(leader_loss_timeout(raft)),
             // Raft still names it as the leader, but requests forwarded to it would hang.
-            false => contact.time_since_leader_contact(leader) > LEADER_LOSS_TIMEOUT,
+            false => contact.time_since_leader_contact(leader) > leader_loss_timeout(raft),
         };
         Self {
             own_id,
@@ -85,7 +85,7 @@ pub(crate) fn replication_progress(raft: &Raft, id: u64) -> ReplicationProgress 
     let copies = metrics.replication.as_ref();
     let has = copies.and_then(|copies| copies.get(&id).cloned().flatten()).map_or(0, |at| at.index);
     let heard = metrics.heartbeat.as_ref().and_then(|heard| heard.get(&id).cloned().flatten());
-    let is_heard = heard.is_some_and(|at| at.elapsed() < UNRESPONSIVE_TIMEOUT);
+    let is_heard = heard.is_some_and(|at| at.elapsed() < 2 * leader_loss_timeout(raft));
     ReplicationProgress { lag: last.saturating_sub(has), is_silent: !is_heard }
 }
 

@@ -3,6 +3,7 @@
 mod checkpoint;
 pub(crate) mod cluster_view;
 mod codec;
+mod election_backoff;
 mod fast_failover;
 pub(crate) mod feature_level;
 mod leadership_transfer;

@@ -59,7 +59,7 @@ async fn block_leadership_if_clock_skewed(
     let greetings: Vec<PeerReport> = voters.iter().map(|(_, greeting)| *greeting).collect();
     let is_off = is_clock_skewed(&greetings, standing.voters.len());
     if contact.set_clock_skewed(is_off) {
-        raft.runtime_config().elect(!is_off);
+        contact.update_election_timer(raft);
         if is_off {
             tracing::error!(
                 "this machine's clock differs from the other nodes'; this node will not lead until the clock is corrected"

@@ -8,6 +8,8 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use writ_model::Timestamp;
 
+use super::Raft;
+
 /// Maximum tolerated clock skew between nodes, in milliseconds. This is half the leeway of token
 /// validation.
 const CLOCK_SKEW_MS_MAX: u64 = 30_000;
@@ -21,6 +23,7 @@ struct PeerTrackerState {
     last_append: BTreeMap<u64, Instant>,
     reports: BTreeMap<u64, PeerReport>,
     is_clock_skewed: bool,
+    is_backing_off: bool,
     last_backup: Timestamp,
 }
 
@@ -99,6 +102,18 @@ impl PeerTracker {
     /// Records the result of [`is_clock_skewed`]. Returns true if it changed.
     pub(crate) fn set_clock_skewed(&self, is_off: bool) -> bool {
         std::mem::replace(&mut self.0.lock().is_clock_skewed, is_off) != is_off
+    }
+
+    /// Records whether this node is waiting after a failed election.
+    pub(super) fn set_backing_off(&self, is_backing_off: bool) {
+        self.0.lock().is_backing_off = is_backing_off;
+    }
+
+    /// Enables Raft's election timer, unless this node's clock is skewed or it is backing off.
+    pub(super) fn update_election_timer(&self, raft: &Raft) {
+        // Two tasks call this. The lock keeps either from applying an outdated value.
+        let state = self.0.lock();
+        raft.runtime_config().elect(!state.is_clock_skewed && !state.is_backing_off);
     }
 
     /// Returns false if this node's clock is skewed. The leader's clock expires approvals and

@@ -12,27 +12,13 @@ use tokio::runtime::{Builder, Runtime};
 
 use super::{
     EventStateMachine, LogStore, PeerFeatureLevel, PeerNetwork, PeerTracker, Raft, RaftNode,
-    RaftStore, Types, fast_failover, peer_probes,
+    RaftStore, Types, election_backoff, fast_failover, peer_probes,
 };
 use crate::raft::OpenError;
 use crate::raft::peer_connector::PeerConnector;
 
 /// Timeout for a single-node cluster to elect itself.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
-/// Interval between the leader's heartbeats, in milliseconds, and also the timeout for their
-/// replies. It allows for a 150 ms round trip between regions.
-const HEARTBEAT_MS: u64 = 225;
-/// Minimum time that a node waits for its leader in addition to [`ELECTION_MS_MAX`], in
-/// milliseconds. A new leader is therefore elected within a second.
-const ELECTION_MS_MIN: u64 = 350;
-/// The maximum of that wait. A leader that has no reply from a majority for this long accepts no
-/// commands.
-const ELECTION_MS_MAX: u64 = 450;
-/// A node grants no vote to another candidate for this long after it last heard from its leader.
-const LEADER_LEASE: Duration = Duration::from_millis(ELECTION_MS_MAX);
-/// A leader without a majority alternates between silence and heartbeats for this long each, in
-/// milliseconds. The others need about one second to elect a new leader.
-const QUORUM_LOSS_PAUSE_MS: u64 = 2_000;
 
 /// The number of Raft's worker threads.
 const WORKER_THREADS: usize = 2;
@@ -47,13 +33,20 @@ fn open_error(error: impl Display) -> OpenError {
     OpenError::Raft(error.to_string())
 }
 
-fn raft_config() -> Result<openraft::Config, OpenError> {
+/// Derives Raft's timers from the election timeout. The comments give the values for its default.
+fn raft_config(election_timeout: Duration) -> Result<openraft::Config, OpenError> {
+    let timeout_ms = u64::try_from(election_timeout.as_millis()).map_err(open_error)?;
     let settings = openraft::Config {
         cluster_name: "writ".to_owned(),
-        election_timeout_min: ELECTION_MS_MIN,
-        election_timeout_max: ELECTION_MS_MAX,
-        heartbeat_interval: HEARTBEAT_MS,
-        quorum_loss_probe_interval: Some(QUORUM_LOSS_PAUSE_MS),
+        // A node waits 350 to 450 ms after its leader's lease has ended. The lease lasts as long
+        // as the maximum, so a new leader is elected within a second.
+        election_timeout_min: timeout_ms * 7 / 9,
+        election_timeout_max: timeout_ms,
+        // This is also the timeout of a reply. 225 ms allow for a 150 ms round trip between regions.
+        heartbeat_interval: timeout_ms / 2,
+        // A leader without a majority is silent for two seconds at a time, so that the others can
+        // elect a new one.
+        quorum_loss_probe_interval: Some(timeout_ms * 9 / 2),
         enable_pre_vote: Some(true),
         // Applied state is not synced, so a former leader must learn the commit index from the
         // others.
@@ -103,6 +96,7 @@ pub(crate) async fn start(
     store: Arc<RaftStore>,
     nodes: PeerConnector,
     address: String,
+    election_timeout: Duration,
 ) -> Result<RaftNode, OpenError> {
     let machine =
         EventStateMachine::open(Arc::clone(&store)).map_err(|error| match error.kind() {
@@ -112,7 +106,7 @@ pub(crate) async fn start(
     let (state, prepared) = (machine.watch_state(), machine.prepared_state_slot());
     let (last_unverified, dedup) = (machine.last_unverified_event(), machine.dedup_cache());
     let (own, log) = (nodes.identity.clone(), LogStore::new(Arc::clone(&store)));
-    let settings = Arc::new(raft_config()?);
+    let settings = Arc::new(raft_config(election_timeout)?);
     let network = PeerNetwork::new(nodes);
     let raft = Raft::new(own.id, settings, network.clone(), log, machine);
     let raft = raft.await.map_err(open_error)?;
@@ -146,8 +140,9 @@ pub(crate) async fn start(
         raft.clone(),
         network.clone(),
         peers.clone(),
-        LEADER_LEASE,
+        election_timeout,
     ));
+    tokio::spawn(election_backoff::delay_repeated_elections(raft.clone(), peers.clone()));
     tokio::spawn(peer_probes::probe_peers(
         raft.clone(),
         network,

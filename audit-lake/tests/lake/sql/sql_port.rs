@@ -23,7 +23,7 @@ pub fn subprocess_host() -> SqlHost {
     let program = std::env::current_exe().expect("this program");
     let test = "sql::sql_port::the_process_for_sql".to_owned();
     let arguments = vec!["--exact".to_owned(), "--nocapture".to_owned(), test];
-    SqlHost::Process(SqlProgram { program, arguments })
+    SqlHost::Process(SqlProgram { program, arguments, nice: 0 })
 }
 
 /// The entry point of the SQL process that [`with_sql_process`] starts. Does nothing in a normal test
@@ -60,7 +60,7 @@ fn long_sum_sql(terms: usize) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn oversized_statements_are_refused_without_crashing_the_lake() {
+async fn slow_oversized_statements_are_refused_without_crashing_the_lake() {
     let service = with_sql_process().await;
     let people = vec!["actor_user = 'user:dana'"; 300].join(" OR ");
     let generated = format!("SELECT count(*) FROM statements WHERE {people}");
