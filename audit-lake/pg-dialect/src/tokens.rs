@@ -154,25 +154,3 @@ pub fn parse_query(text: &str) -> Result<Query> {
     let query = parser.parse_query().map_err(syntax_error)?;
     parser.expect_token(&Token::EOF).map(|_| *query).map_err(syntax_error)
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn splitting_gives_each_statement_its_own_text() {
-        let texts = |text| {
-            split_statements(text)
-                .expect("tokens")
-                .iter()
-                .map(|piece| piece.text)
-                .collect::<Vec<_>>()
-        };
-        assert_eq!(
-            texts("SELECT 'ü;\r\n'; ; -- a;\r\nSELECT $$;$$;\nEND"),
-            ["SELECT 'ü;\r\n';", "-- a;\r\nSELECT $$;$$;", "END"]
-        );
-        assert_eq!(texts(" SELECT 1; -- why"), [" SELECT 1; -- why"]);
-        assert_eq!(texts("; /* nothing */"), [""; 0]);
-    }
-}

@@ -1,5 +1,9 @@
 //! The audit lake's query engine: DataFusion over the lake's files, with row-level scopes, memory
 //! limits and optional workers.
+//!
+//! This crate implements DataFusion's async traits without `#[async_trait]`. In a function with that
+//! macro's lifetime bounds, rustc cannot reuse its proof that a plan is `Send`, which takes seconds.
+//! Each trait method therefore forwards to a function without bounds.
 
 pub mod derive;
 pub mod internal_udfs;

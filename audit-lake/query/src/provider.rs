@@ -5,7 +5,6 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::ScalarValue;
@@ -20,6 +19,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::empty::EmptyExec;
 use datafusion::physical_plan::union::UnionExec;
 use datafusion::prelude::{ident, lit};
+use futures::future::BoxFuture;
 use object_store::ObjectStore;
 use object_store::local::LocalFileSystem;
 use writ_lake_pg_dialect::passthrough_exec::ExecutionStrategy;
@@ -232,7 +232,6 @@ impl LakeTableProvider {
     }
 }
 
-#[async_trait]
 impl TableProvider for LakeTableProvider {
     fn schema(&self) -> SchemaRef {
         Arc::clone(&self.schema)
@@ -249,7 +248,19 @@ impl TableProvider for LakeTableProvider {
         Ok(vec![TableProviderFilterPushDown::Exact; filters.len()])
     }
 
-    async fn scan(
+    fn scan<'a: 'future, 'b: 'future, 'c: 'future, 'd: 'future, 'future>(
+        &'a self,
+        state: &'b dyn Session,
+        projection: Option<&'c Vec<usize>>,
+        filters: &'d [Expr],
+        limit: Option<usize>,
+    ) -> BoxFuture<'future, Result<Arc<dyn ExecutionPlan>>> {
+        Box::pin(std::future::ready(self.plan_scan(state, projection, filters, limit)))
+    }
+}
+
+impl LakeTableProvider {
+    fn plan_scan(
         &self,
         state: &dyn Session,
         projection: Option<&Vec<usize>>,
@@ -263,6 +274,7 @@ impl TableProvider for LakeTableProvider {
         if files.is_empty() {
             return Ok(Arc::new(EmptyExec::new(Arc::new(self.schema.project(&wanted)?))));
         }
+
         let inside = index_range.map(|Range { start, end }| {
             let index = || ident(LAKE_INDEX_COLUMN);
             index().gt_eq(lit(to_bigint(start))).and(index().lt(lit(to_bigint(end))))
@@ -277,6 +289,7 @@ impl TableProvider for LakeTableProvider {
             filter,
             limit,
         };
+
         // If some files force a small batch size, the others can still be read in large batches.
         let Some(more) = state.config().get_extension::<BatchSizeOverride>() else {
             return scan.build_plan(state, &files);
@@ -300,7 +313,6 @@ impl TableProvider for LakeTableProvider {
 #[derive(Debug)]
 pub(crate) struct ViewAsTable(pub(crate) Arc<dyn TableProvider>);
 
-#[async_trait]
 impl TableProvider for ViewAsTable {
     fn schema(&self) -> SchemaRef {
         self.0.schema()
@@ -321,14 +333,14 @@ impl TableProvider for ViewAsTable {
         self.0.supports_filters_pushdown(filters)
     }
 
-    async fn scan(
-        &self,
-        state: &dyn Session,
-        projection: Option<&Vec<usize>>,
-        filters: &[Expr],
+    fn scan<'a: 'future, 'b: 'future, 'c: 'future, 'd: 'future, 'future>(
+        &'a self,
+        state: &'b dyn Session,
+        projection: Option<&'c Vec<usize>>,
+        filters: &'d [Expr],
         limit: Option<usize>,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
+    ) -> BoxFuture<'future, Result<Arc<dyn ExecutionPlan>>> {
         LakeReadFlag::set_in_config(state.config());
-        self.0.scan(state, projection, filters, limit).await
+        self.0.scan(state, projection, filters, limit)
     }
 }

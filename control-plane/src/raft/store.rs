@@ -109,7 +109,7 @@ pub(super) fn event_apply_error(error: ChainError) -> io::Error {
 }
 
 fn db_options(recovery: DBRecoveryMode) -> Options {
-    let mut options = Options::default();
+    let mut options = column_family_options();
     options.create_if_missing(true);
     options.create_missing_column_families(true);
     options.set_manual_wal_flush(true);
@@ -123,7 +123,14 @@ fn db_options(recovery: DBRecoveryMode) -> Options {
 }
 
 fn column_families() -> [ColumnFamilyDescriptor; 3] {
-    COLUMN_FAMILIES.map(|name| ColumnFamilyDescriptor::new(name, Options::default()))
+    COLUMN_FAMILIES.map(|name| ColumnFamilyDescriptor::new(name, column_family_options()))
+}
+
+/// RocksDB's default compression depends on how it was built, and every build must read these files.
+fn column_family_options() -> Options {
+    let mut options = Options::default();
+    options.set_compression_type(rocksdb::DBCompressionType::Zstd);
+    options
 }
 
 /// Opens the database, and fails rather than lose synced data. By default, RocksDB drops everything

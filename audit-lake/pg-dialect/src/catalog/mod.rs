@@ -1,6 +1,6 @@
 //! `pg_catalog` and `information_schema`, for client tools.
 //!
-//! The catalog combines PostgreSQL's built-in rows, taken from `datafusion_pg_catalog`, with rows
+//! The catalog combines PostgreSQL's built-in rows, from `data/pg_catalog`, with rows
 //! for the lake's tables. It is built on first use and shared by all sessions.
 
 pub(super) mod describe;
@@ -8,14 +8,15 @@ mod populate;
 mod table;
 
 use std::collections::BTreeMap;
+use std::io::Cursor;
 use std::sync::{Arc, LazyLock, OnceLock};
 
 use async_trait::async_trait;
 use datafusion::arrow::datatypes::SchemaRef;
+use datafusion::arrow::ipc::reader::FileReader;
 use datafusion::catalog::{MemTable, SchemaProvider, TableProvider};
 use datafusion::common::internal_datafusion_err;
 use datafusion::error::Result;
-use datafusion_pg_catalog::pg_catalog::{ArrowTable, PgCatalogStaticTables};
 pub(super) use table::{CatalogRow, CatalogTable};
 
 /// The queries that define views and table functions. Each follows a line `--- name`.
@@ -24,19 +25,20 @@ const VIEW_DEFINITIONS: &str = include_str!("views.sql");
 /// The schemas of the lake's tables, by table name.
 static LAKE_TABLE_SCHEMAS: OnceLock<BTreeMap<String, SchemaRef>> = OnceLock::new();
 
-type StaticTableGetter = fn(&PgCatalogStaticTables) -> &Arc<ArrowTable>;
-
+/// Lists each table's name with the contents of its Arrow IPC file.
 macro_rules! exported {
-    ($($name:ident)*) => { &[$((stringify!($name), |all| &all.$name)),*] };
+    ($($name:ident)*) => {
+        &[$((stringify!($name), include_bytes!(concat!("../../data/pg_catalog/", stringify!($name), ".feather")))),*]
+    };
 }
 
 /// Tables that keep PostgreSQL's built-in rows.
-const PREFILLED_TABLES: &[(&str, StaticTableGetter)] = exported!(
+static PREFILLED_TABLES: &[(&str, &[u8])] = exported!(
     pg_aggregate pg_am pg_amop pg_amproc pg_cast pg_collation pg_description pg_get_keywords pg_language pg_opclass pg_operator pg_opfamily pg_proc
     pg_range pg_tablespace pg_type
 );
 /// Tables that start empty.
-const EMPTY_TABLES: &[(&str, StaticTableGetter)] = exported!(
+static EMPTY_TABLES: &[(&str, &[u8])] = exported!(
     pg_constraint pg_index pg_attrdef pg_auth_members pg_conversion pg_db_role_setting pg_default_acl pg_depend pg_enum pg_event_trigger pg_extension
     pg_foreign_data_wrapper pg_foreign_server pg_foreign_table pg_inherits pg_init_privs pg_largeobject pg_largeobject_metadata
     pg_partitioned_table pg_policy pg_publication pg_publication_namespace pg_publication_rel pg_rewrite pg_seclabel pg_sequence pg_shdepend
@@ -44,7 +46,7 @@ const EMPTY_TABLES: &[(&str, StaticTableGetter)] = exported!(
     pg_ts_dict pg_ts_parser pg_ts_template pg_user_mapping
 );
 
-/// Tables that the library does not provide, with their columns: `name:type`, or just the name for
+/// Tables that have no file, with their columns: `name:type`, or just the name for
 /// a `text` column.
 const EXTRA_TABLE_DEFINITIONS: [(&str, &str); 3] = [
     ("pg_namespace", "oid:oid nspname nspowner:oid nspacl:text[]"),
@@ -112,26 +114,22 @@ impl PgCatalog {
     }
 
     fn new() -> Result<Self> {
-        let exported = PgCatalogStaticTables::try_new()?;
-        let filled = PREFILLED_TABLES.iter().map(|(name, table)| {
-            Ok((
-                *name,
-                CatalogTable::from_batches(&table(&exported).schema(), table(&exported).data())?,
-            ))
-        });
-        let empty = EMPTY_TABLES.iter().map(|(name, table)| {
-            Ok((*name, CatalogTable::from_batches(&table(&exported).schema(), &[])?))
-        });
-        let mut catalog = Self {
-            tables: filled
-                .chain(empty)
-                .chain(
-                    EXTRA_TABLE_DEFINITIONS
-                        .map(|(name, columns)| Ok((name, CatalogTable::new(columns)))),
-                )
-                .collect::<Result<_>>()?,
-            functions: BTreeMap::new(),
-        };
+        let mut tables = BTreeMap::new();
+        for (name, file) in PREFILLED_TABLES {
+            let reader = FileReader::try_new(Cursor::new(file), None)?;
+            let schema = reader.schema();
+            let batches = reader.collect::<Result<Vec<_>, _>>()?;
+            tables.insert(*name, CatalogTable::from_batches(&schema, &batches)?);
+        }
+        for (name, file) in EMPTY_TABLES {
+            let schema = FileReader::try_new(Cursor::new(file), None)?.schema();
+            tables.insert(*name, CatalogTable::from_batches(&schema, &[])?);
+        }
+        for (name, columns) in EXTRA_TABLE_DEFINITIONS {
+            tables.insert(name, CatalogTable::new(columns));
+        }
+
+        let mut catalog = Self { tables, functions: BTreeMap::new() };
         catalog.functions = catalog
             .rows("pg_proc")
             .map(|row| (row.int("oid"), row.text("proname").to_owned()))

@@ -1,4 +1,4 @@
-//! Adapts the rows from `datafusion_pg_catalog` to the lake, and adds the lake's own tables.
+//! Adapts PostgreSQL's built-in rows to the lake, and adds the lake's own tables.
 
 use std::collections::HashMap;
 

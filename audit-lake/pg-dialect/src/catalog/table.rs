@@ -5,9 +5,11 @@ use std::collections::BTreeMap;
 use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::datatypes::{Field, Schema};
 use datafusion::error::Result;
-use datafusion_pg_catalog::pg_catalog::oid_field::OID_ALIAS_KEY;
 
 use crate::values::{PgTimeZone, PgType, PgValue, ValueReader, ValueWriter, text};
+
+/// The metadata key that marks a column of OIDs in the files of `data/pg_catalog`.
+const OID_ALIAS_KEY: &str = "pg.oid_alias";
 
 pub(crate) struct CatalogTable {
     columns: Vec<(String, PgType)>,

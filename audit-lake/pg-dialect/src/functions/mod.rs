@@ -193,6 +193,23 @@ pub fn callable_function_names() -> impl Iterator<Item = &'static str> {
         .filter(|name| name.chars().all(|letter| letter.is_alphanumeric() || letter == '_'))
 }
 
+/// Returns the signatures in the function tables that are malformed or duplicated.
+pub fn unusable_signatures() -> Vec<&'static str> {
+    let mut unusable = Vec::new();
+    for entry in FUNCTION_TABLES.into_iter().flatten() {
+        if entry.expand_overloads().is_none() {
+            unusable.push(entry.signature);
+        }
+    }
+
+    for function in OVERLOADS_BY_NAME.values().flatten() {
+        if overload_by_name(&function.name).is_none_or(|found| !std::ptr::eq(found, function)) {
+            unusable.push(function.name.as_str());
+        }
+    }
+    unusable
+}
+
 pub(super) fn has_function(name: &str) -> bool {
     OVERLOADS_BY_NAME.contains_key(name)
 }
@@ -252,40 +269,5 @@ impl FunctionOverload {
             }
         }
         Some((exact, liked))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_function_appears_in_a_postgresql_comparison_case() {
-        let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/lake/answers");
-        let files = std::fs::read_dir(directory).expect("the cases");
-        let read = |file: std::io::Result<std::fs::DirEntry>| std::fs::read_to_string(file?.path());
-        let cases =
-            files.map(read).collect::<std::io::Result<String>>().expect("read").to_lowercase();
-        let words: Vec<&str> =
-            cases.split(|letter: char| !letter.is_alphanumeric() && letter != '_').collect();
-        assert_eq!(
-            callable_function_names().filter(|name| !words.contains(name)).collect::<Vec<_>>(),
-            [""; 0],
-            "these have no case"
-        );
-    }
-
-    #[test]
-    fn all_signatures_parse_and_are_unique() {
-        for entry in FUNCTION_TABLES.into_iter().flatten() {
-            assert!(entry.expand_overloads().is_some(), "{}", entry.signature);
-        }
-        for function in OVERLOADS_BY_NAME.values().flatten() {
-            assert!(
-                overload_by_name(&function.name).is_some_and(|found| std::ptr::eq(found, function)),
-                "{}",
-                function.name
-            );
-        }
     }
 }

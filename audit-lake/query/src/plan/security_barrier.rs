@@ -7,7 +7,6 @@
 use std::fmt;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use datafusion::arrow::datatypes::{DataType, SchemaRef, TimeUnit};
 use datafusion::catalog::view::ViewTable;
 use datafusion::catalog::{Session, TableProvider};
@@ -30,6 +29,7 @@ use datafusion::physical_plan::filter_pushdown::{
 use datafusion::physical_plan::{
     DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, ReplaceChildrenOptions,
 };
+use futures::future::BoxFuture;
 use writ_lake_pg_dialect::optimizer::physical::push_filter_hints_to_scans;
 
 /// The columns that hold lists of names, and may be searched behind the barrier.
@@ -57,7 +57,6 @@ impl SecurityBarrier {
     }
 }
 
-#[async_trait]
 impl TableProvider for SecurityBarrier {
     fn schema(&self) -> SchemaRef {
         self.0.schema()
@@ -79,24 +78,42 @@ impl TableProvider for SecurityBarrier {
         Ok(filters.iter().map(supported).collect())
     }
 
-    async fn scan(
-        &self,
-        state: &dyn Session,
-        projection: Option<&Vec<usize>>,
-        filters: &[Expr],
+    fn scan<'a: 'future, 'b: 'future, 'c: 'future, 'd: 'future, 'future>(
+        &'a self,
+        state: &'b dyn Session,
+        projection: Option<&'c Vec<usize>>,
+        filters: &'d [Expr],
         limit: Option<usize>,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
-        let filters = pushable_filters(filters, &self.schema());
-        let state = state.as_any().downcast_ref::<SessionState>();
-        let mut state = state.cloned().ok_or_else(|| {
-            DataFusionError::Internal("unexpected session type in a scan of the lake".to_owned())
-        })?;
-        // Timestamps are converted to the session's time zone outside the barrier.
-        state.config_mut().options_mut().execution.time_zone = None;
-        // The outer optimizer has not chosen build sides for these joins.
-        state.config_mut().options_mut().optimizer.join_reordering = true;
-        let input = self.0.scan(&state, projection, &filters, limit).await?;
-        Ok(Arc::new(BarrierExec { input, hints: Vec::new() }))
+    ) -> BoxFuture<'future, Result<Arc<dyn ExecutionPlan>>> {
+        self.plan_scan(state, projection, filters, limit)
+    }
+}
+
+impl SecurityBarrier {
+    fn plan_scan<'a>(
+        &'a self,
+        state: &'a dyn Session,
+        projection: Option<&'a Vec<usize>>,
+        filters: &'a [Expr],
+        limit: Option<usize>,
+    ) -> BoxFuture<'a, Result<Arc<dyn ExecutionPlan>>> {
+        Box::pin(async move {
+            let filters = pushable_filters(filters, &self.schema());
+            let state = state.as_any().downcast_ref::<SessionState>();
+            let mut state = state.cloned().ok_or_else(|| {
+                DataFusionError::Internal(
+                    "unexpected session type in a scan of the lake".to_owned(),
+                )
+            })?;
+
+            // Timestamps are converted to the session's time zone outside the barrier.
+            state.config_mut().options_mut().execution.time_zone = None;
+            // The outer optimizer has not chosen build sides for these joins.
+            state.config_mut().options_mut().optimizer.join_reordering = true;
+
+            let input = self.0.scan(&state, projection, &filters, limit).await?;
+            Ok(Arc::new(BarrierExec { input, hints: Vec::new() }) as Arc<dyn ExecutionPlan>)
+        })
     }
 }
 

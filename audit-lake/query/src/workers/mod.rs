@@ -12,12 +12,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use async_trait::async_trait;
 use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::object_store::ObjectStoreUrl;
 use datafusion::execution::runtime_env::RuntimeEnv;
 use datafusion_distributed::grpc::{BoxCloneSyncChannel, create_worker_client};
 use datafusion_distributed::{ChannelResolver, GetWorkerInfoRequest, WorkerChannel};
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 pub(crate) use planner::DistributingPlanner;
 use serde::{Deserialize, Serialize};
@@ -242,9 +242,17 @@ impl WorkerPool {
 /// Adapts the worker connections to `datafusion-distributed`.
 pub struct WorkerChannelResolver(pub Arc<WorkerPool>);
 
-#[async_trait]
 impl ChannelResolver for WorkerChannelResolver {
-    async fn get_worker_client_for_url(&self, url: &Url) -> Result<Box<dyn WorkerChannel>> {
+    fn get_worker_client_for_url<'a: 'future, 'b: 'future, 'future>(
+        &'a self,
+        url: &'b Url,
+    ) -> BoxFuture<'future, Result<Box<dyn WorkerChannel>>> {
+        Box::pin(std::future::ready(self.connect(url)))
+    }
+}
+
+impl WorkerChannelResolver {
+    fn connect(&self, url: &Url) -> Result<Box<dyn WorkerChannel>> {
         // A channel connects only while a request is waiting. This health check outlasts a query
         // that ends early, which would otherwise leave a half-finished handshake for the next query
         // to fail on.

@@ -7,7 +7,6 @@
 use std::fmt;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use datafusion::arrow::array::{RecordBatch, RecordBatchOptions};
 use datafusion::catalog::Session;
 use datafusion::common::internal_err;
@@ -55,42 +54,55 @@ type BatchStream = BoxStream<'static, Result<RecordBatch>>;
 #[derive(Debug)]
 pub(crate) struct DistributingPlanner(pub(crate) Arc<WorkerPool>);
 
-#[async_trait]
 impl QueryPlanner for DistributingPlanner {
-    async fn create_physical_plan(
-        &self,
-        plan: &LogicalPlan,
-        session: &dyn Session,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
-        let Some(state) = session.as_any().downcast_ref::<SessionState>() else {
-            return internal_err!("unexpected session type in the lake's query planner");
-        };
-        let mut state = state.clone();
-        let config = state.config_mut();
-        *config = std::mem::take(config)
-            .with_batch_size(batch_size::choose_for_plan(plan, session.config().batch_size())?);
-        let here = plan_locally(plan, &state, session).await?;
-        let own_bytes =
-            self.0.scan_bytes_per_core().saturating_mul(session.config().target_partitions());
-        let is_worth_it = !self.0.reachable_workers().is_empty()
-            && !matches!(plan, LogicalPlan::Analyze(_))
-            && !needs_scalar_subquery_row_check(plan)?
-            && scan_bytes_if_distributable(&here).is_some_and(|bytes| bytes > own_bytes as u64);
-        if !is_worth_it {
-            return Ok(here);
-        }
-        // The read of the lake is already noted, and planning again must not count as another
-        // query.
-        LakeReadFlag::install(state.config_mut());
-        let properties = Arc::new(PlanProperties::new(
-            EquivalenceProperties::new(here.schema()),
-            Partitioning::UnknownPartitioning(1),
-            EmissionType::Incremental,
-            Boundedness::Bounded,
-        ));
-        let question =
-            DistributableQuery { plan: plan.clone(), state, workers: Arc::clone(&self.0) };
-        Ok(Arc::new(DistributingExec { query: Arc::new(question), properties }))
+    fn create_physical_plan<'a: 'future, 'b: 'future, 'c: 'future, 'future>(
+        &'a self,
+        plan: &'b LogicalPlan,
+        session: &'c dyn Session,
+    ) -> BoxFuture<'future, Result<Arc<dyn ExecutionPlan>>> {
+        self.plan_query(plan, session)
+    }
+}
+
+impl DistributingPlanner {
+    fn plan_query<'a>(
+        &'a self,
+        plan: &'a LogicalPlan,
+        session: &'a dyn Session,
+    ) -> BoxFuture<'a, Result<Arc<dyn ExecutionPlan>>> {
+        Box::pin(async move {
+            let Some(state) = session.as_any().downcast_ref::<SessionState>() else {
+                return internal_err!("unexpected session type in the lake's query planner");
+            };
+            let mut state = state.clone();
+            let config = state.config_mut();
+            *config = std::mem::take(config)
+                .with_batch_size(batch_size::choose_for_plan(plan, session.config().batch_size())?);
+
+            let here = plan_locally(plan, &state, session).await?;
+            let own_bytes =
+                self.0.scan_bytes_per_core().saturating_mul(session.config().target_partitions());
+            let is_worth_it = !self.0.reachable_workers().is_empty()
+                && !matches!(plan, LogicalPlan::Analyze(_))
+                && !needs_scalar_subquery_row_check(plan)?
+                && scan_bytes_if_distributable(&here).is_some_and(|bytes| bytes > own_bytes as u64);
+            if !is_worth_it {
+                return Ok(here);
+            }
+
+            // The read of the lake is already noted, and planning again must not count as another
+            // query.
+            LakeReadFlag::install(state.config_mut());
+            let properties = Arc::new(PlanProperties::new(
+                EquivalenceProperties::new(here.schema()),
+                Partitioning::UnknownPartitioning(1),
+                EmissionType::Incremental,
+                Boundedness::Bounded,
+            ));
+            let question =
+                DistributableQuery { plan: plan.clone(), state, workers: Arc::clone(&self.0) };
+            Ok(Arc::new(DistributingExec { query: Arc::new(question), properties }))
+        })
     }
 }
 

@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use datafusion::arrow::array::RecordBatch;
 use datafusion::error::Result;
 use datafusion::execution::TaskContext;
@@ -14,50 +13,67 @@ use datafusion_distributed::{
     CoordinatorToWorkerMsg, ExecuteTaskRequest, GetWorkerInfoRequest, GetWorkerInfoResponse,
     SetPlanRequest, WorkerChannel, WorkerToCoordinatorMsg,
 };
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use tonic::codegen::http::HeaderMap;
 
 /// A channel to a worker that requests each partition separately.
 pub(super) struct StreamPerPartition(pub(super) Box<dyn WorkerChannel>);
 
-#[async_trait]
+type PartitionStreams = Vec<BoxStream<'static, Result<RecordBatch>>>;
+
 impl WorkerChannel for StreamPerPartition {
-    async fn coordinator_channel(
-        &mut self,
+    fn coordinator_channel<'a: 'future, 'b: 'future, 'future>(
+        &'a mut self,
         headers: HeaderMap,
         plan: SetPlanRequest,
         messages: BoxStream<'static, CoordinatorToWorkerMsg>,
         metrics: ExecutionPlanMetricsSet,
-        context: &Arc<TaskContext>,
-    ) -> Result<BoxStream<'static, Result<WorkerToCoordinatorMsg>>> {
-        self.0.coordinator_channel(headers, plan, messages, metrics, context).await
+        context: &'b Arc<TaskContext>,
+    ) -> BoxFuture<'future, Result<BoxStream<'static, Result<WorkerToCoordinatorMsg>>>> {
+        self.0.coordinator_channel(headers, plan, messages, metrics, context)
     }
 
-    async fn execute_task(
-        &mut self,
+    fn execute_task<'a: 'future, 'b: 'future, 'future>(
+        &'a mut self,
         headers: HeaderMap,
         all: ExecuteTaskRequest,
         metrics: ExecutionPlanMetricsSet,
-        context: &Arc<TaskContext>,
-    ) -> Result<Vec<BoxStream<'static, Result<RecordBatch>>>> {
-        let mut streams = Vec::new();
-        for partition in all.target_partition_start..all.target_partition_end {
-            let one = ExecuteTaskRequest {
-                task_key: all.task_key,
-                target_partition_start: partition,
-                target_partition_end: partition + 1,
-                producer_head: all.producer_head.clone(),
-            };
-            streams
-                .extend(self.0.execute_task(headers.clone(), one, metrics.clone(), context).await?);
-        }
-        Ok(streams)
+        context: &'b Arc<TaskContext>,
+    ) -> BoxFuture<'future, Result<PartitionStreams>> {
+        self.request_each_partition(headers, all, metrics, context)
     }
 
-    async fn get_worker_info(
-        &mut self,
+    fn get_worker_info<'a: 'future, 'future>(
+        &'a mut self,
         request: GetWorkerInfoRequest,
-    ) -> Result<GetWorkerInfoResponse> {
-        self.0.get_worker_info(request).await
+    ) -> BoxFuture<'future, Result<GetWorkerInfoResponse>> {
+        self.0.get_worker_info(request)
+    }
+}
+
+impl StreamPerPartition {
+    fn request_each_partition<'a>(
+        &'a mut self,
+        headers: HeaderMap,
+        all: ExecuteTaskRequest,
+        metrics: ExecutionPlanMetricsSet,
+        context: &'a Arc<TaskContext>,
+    ) -> BoxFuture<'a, Result<PartitionStreams>> {
+        Box::pin(async move {
+            let mut streams = Vec::new();
+            for partition in all.target_partition_start..all.target_partition_end {
+                let one = ExecuteTaskRequest {
+                    task_key: all.task_key,
+                    target_partition_start: partition,
+                    target_partition_end: partition + 1,
+                    producer_head: all.producer_head.clone(),
+                };
+                streams.extend(
+                    self.0.execute_task(headers.clone(), one, metrics.clone(), context).await?,
+                );
+            }
+            Ok(streams)
+        })
     }
 }
