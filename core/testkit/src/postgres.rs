@@ -38,15 +38,17 @@ fn non_root_command(program: &Path) -> Command {
 }
 
 impl PostgresServer {
-    /// Starts a server, or returns `None` if PostgreSQL is not installed. `WRIT_TEST_PG_BIN`
+    /// Starts a server, and panics if PostgreSQL is not installed. `WRIT_TEST_PG_BIN`
     /// overrides the directory of its binaries.
-    pub fn start() -> Option<Self> {
+    pub fn start() -> Self {
         let bin = std::env::var_os("WRIT_TEST_PG_BIN").unwrap_or_else(|| DEFAULT_BIN.into());
         let bin = PathBuf::from(bin);
-        if !bin.join("initdb").exists() {
-            eprintln!("no PostgreSQL in {}: the test did not run", bin.display());
-            return None;
-        }
+        assert!(
+            bin.join("initdb").exists(),
+            "no PostgreSQL in {}; set WRIT_TEST_PG_BIN",
+            bin.display()
+        );
+
         let count = COUNT.fetch_add(1, Ordering::Relaxed);
         let name = format!("writ-sql-{}-{count}", std::process::id());
         let dir = std::env::temp_dir().join(name);
@@ -74,7 +76,7 @@ impl PostgresServer {
             .status()
             .expect("pg_ctl runs");
         assert!(status.success(), "{}", fs::read_to_string(&log).unwrap_or_default());
-        Some(server)
+        server
     }
 
     /// Returns the path of a program. Falls back to the default installation, because server-only

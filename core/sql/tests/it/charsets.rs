@@ -38,7 +38,7 @@ fn decode_hex(hex: &str) -> Vec<u8> {
 
 #[test]
 fn every_character_decodes_as_in_postgres() {
-    let Some(server) = PostgresServer::start() else { return };
+    let server = PostgresServer::start();
     let told = server.run_script(&conversion_script());
     let mut compared = 0;
     for line in told.lines() {
@@ -73,7 +73,7 @@ fn non_ascii_sql_is_escaped_to_ascii_or_rejected() {
 
 #[test]
 fn ascii_escaped_sql_gives_the_same_result_in_every_client_encoding() {
-    let Some(server) = PostgresServer::start() else { return };
+    let server = PostgresServer::start();
     let text = "SELECT encode(convert_to('é漢' || $$ü\\$$ || E'\\\\ß', 'UTF8'), 'hex')";
     let expected = server.run_script(text);
     assert!(expected.starts_with("c3a9"), "{expected}");

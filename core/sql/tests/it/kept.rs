@@ -9,7 +9,7 @@ use crate::kinds::{KINDS, TYPES, masks, rewritten, schema, with_key};
 
 #[test]
 fn writing_back_any_kind_of_mask_leaves_the_row_unchanged() {
-    let Some(server) = PostgresServer::start() else { return };
+    let server = PostgresServer::start();
     assert_eq!(server.run_script(&schema()), "");
     let catalog = server.read_catalog();
     for kind in KINDS {
@@ -134,7 +134,7 @@ const SAVED: &[&str] = &[
 
 #[test]
 fn saving_a_row_with_masks_preserves_the_real_values() {
-    let Some(server) = PostgresServer::start() else { return };
+    let server = PostgresServer::start();
     assert_eq!(server.run_script(PEOPLE), "");
     let gold = format!("{ANN}|gold\n{BO}");
     for text in SAVED {
@@ -178,7 +178,7 @@ fn saving_a_row_with_masks_preserves_the_real_values() {
 /// Masks of these types are compared as text.
 #[test]
 fn mask_write_back_is_detected_for_citext_json_and_xml() {
-    let Some(server) = PostgresServer::start() else { return };
+    let server = PostgresServer::start();
     let schema = "CREATE SCHEMA ext; CREATE EXTENSION citext SCHEMA ext;
         CREATE TABLE people (id int PRIMARY KEY, mail ext.citext, doc json, paper xml);
         INSERT INTO people VALUES (1, 'Ann@x', '{}', '<a/>');";
@@ -214,7 +214,7 @@ fn mask_write_back_is_detected_for_citext_json_and_xml() {
 
 #[test]
 fn assignments_that_cannot_be_masks_are_not_rewritten() {
-    let Some(server) = PostgresServer::start() else { return };
+    let server = PostgresServer::start();
     assert_eq!(server.run_script(PEOPLE), "");
     let (catalog, names) = (server.read_catalog(), NameContext::default());
     for (text, changed) in [
@@ -230,7 +230,7 @@ fn assignments_that_cannot_be_masks_are_not_rewritten() {
 
 #[test]
 fn updates_computed_from_masked_target_columns_are_refused() {
-    let Some(server) = PostgresServer::start() else { return };
+    let server = PostgresServer::start();
     assert_eq!(server.run_script(PEOPLE), "");
     for text in [
         "UPDATE people SET tier = name",
@@ -257,7 +257,7 @@ fn updates_computed_from_masked_target_columns_are_refused() {
 
 #[test]
 fn null_tests_in_writes_are_refused_only_under_the_null_mask() {
-    let Some(server) = PostgresServer::start() else { return };
+    let server = PostgresServer::start();
     assert_eq!(server.run_script(PEOPLE), "");
     let (catalog, names) = (server.read_catalog(), NameContext::default());
     for (kind, shows) in [("null", false), ("redact", true), ("hash", true)] {
@@ -278,7 +278,7 @@ fn null_tests_in_writes_are_refused_only_under_the_null_mask() {
 
 #[test]
 fn inserting_or_copying_masks_as_data_fails() {
-    let Some(server) = PostgresServer::start() else { return };
+    let server = PostgresServer::start();
     assert_eq!(server.run_script(PEOPLE), "");
     for text in [
         "INSERT INTO people VALUES (3, '***', NULL, '1980-01-01', 1, true, 'x')",
@@ -319,7 +319,7 @@ CREATE VIEW shouted AS SELECT id, upper(name) AS name, tier FROM people;";
 
 #[test]
 fn updates_through_views_preserve_masked_values_and_cannot_read_them() {
-    let Some(server) = PostgresServer::start() else { return };
+    let server = PostgresServer::start();
     assert_eq!(server.run_script(&format!("{PEOPLE}{VIEWS}")), "");
     let gold = format!("{ANN}|gold\n{BO}");
     for text in [
@@ -351,7 +351,7 @@ fn updates_through_views_preserve_masked_values_and_cannot_read_them() {
 /// stall the edge on a form with hundreds of fields.
 #[test]
 fn write_back_rewrite_size_is_linear_in_the_column_count() {
-    let Some(server) = PostgresServer::start() else { return };
+    let server = PostgresServer::start();
     let columns = |count: usize, word: &str| {
         (0..count).map(|n| format!("c{n} {word}")).collect::<Vec<_>>().join(", ")
     };

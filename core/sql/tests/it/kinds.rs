@@ -169,7 +169,7 @@ pub(crate) fn with_key(server: &PostgresServer, key: &str, script: &str) -> Stri
 
 #[test]
 fn every_mask_kind_runs_on_every_type_and_preserves_types_and_nulls() {
-    let Some(server) = PostgresServer::start() else { return };
+    let server = PostgresServer::start();
     assert_eq!(server.run_script(&schema()), "");
     let catalog = server.read_catalog();
     let nulls: Vec<String> = TYPES
@@ -288,7 +288,7 @@ const SHOWN: &[(&str, &str, &[&str])] = &[
 
 #[test]
 fn each_mask_kind_produces_the_expected_values() {
-    let Some(server) = PostgresServer::start() else { return };
+    let server = PostgresServer::start();
     assert_eq!(server.run_script(&schema()), "");
     let catalog = server.read_catalog();
     for (column, kind, want) in SHOWN {
@@ -344,7 +344,7 @@ fn probing_queries(column: &str) -> Vec<String> {
 
 #[test]
 fn values_with_equal_masks_are_indistinguishable() {
-    let Some(server) = PostgresServer::start() else { return };
+    let server = PostgresServer::start();
     assert_eq!(server.run_script(&schema()), "");
     let catalog = server.read_catalog();
     for (column, kind, other) in ALIKE {
@@ -384,7 +384,7 @@ fn values_with_equal_masks_are_indistinguishable() {
 
 #[test]
 fn the_mask_key_does_not_appear_in_plans_or_system_views() {
-    let Some(server) = PostgresServer::start() else { return };
+    let server = PostgresServer::start();
     assert_eq!(server.run_script(&schema()), "");
     let masks = masks(&[("a", "hash")]);
     let text = rewritten(&server.read_catalog(), &masks, "SELECT a FROM kinds");
@@ -408,7 +408,7 @@ fn the_mask_key_does_not_appear_in_plans_or_system_views() {
 
 #[test]
 fn masked_queries_still_use_indexes_on_unmasked_columns() {
-    let Some(server) = PostgresServer::start() else { return };
+    let server = PostgresServer::start();
     assert_eq!(server.run_script(&schema()), "");
     assert_eq!(
         server.run_script("CREATE INDEX by_row ON kinds (row); CREATE INDEX by_a ON kinds (a);"),
@@ -432,7 +432,7 @@ fn masked_queries_still_use_indexes_on_unmasked_columns() {
 
 #[test]
 fn returning_masks_values_like_select() {
-    let Some(server) = PostgresServer::start() else { return };
+    let server = PostgresServer::start();
     assert_eq!(server.run_script(&schema()), "");
     let catalog = server.read_catalog();
     for kind in ["redact", "null", "partial(0,4)", "token", "noise(100)"] {

@@ -105,7 +105,7 @@ fn rewritten(catalog: &Catalog, masks: &ColumnMasks, text: &str) -> Option<Strin
 
 #[test]
 fn rewritten_leak_attempts_give_results_independent_of_masked_data() {
-    let Some(server) = PostgresServer::start() else { return };
+    let server = PostgresServer::start();
     assert_eq!(server.run_script(SCHEMA), "");
     let (catalog, masks) = (server.read_catalog(), masks());
     let masked: Vec<(String, String)> = LEAKS
@@ -140,7 +140,7 @@ fn env_number((name, default): (&str, u64)) -> u64 {
 
 #[test]
 fn generated_statements_give_results_independent_of_masked_data() {
-    let Some(server) = PostgresServer::start() else { return };
+    let server = PostgresServer::start();
     assert_eq!(server.run_script(SCHEMA), "");
     let (catalog, masks) = (server.read_catalog(), masks());
     let (count, seed) = (env_number(GENERATED), env_number(SEED));
@@ -197,7 +197,7 @@ fn may_fail(text: &str) -> bool {
 
 #[test]
 fn masking_hides_values_of_every_type_and_preserves_the_type() {
-    let Some(server) = PostgresServer::start() else { return };
+    let server = PostgresServer::start();
     assert_eq!(server.run_script(SCHEMA), "");
     let catalog = server.read_catalog();
     let relation = catalog.relation("public", "kinds").expect("the table");
@@ -254,7 +254,7 @@ fn assert_all_supported(server: &PostgresServer, texts: &[String]) {
 
 #[test]
 fn psql_describe_queries_are_analyzable_and_run_after_rewrite() {
-    let Some(server) = PostgresServer::start() else { return };
+    let server = PostgresServer::start();
     assert_eq!(server.run_script(SCHEMA), "");
     assert_eq!(server.run_script(&WORLDS.concat()), "");
     let from = server.read_log().len();
@@ -345,7 +345,7 @@ const INTROSPECTION: &[&str] = &[
 
 #[test]
 fn introspection_queries_are_analyzable_and_run_after_rewrite() {
-    let Some(server) = PostgresServer::start() else { return };
+    let server = PostgresServer::start();
     assert_eq!(server.run_script(SCHEMA), "");
     let texts: Vec<String> = INTROSPECTION.iter().map(|t| (*t).to_owned()).collect();
     assert_all_supported(&server, &texts);
@@ -355,7 +355,7 @@ fn introspection_queries_are_analyzable_and_run_after_rewrite() {
 
 #[test]
 fn sensitive_system_columns_are_masked() {
-    let Some(server) = PostgresServer::start() else { return };
+    let server = PostgresServer::start();
     assert_eq!(server.run_script(SCHEMA), "");
     assert_eq!(server.run_script(&format!("{} ANALYZE;", WORLDS.concat())), "");
     let control = server.run_script("SELECT * FROM pg_stats");
@@ -380,7 +380,7 @@ fn sensitive_system_columns_are_masked() {
 
 /// Runs `texts` on both data sets, and asserts that the results differ only without masks.
 fn assert_masks_hide_changes(masks: &ColumnMasks, texts: &[&str], fill: &str, worlds: [&str; 2]) {
-    let Some(server) = PostgresServer::start() else { return };
+    let server = PostgresServer::start();
     assert_eq!(server.run_script(SCHEMA), "");
     let catalog = server.read_catalog();
     let rewrites = texts.iter().map(|text| {
@@ -451,7 +451,7 @@ fn explain_execute_gets_costs_off_when_masks_apply() {
 
 #[test]
 fn pg_dump_queries_are_analyzable_and_run_after_rewrite() {
-    let Some(server) = PostgresServer::start() else { return };
+    let server = PostgresServer::start();
     assert_eq!(server.run_script(SCHEMA), "");
     assert_eq!(server.run_script(&WORLDS.concat()), "");
     let from = server.read_log().len();
@@ -469,7 +469,7 @@ fn pg_dump_queries_are_analyzable_and_run_after_rewrite() {
 /// `json_populate_record(c, …)` returns the type of `c`, and masking replaces `c` with a subquery.
 #[test]
 fn json_populate_record_works_on_a_masked_row() {
-    let Some(server) = PostgresServer::start() else { return };
+    let server = PostgresServer::start();
     assert_eq!(server.run_script(SCHEMA), "");
     let (catalog, masks) = (server.read_catalog(), masks());
     let run =

@@ -161,7 +161,7 @@ const ASKED_LATE: &[&str] = &[
 
 #[test]
 fn setting_names_known_only_at_run_time_cannot_read_the_mask_key() {
-    let Some(server) = PostgresServer::start() else { return };
+    let server = PostgresServer::start();
     let catalog = server.read_catalog();
     let run = |text: &str| {
         let analysis = analyze(text, &catalog, &NameContext::default());

@@ -24,7 +24,7 @@ FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_namespace n ON n.oid = p.pronamespa
 
 #[test]
 fn every_builtin_function_and_system_relation_is_classified() {
-    let Some(server) = PostgresServer::start() else { return };
+    let server = PostgresServer::start();
     let callable = server.run_script(CALLABLE);
     let callable: BTreeSet<&str> = callable.lines().collect();
     assert!(callable.contains("pg_current_wal_insert_lsn") && callable.len() > 2_000);
@@ -172,7 +172,7 @@ const LOOKS: [&str; 5] = [
 
 #[test]
 fn server_activity_does_not_reveal_a_correct_guess_of_a_masked_value() {
-    let Some(server) = PostgresServer::start() else { return };
+    let server = PostgresServer::start();
     assert_eq!(server.run_script(SCHEMA), "");
     let catalog = server.read_catalog();
     let masks = activity_masks(&catalog);

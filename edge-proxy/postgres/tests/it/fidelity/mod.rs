@@ -39,7 +39,7 @@ fn facts_match_postgres_query_trees_for_its_regression_suite() {
         Ok(files) => files.split_whitespace().map(str::to_owned).collect(),
         Err(_) => all,
     };
-    let observer = observe::Observer::start().expect("PostgreSQL is installed");
+    let observer = observe::Observer::start();
     observer.create_regression_db(&regress);
     for file in &files {
         let counted = !file.starts_with('-');
@@ -70,7 +70,7 @@ fn facts_match_postgres_query_trees_for_its_regression_suite() {
 
 #[test]
 fn facts_match_postgres_query_trees_for_every_statement_shape() {
-    let Some(observer) = observe::Observer::start() else { return };
+    let observer = observe::Observer::start();
     let lines: Vec<&str> = own::STATEMENTS.lines().filter(|l| !l.is_empty()).collect();
     assert_eq!(observer.run_script(own::SCHEMA), "");
     let before = observer.tally().statements;

@@ -27,8 +27,8 @@ pub(crate) struct Observer {
 
 impl Observer {
     /// Starts the server and the proxy. Returns `None` if PostgreSQL is not installed.
-    pub(crate) fn start() -> Option<Self> {
-        let server = PostgresServer::start()?;
+    pub(crate) fn start() -> Self {
+        let server = PostgresServer::start();
         let upstream = socket_dir(&server).join(SOCKET);
         let dir = socket_dir(&server).join("observer");
         let mkdir = command_as_server_user(&server, "mkdir")
@@ -63,7 +63,7 @@ impl Observer {
                 sessions.lock().expect("sessions").push(session);
             }
         });
-        Some(observer)
+        observer
     }
 
     /// Creates the database with the settings that the regression tests expect.

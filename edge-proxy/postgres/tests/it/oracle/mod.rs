@@ -59,8 +59,8 @@ struct World {
 }
 
 impl World {
-    fn start() -> Option<Self> {
-        let server = PostgresServer::start()?;
+    fn start() -> Self {
+        let server = PostgresServer::start();
         assert_eq!(server.run_script(SCHEMA), "");
         let mut masks = ordinary_masks();
         masks.restrict_to_limited_role();
@@ -73,7 +73,7 @@ impl World {
              GRANT SELECT (xmax, cmin) ON customers, orders, visits, visits_low TO {ROLE};"
         );
         assert_eq!(world.server.run_script(&(world.role_script() + &writes)), "");
-        Some(world)
+        world
     }
 
     fn catalog(&self) -> Catalog {
@@ -182,7 +182,7 @@ fn env_number(name: &str, default: usize) -> usize {
 
 #[test]
 fn generated_statements_read_no_masked_column() {
-    let Some(world) = World::start() else { return };
+    let world = World::start();
     let mut generator = Generator::new(env_number("WRIT_FUZZ_SEED", 1) as u64);
     let mut tally = Tally::default();
     while tally.valid < env_number("WRIT_FUZZ_STATEMENTS", 2_000) {
@@ -209,7 +209,7 @@ fn generated_statements_read_no_masked_column() {
 
 #[test]
 fn ordinary_statements_keep_working_and_known_bypasses_do_not() {
-    let Some(world) = World::start() else { return };
+    let world = World::start();
     let catalog = world.catalog();
     let ordinary = [
         "SELECT c.to_json FROM customers c",
@@ -238,7 +238,7 @@ fn ordinary_statements_keep_working_and_known_bypasses_do_not() {
 
 #[test]
 fn a_name_keeps_its_meaning_when_the_rewrite_changes_its_spelling() {
-    let Some(mut world) = World::start() else { return };
+    let mut world = World::start();
     let catalog = world.catalog();
     // ON cannot see the first item of this FROM list, so a name there means the target of the UPDATE.
     let hidden = |alias: &str, first: &str, value: &str| {
@@ -270,7 +270,7 @@ fn a_name_keeps_its_meaning_when_the_rewrite_changes_its_spelling() {
 
 #[test]
 fn a_security_barrier_holds_when_its_view_is_inlined() {
-    let Some(world) = World::start() else { return };
+    let world = World::start();
     // The view hides the only product, whose name is no number.
     let probe = "SELECT * FROM cheap WHERE name::int = 0";
     let errors = || {
@@ -287,7 +287,7 @@ fn a_security_barrier_holds_when_its_view_is_inlined() {
 
 #[test]
 fn a_role_needs_no_privilege_on_a_masked_column_that_is_not_read() {
-    let Some(mut world) = World::start() else { return };
+    let mut world = World::start();
     let catalog = world.catalog();
     world.masks = ordinary_masks();
     let texts = ["SELECT id, tier FROM customers", "SELECT id, ssn FROM customers"];
@@ -299,7 +299,7 @@ fn a_role_needs_no_privilege_on_a_masked_column_that_is_not_read() {
 
 #[test]
 fn role_check_reports_missing_and_excess_privileges() {
-    let Some(world) = World::start() else { return };
+    let world = World::start();
     let check = |role: &str| {
         let problems =
             world.with_plan(LoginKind::Restricted, role, |plan| plan.find_role_problems());

@@ -59,7 +59,7 @@ fn leaks(world: &World, defenses: Defenses, setting: &str) -> Vec<String> {
 
 #[test]
 fn setting_changed_by_stored_code_reveals_no_masked_column() {
-    let Some(world) = World::start() else { return };
+    let world = World::start();
     let copies = TABLES
         .map(|it| format!("CREATE TABLE mine.{it} (LIKE public.{it} INCLUDING INDEXES);"))
         .concat();
@@ -86,7 +86,7 @@ fn setting_changed_by_stored_code_reveals_no_masked_column() {
 
 #[test]
 fn a_function_is_unknown_if_stored_code_can_redirect_its_names() {
-    let Some(world) = World::start() else { return };
+    let world = World::start();
     let functions = "CREATE SCHEMA mine; CREATE TABLE mine.customers (ssn text);
         CREATE FUNCTION mine.follows() RETURNS text STABLE LANGUAGE sql AS 'SELECT max(ssn) FROM customers';
         CREATE FUNCTION mine.fixed() RETURNS text STABLE LANGUAGE sql SET search_path = mine AS 'SELECT max(ssn) FROM customers';

@@ -40,7 +40,7 @@ fn columns_derived_from_ssn(server: &PostgresServer) -> BTreeSet<String> {
 
 #[test]
 fn audit_table_columns_are_derived_from_the_columns_they_log() {
-    let Some(server) = PostgresServer::start() else { return };
+    let server = PostgresServer::start();
     assert_eq!(server.run_script(LOGS), "");
     let found = columns_derived_from_ssn(&server);
     for column in ["whole.alt", "parts.was", "last.ssn", "dynamic.old", "rows.r"] {
@@ -74,7 +74,7 @@ CREATE TRIGGER keep AFTER UPDATE ON people FOR EACH ROW EXECUTE FUNCTION keep('g
 
 #[test]
 fn audit_table_copies_are_detected_however_the_trigger_writes_them() {
-    let Some(server) = PostgresServer::start() else { return };
+    let server = PostgresServer::start();
     assert_eq!(server.run_script(WAYS), "");
     let found = columns_derived_from_ssn(&server);
     let filled = [
@@ -97,7 +97,7 @@ fn audit_table_copies_are_detected_however_the_trigger_writes_them() {
 
 #[test]
 fn a_copy_at_the_end_of_a_long_function_has_the_tags_of_its_source() {
-    let Some(server) = PostgresServer::start() else { return };
+    let server = PostgresServer::start();
     let padding = "x ".repeat(40_000);
     let schema = format!(
         "CREATE TABLE people (id int, ssn text, bucket int); CREATE TABLE log (id int, v text);

@@ -62,12 +62,12 @@ struct World {
 }
 
 impl World {
-    fn new(matched: &[ColumnRef]) -> Option<Self> {
-        let server = PostgresServer::start()?;
+    fn new(matched: &[ColumnRef]) -> Self {
+        let server = PostgresServer::start();
         assert_eq!(server.run_script(SCHEMA), "");
         let out = server.run_script(&format!("SET search_path = pg_catalog;\n{CATALOG_QUERY};"));
         let catalog = parse_catalog(out.trim()).unwrap_or_else(|e| panic!("{e}"));
-        Some(Self { server, catalog, masks: masks(matched) })
+        Self { server, catalog, masks: masks(matched) }
     }
 
     fn rewritten(&self, text: &str) -> Result<String, String> {
@@ -157,7 +157,7 @@ const MASKED: &[&str] = &[
 #[test]
 fn permitted_equality_filter_finds_rows_but_output_stays_masked() {
     let sanctioned = [column("customers", "ssn"), column("logs", "ssn"), column("logs_1", "ssn")];
-    let Some(world) = World::new(&sanctioned) else { return };
+    let world = World::new(&sanctioned);
     for (text, shown) in MATCHED {
         assert_eq!(world.run(text), *shown, "{text}: {:?}", world.rewritten(text));
     }
@@ -186,7 +186,7 @@ fn permitted_equality_filter_finds_rows_but_output_stays_masked() {
 
 #[test]
 fn an_index_on_the_column_serves_the_filter() {
-    let Some(world) = World::new(&[column("customers", "ssn")]) else { return };
+    let world = World::new(&[column("customers", "ssn")]);
     for text in [
         "EXPLAIN (COSTS OFF) SELECT id, ssn FROM customers WHERE ssn = '100-7'",
         "EXPLAIN (COSTS OFF) SELECT id FROM customers WHERE ssn IN ('100-7', '100-8')",
@@ -205,7 +205,7 @@ fn an_index_on_the_column_serves_the_filter() {
 
 #[test]
 fn permitted_equality_filter_reveals_nothing_about_other_values() {
-    let Some(world) = World::new(&[column("customers", "ssn")]) else { return };
+    let world = World::new(&[column("customers", "ssn")]);
     // The worlds agree on who has '100-7' and on nothing else that is masked.
     let worlds = [
         "UPDATE customers SET ssn = 'CANARY' || id, born = 'epoch' WHERE id <> 7;",
@@ -248,7 +248,7 @@ const GROUPED: &[(&str, &str)] = &[
 
 #[test]
 fn group_by_primary_key_still_works_after_masking() {
-    let Some(world) = World::new(&[]) else { return };
+    let world = World::new(&[]);
     for (text, shown) in GROUPED {
         assert_eq!(world.run(text), *shown, "{text}: {:?}", world.rewritten(text));
     }
@@ -265,7 +265,7 @@ fn group_by_primary_key_still_works_after_masking() {
 fn comparison_errors_never_quote_a_masked_value() {
     let sanctioned =
         [column("customers", "ssn"), column("cards", "card"), column("cards", "amount")];
-    let Some(world) = World::new(&sanctioned) else { return };
+    let world = World::new(&sanctioned);
     for text in [
         "SELECT id FROM customers WHERE ssn = '00000000-0000-0000-0000-000000000000'::uuid",
         "SELECT id FROM cards WHERE card = 1::oid",
@@ -286,7 +286,7 @@ fn comparison_errors_never_quote_a_masked_value() {
 
 #[test]
 fn masking_preserves_results_when_not_grouped_by_a_plain_primary_key() {
-    let Some(world) = World::new(&[]) else { return };
+    let world = World::new(&[]);
     for (text, shown) in [
         (
             "SELECT a, b, count(ssn), sum(size) FROM marks GROUP BY a, b ORDER BY a",

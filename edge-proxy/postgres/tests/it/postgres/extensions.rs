@@ -43,7 +43,7 @@ fn is_trusted(catalog: &Catalog, text: &str) -> bool {
 
 #[test]
 fn c_function_with_text_arguments_is_opaque_unless_allowlisted() {
-    let Some(server) = PostgresServer::start() else { return };
+    let server = PostgresServer::start();
     let made = WORDS.iter().enumerate().map(|(n, word)| {
         format!(
             "CREATE FUNCTION words_{n}(int, {word}) RETURNS int IMMUTABLE LANGUAGE c AS '$libdir/fuzzystrmatch', 'levenshtein';"
@@ -96,15 +96,11 @@ const RUNNING: &[&str] = &[
 ];
 
 #[test]
-fn postgis_functions_are_trusted_unless_they_run_sql() {
-    let Some(server) = PostgresServer::start() else { return };
-    if server
-        .run_script("SELECT count(*) FROM pg_available_extensions WHERE name = 'postgis_raster'")
-        != "1\n"
-    {
-        eprintln!("PostGIS is not installed: the test did not run");
-        return;
-    }
+fn slow_postgis_functions_are_trusted_unless_they_run_sql() {
+    let server = PostgresServer::start();
+    let available = "SELECT count(*) FROM pg_available_extensions WHERE name = 'postgis_raster'";
+    assert_eq!(server.run_script(available), "1\n", "run `deploy/install-deps postgresql-postgis`");
+
     let schema = "CREATE EXTENSION postgis; CREATE EXTENSION postgis_raster; CREATE EXTENSION postgis_topology;
         CREATE EXTENSION address_standardizer;
         CREATE TABLE places (id int PRIMARY KEY, tier text, g geometry, r raster);

@@ -45,7 +45,7 @@ const PROBES: &[(&str, &[&str])] = &[
 
 #[test]
 fn constraints_that_can_leak_masked_values_are_detected() {
-    let Some(server) = PostgresServer::start() else { return };
+    let server = PostgresServer::start();
     assert_eq!(server.run_script(KEYS), "");
     let catalog = catalog(&server);
     let mut masks = ColumnMasks::default();
@@ -110,7 +110,7 @@ fn qualified_column(catalog: &Catalog, at: SourceColumn) -> String {
 
 #[test]
 fn copies_of_columns_are_found() {
-    let Some(server) = PostgresServer::start() else { return };
+    let server = PostgresServer::start();
     assert_eq!(server.run_script(COPIES), "");
     let catalog = catalog(&server);
     let found: BTreeSet<String> = derived_columns(&catalog)
@@ -152,7 +152,7 @@ fn copies_of_columns_are_found() {
 
 #[test]
 fn materialized_view_is_readable_only_if_its_derived_columns_are_masked() {
-    let Some(server) = PostgresServer::start() else { return };
+    let server = PostgresServer::start();
     assert_eq!(server.run_script(COPIES), "");
     let catalog = catalog(&server);
     let mut masks = ColumnMasks::default();
@@ -386,7 +386,7 @@ const PUT_THERE: &[(&str, &str)] = &[
 
 #[test]
 fn trust_in_implicit_code_depends_on_the_sessions_name_resolution() {
-    let Some(server) = PostgresServer::start() else { return };
+    let server = PostgresServer::start();
     assert_eq!(server.run_script(SCHEMA), "");
     let catalog = catalog(&server);
     let in_front = |path: &[&str]| NameContext {
@@ -407,7 +407,7 @@ fn trust_in_implicit_code_depends_on_the_sessions_name_resolution() {
 
 #[test]
 fn analysis_covers_code_that_a_statement_runs_implicitly() {
-    let Some(server) = PostgresServer::start() else { return };
+    let server = PostgresServer::start();
     assert_eq!(server.run_script(SCHEMA), "");
     let catalog = catalog(&server);
     let wrong: Vec<_> = CASES
@@ -435,7 +435,7 @@ fn analysis_covers_code_that_a_statement_runs_implicitly() {
 
 #[test]
 fn reads_by_cast_and_domain_functions_count_as_statement_reads() {
-    let Some(server) = PostgresServer::start() else { return };
+    let server = PostgresServer::start();
     let script = "CREATE TABLE customers (id int, ssn text); CREATE TYPE handle AS (n int);
         CREATE FUNCTION of_handle(handle) RETURNS text LANGUAGE sql STABLE
           AS 'SELECT ssn FROM public.customers WHERE id = $1.n';
@@ -464,7 +464,7 @@ fn reads_by_cast_and_domain_functions_count_as_statement_reads() {
 
 #[test]
 fn enabled_event_trigger_makes_ddl_opaque() {
-    let Some(server) = PostgresServer::start() else { return };
+    let server = PostgresServer::start();
     let schema = "CREATE TABLE t (id int); CREATE VIEW v AS SELECT id FROM t; \
         CREATE FUNCTION tells() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN RAISE NOTICE '%', tg_tag; END $$;";
     assert_eq!(server.run_script(schema), "");

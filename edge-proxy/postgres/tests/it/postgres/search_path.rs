@@ -32,7 +32,7 @@ fn masks() -> ColumnMasks {
 
 #[test]
 fn changing_search_path_beside_a_user_function_call_is_opaque() {
-    let Some(server) = PostgresServer::start() else { return };
+    let server = PostgresServer::start();
     assert_eq!(server.run_script(TWO_PEOPLE), "");
     let catalog = catalog(&server);
     let names = NameContext { search_path: vec!["z".into()], ..NameContext::default() };
@@ -54,7 +54,7 @@ fn changing_search_path_beside_a_user_function_call_is_opaque() {
 
 #[test]
 fn materialized_view_whose_source_depends_on_search_path_is_refused() {
-    let Some(server) = PostgresServer::start() else { return };
+    let server = PostgresServer::start();
     assert_eq!(server.run_script(TWO_PEOPLE), "");
     let catalog = catalog(&server);
     let names = NameContext { search_path: vec!["z".into()], ..NameContext::default() };

@@ -168,11 +168,11 @@ const LOCAL: &[&str] = &[
     "SELECT title FROM far",
 ];
 
-fn catalog() -> Option<Catalog> {
-    let server = PostgresServer::start()?;
+fn catalog() -> Catalog {
+    let server = PostgresServer::start();
     assert_eq!(server.run_script(SCHEMA), "");
     let out = server.run_script(&format!("SET search_path = pg_catalog;\n{CATALOG_QUERY};"));
-    Some(parse_catalog(out.trim()).expect("a catalog"))
+    parse_catalog(out.trim()).expect("a catalog")
 }
 
 fn embed_in_ddl(expressions: &[&str]) -> impl Iterator<Item = String> {
@@ -181,7 +181,7 @@ fn embed_in_ddl(expressions: &[&str]) -> impl Iterator<Item = String> {
 
 #[test]
 fn ddl_that_stores_code_is_found_and_other_ddl_is_not() {
-    let Some(catalog) = catalog() else { return };
+    let catalog = catalog();
     let owned = |list: &'static [&str]| list.iter().map(|text| (*text).to_owned());
     let stored = |text: &str| {
         let analysis = analyze(text, &catalog, &NameContext::default());
@@ -197,7 +197,7 @@ fn ddl_that_stores_code_is_found_and_other_ddl_is_not() {
 
 #[test]
 fn repointing_a_foreign_table_is_held_for_a_masked_author() {
-    let Some(catalog) = catalog() else { return };
+    let catalog = catalog();
     let mut masks = ColumnMasks::default();
     let mask = ColumnMask { kind: MaskKind::Redact, tag: "pii.x".parse().expect("a tag") };
     masks.insert("public", "customers", "ssn", mask);

@@ -60,7 +60,7 @@ fn opaque_with_names(
 
 #[test]
 fn trigger_is_trusted_only_if_its_names_resolve_unambiguously() {
-    let Some(server) = PostgresServer::start() else { return };
+    let server = PostgresServer::start();
     assert_eq!(server.run_script(SCHEMA), "");
     for path in [&["public"][..], &["public", "other"]] {
         assert_eq!(opaque_parts(&server, "items", path), [""; 0], "{path:?}");
@@ -109,7 +109,7 @@ fn trigger_is_trusted_only_if_its_names_resolve_unambiguously() {
 
 #[test]
 fn trigger_is_opaque_if_the_search_path_drops_overloads_it_may_use() {
-    let Some(server) = PostgresServer::start() else { return };
+    let server = PostgresServer::start();
     assert_eq!(server.run_script(SCHEMA), "");
     assert_eq!(server.run_script("CREATE EXTENSION pg_trgm; CREATE SCHEMA app"), "");
     for path in [&["app", "public"][..], &["app"], &["public"]] {
