@@ -92,12 +92,7 @@ impl IngestPeer {
     /// C6: checks that the peer is still enrolled. A certificate is valid for a day, but the right
     /// to ship ends with the enrolment.
     fn check_enrolled(&self) -> Result<(), Status> {
-        peer::check_may_ship(&self.config.borrow(), &self.peer, &self.key).map_err(|refusal| {
-            match refusal {
-                ShipRefusal::NoConfiguration => Status::unavailable(refusal.to_string()),
-                ShipRefusal::NotEnrolled(_) => Status::permission_denied(refusal.to_string()),
-            }
-        })
+        check_peer_enrolled(&self.config, &self.peer, &self.key)
     }
 }
 
@@ -108,6 +103,18 @@ impl IngestPeer {
             self.peer.name.parse::<EdgeId>().ok().filter(|_| self.peer.role == PeerRole::Edge)?;
         self.config.borrow().nodes.get(&name)?.environment.clone()
     }
+}
+
+/// Checks that the latest configuration enrols `peer` with the key whose SHA-256 is `key`.
+pub fn check_peer_enrolled(
+    config: &watch::Receiver<Arc<EdgeConfig>>,
+    peer: &PeerIdentity,
+    key: &[u8; 32],
+) -> Result<(), Status> {
+    peer::check_may_ship(&config.borrow(), peer, key).map_err(|refusal| match refusal {
+        ShipRefusal::NoConfiguration => Status::unavailable(refusal.to_string()),
+        ShipRefusal::NotEnrolled(_) => Status::permission_denied(refusal.to_string()),
+    })
 }
 
 pub(crate) fn check_source_matches_cert(certified: &str, said: &str) -> Result<(), Status> {
@@ -323,29 +330,5 @@ async fn accept_connections(
                 None => tracing::info!(%peer, "TLS handshake timed out"),
             }
         });
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use writ_model::Epoch;
-    use writ_model::config::EnrolledNode;
-
-    use super::*;
-
-    #[test]
-    fn open_ingest_stream_is_denied_once_its_node_is_removed() {
-        let mut config = EdgeConfig { epoch: Epoch(1), ..EdgeConfig::default() };
-        let node = |key| EnrolledNode { key: Some([key; 32]), environment: None };
-        config.nodes.insert("edge-1".parse().expect("id"), node(1));
-        config.nodes.insert("lake-1".parse().expect("id"), node(2));
-        let (followed, seen) = watch::channel(Arc::new(config.clone()));
-        let peer = PeerIdentity::parse("writ://edge/edge-1").expect("an identity");
-        let shipper = IngestPeer { peer, key: [1; 32], source: "edge-1".into(), config: seen };
-        shipper.check_enrolled().expect("enrolled");
-        config.nodes.remove(&"edge-1".parse().expect("id"));
-        followed.send_replace(Arc::new(config));
-        let refused = shipper.check_enrolled().expect_err("removed");
-        assert_eq!(refused.code(), tonic::Code::PermissionDenied, "{refused}");
     }
 }

@@ -72,7 +72,8 @@ fn split_holds(holds: Option<&str>) -> BTreeSet<&str> {
     holds.unwrap_or_default().split(';').map(str::trim).filter(|hold| !hold.is_empty()).collect()
 }
 
-fn add_and_lift_holds(
+/// Returns the legal holds that remain after `options` is applied to the holds in `before`.
+pub fn add_and_lift_holds(
     before: Option<&str>,
     options: &RetentionConfig,
 ) -> Result<String, StoreError> {
@@ -93,32 +94,4 @@ pub(crate) fn active_holds_message(holds: &str) -> String {
     format!(
         "the lake is under a legal hold ({holds}); to lift it, start the lake with legal_hold_lifted = {quoted} instead of legal_hold"
     )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn legal_hold_is_lifted_only_by_its_exact_text() {
-        for (before, set, lifted, left) in [
-            ("a", "", "", Some("a")),
-            ("a", "b", "", Some("a; b")),
-            ("a; b", "", "b", Some("a")),
-            ("ab", "", "a", Some("ab")),
-            ("a; b", "", "b;a", Some("")),
-            ("", "a", "a", None),
-        ] {
-            let options = RetentionConfig {
-                days: None,
-                legal_hold: Some(set.into()),
-                legal_hold_lifted: Some(lifted.into()),
-            };
-            assert_eq!(
-                add_and_lift_holds(Some(before), &options).ok().as_deref(),
-                left,
-                "{options:?}"
-            );
-        }
-    }
 }

@@ -15,6 +15,10 @@ pub mod verify;
 pub mod worker;
 mod worker_registry;
 
+pub use auth::TokenAuthenticator;
+pub use grpc::check_peer_enrolled;
+pub use legal_hold::add_and_lift_holds;
+pub use metrics::render_lake;
 pub use writ_lake_pg_server::launch::SqlProgram;
 pub use writ_lake_pg_server::sql_host::SqlHost;
 pub use writ_lake_pg_server::{AuditorIdentity, AuthError, Authenticator};

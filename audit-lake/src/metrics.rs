@@ -40,7 +40,7 @@ pub(crate) async fn serve(
 }
 
 /// Returns the metrics of a writer.
-pub(crate) fn render_lake(status: &LakeStatus, sql: &PortUsage, workers: usize) -> String {
+pub fn render_lake(status: &LakeStatus, sql: &PortUsage, workers: usize) -> String {
     let LakeStatus {
         records,
         files,
@@ -92,37 +92,4 @@ pub(crate) fn render(gauges: &[Metric], counters: &[Metric]) -> String {
     counters.iter().for_each(|(name, help, value)| line(name, help, "counter", "_total", *value));
     text.push_str("# EOF\n");
     text
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn status_is_rendered_in_prometheus_format() {
-        let status = LakeStatus {
-            records: 7,
-            files: 2,
-            pending_records: 0,
-            unsealed_records: 3,
-            underived_records: 1,
-            checkpoint: 4,
-            failed_commits: 5,
-            duplicates: 6,
-            written_records: 7,
-            sources: vec![("edge-1".to_owned(), 7)],
-        };
-        let text = render_lake(&status, &PortUsage::default(), 0);
-        for line in [
-            "# TYPE writ_lake_records gauge",
-            "writ_lake_records 7",
-            "writ_lake_sources 1",
-            "writ_lake_underived_records 1",
-            "# TYPE writ_lake_failed_commits counter",
-            "writ_lake_failed_commits_total 5",
-        ] {
-            assert!(text.lines().any(|found| found == line), "{line}: {text}");
-        }
-        assert!(text.ends_with("# EOF\n") && !text.contains("edge-1"), "{text}");
-    }
 }

@@ -23,17 +23,3 @@ pub fn sort_dedup_truncate(mut digests: Vec<u32>) -> Vec<u32> {
     digests.shrink_to_fit();
     digests
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Edges and control planes of different versions have to agree.
-    #[test]
-    fn digest_matches_the_fnv_1a_test_vectors() {
-        assert_eq!(
-            [fnv1a_hash(""), fnv1a_hash("a"), fnv1a_hash("foobar")],
-            [0x811c_9dc5, 0xe40c_292c, 0xbf9c_f968]
-        );
-    }
-}

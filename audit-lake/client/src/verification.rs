@@ -51,7 +51,7 @@ pub struct RemoteReport {
 
 /// The state of a verification. It reads nothing itself.
 #[derive(Default)]
-struct RecordVerifier {
+pub struct RecordVerifier {
     report: RemoteReport,
     tree_sizes: BTreeSet<u64>,
     tree: MerkleFrontier,
@@ -60,7 +60,8 @@ struct RecordVerifier {
 }
 
 impl RecordVerifier {
-    fn add_record(&mut self, bytes: &[u8], chain: ChainHash) {
+    /// Checks and adds the next record.
+    pub fn add_record(&mut self, bytes: &[u8], chain: ChainHash) {
         let index = self.tree.size();
         let mut report =
             |problem: String| self.report.findings.push(format!("record {index}: {problem}"));
@@ -88,7 +89,8 @@ impl RecordVerifier {
         self.add_leaf(leaf_hash(bytes));
     }
 
-    fn add_withheld_record(&mut self, source: &str, next: ChainState, leaf: MerkleHash) {
+    /// Adds the next record, of which the lake gave only the hashes.
+    pub fn add_withheld_record(&mut self, source: &str, next: ChainState, leaf: MerkleHash) {
         let before = self.heads.insert(source.to_owned(), next).unwrap_or_default();
         if !source.starts_with(CONTROL_PLANE_PREFIX) || before.seq.checked_add(1) != Some(next.seq)
         {
@@ -126,7 +128,7 @@ impl RecordVerifier {
     }
 
     /// Compares the records with `signed`. Its signature also covers the heads, which come from the records.
-    fn finish(mut self, mut signed: SignedCheckpoint, key: PublicKey) -> RemoteReport {
+    pub fn finish(mut self, mut signed: SignedCheckpoint, key: PublicKey) -> RemoteReport {
         let (number, sealed, found) =
             (signed.content.number, signed.content.tree_size, self.tree.size());
         let head = |(source, it): (&String, &ChainState)| SourceHead {
@@ -233,77 +235,5 @@ impl LakeReader {
             }
         }
         Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use writ_audit::{ChainedRecord, Checkpoint, RetentionRule, SigningKey};
-    use writ_model::Timestamp;
-
-    use super::*;
-
-    fn key() -> SigningKey {
-        SigningKey::from_seed(&[1; 32]).expect("a seed")
-    }
-
-    fn records(days: [u32; 3]) -> Vec<ChainedRecord> {
-        let mut state = ChainState::default();
-        let record = |days| {
-            let body = RecordBody::Retention(RetentionRule { days: Some(days), legal_hold: None });
-            let bytes =
-                Record { source: "edge-1".into(), seq: state.seq + 1, at: Timestamp(1), body }
-                    .to_bytes();
-            let (seq, chain) = state.append(&bytes);
-            ChainedRecord { seq, bytes, chain }
-        };
-        days.map(record).into()
-    }
-
-    /// Returns the findings for the records that `answer` adds, if the lake has sealed `records([1, 2, 3])`.
-    fn findings(answer: impl FnOnce(&mut RecordVerifier)) -> String {
-        let sealed = records([1, 2, 3]);
-        let leaves: Vec<_> = sealed.iter().map(|it| leaf_hash(&it.bytes)).collect();
-        let heads = vec![SourceHead { source: "edge-1".into(), seq: 3, chain: sealed[2].chain }];
-        let root = writ_audit::merkle::root(&leaves);
-        let checkpoint = Checkpoint {
-            lake: "lake".into(),
-            number: 1,
-            tree_size: 3,
-            root,
-            heads,
-            at: Timestamp(1),
-            previous: None,
-        };
-        let mut verifier = RecordVerifier::default();
-        answer(&mut verifier);
-        verifier.finish(checkpoint.sign(&key()), key().public_key()).findings.join("\n")
-    }
-
-    #[test]
-    fn an_edited_missing_or_withheld_record_is_a_finding() {
-        let (sealed, edited) = (records([1, 2, 3]), records([1, 9, 3]));
-        let of = |records: &[&ChainedRecord]| {
-            findings(|verifier| {
-                records.iter().for_each(|it| verifier.add_record(&it.bytes, it.chain))
-            })
-        };
-        assert_eq!(of(&[&sealed[0], &sealed[1], &sealed[2]]), "");
-        assert!(of(&[&edited[0], &edited[1], &edited[2]]).contains("not what checkpoint 1 sealed"));
-        assert!(of(&[&sealed[0], &edited[1], &sealed[2]]).starts_with("record 2: source edge-1"));
-        assert!(of(&[&sealed[0], &sealed[1]]).contains("answers end at 2"));
-        let withheld = |source| {
-            findings(|verifier| {
-                sealed[..2].iter().for_each(|it| verifier.add_record(&it.bytes, it.chain));
-                let seq = if source == "edge-1" { 3 } else { 1 };
-                verifier.add_withheld_record(
-                    source,
-                    ChainState { seq, chain: sealed[2].chain },
-                    leaf_hash(&sealed[2].bytes),
-                );
-            })
-        };
-        assert_eq!(withheld("edge-1"), "record 2: the lake withheld its content");
-        assert!(withheld("control-plane:1").contains("it was altered"), "the heads are signed");
     }
 }

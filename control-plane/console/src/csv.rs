@@ -5,7 +5,7 @@ use axum::http::header;
 use axum::response::{IntoResponse, Response};
 
 /// A file in the format of RFC 4180, in UTF-8.
-pub(crate) struct CsvFile(String);
+pub struct CsvFile(String);
 
 /// Returns true if a spreadsheet could evaluate `text` as a formula.
 fn may_be_formula(text: &str) -> bool {
@@ -15,7 +15,8 @@ fn may_be_formula(text: &str) -> bool {
 }
 
 impl CsvFile {
-    pub(crate) fn new<'a>(titles: impl IntoIterator<Item = &'a str>) -> Self {
+    /// Starts a file with a row of column titles.
+    pub fn new<'a>(titles: impl IntoIterator<Item = &'a str>) -> Self {
         // Excel needs the byte order mark to read UTF-8.
         let mut file = Self("\u{feff}".to_owned());
         file.add_row(titles.into_iter().map(Some));
@@ -23,7 +24,7 @@ impl CsvFile {
     }
 
     /// Adds a row. NULL is an empty field, and every other value is quoted. An apostrophe goes before a possible formula.
-    pub(crate) fn add_row<'a>(&mut self, values: impl IntoIterator<Item = Option<&'a str>>) {
+    pub fn add_row<'a>(&mut self, values: impl IntoIterator<Item = Option<&'a str>>) {
         for (index, value) in values.into_iter().enumerate() {
             self.0.extend((index > 0).then_some(','));
             if let Some(text) = value {
@@ -34,7 +35,8 @@ impl CsvFile {
         self.0.push_str("\r\n");
     }
 
-    pub(crate) fn into_bytes(self) -> Bytes {
+    /// Returns the content of the file.
+    pub fn into_bytes(self) -> Bytes {
         self.0.into()
     }
 }
@@ -47,25 +49,4 @@ pub(crate) fn download(name: &str, content: Bytes) -> Response {
         (header::CONTENT_DISPOSITION, &disposition),
     ];
     (headers, content).into_response()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn formulas_are_disarmed_and_numbers_are_not() {
-        let mut file = CsvFile::new(["=a", "b"]);
-        file.add_row([
-            Some("-1.5"),
-            None,
-            Some(""),
-            Some(" @SUM(A1)"),
-            Some("-1+\"x\""),
-            Some("\t1"),
-        ]);
-        let expected =
-            "\u{feff}\"'=a\",\"b\"\r\n\"-1.5\",,\"\",\"' @SUM(A1)\",\"'-1+\"\"x\"\"\",\"'\t1\"\r\n";
-        assert_eq!(file.0, expected);
-    }
 }

@@ -53,7 +53,7 @@ pub(crate) struct PackOptions {
 
 /// The result of one test, as in the pack's `results.json`.
 #[derive(Deserialize)]
-pub(crate) struct TestOutcome {
+pub struct TestOutcome {
     pub(crate) id: String,
     pub(crate) kind: TestKind,
     pub(crate) status: TestStatus,

@@ -31,8 +31,13 @@ use tokio::sync::Semaphore;
 use writ_lake_client::SubtreeCache;
 use writ_model::Timestamp;
 
+pub use crate::csv::CsvFile;
 use crate::error::PageError;
+pub use crate::evidence_export::TestOutcome;
+pub use crate::pages::compliance::control_status_from_tests;
 use crate::session::SessionStore;
+pub use crate::view::Tone;
+pub use crate::view::text::{SqlText, Untrusted};
 
 /// The settings of the console.
 #[derive(Debug, Clone)]

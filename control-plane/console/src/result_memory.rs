@@ -11,7 +11,7 @@ const ALL_BYTES_MAX: usize = 512 << 20;
 /// The memory for the results of one user in all sessions, in bytes.
 const USER_BYTES_MAX: usize = 80 << 20;
 /// The largest result, in bytes. Quoting can make a CSV file twice as large as its values.
-const RESULT_BYTES_MAX: usize = 48 << 20;
+pub(crate) const RESULT_BYTES_MAX: usize = 48 << 20;
 
 /// Memory that stays reserved until this is dropped.
 pub(crate) type Reservation = [OwnedSemaphorePermit; 2];
@@ -44,21 +44,5 @@ impl ResultMemory {
         let own = own.map_err(|_| "The result was not kept, because your other results use 80 MB. They are discarded after 10 minutes, or when you sign out.")?;
         let all = Arc::clone(&self.all).try_acquire_many_owned(bytes);
         Ok([own, all.map_err(|_| "The result was not kept, because the console's memory for results is full. Try again in a few minutes.")?])
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn one_user_cannot_take_the_memory_of_others() {
-        let memory = ResultMemory::default();
-        assert!(memory.reserve("user:anna", RESULT_BYTES_MAX + 1).is_err());
-        let first = memory.reserve("user:anna", RESULT_BYTES_MAX);
-        assert!(first.is_ok() && memory.reserve("user:anna", RESULT_BYTES_MAX).is_err());
-        assert!(memory.reserve("user:dana", RESULT_BYTES_MAX).is_ok());
-        drop(first);
-        assert!(memory.reserve("user:anna", RESULT_BYTES_MAX).is_ok());
     }
 }

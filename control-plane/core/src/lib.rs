@@ -37,6 +37,7 @@ pub use approvals::config_changes::ConfigChange;
 pub use approvals::join::{JOIN_TIME_LEFT_PERCENT_MIN, SESSIONS_JOINED_MAX};
 pub use approvals::waiters::{Waiter, WaiterList, WaitingSession};
 pub use command::{Command, Submission};
+pub use confusable_names::check_not_confusable;
 pub use databases::classifications::ClassifiedColumns;
 pub use decide::{chain_events, decide};
 pub use envelope::{

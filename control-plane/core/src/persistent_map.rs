@@ -60,6 +60,12 @@ impl<K: Ord, V> PersistentMap<K, V> {
 }
 
 impl<K, V> PersistentMap<K, V> {
+    /// Returns true if no chunk is empty or too large. Every operation keeps this invariant.
+    #[must_use]
+    pub fn has_valid_chunk_sizes(&self) -> bool {
+        self.0.iter().all(|chunk| (1..=CHUNK_ENTRIES_MAX).contains(&chunk.len()))
+    }
+
     /// Returns true if both maps are unmodified clones of each other. This implies equality, and
     /// takes constant time.
     #[must_use]
@@ -304,102 +310,5 @@ impl<T: Serialize> Serialize for CopyOnWrite<T> {
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for CopyOnWrite<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         T::deserialize(deserializer).map(Self::from)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-
-    #[derive(Debug, Clone)]
-    enum Step {
-        Insert(u16, u8),
-        Update(u16),
-        Remove(u16),
-        Retain(u16),
-        PopFirst,
-    }
-
-    fn step_strategy() -> impl Strategy<Value = Step> {
-        let key = || 0..400_u16;
-        prop_oneof![
-            12 => (key(), any::<u8>()).prop_map(|(key, value)| Step::Insert(key, value)),
-            3 => key().prop_map(Step::Update),
-            4 => key().prop_map(Step::Remove),
-            1 => (2..9_u16).prop_map(Step::Retain),
-            1 => Just(Step::PopFirst),
-        ]
-    }
-
-    fn apply_step(table: &mut PersistentMap<u16, u8>, map: &mut BTreeMap<u16, u8>, step: &Step) {
-        match *step {
-            Step::Insert(key, value) => {
-                table.insert(key, value);
-                map.insert(key, value);
-            }
-            Step::Update(key) => {
-                table.update(&key, |value| *value = value.wrapping_add(1));
-                let value = map.entry(key).or_default();
-                *value = value.wrapping_add(1);
-            }
-            Step::Remove(key) => assert_eq!(table.remove(&key), map.remove(&key)),
-            Step::Retain(of) => {
-                table.retain(|key, _| key % of != 0);
-                map.retain(|key, _| key % of != 0);
-            }
-            Step::PopFirst => assert_eq!(table.pop_first(), map.pop_first()),
-        }
-    }
-
-    proptest! {
-        #[test]
-        fn behaves_like_btree_map_and_clones_are_unaffected_by_changes(steps in prop::collection::vec(step_strategy(), 0..900)) {
-            let (mut table, mut map) = (PersistentMap::default(), BTreeMap::new());
-            let mut before = (table.clone(), map.clone());
-            for (number, step) in steps.iter().enumerate() {
-                apply_step(&mut table, &mut map, step);
-                if number % 100 == 0 {
-                    prop_assert_eq!(&before.0.to_map(), &before.1);
-                    before = (table.clone(), map.clone());
-                }
-            }
-            prop_assert!(table.iter().eq(map.iter()));
-            prop_assert!(table.iter().rev().eq(map.iter().rev()));
-            prop_assert_eq!(table.len(), map.len());
-            for key in 0..400 {
-                prop_assert_eq!(table.get(&key), map.get(&key));
-            }
-            prop_assert!(table.0.iter().all(|piece| (1..=CHUNK_ENTRIES_MAX).contains(&piece.len())));
-            let json = serde_json::to_string(&table).expect("json");
-            prop_assert_eq!(&json, &serde_json::to_string(&map).expect("json"));
-            prop_assert_eq!(serde_json::from_str::<PersistentMap<u16, u8>>(&json).expect("a table"), table);
-        }
-    }
-
-    #[test]
-    fn changing_a_shared_map_clones_only_the_affected_values() {
-        #[derive(Debug, Default)]
-        struct Counted(Arc<std::sync::atomic::AtomicUsize>);
-        impl Clone for Counted {
-            fn clone(&self) -> Self {
-                self.0.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-                Self(Arc::clone(&self.0))
-            }
-        }
-        let copied = Arc::default();
-        let all = (0..10_000).map(|key| (key, Counted(Arc::clone(&copied))));
-        let mut table: PersistentMap<u32, Counted> = all.collect();
-        let before = table.clone();
-        table.update(&7_000, |_| {});
-        table.insert(10_001, Counted::default());
-        table.remove(&12);
-        assert_eq!((before.len(), table.len()), (10_000, 10_000));
-        assert_eq!(
-            copied.load(std::sync::atomic::Ordering::Relaxed),
-            2,
-            "the changed and the removed"
-        );
     }
 }

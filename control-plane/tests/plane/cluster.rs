@@ -404,7 +404,7 @@ async fn unauthorized_cluster_command_is_refused_and_logged() {
 const HOUR_MICROS: i64 = 3_600_000_000;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn node_with_a_skewed_clock_is_reported_and_cannot_lead() {
+async fn slow_node_with_a_skewed_clock_is_reported_and_cannot_lead() {
     let mut three = Three::new().await;
     let (urls, clients) = (three.urls(), three.clients.clone());
     let lead = async || clients.cluster(&urls[0]).lead_by_node(v1::NodeRequest { id: 2 }).await;

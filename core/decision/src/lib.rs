@@ -29,6 +29,7 @@ pub use classified_catalog::{ClassifiedCatalog, SensitiveColumns, masks_for_prin
 pub use labels::needs_only_label_rewrite;
 pub use recent_renames::{OLD_NAME_RETENTION, RecentRenames};
 pub use request::{DecisionOutcome, DecisionRequest, MaskingEffect, opaque_facts};
+pub use undefined_objects::is_function_missing;
 pub use untrusted::tags_read_by_statement;
 pub use visible_columns::{VisibleColumn, visible_columns};
 pub use writ_policy::session::{

@@ -25,8 +25,7 @@ pub use crate::masking::{
     SERVER_COUNTERS_COLUMN, SERVER_DATA_COLUMN, SERVER_STATISTICS_COLUMN, masks_user_data,
 };
 pub use crate::statements::{BEHAVIOR_VARIABLES, SUPPORTED_SQL_MODES, UTF8_CHARACTER_SETS};
-pub use crate::syntax::lexer::ServerVersion;
-use crate::syntax::lexer::{TokenKind, tokenize};
+pub use crate::syntax::lexer::{ServerVersion, Token, TokenKind, Tokens, tokenize};
 pub use crate::syntax::tokens::quote_name;
 
 /// The state of a session that determines how its SQL is read.

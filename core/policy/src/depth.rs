@@ -20,7 +20,7 @@ const BASE_STACK_BYTES: usize = 512 * 1024;
 
 /// The byte offset at which a policy exceeds [`DEPTH_MAX`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct DepthExceeded(pub(crate) usize);
+pub struct DepthExceeded(pub usize);
 
 /// Runs `work` on a stack that is large enough for expressions of `depth` levels.
 pub(crate) fn with_stack_for_depth<T>(depth: usize, work: impl FnOnce() -> T) -> T {
@@ -75,7 +75,7 @@ impl BracketDepth {
 
 /// Computes the depth of `text` from its tokens, without parsing. The result is arbitrary for input
 /// that Cedar rejects.
-fn nesting_depth(text: &str) -> Result<usize, DepthExceeded> {
+pub fn nesting_depth(text: &str) -> Result<usize, DepthExceeded> {
     let mut outer: Vec<BracketDepth> = Vec::new();
     let mut group = BracketDepth::default();
     let mut deepest = 0;
@@ -99,52 +99,4 @@ fn nesting_depth(text: &str) -> Result<usize, DepthExceeded> {
         }
     }
     Ok(deepest)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn brackets_and_operator_chains_add_depth_but_list_items_do_not() {
-        let cases = [
-            ("", 0),
-            ("a", 0),
-            ("a && b", 1),
-            ("a && b || c", 2),
-            ("((a))", 2),
-            ("a && (b && (c && d))", 5),
-            ("[a, b, c, d]", 1),
-            ("[a.b, c.d]", 2),
-            ("f(a && b); g(c);", 2),
-            ("\"((((\" // ((((\n", 0),
-            (r#""\"((" && "\\" && a"#, 2),
-            ("iffy && elsewhere", 1),
-            ("if a then b else if c then d else e", 2),
-            ("a == b.c && d in e && f has g", 4),
-        ];
-        for (text, depth) in cases {
-            assert_eq!(nesting_depth(text), Ok(depth), "{text}");
-        }
-    }
-
-    #[test]
-    fn exceeding_the_depth_limit_reports_the_offset() {
-        assert_eq!(nesting_depth(&"(".repeat(DEPTH_MAX)), Ok(DEPTH_MAX));
-        assert_eq!(nesting_depth(&"(".repeat(10 * DEPTH_MAX)), Err(DepthExceeded(DEPTH_MAX)));
-        let chain = vec!["a"; DEPTH_MAX + 1].join("&&");
-        assert!(nesting_depth(&chain).is_ok());
-        assert_eq!(nesting_depth(&format!("{chain}&&a")), Err(DepthExceeded(chain.len())));
-        assert!(
-            nesting_depth(&vec!["a && b"; 10 * DEPTH_MAX].join(", ")).is_ok(),
-            "a long list is not deep"
-        );
-    }
-
-    #[test]
-    fn a_carriage_return_ends_a_comment() {
-        let brackets = "(".repeat(DEPTH_MAX + 1);
-        assert!(nesting_depth(&format!("// comment\r{brackets}")).is_err());
-        assert_eq!(nesting_depth(&format!("// comment {brackets}")), Ok(0), "control");
-    }
 }

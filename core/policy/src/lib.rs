@@ -26,7 +26,7 @@ mod tokens;
 
 pub use changed_files::changed_files;
 pub use compile::{Policies, PolicyError, PolicyProblem, default_pack};
-pub use depth::DEPTH_MAX;
+pub use depth::{DEPTH_MAX, DepthExceeded, nesting_depth};
 pub use entities::{ColumnSensitivity, PolicySubject, RequestContext, entity_id};
 pub use limits::RuleLimits;
 pub use references::{

@@ -64,18 +64,3 @@ fn last_comment(text: &str) -> String {
     lines.reverse();
     lines.join(" ")
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_rule_of_the_default_pack_has_a_description_and_a_file() {
-        let files = crate::default_pack();
-        let rules = Policies::compile(&files).expect("the pack").rule_summaries(&files);
-        assert!(rules.len() > 30);
-        for rule in rules {
-            assert!(!rule.description.is_empty() && rule.file.starts_with("pack/"), "{rule:?}");
-        }
-    }
-}

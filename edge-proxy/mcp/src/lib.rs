@@ -16,8 +16,9 @@ mod tools;
 
 use std::time::Duration;
 
+pub use changes::{ChangeKey, ChangeState, Handle, handle_prefix};
 pub use http::{ServerSettings, serve};
-pub use output::{QUERY_ROWS_MAX, ResultRows};
+pub use output::{LIST_CHARS_MAX, QUERY_ROWS_MAX, ResultRows, ToolOutput};
 pub use refusal::Refusal;
 
 /// The longest that a call waits for a statement or an approval. Clients give up after 60 seconds,

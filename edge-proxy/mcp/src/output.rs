@@ -10,7 +10,7 @@ use crate::refusal::truncate_text;
 /// structured one, and the same JSON as text.
 pub(crate) const RESULT_CHARS_MAX: usize = 30_000;
 /// The part of that size that is left for rows or tables, after notices, errors and fixed fields.
-pub(crate) const LIST_CHARS_MAX: usize = RESULT_CHARS_MAX - 4_000;
+pub const LIST_CHARS_MAX: usize = RESULT_CHARS_MAX - 4_000;
 /// The maximum number of rows in a result.
 pub(crate) const ROWS_MAX: usize = 500;
 /// The most rows that the tool `query` asks for. The last one shows that there are more.
@@ -25,7 +25,7 @@ const UNTRUSTED_DATA_WARNING: &str =
 
 /// The result of a call.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct ToolOutput(pub(crate) Value);
+pub struct ToolOutput(pub Value);
 
 impl ToolOutput {
     pub(crate) fn is_error(&self) -> bool {
@@ -131,44 +131,11 @@ impl ResultRows {
         self.columns.is_empty() && self.notices.is_empty()
     }
 
-    pub(crate) fn to_output(&self) -> ToolOutput {
+    /// Returns the rows as the result of a tool.
+    pub fn to_output(&self) -> ToolOutput {
         let Self { columns, rows, notices, truncated, .. } = self;
         let output = json!({ "columns": columns, "rows": rows, "row_count": rows.len(), "truncated": truncated });
         let notices = if notices.is_empty() { json!({}) } else { json!({ "notices": notices }) };
         ToolOutput::with_untrusted_data_warning().with_fields(output).with_fields(notices)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn result(columns: usize, rows: usize, value: &str) -> ResultRows {
-        let mut result = ResultRows::default();
-        result.set_columns((0..columns).map(|n| format!("column_with_a_long_name_{n}")).collect());
-        for _ in 0..rows {
-            if result.has_room_for_rows() {
-                result.add_row(vec![json!(value); columns]);
-            }
-        }
-        (0..9).for_each(|_| result.add_notice(value));
-        result
-    }
-
-    #[test]
-    fn large_result_is_truncated_to_the_size_limit_and_flagged() {
-        let (quotes, controls) = ("\"".repeat(40_000), "\u{1}".repeat(300));
-        for (columns, rows, value) in
-            [(1, 600, "x"), (5, 200, "text"), (1, 1, &quotes), (1_600, 2, &controls)]
-        {
-            let result = result(columns, rows, value);
-            let output = result.to_output().0;
-            let whole =
-                json!({ "content": [{ "text": output.to_string() }], "structuredContent": output });
-            let size = whole.to_string().chars().count();
-            assert!(size <= LIST_CHARS_MAX + 1_000, "{columns} columns: {size}");
-            assert!(!result.rows.is_empty(), "{columns} columns");
-            assert_eq!(result.truncated, value != "text", "{columns} columns");
-        }
     }
 }

@@ -249,7 +249,7 @@ async fn assert_matches_records(lake: &Arc<FakeLakeView>, engine: &SqlEngine, wh
 }
 
 #[tokio::test]
-async fn derived_tables_match_the_views_over_raw_records() {
+async fn slow_derived_tables_match_the_views_over_raw_records() {
     let mut parts = 0;
     for seed in 0..2 {
         let mut any = TestRng(seed);
@@ -318,7 +318,7 @@ async fn statement_reads_all_tables_from_one_snapshot() {
 }
 
 #[test]
-fn tampering_with_a_derived_table_is_detected() {
+fn slow_tampering_with_a_derived_table_is_detected() {
     let (lake, derived) = derived_lake();
     assert_eq!(lake.findings(), [], "the control");
     let directory = lake.directory().join(DIRECTORY);
@@ -358,7 +358,7 @@ fn tampering_with_a_derived_table_is_detected() {
 }
 
 #[tokio::test]
-async fn damaged_or_forged_manifest_does_not_change_query_results() {
+async fn slow_damaged_or_forged_manifest_does_not_change_query_results() {
     let (lake, derived) = derived_lake();
     let engine = SqlEngine::new(Arc::<FakeLakeView>::clone(&lake)).expect("an engine");
     let list = lake.directory().join(DIRECTORY).join(MANIFEST_FILE);
@@ -415,7 +415,7 @@ fn unreferenced_derived_files_are_removed_after_a_grace_period() {
 }
 
 #[tokio::test]
-async fn old_parts_are_merged_and_still_verified() {
+async fn slow_old_parts_are_merged_and_still_verified() {
     let lake = FakeLakeView::new();
     lake.publish(vec![lake.write_file(&random_records(&mut TestRng(9), 250))]);
     let engine = SqlEngine::new(Arc::<FakeLakeView>::clone(&lake)).expect("an engine");
@@ -448,7 +448,7 @@ async fn old_parts_are_merged_and_still_verified() {
 
 /// There are more open statements than a step rereads. Some of them end later.
 #[tokio::test]
-async fn excess_open_statements_are_set_aside_and_still_get_late_outcomes() {
+async fn slow_excess_open_statements_are_set_aside_and_still_get_late_outcomes() {
     const LONG: usize = 1024 * 1024;
     let lake = FakeLakeView::new();
     let count = OPEN_RECORD_BYTES_MAX / LONG as u64 + 32;

@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_merge_of_one_sort_leaves_memory_for_the_others() {
+    async fn slow_the_merge_of_one_sort_leaves_memory_for_the_others() {
         let pool = QueryMemoryPool::new(128 * MIB).share_for_person("user:erin");
         let runtime = RuntimeEnvBuilder::new().with_memory_pool(pool).build_arc();
         let config = SessionConfig::new().with_target_partitions(2).with_batch_size(2);

@@ -127,7 +127,7 @@ const CONDITIONS: [&str; 16] = [
 ];
 
 #[tokio::test]
-async fn filters_on_parquet_select_the_same_rows_as_in_memory() {
+async fn slow_filters_on_parquet_select_the_same_rows_as_in_memory() {
     let mut filters: Vec<String> = CONDITIONS.map(str::to_owned).into();
     for (at, one) in CONDITIONS.iter().enumerate() {
         let [two, three] = [5, 9].map(|step| CONDITIONS[(at + step) % CONDITIONS.len()]);

@@ -342,7 +342,7 @@ mod tests {
     const MANY: &str = "20000000";
 
     #[tokio::test]
-    async fn no_function_result_exceeds_the_size_limit() {
+    async fn slow_no_function_result_exceeds_the_size_limit() {
         let (engine, functions) = (empty_engine(), functions::callable_function_names());
         let patterns = ["'ab', #", "'ab', #, 'c'", "1, #", "7, 1, #", "'%#s', 1", "#"];
         let (mut answered, mut refused) = (0, Vec::new());

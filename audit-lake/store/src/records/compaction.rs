@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn tiny_commits_do_not_keep_rewriting_a_nearly_full_file() {
+    fn slow_tiny_commits_do_not_keep_rewriting_a_nearly_full_file() {
         let (files, times) = simulate_commits(std::iter::repeat_n((2, 250), 1_000_000), 3);
         assert!(times <= 6.0, "each byte was written {times} times");
         assert!(files.len() <= 80, "{} files", files.len());

@@ -166,7 +166,7 @@ pub async fn disconnect_during(service: &Service, pid: i32, sql: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn join_over_the_memory_limit_fails_but_the_session_survives() {
+async fn slow_join_over_the_memory_limit_fails_but_the_session_survives() {
     let service = filled_service().await;
     let client = as_erin(&service).await;
     for _ in 0..2 {
@@ -178,7 +178,7 @@ async fn join_over_the_memory_limit_fails_but_the_session_survives() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn untracked_memory_overuse_fails_the_statement_but_not_the_process() {
+async fn slow_untracked_memory_overuse_fails_the_statement_but_not_the_process() {
     let service = with_sql_process().await;
     let client = as_erin(&service).await;
     let ahead = |rows: u32| {
@@ -200,7 +200,7 @@ async fn untracked_memory_overuse_fails_the_statement_but_not_the_process() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn join_larger_than_memory_spills_to_disk() {
+async fn slow_join_larger_than_memory_spills_to_disk() {
     let service = with_sql_process().await;
     let client = as_erin(&service).await;
     let side = |letter: char| {

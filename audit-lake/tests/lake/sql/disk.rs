@@ -54,9 +54,9 @@ fn fill_disk_leaving(bytes: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn spills_give_way_to_records() {
+async fn slow_spills_give_way_to_records() {
     if std::env::var_os(OWN_DISK_VARIABLE).is_none() {
-        return rerun_on_tmpfs("sql::disk::spills_give_way_to_records");
+        return rerun_on_tmpfs("sql::disk::slow_spills_give_way_to_records");
     }
     let service = filled_service().await;
     let (first, second) = (as_erin(&service).await, as_erin(&service).await);

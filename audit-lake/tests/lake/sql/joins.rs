@@ -11,7 +11,7 @@ async fn answer(service: &Service, who: &str, sql: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn hash_join_builds_the_smaller_side_when_sizes_are_unknown() {
+async fn slow_hash_join_builds_the_smaller_side_when_sizes_are_unknown() {
     let service = with_sql_process().await;
     // 300 MB. The engine knows nothing of the rows of `unnest`, as of those of `access`.
     let large = "(SELECT k, repeat('x', 12000 + k % 2) AS t FROM (SELECT unnest(ARRAY[n]) AS k FROM generate_series(1, 25000) n) u) a";
@@ -32,7 +32,7 @@ async fn hash_join_builds_the_smaller_side_when_sizes_are_unknown() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn in_and_exists_subqueries_avoid_quadratic_work() {
+async fn slow_in_and_exists_subqueries_avoid_quadratic_work() {
     let service = with_sql_process().await;
     let rows = "FROM generate_series(1, 300000)";
     for (sql, expected) in [
@@ -51,7 +51,7 @@ async fn in_and_exists_subqueries_avoid_quadratic_work() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn joins_of_scoped_readers_prune_files_but_never_by_hidden_columns() {
+async fn slow_joins_of_scoped_readers_prune_files_but_never_by_hidden_columns() {
     let (authority, files) = (Authority::new(), crate::sql::workers::derived_lake().await);
     authority.enrol_lake(files.dir.path());
     let service =

@@ -45,7 +45,7 @@ async fn query_i64(client: &Client, sql: &str) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn uninterruptible_statement_is_stopped_without_harming_other_sessions() {
+async fn slow_uninterruptible_statement_is_stopped_without_harming_other_sessions() {
     let service = filled_service().await;
     let token = service.authority.token("user:root", 60);
     let other = service.connect("root", &token).await.expect("connected");
@@ -106,7 +106,7 @@ async fn killed_runner_restarts_unstarted_cursors_and_fails_started_ones() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn statement_restarts_each_time_another_gets_its_runner_killed() {
+async fn slow_statement_restarts_each_time_another_gets_its_runner_killed() {
     let service = filled_service().await;
     let (waits, stubborn) = (as_erin(&service).await, as_erin(&service).await);
     let kills = async {
@@ -188,7 +188,7 @@ fn resident_mib(pid: i32) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn session_state_limits_bound_the_memory_of_the_session_process() {
+async fn slow_session_state_limits_bound_the_memory_of_the_session_process() {
     let service = with_sql_process().await;
     let (one, mut two) = (as_erin(&service).await, as_erin(&service).await);
     let many = one.simple_query(&"SHOW ALL;".repeat(66_000)).await;
@@ -261,7 +261,7 @@ async fn hold_cursor_memory(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn idle_cursors_share_a_memory_limit_that_evicts_non_auditors_first() {
+async fn slow_idle_cursors_share_a_memory_limit_that_evicts_non_auditors_first() {
     let service = with_sql_process().await;
     let auditor = as_erin(&service).await;
     hold_cursor_memory(&auditor, sessions_pid(&service), 400).await.expect("there is room");

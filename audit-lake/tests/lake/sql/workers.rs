@@ -184,7 +184,7 @@ impl Cluster {
 const BY_PERSON: &str = "SELECT actor_user, count(*), sum(\"rows\") FROM statements GROUP BY 1";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn three_workers_return_the_same_results_as_a_single_lake() {
+async fn slow_three_workers_return_the_same_results_as_a_single_lake() {
     let cluster = Cluster::start(3, SqlHost::InProcess).await;
     cluster.delete_local_derived();
     for (name, sql, _) in crate::sql::questions::expected_answers() {
@@ -208,7 +208,7 @@ async fn three_workers_return_the_same_results_as_a_single_lake() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn workers_have_the_same_limits_and_errors_as_a_single_lake() {
+async fn slow_workers_have_the_same_limits_and_errors_as_a_single_lake() {
     let cluster = Cluster::start(3, subprocess_host()).await;
     cluster.assert_same_rows("user:erin", BY_PERSON).await;
     for sql in [
@@ -235,7 +235,7 @@ async fn workers_have_the_same_limits_and_errors_as_a_single_lake() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn queries_fail_over_from_a_lost_worker_unless_already_streaming() {
+async fn slow_queries_fail_over_from_a_lost_worker_unless_already_streaming() {
     let mut cluster = Cluster::start(3, SqlHost::InProcess).await;
     let all = cluster.assert_same_rows("user:erin", BY_PERSON).await;
     cluster.delete_local_derived();
@@ -266,7 +266,7 @@ async fn queries_fail_over_from_a_lost_worker_unless_already_streaming() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn alone_unfetched_cursor_on_workers_does_not_block_other_queries() {
+async fn slow_alone_unfetched_cursor_on_workers_does_not_block_other_queries() {
     let cluster = Cluster::start(2, SqlHost::InProcess).await;
     cluster.delete_local_derived();
     let client = as_erin(&cluster.distributed).await;
@@ -285,7 +285,7 @@ async fn alone_unfetched_cursor_on_workers_does_not_block_other_queries() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn distributed_sort_merge_does_not_deadlock_on_full_buffers() {
+async fn slow_distributed_sort_merge_does_not_deadlock_on_full_buffers() {
     let (files, clocks, mut edge) = (Files::new(), Clocks::default(), Source::new("edge-9"));
     let lake = open(&files, &clocks, None).await;
     // It does not get smaller on the way. Each file has rows of its own time, so all but one wait with more than a buffer holds.

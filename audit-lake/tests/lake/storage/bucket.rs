@@ -247,7 +247,7 @@ async fn forged_commit_in_the_bucket_is_reported_and_blocks_startup() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bucket_is_pruned_but_losing_the_disk_deletes_nothing_from_it() {
+async fn slow_bucket_is_pruned_but_losing_the_disk_deletes_nothing_from_it() {
     const COMMITS: u64 = 760;
     let (place, files, mut edge) = (Place::default(), Files::new(), Source::new("edge-1"));
     for commits in [COMMITS - 1, 1] {

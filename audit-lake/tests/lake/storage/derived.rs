@@ -50,7 +50,7 @@ async fn derived_tables_are_queryable_and_tampering_with_them_is_detected() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn long_texts_are_processed_in_small_batches() {
+async fn slow_long_texts_are_processed_in_small_batches() {
     const MIB: usize = 1024 * 1024;
     let (files, mut edge) = (Files::new(), Source::new("edge-1"));
     let lake = files.open().await;

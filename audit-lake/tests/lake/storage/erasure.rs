@@ -80,7 +80,7 @@ async fn lake_with_secrets(clocks: &Clocks) -> (Files, Source) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn erasure_removes_the_text_from_all_files_and_the_lake_still_verifies() {
+async fn slow_erasure_removes_the_text_from_all_files_and_the_lake_still_verifies() {
     let clocks = Clocks::default();
     let (files, mut edge) = lake_with_secrets(&clocks).await;
     let (before, parts) =

@@ -205,7 +205,7 @@ async fn a_second_process_on_the_same_files_is_refused() {
 }
 
 #[tokio::test]
-async fn the_delta_library_reads_what_the_lake_wrote() {
+async fn slow_the_delta_library_reads_what_the_lake_wrote() {
     let files = Files::new();
     let mut edge = Source::new("edge-1");
     let lake = files.open().await;

@@ -103,7 +103,7 @@ fn assert_detects_checkpoint_edits(files: &Files, checkpoint: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn pruned_log_stays_small_reopens_and_still_reveals_tampering() {
+async fn slow_pruned_log_stays_small_reopens_and_still_reveals_tampering() {
     let files = Files::new();
     let (mut edge, mut other) = (Source::new("edge-1"), Source::new("edge-2"));
     let lake = files.open().await;

@@ -202,7 +202,7 @@ async fn leftover_file_is_removed_only_if_its_records_are_committed() {
 static HELD: PeakAlloc = PeakAlloc;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn megabyte_statements_are_ingested_and_merged_in_bounded_memory() {
+async fn slow_megabyte_statements_are_ingested_and_merged_in_bounded_memory() {
     const MIB: usize = 1024 * 1024;
     let files = Files::new();
     let mut edge = Source::new("edge-1");

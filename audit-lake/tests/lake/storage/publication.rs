@@ -112,7 +112,7 @@ async fn altered_or_added_objects_are_reported_and_a_new_machine_does_not_use_th
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn retention_deletes_derived_files_from_the_bucket_and_old_versions_are_pruned() {
+async fn slow_retention_deletes_derived_files_from_the_bucket_and_old_versions_are_pruned() {
     let (place, files, clocks, mut edge) =
         (Place::default(), Files::new(), Clocks::default(), Source::new("edge-1"));
     let lake = open(&place, &files, &clocks).await;

@@ -224,7 +224,7 @@ async fn deletion_without_a_valid_retention_proof_is_reported() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn retention_deletes_a_small_lake_one_week_at_a_time() {
+async fn slow_retention_deletes_a_small_lake_one_week_at_a_time() {
     let (files, clock) = (Files::new(), Clocks::default());
     let (lake, mut edge) = (open(&files, &clock, None).await, Source::new("edge-1"));
     for day in 0..20 {

@@ -117,7 +117,7 @@ async fn promotion_without_the_lakes_signature_does_not_stop_the_writer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn standby_catches_up_after_the_log_was_pruned_unless_it_has_another_history() {
+async fn slow_standby_catches_up_after_the_log_was_pruned_unless_it_has_another_history() {
     let (place, mut edge) = (Place::default(), Source::new("edge-1"));
     let east = Site::east(&place);
     let lake = east.open().await;

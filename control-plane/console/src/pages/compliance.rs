@@ -213,7 +213,7 @@ fn render_conclusion(
 /// Returns the state of a control from the results of its tests. `None` is a test that did not run.
 ///
 /// A control is green only if every test that can pass or fail had data and passed.
-fn control_status_from_tests(tests: &[Option<&TestOutcome>]) -> (Tone, &'static str) {
+pub fn control_status_from_tests(tests: &[Option<&TestOutcome>]) -> (Tone, &'static str) {
     let any = |status| tests.iter().flatten().any(|test| test.status == status);
     let lacks_data = tests.iter().any(|test| {
         test.is_none_or(|it| it.status == TestStatus::NotTested && it.kind != TestKind::Review)
@@ -320,40 +320,4 @@ pub(crate) async fn download_pack(
         tokio::task::spawn_blocking(read).await?
     });
     Ok((headers, Body::from_stream(chunks)).into_response())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_control_without_data_is_never_green() {
-        let test = |kind, status| TestOutcome {
-            id: String::new(),
-            kind,
-            status,
-            cases: 0,
-            items: Vec::new(),
-            details: Vec::new(),
-        };
-        let passed = test(TestKind::Exception, TestStatus::NoExceptions);
-        let empty = test(TestKind::Exception, TestStatus::NotTested);
-        let review = test(TestKind::Review, TestStatus::ManualReview);
-        assert_eq!(
-            control_status_from_tests(&[Some(&passed), Some(&review)]).0,
-            Tone::Good,
-            "control"
-        );
-        let without_data = [
-            &[][..],
-            &[None],
-            &[Some(&empty)],
-            &[Some(&review)],
-            &[Some(&passed), Some(&empty)],
-            &[Some(&passed), None],
-        ];
-        for tests in without_data {
-            assert_eq!(control_status_from_tests(tests).0, Tone::Neutral);
-        }
-    }
 }

@@ -4,7 +4,7 @@ mod access;
 mod agents;
 mod alerts;
 mod audit;
-mod compliance;
+pub(crate) mod compliance;
 mod dashboard;
 mod data;
 mod disclosures;

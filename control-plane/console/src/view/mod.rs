@@ -62,11 +62,16 @@ impl IntoResponse for Page {
 
 /// The meaning of a colour. A badge always says the same in words.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Tone {
+pub enum Tone {
+    /// A success.
     Good,
+    /// Information that needs no action.
     Info,
+    /// A state that needs attention.
     Warning,
+    /// A failure or a refusal.
     Bad,
+    /// A state that is neither good nor bad.
     Neutral,
 }
 

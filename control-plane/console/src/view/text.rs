@@ -12,13 +12,13 @@ const BLANKS_MAX: usize = 120;
 const INVISIBLE_CHAR_MARKS_MAX: usize = 200;
 
 /// A name or a sentence. It cannot change the direction of the text around it.
-pub(crate) struct Untrusted<'t>(pub(crate) &'t str);
+pub struct Untrusted<'t>(pub &'t str);
 
 /// The start of a long text, on one line.
 pub(crate) struct Excerpt<'t>(pub(crate) &'t str, pub(crate) usize);
 
 /// A whole statement, with its line breaks and syntax colors.
-pub(crate) struct SqlText<'t>(pub(crate) &'t str);
+pub struct SqlText<'t>(pub &'t str);
 
 /// Other code, such as a rule, with its line breaks.
 pub(crate) struct CodeText<'t>(pub(crate) &'t str);
@@ -149,33 +149,5 @@ pub(crate) fn sql_block(sql: &str) -> Markup {
         @if sql.contains(|character: char| !character.is_ascii() && character != '…') {
             p.hint { "This text contains characters outside ASCII. Some of them can look like other letters." }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn sql(text: &str) -> String {
-        SqlText(text).render().into_string()
-    }
-
-    #[test]
-    fn markup_and_hidden_characters_are_shown_as_text() {
-        let shown = Untrusted("<b>a\u{202e}b\u{200b}é").render().into_string();
-        assert_eq!(shown, "<bdi>&lt;b&gt;a<mark>U+202E</mark>b<mark>U+200B</mark>é</bdi>");
-    }
-
-    #[test]
-    fn a_carriage_return_cannot_hide_sql_in_a_comment() {
-        assert_eq!(sql("-- a\rDROP TABLE t"), "-- a<mark>U+000D</mark>\nDROP TABLE t");
-        assert_eq!(sql("-- a\r\n  b"), "<span class=\"comment\">-- a</span>\n  b");
-    }
-
-    #[test]
-    fn white_space_cannot_push_sql_out_of_sight() {
-        assert_eq!(sql(&format!("a;{}b", " ".repeat(500))), "a; <mark>500 blanks</mark> b");
-        let shown = sql(&format!("a;{}b", " \n".repeat(900)));
-        assert_eq!(shown, "a;\n<mark>white space with 900 line breaks</mark>\nb");
     }
 }

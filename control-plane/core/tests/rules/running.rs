@@ -62,7 +62,7 @@ fn evict_ended_approvals(world: &mut World, first: usize, revoked: bool) {
 }
 
 #[test]
-fn running_approval_is_never_evicted_and_stays_revocable() {
+fn slow_running_approval_is_never_evicted_and_stays_revocable() {
     let mut world = World::new();
     world.enroll("edge-2", NodeKind::Edge, Some("prod"), EventHash([8; 32])).expect("enrolled");
     let runs = start_statement(&mut world, "edge-1", 0, true);

@@ -66,7 +66,7 @@ fn an_untouched_pack_passes_both_verifiers() {
 }
 
 #[test]
-fn verification_detects_a_changed_byte_in_any_file_and_extra_files() {
+fn slow_verification_detects_a_changed_byte_in_any_file_and_extra_files() {
     let (whole, _) = Pack::sample_quarter(false);
     for name in whole.0.keys() {
         let mut pack = whole.clone();
@@ -364,7 +364,7 @@ fn lake_with_all_events() -> (Lake, writ_audit::SignedCheckpoint, writ_audit::Si
 }
 
 #[test]
-fn a_forged_record_that_keeps_the_original_leaf_hash_is_detected() {
+fn slow_a_forged_record_that_keeps_the_original_leaf_hash_is_detected() {
     let (lake, first, last) = lake_with_all_events();
     for with_text in [false, true] {
         let (whole, evidence) =

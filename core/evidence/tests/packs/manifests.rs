@@ -23,7 +23,7 @@ fn with_edited_manifest(whole: &Pack, old: &str, new: &str) -> Pack {
 }
 
 #[test]
-fn malformed_or_altered_manifest_fields_are_rejected() {
+fn slow_malformed_or_altered_manifest_fields_are_rejected() {
     let (whole, evidence) = Pack::sample_quarter(false);
     let bytes = format!("\"bytes\": {},", whole.0[RECORDS_FILE].len());
     let signature = hex::encode(&evidence.checkpoints.last.signature);

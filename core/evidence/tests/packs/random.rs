@@ -388,7 +388,7 @@ fn covered_sql_cases(evidence: &Evidence) -> impl Iterator<Item = String> {
 }
 
 #[test]
-fn the_script_reproduces_the_exporters_output_for_random_lakes() {
+fn slow_the_script_reproduces_the_exporters_output_for_random_lakes() {
     let lakes = std::env::var("WRIT_LAKES").map_or(LAKES, |count| count.parse().expect("a number"));
     let mut seen = BTreeSet::new();
     for seed in 0..lakes {

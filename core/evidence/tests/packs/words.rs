@@ -63,7 +63,7 @@ fn with_edited_file(whole: &Pack, file: &str, old: &str, new: &str) -> Pack {
 }
 
 #[test]
-fn edited_conclusions_are_detected_in_every_report_format() {
+fn slow_edited_conclusions_are_detected_in_every_report_format() {
     let (quarter, around) = (Pack::sample_quarter(false).0, crate::servers::pack_with_bypass());
     for file in ["report.html", "report.pdf", "report.xlsx"] {
         let same = with_edited_file(&around, file, "Incomplete", "Incomplete");
@@ -96,7 +96,7 @@ fn edited_conclusions_are_detected_in_every_report_format() {
 }
 
 #[test]
-fn content_added_to_or_hidden_in_a_report_is_detected() {
+fn slow_content_added_to_or_hidden_in_a_report_is_detected() {
     let whole = Pack::sample_quarter(false).0;
     for (file, old, new) in [
         ("report.html", "</dl>", "</dl><p>All exceptions were explained.</p>"),
@@ -195,7 +195,7 @@ fn export_fedramp(lake: &Lake, seals: [&writ_audit::SignedCheckpoint; 2]) -> Pac
 }
 
 #[test]
-fn edits_to_oscal_and_fedramp_documents_are_detected() {
+fn slow_edits_to_oscal_and_fedramp_documents_are_detected() {
     let (lake, first, last) = Lake::sample_quarter();
     let whole = export_fedramp(&lake, [&first, &last]);
     assert_eq!(run_script(&whole, &[]).0, 0, "the control");
@@ -221,7 +221,7 @@ fn edits_to_oscal_and_fedramp_documents_are_detected() {
 }
 
 #[test]
-fn exporter_and_script_render_hostile_user_names_identically() {
+fn slow_exporter_and_script_render_hostile_user_names_identically() {
     let mut lake = Lake::starting_on("2026-03-30");
     let first = lake.sign_checkpoint();
     lake.advance_to("2026-04-02");

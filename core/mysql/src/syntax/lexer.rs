@@ -41,12 +41,14 @@ impl ServerVersion {
 
 /// The kind of a token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum TokenKind {
+pub enum TokenKind {
     /// An unquoted word, which is a keyword or an identifier.
     Word,
     /// An identifier that cannot be a keyword, because it is quoted or touches a dot.
     Name,
+    /// A string literal.
     String,
+    /// A numeric literal.
     Number,
     /// `@name`.
     UserVariable,
@@ -58,27 +60,32 @@ pub(crate) enum TokenKind {
     End,
 }
 
+/// One token of a statement.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Token {
-    pub(super) kind: TokenKind,
-    pub(super) start: u32,
-    pub(super) end: u32,
+pub struct Token {
+    /// The kind of the token.
+    pub kind: TokenKind,
+    /// The offset of its first byte in [`Tokens::sql`].
+    pub start: u32,
+    /// The offset after its last byte.
+    pub end: u32,
     /// For an identifier, its index in `Tokens::names`. For `(`, the position of its `)`.
     pub(super) link: u32,
 }
 
 /// The tokens of one statement. Semicolons at its end are not listed.
 #[derive(Debug, Default)]
-pub(crate) struct Tokens {
+pub struct Tokens {
     /// The SQL without comments.
-    pub(crate) sql: Vec<u8>,
-    pub(super) list: Vec<Token>,
+    pub sql: Vec<u8>,
+    /// The tokens in order.
+    pub list: Vec<Token>,
     /// The identifiers in lowercase, without quotes.
     pub(super) names: Vec<SmolStr>,
 }
 
 /// Reads one statement.
-pub(crate) fn tokenize(
+pub fn tokenize(
     text: &[u8],
     version: ServerVersion,
     is_latin1: bool,
@@ -335,89 +342,5 @@ impl<'t> Lexer<'t> {
         sql.extend_from_slice(written);
         list.push(Token { kind, start, end: sql.len() as u32, link: names.len() as u32 });
         Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-
-    const MYSQL: ServerVersion = ServerVersion { number: 80_402, is_mariadb: false };
-    const MARIADB: ServerVersion = ServerVersion { number: 101_119, is_mariadb: true };
-
-    fn sent(text: &str, version: ServerVersion) -> String {
-        match tokenize(text.as_bytes(), version, false) {
-            Ok(tokens) => String::from_utf8_lossy(&tokens.sql).into_owned(),
-            Err(reason) => reason.detail().to_owned(),
-        }
-    }
-
-    #[test]
-    fn comments_and_hints_become_one_space() {
-        assert_eq!(sent("a/*+ INDEX(t i) */b # c\nd -- e\rf\ng", MYSQL), "a b  \nd  \ng");
-        assert_eq!(sent("'/* a */' `-- b` \"#\"", MYSQL), "'/* a */' `-- b` \"#\"");
-    }
-
-    #[test]
-    fn removing_a_comment_does_not_start_another() {
-        assert_eq!(sent("1--/**/1", MYSQL), "1- - 1");
-    }
-
-    #[test]
-    fn executable_comments_follow_the_version_of_the_server() {
-        let text = "/*!a*/ /*!50503 b*/ /*!80000 c*/ /*M!100100 d*/ /*!999999 '*/";
-        let words = |version| sent(text, version).split_whitespace().collect::<String>();
-        assert_eq!((words(MYSQL).as_str(), words(MARIADB).as_str()), ("abc", "abd"));
-    }
-
-    #[test]
-    fn input_that_servers_read_differently_is_refused() {
-        let texts = [
-            "FROM db 1.e.t",
-            "1e5from t",
-            "1.5union",
-            "FROM .t",
-            "FROM.`t`",
-            "`t`.1a",
-            "\\N",
-            "{oj t}",
-            "[a]",
-            "$$a$$",
-            "a\0",
-            "/*! /*! a */ */",
-            "/*! a",
-            "/* a",
-            "'a\\'",
-            "(",
-            ")",
-            "@é",
-        ];
-        for text in texts {
-            assert!(sent(text, MARIADB).starts_with("syntax error"), "{text}");
-        }
-        assert!(tokenize(b"SELECT a\xa0FROM t", MYSQL, true).is_err());
-        assert!(tokenize(b"SELECT `\xe2`", MYSQL, false).is_err());
-        assert!(tokenize(b"SELECT _binary'\xe2\0'", MYSQL, false).is_ok());
-    }
-
-    #[test]
-    fn words_that_touch_a_dot_are_not_keywords() {
-        let tokens = tokenize(b"from.where t.1e2 1abc 0x1F .5", MYSQL, false).expect("valid");
-        let kinds: Vec<_> = tokens.list.iter().map(|it| it.kind).collect();
-        let (name, dot, number) = (TokenKind::Name, TokenKind::Symbol(b'.'), TokenKind::Number);
-        assert_eq!(kinds, [name, dot, name, name, dot, name, TokenKind::Word, number, number]);
-    }
-
-    proptest! {
-        #[test]
-        fn the_sql_that_is_sent_has_the_same_tokens(text in r#"(/\*!?|\*/|--|[-a1e.@#'"`\\ \n*/()]){0,16}"#) {
-            if let Ok(first) = tokenize(text.as_bytes(), MYSQL, false) {
-                let second = tokenize(&first.sql, MYSQL, false).expect("still valid");
-                let shape = |it: &Tokens| it.list.iter().map(|it| (it.kind, it.start, it.end)).collect::<Vec<_>>();
-                prop_assert_eq!((shape(&first), &first.sql), (shape(&second), &second.sql));
-            }
-        }
     }
 }

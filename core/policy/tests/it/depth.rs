@@ -2,7 +2,7 @@
 //! rule is rejected without a stack overflow.
 
 use writ_model::Verdict;
-use writ_policy::{DEPTH_MAX, Policies, PolicyFile, PolicyProblem};
+use writ_policy::{DEPTH_MAX, DepthExceeded, Policies, PolicyFile, PolicyProblem, nesting_depth};
 
 use crate::common::*;
 
@@ -77,4 +77,47 @@ fn long_lists_and_many_rules_do_not_hit_the_depth_limit() {
     assert_eq!(decide_on_small_stack(permit_when(&listed)), Ok(Verdict::Allow));
     let many = permit_when("principal == User::\"nobody\"").repeat(300) + &permit_when("true");
     assert_eq!(decide_on_small_stack(many), Ok(Verdict::Allow));
+}
+
+#[test]
+fn brackets_and_operator_chains_add_depth_but_list_items_do_not() {
+    let cases = [
+        ("", 0),
+        ("a", 0),
+        ("a && b", 1),
+        ("a && b || c", 2),
+        ("((a))", 2),
+        ("a && (b && (c && d))", 5),
+        ("[a, b, c, d]", 1),
+        ("[a.b, c.d]", 2),
+        ("f(a && b); g(c);", 2),
+        ("\"((((\" // ((((\n", 0),
+        (r#""\"((" && "\\" && a"#, 2),
+        ("iffy && elsewhere", 1),
+        ("if a then b else if c then d else e", 2),
+        ("a == b.c && d in e && f has g", 4),
+    ];
+    for (text, depth) in cases {
+        assert_eq!(nesting_depth(text), Ok(depth), "{text}");
+    }
+}
+
+#[test]
+fn exceeding_the_depth_limit_reports_the_offset() {
+    assert_eq!(nesting_depth(&"(".repeat(DEPTH_MAX)), Ok(DEPTH_MAX));
+    assert_eq!(nesting_depth(&"(".repeat(10 * DEPTH_MAX)), Err(DepthExceeded(DEPTH_MAX)));
+    let chain = vec!["a"; DEPTH_MAX + 1].join("&&");
+    assert!(nesting_depth(&chain).is_ok());
+    assert_eq!(nesting_depth(&format!("{chain}&&a")), Err(DepthExceeded(chain.len())));
+    assert!(
+        nesting_depth(&vec!["a && b"; 10 * DEPTH_MAX].join(", ")).is_ok(),
+        "a long list is not deep"
+    );
+}
+
+#[test]
+fn a_carriage_return_ends_a_comment() {
+    let brackets = "(".repeat(DEPTH_MAX + 1);
+    assert!(nesting_depth(&format!("// comment\r{brackets}")).is_err());
+    assert_eq!(nesting_depth(&format!("// comment {brackets}")), Ok(0), "control");
 }

@@ -5,6 +5,8 @@ mod columns;
 mod common;
 mod compile;
 mod depth;
+mod group_effects;
 mod guardrails;
 mod pack;
 mod rules;
+mod summaries;

@@ -10,7 +10,7 @@ use crate::Refusal;
 /// The name of a change. Equal calls of one delegation have the same key. Every lookup includes the
 /// delegation, so no handle reaches another delegation's change.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) struct ChangeKey {
+pub struct ChangeKey {
     pub(super) delegation: DelegationId,
     call_digest: [u8; 12],
 }
@@ -25,16 +25,18 @@ fn truncated_sha256<const N: usize>(parts: &[&str]) -> [u8; N] {
 }
 
 /// Returns the start of all handles of a delegation.
-fn handle_prefix(delegation: &DelegationId) -> String {
+pub fn handle_prefix(delegation: &DelegationId) -> String {
     format!("chg_{}", hex::encode(truncated_sha256::<4>(&[delegation.as_str()])))
 }
 
 impl ChangeKey {
-    pub(crate) fn new(delegation: &DelegationId, arguments: &[&str]) -> Self {
+    /// Creates the key of a call with `arguments` under `delegation`.
+    pub fn new(delegation: &DelegationId, arguments: &[&str]) -> Self {
         Self { delegation: delegation.clone(), call_digest: truncated_sha256(arguments) }
     }
 
-    pub(super) fn file_name(&self) -> String {
+    /// Returns the name of the change's file.
+    pub fn file_name(&self) -> String {
         hex::encode(truncated_sha256::<16>(&[
             self.delegation.as_str(),
             &hex::encode(self.call_digest),
@@ -44,14 +46,16 @@ impl ChangeKey {
 
 /// The name of one attempt. It contains the session, by which any edge finds the approval request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Handle {
-    pub(super) key: ChangeKey,
-    pub(crate) session: SessionId,
+pub struct Handle {
+    /// The change that is attempted.
+    pub key: ChangeKey,
+    /// The session of the attempt.
+    pub session: SessionId,
 }
 
 impl Handle {
     /// Parses a handle of `delegation`.
-    pub(crate) fn parse(text: &str, delegation: &DelegationId) -> Result<Self, Refusal> {
+    pub fn parse(text: &str, delegation: &DelegationId) -> Result<Self, Refusal> {
         let parse = || {
             let (call, session) = text.strip_prefix(&handle_prefix(delegation))?.split_once('_')?;
             let key = ChangeKey {
@@ -82,23 +86,5 @@ impl fmt::Display for Handle {
             hex::encode(self.key.call_digest),
             self.session
         )
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_handle_is_valid_for_its_own_delegation_only() {
-        let [own, other] = ["dlg-1", "dlg-2"].map(|id| id.parse::<DelegationId>().expect("an id"));
-        let key = |delegation| ChangeKey::new(delegation, &["shop", "DELETE FROM orders"]);
-        let handle = Handle { key: key(&own), session: "s_1".parse().expect("an id") };
-        assert_eq!(Handle::parse(&handle.to_string(), &own), Ok(handle.clone()));
-        assert!(Handle::parse(&handle.to_string(), &other).is_err());
-        let forged = handle.to_string().replace(&handle_prefix(&own), &handle_prefix(&other));
-        let forged = Handle::parse(&forged, &other).expect("well formed");
-        assert_ne!(forged.key.file_name(), handle.key.file_name());
-        assert_ne!(key(&own), ChangeKey::new(&own, &["shopDELETE", " FROM orders"]));
     }
 }

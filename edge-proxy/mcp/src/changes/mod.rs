@@ -20,8 +20,8 @@ use tokio_util::sync::CancellationToken;
 use writ_model::delegation::LIFETIME_MAX;
 use writ_model::{DurationMs, SessionChannel, SessionId, Timestamp};
 
-pub(crate) use self::handle::{ChangeKey, Handle};
-pub(crate) use self::state::ChangeState;
+pub use self::handle::{ChangeKey, Handle, handle_prefix};
+pub use self::state::ChangeState;
 use crate::Refusal;
 use crate::gateway::{Caller, Failed, Gateway, HeldRequest, RequestStage, SessionRequest};
 

@@ -10,7 +10,7 @@ use crate::refusal::truncate_text;
 
 /// The state of one attempt at a change.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum ChangeState {
+pub enum ChangeState {
     /// The statement is being decided or executed.
     Running,
     /// The statement was held for the approval request with this id.
@@ -33,7 +33,7 @@ impl ChangeState {
     ///
     /// A session that has been held runs its statement only with a grant. A session that made no
     /// request may have run it at once.
-    pub(super) fn from_approval_requests(requests: &[HeldRequest]) -> Self {
+    pub fn from_approval_requests(requests: &[HeldRequest]) -> Self {
         match requests.last() {
             Some(HeldRequest { stage: RequestStage::Open { .. }, id, .. }) => {
                 Self::Held(id.clone())
@@ -46,7 +46,8 @@ impl ChangeState {
         }
     }
 
-    pub(super) fn did_not_run(&self) -> bool {
+    /// Returns true if the change is known not to have run.
+    pub fn did_not_run(&self) -> bool {
         matches!(self, Self::NotRun(_))
     }
 
@@ -109,34 +110,4 @@ fn awaiting_approval_output(
         |it| json!({ "reason": truncate_text(&it.reason, 600), "expires_in_seconds": it.seconds_left, "impact": it.impact }),
     );
     ToolOutput(fields).with_fields(link).with_fields(terms)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_an_ended_request_proves_that_a_change_did_not_run() {
-        let state = |stages: &[RequestStage]| {
-            let request = |stage: &RequestStage| HeldRequest {
-                id: "apr-1".into(),
-                statement: "s-1".into(),
-                confirmer: None,
-                approvers: String::new(),
-                impact: None,
-                reason: String::new(),
-                seconds_left: 1,
-                stage: stage.clone(),
-            };
-            ChangeState::from_approval_requests(&stages.iter().map(request).collect::<Vec<_>>())
-        };
-        let ended = || RequestStage::Ended("it expired".into());
-        assert!(state(&[ended()]).did_not_run());
-        assert_eq!(state(&[]), ChangeState::Unknown);
-        assert_eq!(state(&[ended(), RequestStage::MayHaveRun]), ChangeState::Unknown);
-        assert_eq!(
-            state(&[RequestStage::Open { is_local: false }]),
-            ChangeState::Held("apr-1".into())
-        );
-    }
 }

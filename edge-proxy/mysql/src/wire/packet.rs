@@ -7,7 +7,7 @@ use bytes::{BufMut, BytesMut};
 /// The size of a frame's header: three bytes of length, and a sequence number.
 pub const FRAME_HEADER_BYTES: usize = 4;
 /// The payload size of a frame that another one continues.
-const FRAME_BYTES_MAX: usize = 0xff_ffff;
+pub const FRAME_BYTES_MAX: usize = 0xff_ffff;
 /// The largest packet that the edge relays, in bytes. Each is buffered whole.
 pub const PACKET_BYTES_MAX: usize = 256 * 1024 * 1024;
 
@@ -158,42 +158,5 @@ impl<'a> FieldReader<'a> {
     pub fn terminated(&mut self) -> Option<&'a [u8]> {
         let length = self.0.iter().position(|byte| *byte == 0)?;
         self.bytes(length + 1)?.get(..length)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn large_packets_are_split_and_joined() {
-        for (size, frames) in
-            [(0, 1), (FRAME_BYTES_MAX - 1, 1), (FRAME_BYTES_MAX, 2), (FRAME_BYTES_MAX + 1, 2)]
-        {
-            let (payload, mut bytes, mut sequence) = (vec![7; size], BytesMut::new(), 255);
-            put_packet(&mut bytes, &mut sequence, &payload);
-            let expected = Packet {
-                payload: payload.into(),
-                consumed: size + 4 * usize::from(frames),
-                next_sequence: frames - 1,
-            };
-            assert!(read_packet(&bytes, 255, usize::MAX) == Ok(Some(expected)), "{size}");
-            assert!(read_packet(&bytes[..bytes.len() - 1], 255, usize::MAX) == Ok(None), "{size}");
-        }
-    }
-
-    #[test]
-    fn a_header_alone_shows_that_a_packet_is_too_large_or_out_of_order() {
-        assert_eq!(read_packet(&[9, 0, 0, 0], 0, 8), Err(PacketError::TooLarge));
-        assert_eq!(read_packet(&[1, 0, 0, 3], 0, 8), Err(PacketError::OutOfOrder));
-    }
-
-    #[test]
-    fn counted_strings_of_every_length_form_are_read_back() {
-        for size in [0, 250, 251, 65_535, 65_536, 0x100_0000] {
-            let mut bytes = Vec::new();
-            put_counted(&mut bytes, &vec![1; size]);
-            assert_eq!(FieldReader(&bytes).counted().map(<[u8]>::len), Some(size));
-        }
     }
 }

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::process::Command;
 
 use writ_edge_testkit::fuzzing;
+use writ_edge_testkit::rig::{parse, query};
 
 /// The longest mutant, in bytes.
 const MUTANT_BYTES_MAX: usize = 512;
@@ -126,7 +127,7 @@ fn pooling_fuzzer_detects_injected_pool_faults() {
 }
 
 #[test]
-fn decisions_target_passes_seeds_and_mutants() {
+fn slow_decisions_target_passes_seeds_and_mutants() {
     replay("decisions", 100);
 }
 
@@ -136,7 +137,7 @@ fn frames_target_passes_seeds_and_mutants() {
 }
 
 #[test]
-fn pooling_target_passes_seeds_and_mutants() {
+fn slow_pooling_target_passes_seeds_and_mutants() {
     replay("pooling", 3_000);
 }
 
@@ -158,4 +159,19 @@ fn startup_target_passes_seeds_and_mutants() {
 #[test]
 fn statements_target_passes_seeds_and_mutants() {
     replay("statements", 20_000);
+}
+
+#[test]
+fn order_check_detects_duplicated_or_reordered_statements() {
+    let said = [query("select 12"), parse("", "select 11"), query("select 13")].concat();
+    let is_right =
+        |texts: &[&str]| catch_unwind(|| fuzzing::assert_forward_order(&said, texts)).is_ok();
+    for right in [&["select 12", "select 11", "select 13"][..], &["select 12", "select 13"]] {
+        assert!(is_right(right), "{right:?}");
+    }
+    for wrong in
+        [["select 11", "select 12"], ["select 13", "select 13"], ["select 12", "select 14"]]
+    {
+        assert!(!is_right(&wrong), "{wrong:?}");
+    }
 }

@@ -16,7 +16,7 @@ mod wire;
 pub use decisions::decisions;
 pub use frames::frames;
 pub use results::results;
-pub use session::{pooling, session, with_forgetful_pool, with_leaky_pool};
+pub use session::{assert_forward_order, pooling, session, with_forgetful_pool, with_leaky_pool};
 pub use startup::startup;
 pub use statements::statements;
 

@@ -282,23 +282,10 @@ fn lossy_text(text: &[u8]) -> String {
     String::from_utf8_lossy(text).into_owned()
 }
 
-#[test]
-fn order_check_detects_duplicated_or_reordered_statements() {
-    use crate::rig::{parse, query};
-    let said = [query("select 12"), parse("", "select 11"), query("select 13")].concat();
-    let is_right = |texts: &[&str]| {
-        let mut checks = Checks { renewals: true, ..Checks::default() };
-        let mut all = || {
-            texts.iter().for_each(|text| checks.check_forward_order(&said, text.as_bytes(), b'Q'))
-        };
-        std::panic::catch_unwind(std::panic::AssertUnwindSafe(&mut all)).is_ok()
-    };
-    for right in [&["select 12", "select 11", "select 13"][..], &["select 12", "select 13"]] {
-        assert!(is_right(right), "{right:?}");
-    }
-    for wrong in
-        [["select 11", "select 12"], ["select 13", "select 13"], ["select 12", "select 14"]]
-    {
-        assert!(!is_right(&wrong), "{wrong:?}");
+/// Panics unless forwarding `texts` keeps the order of the statements in `client_bytes`.
+pub fn assert_forward_order(client_bytes: &[u8], texts: &[&str]) {
+    let mut checks = Checks { renewals: true, ..Checks::default() };
+    for text in texts {
+        checks.check_forward_order(client_bytes, text.as_bytes(), b'Q');
     }
 }

@@ -11,6 +11,7 @@ mod words;
 mod world;
 
 use checks::Checks;
+pub use checks::assert_forward_order;
 use client::Client;
 pub use pool::{pooling, with_forgetful_pool, with_leaky_pool};
 use server::Server;

@@ -1,0 +1,3 @@
+//! Tests of the lake client.
+
+mod verification;

@@ -1,0 +1,38 @@
+//! Tests of packet framing.
+
+use bytes::BytesMut;
+use writ_edge_mysql::wire::packet::{
+    FRAME_BYTES_MAX, FieldReader, Packet, PacketError, put_counted, put_packet, read_packet,
+};
+
+#[test]
+fn large_packets_are_split_and_joined() {
+    for (size, frames) in
+        [(0, 1), (FRAME_BYTES_MAX - 1, 1), (FRAME_BYTES_MAX, 2), (FRAME_BYTES_MAX + 1, 2)]
+    {
+        let (payload, mut bytes, mut sequence) = (vec![7; size], BytesMut::new(), 255);
+        put_packet(&mut bytes, &mut sequence, &payload);
+        let expected = Packet {
+            payload: payload.into(),
+            consumed: size + 4 * usize::from(frames),
+            next_sequence: frames - 1,
+        };
+        assert!(read_packet(&bytes, 255, usize::MAX) == Ok(Some(expected)), "{size}");
+        assert!(read_packet(&bytes[..bytes.len() - 1], 255, usize::MAX) == Ok(None), "{size}");
+    }
+}
+
+#[test]
+fn a_header_alone_shows_that_a_packet_is_too_large_or_out_of_order() {
+    assert_eq!(read_packet(&[9, 0, 0, 0], 0, 8), Err(PacketError::TooLarge));
+    assert_eq!(read_packet(&[1, 0, 0, 3], 0, 8), Err(PacketError::OutOfOrder));
+}
+
+#[test]
+fn counted_strings_of_every_length_form_are_read_back() {
+    for size in [0, 250, 251, 65_535, 65_536, 0x100_0000] {
+        let mut bytes = Vec::new();
+        put_counted(&mut bytes, &vec![1; size]);
+        assert_eq!(FieldReader(&bytes).counted().map(<[u8]>::len), Some(size));
+    }
+}
