@@ -186,6 +186,7 @@ impl LeaderHandle {
         tracing::error!(summary, "refused a command of a node or of the system");
 
         let at = self.log_time();
+        let summary = truncate_reason(&summary);
         let entry = (described.name.clone(), summary.clone());
         let Some(note) = self.refusal_limiter.refusal_command_if_under_limit(&sender, entry, at)
         else {

@@ -2,20 +2,30 @@
 
 use writ_control_core::approvals::ApprovalCommand;
 use writ_control_core::approvals::deployments::DeploymentCommand;
+use writ_control_core::databases::DatabaseCommand;
 use writ_control_core::monitoring::MonitoringCommand;
 use writ_control_core::monitoring::alerts::AlertSource;
 use writ_control_core::{ActorName, Command, Refusal};
 use writ_model::Timestamp;
 use writ_model::detection::{Finding, Severity};
 
-use super::refusal_log::{command_name, truncate_reason};
+use super::refusal_log::command_name;
 
 /// A description of a command that no principal sent. It contains none of the command's secrets.
 pub(super) struct UnattendedCommand {
     /// The command's name and its sender.
     pub(super) name: String,
-    /// For the report on a deployment: the columns that it asks to mask, each with its tag.
-    reported_copies: Option<Vec<String>>,
+    subject: CommandSubject,
+}
+
+enum CommandSubject {
+    /// The report on a deployment, with the columns that it asks to mask and their tags.
+    DeploymentReport {
+        copies: Vec<String>,
+    },
+    /// The tags that an edge has detected.
+    ClassificationReport,
+    Other,
 }
 
 impl UnattendedCommand {
@@ -25,27 +35,41 @@ impl UnattendedCommand {
         {
             let copies = report.copies.iter().map(|(column, tag)| format!("{column} ({tag})"));
             let name = format!("report on deployment {id} from {actor}");
-            return Self { name, reported_copies: Some(copies.collect()) };
+            return Self {
+                name,
+                subject: CommandSubject::DeploymentReport { copies: copies.collect() },
+            };
         }
 
-        Self { name: format!("{} from {actor}", command_name(command)), reported_copies: None }
+        let subject = match command {
+            Command::Databases(DatabaseCommand::ReportClassification { .. }) => {
+                CommandSubject::ClassificationReport
+            }
+            _ => CommandSubject::Other,
+        };
+        Self { name: format!("{} from {actor}", command_name(command)), subject }
     }
 
     /// Returns the text of the alert. Returns `None` if the refusal is an ordinary answer that the
-    /// sender acts on, such as that a grant was already used.
+    /// sender acts on, such as that a grant was already used or that a database was removed.
     pub(super) fn alert_summary(&self, refusal: &Refusal) -> Option<String> {
-        if self.reported_copies.is_none() && !matches!(refusal, Refusal::NotExempt { .. }) {
-            return None;
-        }
+        let consequence = match (&self.subject, refusal) {
+            (CommandSubject::DeploymentReport { copies }, _) if !copies.is_empty() => {
+                format!(
+                    ". Unmasked copies of sensitive columns ({}): {}",
+                    copies.len(),
+                    copies.join(", ")
+                )
+            }
+            (CommandSubject::DeploymentReport { .. }, _)
+            | (CommandSubject::ClassificationReport, Refusal::Invalid(_))
+            | (_, Refusal::NotExempt { .. }) => String::new(),
+            (CommandSubject::ClassificationReport | CommandSubject::Other, _) => return None,
+        };
 
-        let mut summary = format!("Refused {}: {refusal}", self.name);
-        if let Some(copies) = &self.reported_copies
-            && !copies.is_empty()
-        {
-            summary += ". These copies of sensitive columns are not masked: ";
-            summary += &copies.join(", ");
-        }
-        Some(truncate_reason(&summary).replace(char::is_control, " "))
+        Some(
+            format!("Refused {}: {refusal}{consequence}", self.name).replace(char::is_control, " "),
+        )
     }
 
     /// Returns the command that raises the alert, or repeats it while it is open.

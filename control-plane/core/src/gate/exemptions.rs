@@ -188,6 +188,7 @@ fn is_fleet_command_exempt(command: &FleetCommand, event: &Event) -> bool {
             Event::PoliciesApplied { .. }
                 | Event::PrincipalGroupsSet { .. }
                 | Event::ClassificationOverridden { .. }
+                | Event::ClassificationReset { .. }
                 | Event::NodeRemoved { .. }
         ),
 
@@ -213,8 +214,8 @@ fn is_identity_command_exempt(command: &IdentityCommand, event: &Event) -> bool 
         // This needs the keys of a control plane machine.
         IdentityCommand::Invite { .. } => matches!(event, Event::InvitationIssued { .. }),
 
-        // These cause no guarded event.
-        IdentityCommand::UseInvitation { .. } | IdentityCommand::NoteRefused { .. } => false,
+        // This causes no guarded event.
+        IdentityCommand::NoteRefused { .. } => false,
 
         // Only principals send these.
         IdentityCommand::AddPrincipal { .. }
@@ -223,6 +224,7 @@ fn is_identity_command_exempt(command: &IdentityCommand, event: &Event) -> bool 
         | IdentityCommand::SetGroups { .. }
         | IdentityCommand::SetPassword { .. }
         | IdentityCommand::RemovePassword { .. }
+        | IdentityCommand::UseInvitation { .. }
         | IdentityCommand::IssueToken { .. }
         | IdentityCommand::RevokeToken { .. }
         | IdentityCommand::Review { .. }

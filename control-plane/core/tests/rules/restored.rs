@@ -265,3 +265,42 @@ fn a_report_of_the_lake_does_not_hide_an_undeclared_restore() {
         assert_eq!(restore::awaits_restore_declaration(&world.state), !is_declared);
     }
 }
+
+#[test]
+fn restore_recovers_the_reset_of_a_manual_tag_while_two_administrators_are_needed() {
+    use databases::DatabaseCommand::{
+        OverrideClassification, ReportClassification, ResetClassification,
+    };
+    let column =
+        ColumnRef { schema: "public".into(), relation: "customers".into(), column: "notes".into() };
+    let detected = ColumnClassification {
+        column: column.clone(),
+        tag: Some("pii.email".parse().expect("tag")),
+        confidence_percent: 90,
+        reason: "values".into(),
+        source: ClassificationSource::Detected,
+    };
+    let report =
+        ReportClassification { database: "shop".parse().expect("id"), columns: vec![detected] };
+    let tag_by_hand = OverrideClassification {
+        database: "shop".parse().expect("id"),
+        column: column.clone(),
+        tag: Some("pii.phone".parse().expect("tag")),
+        reason: "a mistake".into(),
+        allow_unknown: false,
+        allow_unknown_tag: false,
+    };
+
+    let mut copy = World::with_two_administrators();
+    copy.ok(node("edge-1"), report.into());
+    copy.run_approved(person(ADA), BOB, tag_by_hand.into());
+    copy.ok(writ_control_core::ActorName::System, fleet::FleetCommand::GoOnFromCopy.into());
+
+    let mut later = copy.clone();
+    let reset = ResetClassification { database: "shop".parse().expect("id"), column };
+    later.run_approved(person(ADA), BOB, reset.into());
+    let known = edge_config(&later);
+
+    copy.ok(node("edge-1"), pass_epoch(known.epoch, Some(later.state.last.0), Some(known.clone())));
+    assert_eq!(edge_config(&copy).classifications, known.classifications);
+}
