@@ -1,7 +1,8 @@
-"""Fixtures for `writ dev`, the lane check, the order of tests, and clean-up after a failure."""
+"""Fixtures for `writ dev`, the selection and order of tests, and clean-up after a failure."""
 
 import contextlib
 import os
+import random
 import shutil
 import threading
 
@@ -9,35 +10,28 @@ import pytest
 
 pytest.register_assert_rewrite("testkit")
 
-from testkit import tools
+from testkit import log_scan, scheduling, tools
 from testkit.dev import COMPUTES_ON_MASKS, CREATES_TABLES, ON_MAIN_LOGIN, WritDev, until
 from testkit.leftovers import Leftovers
 from testkit.paths import DEBUG_BINARY
 
-LANES = {"edge", "mysql", "control", "lake", "evidence"}
-# The modules that use the shared instance, in the order in which they run. The audit and tracing tests examine the
-# records and logs of all earlier tests. The last two modules leave the instance unusable for the others.
-SHARED_ORDER = """
-    masking clients default_guardrails approvals policy_changes approval_binding guardrails result_screening indirect_leaks
-    pooling shared_approvals edge_operations protocol_startup hostile_clients authentication credentials
-    bad_input outages audit lake_robustness concurrent_ddl edge_takeover tracing disaster_recovery control_plane_failover
-""".split()
 WORKERS_MAX = 6
 UNBLOCK_AFTER_TIMEOUT_SECONDS = 5
 
-INSTANCES = pytest.StashKey[dict]()
+INSTANCES = pytest.StashKey[list]()
 LEFTOVERS = pytest.StashKey[Leftovers]()
 WATCHDOG = pytest.StashKey[threading.Timer]()
 FAILED = pytest.StashKey[bool]()
 
 
 def pytest_addoption(parser):
+    parser.addoption("--gate", action="store_true", help="run only the tests in tests/gate.tsv, with the two-administrator rule on")
     parser.addoption("--cases", default="", metavar="REGEX", help="in a data-driven test, run only the matching cases")
-    parser.addoption("--seed", type=int, help="seed of the generated lake queries")
+    parser.addoption("--seed", type=int, default=os.environ.get("WRIT_FUZZ_SEED"), help="seed of the generated cases (default: fixed)")
 
 
 def pytest_configure(config):
-    config.stash[INSTANCES] = {"shared": [], "private": []}
+    config.stash[INSTANCES] = []
 
 
 # ---- fixtures ------------------------------------------------------------------------------------------------------
@@ -52,37 +46,34 @@ def writ_binary():
 
 
 @contextlib.contextmanager
-def instance(config, kind, binary):
+def instance(config, binary):
     """Creates an instance, and registers it so that a failed test can show its logs."""
-    created = WritDev(binary)
-    config.stash[INSTANCES][kind].append(created)
+    created = WritDev(binary, two_administrators=config.getoption("gate"))
+    config.stash[INSTANCES].append(created)
     try:
         yield created
+        log_scan.assert_no_refused_node_command(created)
     finally:
-        config.stash[INSTANCES][kind].remove(created)
+        config.stash[INSTANCES].remove(created)
         created.close()
 
 
 @pytest.fixture(scope="module")
 def new_dev(pytestconfig, writ_binary):
-    """A factory of private instances. The caller starts an instance; it is stopped after the module's last test."""
+    """A factory of instances. The caller starts an instance; it is stopped after the module's last test."""
     with contextlib.ExitStack() as stack:
-        yield lambda: stack.enter_context(instance(pytestconfig, "private", writ_binary))
+        yield lambda: stack.enter_context(instance(pytestconfig, writ_binary))
 
 
-@pytest.fixture(scope="session")
-def shared_dev(pytestconfig, writ_binary):
-    """The instance behind `dev`: traced, with each plane in its own process."""
-    with instance(pytestconfig, "shared", writ_binary) as shared:
-        yield shared.start("--separate", traced=True)
+@pytest.fixture(scope="module")
+def dev(new_dev):
+    """The module's instance: traced, with each plane in its own process. Its logs and spans are searched at the end.
 
-
-@pytest.fixture
-def dev(request, shared_dev):
-    """The shared instance. A module that needs its own overrides this fixture, using `new_dev`."""
-    yield shared_dev
-    if request.node.stash.get(FAILED, False):
-        shared_dev.recover()
+    A module that needs other options overrides this fixture, using `new_dev`.
+    """
+    started = new_dev().start("--separate", traced=True)
+    yield started
+    log_scan.assert_no_data_or_secrets(started)
 
 
 @pytest.fixture
@@ -135,36 +126,30 @@ def pytest_xdist_auto_num_workers(config):
     return min(len(os.sched_getaffinity(0)) + 1, WORKERS_MAX)
 
 
-def position(item):
-    """Sorts the longest groups first, so that no worker is left with one of them at the end."""
-    if "shared_dev" not in item.fixturenames:
-        timeout = item.getparent(pytest.Module).get_closest_marker("timeout")
-        return 1, -timeout.args[0] if timeout else 0
-    name = item.path.stem.removeprefix("test_")
-    if name not in SHARED_ORDER:
-        raise pytest.UsageError(f"{item.path} uses the shared instance; add {name!r} to SHARED_ORDER in tests/conftest.py")
-    return 0, SHARED_ORDER.index(name)
+def pytest_ignore_collect(collection_path, config):
+    if config.getoption("gate") and collection_path.match("test_*.py") and not scheduling.is_gate_module(collection_path):
+        return True
+    return None
+
+
+def module_timeout(item):
+    marker = item.getparent(pytest.Module).get_closest_marker("timeout")
+    return marker.args[0] if marker else 0
 
 
 @pytest.hookimpl(tryfirst=True)
-def pytest_collection_modifyitems(items):
-    """Checks the lane markers. The tests of one instance form a group, which one worker runs in order."""
-    for item in items:
-        if not LANES & {marker.name for marker in item.iter_markers()}:
-            raise pytest.UsageError(f"{item.nodeid} has no lane marker; add one of: {', '.join(sorted(LANES))}")
-        item.add_marker(pytest.mark.xdist_group("shared" if "shared_dev" in item.fixturenames else item.module.__name__))
-    items.sort(key=position)
+def pytest_collection_modifyitems(config, items):
+    """Selects the gate. The longest modules start first, so that no worker is left with one of them at the end."""
+    if config.getoption("gate"):
+        items[:] = scheduling.select_gate(items, is_complete=config.args_source != pytest.Config.ArgsSource.ARGS)
+    items.sort(key=module_timeout, reverse=True)
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_teardown(item, nextitem):
-    """Stops the shared instance after its last test. Its lake would otherwise take CPU time from the remaining tests."""
-    try:
+def pytest_runtest_protocol(item):
+    random.seed(f"{item.config.getoption('seed')} {item.nodeid}")
+    with scheduling.turn(is_alone=bool(item.get_closest_marker("alone"))):
         return (yield)
-    finally:
-        if "shared_dev" in item.fixturenames and not (nextitem and "shared_dev" in nextitem.fixturenames):
-            for shared in item.config.stash[INSTANCES]["shared"]:
-                shared.stop(check=False)
 
 
 # ---- failures ------------------------------------------------------------------------------------------------------
@@ -190,11 +175,23 @@ def pytest_runtest_call(item):
 def pytest_runtest_makereport(item, call):
     """After a failure, shows the server logs, keeps the instance's files, and ends what the test left running."""
     report = yield
+    # The rotation reports such a test as not run. The gate must run completely.
+    if call.excinfo and call.excinfo.errisinstance(tools.MissingTool) and not item.config.getoption("gate"):
+        report.outcome = "skipped"
+        report.longrepr = (str(item.path), item.location[1], str(call.excinfo.value))
+
     if report.failed:
-        item.stash[FAILED] = True
-        for running in item.config.stash[INSTANCES]["shared" if "shared_dev" in item.fixturenames else "private"]:
+        for running in item.config.stash[INSTANCES]:
             running.keep_files = True
             report.sections += [(f"end of {path}", tail) for path, tail in running.log_tails().items() if tail]
         if call.when == "call":
+            item.stash[FAILED] = True
             item.stash[LEFTOVERS].end()
     return report
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_teardown(item):
+    """Ends the module's fixtures after a failed test, so that the next test gets new instances. pytest has no public way to do that."""
+    if item.stash.get(FAILED, False):
+        item.session._setupstate.teardown_exact(item.session)

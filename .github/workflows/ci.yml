@@ -20,7 +20,7 @@ jobs:
     container:
       image: rust:1.95-bookworm
       options: --init
-    timeout-minutes: 150
+    timeout-minutes: 90
     steps:
       - uses: actions/checkout@v5
         with:
@@ -34,6 +34,7 @@ jobs:
             ~/.cache/writ-test-tools
           key: test-${{ hashFiles('Cargo.lock') }}-${{ github.sha }}
           restore-keys: test-${{ hashFiles('Cargo.lock') }}-
+      - uses: mamba-org/setup-micromamba@v2
       - run: .ci/run
 
   client:

@@ -13,8 +13,6 @@ from testkit.paths import ROOT
 
 from .delegation import Delegation, counted_table, from_lake, post
 
-pytestmark = pytest.mark.edge
-
 
 @pytest.fixture(scope="module")
 def dev(new_dev):

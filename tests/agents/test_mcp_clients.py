@@ -18,8 +18,6 @@ from testkit.dev import until
 
 from .delegation import counted_table, from_lake, post
 
-pytestmark = [pytest.mark.edge, pytest.mark.control]
-
 PROGRAMS = pathlib.Path(__file__).parent / "programs"
 REDIRECT, OTHER_REDIRECT = "http://127.0.0.1:9/back", "https://editor.example/back"
 # The other scenarios need the suite's own sample tools, MCP sessions, or resources, prompts, logging, completion,
@@ -79,13 +77,11 @@ def test_the_python_sdk_runs_a_task(dev, python_client, transport):
     run_task(dev, python_client, transport, f"python_{transport}")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("transport", ["http", "stdio"])
 def test_the_typescript_client_runs_a_task(dev, typescript_client, transport):
     run_task(dev, typescript_client, transport, f"typescript_{transport}")
 
 
-@pytest.mark.long
 def test_the_conformance_suite_passes(dev, conformance):
     port = dev.spare_port(0)
     dev.spawn("with-token", "node", PROGRAMS / "with_token.mjs", port)

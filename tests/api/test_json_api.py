@@ -18,8 +18,6 @@ from testkit.paths import ROOT
 
 from .calls import call, send
 
-pytestmark = [pytest.mark.control]
-
 DOCUMENT = ROOT / "docs/reference/openapi.json"
 
 
@@ -184,14 +182,13 @@ def test_the_api_does_not_bypass_the_second_administrator(new_dev):
     call(dev, *change, Idempotency_Key="k")
 
 
-@pytest.mark.parametrize("options", ["--phases fuzzing --max-examples 8", pytest.param("--phases coverage,fuzzing --max-examples 100", marks=pytest.mark.long)],
-                         ids=["short", "long"])
 @pytest.mark.timeout(1800)
-def test_schemathesis_finds_no_server_error_and_no_undocumented_response(new_dev, programs, options):
+def test_schemathesis_finds_no_server_error_and_no_undocumented_response(new_dev, programs, pytestconfig):
     dev = new_dev().start()
     checks = "not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance"
-    command = ["env", "-C", dev.work, f"{programs}/schemathesis", "run", f"{dev.env['WRIT_API_URL']}/openapi.json", "--checks", checks, *options.split(),
-               "--header", f"Authorization: Bearer {dev.env['WRIT_TOKEN_ADMIN']}", "--seed", "1", "--suppress-health-check", "all", "--request-timeout", "120"]
+    command = ["env", "-C", dev.work, f"{programs}/schemathesis", "run", f"{dev.env['WRIT_API_URL']}/openapi.json", "--checks", checks,
+               "--phases", "coverage,fuzzing", "--max-examples", "100", "--seed", str(pytestconfig.getoption("seed") or 1),
+               "--header", f"Authorization: Bearer {dev.env['WRIT_TOKEN_ADMIN']}", "--suppress-health-check", "all", "--request-timeout", "120"]
     # Streams do not end. The operations that can end the token's rights run last.
     last = "rotate_keys|retire_keys|disable_principal|revoke_all_tokens|set_groups|review_access"
     dev.run([*command, "--exclude-operation-id-regex", f"stream_events|watch_approvals|{last}"], timeout=1500)

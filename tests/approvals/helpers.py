@@ -29,6 +29,15 @@ def wait_for_edge(dev):
     until("the edge to be up to date", lambda: {it["state"] for it in writ_json(dev, "edges", "list", token="ADMIN")} == {"up to date"})
 
 
+def observe(dev, service, length):
+    """Puts a service into observe mode."""
+    request = writ_json(dev, "policy", "observe", f"service:{service}", "--for", length, "--reason", "a test", token="ADMIN")
+    assert request["status"] == ("pending" if dev.two_administrators else "active")
+    if dev.two_administrators:
+        dev.approve_as_second_administrator(request["id"])
+    wait_for_edge(dev)
+
+
 def deny(dev, held):
     dev.writ("approvals", "deny", held.id, "--reason", "only a test", token="DBA1")
     assert "57014" in held.end()[1]

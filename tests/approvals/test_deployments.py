@@ -14,8 +14,6 @@ from testkit.paths import ROOT
 
 from .helpers import Deployment, approve, create, deny, deployment_url, now, psql, refusal, show, wait_for_edge
 
-pytestmark = [pytest.mark.edge, pytest.mark.control]
-
 SSN = "SELECT ssn FROM customers WHERE id = 1"
 
 
@@ -99,7 +97,7 @@ def test_the_guard_holds_only_what_loses_data_or_changes_privileges(dev):
     assert dev.direct("TABLE kept") == "1||a"
 
 
-@pytest.mark.parametrize("cause", ["console", "time", "edge", pytest.param("kill", marks=pytest.mark.long)])
+@pytest.mark.parametrize("cause", ["console", "time", "edge", "kill"])
 def test_an_interrupted_deployment_rolls_back_and_loses_its_access(dev, chromium, cause):
     run, url = deployment_url(dev, *(["--for", "20s"] if cause == "time" else []))
     connection = psycopg.connect(url, autocommit=True)

@@ -11,8 +11,6 @@ from testkit.dev import pgbench, until
 
 from .helpers import approve, create, deny, refusal, show
 
-pytestmark = [pytest.mark.edge, pytest.mark.control]
-
 POLICY = """
 @id("test.hold-deletes") @approvers("dba") @expires("5m")
 forbid (principal, action == Action::"WithoutApproval", resource) when { context.kinds.contains("delete") };
@@ -152,7 +150,6 @@ def test_an_open_transaction_skips_the_dry_run_and_reports_why(dev):
     connection.close()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("statement, reason", [
     ("DELETE FROM carts WHERE id = 1 / (id - id)", "failed with SQLSTATE 22012"),
     ("DELETE FROM carts WHERE id = nextval('cart_numbers')", "nextval"),
@@ -166,7 +163,6 @@ def test_a_dry_run_that_fails_or_would_have_side_effects_reports_why(dev, statem
     deny(dev, held)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("name, definition, reason", [
     ("serial", "ALTER TABLE {0} ADD n serial", "sequence"),
     ("identity", "ALTER TABLE {0} ADD n int GENERATED ALWAYS AS IDENTITY", "sequence"),
@@ -205,7 +201,6 @@ def test_a_dry_run_is_abandoned_when_another_session_holds_a_lock(dev):
     deny(dev, held)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("statement", [
     "ALTER TABLE carts ADD COLUMN note text DEFAULT 'none'",
     "ALTER TABLE carts ADD COLUMN luck float8 DEFAULT random()",

@@ -10,8 +10,6 @@ from testkit.dev import until
 
 from .helpers import approve, create, deny, psql, show, wait_for_edge, writ_json
 
-pytestmark = [pytest.mark.edge]
-
 STARTUP = [
     "SET DateStyle=ISO; SET client_min_messages=notice; "
     "SELECT set_config('bytea_output','hex',false) FROM pg_show_all_settings() WHERE name = 'bytea_output'; SET client_encoding='utf-8'",

@@ -11,7 +11,7 @@ from testkit.dev import until
 
 from .helpers import create, wait_for_edge
 
-pytestmark = [pytest.mark.edge, pytest.mark.timeout(180)]
+pytestmark = pytest.mark.timeout(180)
 
 ASLEEP = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'"
 BLOCKED = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND query LIKE '%kind ||%'"

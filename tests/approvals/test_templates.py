@@ -10,8 +10,6 @@ from testkit.dev import pgbench, until
 
 from .helpers import approve, create, deny, refusal, show, wait_for_edge, writ_json
 
-pytestmark = [pytest.mark.edge, pytest.mark.control]
-
 SQL = "UPDATE {} SET state = $1 WHERE batch = $2"
 
 
@@ -167,7 +165,6 @@ def test_a_template_is_an_mcp_tool(dev, table):
     assert agent.refusal(table, state="done")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("changes, message", [
     ({"max_row": 5}, "max_row"),
     ({"parameters": ["state"]}, "parameter"),
@@ -181,7 +178,6 @@ def test_a_bad_template_is_refused(dev, changes, message):
     assert dev.pending() == []
 
 
-@pytest.mark.long
 def test_the_rules_page_offers_a_template_for_a_routine_statement(dev, table, chromium):
     merge = f"MERGE INTO {table} USING (SELECT 1) one ON batch = {{}} WHEN MATCHED THEN UPDATE SET state = 'done'"
     for batch in 1, 2, 3:

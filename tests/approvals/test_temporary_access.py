@@ -13,8 +13,6 @@ from testkit.paths import ROOT
 
 from .helpers import approve, now, refusal, writ_json
 
-pytestmark = [pytest.mark.edge, pytest.mark.control]
-
 EMAIL = "SELECT email FROM customers WHERE id = 1"
 
 
@@ -102,7 +100,6 @@ def test_a_running_statement_ends_with_the_access_that_it_depends_on(dev, is_unm
     assert "has ended" not in control.communicate(timeout=30)[1]
 
 
-@pytest.mark.long
 def test_emergency_access_starts_at_once_and_waits_for_its_review(dev, is_unmasked):
     dev.writ("identities", "groups", "user:dana", "developers", "on-call", token="ADMIN")
     begin = now()

@@ -14,8 +14,6 @@ from testkit.paths import VERIFY_EVIDENCE
 
 from .helpers import approve, now, refusal, show, writ_json
 
-pytestmark = [pytest.mark.edge, pytest.mark.control, pytest.mark.mysql]
-
 UPDATE = "UPDATE products SET stock = stock WHERE id = 1"
 RULES = hold_rule("changes", '@ticket("CHG[0-9]+")', "update") + """
 @id("support") @approvers("dba") @ticket("SUP-[0-9]+")

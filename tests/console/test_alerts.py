@@ -11,7 +11,7 @@ from .browsing import query, shows, violations
 from .receivers import Receiver, channels
 from .test_pages import IMAGE
 
-pytestmark = [pytest.mark.control, pytest.mark.lake, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 INCIDENT = "agent-write-after-untrusted-text"
 

@@ -14,8 +14,6 @@ from testkit.dev import SSN, until
 
 from .browsing import new_page, post, query, shows
 
-pytestmark = pytest.mark.control
-
 READ = "SELECT ssn FROM customers WHERE id = 1"
 MASK = "***-**-****"
 
@@ -87,7 +85,6 @@ def test_the_settings_for_mysql_clients_work_as_shown(dev, sign_in):
     assert MASK in read_with_jdbc(dev, "mariadb-java-client.jar", clients["JDBC"])
 
 
-@pytest.mark.long
 def test_the_settings_for_oracles_mysql_client_work_as_shown(dev, sign_in):
     command = client_settings(dev, sign_in("DEVELOPER"), "shop-mysql")["mysql"]
     assert MASK in run_in_scratch_directory(dev, "sh", "-c", f"PATH={mysql_programs()}; {command} -e '{READ}'")

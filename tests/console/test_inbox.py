@@ -3,14 +3,10 @@
 import signal
 import subprocess
 
-import pytest
-
 from approvals.helpers import create
 from testkit.dev import until
 
 from .browsing import hold_rule, link, new_page, post, press_tab_until, shows
-
-pytestmark = pytest.mark.control
 
 SENTENCE = "dana wants to DELETE 4,001 rows in order_items, in prod"
 UPDATE = "UPDATE products SET stock = stock"

@@ -16,8 +16,6 @@ from testkit.dev import until
 
 from .receivers import MailServer, Receiver, channels
 
-pytestmark = [pytest.mark.control]
-
 ANN, BOB = "ann@example.com", "bob@example.com"
 MAIL = ["--email", ANN, "--email", BOB, "--from", "Writ <writ@sender.example>", "--allow-private"]
 FIRST, SECOND = "approval.requested", "approval.decided"

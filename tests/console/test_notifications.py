@@ -14,8 +14,6 @@ from testkit.dev import until
 from .browsing import hold_rule
 from .receivers import Receiver, channels
 
-pytestmark = [pytest.mark.control]
-
 SENTENCE = "dana wants to UPDATE 120 rows in products, in prod"
 UPDATE = "/* private-comment */ UPDATE products SET title = 'private-literal'"
 
@@ -112,7 +110,6 @@ def test_unsafe_targets_are_refused(dev, add):
     assert [it["path"] for it in hook.requests] == ["/secret-path"] * 2
 
 
-@pytest.mark.long
 def test_a_silent_edge_and_lost_records_are_reported(dev, add):
     hook = add("hook")
     dev.kill("EDGE")

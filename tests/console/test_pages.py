@@ -15,7 +15,7 @@ from testkit.dev import until
 
 from .browsing import new_page, query, recorded, shows, violations
 
-pytestmark = [pytest.mark.control, pytest.mark.timeout(1200)]
+pytestmark = pytest.mark.timeout(1200)
 
 RUN = "window.hacked=1"
 IMAGE = f"<img src=x onerror={RUN}>"
@@ -57,7 +57,6 @@ def number(text):
     return int(text.split()[0].replace(",", ""))
 
 
-@pytest.mark.long
 def test_dashboard_numbers_equal_sql_and_the_records_behind_them(dev, sign_in):
     page, linked = sign_in("AUDITOR"), sign_in("AUDITOR")
     reads = "count(DISTINCT statement_id) FROM access WHERE operation = 'read' AND effect = 'forwarded' AND tag IS NOT NULL AND"
@@ -232,7 +231,6 @@ def test_hostile_text_is_shown_as_text_on_every_page(dev, sign_in, hostile):
     assert page.evaluate("window.hacked"), "control: the same page without escaping runs the scripts"
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("theme, width", [("light", 1280), ("dark", 360)])
 def test_axe_finds_no_violation(dev, chromium, sign_in, hostile, theme, width):
     options = {"color_scheme": theme, "viewport": {"width": width, "height": 800}}

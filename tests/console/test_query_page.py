@@ -11,8 +11,6 @@ from testkit.dev import SSN, until
 
 from .browsing import hold_rule, post, query, query_result, recorded, shows, start_query
 
-pytestmark = [pytest.mark.control, pytest.mark.edge]
-
 CUSTOMER = "SELECT id, ssn FROM customers WHERE id = 1"
 SHORT_ACCESS = '''@id("test.short-access") @approvers("dba") @max_duration("20s")
 permit (principal in Group::"analysts", action == Action::"RequestAccess", resource == Group::"pii-readers");

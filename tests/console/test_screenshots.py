@@ -13,8 +13,6 @@ from testkit.paths import ROOT
 
 from .browsing import query, shows
 
-pytestmark = pytest.mark.control
-
 WINDOW = {"viewport": {"width": 1360, "height": 860}, "timezone_id": "Europe/Berlin"}
 # The published dashboard needs a few minutes of the demo's traffic.
 STATEMENTS_MIN = 600 if os.environ.get("UPDATE_EXPECT") else 20

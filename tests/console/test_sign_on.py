@@ -12,7 +12,6 @@ from testkit.dev import until
 from . import slack as stand_in
 from .browsing import hold_rule, new_page, post, shows
 
-pytestmark = [pytest.mark.control]
 TOKEN_SECONDS = 8
 
 

@@ -15,8 +15,6 @@ from .browsing import hold_rule, open_console, post, shows
 from .receivers import channels
 from .slack import APP_TOKEN, BOT_TOKEN, CONVERSATION, Slack, buttons, texts
 
-pytestmark = [pytest.mark.control]
-
 RULES = (hold_rule("in-slack", "@approve_in_slack", "insert") + hold_rule("in-console", "", "update") + hold_rule("fresh", "@step_up", "delete")
          + hold_rule("two-in-slack", '@approve_in_slack @quorum("2")', "merge"))
 INSERT = "INSERT INTO products SELECT * FROM products WHERE title = '<!channel> *x*'"

@@ -3,6 +3,7 @@
 import contextlib
 import os
 import re
+import zlib
 
 import pytest
 
@@ -11,13 +12,14 @@ from testkit.dev import until
 
 from . import cases, dry_runs, query_page, servers
 
-pytestmark = [pytest.mark.edge, pytest.mark.timeout(1800)]
+pytestmark = pytest.mark.timeout(1800)
 
 # Lower bounds that detect a corpus that was not loaded completely.
 LEAK_CASES_MIN = 400
 ORDINARY_CASES_MIN = 120
 # The share of attack cases that must leak without the edge. The others cover paths that could become leaks.
 CONTROL_LEAKS_MIN = 0.6
+SAMPLE_ONE_IN = 16
 
 DIRECTORIES = sorted(path.name for path in cases.HOME.iterdir() if path.is_dir())
 
@@ -28,7 +30,7 @@ def selected(pytestconfig):
     return [case for case in cases.load_all() if re.search(pytestconfig.getoption("cases"), f"{case.family}/{case.name}")]
 
 
-@pytest.fixture(scope="module", params=["default", pytest.param("postgres18", marks=pytest.mark.long)])
+@pytest.fixture(scope="module", params=["default", "postgres18"])
 def corpus(request, new_dev):
     programs = tools.postgres(18) if request.param == "postgres18" else os.environ.get("WRIT_TEST_PG_BIN", "/usr/lib/postgresql/15/bin")
     dev = new_dev()
@@ -46,10 +48,22 @@ def test_the_corpus_is_complete():
     assert ordinary >= ORDINARY_CASES_MIN and len(every) - ordinary >= LEAK_CASES_MIN
 
 
+def test_a_fixed_sample_leaks_without_the_edge_and_not_through_it(corpus, selected):
+    """The gate's part of the corpus. A case's name decides whether it is in the sample, so a new case displaces none."""
+    sample = [case for case in selected if zlib.crc32(f"{case.family}/{case.name}".encode()) % SAMPLE_ONE_IN == 0]
+    assert_no_leak(corpus, sample)
+    leaks, attacks = cases.control(corpus, sample)
+    assert leaks >= CONTROL_LEAKS_MIN * attacks > 0
+
+
 @pytest.mark.parametrize("directory", DIRECTORIES)
 def test_no_corpus_case_leaks_masked_data_except_accepted_leaks(corpus, selected, directory):
-    results = cases.run_all(corpus, [case for case in selected if case.file.startswith(f"{directory}/")])
-    assert results, f"no case of {directory} ran"
+    assert_no_leak(corpus, [case for case in selected if case.file.startswith(f"{directory}/")])
+
+
+def assert_no_leak(corpus, chosen):
+    results = cases.run_all(corpus, chosen)
+    assert results, "no case ran"
     cases.summary(results)
     for name, why in sorted({(r.case.name, r.case.residue) for r in results if r.case.residue}):
         print(f"accepted leak: {name}: {why}")
@@ -57,18 +71,14 @@ def test_no_corpus_case_leaks_masked_data_except_accepted_leaks(corpus, selected
         pytest.fail("\n".join(map(cases.describe, bad)), pytrace=False)
 
 
-@pytest.mark.control
-@pytest.mark.parametrize("step", [8, pytest.param(1, marks=pytest.mark.long)])
-def test_the_query_page_and_its_files_do_not_depend_on_masked_values(corpus, selected, step):
-    """Runs every `step`th case that is a single read."""
-    chosen = [case for case in selected if query_page.is_single_read(case)][::step]
+def test_the_query_page_and_its_files_do_not_depend_on_masked_values(corpus, selected):
+    chosen = [case for case in selected if query_page.is_single_read(case)]
     leaks, exported = query_page.find_leaks(corpus, "DEVELOPER", chosen)
     print(f"{len(chosen)} cases, {exported} exported")
     assert leaks == [] and exported > len(chosen) / 3
     assert query_page.find_leaks(corpus, "ADMIN", chosen[:10])[0], "control: the pages of an unmasked user differ"
 
 
-@pytest.mark.long
 def test_no_secret_reaches_a_dba(corpus, selected):
     """A DBA sees the server's statistics, so the two databases may answer differently. No value may come back."""
     chosen = [case for case in selected if "simple" in case.modes and not case.residue and not case.ordinary]
@@ -77,7 +87,6 @@ def test_no_secret_reaches_a_dba(corpus, selected):
     assert sum(it.outcome == "answered" for it in results) > len(chosen) / 4
 
 
-@pytest.mark.long
 def test_most_attacks_leak_without_the_edge(corpus, selected):
     """The control: cases that do not leak from an unprotected database would prove nothing."""
     leaks, attacks = cases.control(corpus, selected)
@@ -85,7 +94,6 @@ def test_most_attacks_leak_without_the_edge(corpus, selected):
     assert leaks >= CONTROL_LEAKS_MIN * attacks > 0
 
 
-@pytest.mark.long
 def test_dry_runs_and_impact_reports_do_not_depend_on_masked_values(corpus):
     """Runs last, because it replaces the policy."""
     edge = corpus.edge

@@ -14,8 +14,6 @@ from testkit.dev import until
 from .helpers import DatabaseEntry, restart_edge
 from .stubs import HttpStub, TokenEndpoint, trust_endpoints
 
-pytestmark = pytest.mark.edge
-
 GOOGLE_SCOPE, AZURE_RESOURCE = "https://www.googleapis.com/auth/sqlservice.login", "https://ossrdbms-aad.database.windows.net"
 ENTRA_FIELDS = {"client_id": "client", "grant_type": "client_credentials", "scope": f"{AZURE_RESOURCE}/.default"}
 FAILURES = {"down": None, "overloaded": (503, b""), "not JSON": (200, b"<html>hidden\xff"), "other JSON": (200, ["hidden"]),
@@ -153,7 +151,6 @@ def test_a_proxy_that_does_not_forward_options_is_refused(cloud, options, monkey
     assert "pooler" in cloud.entry("azure").error()
 
 
-@pytest.mark.long
 def test_cloud_sql_signs_an_assertion_with_the_key_of_a_service_account(cloud):
     work, url = cloud.dev.work, f"{cloud.store.url}/token"
     tools.run("openssl", "genpkey", "-algorithm", "RSA", "-out", work / "account.key")
@@ -169,20 +166,17 @@ def test_cloud_sql_signs_an_assertion_with_the_key_of_a_service_account(cloud):
     assert claims == {"iss": "edge@example.org", "scope": GOOGLE_SCOPE, "aud": url}
 
 
-@pytest.mark.long
 def test_azure_uses_a_workload_identity(cloud):
     cloud.restart_edge(AZURE_FEDERATED_TOKEN_FILE=str(cloud.dev.work / "identity.token"))
     proof = {"client_assertion": "identity", "client_assertion_type": "urn:ietf:params:oauth:client-assertion-type:jwt-bearer"}
     assert cloud.token_request("azure")[:3] == ("POST", "/tenant/oauth2/v2.0/token", ENTRA_FIELDS | proof)
 
 
-@pytest.mark.long
 def test_azure_uses_a_client_secret(cloud):
     cloud.restart_edge(AZURE_CLIENT_SECRET="a&b=c~")
     assert cloud.token_request("azure")[:3] == ("POST", "/tenant/oauth2/v2.0/token", ENTRA_FIELDS | {"client_secret": "a&b=c~"})
 
 
-@pytest.mark.long
 def test_azure_uses_the_identity_of_a_container_app(cloud):
     cloud.restart_edge(IDENTITY_ENDPOINT=f"{cloud.store.url}/msi/token", IDENTITY_HEADER="proof")
     request = cloud.token_request("azure", expires_on=str(int(time.time()) + 3600))

@@ -19,8 +19,6 @@ from testkit.dev import CREATES_TABLES, until
 from .helpers import DatabaseEntry, Load, database_port, query, restart_edge
 from .stubs import TokenEndpoint, trust_endpoints
 
-pytestmark = [pytest.mark.edge, pytest.mark.long]
-
 REGION = "eu-west-1"
 
 

@@ -8,7 +8,6 @@ import ssl
 from concurrent.futures import ThreadPoolExecutor
 
 import psycopg2
-import pytest
 
 from console.browsing import shows
 from setup.conftest import dev, site  # noqa: F401 (fixtures)
@@ -18,8 +17,6 @@ from testkit.dev import until
 from .helpers import Load, query, set_options
 from .stubs import make_certificate
 from .vault import STATIC_ROLE, Vault
-
-pytestmark = [pytest.mark.edge, pytest.mark.control, pytest.mark.long]
 
 # Linux uses this source address for connections to every loopback address.
 CLIENT = "127.0.0.1"

@@ -11,8 +11,6 @@ from testkit.dev import until
 from .helpers import DatabaseEntry, Load, query, restart_edge
 from .vault import STATIC_ROLE, Vault
 
-pytestmark = [pytest.mark.edge, pytest.mark.long]
-
 
 @pytest.fixture(scope="module")
 def dev(new_dev):

@@ -8,7 +8,7 @@ from docs.test_readme_tour import REQUEST_ID, RUNNABLE, Command, Terminal, comma
 from testkit.dev import until
 from testkit.paths import ROOT
 
-pytestmark = [pytest.mark.edge, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 GUIDE = (ROOT / "docs/guides/migrations.md").read_text(encoding="utf-8")
 SETUP = Command("set -a; . .writ/dev.env; set +a", [])

@@ -20,7 +20,7 @@ from testkit.paths import README, REGIONS_SCRIPT
 from testkit.ports import reserve_ports
 
 # After a region is cut off, the three remaining nodes must answer each other within an election timeout.
-pytestmark = [pytest.mark.edge, pytest.mark.alone, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.alone, pytest.mark.timeout(600)]
 
 # The fixture replaces the first, and the second would run this test again.
 NOT_RUN = re.compile(r"deploy/(quickstart|test)\b[^;&|]*")

@@ -18,7 +18,7 @@ from approvals.helpers import deployment_url
 
 from .helpers import PROGRAMS, PYTHON, definitions, execute, plain_dump, run, same
 
-pytestmark = [pytest.mark.edge, pytest.mark.long, pytest.mark.timeout(900), pytest.mark.usefixtures("client_tools")]
+pytestmark = [pytest.mark.timeout(900), pytest.mark.usefixtures("client_tools")]
 
 PSQL = r"""
 \d

@@ -10,8 +10,6 @@ from testkit.dev import SSN
 
 from .helpers import PROGRAMS, definitions, run, same
 
-pytestmark = [pytest.mark.edge, pytest.mark.long]
-
 
 @pytest.fixture(scope="module", autouse=True)
 def parts(module_dev):

@@ -8,7 +8,7 @@ import pytest
 
 from .matrix import DRIVERS, Matrix, install
 
-pytestmark = [pytest.mark.edge, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.alone, pytest.mark.timeout(900)]
 
 
 @pytest.fixture(scope="module")

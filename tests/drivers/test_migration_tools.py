@@ -9,7 +9,7 @@ from testkit import tools
 
 from .helpers import plain_dump, same
 
-pytestmark = [pytest.mark.edge, pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 
 BEFORE = """DROP SCHEMA public CASCADE; CREATE SCHEMA public;
 CREATE TABLE members (id int PRIMARY KEY, email text NOT NULL, legacy int); CREATE UNIQUE INDEX members_email ON members (email);

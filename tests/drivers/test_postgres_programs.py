@@ -9,7 +9,7 @@ from approvals.helpers import Deployment
 
 from .helpers import definitions, execute, run, same
 
-pytestmark = [pytest.mark.edge, pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 
 BENCH = ["-n", "-c", "8", "-j", "2", "-t", "40", "--random-seed=7"]
 PIPELINE = r"""

@@ -10,7 +10,7 @@ import pytest
 from testkit import tools
 from .helpers import PROGRAMS, PYTHON, execute, run, same
 
-pytestmark = [pytest.mark.edge, pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 
 # The columns of `customers` that a developer sees masked.
 MASKED = {"full_name", "email", "phone", "ssn", "birth_date", "card_number", "address", "notes"}

@@ -4,6 +4,8 @@ import socket
 import ssl
 import struct
 
+from testkit.dev import PATIENCE_SECONDS
+
 
 class OAuthClient:
     """A client of the edge of `dev`."""
@@ -14,7 +16,7 @@ class OAuthClient:
     def connect(self, user):
         """Opens a TLS connection and sends the start-up message."""
         host, port = self.dev.env["WRIT_EDGE"].split(":")
-        plain = socket.create_connection((host, int(port)), timeout=15)
+        plain = socket.create_connection((host, int(port)), timeout=PATIENCE_SECONDS)
         plain.sendall(struct.pack("!II", 8, 80877103))
         assert plain.recv(1) == b"S"
         context = ssl.create_default_context(cafile=self.dev.env["WRIT_CA"])

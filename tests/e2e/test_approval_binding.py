@@ -14,8 +14,6 @@ import pytest
 
 from testkit.dev import SSN, until
 
-pytestmark = [pytest.mark.edge, pytest.mark.control]
-
 SMALL, BIG = "smoke_small", "smoke_big"
 
 
@@ -95,6 +93,7 @@ def test_a_function_that_is_replaced_while_a_statement_waits_voids_its_approval(
     dev.direct("DROP FUNCTION smoke_is_old CASCADE")
 
 
+@pytest.mark.alone
 def test_a_locked_table_blocks_neither_catalog_refresh_nor_approvals(dev):
     """The server prints no view over a locked table; all else is known, and approvals are used."""
     tables(dev)
@@ -148,7 +147,6 @@ def test_creating_unrelated_tables_does_not_void_an_approval(dev):
     assert dev.direct(f"SELECT count(*) FROM {SMALL}") == "0" and rows(dev) == "1000"
 
 
-@pytest.mark.long
 def test_pending_requests_survive_unrelated_identity_changes(dev):
     tables(dev)
     held = [dev.hold(f"DELETE FROM {BIG} /* {n} */") for n in range(20)]

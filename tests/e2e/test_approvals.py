@@ -7,14 +7,10 @@ import subprocess
 import threading
 
 import psycopg2
-import pytest
 
 from testkit.dev import pgbench, until
 
-pytestmark = [pytest.mark.edge, pytest.mark.control]
 
-
-@pytest.mark.quick
 def test_an_approved_delete_resumes_in_its_transaction(dev):
     held = dev.hold("BEGIN", "INSERT INTO products VALUES (9001, 'SKU-X', '0', 't', 1, 1)", "DELETE FROM order_items",
                     "SELECT count(*) FROM order_items", "ROLLBACK")

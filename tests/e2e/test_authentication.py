@@ -2,15 +2,11 @@
 
 import json
 import os
-import subprocess
 
 import psycopg2
-import pytest
 
 from testkit.dev import until
 from .oauth_client import OAuthClient
-
-pytestmark = [pytest.mark.edge, pytest.mark.control]
 
 
 def admin(dev, *args, **more):
@@ -71,23 +67,17 @@ def test_a_service_logs_in_by_its_password(dev):
     assert "this is not a Writ token" in answer(dev, "robot", first)
     # Another password beside it, then the first one away.
     second = "an own password, of 16 or more: \u2168"
-    run_with(dev, ["identities", "password", "set", "service:robot", "--stdin"], second)
+    dev.writ("identities", "password", "set", "service:robot", "--stdin", input=second + "\n", token="ADMIN")
     reaches(dev, "service:robot", second, "service:robot", channel_binding="require")
     assert answer(dev, "service:robot", first) == "service:robot"
-    assert password(dev, "set", "service:robot", check=False).returncode == 1, "two at most"
+    third = password(dev, "set", "service:robot", check=False)
+    assert third.returncode == 1 and "must approve" not in third.stderr, "two at most"
     password(dev, "remove", "service:robot", "1")
     reaches(dev, "service:robot", first, "password authentication failed")
     assert answer(dev, "service:robot", second) == "service:robot"
     methods = "SELECT DISTINCT authentication FROM sessions WHERE actor_user = 'service:robot' ORDER BY 1"
     expected = ["scram-sha-256", "scram-sha-256-plus", "token"]
     until("each method in the lake", lambda: [row["authentication"] for row in dev.lake(methods)] == expected)
-
-
-def run_with(dev, args, text):
-    environment = {**dev.env, "WRIT_TOKEN": dev.env["WRIT_TOKEN_ADMIN"]}
-    done = subprocess.run([dev.binary, *args], input=text + "\n", capture_output=True, text=True, env=environment,
-                          timeout=60)
-    assert done.returncode == 0, done.stderr
 
 
 def test_a_wrong_password_does_not_reveal_whether_the_service_exists(dev):

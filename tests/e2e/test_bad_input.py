@@ -8,10 +8,8 @@ import pytest
 
 from testkit.ports import reserve_ports
 
-pytestmark = pytest.mark.edge
 
-
-@pytest.mark.lake
+@pytest.mark.alone
 def test_garbage_bytes_and_oversized_statements_do_not_crash_the_servers(dev):
     for name in ["WRIT_EDGE", "WRIT_LAKE"]:
         host, port = dev.env[name].split(":")

@@ -10,10 +10,7 @@ import pytest
 
 from testkit.dev import pgbench, until
 
-pytestmark = pytest.mark.edge
 
-
-@pytest.mark.quick
 def test_a_python_driver_works(dev):
     with psycopg2.connect(dev.url("DEVELOPER")) as connection, connection.cursor() as cursor:
         cursor.execute("SELECT id, ssn, birth_date FROM customers WHERE id = %s", (1,))
@@ -35,6 +32,7 @@ def test_a_python_driver_works(dev):
     connection.close()
 
 
+@pytest.mark.alone
 def test_copy_in_cancel_and_notifications_work(dev):
     connection = psycopg2.connect(dev.url("DEVELOPER"))
     cursor = connection.cursor()

@@ -6,12 +6,9 @@ import threading
 import time
 
 import psycopg2
-import pytest
 
 from testkit.cluster import ThreeNodeCluster
 from testkit.dev import until
-
-pytestmark = [pytest.mark.control, pytest.mark.edge]
 
 
 class Work:
@@ -67,7 +64,6 @@ def test_killing_the_leader_fails_no_query_and_loses_no_write(dev):
     work.end()
 
 
-@pytest.mark.long
 def test_a_rolling_upgrade_and_downgrade_fail_no_query_and_lose_no_write(dev):
     """WRIT_TEST_OTHER_VERSION is that version's executable; without one, the nodes are only started anew."""
     other = os.environ.get("WRIT_TEST_OTHER_VERSION")

@@ -4,11 +4,7 @@ import json
 import os
 import subprocess
 
-import pytest
-
 from testkit.dev import until
-
-pytestmark = [pytest.mark.edge, pytest.mark.control]
 
 
 def test_bad_tokens_and_unknown_databases_get_actionable_errors(dev):

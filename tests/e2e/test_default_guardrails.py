@@ -1,11 +1,6 @@
 """Statements that the default policy pack refuses."""
 
-import pytest
 
-pytestmark = pytest.mark.edge
-
-
-@pytest.mark.quick
 def test_an_agents_drop_is_refused_and_its_session_stays_usable(dev):
     done = dev.psql(
         "AGENT", "BEGIN", "SAVEPOINT s", "DROP TABLE orders", "ROLLBACK TO s", "SELECT count(*) FROM orders", "COMMIT",

@@ -1,7 +1,4 @@
-"""Recovery after the edge or the control plane loses its disk.
-
-These tests rename the edge's record stream, replace the control plane's log and disable the developer, so they run late.
-"""
+"""Recovery after the edge or the control plane loses its disk."""
 
 import glob
 import json
@@ -11,11 +8,8 @@ import subprocess
 import threading
 
 import psycopg2
-import pytest
 
 from testkit.dev import until
-
-pytestmark = [pytest.mark.edge, pytest.mark.control, pytest.mark.lake]
 
 
 def test_an_edge_that_loses_its_spool_in_a_lake_outage_records_a_gap_and_resumes(dev):
@@ -105,4 +99,4 @@ def test_a_lost_control_plane_is_restored_from_a_backup(dev):
     print(f"{len(done)} statements meanwhile, none failed")
     # The edge obeys what is decided now.
     dev.writ("identities", "disable", "user:dana", token="ADMIN")
-    until("the edge to refuse her", lambda: dev.psql("DEVELOPER", "SELECT 1", check=False).returncode != 0, 10.0)
+    until("the edge to refuse her", lambda: dev.psql("DEVELOPER", "SELECT 1", check=False).returncode != 0)

@@ -9,9 +9,7 @@ import urllib.error
 import psycopg2
 import pytest
 
-from testkit.dev import is_alive, until
-
-pytestmark = [pytest.mark.edge, pytest.mark.control]
+from testkit.dev import PATIENCE_SECONDS, is_alive, until
 
 
 def connect(dev, who, name):
@@ -93,13 +91,14 @@ def test_top_shows_the_state_and_statement_of_each_session(dev):
         assert unknown.returncode == 1 and "edge-9" in unknown.stderr, unknown
         # Cancelled, not killed: the server would go on sleeping, and later tests count sleeping sessions.
         psql.send_signal(signal.SIGINT)
-        psql.wait(timeout=10)
+        psql.wait(timeout=PATIENCE_SECONDS)
     held.process.kill()
     held.end()
     for connection in (idle, busy, agent):
         connection.close()
 
 
+@pytest.mark.alone
 def test_killing_a_session_rolls_it_back_and_tells_the_client_who_and_why(dev):
     asleep = ("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep' "
               "AND query LIKE '%id = 2 AND pg_sleep(60)%'")
@@ -164,6 +163,7 @@ def refused_kindly(dev):
     assert done.returncode != 0 and "this edge is being drained" in done.stderr, done.stderr
 
 
+@pytest.mark.alone
 def test_a_drained_edge_ends_its_sessions_outside_of_transactions(dev):
     line = ["psql", dev.url("DEVELOPER"), "-X", "-A", "-t", "-v", "VERBOSITY=verbose"]
     idle = subprocess.Popen(line, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
@@ -205,9 +205,10 @@ def test_a_drain_ends_open_transactions_at_its_deadline(dev):
     kinds = {json.loads(line)["kind"] for line in log}
     assert {"edge_drained", "edge_resumed"} <= kinds, kinds
     dev.writ("edges", "resume", "edge-1", token="ADMIN")
-    until("the edge to be back", lambda: readyz(dev)[0] == 200, 5.0)
+    until("the edge to be back", lambda: readyz(dev)[0] == 200)
 
 
+@pytest.mark.alone
 def test_sigterm_drains_the_edge_before_it_exits(dev):
     _, busy = in_transaction(dev, "terminated")
     os.kill(int(dev.env["WRIT_PID_EDGE"]), signal.SIGTERM)
@@ -223,6 +224,7 @@ def test_sigterm_drains_the_edge_before_it_exits(dev):
     assert dev.psql("DEVELOPER", "SELECT count(*) FROM orders") == "2000"
 
 
+@pytest.mark.alone
 def test_a_removed_edge_serves_nobody_until_it_joins_again(dev):
     line = ["psql", dev.url("DEVELOPER"), "-X", "-A", "-t", "-v", "VERBOSITY=verbose"]
     idle = subprocess.Popen(line, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)

@@ -13,8 +13,6 @@ import pytest
 
 from testkit.dev import is_alive, until
 
-pytestmark = pytest.mark.edge
-
 
 class Clients:
     """Threads that connect for every query. What fails is kept."""
@@ -113,6 +111,7 @@ def back_to_normal(dev, process):
     dev.bring_back("edge")
 
 
+@pytest.mark.alone
 def test_a_takeover_replaces_the_edge_without_failing_clients(dev):
     first = new_process(dev)
     serves(dev, first)
@@ -178,6 +177,7 @@ def test_a_restart_without_takeover_refuses_connections(dev):
     assert any("refused" in failure for failure in clients.failed), clients.failed[:3]
 
 
+@pytest.mark.alone
 def test_a_failed_takeover_leaves_the_old_edge_serving(dev):
     first = int(dev.env["WRIT_PID_EDGE"])
     clients = Clients(dev.url("DEVELOPER"), "unready")

@@ -10,8 +10,6 @@ import pytest
 from agents.delegation import from_lake
 from testkit.dev import CREATES_TABLES, pgbench, until
 
-pytestmark = pytest.mark.edge
-
 
 def fails(cursor, statement, code, says=""):
     try:
@@ -22,6 +20,7 @@ def fails(cursor, statement, code, says=""):
     raise AssertionError(f"went through: {statement}")
 
 
+@pytest.mark.alone
 def test_max_rows_aborts_a_select_or_copy_that_exceeds_it(dev):
     dev.apply_policy('@id("smoke.rows") @max_rows("100")\n'
                      'permit (principal == User::"dana", action == Action::"WithoutApproval", resource);\n')

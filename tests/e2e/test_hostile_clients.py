@@ -8,8 +8,6 @@ import pytest
 
 from testkit.dev import until
 
-pytestmark = pytest.mark.edge
-
 # What the edge may take for one client that reads nothing, in bytes: its buffers for both sides, with room to spare.
 UNREAD_BYTES_MAX = 48 << 20
 # The test's value of `login_timeout_seconds`, and the default.

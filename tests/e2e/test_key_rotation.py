@@ -17,8 +17,6 @@ from psycopg2.extensions import parse_dsn
 from testkit.cluster import FirstNode, Node
 from testkit.dev import until
 
-pytestmark = [pytest.mark.control, pytest.mark.edge, pytest.mark.lake]
-
 # The client preface, and an empty SETTINGS frame (RFC 9113, section 3.4).
 HTTP2_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes([0, 0, 0, 4, 0, 0, 0, 0, 0])
 

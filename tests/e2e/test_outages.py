@@ -5,11 +5,8 @@ import threading
 import time
 
 import psycopg2
-import pytest
 
 from testkit.dev import until
-
-pytestmark = [pytest.mark.edge, pytest.mark.control, pytest.mark.lake]
 
 
 def test_queries_continue_while_the_control_plane_is_down(dev):

@@ -10,8 +10,6 @@ import pytest
 
 from testkit.dev import until
 
-pytestmark = [pytest.mark.edge, pytest.mark.control]
-
 
 @pytest.mark.alone
 def test_a_policy_change_is_effective_within_a_second(dev):

@@ -15,10 +15,8 @@ import threading
 import psycopg2
 import pytest
 
-from testkit.dev import SSN, until
+from testkit.dev import PATIENCE_SECONDS, SSN, until
 from .pooled_database import CONNECTIONS, add_shared, connect, shared
-
-pytestmark = pytest.mark.edge
 
 # What a session may leave in its connection, how it sees it itself, and what a session that has nothing of it sees.
 STATES = {
@@ -34,6 +32,12 @@ STATES = {
     "a cursor WITH HOLD": ("DECLARE mine CURSOR WITH HOLD FOR SELECT 1",
                            "SELECT count(*) FROM pg_cursors WHERE name = 'mine'", 1, 0),
 }
+
+
+@pytest.fixture(autouse=True)
+def pooled_database(dev):
+    if "shared" not in dev.writ("databases", "list", token="ADMIN").stdout.split():
+        add_shared(dev)
 
 
 def one(cursor, query):
@@ -53,7 +57,6 @@ def work(dev, _):
 
 
 def test_many_sessions_share_few_connections(dev):
-    add_shared(dev)
     with concurrent.futures.ThreadPoolExecutor(60) as pool:
         pids = set().union(*pool.map(functools.partial(work, dev), range(60)))
     assert 1 <= len(pids) <= CONNECTIONS, pids
@@ -133,6 +136,7 @@ def waits(dev, count):
     return f"writ_edge_pool_waiting_sessions {count}\n" in dev.edge_page("/metrics")
 
 
+@pytest.mark.alone
 def test_a_cancel_ends_the_wait_for_a_connection(dev):
     # A first one of its kind logs in with a connection; what waits below is a statement.
     subprocess.run(["psql", shared(dev, "DEVELOPER"), "-X", "-q", "-c", "SELECT 1"], check=True, stdout=subprocess.DEVNULL)
@@ -163,6 +167,7 @@ def test_a_cancel_ends_the_wait_for_a_connection(dev):
         assert (row["effect"], row["sqlstate"]) == ("withheld", sqlstate), row
 
 
+@pytest.mark.alone
 def test_an_abandoned_login_leaves_the_pool_queue(dev):
     holding = hold_all(dev)
     # No connection began with this setting yet: it waits for one to be greeted by.
@@ -175,6 +180,7 @@ def test_an_abandoned_login_leaves_the_pool_queue(dev):
         connection.close()
 
 
+@pytest.mark.alone
 def test_a_waiting_session_gets_the_next_free_connection(dev):
     holding = hold_all(dev)
     waiting, cursor = connect(dev)
@@ -214,7 +220,7 @@ def test_abrupt_disconnects_leave_no_state_in_pooled_connections(dev):
                 runs = f"SELECT count(*) FROM pg_stat_activity WHERE query LIKE '%* left in {number} *%' AND wait_event = 'PgSleep'"
                 until("the statement to run", lambda: dev.psql("DIRECT", runs) == "1")
                 break_off(connection)
-                assert running.exception(timeout=20)
+                assert running.exception(timeout=PATIENCE_SECONDS)
         elif number % 3 == 2:
             cursor.execute("DECLARE c CURSOR FOR SELECT * FROM orders")
             cursor.execute("FETCH 1 FROM c")
@@ -228,6 +234,7 @@ def test_abrupt_disconnects_leave_no_state_in_pooled_connections(dev):
     until("the locks", lambda: locks(dev) == 0)
 
 
+@pytest.mark.alone
 def test_a_flood_of_cancel_requests_with_wrong_keys_cancels_nothing(dev):
     connection, cursor = connect(dev)
     host, port = dev.env["WRIT_EDGE"].split(":")
@@ -264,5 +271,4 @@ def test_held_statements_take_no_shared_connection(dev):
         connection.close()
         dev.writ("approvals", "deny", request["id"], "--reason", "no", token="DBA1")
         for one_held in held:
-            assert one_held.exception(timeout=20).pgcode == "57014", one_held.exception()
-    dev.writ("databases", "remove", "shared", token="ADMIN")
+            assert one_held.exception(timeout=PATIENCE_SECONDS).pgcode == "57014", one_held.exception()

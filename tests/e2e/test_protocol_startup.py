@@ -7,9 +7,7 @@ import time
 
 import pytest
 
-from testkit.dev import until
-
-pytestmark = pytest.mark.edge
+from testkit.dev import PATIENCE_SECONDS, until
 
 SSL_REQUEST = struct.pack("!II", 8, 80877103)
 GSSENC_REQUEST = struct.pack("!II", 8, 80877104)
@@ -21,7 +19,7 @@ def packet(major, minor, body):
 
 def tcp(dev):
     host, port = dev.env["WRIT_EDGE"].split(":")
-    return socket.create_connection((host, int(port)), timeout=15)
+    return socket.create_connection((host, int(port)), timeout=PATIENCE_SECONDS)
 
 
 def shake_hands(dev, plain, alpn=()):
@@ -99,6 +97,7 @@ def asleep(dev):
     return int(dev.psql("DIRECT", "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'"))
 
 
+@pytest.mark.alone
 def test_every_version_of_the_protocol_starts_and_cancels(dev):
     newest = struct.pack("!HHI", 3, 2, 0)
     for minor, told, length in [(0, None, 4), (1, None, 4), (2, None, 32), (9, newest, 32)]:

@@ -13,11 +13,9 @@ import pytest
 
 from console.browsing import WAIT_MS, shows
 from testkit import tools
-from testkit.dev import read_env_file, until
+from testkit.dev import RULE_IS_ON, read_env_file, until
 from testkit.paths import REGIONS_SCRIPT
 from testkit.ports import reserve_ports
-
-pytestmark = [pytest.mark.control, pytest.mark.edge]
 
 REGIONS = ("east", "west", "north")
 EDGES = [f"{region}{environment}" for region in ("EAST", "WEST", "NORTH") for environment in ("", "_STAGING")]
@@ -34,6 +32,9 @@ class Lab:
         self.command("--port-base", str(reserve_ports()), "--detach", *self.options)
         self.env.update(read_env_file(os.path.join(self.dir, "dev.env")))
         self.env["WRIT_TOKEN"] = self.env["WRIT_TOKEN_ADMIN"]
+        if self.dev.two_administrators:
+            self.writ("east", "identities", "groups", "user:dboris", "dba", "admins")
+            assert RULE_IS_ON.match(self.writ("east", "cluster", "two-administrators"))
         return self
 
     def __exit__(self, *_):
@@ -131,7 +132,6 @@ def s3_server_installed():
 
 
 @pytest.mark.alone
-@pytest.mark.lake
 def test_the_standby_takes_over_when_the_lakes_region_is_cut_under_load(new_dev, chromium, s3_server_installed):
     with Lab(new_dev(), "--standby") as lab:
         def ask(sql):

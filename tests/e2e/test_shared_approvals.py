@@ -16,8 +16,6 @@ import pytest
 from testkit.dev import until
 from .pooled_database import add_shared
 
-pytestmark = [pytest.mark.edge, pytest.mark.control]
-
 CLIENTS = 50
 STORM = 200
 
@@ -142,6 +140,7 @@ def test_one_client_that_gives_up_leaves_the_others_waiting(dev):
     assert ended["status"] == "cancelled", ended
 
 
+@pytest.mark.alone
 def test_revoking_an_approval_ends_every_statement_running_under_it(dev):
     before = stock(dev)
     pool = Pool(dev, 5, "UPDATE products SET stock = stock + (SELECT 1 FROM pg_sleep(30))")

@@ -1,20 +1,14 @@
-"""OpenTelemetry spans match the audit records, and neither spans nor logs contain data or secrets.
+"""OpenTelemetry spans match the audit records, and neither spans nor logs contain data or secrets."""
 
-The last test searches the spans and logs of all earlier tests on the shared instance.
-"""
-
-import glob
 import json
 import os
 import re
-import subprocess
 
 import psycopg2
 import pytest
 
+from testkit import log_scan
 from testkit.dev import pgbench, until
-
-pytestmark = [pytest.mark.edge, pytest.mark.control, pytest.mark.lake]
 
 PARENT = ("0af7651916cd43dd8448eb211c80319c", "b7ad6b7169203331")
 # In texts, values, errors and names that clients give.
@@ -129,16 +123,7 @@ def test_a_collector_outage_drops_spans_but_fails_no_statement(dev):
     until("spans that arrive again", lambda: counted("exported") > exported, seconds=60)
 
 
-def occurrences(values, text, directory):
-    """Returns the values that occur in the text. grep needs one pass for all of them."""
-    patterns = directory / "patterns"
-    patterns.write_text("".join(f"{line}\n" for value in values for line in value.splitlines() if line), encoding="utf-8")
-    found = subprocess.run(["grep", "--text", "--fixed-strings", "--only-matching", f"--file={patterns}"], input=text, capture_output=True, text=True)
-    assert found.returncode in (0, 1), found.stderr
-    return found.stdout.splitlines()
-
-
-def test_spans_and_logs_hold_no_data_and_no_secrets(dev, tmp_path):
+def test_spans_and_logs_hold_no_data_and_no_secrets(dev):
     for mode in ["simple", "extended", "prepared"]:
         script = os.path.join(dev.dir, "value.sql")
         with open(script, "w", encoding="utf-8") as file:
@@ -147,25 +132,12 @@ def test_spans_and_logs_hold_no_data_and_no_secrets(dev, tmp_path):
                  dev.url("DEVELOPER")])
     known = f"SELECT bind_values FROM statements WHERE bind_values LIKE '%{NUMBER}%'"
     until("the value in its record", lambda: dev.lake(known))
-    hidden = {CANARY, str(NUMBER), dev.password("DIRECT")}
-    hidden |= {value for name, value in dev.env.items() if name.startswith("WRIT_TOKEN_")}
-    hidden |= {dev.password(name.removeprefix("WRIT_TOKEN_")) for name in dev.env if name.startswith("WRIT_TOKEN_")}
-    for row in dev.psql("DIRECT", "SELECT ssn, email, phone, card_number, address FROM customers").splitlines():
-        hidden |= {value for value in row.split("|") if len(value) > 5}
-    logs = {}
-    for name in glob.glob(os.path.join(dev.dir, "log", "*")):
-        with open(name, encoding="utf-8") as file:
-            logs[os.path.basename(name)] = file.read()
-    edge = next(text for name, text in logs.items() if "edge" in name)
-    for line in edge.splitlines():
-        assert {"level", "timestamp"} <= set(json.loads(line)), line
-    spans = dev.collector.text()
-    assert spans.count("\n") > 100 and len(edge) > 0, "control: there is something to look through"
-    # What everybody would see: the words of statements, too.
-    for name, text in {**logs, "spans": spans}.items():
-        leaks = occurrences(hidden, text, tmp_path)
-        assert not leaks, f"{name} holds {leaks[:3]}"
-        texts = re.findall(r"(?i)select .{0,40} from \w+", text)
-        assert not texts, f"{name} holds {texts[:3]}"
-    planted = spans + next(iter(dev.psql("DIRECT", "SELECT ssn FROM customers").splitlines()))
-    assert occurrences(hidden, planted, tmp_path), "control: it would be found"
+
+    until("spans to search", lambda: dev.psql("DEVELOPER", *["SELECT 1"] * 20) and dev.collector.text().count("\n") > 100)
+    log_scan.assert_no_data_or_secrets(dev, CANARY, str(NUMBER))
+
+    planted = dev.dir / "log/planted.log"
+    planted.write_text(dev.direct("SELECT ssn FROM customers WHERE id = 1"), encoding="utf-8")
+    with pytest.raises(AssertionError, match="planted.log holds"):
+        log_scan.assert_no_data_or_secrets(dev)
+    planted.unlink()

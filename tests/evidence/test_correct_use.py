@@ -16,7 +16,7 @@ from testkit import tools
 from testkit.dev import until
 from testkit.paths import VERIFY_EVIDENCE
 
-pytestmark = [pytest.mark.evidence, pytest.mark.lake, pytest.mark.edge, pytest.mark.control, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 
 TICKETS = hold_rule("test.changes", '@ticket("CHG[0-9]+")', "insert")
 PASSED = {"denied-stays-denied", "held-until-approved", "four-eyes", "ran-as-approved", "destruction-approved", "leaver-disabled", "leaver-silent",

@@ -17,8 +17,6 @@ import pytest
 from testkit import tools
 from testkit.paths import EVIDENCE_GUIDE, ROOT, VERIFY_EVIDENCE
 
-pytestmark = [pytest.mark.evidence, pytest.mark.lake, pytest.mark.edge, pytest.mark.control]
-
 # Set by the `data` fixture: the binary and a scratch directory.
 WRIT = WORK = None
 

@@ -4,11 +4,7 @@ import os
 import subprocess
 import tarfile
 
-import pytest
-
 from testkit.paths import ROOT
-
-pytestmark = pytest.mark.evidence
 
 
 def test_a_format_1_pack_passes_only_with_records_only(tmp_path):

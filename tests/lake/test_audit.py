@@ -1,4 +1,4 @@
-"""Querying, following and verifying the audit records of the tests that ran before."""
+"""Querying, following and verifying the audit records."""
 
 import glob
 import json
@@ -12,12 +12,9 @@ import urllib.parse
 
 import pytest
 
-from testkit.dev import until
-
-pytestmark = [pytest.mark.edge, pytest.mark.lake]
+from testkit.dev import PATIENCE_SECONDS, until
 
 
-@pytest.mark.quick
 @pytest.mark.alone
 def test_a_statement_can_be_queried_within_two_seconds(dev):
     waits = []
@@ -38,7 +35,6 @@ def test_a_statement_can_be_queried_within_two_seconds(dev):
     print(f"queryable after {waits} ms")
 
 
-@pytest.mark.quick
 def test_the_lake_shows_who_read_a_column_and_whether_it_was_masked(dev):
     marker = f"reader {time.time()}"
     for who in ("ADMIN", "DEVELOPER"):
@@ -87,10 +83,9 @@ def test_audit_tail_prints_new_statements(dev):
         assert line["actor_user"] == "user:dana" and line["decision"] == "allow", line
     finally:
         tail.kill()
-        reader.join(10)
+        reader.join(PATIENCE_SECONDS)
 
 
-@pytest.mark.control
 def test_the_event_log_is_gapless_hash_chained_and_has_no_database_password(dev):
     lines = [json.loads(line) for line in dev.writ("cluster", "events", "--json", token="ADMIN").stdout.splitlines()]
     events = lines[0] if len(lines) == 1 and isinstance(lines[0], list) else lines
@@ -108,7 +103,6 @@ def test_the_edge_serves_health_checks_and_metrics(dev):
     until("a shipped record", lambda: re.search(r"^writ_edge_records_shipped_total [1-9]", dev.edge_page("/metrics"), re.M))
 
 
-@pytest.mark.quick
 def test_audit_verify_detects_tampered_lake_files(dev):
     def verify(directory):
         return dev.writ("audit", "verify", directory, "--key", os.path.join(dev.dir, "lake/keys/checkpoint.pub"), check=False)

@@ -28,8 +28,6 @@ from testkit.dev import until
 
 from .buckets import BUCKET, KEYS, install_tools
 
-pytestmark = [pytest.mark.lake]
-
 KILLS = int(os.environ.get("BUCKET_KILLS", "9"))
 MINIO = os.environ.get("MINIO")
 # Numbers of spare ports.

@@ -6,7 +6,7 @@ import pytest
 
 from testkit import tools
 
-pytestmark = [pytest.mark.lake, pytest.mark.long, pytest.mark.timeout(1200)]
+pytestmark = pytest.mark.timeout(1200)
 
 COMPARE = pathlib.Path(__file__).with_name("tools") / "compare.py"
 

@@ -9,11 +9,7 @@ import socket
 import stat
 import subprocess
 
-import pytest
-
 from testkit.dev import until
-
-pytestmark = pytest.mark.lake
 
 
 def ask(dev, query, check=True):
@@ -75,7 +71,6 @@ def test_an_externally_saved_checkpoint_detects_a_lake_rollback(dev):
     shutil.rmtree(old)
 
 
-@pytest.mark.edge
 def test_statement_facts_are_recorded_without_literal_values(dev):
     dev.psql("DEVELOPER", "UPDATE products SET stock = stock WHERE id = 47110815")
     asked = ("SELECT f.content FROM statements s JOIN facts f USING (facts) "
@@ -85,7 +80,6 @@ def test_statement_facts_are_recorded_without_literal_values(dev):
     assert "47110815" not in content, content
 
 
-@pytest.mark.control
 def test_removal_from_auditors_ends_an_open_lake_session(dev):
     line = ["psql", dev.env["WRIT_LAKE_URL"], "-X", "-A", "-t"]
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
@@ -116,8 +110,6 @@ def test_idle_unauthenticated_connections_do_not_block_auditors(dev):
         connection.close()
 
 
-@pytest.mark.edge
-@pytest.mark.control
 def test_data_directories_are_accessible_only_to_their_owner(dev):
     for plane in ["control-plane", "edge", "lake"]:
         top = os.path.join(dev.dir, plane)

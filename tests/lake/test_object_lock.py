@@ -15,8 +15,6 @@ from testkit.paths import ROOT
 from .buckets import install_tools
 from .witnesses import Witness, use_witnesses, verify, wait_until_cosigned
 
-pytestmark = [pytest.mark.lake, pytest.mark.long]
-
 BUCKET, ADDRESS = "example-audit", "s3://example-audit/writ"
 ROOT_USER = {"MINIO_ROOT_USER": "writ-test", "MINIO_ROOT_PASSWORD": "writ-test-secret", "MINIO_BROWSER": "off"}
 GUIDE = (ROOT / "docs/guides/object-lock.md").read_text(encoding="utf-8")

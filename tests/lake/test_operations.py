@@ -19,7 +19,7 @@ import pytest
 from testkit import tools
 from testkit.dev import until
 
-pytestmark = [pytest.mark.lake, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 PATIENCE_SECONDS = 120
 # Numbers of spare ports.

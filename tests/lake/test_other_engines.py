@@ -14,8 +14,6 @@ from testkit.paths import ROOT
 from .buckets import BUCKET, KEYS, use_moto
 from .witnesses import verify
 
-pytestmark = [pytest.mark.lake]
-
 GUIDE = (ROOT / "docs/guides/other-engines.md").read_text(encoding="utf-8")
 QUESTION = re.search(r"```sql\n(.*?)```", GUIDE, re.S)[1]
 DELTA_RS, DUCKDB, SPARK = re.findall(r"```python\n(.*?)```", GUIDE, re.S)
@@ -23,13 +21,16 @@ SCHEMAS = dict(re.findall(r"^### (\w+)\n.*?```text\n(.*?)```", (ROOT / "docs/ref
 GUIDE_BUCKET = "s3://example-audit/writ"
 
 
+def start_with_bucket(dev):
+    dev.s3_variables = use_moto(dev, dev.spare_port(0))
+    dev.env["WRIT_LAKE_DERIVE_SECONDS"] = "1"
+    return dev.start("--separate")
+
+
 @pytest.fixture(scope="module")
 def dev(new_dev):
     """A lake whose tables have been merged, and whose first Delta commits are gone."""
-    dev = new_dev()
-    dev.s3_variables = use_moto(dev, dev.spare_port(0))
-    dev.env["WRIT_LAKE_DERIVE_SECONDS"] = "1"
-    dev.start("--separate")
+    dev = start_with_bucket(new_dev())
 
     def read_more():
         for who in ("ADMIN", "DEVELOPER"):
@@ -76,6 +77,16 @@ def download_tables(dev):
     return str(dev.work / "lake")
 
 
+def test_delta_rs_reads_the_tables_of_a_new_lake(new_dev):
+    dev = start_with_bucket(new_dev())
+    for who in ("DEVELOPER", "ADMIN"):
+        dev.psql(who, "SELECT ssn FROM customers LIMIT 1")
+
+    readers = until("the read", lambda: run_guide(dev, tools.python_of("bucket"), DELTA_RS, BUCKET), 240, 1, ignore=AssertionError)
+    assert readers == [("user:ada", 1)]
+    dev.stop()
+
+
 def test_delta_rs_and_duckdb_answer_as_the_lake_does(dev):
     python = tools.python_of("bucket")
     assert run_guide(dev, python, DELTA_RS, BUCKET) == dev.expected
@@ -87,7 +98,6 @@ def test_delta_rs_and_duckdb_answer_as_the_lake_does(dev):
     assert verify(dev, BUCKET)["intact"]
 
 
-@pytest.mark.long
 def test_spark_answers_as_the_lake_does(dev):
     tools.jdbc()
     assert run_guide(dev, tools.venv("spark", "pyspark"), SPARK, download_tables(dev)) == dev.expected

@@ -15,10 +15,9 @@ import psycopg2
 import pytest
 
 from corpus.wire import Url, Wire, bind, cstring, execute, first_error, message, parse
+from mysql import servers as mysql
 from testkit.dev import until
 from testkit.paths import ROOT
-
-pytestmark = [pytest.mark.edge, pytest.mark.lake]
 
 POWER_FAILURES = 4
 POLICY = '''@id("test.opaque") permit (principal, action == Action::"RunOpaque", resource);
@@ -180,6 +179,7 @@ def ways_that_lost_records(dev, clients):
     return {client.way for client in clients if client.written & committed - recorded}
 
 
+@pytest.mark.alone
 def test_transaction_of_ordinary_writes_syncs_once_at_commit(dev, disk):
     body = [WRITE.format(n=0), "SAVEPOINT s", "UPDATE orders SET status = status WHERE id = 1", "ROLLBACK TO s", "SELECT 1",
             "SET LOCAL lock_timeout = '5s'", "INSERT INTO copied_near VALUES (1)", "COPY near FROM STDIN"]
@@ -261,3 +261,19 @@ def test_control_every_way_to_commit_loses_records_without_the_sync(dev, disk):
     clients = start_load(dev, 1)
     disk.lose_power()
     assert ways_that_lost_records(dev, clients) == set(WAYS_TO_COMMIT)
+
+
+@pytest.mark.alone
+def test_a_change_on_mysql_does_not_commit_without_the_sync(new_dev):
+    mysql.install_mariadb()
+    dev = new_dev().start("--separate", "--mysql")
+    disk = VolatileDisk(dev)
+    dev.kill("EDGE")
+    disk.start_edge()
+
+    with mysql.connect(dev, "ADMIN") as session:
+        session.rows("UPDATE products SET stock = 71 WHERE id = 1")
+        disk.set_mode("fail")
+        assert "audit" in session.query("UPDATE products SET stock = 72 WHERE id = 1").error.message
+    with mysql.connect(dev, "DIRECT") as direct:
+        assert direct.value("SELECT stock FROM products WHERE id = 1") == "71"

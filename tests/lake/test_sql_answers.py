@@ -1,19 +1,15 @@
 """The lake gives the same answer as PostgreSQL or refuses the query. sql_comparison.py describes the format of a case."""
 
-import datetime
 import pathlib
 
 import pytest
 
 from . import sql_comparison, sql_grammar
 
-pytestmark = [pytest.mark.lake, pytest.mark.timeout(1200)]
+pytestmark = pytest.mark.timeout(1200)
 
 FILES = sorted(pathlib.Path(__file__).with_name("answers").glob("*.sql"))
 assert FILES, "no cases"
-# Each of these files takes minutes. The dialect is frozen, so they rarely find a regression.
-LONG_FILES = {"aggregates", "names", "numbers", "plans", "queries", "texts", "times"}
-assert LONG_FILES < {path.stem for path in FILES}
 
 
 @pytest.fixture(scope="module")
@@ -40,23 +36,13 @@ def test_the_comparison_detects_differences(sides):
             assert found[0] == "WRONG", (ours, found)
 
 
-@pytest.mark.parametrize("path", [pytest.param(it, id=it.stem, marks=[pytest.mark.long] * (it.stem in LONG_FILES)) for it in FILES])
+@pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
 def test_handwritten_queries_match_postgresql_or_are_refused(sides, pytestconfig, path):
     check_cases(sides, path.name, path.read_text().split("\n"), pytestconfig.getoption("cases"))
 
 
-def check_generated(sides, config, default_seed, count):
-    seed = default_seed if config.getoption("seed") is None else config.getoption("seed")
-    print(f"--seed {seed}")
-    check_cases(sides, "grammar", sql_grammar.cases(seed, count), config.getoption("cases"))
-
-
-@pytest.mark.long
-def test_generated_queries_match_postgresql_or_are_refused(sides, pytestconfig):
-    check_generated(sides, pytestconfig, 1, 240)
-
-
-@pytest.mark.long
 @pytest.mark.timeout(7200)
-def test_generated_queries_with_a_daily_seed_match_postgresql_or_are_refused(sides, pytestconfig):
-    check_generated(sides, pytestconfig, int(datetime.date.today().strftime("%Y%m%d")), 5000)
+def test_generated_queries_match_postgresql_or_are_refused(sides, pytestconfig):
+    seed = pytestconfig.getoption("seed") or 1
+    print(f"--seed {seed}")
+    check_cases(sides, "grammar", sql_grammar.cases(seed, 5000), pytestconfig.getoption("cases"))

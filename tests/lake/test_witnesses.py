@@ -15,8 +15,6 @@ from testkit.paths import VERIFY_EVIDENCE
 
 from .witnesses import FaultyWitness, Witness, use_witnesses, verify, wait_until_cosigned
 
-pytestmark = [pytest.mark.lake, pytest.mark.evidence]
-
 
 @pytest.fixture
 def dev(new_dev):

@@ -21,8 +21,6 @@ from testkit.dev import until
 from .buckets import BUCKET, KEYS, Worker, cpu_ticks, use_moto
 from .test_operations import ask, eventually
 
-pytestmark = [pytest.mark.lake]
-
 JOIN = "SELECT a.source, count(*) FROM records a, records b, records c, records d, records e, records f " \
        "WHERE a.seq + b.seq + c.seq + d.seq + e.seq + f.seq = -1 GROUP BY 1"
 # Each search looks at four thousand states for each of many letters.
@@ -88,9 +86,9 @@ def ask_all_questions(dev, end):
     return answers
 
 
-@pytest.mark.long
 def test_a_lake_three_workers_and_minio_on_separate_hosts_answer_the_25_questions_as_the_lake_alone(new_dev, tmp_path):
     """Needs root for the network namespaces, and micromamba for MinIO. The lake is on the network's hub."""
+    tools.require_root()
     tools.debian("iproute2")
     dev = new_dev()
     with Network(tmp_path) as network:

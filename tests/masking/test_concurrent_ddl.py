@@ -1,11 +1,8 @@
 """Functions, tables and search paths that change between the decision on a statement and its execution."""
 
 import psycopg2
-import pytest
 
 from testkit.dev import SSN
-
-pytestmark = pytest.mark.edge
 
 READS_SSN = "SELECT ssn::text FROM customers WHERE id = i LIMIT 1"
 

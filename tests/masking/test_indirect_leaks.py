@@ -3,11 +3,8 @@
 import time
 
 import psycopg2
-import pytest
 
 from testkit.dev import ON_MAIN_LOGIN, SSN, until
-
-pytestmark = pytest.mark.edge
 
 TRIGGER = """
 CREATE FUNCTION smoke_told() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN

@@ -1,13 +1,8 @@
 """Masking of the sample database: in every kind of query, and only for principals without the right to see the values."""
 
-import pytest
-
 from testkit.dev import SSN, until
 
-pytestmark = pytest.mark.edge
 
-
-@pytest.mark.quick
 def test_select_star_is_masked(dev):
     out = dev.psql("DEVELOPER", "SELECT * FROM customers ORDER BY id")
     real = dev.psql("DIRECT", "SELECT ssn, email, phone, card_number, full_name FROM customers").splitlines()
@@ -54,7 +49,6 @@ def test_harmless_columns_that_resemble_sensitive_data_are_not_masked(dev):
         assert dev.psql("DEVELOPER", text) == dev.psql("DIRECT", text), text
 
 
-@pytest.mark.quick
 def test_an_administrator_sees_unmasked_values(dev):
     text = "SELECT * FROM customers ORDER BY id"
     assert dev.psql("ADMIN", text) == dev.psql("DIRECT", text)

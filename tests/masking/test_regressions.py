@@ -13,8 +13,6 @@ from testkit import tools
 from testkit.cluster import ThreeNodeCluster
 from testkit.dev import SSN, until
 
-pytestmark = [pytest.mark.edge, pytest.mark.control, pytest.mark.long]
-
 TABLES = 10_000
 
 

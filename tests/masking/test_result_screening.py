@@ -2,11 +2,7 @@
 
 import io
 
-import pytest
-
 from testkit.dev import COMPUTES_ON_MASKS, ON_MAIN_LOGIN, until
-
-pytestmark = pytest.mark.edge
 
 PROSE = ["The parcel came late but everyone was kind about it", "We talked about the new colour of the door",
          "Please ring twice, the bell is slow today", "Nothing to add, all went well this morning"]

@@ -8,7 +8,7 @@ import pytest
 from testkit import tools
 from testkit.paths import DEBUG_BINARY, ROOT
 
-pytestmark = [pytest.mark.edge, pytest.mark.long]
+pytestmark = pytest.mark.alone
 
 SSN_LINE = r"^[0-9]{3}-[0-9]{2}-[0-9]{4}$"
 READS = ["SELECT ssn FROM customers", "SELECT c FROM customers c", "SELECT c.to_json FROM customers c",

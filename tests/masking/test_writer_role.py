@@ -13,7 +13,7 @@ from drivers.helpers import PROGRAMS
 from testkit import tools
 from testkit.dev import ON_MAIN_LOGIN, SSN, until
 
-pytestmark = [pytest.mark.edge, pytest.mark.control, pytest.mark.timeout(180)]
+pytestmark = pytest.mark.timeout(180)
 
 WHO = "SELECT current_user"
 PRIVATE = "SELECT full_name, email, phone, ssn, birth_date, card_number FROM customers WHERE id = {}"

@@ -15,7 +15,7 @@ from testkit.paths import ROOT
 
 from .helpers import alerts, as_json, wait_for_alert, wait_for_lake
 
-pytestmark = [pytest.mark.edge, pytest.mark.control, pytest.mark.lake, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 
 BUILT_IN = {path.stem: path.read_text(encoding="utf-8") for path in (ROOT / "control-plane/detections").glob("*.sql")}
 HEADER = "-- title: Test\n-- severity: medium\n-- interval: 1s\n-- key: subject\n"

@@ -18,7 +18,7 @@ from testkit.dev import until
 
 from .helpers import as_json, disclosed, wait_for_lake
 
-pytestmark = [pytest.mark.edge, pytest.mark.mysql, pytest.mark.control, pytest.mark.lake, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 # The random statements read these customers only, so that a few searches cover all their values.
 CUSTOMERS = (1, 2, 3)
@@ -124,7 +124,6 @@ def test_every_received_value_is_found_and_no_masked_read_is(dev, engine, pytest
     check_random_statements(dev, engine, pytestconfig.getoption("seed"), wait_for_lake)
 
 
-@pytest.mark.long
 def test_the_same_holds_on_mysql_8(new_dev, pytestconfig):
     server = Server(new_dev(), "mysql")
     people = ", ".join(f"({n}, 'Ann Lee', 'ann{n}@example.com', '{100 + n}-45-6789', '{CARDS[n % len(CARDS)]}')" for n in range(1, 40))

@@ -14,7 +14,7 @@ from testkit.dev import until
 
 from .helpers import as_json, wait_for_lake
 
-pytestmark = [pytest.mark.control, pytest.mark.lake, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 EMAIL = "SELECT email FROM customers WHERE id = 1"
 POLICY = """

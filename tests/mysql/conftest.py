@@ -12,7 +12,7 @@ def dev(new_dev):
     return new_dev().start("--mysql")
 
 
-@pytest.fixture(scope="module", params=["mariadb", pytest.param("mysql", marks=pytest.mark.long)])
+@pytest.fixture(scope="module", params=["mariadb", "mysql"])
 def server(request, new_dev):
     """An empty server of each kind. Its `dev` is not started yet."""
     created = Server(new_dev(), request.param)

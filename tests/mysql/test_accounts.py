@@ -11,8 +11,6 @@ from .servers import PASSWORD, approve, connect, connect_directly_as, direct, lo
 from .test_clients import PROGRAMS, python_drivers
 from .wire import Connection
 
-pytestmark = pytest.mark.mysql
-
 
 @pytest.fixture(scope="module")
 def dev(server):

@@ -5,8 +5,6 @@ import pytest
 from .servers import apply_policy
 from .test_clients import PROGRAMS, login_variables, python_drivers
 
-pytestmark = pytest.mark.mysql
-
 # An application sees real values, and its migrations need no approval.
 APPLICATION = '''@id("test.unmasked") permit (principal == User::"dana", action == Action::"Unmasked", resource);
 @id("test.migrates") @exempt_from("pack.hold-ddl, pack.hold-destructive")

@@ -16,8 +16,6 @@ from testkit.dev import SSN, until
 from .servers import as_writer, direct, login_error, mysql_programs, url_of
 from .wire import Connection
 
-pytestmark = pytest.mark.mysql
-
 PROGRAMS = pathlib.Path(__file__).parent / "programs"
 MASKED_READ = "SELECT id, ssn FROM customers WHERE id = 1"
 MASKED_ROW = "1\t***-**-****\n"
@@ -58,7 +56,7 @@ def test_a_driver_reads_masks_and_runs_transactions_and_large_packets(dev, drive
     assert dev.run(driver, **login_variables(dev)).stdout.splitlines() == ["1 ***-**-**** 1900-01-01", "1 it's \\ ü 🙂", "Linen blanket", "17000000", "1227"]
 
 
-@pytest.fixture(params=["mariadb", pytest.param("mysql", marks=pytest.mark.long)])
+@pytest.fixture(params=["mariadb", "mysql"])
 def programs(request, dev):
     """The command lines of a client and of its dump program."""
     common = ["--no-defaults", "--host=127.0.0.1", "--user=dana", f"--ssl-ca={dev.env['WRIT_CA']}"]

@@ -10,8 +10,6 @@ from .corpus import EMAIL, HARMLESS, SCHEMA, TAGS, row_statements
 from .servers import connect, direct
 from .wire import QUERY, Connection
 
-pytestmark = [pytest.mark.mysql]
-
 # Each text has the value 4711 or the word "secret" in another lexical position. The second text is what a DBA sees.
 SESSION_TEXTS = [
     ("4711, -4711.5e3, .4711, 0x4711, x'4711', 'it''s a secret' AS c1", "?, -?, .?, ?, x'', '''' AS c1"),

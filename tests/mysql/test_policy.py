@@ -1,18 +1,20 @@
 """The default pack, approvals and the audit log on a MySQL database, and the bad input of its protocol."""
 
 import concurrent.futures
+import datetime
+import gzip
 import json
 import socket
+import time
 import urllib.parse
 
 import pytest
 
+from approvals.helpers import now, observe
 from testkit.dev import SSN, until
 
 from .servers import apply_policy, approve, as_writer, connect, direct, login_error, request_id, url_of, wait_until_classified
 from .wire import EXECUTE, LOCAL_FILES, MULTI_STATEMENTS, QUERY, Connection, ServerError
-
-pytestmark = pytest.mark.mysql
 
 
 @pytest.fixture
@@ -284,6 +286,60 @@ def test_a_service_logs_in_with_its_password(dev):
     url = with_login(url_of(dev, "DEVELOPER"), "service:billing", urllib.parse.quote(password, safe=""))
     until("the password", lambda: login_error(url) is None, interval=0.5)
     assert login_error(with_login(url, "service:billing", "wrong")).number == 1045
+
+
+def test_a_daily_row_budget_covers_one_table_in_all_sessions(dev, dana, policy):
+    policy('@id("few-tickets") @rows_per_day("20") '
+           'permit (principal == User::"dana", action == Action::"Read", resource == Table::"shop-mysql/shop/support_tickets");')
+    read = "SELECT id FROM support_tickets LIMIT 10"
+
+    with connect(dev) as other:
+        assert len(dana.rows(read)) == len(other.rows(read)) == 10
+        assert "few-tickets" in refusal(other.query(read))
+        assert len(other.rows("SELECT id FROM orders LIMIT 30")) == 30
+
+
+def test_an_idle_session_ends_and_its_transaction_is_rolled_back(dev, policy):
+    policy('@id("idle") @idle_timeout("2s") permit (principal == User::"dana", action == Action::"Connect", resource);')
+    stock = "SELECT stock FROM products WHERE id = 7 FOR UPDATE"
+
+    with connect(dev, "ADMIN") as ada:
+        before = ada.value(stock)
+        with connect(dev) as idle:
+            idle.rows("BEGIN")
+            started = time.monotonic()
+            idle.rows("UPDATE products SET stock = stock + 1 WHERE id = 7")
+            assert "idle" in refusal(idle.reply()) and time.monotonic() - started >= 2
+            assert ada.value(stock) == before
+
+
+def test_observe_mode_runs_a_statement_that_would_be_held(dev):
+    dev.writ("identities", "add", "service:legacy", token="ADMIN")
+    token = dev.writ("token", "issue", "service:legacy", "--for", "edge/prod", token="ADMIN").stdout.strip()
+    url = with_login(url_of(dev, "DEVELOPER"), "legacy", urllib.parse.quote(token, safe=""))
+    until("the service", lambda: login_error(url) is None, interval=0.5)
+    unbounded = "UPDATE products SET stock = stock"
+
+    with Connection(url) as service:
+        dev.writ("approvals", "deny", request_id(service.query(unbounded)), "--reason", "the control", token="DBA1")
+    observe(dev, "legacy", "1h")
+    with Connection(url) as service:
+        service.query(unbounded).ok()
+
+
+def test_an_evidence_pack_has_an_approved_statement_and_verifies(dev, dana):
+    unbounded = "UPDATE products SET price_cents = price_cents"
+    held = dana.query(unbounded)
+    approve(dev, held)
+    dana.query(unbounded).ok()
+    until("the record", lambda: dev.lake(f"SELECT 1 FROM approvals WHERE approval_id = '{request_id(held)}' AND status = 'used'"))
+
+    pack = dev.work / "pack"
+    start = datetime.date.today() - datetime.timedelta(2)
+    dev.writ("evidence", "export", "--framework", "soc2", "--from", str(start), "--to", now(), "--out", pack, token="AUDITOR", check=False)
+    dev.writ("evidence", "verify", pack)
+    with gzip.open(pack / "populations/approvals.jsonl.gz") as rows:
+        assert {row["approval_id"]: row["status"] for row in map(json.loads, rows)}[request_id(held)] == "used"
 
 
 def test_kill_stops_only_a_session_of_the_same_principal(dev, dana):

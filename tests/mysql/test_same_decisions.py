@@ -2,10 +2,6 @@
 
 import json
 
-import pytest
-
-pytestmark = pytest.mark.mysql
-
 PRINCIPALS = ["user:dana", "agent:copilot", "user:anna", "user:dbora", "user:ada"]
 # Each line has the decision for each of these principals, and the statement.
 DECISIONS = """

@@ -15,7 +15,7 @@ from testkit.paths import ROOT
 
 from .wire import Connection
 
-pytestmark = [pytest.mark.mysql, pytest.mark.long]
+pytestmark = pytest.mark.alone
 
 NO_DATABASE_SELECTED, SYNTAX_ERROR = 1046, 1064
 QUERY_OR_CHANGE = re.compile(rb"(?ims)^(?:select|with|insert|replace|update|delete|\(\s*select)\b[^;$]{0,3000}(?=;\s*$)")

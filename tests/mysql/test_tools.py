@@ -9,8 +9,6 @@ from testkit.dev import SSN, until
 
 from .servers import connect, direct
 
-pytestmark = pytest.mark.mysql
-
 DATABASE = "shop-mysql"
 
 

@@ -14,7 +14,7 @@ from .corpus import HARMLESS, ONLY_ON, SCHEMA, TAGS, WRITTEN, Generator, row_sta
 from .servers import apply_policy, connect, direct
 from .wire import Connection
 
-pytestmark = [pytest.mark.mysql, pytest.mark.timeout(3600)]
+pytestmark = pytest.mark.timeout(3600)
 
 PROTOCOLS = ["query", "binary"]
 REPEATS = 6
@@ -93,8 +93,8 @@ def test_written_cases_leak_without_the_edge_and_not_through_it(dev, server):
     assert len(answered) > len(cases) * 0.8, "at least 40 % of the cases run in both protocols, instead of being refused"
 
 
-@pytest.mark.parametrize("count", [600, pytest.param(20_000, marks=pytest.mark.long)])
-def test_generated_cases_give_the_same_replies(dev, count, pytestconfig):
+def test_generated_cases_give_the_same_replies(dev, pytestconfig):
+    count = 20_000
     generator = Generator(pytestconfig.getoption("--seed") or count)
     cases = [generator.case() for _ in range(count)]
 

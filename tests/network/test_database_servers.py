@@ -14,8 +14,6 @@ from testkit.dev import until
 
 from .certificates import make_certificates
 
-pytestmark = pytest.mark.edge
-
 # The server's certificate, the TLS mode, the CA file, and the TLS version.
 ACCEPTED = {
     "self-signed": ("manual", "verify-full", "manual", "1.3"),
@@ -159,7 +157,6 @@ def test_the_error_names_an_unsupported_salt_length(dev):
     assert "RSA-PSS signature has a salt" in edge_outcome(dev, *apply_database(dev, "verify-full", "root"))
 
 
-@pytest.mark.control
 def test_databases_add_names_the_cause_and_only_administrators_see_it(dev):
     def add(mode):
         options = [f"--{name.replace('_', '-')}={value}" for name, value in database_options(dev, mode, "root").items()]

@@ -22,8 +22,6 @@ from testkit.dev import PATIENCE_SECONDS, until
 
 from .relays import OutgoingProxy
 
-pytestmark = [pytest.mark.control, pytest.mark.edge]
-
 NGINX, OFFICE, HOME, FORGER = "127.0.1.1", "127.0.2.1", "127.0.3.1", "127.0.4.1"
 # The numbers of nginx's spare ports.
 CONSOLE, API, MCP = range(3)

@@ -13,8 +13,6 @@ from testkit import tools
 from testkit.dev import PATIENCE_SECONDS, until
 from testkit.ports import reserve_ports
 
-pytestmark = pytest.mark.edge
-
 BALANCERS, BALANCER, MISCONFIGURED, CHECKER = "127.0.1.0/24", "127.0.1.1", "127.0.1.2", "127.0.1.3"
 OFFICE, HOME, FORGER = "127.0.2.1", "127.0.3.1", "127.0.4.1"
 HEADERS = {"v1": "send-proxy", "v2": "send-proxy-v2"}

@@ -17,8 +17,6 @@ from testkit.dev import SSN, until
 
 from .relays import ManagedEndpoint
 
-pytestmark = pytest.mark.edge
-
 READ_ONLY = '@id("test.reader") @access_mode("read_only") permit (principal == User::"dboris", action == Action::"Connect", resource);\n'
 EMAILS, MASK = "SELECT 'person' || n || '@example.com' AS c FROM generate_series(1, 3000) n", "***@***.***"
 
@@ -75,7 +73,7 @@ def test_masks_and_settings_work_through_a_managed_endpoint(dev, endpoints):
     assert query(dev, "plain", "SHOW client_encoding", client_encoding="LATIN1") == ("LATIN1",)
 
 
-@pytest.mark.parametrize("pooling", ["session", pytest.param("transaction", marks=pytest.mark.long)])
+@pytest.mark.parametrize("pooling", ["session", "transaction"])
 def test_a_mapped_role_and_read_only_mode_outlast_discard_all(dev, pooling):
     role = f"reader_{pooling}"
     dev.as_superuser(f"CREATE ROLE {role} ROLE shop_app")
@@ -110,7 +108,7 @@ def test_the_pool_of_an_idle_database_is_closed(dev):
     wait_until_idle([pooled])
 
 
-@pytest.mark.parametrize("table", ["created", "filled", pytest.param("grown", marks=pytest.mark.long), "uncounted"])
+@pytest.mark.parametrize("table", ["created", "filled", "grown", "uncounted"])
 def test_the_first_statement_masks_values_that_arrived_meanwhile(dev, endpoints, table):
     databases = "plain", "shop"
     if table in ("grown", "uncounted"):
@@ -144,6 +142,7 @@ def test_values_that_arrived_between_two_statistics_resets_are_masked(dev, endpo
     assert "person" not in str(read_disguised(dev, "recounted", 1000))
 
 
+@pytest.mark.alone
 def test_a_grown_table_that_is_locked_on_waking_is_masked_until_it_is_sampled(dev, endpoints):
     tables = {"locked": EMAILS, "harmless": "SELECT 'shelf 1' FROM generate_series(1, 3000)"}
     wait_until_idle(endpoints)
@@ -161,7 +160,6 @@ def test_a_grown_table_that_is_locked_on_waking_is_masked_until_it_is_sampled(de
             assert "person" not in str(read_disguised(dev, "locked", 1000))
 
 
-@pytest.mark.long
 def test_an_idle_database_gets_no_connection_for_over_a_minute(dev, endpoints):
     query(dev, "shop", "SELECT 1")
     wait_until_idle(endpoints)
@@ -171,7 +169,7 @@ def test_an_idle_database_gets_no_connection_for_over_a_minute(dev, endpoints):
     assert [it.accepted for it in endpoints] == accepted
 
 
-@pytest.mark.parametrize("seconds", [1, pytest.param(20, marks=pytest.mark.long)])
+@pytest.mark.parametrize("seconds", [1, 20])
 def test_a_client_waits_for_a_stopped_server_to_start(dev, endpoints, seconds):
     data = pathlib.Path(query(dev, "shop", "SHOW data_directory", who="DIRECT", user="postgres", password=dev.superuser_password())[0])
     program = pathlib.Path((data / "postmaster.opts").read_text().split()[0]).with_name("pg_ctl")

@@ -5,11 +5,7 @@ import re
 import signal
 import ssl
 
-import pytest
-
 from testkit.dev import until
-
-pytestmark = pytest.mark.control
 
 
 def test_a_renewed_certificate_is_served_and_a_half_written_one_is_not(new_dev):

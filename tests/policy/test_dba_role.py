@@ -9,8 +9,6 @@ from console.browsing import open_console, recorded, shows
 from mysql.servers import connect, install_mariadb
 from testkit.dev import SSN, until
 
-pytestmark = [pytest.mark.edge, pytest.mark.control, pytest.mark.mysql]
-
 # Each statement has the value 4711 or the word "secret" in another lexical position. The second text is what a DBA sees.
 SESSION_TEXTS = [
     ("SELECT 4711, -4711.5e3, 'secret', 'it''s a secret' AS c1", "SELECT ?, -?, '', '' AS c1"),

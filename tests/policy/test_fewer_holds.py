@@ -10,8 +10,6 @@ from approvals.helpers import create, deny, refusal
 from policy.test_policy_as_code import decision_at_edge
 from testkit.dev import until
 
-pytestmark = [pytest.mark.edge]
-
 
 @pytest.fixture(scope="module")
 def dev(new_dev):

@@ -15,8 +15,6 @@ from sso.provisioning import principal, provision, scim
 from testkit import tools
 from testkit.dev import SSN, until
 
-pytestmark = [pytest.mark.control]
-
 POLICY = """
 @id("no-customers") forbid (principal in Group::"interns", action == Action::"Read", resource == Table::"shop/public/customers");
 @id("cfo-sees-all") permit (principal == User::"cfo", action == Action::"Unmasked", resource);

@@ -9,12 +9,10 @@ import urllib.parse
 import psycopg2
 import pytest
 
-from approvals.helpers import approve, create, now, refusal, wait_for_edge, writ_json
+from approvals.helpers import create, now, observe, refusal, wait_for_edge, writ_json
 from console.browsing import open_console, shows
 from testkit.dev import until
 from testkit.paths import ROOT
-
-pytestmark = [pytest.mark.edge, pytest.mark.control]
 
 COOKBOOK = (ROOT / "docs/guides/policy-cookbook.md").read_text(encoding="utf-8")
 GUIDE = (ROOT / "docs/guides/policy.md").read_text(encoding="utf-8")
@@ -87,12 +85,6 @@ def service_url(dev, name):
     dev.writ("identities", "add", f"service:{name}", token="ADMIN")
     token = dev.writ("token", "issue", f"service:{name}", "--for", "edge/prod", token="ADMIN").stdout.strip()
     return re.sub(r"//[^@]*@", f"//{name}:{urllib.parse.quote(token)}@", dev.url("DEVELOPER"))
-
-
-def observe(dev, name, length):
-    request = writ_json(dev, "policy", "observe", f"service:{name}", "--for", length, "--reason", "a test", token="ADMIN")
-    assert request["status"] == "active"
-    wait_for_edge(dev)
 
 
 def test_the_cookbook_and_the_guide_pass_their_own_tests(dev, snapshot, policies):
@@ -213,6 +205,7 @@ def test_policy_plan_predicts_which_decisions_change(dev, policies):
     assert [it["changes"] for it in writ_json(dev, "policy", "history", token="ADMIN")] == [["added own.cedar"], ["removed own.cedar"]]
 
 
+@pytest.mark.alone
 def test_observe_mode_leads_to_rules_that_cover_only_what_was_observed(dev, policies, tmp_path_factory):
     create(dev, "positions", "CREATE TABLE positions (n int); CREATE TABLE others (n int); INSERT INTO positions VALUES (1), (2)")
     url = service_url(dev, "chat")
@@ -257,7 +250,6 @@ def test_observe_mode_leads_to_rules_that_cover_only_what_was_observed(dev, poli
     assert decisions(["DELETE FROM others"]) == {"hold"}
 
 
-@pytest.mark.evidence
 def test_a_service_that_creates_schemas_gets_a_rule_for_its_own_tables(dev, policies):
     url = service_url(dev, "tenants")
     steps = "CREATE SCHEMA {0}", "CREATE TABLE {0}.orders (id int)", "CREATE TABLE {0}.other ()", "ALTER TABLE {0}.orders ADD PRIMARY KEY (id)"

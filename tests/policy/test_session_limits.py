@@ -12,8 +12,6 @@ from approvals.helpers import approve, refusal
 from e2e.pooled_database import add_shared
 from testkit.dev import PATIENCE_SECONDS, until
 
-pytestmark = pytest.mark.edge
-
 IDLE_SECONDS, MAX_SECONDS = 2, 3
 DATABASES = "shop", "shared"
 TERMS = {"idle": f'@idle_timeout("{IDLE_SECONDS}s")', "short": f'@max_session("{MAX_SECONDS}s")',

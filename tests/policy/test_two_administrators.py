@@ -9,8 +9,6 @@ from console.browsing import open_console, shows
 from console.receivers import Receiver
 from testkit.dev import SSN, until
 
-pytestmark = [pytest.mark.control]
-
 UNMASK = '@id("dana-sees-all")\npermit (principal == User::"dana", action == Action::"Unmasked", resource);\n'
 
 

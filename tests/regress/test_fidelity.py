@@ -15,7 +15,7 @@ import pytest
 from testkit import tools
 from testkit.paths import ROOT
 
-pytestmark = [pytest.mark.edge, pytest.mark.long, pytest.mark.timeout(7200)]
+pytestmark = pytest.mark.timeout(7200)
 
 
 @pytest.fixture
@@ -30,7 +30,8 @@ def readable_sources():
 def test_fidelity_of_statement_facts_to_postgresql_query_trees(readable_sources):
     cache = os.environ.get("WRIT_FIDELITY_SOURCES", pathlib.Path.home() / ".cache/writ-fidelity")
     env = {"WRIT_FIDELITY_REPORT": os.path.join(cache, "report"), **os.environ, "WRIT_FIDELITY_REGRESS": readable_sources}
+    env.pop("WRIT_TEST_JUNIT", None)
     print(f"the full report is in {env['WRIT_FIDELITY_REPORT']}")
     # Unlike `cargo test`, this fails if no test has the name.
-    test = "test(facts_match_postgres_query_trees_for_its_regression_suite)"
-    subprocess.run(["tests/unit", "--profile", "long", "--no-capture", "-E", test], cwd=ROOT, env=env, check=True)
+    test = "test(slow_facts_match_postgres_query_trees_for_its_regression_suite)"
+    subprocess.run(["tests/unit", "--ignore-default-filter", "--no-capture", "-E", test], cwd=ROOT, env=env, check=True)

@@ -23,7 +23,7 @@ from testkit import tools
 from testkit.dev import until
 from testkit.paths import ROOT
 
-pytestmark = [pytest.mark.edge, pytest.mark.long, pytest.mark.timeout(7200)]
+pytestmark = pytest.mark.timeout(7200)
 
 HERE = pathlib.Path(__file__).parent
 ONLY = os.environ.get("REGRESS_TESTS", "").split()

@@ -11,7 +11,7 @@ from approvals.helpers import Deployment, approve, create, psql, show, wait_for_
 from testkit import tools
 from testkit.dev import SSN
 
-pytestmark = [pytest.mark.edge, pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 
 PASSWORD = "the-superusers-password"
 MASK = "***-**-****"

@@ -38,6 +38,7 @@ def debian_root():
 
 @pytest.fixture
 def network(tmp_path):
+    tools.require_root()
     tools.debian("iproute2")
     with Network(tmp_path) as created:
         yield created
@@ -46,6 +47,7 @@ def network(tmp_path):
 @pytest.fixture
 def podman(artifacts, tmp_path):
     """A private container store with the image in it."""
+    tools.require_root()
     tools.debian("podman", "crun", "catatonit", "containernetworking-plugins", "iptables")
     with Podman(tmp_path) as created:
         created.run("podman", "load", "--input", next(artifacts.glob("*.docker.tar")))

@@ -10,7 +10,7 @@ from testkit.paths import ROOT
 
 from .sandbox import run
 
-pytestmark = [pytest.mark.control, pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 
 
 def test_every_artifact_has_a_checksum(artifacts):

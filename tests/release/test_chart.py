@@ -11,7 +11,7 @@ from testkit.paths import ROOT
 from .kubernetes import Cluster, PodRunner, programs
 from .sandbox import run
 
-pytestmark = [pytest.mark.control, pytest.mark.edge, pytest.mark.lake, pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 
 CHART = ROOT / "deploy/helm/writ"
 BUCKET = "--set=lake.bucket=s3://audit/writ"

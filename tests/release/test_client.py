@@ -11,8 +11,6 @@ from testkit.paths import ROOT
 
 from .sandbox import run
 
-pytestmark = pytest.mark.control
-
 SCRIPTS = ROOT / "deploy/client"
 URL = "https://example.com/writ/releases/download/v1.2.3"
 

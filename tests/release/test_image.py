@@ -12,7 +12,7 @@ from testkit import tools
 from testkit.dev import until
 from testkit.paths import README, ROOT
 
-pytestmark = [pytest.mark.control, pytest.mark.edge, pytest.mark.lake, pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 
 COMPOSE_FILE = ROOT / "deploy/docker/compose.yaml"
 

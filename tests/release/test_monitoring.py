@@ -8,12 +8,10 @@ import urllib.request
 import pytest
 
 from testkit import tools
-from testkit.dev import until
+from testkit.dev import PATIENCE_SECONDS, until
 from testkit.paths import ROOT
 
 from .sandbox import run
-
-pytestmark = [pytest.mark.control, pytest.mark.edge, pytest.mark.lake, pytest.mark.long]
 
 MONITORING = ROOT / "deploy/monitoring"
 RULES = (MONITORING / "alerts.yaml").read_text()
@@ -39,14 +37,14 @@ def test_every_query_has_data(programs, new_dev):
     dev.spawn("prometheus", programs / "prometheus", f"--config.file={config}", f"--storage.tsdb.path={dev.work}/tsdb", f"--web.listen-address={address}")
 
     def values(query):
-        with urllib.request.urlopen(f"http://{address}/api/v1/query?{urllib.parse.urlencode({'query': query})}", timeout=10) as reply:
+        with urllib.request.urlopen(f"http://{address}/api/v1/query?{urllib.parse.urlencode({'query': query})}", timeout=PATIENCE_SECONDS) as reply:
             return [series["value"][1] for series in json.load(reply)["data"]["result"] if series["value"][1] != "NaN"]
 
     until("three targets", lambda: values("up") == ["1"] * 3, 60, 0.5, ignore=OSError)
     panels = json.loads((MONITORING / "dashboard.json").read_text())["panels"]
     queries = [re.sub(r"\$__\w+", "1m", target["expr"]) for panel in panels for target in panel["targets"]]
     for query in [*queries, *sorted(set(re.findall(r"writ_\w+", RULES)))]:
-        until(query, lambda: dev.psql("DEVELOPER", "SELECT 1") and values(query), 20, 0.5)
+        until(query, lambda: dev.psql("DEVELOPER", "SELECT 1") and values(query), interval=0.5)
 
     assert values("writ_control_plane_audit_lag_seconds > 10") == []
     dev.kill("LAKE")

@@ -13,7 +13,7 @@ from testkit.paths import SAMPLE_SHOP
 
 from .sandbox import DebianMachine, run
 
-pytestmark = [pytest.mark.control, pytest.mark.edge, pytest.mark.long, pytest.mark.timeout(1200)]
+pytestmark = pytest.mark.timeout(1200)
 
 PASSWORD = "choose-a-password"
 SERVICES = "writ-control-plane writ-lake writ-edge"

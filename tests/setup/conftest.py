@@ -10,6 +10,7 @@ import urllib.parse
 
 import pytest
 
+from testkit.dev import RULE_IS_ON
 from testkit.ports import reserve_ports
 
 
@@ -19,6 +20,7 @@ class LocalMachine:
         self.home.mkdir()
         self.env = {key: value for key, value in os.environ.items() if not key.startswith(("WRIT_", "PG", "XDG_"))}
         self.env.update(PATH=f"{os.path.dirname(site.dev.binary)}:{os.environ['PATH']}", HOME=str(self.home), WRIT_ROOT=str(self.home / "root"))
+        self.env["WRIT_LAKE_QUERY_NICE"] = "0"
         self.services = {}
 
     def write(self, name, text):
@@ -83,6 +85,12 @@ class Site:
         """Replaces the guide's host names, and its database's address."""
         text = text.replace("db.example.org", "127.0.0.1").replace("port: 5432", f"port: {self.database.port}").replace("tls: verify-full", "tls: disable")
         return re.sub(r"(\w+)\.example\.org", lambda host: self.address(host[1]), text)
+
+    def add_second_administrator(self, first):
+        """Turns the two-administrator rule on. The first administrator is logged in on the machine `first`."""
+        first.output("writ identities add user:second --group admins")
+        self("second").output("writ login --invitation", input=first.output("writ identities invite user:second"))
+        assert RULE_IS_ON.match(first.output("writ cluster two-administrators"))
 
     def __call__(self, name):
         if name not in self.machines:

@@ -23,8 +23,6 @@ from testkit.dev import PATIENCE_SECONDS, until
 
 from .test_guides import Page, held, install, psql, second_terminal, shows
 
-pytestmark = [pytest.mark.control, pytest.mark.long]
-
 COUNT_ORDERS = psql("SELECT count(*) FROM orders")
 NO_SUDO = {"sudo -u writ ": ""}
 # Offsets in the site's block of ports.

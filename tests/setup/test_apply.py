@@ -8,8 +8,6 @@ import pytest
 from testkit import tools
 from testkit.dev import until
 
-pytestmark = [pytest.mark.control, pytest.mark.lake]
-
 
 @pytest.fixture(scope="module")
 def dev(new_dev):

@@ -2,11 +2,7 @@
 
 import re
 
-import pytest
-
 from approvals.helpers import approve, wait_for_edge, writ_json
-
-pytestmark = [pytest.mark.control]
 
 TEMPLATE = "{name: retitle, database: shop, sql: UPDATE products SET title = $1, parameters: [title], max_rows: 200, runs_per_hour: 9, expires_in: 1d, groups: [developers]}"
 POLICY = '// ``` ends a code block\n@id("no-batch") forbid (principal in Group::"batch", action == Action::"Export", resource);\n'

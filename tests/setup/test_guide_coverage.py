@@ -1,12 +1,8 @@
 """Each page of docs/guides is run on an installation made by `writ init` and `writ join`, or is listed here with a reason."""
 
-import pytest
-
 from testkit.paths import ROOT
 
 from . import test_admin_guides, test_guides, test_standby_guide
-
-pytestmark = [pytest.mark.control, pytest.mark.quick]
 
 RUN_BY_TEST_INSTALL = "guides/install"
 NOT_RUN = {

@@ -12,16 +12,12 @@ import signal
 import subprocess
 import textwrap
 
-import pytest
-
 from docs.test_readme_tour import commands_in, missing_lines
 from mysql.servers import Server, mysql_programs
 from mysql.wire import Connection
 from testkit import install_guide
 from testkit.dev import PATIENCE_SECONDS, until
 from testkit.paths import ROOT, VERIFY_EVIDENCE
-
-pytestmark = [pytest.mark.control, pytest.mark.long]
 
 # These need `writ dev`, an identity provider, AWS or another program.
 NOT_RUN = re.compile(r"dev\.env|^export WRIT_TOKEN=|^claude |^duckdb |login --fresh|rds-iam")

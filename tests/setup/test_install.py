@@ -7,13 +7,9 @@ import socket
 import tomllib
 from concurrent.futures import ThreadPoolExecutor
 
-import pytest
-
 from network.relays import Relay
 from testkit import install_guide
 from testkit.dev import until
-
-pytestmark = pytest.mark.control
 
 
 def findings(machine):
@@ -27,6 +23,7 @@ def test_production_takes_at_most_ten_commands(site):
     until("three voters", lambda: "3 voters" in findings(first).get(("control plane", "ok"), {}).get("message", ""))
     assert len(json.loads(first.output("writ identities list --json"))) == 8
     assert sorted(node["kind"] for node in json.loads(first.output("writ edges list --json"))) == ["edge", "edge", "lake"]
+    site.add_second_administrator(first)
 
     with ThreadPoolExecutor() as threads:
         report = threads.submit(site("laptop").output, "writ migrate shop --reason first -- psql -c 'CREATE TABLE migrated ()' 2>&1")

@@ -4,14 +4,10 @@ import json
 import shutil
 import tomllib
 
-import pytest
-
 from lake import buckets
 from testkit.dev import until
 
 from .test_guides import Page, install, psql, shows
-
-pytestmark = [pytest.mark.lake, pytest.mark.long]
 
 PAGE = "guides/standby-lake"
 # The machines have no user `writ`, and each has its own root directory.
@@ -37,6 +33,7 @@ def test_a_standby_is_added_to_an_installation_and_promoted(site):
     east.restart("lake")
 
     page.run(west, "writ join", {"TOKEN": first.output("writ join-token lake"), "lake-west": "west"})
+    site.add_second_administrator(first)
     shutil.copy(east.home / "root/var/lib/writ/lake/keys/checkpoint.key", west.home)
     page.run(west, "install -d", WITHOUT_PACKAGE)
     page.run(west, "checkpoint.key", WITHOUT_PACKAGE)

@@ -15,8 +15,6 @@ from testkit.dev import until
 from .people import Machine
 from .provisioning import principal
 
-pytestmark = [pytest.mark.control, pytest.mark.long]
-
 # Also the initial password of Glewlwyd's administrator.
 PASSWORD = "password"
 CONFIGURATION = """

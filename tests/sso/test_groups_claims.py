@@ -14,8 +14,6 @@ from .issuer import LoginIssuer
 from .people import Machine
 from .provisioning import principal, scim
 
-pytestmark = [pytest.mark.control]
-
 GROUP_ID = "0c7d51e2-3b7a-4f0e-9d55-6a1f2b8c4e90"
 NESTED = "resource_access.writ.example.roles"
 

@@ -15,8 +15,6 @@ from testkit.dev import until
 from .people import Employee, connect, events, is_closed, second_administrator_approves
 from .provisioning import patch, principal, provision, scim, search
 
-pytestmark = [pytest.mark.control, pytest.mark.edge, pytest.mark.lake]
-
 ENTERPRISE = "urn:ietf:params:scim:schemas:extension:enterprise:2.0:User"
 OBJECT_ID = "8aa1a0c0-c4c3-4bc0-b4a5-2ef676900159"
 

@@ -5,8 +5,6 @@ import pytest
 from .people import Employee
 from .provisioning import patch, principal, provision, scim, search
 
-pytestmark = [pytest.mark.control]
-
 ACTIVATE, DEACTIVATE = ({"op": "replace", "path": "active", "value": it} for it in (True, False))
 
 

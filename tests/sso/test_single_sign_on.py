@@ -20,7 +20,6 @@ from testkit.dev import SSN, until
 from .issuer import TokenIssuer, signed
 from .people import Employee, Machine, connect, events, is_closed, logged_in, one, second_administrator_approves
 
-pytestmark = [pytest.mark.control, pytest.mark.edge]
 TOKEN_SECONDS = 12
 
 READ_SSN = "SELECT ssn FROM customers WHERE id = 1"

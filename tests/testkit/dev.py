@@ -20,11 +20,11 @@ from .ports import reserve_ports
 from .tracing import Collector
 
 SSN = re.compile(r"\b\d{3}-\d{2}-\d{4}\b")
+RULE_IS_ON = re.compile(r"Rule is on +yes")
 # The wait for a condition that has no deadline of its own. It must suffice on a busy machine.
 PATIENCE_SECONDS = 60.0
 POLL_PAUSE_SECONDS_MAX = 2
 START_SECONDS_MAX = 300
-RECOVERY_SECONDS_MAX = 60
 LOG_LINES_SHOWN = 30
 CREATES_TABLES = '''@id("test.creates-tables") @exempt_from("pack.hold-ddl")
 permit (principal, action == Action::"WithoutApproval", resource);
@@ -76,6 +76,13 @@ def is_alive(pid):
         return False
 
 
+def assert_success(done):
+    """Returns a completed process, which must have succeeded."""
+    if done.returncode != 0:
+        raise AssertionError(f"{done.args} failed ({done.returncode}):\n{done.stdout}\n{done.stderr}")
+    return done
+
+
 def awaited_request(done):
     """Returns the ID of the request of a completed command, which must have needed a second administrator."""
     assert done.returncode == 1 and "nothing has changed yet" in done.stderr, done
@@ -87,10 +94,10 @@ class WritDev:
 
     `work` is a scratch directory, and `dir` is the data directory inside it. `env` is the environment of every command;
     it includes `dev.env`. An argument called `who` or `token` names a sample principal, such as "DEVELOPER" or "DBA1";
-    "DIRECT" bypasses the edge.
+    "DIRECT" bypasses the edge. With `two_administrators`, `start` calls `require_two_administrators`.
     """
 
-    def __init__(self, binary):
+    def __init__(self, binary, two_administrators=False):
         self.binary = os.path.abspath(binary)
         self.work = pathlib.Path(tempfile.mkdtemp(prefix="writ-test-"))
         self.work.chmod(0o755)  # PostgreSQL may run as another user.
@@ -99,6 +106,8 @@ class WritDev:
         self.port_base = reserve_ports()
         self.collector = None
         self.keep_files = False
+        self.two_administrators = two_administrators
+        self._approver = None
         self._processes = []
 
     # ---- life cycle ------------------------------------------------------------------------------------------------
@@ -109,6 +118,8 @@ class WritDev:
         Detection rules run only on request, because they add events and lake queries at times that a test cannot control.
         """
         self.env["WRIT_CONTROL_PLANE_RUN_DETECTIONS"] = str(detections).lower()
+        # At their usual priority, lake queries would starve beside other tests.
+        self.env["WRIT_LAKE_QUERY_NICE"] = "0"
         if traced:
             self.collector = Collector(self.work)
             self.collector.start()
@@ -116,6 +127,8 @@ class WritDev:
         self.run([self.binary, "dev", "--data-dir", self.dir, "--port-base", str(self.port_base), "--detach", *options],
                  timeout=START_SECONDS_MAX)
         self.read_env()
+        if self.two_administrators and not self._approver:
+            self.require_two_administrators()
         return self
 
     def stop(self, check=True):
@@ -146,23 +159,23 @@ class WritDev:
         self.writ("dev", "start", plane, "--data-dir", self.dir, env=variables)
         self.read_env()
 
-    def recover(self):
-        """Restarts the processes that a failed test may have killed, resumes a drained edge, and removes its policy."""
-        def is_ready():
-            for plane in ("control-plane", "lake", "edge"):
-                self.writ("dev", "start", plane, "--data-dir", self.dir, check=False)
-            self.read_env()
-            self.writ("edges", "resume", "edge-1", token="ADMIN", check=False)
-            return self.psql("ADMIN", "SELECT 1", check=False).returncode == 0
+    def require_two_administrators(self):
+        """Turns the two-administrator rule on, with an administrator who approves each change that `writ` expects to succeed."""
+        self.writ("identities", "add", "user:second", "--group", "admins", token="ADMIN")
+        invitation = self.writ("identities", "invite", "user:second", token="ADMIN").stdout
+        self._approver = {"XDG_CONFIG_HOME": str(self.work / "second-administrator"), "WRIT_TOKEN": ""}
+        self.writ("login", "--invitation", input=invitation, env=self._approver)
+        assert RULE_IS_ON.match(self.writ("cluster", "two-administrators", token="ADMIN").stdout)
 
-        if self.collector and self.collector.process.poll() is not None:
-            self.collector.start()
-        until("the instance to recover", is_ready, RECOVERY_SECONDS_MAX)
-        self.apply_policy("")
+    def approve_as_second_administrator(self, request):
+        """Approves a request as the administrator that `require_two_administrators` added."""
+        return self.writ("approvals", "approve", request, env=self._approver)
 
     def add_second_administrator(self):
-        """Makes DBA2 an administrator. From then on, a configuration change needs two."""
+        """Makes DBA2 an administrator. From then on, a configuration change needs two, and the test itself approves it."""
         self.writ("identities", "groups", "user:dboris", "dba", "admins", token="ADMIN")
+        self.two_administrators = False
+        self._approver = None
 
     def use_main_login_only(self, *options):
         """Removes the restricted role and the writer role from the shop's entry, so that the edge is the only barrier."""
@@ -201,12 +214,10 @@ class WritDev:
 
     # ---- commands --------------------------------------------------------------------------------------------------
 
-    def run(self, args, check=True, timeout=120, **variables):
+    def run(self, args, check=True, timeout=120, input=None, **variables):
         """Runs a command in this instance's environment and captures its output."""
-        done = subprocess.run(args, capture_output=True, text=True, env={**self.env, **variables}, timeout=timeout)
-        if check and done.returncode != 0:
-            raise AssertionError(f"{args} failed ({done.returncode}):\n{done.stdout}\n{done.stderr}")
-        return done
+        done = subprocess.run(args, input=input, capture_output=True, text=True, env={**self.env, **variables}, timeout=timeout)
+        return assert_success(done) if check else done
 
     def spawn(self, name, *command, **variables):
         """Starts a background process that logs to NAME.log in `work`. `close` kills it."""
@@ -214,10 +225,16 @@ class WritDev:
             self._processes.append(subprocess.Popen(list(map(str, command)), env={**self.env, **variables}, stdout=log, stderr=log))
         return self._processes[-1]
 
-    def writ(self, *args, token=None, check=True, env=None):
+    def writ(self, *args, token=None, check=True, env=None, input=None):
         """Runs the `writ` command, as the principal `token` if one is given."""
         variables = {"WRIT_TOKEN": self.env[f"WRIT_TOKEN_{token}"]} if token else {}
-        return self.run([self.binary, *args], check=check, **variables, **(env or {}))
+        variables |= env or {}
+        done = self.run([self.binary, *args], check=False, input=input, **variables)
+
+        if check and self._approver and "nothing has changed yet" in done.stderr:
+            approval = self.approve_as_second_administrator(awaited_request(done))
+            return self.run(done.args, input=input, **variables) if "to get the secret" in done.stderr else approval
+        return assert_success(done) if check else done
 
     def url(self, who):
         return self.env["WRIT_DIRECT_URL"] if who == "DIRECT" else self.env[f"WRIT_URL_{who}"]
@@ -282,15 +299,12 @@ class WritDev:
         A marker rule shows when the new policy has arrived. It stays, and forbids the developer to read `payments`.
         """
         path = self.dir / "guardrails.cedar"
-        text = text or "// nothing beside the default pack\n"
-        path.write_text(text, encoding="utf-8")
-        self.writ("policy", "apply", "--allow-unknown", path, token="ADMIN")
         name = f"smoke.marker.{time.monotonic_ns()}"
         marker = (f'@id("{name}") @reason("marker")\n'
                   'forbid (principal == User::"dana", action == Action::"Read", resource == Table::"shop/public/payments");\n')
         path.write_text(text + marker, encoding="utf-8")
         self.writ("policy", "apply", "--allow-unknown", path, token="ADMIN")
-        until("the policy", lambda: name in self.psql("DEVELOPER", "SELECT count(*) FROM payments", check=False).stderr, 10)
+        until("the policy", lambda: name in self.psql("DEVELOPER", "SELECT count(*) FROM payments", check=False).stderr)
 
 
 class HeldStatement:

@@ -23,6 +23,15 @@ INSTALL_SECONDS_MAX = 3600
 PYTEST_PACKAGES = ["pytest>=8", "pytest-xdist>=3.8", "pytest-timeout>=2.3", "psycopg[binary]", "jsonschema[format-nongpl]"]
 
 
+class MissingTool(Exception):
+    """A test needs something that no script can install."""
+
+
+def require_root():
+    if os.geteuid() != 0:
+        raise MissingTool("needs root")
+
+
 @contextlib.contextmanager
 def _lock(name):
     """Serialises an installation across pytest workers and concurrent runs."""
@@ -103,6 +112,8 @@ def npm(name, *packages):
 
 def conda(name, *packages, cache=CACHE):
     """Installs packages from conda-forge, which needs micromamba, and returns their `bin` directory."""
+    if not shutil.which("micromamba"):
+        raise MissingTool("needs micromamba")
     directory = cache / f"conda-{name}"
     command = ["micromamba", "create", "--quiet", "--yes", "--prefix", directory / "env", "--override-channels", "--channel", "conda-forge"]
     return _cached(directory, packages, lambda: run(*command, *packages)) / "env/bin"
@@ -110,6 +121,7 @@ def conda(name, *packages, cache=CACHE):
 
 def debian_root(*packages):
     """Creates a minimal Debian 12 root file system with these packages, and returns its path. Needs root."""
+    require_root()
     debian("debootstrap")
     directory = CACHE / "debian-root"
     return _cached(directory, packages, lambda: run("debootstrap", "--variant=minbase", f"--include={','.join(packages)}", "bookworm",

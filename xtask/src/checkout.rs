@@ -1,4 +1,4 @@
-//! The checkout in which steps run: the developer's own, or CI's copy of it.
+//! The copy of the developer's checkout in which steps run.
 //!
 //! Cargo rebuilds a crate whose files have new modification times, and rustc discards its incremental
 //! cache if the path changes. A fresh clone has both. CI therefore works in a copy at a fixed path,
@@ -13,36 +13,33 @@ use crate::shell::{self, Outcome, file_error};
 /// A directory with the repository's files.
 pub(crate) struct Checkout {
     pub(crate) directory: PathBuf,
-    /// The lock on CI's copy. `None` for the developer's checkout.
-    lock: Option<File>,
+    _lock: File,
 }
 
 impl Checkout {
-    /// Returns the developer's checkout.
-    pub(crate) fn developer_working_tree() -> Self {
-        Self { directory: shell::repo_root(), lock: None }
-    }
-
     /// Brings CI's copy up to date, uncommitted changes included, and locks it.
     pub(crate) fn copy_for_ci() -> Result<Self, String> {
         shell::run("deploy/install-deps rsync")?;
         let home = shell::target_directory().join("ci");
         fs::create_dir_all(&home).map_err(file_error(&home))?;
         let lock = File::create(home.join("lock")).map_err(file_error(&home))?;
-        lock.try_lock().map_err(|_| "another CI run is using this target directory".to_owned())?;
+        lock.try_lock()
+            .map_err(|_| "another `cargo xtask` is using this target directory".to_owned())?;
         let directory = home.join("checkout");
         sync_working_tree_copy(&shell::repo_root(), &directory)?;
-        Ok(Self { directory, lock: Some(lock) })
+        Ok(Self { directory, _lock: lock })
     }
 
     /// Returns a command that starts one of the repository's scripts.
     pub(crate) fn script_command(&self, script: &str) -> Command {
         let mut command = shell::command(self.directory.join(script), &self.directory);
-        if self.lock.is_some() {
-            // Cargo keeps the output of each wrapper apart. A build in another checkout therefore
-            // cannot leave artifacts that seem to be up to date for the copy.
-            command.env("RUSTC_WORKSPACE_WRAPPER", self.directory.join(".cargo/lint-rustc"));
-        }
+        // Cargo keeps the output of each wrapper apart. A build in another checkout therefore
+        // cannot leave artifacts that seem to be up to date for the copy.
+        command.env("RUSTC_WORKSPACE_WRAPPER", self.directory.join(".cargo/lint-rustc"));
+        // `deploy/test` would turn this off, and then build everything a second time.
+        command.env("CARGO_INCREMENTAL", "1");
+        // Only a step's own script chooses a seed.
+        command.env_remove("WRIT_FUZZ_SEED");
         command
     }
 }

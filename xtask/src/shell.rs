@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Success, or a message that says which step failed.
-pub(crate) type Outcome = Result<(), String>;
+pub type Outcome = Result<(), String>;
 
 /// Returns the root directory of the developer's checkout.
 pub(crate) fn repo_root() -> PathBuf {
@@ -44,7 +44,7 @@ pub(crate) fn run_checked(command: &mut Command, name: &str) -> Outcome {
 }
 
 /// Runs a shell command.
-pub(crate) fn run(script: &str) -> Outcome {
+pub fn run(script: &str) -> Outcome {
     println!("xtask: {script}");
     run_checked(command("bash", &repo_root()).args(["-euc", script]), script)
 }
@@ -58,4 +58,21 @@ pub(crate) fn capture_stdout(script: &str) -> Option<String> {
 /// Returns a function that describes an error of the file at `path`.
 pub(crate) fn file_error(path: &Path) -> impl Fn(std::io::Error) -> String {
     move |error| format!("{}: {error}", path.display())
+}
+
+/// Quotes one word for the shell.
+pub(crate) fn quote(word: &str) -> String {
+    format!("'{}'", word.replace('\'', "'\\''"))
+}
+
+/// Returns the text of a file in the developer's checkout.
+pub(crate) fn read_file(path: &str) -> Result<String, String> {
+    let path = repo_root().join(path);
+    std::fs::read_to_string(&path).map_err(file_error(&path))
+}
+
+/// Replaces a file in the developer's checkout.
+pub(crate) fn write_file(path: &str, text: &str) -> Outcome {
+    let path = repo_root().join(path);
+    std::fs::write(&path, text).map_err(file_error(&path))
 }

@@ -298,7 +298,7 @@ async fn two_processes_of_one_edge_ship_separate_streams() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn shutdown_seals_received_records_and_closes_open_connections() {
+async fn alone_shutdown_seals_received_records_and_closes_open_connections() {
     let service = Service::start().await;
     let mut client = service.edge("edge-1").await;
     let framed = Source::new("edge-1").statements(1);

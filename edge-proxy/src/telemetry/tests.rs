@@ -440,7 +440,7 @@ async fn export_retries_a_busy_collector_and_drops_spans_if_it_is_down() {
 }
 
 #[tokio::test]
-async fn full_span_queue_drops_and_counts_spans_without_blocking() {
+async fn alone_full_span_queue_drops_and_counts_spans_without_blocking() {
     // Accepts, and never answers.
     let silent = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = silent.local_addr().expect("an address");

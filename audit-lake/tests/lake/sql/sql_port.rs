@@ -126,7 +126,7 @@ async fn killed_sql_process_is_restarted_while_ingest_continues() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn silent_connections_use_little_memory_and_do_not_block_logins() {
+async fn alone_silent_connections_use_little_memory_and_do_not_block_logins() {
     let service = Service::start().await;
     assert_eq!(service.psql_ok(&["SELECT 1"]).await.trim(), "1");
     let before = resident_bytes();

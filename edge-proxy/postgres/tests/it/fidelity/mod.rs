@@ -22,11 +22,9 @@ const REPORT: &str = "WRIT_FIDELITY_REPORT";
 const FILES: &str = "WRIT_FIDELITY_FILES";
 
 #[test]
-fn facts_match_postgres_query_trees_for_its_regression_suite() {
-    let Some(regress) = std::env::var_os(REGRESS) else {
-        eprintln!("{REGRESS} is not set: the test did not run; see tests/README.md");
-        return;
-    };
+fn slow_facts_match_postgres_query_trees_for_its_regression_suite() {
+    let regress =
+        std::env::var_os(REGRESS).expect("run this through tests/regress/test_fidelity.py");
     let regress = std::path::PathBuf::from(regress);
     let schedule = std::fs::read_to_string(regress.join("parallel_schedule")).expect("a schedule");
     let all: Vec<String> = schedule

@@ -1,0 +1,1 @@
+"""Tests of the rules that the end-to-end tests follow."""
