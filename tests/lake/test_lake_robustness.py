@@ -1,8 +1,8 @@
 """The lake withstands expensive queries, idle connections and rollbacks, and keeps its data private."""
 
-import glob
 import json
 import os
+import pathlib
 import shutil
 import signal
 import socket
@@ -50,17 +50,22 @@ def test_an_externally_saved_checkpoint_detects_a_lake_rollback(dev):
     def verify(directory, *options):
         return dev.writ("audit", "verify", directory, *options, check=False)
 
-    def newest():
-        return max(glob.glob(f"{live}/tables/checkpoints/*.json"))
+    def checkpoint_beyond(records):
+        """Returns the path of a checkpoint that seals more than this number of records."""
+        paths = pathlib.Path(live).glob("tables/checkpoints/*.json")
+        return next((path for path in paths if json.loads(path.read_bytes())["tree_size"] > records), None)
 
     live, old, kept = (f"{dev.dir}/{name}" for name in ["lake", "rolled-back", "kept.json"])
+    until("the first checkpoint", lambda: checkpoint_beyond(0))
     dev.kill("LAKE")
     shutil.copytree(live, old)
-    then = newest()
     dev.bring_back("lake")
+
+    # The restarted lake first seals the records that the copy has too. That checkpoint shows no rollback.
+    copied_records = json.loads(verify(old, "--json").stdout)["records"]
     dev.psql("DEVELOPER", "SELECT 'after the copy'")
-    until("another checkpoint", lambda: newest() != then, 60.0)
-    shutil.copy(newest(), kept)
+    shutil.copy(until("a checkpoint of a newer record", lambda: checkpoint_beyond(copied_records)), kept)
+
     key = ["--key", f"{live}/keys/checkpoint.pub"]
     alone, with_key = verify(old), verify(old, *key, "--json")
     assert alone.returncode == 0 and "The key was read from the lake itself" in alone.stdout, alone
