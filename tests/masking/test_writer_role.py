@@ -383,6 +383,48 @@ def test_the_edge_keeps_the_grants_current(dev):
     assert dev.psql("DEVELOPER", "SELECT id, ssn FROM customers WHERE id = 1") == "1|***-**-****"
 
 
+@pytest.fixture
+def paused_grants(dev):
+    """Keeps each GRANT that names `racing` uncommitted until another session waits for a lock."""
+    dev.as_superuser("""
+        CREATE FUNCTION pause_grant() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN
+            WHILE current_query() LIKE '%racing%' AND NOT EXISTS (SELECT FROM pg_locks WHERE NOT granted) LOOP
+                PERFORM pg_sleep(0.05);
+            END LOOP;
+        END $$;
+        CREATE EVENT TRIGGER pause_grant ON ddl_command_end WHEN TAG IN ('GRANT') EXECUTE FUNCTION pause_grant()""")
+    yield
+    dev.as_superuser("DROP FUNCTION pause_grant CASCADE")
+
+
+def during_a_grant(dev, ddl):
+    """Runs DDL while a GRANT is paused, and returns its error output."""
+    paused = "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'PgSleep' AND query LIKE '%racing%'"
+    until("a paused grant", lambda: dev.direct(paused))
+    return dev.psql("DIRECT", ddl, check=False).stderr
+
+
+@pytest.mark.parametrize("kind, definition, change", [
+    ("SCHEMA", "", ""),
+    ("TABLE", "(id int)", "ALTER TABLE racing ADD amount int;"),
+    ("SEQUENCE", "", "ALTER SEQUENCE racing RESTART;"),
+    ("VIEW", "AS SELECT id FROM products", ""),
+    ("MATERIALIZED VIEW", "AS SELECT id FROM products", ""),
+])
+def test_ddl_waits_for_the_edges_grant_instead_of_failing(dev, paused_grants, kind, definition, change):
+    dev.direct(f"CREATE {kind} racing {definition}")
+    assert during_a_grant(dev, f"{change} DROP {kind} racing") == ""
+
+
+def test_ddl_fails_during_a_grant_that_takes_no_lock(dev, paused_grants):
+    """The negative control. The edge grants nothing on a type."""
+    dev.direct("CREATE DOMAIN racing AS int")
+    with concurrent.futures.ThreadPoolExecutor(1) as pool:
+        pool.submit(dev.direct, "GRANT USAGE ON DOMAIN racing TO shop_writer")
+        assert "tuple concurrently updated" in during_a_grant(dev, "DROP DOMAIN racing")
+    dev.direct("DROP DOMAIN racing")
+
+
 def test_a_table_is_refused_while_the_edge_cannot_revoke_an_excess_privilege(dev):
     query = "SELECT count(*) FROM payments"
     dev.direct("GRANT SELECT ON payments TO PUBLIC")

@@ -98,6 +98,27 @@ impl Comparison<'_> {
         )
     }
 
+    /// Returns statements that lock the relation until the transaction ends. `GRANT` takes no lock, so DDL would
+    /// otherwise fail with "tuple concurrently updated" instead of waiting for it.
+    fn lock_sql(&self) -> String {
+        use RelationKind as K;
+        let name = self.quoted_table_name();
+        match self.relation.kind {
+            K::Table | K::PartitionedTable => {
+                format!("LOCK TABLE ONLY {name} IN ROW EXCLUSIVE MODE;\n")
+            }
+            // `LOCK` refuses a sequence. This function takes the same lock as `nextval`.
+            K::Sequence => {
+                format!("SELECT pg_catalog.pg_sequence_last_value({});\n", self.relation.oid)
+            }
+            // `LOCK` refuses these, or needs privileges on a view's tables. `PREPARE` locks them and runs nothing.
+            K::View | K::MaterializedView | K::ForeignTable => {
+                format!("PREPARE writ_lock AS SELECT FROM {name}; DEALLOCATE writ_lock;\n")
+            }
+            K::CompositeType | K::Other => String::new(),
+        }
+    }
+
     /// Returns the statements that replace the privileges of `role`, which is quoted.
     fn repair_sql(&self, role: &str) -> String {
         let kind = if self.relation.kind == RelationKind::Sequence { "SEQUENCE " } else { "" };
@@ -179,11 +200,20 @@ impl<'a> RolePlan<'a> {
         })
     }
 
+    /// Returns statements that make `DROP SCHEMA` wait for those grants. Looking up a schema's address locks it.
+    fn schema_locks_sql(&self) -> impl Iterator<Item = String> {
+        self.privileges.closed_schemas.iter().map(|schema| {
+            let name = hex_encoded_sql_text(schema);
+            format!("SELECT pg_catalog.pg_get_object_address('schema', ARRAY[{name}], '{{}}');")
+        })
+    }
+
     /// Returns the transactions that correct the privileges of an existing role.
     #[must_use]
     pub fn repair_transactions(&self) -> Vec<RelationRepair> {
         let role = quote_identifier(self.role_name());
-        let grants: String = self.schema_usage_grants_sql().collect();
+        let grants: String =
+            self.schema_locks_sql().chain(self.schema_usage_grants_sql()).collect();
         let schemas = (!grants.is_empty()).then_some(RelationRepair {
             oid: 0,
             sql: grants,
@@ -192,16 +222,8 @@ impl<'a> RolePlan<'a> {
             is_new: true,
         });
         let relations = self.compare_privileges().filter(Comparison::needs_repair).map(|it| {
-            // GRANT takes no lock, and would make concurrent DDL fail with "tuple concurrently updated". An urgent
-            // revocation goes without it, because the role's own sessions could hold a conflicting lock.
-            let lock = match it.relation.kind {
-                RelationKind::Table | RelationKind::PartitionedTable
-                    if !it.has_dangerous_privileges() =>
-                {
-                    format!("LOCK TABLE ONLY {} IN ROW EXCLUSIVE MODE;\n", it.quoted_table_name())
-                }
-                _ => String::new(),
-            };
+            // An urgent revocation takes no lock, because the role's own sessions could hold a conflicting one.
+            let lock = if it.has_dangerous_privileges() { String::new() } else { it.lock_sql() };
             RelationRepair {
                 oid: it.relation.oid,
                 sql: format!("{lock}{}", it.repair_sql(&role)),
