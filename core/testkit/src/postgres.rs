@@ -1,7 +1,9 @@
 //! A private PostgreSQL server for one test, listening on a Unix socket in a temporary directory.
 
 use std::fs;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::Write as _;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -9,6 +11,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use writ_model::{Catalog, Function, Relation};
 
 const DEFAULT_BIN: &str = "/usr/lib/postgresql/15/bin";
+const INITDB_OPTIONS: [&str; 8] = ["-A", "trust", "-U", "owner", "--locale=C", "-E", "UTF8", "-N"];
 static COUNT: AtomicU32 = AtomicU32::new(0);
 
 /// A running server. Dropping it stops the server and removes its files.
@@ -55,11 +58,9 @@ impl PostgresServer {
         let server = Self { bin, dir };
         run_checked(non_root_command(Path::new("mkdir")).arg("-m700").arg(&server.dir));
         let (data, log) = (server.dir.join("data"), server.dir.join("log"));
-        run_checked(
-            non_root_command(&server.bin.join("initdb"))
-                .args(["-A", "trust", "-U", "owner", "--locale=C", "-E", "UTF8", "-N", "-D"])
-                .arg(&data),
-        );
+        let template = server.cached_empty_cluster();
+        run_checked(non_root_command(Path::new("cp")).arg("-a").arg(template).arg(&data));
+
         let options = format!(
             "-k {} -c listen_addresses='' -c fsync=off -c jit=off -c autovacuum=off -c log_statement=all \
              -c log_line_prefix='~~'",
@@ -77,6 +78,26 @@ impl PostgresServer {
             .expect("pg_ctl runs");
         assert!(status.success(), "{}", fs::read_to_string(&log).unwrap_or_default());
         server
+    }
+
+    /// Returns an unused data directory, which all tests share. Copying it is much faster than `initdb`.
+    fn cached_empty_cluster(&self) -> PathBuf {
+        let program = fs::metadata(self.bin.join("postgres")).expect("the server's program");
+        let user = fs::metadata(&self.dir).expect("the server's directory").uid();
+        let mut hasher = DefaultHasher::new();
+        (&self.bin, program.ctime(), user, INITDB_OPTIONS).hash(&mut hasher);
+
+        let cached = std::env::temp_dir().join(format!("writ-initdb-{:x}", hasher.finish()));
+        if cached.join("PG_VERSION").exists() {
+            return cached;
+        }
+
+        let created = self.dir.join("empty");
+        let mut initdb = non_root_command(&self.bin.join("initdb"));
+        run_checked(initdb.args(INITDB_OPTIONS).arg("-D").arg(&created));
+
+        // The rename fails if another test was faster.
+        if fs::rename(&created, &cached).is_ok() { cached } else { created }
     }
 
     /// Returns the path of a program. Falls back to the default installation, because server-only
