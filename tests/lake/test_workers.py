@@ -38,25 +38,38 @@ def assert_timed_out_query_stops_on_workers(dev, workers, endless):
     print(f"the workers rest {time.monotonic() - ended - 0.4:.1f} s after a timeout")
 
 
-def test_queries_on_workers_return_the_same_results_as_the_lake_alone(new_dev):
-    dev = new_dev()
+def start_with_workers(dev):
+    """Returns three workers of a new lake, and a check that the given ones all help to give the answer of the lake alone."""
     use_moto(dev, dev.spare_port(9))
     dev.env["WRIT_LAKE_WORKER_SHARE_BYTES"] = "1"
     dev.start("--separate")
     wait_for_lake(dev)
-    alone, log = ask(dev, "WRIT_LAKE_URL", BY_PERSON), dev.dir / "log/lake.log"
-    workers = [Worker(dev, number) for number in (1, 2, 3)]
+    alone = ask(dev, "WRIT_LAKE_URL", BY_PERSON)
 
     def answered_by(these):
         before = [it.bytes_read() for it in these]
         assert ask(dev, "WRIT_LAKE_URL", BY_PERSON) == alone
         return all(worker.bytes_read() > then for worker, then in zip(these, before))
 
+    return [Worker(dev, number) for number in (1, 2, 3)], answered_by
+
+
+def test_queries_on_workers_return_the_same_results_as_the_lake_alone(new_dev):
+    dev = new_dev()
+    workers, answered_by = start_with_workers(dev)
+    eventually("all three work", lambda: answered_by(workers))
+    assert "workers could not run a query" not in (dev.dir / "log/lake.log").read_text()
+
+
+def test_workers_stop_timed_out_queries_and_lost_workers_are_dropped(new_dev):
+    dev = new_dev()
+    workers, answered_by = start_with_workers(dev)
+    log = dev.dir / "log/lake.log"
+
     def is_dropped(worker):
         return worker.address not in [line for line in log.read_text().splitlines() if "the list of workers" in line][-1]
 
     eventually("all three work", lambda: answered_by(workers))
-    assert "workers could not run a query" not in log.read_text(), log.read_text()
     assert_timed_out_query_stops_on_workers(dev, workers, JOIN)
     with contextlib.closing(psycopg2.connect(dev.env["WRIT_LAKE_URL"])) as beside:
         # This query stays on the workers.

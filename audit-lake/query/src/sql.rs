@@ -559,7 +559,7 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn spilling_is_limited_to_the_disk_budget_that_others_leave() {
+    async fn slow_spilling_is_limited_to_the_disk_budget_that_others_leave() {
         let sorted =
             "SELECT md5(CAST(value AS TEXT)) AS t FROM generate_series(1, 400000) ORDER BY t";
         for (left, state) in [(SPILL_BYTES_MAX, None), (1024 * 1024, Some("53100"))] {

@@ -421,7 +421,7 @@ fn write_many_events(store: &RaftStore) -> EventSeq {
 }
 
 #[tokio::test]
-async fn startup_uses_a_valid_checkpoint_and_otherwise_replays_the_log() {
+async fn slow_startup_uses_a_valid_checkpoint_and_otherwise_replays_the_log() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = Arc::new(RaftStore::open(dir.path(), Durability::Synced).expect("opened"));
     let end = write_many_events(&store);

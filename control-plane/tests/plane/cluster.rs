@@ -437,7 +437,7 @@ async fn slow_node_with_a_skewed_clock_is_reported_and_cannot_lead() {
 
 /// The edges' streams share one connection from their node to the leader.
 #[tokio::test(flavor = "multi_thread")]
-async fn alone_stalled_edges_do_not_block_config_pushes_to_other_edges() {
+async fn slow_alone_stalled_edges_do_not_block_config_pushes_to_other_edges() {
     let three = Three::new().await;
     let (urls, clients) = (three.urls(), three.clients.clone());
     let join = async |name: &str| {

@@ -63,7 +63,7 @@ async fn edge_receives_each_config_change_as_one_epoch() {
 /// An environment may have any number of columns. A configuration too large to deliver would leave
 /// outdated permissions in force.
 #[tokio::test(flavor = "multi_thread")]
-async fn alone_config_larger_than_one_message_reaches_the_edge() {
+async fn slow_alone_config_larger_than_one_message_reaches_the_edge() {
     let world = World::new().await;
     world.add_shop().await;
     let mut edge = world.edge("edge-1").await;

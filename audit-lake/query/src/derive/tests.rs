@@ -296,7 +296,7 @@ fn derived_lake() -> (Arc<FakeLakeView>, DerivedManifest) {
 }
 
 #[tokio::test]
-async fn statement_reads_all_tables_from_one_snapshot() {
+async fn slow_statement_reads_all_tables_from_one_snapshot() {
     let rows = random_records(&mut TestRng(3), 300);
     let lake = FakeLakeView::new();
     let file = lake.write_file(&rows[..200]);
@@ -396,7 +396,7 @@ async fn slow_damaged_or_forged_manifest_does_not_change_query_results() {
 }
 
 #[test]
-fn unreferenced_derived_files_are_removed_after_a_grace_period() {
+fn slow_unreferenced_derived_files_are_removed_after_a_grace_period() {
     let (lake, derived) = derived_lake();
     let directory = lake.directory().join(DIRECTORY);
     let left = directory.join("statements-left.parquet");
@@ -486,7 +486,7 @@ async fn slow_excess_open_statements_are_set_aside_and_still_get_late_outcomes()
 }
 
 #[tokio::test]
-async fn query_opens_only_the_files_that_it_needs() {
+async fn slow_query_opens_only_the_files_that_it_needs() {
     let (rows, lake) = (random_records(&mut TestRng(3), 300), FakeLakeView::new());
     let files = vec![
         lake.write_file(&rows[..100]),

@@ -147,7 +147,7 @@ async fn slow_filters_on_parquet_select_the_same_rows_as_in_memory() {
 }
 
 #[tokio::test]
-async fn dynamic_filters_of_sorts_and_joins_do_not_change_results() {
+async fn slow_dynamic_filters_of_sorts_and_joins_do_not_change_results() {
     let few = "(SELECT * FROM r WHERE lake_index % 211 = 0)";
     let statements = [
         "SELECT count(*) FROM r".to_owned(),

@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn paced_join_yields_to_other_tasks() {
+    async fn slow_paced_join_yields_to_other_tasks() {
         let (without, with) = (count_yields(false).await, count_yields(true).await);
         assert!(with > without, "{with} turns, {without} without pacing");
     }

@@ -443,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn bundled_checkpoints_round_trip_and_edits_fail_verification() {
+    fn slow_bundled_checkpoints_round_trip_and_edits_fail_verification() {
         let lake = tempfile::tempdir().expect("a directory");
         std::fs::create_dir(lake.path().join(DIRECTORY)).expect("made");
         let signed = sample_checkpoints(700);

@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn day_of_commits_has_low_write_amplification_and_few_files() {
+    fn slow_day_of_commits_has_low_write_amplification_and_few_files() {
         // Five statements a second, three commits a second.
         let day = pseudo_random(1).take(260_000).map(|n| (1 + n % 6, 300 + n % 500));
         let (files, times) = simulate_commits(day, 5);

@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn merge_copies_large_row_groups_and_combines_small_ones() {
+    fn slow_merge_copies_large_row_groups_and_combines_small_ones() {
         let directory = tempfile::tempdir().expect("a directory");
         for (record_bytes, groups) in [(10, 1), (20_000, 3)] {
             let row = |lake_index| {

@@ -268,7 +268,7 @@ async fn text_bind_values_keep_their_quotes_and_array_elements() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn window_memory_of_open_cursors_counts_towards_the_limit() {
+async fn slow_window_memory_of_open_cursors_counts_towards_the_limit() {
     let service = Service::start().await;
     let client = as_erin(&service).await;
     let window = "SELECT t, count(*) OVER () FROM (SELECT value || repeat('x', 1000) AS t FROM generate_series(1, 50000) value)";

@@ -123,7 +123,7 @@ async fn endless_joins_block_no_other_client_and_can_be_cancelled() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn statement_stops_on_timeout_and_on_disconnect() {
+async fn slow_statement_stops_on_timeout_and_on_disconnect() {
     let service = filled_service().await;
     let client = as_erin(&service).await;
     let in_one = format!("SET statement_timeout = '0.3 s'; {JOIN}");

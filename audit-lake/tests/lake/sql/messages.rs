@@ -36,7 +36,7 @@ async fn exhaust_quota(service: &Service) -> Vec<(tokio_postgres::Client, impl S
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn large_message_times_out_while_waiting_for_quota() {
+async fn slow_large_message_times_out_while_waiting_for_quota() {
     let service = filled_service().await;
     let mut holders = exhaust_quota(&service).await;
     let (client, one) = (as_erin(&service).await, pad_to_1mb("SELECT 1"));
@@ -54,7 +54,7 @@ async fn large_message_times_out_while_waiting_for_quota() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn messages_skipped_after_an_error_need_no_quota() {
+async fn slow_messages_skipped_after_an_error_need_no_quota() {
     let service = filled_service().await;
     let (_holders, mut client) = (exhaust_quota(&service).await, Client::log_in(&service).await);
     let said = [
@@ -96,7 +96,7 @@ async fn partial_message_releases_its_quota_at_the_statement_timeout() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_sync_with_a_long_body_ends_the_session() {
+async fn slow_a_sync_with_a_long_body_ends_the_session() {
     let service = filled_service().await;
     let (_holders, mut client) = (exhaust_quota(&service).await, Client::log_in(&service).await);
     client.0.write_all(&message(b'S', &vec![0; 1_000_000])[..1_000]).await.expect("begun");
@@ -106,7 +106,7 @@ async fn a_sync_with_a_long_body_ends_the_session() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn failed_unnamed_parse_discards_the_previous_unnamed_statement() {
+async fn slow_failed_unnamed_parse_discards_the_previous_unnamed_statement() {
     let service = filled_service().await;
     let (_holders, mut client) = (exhaust_quota(&service).await, Client::log_in(&service).await);
     let give = |time| [parse("s", time), execute("s"), message(b'C', b"Ss\0")];

@@ -56,7 +56,7 @@ async fn refused_login_is_recorded() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn flood_of_refused_logins_is_aggregated_and_records_no_token() {
+async fn slow_flood_of_refused_logins_is_aggregated_and_records_no_token() {
     let service = Service::start().await;
     let token = service.authority.token("user:erin", 60);
     for _ in 0..150 {
@@ -134,7 +134,7 @@ impl Client {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn recorded_query_is_the_statement_that_actually_ran() {
+async fn slow_recorded_query_is_the_statement_that_actually_ran() {
     let service = Service::start().await;
     let mut client = Client::log_in(&service).await;
     let answered = |kinds: String| assert!(kinds.contains("D") && kinds.ends_with("CZ"), "{kinds}");
@@ -210,7 +210,7 @@ fn in_environment(body: RecordBody, name: &str) -> RecordBody {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn errors_and_plans_leak_nothing_from_other_environments() {
+async fn slow_errors_and_plans_leak_nothing_from_other_environments() {
     let service = Service::start().await;
     let mut edge = service.edge("edge-1").await;
     let mut source = Source::new("edge-1");
@@ -316,7 +316,7 @@ async fn auditor_of_one_environment_sees_no_rows_of_another() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_built_in_question_runs_through_psql() {
+async fn slow_every_built_in_question_runs_through_psql() {
     let service = Service::start().await;
     for question in QUESTIONS {
         let needed = question.parameters.iter().filter(|parameter| parameter.is_required);

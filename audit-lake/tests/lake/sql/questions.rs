@@ -390,7 +390,7 @@ const ANSWERS: [(&str, &[&str], &[&str]); 25] = [
 ];
 
 #[tokio::test]
-async fn every_built_in_question_returns_its_expected_rows() {
+async fn slow_every_built_in_question_returns_its_expected_rows() {
     let (_files, lake) = lake().await;
     assert_eq!(
         ANSWERS.map(|(name, ..)| name).to_vec(),
@@ -558,7 +558,7 @@ async fn deletions_question_omits_the_row_count_of_an_enclosing_select() {
 }
 
 #[tokio::test]
-async fn dormant_and_gaps_questions_count_control_events_and_agent_sessions() {
+async fn slow_dormant_and_gaps_questions_count_control_events_and_agent_sessions() {
     let (_files, lake) = lake().await;
     let mut control = Source::new("control-plane:2");
     let mut idle_after = async |seq, kind, payload| {

@@ -339,7 +339,7 @@ async fn only_enrolled_lakes_and_workers_exchange_work() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn workers_do_not_read_a_file_that_was_replaced_in_the_bucket() {
+async fn slow_workers_do_not_read_a_file_that_was_replaced_in_the_bucket() {
     let cluster = Cluster::start(2, SqlHost::InProcess).await;
     cluster.delete_local_derived();
     let all = cluster.assert_same_rows("user:erin", BY_PERSON).await;

@@ -99,7 +99,7 @@ async fn new_machine_recovers_all_acknowledged_records_from_the_bucket() {
 }
 
 #[tokio::test]
-async fn bucket_write_faults_neither_lose_nor_duplicate_records() {
+async fn slow_bucket_write_faults_neither_lose_nor_duplicate_records() {
     for part in ["records-", "_delta_log", "checkpoints"] {
         for fault in [Fault::Refused, Fault::AnswerLost, Fault::Twice, Fault::Late] {
             let (place, files, mut edge) = (Place::default(), Files::new(), Source::new("edge-1"));
@@ -274,7 +274,7 @@ async fn slow_bucket_is_pruned_but_losing_the_disk_deletes_nothing_from_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn verification_during_ingest_reports_no_false_findings() {
+async fn slow_verification_during_ingest_reports_no_false_findings() {
     let (place, files, mut edge) = (Place::default(), Files::new(), Source::new("edge-1"));
     let lake = place.open(&files).await;
     append(&lake, "edge-1", edge.statements(1)).await.expect("appended");

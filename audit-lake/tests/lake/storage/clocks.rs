@@ -15,7 +15,7 @@ const UNSEALED: CommitIntervals =
 const YEARS: i64 = 3 * 365;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn clock_set_years_ahead_does_not_expire_records() {
+async fn slow_clock_set_years_ahead_does_not_expire_records() {
     let (files, clocks) = (Files::new(), Clocks::default());
     let lake = open(&files, &clocks, None).await;
     let mut edge = Source::new("edge-1");

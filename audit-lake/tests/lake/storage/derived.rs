@@ -12,7 +12,7 @@ use crate::support::source::{Source, intent, outcome};
 const IN_TIME: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn derived_tables_are_queryable_and_tampering_with_them_is_detected() {
+async fn slow_derived_tables_are_queryable_and_tampering_with_them_is_detected() {
     const MIB: usize = 1024 * 1024;
     let files = Files::new();
     let mut edge = Source::new("edge-1");

@@ -129,7 +129,7 @@ async fn slow_erasure_removes_the_text_from_all_files_and_the_lake_still_verifie
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn edited_erasure_order_fails_verification() {
+async fn slow_edited_erasure_order_fails_verification() {
     let (files, _) = lake_with_secrets(&Clocks::default()).await;
     let one = ErasureFilter { statement: "lee-2".parse().ok(), ..lee_filter() };
     assert_eq!(erase(&files.config(QUICK), one).await.expect("erased").erasable, 1);
@@ -157,7 +157,7 @@ async fn edited_erasure_order_fails_verification() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn erasure_is_refused_until_the_legal_hold_is_recorded_as_lifted() {
+async fn slow_erasure_is_refused_until_the_legal_hold_is_recorded_as_lifted() {
     let ((files, _), mut own) =
         (lake_with_secrets(&Clocks::default()).await, Source::new("lake:one"));
     let mut after_a_start = async |hold: Option<&str>| {
@@ -175,7 +175,7 @@ async fn erasure_is_refused_until_the_legal_hold_is_recorded_as_lifted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn erasure_refuses_a_legal_hold_a_running_lake_or_an_altered_file() {
+async fn slow_erasure_refuses_a_legal_hold_a_running_lake_or_an_altered_file() {
     let (files, mut edge) = lake_with_secrets(&Clocks::default()).await;
     let refused = async |config: &StorageConfig, why: &str| {
         let said = erase(config, lee_filter()).await.expect_err(why);
@@ -210,7 +210,7 @@ async fn erasure_refuses_a_legal_hold_a_running_lake_or_an_altered_file() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn erasure_removes_text_that_remains_only_in_derived_tables() {
+async fn slow_erasure_removes_text_that_remains_only_in_derived_tables() {
     let clocks = Clocks::default();
     let (files, mut edge) = lake_with_secrets(&clocks).await;
     let lake = open(&files, &clocks, None).await;

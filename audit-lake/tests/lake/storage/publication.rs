@@ -34,7 +34,7 @@ async fn wait_for_version(place: &Place, version: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn interrupted_publication_is_completed() {
+async fn slow_interrupted_publication_is_completed() {
     for (part, fault) in [
         ("derived/access/access-", Fault::Refused),
         ("derived/versions", Fault::AnswerLost),
@@ -61,7 +61,7 @@ async fn interrupted_publication_is_completed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn altered_or_added_objects_are_reported_and_a_new_machine_does_not_use_them() {
+async fn slow_altered_or_added_objects_are_reported_and_a_new_machine_does_not_use_them() {
     let (place, files, clocks) = (Place::default(), Files::new(), Clocks::default());
     let lake = open(&place, &files, &clocks).await;
     append(&lake, "edge-1", Source::new("edge-1").statements(3)).await.expect("appended");

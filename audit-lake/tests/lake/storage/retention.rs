@@ -161,7 +161,7 @@ async fn expired_records_are_deleted_with_a_proof_unless_under_legal_hold() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn legal_hold_survives_restarts_until_explicitly_lifted() {
+async fn slow_legal_hold_survives_restarts_until_explicitly_lifted() {
     let (files, clock) = (Files::new(), Clocks::default());
     let (mut lake, mut edge) = aged_lake(&files, &clock).await;
     append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
@@ -200,7 +200,7 @@ async fn legal_hold_survives_restarts_until_explicitly_lifted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn deletion_without_a_valid_retention_proof_is_reported() {
+async fn slow_deletion_without_a_valid_retention_proof_is_reported() {
     let files = Files::new();
     let clock = Clocks::default();
     let (lake, mut edge) = aged_lake(&files, &clock).await;
@@ -279,7 +279,7 @@ async fn witness_that_has_seen(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn witnesses_and_auditors_with_a_login_get_valid_proofs_after_retention() {
+async fn slow_witnesses_and_auditors_with_a_login_get_valid_proofs_after_retention() {
     let (files, clocks) = (Files::new(), Clocks::default());
     let (lake, mut edge) = aged_lake(&files, &clocks).await;
     append(&lake, "edge-1", edge.statements(1)).await.expect("appended");

@@ -198,7 +198,7 @@ async fn legal_holds_that_the_other_lake_places_or_lifts_apply_after_a_promotion
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn emptied_bucket_stops_the_writer_and_goes_to_a_standby_only_by_promotion() {
+async fn slow_emptied_bucket_stops_the_writer_and_goes_to_a_standby_only_by_promotion() {
     let (place, mut edge) = (Place::default(), Source::new("edge-1"));
     let east = Site::east(&place);
     let (lake, west) = (east.open().await, east.west());

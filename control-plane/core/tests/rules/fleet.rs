@@ -198,7 +198,7 @@ fn classification_with_an_oversized_table_name_is_refused() {
 }
 
 #[test]
-fn large_classification_report_is_split_into_events_of_one_epoch() {
+fn slow_large_classification_report_is_split_into_events_of_one_epoch() {
     let mut world = World::new();
     let long = |n: usize| ColumnRef {
         schema: "s".repeat(63),

@@ -96,7 +96,7 @@ fn slow_running_approval_is_never_evicted_and_stays_revocable() {
 }
 
 #[test]
-fn running_approval_is_evictable_once_its_edge_is_removed_or_expired() {
+fn slow_running_approval_is_evictable_once_its_edge_is_removed_or_expired() {
     for is_removed in [true, false] {
         let mut world = World::new();
         world.enroll("edge-2", NodeKind::Edge, Some("prod"), EventHash([8; 32])).expect("enrolled");

@@ -86,7 +86,7 @@ fn slow_verification_detects_a_changed_byte_in_any_file_and_extra_files() {
 }
 
 #[test]
-fn removed_population_rows_are_detected_despite_a_rehashed_manifest() {
+fn slow_removed_population_rows_are_detected_despite_a_rehashed_manifest() {
     let (whole, _) = Pack::sample_quarter(false);
     for (table, word) in [
         ("statements", "in-clear"),
@@ -133,7 +133,7 @@ fn a_value_swapped_for_one_with_the_same_python_hash_is_detected() {
 }
 
 #[test]
-fn removing_an_exception_from_the_results_or_report_is_detected() {
+fn slow_removing_an_exception_from_the_results_or_report_is_detected() {
     let (whole, _) = Pack::sample_quarter(false);
     let mut pack = whole.clone();
     let results = pack.read_text("results.json").replace("\"apr-2\"", "");
@@ -182,7 +182,7 @@ fn a_records_file_from_another_pack_is_detected() {
 }
 
 #[test]
-fn a_rewritten_and_re_signed_history_fails_the_anchor_check() {
+fn slow_a_rewritten_and_re_signed_history_fails_the_anchor_check() {
     let (lake, first, last) = Lake::sample_quarter();
     let anchor = Anchor::from_checkpoint(&first.content, &first.key);
     let check = |pack: &Pack, key: &SigningKey, anchor: &Anchor| {
@@ -431,7 +431,7 @@ fn slow_a_forged_record_that_keeps_the_original_leaf_hash_is_detected() {
 }
 
 #[test]
-fn a_period_not_enclosed_by_its_checkpoints_is_detected() {
+fn slow_a_period_not_enclosed_by_its_checkpoints_is_detected() {
     let (lake, first, last) = Lake::sample_quarter();
     // Whatever a forger writes into the manifest, a pack of that period says the same.
     for (start, end, says) in [
@@ -498,7 +498,7 @@ fn a_forged_value_in_any_column_of_any_table_is_detected() {
 }
 
 #[test]
-fn a_test_result_removed_from_the_results_file_is_detected() {
+fn slow_a_test_result_removed_from_the_results_file_is_detected() {
     let (whole, evidence) = Pack::sample_quarter(false);
     for id in ["four-eyes", "leaver-silent", "log-readers"] {
         let mut results: Value =
@@ -515,7 +515,7 @@ fn a_test_result_removed_from_the_results_file_is_detected() {
 }
 
 #[test]
-fn an_omitted_event_before_the_period_must_be_reported_as_a_gap() {
+fn slow_an_omitted_event_before_the_period_must_be_reported_as_a_gap() {
     let (mut lake, first, last) = Lake::sample_quarter();
     // The event that added the second user is in the pack as a hash, like statements of that time.
     let is_event =

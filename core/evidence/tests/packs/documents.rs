@@ -18,7 +18,7 @@ fn findings_for_file(pack: &Pack, file: &str) -> Vec<String> {
 }
 
 #[test]
-fn oscal_dangling_links_wrong_hashes_and_unknown_controls_are_rejected() {
+fn slow_oscal_dangling_links_wrong_hashes_and_unknown_controls_are_rejected() {
     let (whole, _) = Pack::sample_quarter(false);
     assert_eq!(findings_for_file(&whole, RESULTS), [""; 0], "the control");
     let result = "/assessment-results/results/0";
@@ -100,7 +100,7 @@ fn export_fedramp(
 }
 
 #[test]
-fn daily_results_match_a_pack_exported_for_that_day() {
+fn slow_daily_results_match_a_pack_exported_for_that_day() {
     let (lake, first, last) = Lake::sample_quarter();
     let (pack, whole) = export_fedramp(&lake, (&first, &last), None);
     assert_eq!(pack.verify().findings, []);

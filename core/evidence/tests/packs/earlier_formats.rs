@@ -40,7 +40,7 @@ fn a_format_1_pack_verifies() {
 }
 
 #[test]
-fn a_tampered_format_1_pack_fails() {
+fn slow_a_tampered_format_1_pack_fails() {
     for (file, old, new, is_rehashed) in [
         ("report.html", "1 exception<", "no exception<", false),
         ("records.jsonl.gz", "\"index\":120,", "\"index\":121,", true),

@@ -59,7 +59,7 @@ fn slow_malformed_or_altered_manifest_fields_are_rejected() {
 }
 
 #[test]
-fn a_pack_built_with_invalid_export_options_is_rejected() {
+fn slow_a_pack_built_with_invalid_export_options_is_rejected() {
     let (lake, first, last) = Lake::sample_quarter();
     let changes: [fn(&mut ExportOptions); 6] = [
         |setup| setup.responses = vec![crate::oversight::response("encrypted", "c2", "a\nb")],
@@ -84,7 +84,7 @@ fn a_pack_built_with_invalid_export_options_is_rejected() {
 }
 
 #[test]
-fn a_forged_report_is_detected_in_a_pack_from_another_writ_version() {
+fn slow_a_forged_report_is_detected_in_a_pack_from_another_writ_version() {
     let (lake, first, last) = Lake::sample_quarter();
     let setup = ExportOptions { writ_version: "writ 9".to_owned(), ..export_options(false) };
     let whole = Pack::export(&lake, (&first, &last), &setup, [].into()).0;
@@ -97,7 +97,7 @@ fn a_forged_report_is_detected_in_a_pack_from_another_writ_version() {
 }
 
 #[test]
-fn ambiguous_gzip_framing_and_duplicate_json_fields_are_rejected() {
+fn slow_ambiguous_gzip_framing_and_duplicate_json_fields_are_rejected() {
     let whole = Pack::sample_quarter(false).0;
     let packed = |header: GzBuilder, text: &str| {
         let mut packed = header.write(Vec::new(), Compression::best());

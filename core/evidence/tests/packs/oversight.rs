@@ -156,7 +156,7 @@ fn an_account_that_only_administers_is_not_dormant() {
 }
 
 #[test]
-fn responses_appear_in_every_report_and_cannot_be_edited_there() {
+fn slow_responses_appear_in_every_report_and_cannot_be_edited_there() {
     let (lake, first, last) = Lake::sample_quarter();
     let responses = vec![
         response("encrypted", "c2", "TLS is now required."),

@@ -91,7 +91,7 @@ fn sql_text_and_values_are_exported_only_on_request() {
 }
 
 #[test]
-fn detachable_records_verify_with_and_without_their_sql_text() {
+fn slow_detachable_records_verify_with_and_without_their_sql_text() {
     let (lake, first, last) = Lake::build_quarter(true);
     for with_text in [false, true] {
         let (pack, evidence) =

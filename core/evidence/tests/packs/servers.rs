@@ -103,7 +103,7 @@ fn a_session_that_bypasses_writ_shows_in_that_days_counts() {
 }
 
 #[test]
-fn a_last_reading_just_before_midnight_ends_its_day() {
+fn slow_a_last_reading_just_before_midnight_ends_its_day() {
     for (at, first) in [("2026-04-01T23:58", "01 5 of 6"), ("2026-04-01T23:50", "01 ? of ?")] {
         let mut rig = Rig::new();
         rig.add_reading("2026-04-01", (EDGE, Some(100), 0, 10, 10))
@@ -147,7 +147,7 @@ fn many_edges_without_a_final_reading_do_not_overflow_the_count() {
 }
 
 #[test]
-fn daily_counts_expose_counter_resets_poolers_and_missing_counters() {
+fn slow_daily_counts_expose_counter_resets_poolers_and_missing_counters() {
     let begin = |rig: &mut Rig| {
         rig.add_reading("2026-04-01", (EDGE, Some(100), 0, 10, 10));
     };
@@ -178,7 +178,7 @@ fn daily_counts_expose_counter_resets_poolers_and_missing_counters() {
 }
 
 #[test]
-fn a_killed_edge_leaves_its_day_unreconciled_but_a_clean_shutdown_does_not() {
+fn slow_a_killed_edge_leaves_its_day_unreconciled_but_a_clean_shutdown_does_not() {
     for (is_last, second) in [(true, "02 2 of 2"), (false, "02 ? of ? reset")] {
         let mut rig = Rig::new();
         rig.add_reading("2026-04-01", (EDGE, Some(100), 0, 10, 10))
@@ -192,7 +192,7 @@ fn a_killed_edge_leaves_its_day_unreconciled_but_a_clean_shutdown_does_not() {
 }
 
 #[test]
-fn the_bypass_test_passes_only_if_the_whole_period_was_counted() {
+fn slow_the_bypass_test_passes_only_if_the_whole_period_was_counted() {
     for (last_reading, opened_max, expected) in [
         ("2026-07-01", 15, TestStatus::NoExceptions),
         // A direct connection in the last ten seconds would not be counted yet.
@@ -218,7 +218,7 @@ fn the_bypass_test_passes_only_if_the_whole_period_was_counted() {
 }
 
 #[test]
-fn the_bypass_test_does_not_pass_while_there_is_a_mysql_database() {
+fn slow_the_bypass_test_does_not_pass_while_there_is_a_mysql_database() {
     for (removed_at, other_environment, expected) in [
         ("2026-03-31T22:00", "prod", TestStatus::NoExceptions),
         ("2026-04-01T01:00", "prod", TestStatus::Inconclusive),
@@ -258,7 +258,7 @@ fn the_bypass_test_does_not_pass_while_there_is_a_mysql_database() {
 }
 
 #[test]
-fn a_final_reading_does_not_count_for_a_database_of_the_same_name() {
+fn slow_a_final_reading_does_not_count_for_a_database_of_the_same_name() {
     let staging = ServerDatabase {
         environment: "staging".parse().expect("a name"),
         server: "staging-db:5432/shop".to_owned(),

@@ -47,7 +47,7 @@ fn editing_or_removing_a_tables_derivation_sql_is_detected() {
 }
 
 #[test]
-fn sql_that_the_script_does_not_know_is_not_run() {
+fn slow_sql_that_the_script_does_not_know_is_not_run() {
     let (whole, _) = Pack::sample_quarter(false);
     let outside = tempfile::tempdir().expect("a directory");
     let trace = outside.path().join("written");

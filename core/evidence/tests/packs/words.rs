@@ -152,7 +152,7 @@ fn an_extra_file_is_rejected_even_if_the_manifest_lists_it() {
 }
 
 #[test]
-fn an_ambiguous_xlsx_archive_is_rejected() {
+fn slow_an_ambiguous_xlsx_archive_is_rejected() {
     let (whole, file) = (Pack::sample_quarter(false).0, "report.xlsx");
     let mut renamed = whole.0[file].clone();
     let at = renamed.windows(10).position(|its| its == b"sheet3.xml").expect("its own header");
@@ -171,7 +171,7 @@ fn an_ambiguous_xlsx_archive_is_rejected() {
 }
 
 #[test]
-fn a_mismatch_between_the_script_and_its_hash_in_the_report_is_flagged() {
+fn slow_a_mismatch_between_the_script_and_its_hash_in_the_report_is_flagged() {
     let whole = Pack::sample_quarter(false).0;
     let own = hex::encode(Sha256::digest(std::fs::read(SCRIPT).expect("the script")));
     assert!(!run_script(&whole, &[]).1.contains("another script"), "the control");
@@ -262,7 +262,7 @@ fn slow_exporter_and_script_render_hostile_user_names_identically() {
 }
 
 #[test]
-fn a_session_delivered_out_of_order_counts_for_its_own_day() {
+fn slow_a_session_delivered_out_of_order_counts_for_its_own_day() {
     let mut lake = Lake::starting_on("2026-03-30");
     let first = lake.sign_checkpoint();
     let added = serde_json::json!({"principal": {"id": "user:late", "groups": []}});

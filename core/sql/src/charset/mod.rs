@@ -4,7 +4,7 @@
 //! standard, which differs in places, and `charset/differences.txt` lists what PostgreSQL 15 has
 //! there. Each line holds an encoding, the bytes of a character (or the first and last of a range),
 //! and the code point of the first, or `-` if PostgreSQL has none. The live test
-//! `every_character_decodes_as_in_postgres` compares every character.
+//! `slow_every_character_decodes_as_in_postgres` compares every character.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

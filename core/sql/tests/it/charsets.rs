@@ -37,7 +37,7 @@ fn decode_hex(hex: &str) -> Vec<u8> {
 }
 
 #[test]
-fn every_character_decodes_as_in_postgres() {
+fn slow_every_character_decodes_as_in_postgres() {
     let server = PostgresServer::start();
     let told = server.run_script(&conversion_script());
     let mut compared = 0;

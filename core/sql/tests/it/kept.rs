@@ -8,7 +8,7 @@ use writ_testkit::PostgresServer;
 use crate::kinds::{KINDS, TYPES, masks, rewritten, schema, with_key};
 
 #[test]
-fn writing_back_any_kind_of_mask_leaves_the_row_unchanged() {
+fn slow_writing_back_any_kind_of_mask_leaves_the_row_unchanged() {
     let server = PostgresServer::start();
     assert_eq!(server.run_script(&schema()), "");
     let catalog = server.read_catalog();

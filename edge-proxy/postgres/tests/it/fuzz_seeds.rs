@@ -132,7 +132,7 @@ fn slow_decisions_target_passes_seeds_and_mutants() {
 }
 
 #[test]
-fn frames_target_passes_seeds_and_mutants() {
+fn slow_frames_target_passes_seeds_and_mutants() {
     replay("frames", 100_000);
 }
 
@@ -142,12 +142,12 @@ fn slow_pooling_target_passes_seeds_and_mutants() {
 }
 
 #[test]
-fn results_target_passes_seeds_and_mutants() {
+fn slow_results_target_passes_seeds_and_mutants() {
     replay("results", 30_000);
 }
 
 #[test]
-fn session_target_passes_seeds_and_mutants() {
+fn slow_session_target_passes_seeds_and_mutants() {
     replay("session", 3_000);
 }
 
@@ -157,7 +157,7 @@ fn startup_target_passes_seeds_and_mutants() {
 }
 
 #[test]
-fn statements_target_passes_seeds_and_mutants() {
+fn slow_statements_target_passes_seeds_and_mutants() {
     replay("statements", 20_000);
 }
 

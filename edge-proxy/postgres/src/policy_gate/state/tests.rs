@@ -105,7 +105,7 @@ fn oversized_sql_is_not_cached() {
 }
 
 #[test]
-fn total_cache_size_is_bounded_across_scopes() {
+fn slow_total_cache_size_is_bounded_across_scopes() {
     let of_all = SharedCacheUsage::default();
     let scopes: Vec<DecisionScope> =
         (0..64).map(|_| DecisionScope::new(Ok(Arc::default()), &of_all)).collect();

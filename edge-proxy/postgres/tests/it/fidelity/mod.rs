@@ -67,7 +67,7 @@ fn slow_facts_match_postgres_query_trees_for_its_regression_suite() {
 }
 
 #[test]
-fn facts_match_postgres_query_trees_for_every_statement_shape() {
+fn slow_facts_match_postgres_query_trees_for_every_statement_shape() {
     let observer = observe::Observer::start();
     let lines: Vec<&str> = own::STATEMENTS.lines().filter(|l| !l.is_empty()).collect();
     assert_eq!(observer.run_script(own::SCHEMA), "");
