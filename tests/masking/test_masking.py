@@ -3,13 +3,21 @@
 from testkit.dev import SSN, until
 
 
-def test_select_star_is_masked(dev):
+def assert_select_star_is_masked(dev):
     out = dev.psql("DEVELOPER", "SELECT * FROM customers ORDER BY id")
     real = dev.psql("DIRECT", "SELECT ssn, email, phone, card_number, full_name FROM customers").splitlines()
     for row in real:
         for value in row.split("|"):
             assert not value or value not in out, f"leaked {value}"
     assert "***-**-****" in out and out.count("\n") == 499
+
+
+def test_select_star_is_masked(dev):
+    assert_select_star_is_masked(dev)
+
+
+def test_select_star_is_masked_when_the_edge_is_the_only_barrier(dev, on_main_login):
+    assert_select_star_is_masked(dev)
 
 
 def test_masks_apply_in_filters_joins_subqueries_and_copy(dev, computes_on_masks):

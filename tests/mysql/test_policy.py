@@ -51,7 +51,7 @@ def test_both_engines_mask_the_same_columns_of_the_shop(dev):
         return {row["column"].split(".", 1)[1]: row["holds"] for row in rows}
 
     assert tags("shop-mysql") == tags("shop")
-    query = "SELECT id, full_name, ssn, email, card_number, birth_date, loyalty_tier FROM customers WHERE id = 7"
+    query = "SELECT id, full_name, ssn, email, phone, address, card_number, birth_date, loyalty_tier FROM customers WHERE id = 7"
     for who in ("DEVELOPER", "AGENT", "ANALYST", "ADMIN"):
         with connect(dev, who) as session:
             assert "|".join(session.rows(query)[0]) == dev.psql(who, query), who
