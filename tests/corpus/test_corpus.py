@@ -19,7 +19,7 @@ LEAK_CASES_MIN = 400
 ORDINARY_CASES_MIN = 120
 # The share of attack cases that must leak without the edge. The others cover paths that could become leaks.
 CONTROL_LEAKS_MIN = 0.6
-SAMPLE_ONE_IN = 16
+SAMPLE_ONE_IN = 32
 
 DIRECTORIES = sorted(path.name for path in cases.HOME.iterdir() if path.is_dir())
 

@@ -9,6 +9,8 @@ use crate::suites;
 const TABLE_PATH: &str = "tests/costs.tsv";
 const TABLE_HEADER: &str = "module\ttests\tCPU seconds at 2 GHz\n";
 const REFERENCE_CLOCK_MHZ: f64 = 2_000.0;
+/// The least CPU time that pytest or nextest needs to start. The gate starts each once, not once for each module.
+const RUNNER_START_SECONDS: f64 = 2.0;
 
 /// One module's share of the gate, when it was last measured.
 #[derive(Debug, Clone, Copy)]
@@ -103,7 +105,8 @@ pub fn measure(names: &[&str]) -> Outcome {
         };
         let result = runner.run(&module, &script)?;
         if !result.verdict.is_failure() {
-            let cpu_seconds = (result.cpu_seconds * scale).ceil() as u64;
+            let own_seconds = result.cpu_seconds * scale - RUNNER_START_SECONDS;
+            let cpu_seconds = own_seconds.max(1.0).ceil() as u64;
             table.insert(module, ModuleCost { tests, cpu_seconds });
         }
     }
