@@ -1,17 +1,19 @@
 //! Deployments (C4). The request is voted on like one for temporary access. Its grant becomes a delegation's
 //! token, which only the run that asked can get.
 
+use std::collections::BTreeSet;
+
 use writ_model::approval::SHOWN_TEXT_BYTES_MAX;
 use writ_model::approval::deployment::{
     DURATION_MAX, DeploymentReport, DeploymentRun, DeploymentTerms, MAY_DROP_BYTES_MAX,
-    RequestedDeployment,
+    REPORT_COPIES_MAX, RequestedDeployment,
 };
 use writ_model::config::{ClassificationSource, ColumnClassification};
 use writ_model::delegation::PURPOSE_BYTES_MAX;
 use writ_model::delegation::untrusted_text::is_text_trust_tag;
 use writ_model::{
-    ApprovalId, BindingDigest, DatabaseName, Delegation, DelegationAmounts, DurationMs,
-    EnvironmentName, HoldTerms, PrincipalKind, RuleId, Timestamp,
+    ApprovalId, BindingDigest, ColumnRef, DatabaseKey, DatabaseName, Delegation, DelegationAmounts,
+    DurationMs, EnvironmentName, HoldTerms, PrincipalKind, RuleId, Tag, Timestamp,
 };
 
 use super::access::{
@@ -19,16 +21,13 @@ use super::access::{
 };
 use super::approval::{Approval, ApprovalRequest, ApprovalStatus};
 use super::decide::{check_pending_limits, find_approval};
-use super::validation::{accept_request, check_size};
+use super::validation::accept_request;
 use crate::IssuedToken;
 use crate::decide::{CommandContext, check_length, require_edge_caller, require_system_caller};
 use crate::event::{ActorName, Event};
 use crate::identity::delegations::IssuedDelegation;
 use crate::refusal::Refusal;
 use crate::state::ControlState;
-
-/// The largest report, in bytes of JSON.
-const REPORT_BYTES_MAX: usize = 512 * 1024;
 
 /// A request for a deployment that policy permits.
 #[allow(missing_docs)] // the fields carry the names of `ApprovalRequest`
@@ -321,47 +320,54 @@ fn decide_edge_report(
     let (run, (database, _)) = known.ok_or_else(|| {
         Refusal::Conflict(format!("{id} is not a deployment in this edge's environment"))
     })?;
+
+    if found.copies.len() > REPORT_COPIES_MAX {
+        return Err(Refusal::Invalid(format!(
+            "a report may name at most {REPORT_COPIES_MAX} copies; send it in parts"
+        )));
+    }
+
     let mut report = run.report.clone().unwrap_or_default();
     report.merge(found.clone());
-    check_size(
-        REPORT_BYTES_MAX,
-        "its report",
-        serde_json::to_vec(&report).unwrap_or_default().len(),
-    )?;
-    if run.report.as_ref() == Some(&report) {
-        return Ok(Vec::new());
+    let copies = std::mem::take(&mut report.copies);
+
+    let mut events = tag_copies(state, &database, id, copies);
+    if run.report.as_ref() != Some(&report) {
+        events.push(Event::DeploymentReported { id: id.clone(), report: Box::new(report) });
     }
+    Ok(events)
+}
+
+/// Returns the events that mask the copies that the deployment `id` has made.
+fn tag_copies(
+    state: &ControlState,
+    database: &DatabaseKey,
+    id: &ApprovalId,
+    copies: BTreeSet<(ColumnRef, Tag)>,
+) -> Vec<Event> {
     // C7: another tag could have a weaker mask, so a report tags only columns that have none.
-    let known = state
-        .classifications
-        .get(&database)
-        .map(|it| it.effective_classifications())
-        .unwrap_or_default();
-    let is_open = |column: &writ_model::ColumnRef| {
-        !known.iter().any(|it| {
-            it.column == *column
-                && (it.tag.is_some() || it.source == ClassificationSource::Override)
-        })
-    };
-    let copies = report
-        .copies
+    let classifications = state.classifications.get(database);
+    let known = classifications.map(|it| it.effective_classifications()).unwrap_or_default();
+    let decided: BTreeSet<&ColumnRef> = known
         .iter()
-        .filter(|(column, tag)| is_open(column) && !is_text_trust_tag(tag))
-        .cloned();
-    let tagged = |(column, tag)| Event::ClassificationOverridden {
-        database: database.clone(),
-        classification: ColumnClassification {
-            column,
-            tag: Some(tag),
-            confidence_percent: 100,
-            reason: format!("deployment {id} filled it with the values of a sensitive column"),
-            source: ClassificationSource::Override,
-        },
-    };
-    Ok(copies
-        .map(tagged)
-        .chain([Event::DeploymentReported { id: id.clone(), report: Box::new(report.clone()) }])
-        .collect())
+        .filter(|it| it.tag.is_some() || it.source == ClassificationSource::Override)
+        .map(|it| &it.column)
+        .collect();
+
+    copies
+        .into_iter()
+        .filter(|(column, tag)| !decided.contains(column) && !is_text_trust_tag(tag))
+        .map(|(column, tag)| Event::ClassificationOverridden {
+            database: database.clone(),
+            classification: ColumnClassification {
+                column,
+                tag: Some(tag),
+                confidence_percent: 100,
+                reason: format!("deployment {id} filled it with the values of a sensitive column"),
+                source: ClassificationSource::Override,
+            },
+        })
+        .collect()
 }
 
 /// Applies an event of a deployment's run.

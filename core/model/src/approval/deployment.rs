@@ -13,6 +13,10 @@ pub const DURATION_MAX: DurationMs = DurationMs::from_seconds(4 * 60 * 60);
 pub const MAY_DROP_BYTES_MAX: usize = 1_500;
 /// The most lines in each list of a report.
 pub const REPORT_LINES_MAX: usize = 500;
+/// The most bytes in each list of a report.
+pub const REPORT_LIST_BYTES_MAX: usize = 96 * 1024;
+/// The most copies in one message of an edge. See [`DeploymentReport::split`].
+pub const REPORT_COPIES_MAX: usize = 500;
 
 /// The access that an approval gives, as approvers are told.
 pub const ACCESS_WARNING: &str = "This is the database owner's access. The command can read and change all data without masks, and store code.";
@@ -132,30 +136,41 @@ pub struct DeploymentReport {
     pub classified: BTreeSet<String>,
     /// The findings of `writ databases harden --check`. `None` if the database has no limited role.
     pub role_problems: Option<BTreeSet<String>>,
-    /// The columns that hold the values of a sensitive column, with that column's tag.
+    /// The columns that hold the values of a sensitive column, with that column's tag. The control
+    /// plane stores them as classifications, so the list is empty in a stored report.
     pub copies: BTreeSet<(ColumnRef, Tag)>,
-    /// True if a list was cut off at [`REPORT_LINES_MAX`].
+    /// True if a list was cut off at [`REPORT_LINES_MAX`] or [`REPORT_LIST_BYTES_MAX`].
     pub truncated: bool,
 }
 
 impl DeploymentReport {
-    /// Adds the report of another edge, and cuts each list of lines off at [`REPORT_LINES_MAX`].
+    /// Adds the report of another edge, and cuts each list of lines off at its limits.
     pub fn merge(&mut self, other: Self) {
-        fn extend_up_to_line_limit<T: Ord>(all: &mut BTreeSet<T>, more: BTreeSet<T>) -> bool {
-            let mut more = more.into_iter();
-            all.extend(more.by_ref().take(REPORT_LINES_MAX.saturating_sub(all.len())));
-            more.any(|it| !all.contains(&it))
-        }
         let Self { schema, code, classified, role_problems, copies, truncated } = other;
         // A copy that is left out would stay unmasked.
         self.copies.extend(copies);
-        self.truncated |= truncated
-            | extend_up_to_line_limit(&mut self.schema, schema)
-            | extend_up_to_line_limit(&mut self.code, code)
-            | extend_up_to_line_limit(&mut self.classified, classified)
-            | role_problems.is_some_and(|it| {
-                extend_up_to_line_limit(self.role_problems.get_or_insert_default(), it)
-            });
+
+        self.truncated |= truncated;
+        self.truncated |= !add_lines(&mut self.schema, schema);
+        self.truncated |= !add_lines(&mut self.code, code);
+        self.truncated |= !add_lines(&mut self.classified, classified);
+        if let Some(problems) = role_problems {
+            self.truncated |= !add_lines(self.role_problems.get_or_insert_default(), problems);
+        }
+    }
+
+    /// Returns one or more reports that each have all lines, and at most [`REPORT_COPIES_MAX`] of the copies.
+    #[must_use]
+    pub fn split(mut self) -> Vec<Self> {
+        let copies: Vec<_> = std::mem::take(&mut self.copies).into_iter().collect();
+        if copies.is_empty() {
+            return vec![self];
+        }
+
+        copies
+            .chunks(REPORT_COPIES_MAX)
+            .map(|chunk| Self { copies: chunk.iter().cloned().collect(), ..self.clone() })
+            .collect()
     }
 
     /// Returns the report as titled lists of lines.
@@ -178,6 +193,25 @@ impl DeploymentReport {
             )
             .collect()
     }
+}
+
+/// Adds the lines that fit into a list of a report. Returns false if any is left out.
+fn add_lines(list: &mut BTreeSet<String>, lines: BTreeSet<String>) -> bool {
+    let mut bytes: usize = list.iter().map(String::len).sum();
+    let mut is_complete = true;
+
+    for line in lines {
+        if list.contains(&line) {
+            continue;
+        }
+        if list.len() < REPORT_LINES_MAX && bytes + line.len() <= REPORT_LIST_BYTES_MAX {
+            bytes += line.len();
+            list.insert(line);
+        } else {
+            is_complete = false;
+        }
+    }
+    is_complete
 }
 
 #[cfg(test)]

@@ -275,7 +275,9 @@ impl ApprovalClient {
             };
             match build_report(&served, &before, &followed).await {
                 Ok(report) => {
-                    self.send_report(id, &report).await;
+                    for part in report.split() {
+                        self.send_report(id, &part).await;
+                    }
                     // A file that stays only causes another report.
                     return drop(std::fs::remove_file(self.deployments.state_path(&deployment.id)));
                 }

@@ -2,7 +2,7 @@
 
 use writ_control_core::approvals::ApprovalCommand;
 use writ_control_core::approvals::deployments::{DeploymentCommand, PermittedDeployment};
-use writ_control_core::{ActorName, Command};
+use writ_control_core::{ActorName, Command, Event, Refusal};
 use writ_model::approval::deployment::{DeploymentReport, RequestedDeployment};
 use writ_model::{ColumnRef, DurationMs, HoldTerms};
 
@@ -72,7 +72,40 @@ fn an_edge_masks_the_copies_of_a_deployment_while_two_administrators_are_needed(
     assert_eq!(kinds(&masked), ["classification_overridden", "deployment_reported"]);
 
     let retagged = world.ok(node("edge-1"), report_copy("pii.email"));
-    assert_eq!(kinds(&retagged), ["deployment_reported"], "another tag could have a weaker mask");
+    assert_eq!(retagged, [], "another tag could have a weaker mask");
+}
+
+#[test]
+fn every_copy_is_masked_however_large_the_report_is() {
+    let mut world = World::with_two_administrators();
+    world.ok(person("user:dana"), request_deployment(&world, "apr-1", "user:dana"));
+    world.ok(person(ADA), vote(&"apr-1".parse().expect("id"), true));
+    world.ok(person("user:dana"), start("apr-1", "own"));
+
+    let mut report = DeploymentReport::default();
+    for number in 0..2_201 {
+        let name = format!("{number:063}");
+        let column = ColumnRef { schema: name.clone(), relation: name.clone(), column: name };
+        report.copies.insert((column, "pii.salary".parse().expect("a tag")));
+        report.schema.insert(format!("{number:02000}"));
+    }
+    let whole = command("apr-1", DeploymentCommand::Report(Box::new(report.clone())));
+    assert!(matches!(world.refused(node("edge-1"), whole), Refusal::Invalid(_)), "control");
+
+    let mut masked = 0;
+    for part in report.split() {
+        let part = command("apr-1", DeploymentCommand::Report(Box::new(part)));
+        for event in world.ok(node("edge-1"), part) {
+            if let Event::DeploymentReported { report, .. } = event {
+                assert!(report.truncated);
+                assert!(serde_json::to_vec(&report).expect("JSON").len() < 128 * 1024);
+            } else {
+                assert!(matches!(event, Event::ClassificationOverridden { .. }), "{event:?}");
+                masked += 1;
+            }
+        }
+    }
+    assert_eq!(masked, 2_201);
 }
 
 fn report_copy(tag: &str) -> Command {
