@@ -18,5 +18,11 @@ FROM (
   UNION ALL
   SELECT xmin, inhrelid FROM pg_catalog.pg_inherits WHERE inhrelid OPERATOR(pg_catalog.<) 16384::pg_catalog.oid
   UNION ALL
-  SELECT xmin, oid FROM pg_catalog.pg_namespace WHERE NOT pg_catalog.starts_with(nspname::pg_catalog.text, 'pg_t')
+  -- A superuser can move a built-in object into any schema.
+  SELECT xmin, oid FROM pg_catalog.pg_namespace WHERE oid OPERATOR(pg_catalog.=) ANY (
+    SELECT pronamespace FROM pg_catalog.pg_proc WHERE oid OPERATOR(pg_catalog.<) 16384::pg_catalog.oid
+    UNION
+    SELECT relnamespace FROM pg_catalog.pg_class WHERE oid OPERATOR(pg_catalog.<) 16384::pg_catalog.oid
+    UNION
+    SELECT typnamespace FROM pg_catalog.pg_type WHERE oid OPERATOR(pg_catalog.<) 16384::pg_catalog.oid)
 ) AS r

@@ -31,6 +31,10 @@ async fn a_reload_skips_the_built_in_objects_until_one_of_them_changes() {
     for (statement, changes_built_in) in [
         ("CREATE VIEW shop.roles AS SELECT upper(rolname) FROM pg_roles", false),
         ("CREATE TEMP TABLE scratch (note text)", false),
+        ("CREATE SCHEMA extra", false),
+        ("GRANT CREATE ON SCHEMA public TO PUBLIC", false),
+        ("ALTER FUNCTION initcap(text) SET SCHEMA extra", true),
+        ("ALTER SCHEMA extra RENAME TO renamed", true),
         ("ALTER FUNCTION upper(text) SECURITY DEFINER", true),
         ("ALTER VIEW information_schema.tables RENAME table_name TO other", true),
         ("ALTER SCHEMA information_schema RENAME TO moved", true),
