@@ -53,6 +53,10 @@ fn lake_failure(error: impl std::fmt::Display) -> Failure {
 }
 
 fn config_from_file(file: LakeFile) -> Result<LakeConfig> {
+    if let Some(nice @ 20..) = file.query_nice {
+        return Err(Failure::usage(format!("query_nice is {nice}; set a value from 0 to 19")));
+    }
+
     let policy = file.witness_policy.as_deref().map(read_policy).transpose()?;
     let interval = file
         .witness_seconds
