@@ -10,6 +10,7 @@ listening, the relay does not listen for it either, and the connection is refuse
 """
 
 import asyncio
+import contextlib
 import itertools
 import json
 import os
@@ -22,6 +23,7 @@ CHUNK_BYTES = 64 * 1024
 # The maximum number of chunks in flight in each direction of a connection.
 CHUNKS_ON_THE_WAY = 256
 LOOK_EVERY_SECONDS = 0.1
+TABLE_READS_MAX = 5
 
 
 class Links:
@@ -57,20 +59,27 @@ def region_of_process(pid, lab, regions):
     return next((region for region in regions if region in named or f"{lab}/{region}/" in command), None)
 
 
+def open_files(pid):
+    """Yields what the file descriptors of a process refer to, except those that it closes meanwhile."""
+    with contextlib.suppress(OSError):  # the process exited, or belongs to another user
+        for name in os.listdir(f"/proc/{pid}/fd"):
+            with contextlib.suppress(FileNotFoundError):
+                yield os.readlink(f"/proc/{pid}/fd/{name}")
+
+
 def caller(peer, own):
     """Returns the process that owns the other end of a connection, or None if it has exited."""
     def end(address):
         number = int.from_bytes(socket.inet_aton(address[0]), sys.byteorder)
         return f"{number:08X}:{address[1]:04X}"
-    with open("/proc/net/tcp", encoding="ascii") as file:
-        line = next((line for line in file if f" {end(peer)} {end(own)} " in line), "")
-    wanted = f"socket:[{line.split()[9]}]" if line else None
-    for pid in filter(str.isdigit, os.listdir("/proc") if wanted else ()):
-        try:
-            if any(os.readlink(file.path) == wanted for file in os.scandir(f"/proc/{pid}/fd")):
-                return int(pid)
-        except OSError:  # the process exited, or belongs to another user
-            continue
+
+    # The kernel returns the table in pages, and can skip a line if other connections close in between.
+    for _ in range(TABLE_READS_MAX):
+        with open("/proc/net/tcp", encoding="ascii") as file:
+            line = next((line for line in file if f" {end(peer)} {end(own)} " in line), None)
+        if line:
+            wanted = f"socket:[{line.split()[9]}]"
+            return next((int(pid) for pid in os.listdir("/proc") if pid.isdigit() and wanted in open_files(pid)), None)
     return None
 
 
