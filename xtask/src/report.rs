@@ -57,6 +57,15 @@ impl Verdict {
     }
 }
 
+/// Returns the cases of a JUnit report that ran and passed.
+pub(crate) fn passed_cases(junit: &str) -> BTreeSet<String> {
+    let cases = junit.split("<testcase").skip(1);
+    cases
+        .filter(|case| !["<failure", "<error", "<skipped"].iter().any(|tag| case.contains(tag)))
+        .filter_map(case_name)
+        .collect()
+}
+
 fn attribute(element: &str, name: &str) -> Option<String> {
     let escaped = element.split_once(&format!(" {name}=\""))?.1.split('"').next()?;
     let entities = [("&lt;", "<"), ("&gt;", ">"), ("&quot;", "\""), ("&amp;", "&")];
@@ -83,6 +92,7 @@ fn case_name(element: &str) -> Option<String> {
 pub(crate) struct StepResult {
     pub(crate) name: String,
     pub(crate) verdict: Verdict,
+    pub(crate) passed_cases: BTreeSet<String>,
     pub(crate) wall_seconds: f64,
     /// The user and system time of all of its processes.
     pub(crate) cpu_seconds: f64,
@@ -136,5 +146,8 @@ mod tests {
         let cases = ["f::slow_g", "tests/e2e/test_a.py::test_d[1 < 2.5]", "tests/e2e/test_e.py"];
         assert!(failed.is_failure());
         assert_eq!(failed.details(), cases);
+
+        let passed = passed_cases(&[PASSED, FAILED, SKIPPED].concat());
+        assert_eq!(Vec::from_iter(passed), ["tests/e2e/test_a.py::test_b"]);
     }
 }

@@ -1,6 +1,6 @@
 //! `cargo xtask rotate`, and the table of each suite's last result.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
 use std::time::Instant;
 
@@ -56,13 +56,22 @@ fn format_row(suite: &str, run: &SuiteRun) -> String {
     format!("{suite}\t{date}\t{}\t{minutes}\t{seed}{details}\n", verdict.word())
 }
 
-fn record(suite: &str, run: SuiteRun) -> Outcome {
+/// Returns true if `last` has a failure that a run with only these passed cases has not tried again.
+fn has_untried_failure(last: &Verdict, passed_cases: &BTreeSet<String>) -> bool {
+    match last {
+        Verdict::Failed(cases) => cases.is_empty() || !cases.is_subset(passed_cases),
+        Verdict::Passed | Verdict::NotRun(_) => false,
+    }
+}
+
+fn record(suite: &str, run: SuiteRun, passed_cases: &BTreeSet<String>) -> Outcome {
     let known = suites::names()?;
     let mut table = read_table()?;
 
-    // The failed cases may be among those that did not run.
-    let has_failed = table.get(suite).is_some_and(|last| last.verdict.is_failure());
-    if has_failed && matches!(run.verdict, Verdict::NotRun(_)) {
+    if matches!(run.verdict, Verdict::NotRun(_))
+        && let Some(last) = table.get(suite)
+        && has_untried_failure(&last.verdict, passed_cases)
+    {
         return Ok(());
     }
     table.insert(suite.to_owned(), run);
@@ -123,7 +132,8 @@ fn run_suites(suites: &[String], minutes_max: u64) -> Outcome {
         let date = shell::capture_stdout("date -u +%FT%RZ").ok_or("`date` failed")?;
         let date = date.trim().to_owned();
         let minutes = (result.wall_seconds / 60.0).ceil() as u64;
-        record(suite, SuiteRun { date, verdict: result.verdict, minutes, seed })?;
+        let run = SuiteRun { date, verdict: result.verdict, minutes, seed };
+        record(suite, run, &result.passed_cases)?;
     }
     runner.finish()
 }
@@ -148,5 +158,15 @@ old\t2027-01-02T09:00Z\tnot run\t9\t19\tneeds root
         let mut suites = ["new", "old", "never", "failed"].map(str::to_owned);
         sort_by_urgency(&mut suites, &table);
         assert_eq!(suites, ["failed", "never", "old", "new"]);
+    }
+
+    #[test]
+    fn a_partial_run_clears_a_failure_only_if_all_of_its_cases_passed() {
+        let passed = BTreeSet::from(["a".to_owned(), "b".to_owned()]);
+
+        for (failed, is_untried) in [(&["a"][..], false), (&["a", "c"], true), (&[], true)] {
+            let last = Verdict::Failed(failed.iter().map(ToString::to_string).collect());
+            assert_eq!(has_untried_failure(&last, &passed), is_untried, "{failed:?}");
+        }
     }
 }

@@ -54,7 +54,9 @@ impl StepRunner {
             report::format_minutes(wall_seconds)
         );
 
-        let result = StepResult { name: name.to_owned(), verdict, wall_seconds, cpu_seconds };
+        let name = name.to_owned();
+        let passed_cases = report::passed_cases(&junit);
+        let result = StepResult { name, verdict, passed_cases, wall_seconds, cpu_seconds };
         self.results.push(result.clone());
         Ok(result)
     }

@@ -55,7 +55,7 @@ fn every_end_to_end_test_is_in_a_suite() {
     let known = suites::names().expect("the suites");
     let mut modules: Vec<String> =
         files(Path::new("")).iter().map(|path| path.display().to_string()).collect();
-    modules.retain(|path| path.ends_with(".py") && read(path).contains("\ndef test_"));
+    modules.retain(|path| path.ends_with(".py") && read(path).contains("def test_"));
     assert!(modules.len() > 100, "control");
 
     for path in modules {
@@ -66,6 +66,7 @@ fn every_end_to_end_test_is_in_a_suite() {
         let source = read(&path);
         let skip = [".skip", ".xfail", "importorskip"].into_iter().find(|it| source.contains(it));
         assert_eq!(skip, None, "{path} skips a test; raise tools.MissingTool if a tool is missing");
+        assert!(!source.contains("\nclass Test"), "{path} has a test class; use test functions");
     }
 }
 
@@ -76,7 +77,10 @@ fn every_unit_test_is_compiled_and_none_is_ignored() {
         if suites::unit_test_names(&source).is_empty() {
             continue;
         }
-        let is_ignored = source.lines().any(|line| line.trim_start().starts_with("#[ignore"));
+        let is_ignored = source.lines().map(str::trim_start).any(|line| {
+            line.starts_with("#[ignore")
+                || line.starts_with("#[cfg_attr") && line.contains("ignore")
+        });
         assert!(!is_ignored, "{path} ignores a test; begin its name with slow_ instead");
 
         let inline = path.split_once("/src/");
@@ -91,5 +95,36 @@ fn every_unit_test_is_compiled_and_none_is_ignored() {
             !(inline.is_some() && is_off),
             "the tests in {path} never run; move them to {package}/tests"
         );
+    }
+}
+
+/// Returns true if a `mod` item names the source file `path`, or if Cargo compiles it without one.
+fn is_compiled(path: &Path) -> bool {
+    let module = if path.ends_with("mod.rs") { path.parent().expect("a directory") } else { path };
+    let name = module.file_stem().expect("a name").to_string_lossy();
+    let directory = module.parent().expect("a directory");
+
+    let has_manifest = root().join(directory).with_file_name("Cargo.toml").exists();
+    let is_test_binary = module == path && directory.ends_with("tests") && has_manifest;
+    if is_test_binary || name == "main" || name == "lib" {
+        return true;
+    }
+
+    let mut parents = ["mod.rs", "lib.rs", "main.rs"].map(|file| directory.join(file)).to_vec();
+    parents.push(directory.with_extension("rs"));
+    parents.iter().any(|parent| {
+        let source = read(&parent.to_string_lossy());
+        let mut items = source.lines().filter(|line| !line.trim_start().starts_with("//"));
+        items.any(|line| line.ends_with(&format!("mod {name};"))) && is_compiled(parent)
+    })
+}
+
+#[test]
+fn every_file_with_unit_tests_is_a_module_of_its_crate() {
+    assert!(!is_compiled(Path::new("xtask/tests/tidy/orphan.rs")), "control");
+
+    for (path, source) in sources() {
+        let has_tests = !suites::unit_test_names(&source).is_empty();
+        assert!(!has_tests || is_compiled(Path::new(&path)), "no `mod` item names {path}");
     }
 }
