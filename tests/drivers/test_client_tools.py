@@ -242,6 +242,7 @@ def java(dev, name):
     return args
 
 
+@pytest.mark.alone
 def test_jdbc_metadata_matches_a_direct_connection(dev, on_main_login):
     # `pg_attribute.attmissingval` holds a value of the table's rows: nobody who reads masked sees it.
     sample = re.compile(r"\|\{42\}\|")
@@ -267,10 +268,12 @@ def replay_migrations(dev, name):
     migrate(dev, lambda u, phase: args(u, name, phase))
 
 
+@pytest.mark.alone
 def test_replayed_flyway_migrations_match_a_direct_connection(dev, deployed):
     replay_migrations(dev, "flyway")
 
 
+@pytest.mark.alone
 def test_replayed_liquibase_migrations_match_a_direct_connection(dev, deployed):
     replay_migrations(dev, "liquibase")
 

@@ -42,6 +42,7 @@ def compare(dev, client):
     assert dev.direct("SELECT ssn FROM customers WHERE id = 1") == real
 
 
+@pytest.mark.alone
 @pytest.mark.parametrize("mode", ["statement_cache_mode=prepare", "statement_cache_mode=describe", "prefer_simple_protocol=true"])
 def test_pgx_gets_the_same_results(dev, pgx, mode):
     compare(dev, lambda url: run(dev, [pgx, f"{url}{'&' if '?' in url else '?'}{mode}"]))
