@@ -15,7 +15,7 @@ import textwrap
 import pytest
 
 from testkit import browser, tools
-from testkit.dev import until
+from testkit.dev import RULE_IS_ON, until
 from testkit.paths import README, REGIONS_SCRIPT
 from testkit.ports import reserve_ports
 
@@ -112,6 +112,12 @@ class Terminal:
             return f"$ {command.line}\nexited with {status} and printed:\n{output}\nmissing lines: {missing}"
         return None
 
+    def add_second_administrator_to_regions(self):
+        writ = "WRIT_TOKEN=$WRIT_TOKEN_ADMIN deploy/regions in east writ"
+        command = Command(f"{writ} identities groups user:dboris dba admins >/dev/null && {writ} cluster two-administrators", [])
+        process, log = self.start(command.line)
+        assert not self.finish(command, process, log) and RULE_IS_ON.match(log.read_text()), log.read_text()
+
     def read_lake(self, command):
         def matches():
             problem = self.finish(command, *self.start(command.line))
@@ -147,6 +153,8 @@ def test_the_readme_tour_works_as_written(terminal):
             continue
         problem = terminal.finish(command, process, log)
         assert not problem, problem
+        if terminal.dev.two_administrators and command.line.startswith("deploy/regions --detach"):
+            terminal.add_second_administrator_to_regions()
     assert held, "the tour has no statement that waits for approval"
     for waiting in held:
         problem = terminal.finish(*waiting)

@@ -2,7 +2,7 @@
 //!
 //! On overloaded machines, an election can take longer than the timeout, so each new election cancels
 //! the previous one. Openraft's timeout is fixed, so this node suspends its election timer instead.
-//! It still votes for others in the meantime.
+//! It still votes for others in the meantime. A failed pre-vote cancels no election, so it adds no wait.
 
 use std::time::{Duration, Instant};
 

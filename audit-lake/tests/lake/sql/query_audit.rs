@@ -134,7 +134,7 @@ impl Client {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn slow_recorded_query_is_the_statement_that_actually_ran() {
+async fn recorded_query_is_the_statement_that_actually_ran() {
     let service = Service::start().await;
     let mut client = Client::log_in(&service).await;
     let answered = |kinds: String| assert!(kinds.contains("D") && kinds.ends_with("CZ"), "{kinds}");
@@ -210,7 +210,7 @@ fn in_environment(body: RecordBody, name: &str) -> RecordBody {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn slow_errors_and_plans_leak_nothing_from_other_environments() {
+async fn errors_and_plans_leak_nothing_from_other_environments() {
     let service = Service::start().await;
     let mut edge = service.edge("edge-1").await;
     let mut source = Source::new("edge-1");
