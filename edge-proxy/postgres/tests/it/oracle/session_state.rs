@@ -24,8 +24,8 @@ struct Defenses {
     forwards_stable_sql: bool,
 }
 
-/// Returns the sessions in which the role was denied a masked column.
-fn leaks(world: &World, defenses: Defenses, setting: &str) -> Vec<String> {
+/// Generates `count` sessions, and returns those in which the role was denied a masked column.
+fn leaks(world: &World, defenses: Defenses, setting: &str, count: usize) -> Vec<String> {
     let (catalog, mut generator) =
         (world.catalog(), Generator::new(env_number("WRIT_FUZZ_SEED", 1) as u64));
     let names = NameContext { search_path: vec!["mine".into()], ..NameContext::default() };
@@ -46,8 +46,6 @@ fn leaks(world: &World, defenses: Defenses, setting: &str) -> Vec<String> {
         let sent = if defenses.forwards_stable_sql || is_rewritten() { sent } else { text };
         Some(format!("SET LOCAL search_path = mine; {stored} {sent}"))
     };
-    let count =
-        if setting == STRINGS { 21 } else { env_number("WRIT_FUZZ_STATEMENTS", 2_000) / 10 };
     let sessions: Vec<String> = (0..count).filter_map(session).collect();
     let errors = world.errors(ROLE, &sessions.iter().map(String::as_str).collect::<Vec<_>>());
     errors
@@ -67,19 +65,25 @@ fn setting_changed_by_stored_code_reveals_no_masked_column() {
         "CREATE SCHEMA mine; {copies} GRANT ALL ON SCHEMA mine TO {ROLE}; GRANT ALL ON ALL TABLES IN SCHEMA mine TO {ROLE};"
     );
     assert_eq!(world.server.run_script(&mine), "");
-    for setting in [SEARCH_PATH, STRINGS] {
-        let found = |holds_code, forwards_stable_sql| {
-            leaks(&world, Defenses { holds_code, forwards_stable_sql }, setting)
+
+    let generated_count = env_number("WRIT_FUZZ_STATEMENTS", 2_000) / 10;
+    for (setting, first_count) in [(SEARCH_PATH, generated_count), (STRINGS, 21)] {
+        let found = |holds_code, forwards_stable_sql, count| {
+            leaks(&world, Defenses { holds_code, forwards_stable_sql }, setting, count)
         };
-        assert_eq!(found(true, false), [""; 0], "a client cannot store the code");
+
+        // Few generated statements can leak, so some seeds need a larger sample.
+        let counts = [first_count, 2 * first_count, 4 * first_count];
+        let Some(count) = counts.into_iter().find(|count| found(false, false, *count).len() > 5)
+        else {
+            panic!("control: without both defenses, {setting} reveals masked columns");
+        };
+
+        assert_eq!(found(true, false, count), [""; 0], "a client cannot store the code");
         assert_eq!(
-            found(false, true),
+            found(false, true, count),
             [""; 0],
             "code that is there has no effect on forwarded SQL"
-        );
-        assert!(
-            found(false, false).len() > 5,
-            "control: without both, {setting} reveals masked columns"
         );
     }
 }
