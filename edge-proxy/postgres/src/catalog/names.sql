@@ -79,5 +79,6 @@ SELECT pg_catalog.encode(pg_catalog.convert_to(CURRENT_USER::pg_catalog.text, 'U
       AND s.setrole OPERATOR(pg_catalog.=) ANY (ARRAY[0::pg_catalog.oid, r.oid])
       AND pg_catalog.starts_with(setting, 'search_path=')
     ORDER BY s.setrole OPERATOR(pg_catalog.=) 0::pg_catalog.oid, s.setdatabase OPERATOR(pg_catalog.=) 0::pg_catalog.oid
-    LIMIT 1),
+    -- An unquoted number would be cast by a function that the role may be forbidden to call.
+    LIMIT '1'),
   pg_catalog.current_setting('client_encoding')
