@@ -146,6 +146,23 @@ def test_the_report_finds_copies_of_masked_data_in_new_and_existing_columns(dev)
     assert ssn not in shown[0]
 
 
+def test_a_deployment_with_thousands_of_copies_has_all_of_them_masked(new_dev):
+    dev = new_dev().start()
+    create(dev, "wages", "CREATE TABLE wages AS SELECT n AS id, 51000 + 211 * n AS salary FROM generate_series(1, 60) n")
+    until("the tag", lambda: dev.psql("DEVELOPER", "SELECT id, salary FROM wages LIMIT 1") == "1|0")
+
+    schema = "s" * 63
+    columns = ", ".join(f"salary AS {'c' * 59}{number:04}" for number in range(1100))
+    wide_tables = [f"CREATE TABLE {schema}.{'t' * 62}{number} AS SELECT {columns} FROM wages" for number in range(2)]
+    run = Deployment(dev, *psql(f"CREATE SCHEMA {schema}", *wide_tables, "CREATE SCHEMA z; CREATE TABLE z.last AS SELECT id, salary AS v FROM wages"))
+    assert "cut off" in run.end()
+
+    until("the last copy's tag", lambda: re.search(r"z\.last\.v .*pii", dev.writ("databases", "classify", "shop", token="ADMIN").stdout), 60, 1)
+    wait_for_edge(dev)
+    assert dev.psql("DEVELOPER", "SELECT id, v FROM z.last LIMIT 1") == "1|0"
+    assert dev.psql("ADMIN", "SELECT id, v FROM z.last LIMIT 1") == "1|51211"
+
+
 def test_an_edge_that_restarts_reports_and_masks_computed_copies(dev):
     create(dev, "roster", "CREATE TABLE roster AS SELECT n AS id, 40000 + 137 * n AS salary FROM generate_series(1, 200) n")
     until("the tag", lambda: dev.psql("DEVELOPER", "SELECT id, salary FROM roster LIMIT 1") == "1|0")
