@@ -8,6 +8,7 @@ import collections
 import difflib
 import glob
 import json
+import operator
 import os
 import pathlib
 import pwd
@@ -37,6 +38,8 @@ SETTINGS = ["fsync=off", "max_prepared_transactions=2", "max_connections=120", "
             "lc_messages=C", "log_min_messages=warning", "jit=off"]
 # A test that prints nothing for so long hangs, and is ended.
 HANGS_S = 300
+# A schema that the edge has put before a name. The server repeats it in messages and in the text of cursors.
+SCHEMA = r'(?:[a-z_]\w*|"[^"]+")\.'
 
 
 def run(args, check=True, env=None, timeout=300):
@@ -138,13 +141,44 @@ def known():
         return json.load(file)
 
 
+def is_qualified_form(original, line):
+    """Tells whether `line` is `original` with schemas added to names. The columns of psql's table may be wider as a result."""
+    pattern = ""
+    for token in re.findall(r"\w+|-+| +|.", original):
+        if token[0] in "- ":
+            pattern += f"{token[0]}+"
+        elif token == '"':
+            pattern += f'(?:{SCHEMA})?"'
+        else:
+            pattern += (f"(?:{SCHEMA})?" if re.match(r"\w", token) else "") + re.escape(token)
+    return re.fullmatch(pattern, line) is not None
+
+
+def without_added_schemas(direct, edge):
+    """Returns the lines of `edge`, with the direct line in place of each that only has more schemas."""
+    restored = list(edge)
+    for kind, start, end, edge_start, edge_end in difflib.SequenceMatcher(None, direct, edge).get_opcodes():
+        if kind != "replace" or end - start != edge_end - edge_start:
+            continue
+        for at, original in enumerate(direct[start:end], edge_start):
+            if is_qualified_form(original, edge[at]):
+                restored[at] = original
+    return restored
+
+
 def compare(dev, direct, edge):
     explained, wrong = collections.Counter(), []
     rules = known()
     for test in direct:
         if direct[test] == edge.get(test):
             continue
-        lines = list(difflib.unified_diff(direct[test].splitlines(), edge.get(test, "").splitlines(), "direct", "edge", n=0, lineterm=""))
+
+        expected, actual = direct[test].splitlines(), edge.get(test, "").splitlines()
+        restored = without_added_schemas(expected, actual)
+        if restored != actual:
+            explained[test, "the edge adds the schema to names"] = sum(map(operator.ne, restored, actual))
+
+        lines = list(difflib.unified_diff(expected, restored, "direct", "edge", n=0, lineterm=""))
         with open(os.path.join(dev.work, f"{test}.diff"), "w", encoding="utf-8", errors="surrogateescape") as file:
             file.write("\n".join(difflib.unified_diff(direct[test].splitlines(), edge.get(test, "").splitlines(), "direct", "edge", n=3, lineterm="")))
         left = []
@@ -157,6 +191,12 @@ def compare(dev, direct, edge):
         if left:
             wrong.append((test, left))
     return explained, wrong
+
+
+def test_only_an_added_schema_is_overlooked():
+    assert is_qualified_form(' c | FROM t; | "t"', ' c   | FROM "public".t;  | "public.t"')
+    for original, line in [("FROM a.t", "FROM b.t"), ("FROM a.t", "FROM t"), ("t | 1", "public.t | 2"), ("5", "1.5"), ("-1", "1")]:
+        assert not is_qualified_form(original, line), line
 
 
 @pytest.fixture
