@@ -42,4 +42,5 @@ def test_lintian_reports_no_error(artifacts):
 
 
 def test_the_workflow_is_valid():
-    run(tools.conda("actionlint", "actionlint") / "actionlint", cwd=ROOT)
+    # Without arguments, actionlint looks for a Git repository, and the rotation's copy is not one.
+    run(tools.conda("actionlint", "actionlint") / "actionlint", *(ROOT / ".github/workflows").iterdir(), cwd=ROOT)
