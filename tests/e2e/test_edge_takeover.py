@@ -116,6 +116,7 @@ def test_a_takeover_replaces_the_edge_without_failing_clients(dev):
     first = new_process(dev)
     serves(dev, first)
     ends(int(dev.env["WRIT_PID_EDGE"]))
+    unused, _ = session(dev, name="unused")
     _, busy = session(dev, name="old-process")
     busy.execute("BEGIN")
     busy.execute("SELECT count(*) FROM orders")
@@ -133,6 +134,9 @@ def test_a_takeover_replaces_the_edge_without_failing_clients(dev):
     _, on_new = session(dev, "ADMIN", "new-process")
     assert open_sessions(dev) >= {"old-process", "new-process"}, "operators see both processes"
     on_new.connection.close()
+    # The drain begins after a grace period, and first closes the sessions that are outside a transaction.
+    until("the drain to begin", lambda: "unused" not in open_sessions(dev))
+    unused.close()
     # What is in a transaction is finished where it began, and then its client is told.
     assert first.poll() is None
     busy.execute("SELECT count(*) FROM orders")
