@@ -4,6 +4,7 @@ import io
 import os
 import time
 
+import psycopg
 import psycopg2
 import pytest
 
@@ -264,3 +265,44 @@ def test_policy_permits_ddl_per_schema_and_calls_per_function(dev):
     dev.direct("DROP SCHEMA scratch CASCADE")
     dev.direct("DROP FUNCTION public.smoke_twice(int), public.smoke_other(int)")
     dev.apply_policy("")
+
+
+@pytest.mark.parametrize("policy", ["", '@id("opaque") permit (principal, action == Action::"RunOpaque", resource);'], ids=["default", "opaque"])
+def test_execute_never_reads_the_schema_of_an_earlier_search_path(dev, policy):
+    for tenant in (1, 2):
+        dev.direct(f"CREATE SCHEMA IF NOT EXISTS tenant{tenant}; CREATE TABLE IF NOT EXISTS tenant{tenant}.plans AS SELECT {tenant} AS id")
+    dev.apply_policy(policy)
+    until("the new tables", lambda: dev.psql("ADMIN", "TABLE tenant2.plans", check=False).returncode == 0)
+    connection, cursor = dev.connect("ADMIN")
+    prepare = "PREPARE p AS SELECT id FROM plans"
+
+    for statement in ["SET search_path = tenant1", prepare, "SET search_path = tenant1, public", "EXECUTE p"]:
+        cursor.execute(statement)
+    assert cursor.fetchall() == [(1,)], "control: the name still refers to the same table"
+
+    fails(cursor, "SET search_path = tenant2; EXECUTE p", "42501", "separate query")
+    cursor.execute("SET search_path = tenant2")
+    fails(cursor, "EXECUTE p", "42501", "DEALLOCATE it and PREPARE it again")
+    fails(cursor, prepare, "42P05")
+    fails(cursor, "EXECUTE p", "42501")
+
+    for statement in ["DEALLOCATE p", prepare, "EXECUTE p"]:
+        cursor.execute(statement)
+    assert cursor.fetchall() == [(2,)]
+    connection.close()
+
+
+def test_execute_of_an_execute_does_not_escape_a_row_limit(dev):
+    dev.apply_policy('@id("bound") @max_rows_affected("5") permit (principal, action == Action::"Write", resource);')
+    total = "SELECT sum(stock) FROM products"
+    before = int(dev.direct(total))
+
+    with psycopg.connect(dev.url("DEVELOPER"), autocommit=True) as connection:
+        connection.execute("PREPARE restock AS UPDATE products SET stock = stock + 1 WHERE id <= 20")
+        connection.pgconn.prepare(b"nested", b"EXECUTE restock")
+        with pytest.raises(psycopg.errors.InsufficientPrivilege):
+            connection.execute("EXECUTE nested")
+
+        connection.pgconn.prepare(b"control", b"UPDATE products SET stock = stock + 1 WHERE id = 1")
+        connection.execute("EXECUTE control")
+    assert int(dev.direct(total)) == before + 1

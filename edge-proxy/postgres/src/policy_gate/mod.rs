@@ -359,7 +359,7 @@ impl Gate for PolicyGate {
             match decision {
                 Some(decision) => execute_prepared::merge_facts(&mut facts, &decision.facts),
                 None => {
-                    let why = "it was not prepared in this session under this configuration: PREPARE it again";
+                    let why = "it was not prepared in this session: PREPARE it again";
                     facts.opaque.insert(OpaqueReason::Session(why.into()));
                 }
             }

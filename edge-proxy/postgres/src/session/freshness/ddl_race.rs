@@ -498,8 +498,7 @@ pub(in crate::session) fn statements_run_by(
 ) -> Vec<Arc<PostgresDecision>> {
     let mut all = Vec::new();
     for name in decision.facts.executes.iter().map(String::as_bytes) {
-        all.extend(prepared.by_sql.get(name).into_iter().flatten().cloned());
-        all.extend(prepared.statements.get(name).map(|it| Arc::clone(&it.decision)));
+        all.extend(prepared.candidates_for_execute(name));
     }
     if all.is_empty() { vec![Arc::clone(decision)] } else { all }
 }

@@ -406,43 +406,60 @@ impl<G: Gate> StatementDecider<'_, G> {
         if decision.facts.executes.is_empty() {
             return Some(decision);
         }
+
         let mut prepared = Vec::new();
         for name in &decision.facts.executes {
-            prepared.extend(self.decisions_for_prepared_name(name.as_bytes(), cx)?);
+            let Session { protocol, lease, .. } = self.session;
+            let candidates = protocol.prepared.candidates_for_execute(name.as_bytes());
+            if lease.backend_may_have_name_conflict(name.as_bytes(), &protocol.prepared)
+                || protocol.prepared.has_nested_prepared_name(name.as_bytes())
+                || candidates.is_empty()
+                || candidates.len() > PREPARES_PER_NAME_MAX
+            {
+                prepared.push(None);
+            }
+
+            for before in candidates {
+                let fresh = self.decide_with_estimate(&before.text, cx)?;
+                let gate = &mut self.session.gate;
+                if let Some(refused) =
+                    refuse_outdated_statement(name, &decision.facts, &before, &fresh, gate)
+                {
+                    return Some(refused);
+                }
+                prepared.push(Some(fresh));
+            }
         }
         Some(self.session.gate.decide_execute(&decision, &prepared, cx.now))
     }
+}
 
-    /// Returns the decisions on everything that `EXECUTE name` may run. That is every statement
-    /// that this session ever prepared under the name, because the success of PREPARE and
-    /// DEALLOCATE is not tracked.
-    fn decisions_for_prepared_name(
-        &mut self,
-        name: &[u8],
-        cx: &mut StepContext<'_>,
-    ) -> Option<Vec<Option<Arc<PostgresDecision>>>> {
-        let Session { protocol, lease, .. } = self.session;
-        let mut known: Vec<_> = protocol.prepared.by_sql.get(name).cloned().unwrap_or_default();
-        known.extend(protocol.prepared.statements.get(name).map(|p| Arc::clone(&p.decision)));
-        if lease.backend_may_have_name_conflict(name, &protocol.prepared)
-            || known.is_empty()
-            || known.len() > PREPARES_PER_NAME_MAX
-        {
-            return Some(vec![None]);
-        }
-        known.iter().map(|decision| self.revalidate_decision(decision, cx)).collect()
+/// Refuses an EXECUTE whose prepared statement may have other schemas or masks than it would get now.
+///
+/// PostgreSQL would follow a new search path, but it has the edge's text, with the schemas of that
+/// time. No policy can permit this, because the answer would be wrong (E10).
+fn refuse_outdated_statement(
+    name: &str,
+    execute: &StatementFacts,
+    before: &PostgresDecision,
+    fresh: &PostgresDecision,
+    gate: &mut impl Gate,
+) -> Option<Arc<PostgresDecision>> {
+    if fresh.sql_to_send() != before.sql_to_send() {
+        let what = format!(
+            "the search path, a table or your access has changed since \"{name}\" was prepared"
+        );
+        return Some(gate.refuse(sqlstate::REFUSED, &what, "DEALLOCATE it and PREPARE it again"));
     }
 
-    /// Decides the same SQL under the latest configuration. Returns `Some(None)` if the SQL to send
-    /// now differs from what the server has, and `None` if the decision is pending.
-    fn revalidate_decision(
-        &mut self,
-        before: &Arc<PostgresDecision>,
-        cx: &mut StepContext<'_>,
-    ) -> Option<Option<Arc<PostgresDecision>>> {
-        let fresh = self.decide_with_estimate(&before.text, cx)?;
-        Some((fresh.sql_to_send() == before.sql_to_send()).then_some(fresh))
+    let may_change_names_first = execute.statements > 1
+        && execute.session.contains(&SessionEffect::Names)
+        && !execute.opaque.is_empty();
+    if may_change_names_first && before.changed_sql().is_some() {
+        let what = format!("this query string may change what the names in \"{name}\" refer to");
+        return Some(gate.refuse(sqlstate::REFUSED, &what, "send the EXECUTE as a separate query"));
     }
+    None
 }
 
 impl ProtocolState {

@@ -299,7 +299,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
         body: &[u8],
         cx: &mut StepContext<'_>,
     ) {
-        let Session { gate, enforcer, protocol, freshness, masking, .. } = self.session;
+        let Session { gate, enforcer, protocol, freshness, masking, login, .. } = self.session;
         if enforcer.usage.meter.is_some()
             && approved_rows::defer_command_complete(
                 protocol,
@@ -315,6 +315,9 @@ impl<G: Gate> ReplyHandler<'_, G> {
         let mut rest = body;
         let command =
             if tag == b'C' { frame::take_cstr(&mut rest).unwrap_or_default() } else { b"" };
+        if command == b"PREPARE" && !login.has_connection_set_aside() {
+            protocol.prepared.note_prepare_succeeded(&protocol.replies.pending);
+        }
         match tag {
             b'C' => masking.guesses.on_command_complete(command, gate, &protocol.replies, cx),
             b's' => charge_suspended_portal_guesses(gate, &protocol.replies, cx),

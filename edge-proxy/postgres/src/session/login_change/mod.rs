@@ -68,6 +68,13 @@ struct MainLoginVisit {
     has_deallocated: bool,
 }
 
+impl LoginState {
+    /// Returns true if the session will return to a connection that keeps its own prepared statements.
+    pub(crate) fn has_connection_set_aside(&self) -> bool {
+        self.limited.as_ref().is_some_and(|login| login.main_login.is_some())
+    }
+}
+
 impl LimitedSession {
     /// Forgets the statements of a transaction that has ended. `pending` belongs to the next one.
     pub(crate) fn end_transaction(&mut self, pending: &VecDeque<PendingReply>) {

@@ -8,7 +8,7 @@ use writ_enforcement::{DecisionVersion, UsedGrant};
 
 use super::pending::{PendingReply, UndoRecord};
 use crate::gate::{PostgresDecision, SessionNames};
-use crate::session::PORTAL_NAME_BYTES;
+use crate::session::{PORTAL_NAME_BYTES, PREPARES_PER_NAME_MAX};
 
 /// The statement name used to make the server raise a refusal. No statement is ever stored under
 /// it.
@@ -56,7 +56,7 @@ pub(crate) struct PreparedNames {
     pub(crate) portals: NameMap<Portal>,
     /// The names of the portals bound in this transaction, truncated as FETCH would truncate them.
     pub(crate) bound_portals: HashSet<Box<[u8]>, ahash::RandomState>,
-    /// Every statement forwarded with SQL's PREPARE, by name.
+    /// For each name, the last SQL PREPARE that is known to have succeeded, and every later one.
     pub(crate) by_sql: BTreeMap<Box<[u8]>, Vec<Arc<PostgresDecision>>>,
 }
 
@@ -66,6 +66,42 @@ pub(crate) fn truncate_portal_name(name: &[u8]) -> &[u8] {
 }
 
 impl PreparedNames {
+    /// Returns the decisions on every statement that `EXECUTE name` may run.
+    pub(crate) fn candidates_for_execute(&self, name: &[u8]) -> Vec<Arc<PostgresDecision>> {
+        let mut candidates = self.by_sql.get(name).cloned().unwrap_or_default();
+        candidates.extend(self.statements.get(name).map(|it| Arc::clone(&it.decision)));
+        candidates
+    }
+
+    /// Returns true if a Parse message stored a PREPARE, EXECUTE or DEALLOCATE under `name`. The
+    /// edge does not follow such a chain.
+    pub(crate) fn has_nested_prepared_name(&self, name: &[u8]) -> bool {
+        let Some(parsed) = self.statements.get(name) else { return false };
+        let facts = &parsed.decision.facts;
+        !(facts.prepares.is_empty() && facts.executes.is_empty() && facts.deallocates.is_empty())
+    }
+
+    /// Records that the first pending statement has completed a PREPARE. Its name was therefore
+    /// free, and the earlier statements with that name are gone.
+    #[cold]
+    pub(crate) fn note_prepare_succeeded(&mut self, pending: &VecDeque<PendingReply>) {
+        let Some(run) = pending.front().and_then(PendingReply::running_statement) else { return };
+        let facts = &run.decision.facts;
+        // The command tag has no name, and an EXECUTE has the tag of the statement that it runs.
+        let [name] = Vec::from_iter(&facts.prepares)[..] else { return };
+        if !facts.executes.is_empty() {
+            return;
+        }
+
+        let candidates = pending
+            .iter()
+            .filter_map(PendingReply::running_statement)
+            .filter(|run| run.decision.facts.prepares.contains(name))
+            .map(|run| Arc::clone(&run.decision))
+            .take(PREPARES_PER_NAME_MAX + 1);
+        self.by_sql.insert(name.as_bytes().into(), candidates.collect());
+    }
+
     /// Sets or removes a prepared statement. Returns the record that reverts this.
     #[inline]
     pub(crate) fn set_statement(

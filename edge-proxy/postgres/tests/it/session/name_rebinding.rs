@@ -71,6 +71,47 @@ fn execute_is_decided_again_after_its_name_is_prepared_again() {
     assert_eq!(tags(&rig.to_server()), "PBES", "control");
 }
 
+#[test]
+fn successful_prepare_replaces_earlier_statements_but_not_those_in_flight() {
+    let harmless = "prepare p select";
+    let denied = "prepare p deny";
+    for (first, second, succeeds, runs) in [
+        (denied, harmless, Some(true), true),
+        (denied, harmless, Some(false), false),
+        (denied, harmless, None, false),
+        (harmless, denied, None, false),
+    ] {
+        let mut rig = Rig::new();
+        rig.client(&[query(first), query(second)].concat());
+        complete_query(&mut rig, "PREPARE", b'I');
+        match succeeds {
+            Some(true) => complete_query(&mut rig, "PREPARE", b'I'),
+            Some(false) => _ = rig.server(&[error("42P05"), ready(b'I')].concat()),
+            None => {}
+        }
+
+        rig.client(&query("execute p"));
+        let sent = String::from_utf8_lossy(&rig.to_server()).into_owned();
+        assert!(sent.contains(second), "{sent}");
+        assert_eq!(sent.contains("execute p"), runs, "{first}; {second}: {succeeds:?}");
+    }
+}
+
+#[test]
+fn execute_of_a_parsed_statement_that_names_another_is_refused() {
+    for (parsed, runs) in [("execute p", false), ("prepare p select", false), ("select", true)] {
+        let mut rig = Rig::new();
+        rig.client(&query("prepare p select"));
+        complete_query(&mut rig, "PREPARE", b'I');
+        rig.client(&[parse("s", parsed), sync()].concat());
+        rig.server(&[frame(b'1', b""), ready(b'I')].concat());
+
+        rig.client(&query("execute s"));
+        let sent = String::from_utf8_lossy(&rig.to_server()).into_owned();
+        assert_eq!(sent.contains("execute s"), runs, "{parsed}");
+    }
+}
+
 /// Returns a session with an open transaction and a temporary relation, after another session ran
 /// DDL.
 fn session_after_concurrent_ddl() -> Rig {
