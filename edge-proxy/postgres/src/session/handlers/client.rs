@@ -142,6 +142,9 @@ impl<G: Gate> Session<G> {
                 self.enforcer.usage.open_cursor(name.as_bytes(), &decision.policy.limits, *hold);
             }
         }
+        if !facts.deallocates.is_empty() {
+            self.protocol.prepared.generation += 1;
+        }
         for name in &facts.prepares {
             let known = self.protocol.prepared.by_sql.entry(name.as_bytes().into()).or_default();
             if known.len() <= PREPARES_PER_NAME_MAX {
@@ -410,6 +413,10 @@ impl<G: Gate> StatementDecider<'_, G> {
         let mut prepared = Vec::new();
         for name in &decision.facts.executes {
             let Session { protocol, lease, .. } = self.session;
+            if protocol.replies.awaits_statement_definition(name, cx) {
+                return None;
+            }
+
             let candidates = protocol.prepared.candidates_for_execute(name.as_bytes());
             if lease.backend_may_have_name_conflict(name.as_bytes(), &protocol.prepared)
                 || protocol.prepared.has_nested_prepared_name(name.as_bytes())
@@ -449,7 +456,8 @@ fn refuse_outdated_statement(
         let what = format!(
             "the search path, a table or your access has changed since \"{name}\" was prepared"
         );
-        return Some(gate.refuse(sqlstate::REFUSED, &what, "DEALLOCATE it and PREPARE it again"));
+        let next_step = "DEALLOCATE it and PREPARE it again, in a separate query";
+        return Some(gate.refuse(sqlstate::REFUSED, &what, next_step));
     }
 
     let may_change_names_first = execute.statements > 1

@@ -29,6 +29,13 @@ impl<G: Gate> StatementDecider<'_, G> {
         cx: &mut StepContext<'_>,
     ) -> Option<Option<Arc<PostgresDecision>>> {
         let before = &portal.decision;
+        // E1: the portal keeps the rows of the statement that its EXECUTE named at first.
+        if !before.facts.executes.is_empty()
+            && portal.generation != self.session.protocol.prepared.generation
+        {
+            return Some(None);
+        }
+
         let same_names = portal.names == *self.session.gate.names();
         if same_names || !before.facts.executes.is_empty() {
             let fresh = self.decide_again(&before.text, cx)?;

@@ -283,7 +283,8 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
             admitted.1.decision = Arc::clone(&decision);
             protocol.recorded_binds.push_back((self.portal.into(), *admitted));
         }
-        let portal = Portal { decision, version, names, bind, types, grant };
+        let generation = protocol.prepared.generation;
+        let portal = Portal { decision, version, generation, names, bind, types, grant };
         enforcer.usage.open_cursor(self.portal, &portal.decision.policy.limits, false);
         let undo = protocol.prepared.set_portal(self.portal, Some(portal));
         protocol.replies.pending.push_back(PendingReply::Bind(undo));

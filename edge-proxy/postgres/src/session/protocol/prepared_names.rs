@@ -26,6 +26,10 @@ pub(crate) struct PreparedStatement {
 }
 
 impl PreparedStatement {
+    fn is_same_on_server(&self, other: &Self) -> bool {
+        self.decision.sql_to_send() == other.decision.sql_to_send() && self.types == other.types
+    }
+
     /// The types of the parameters, as far as they are known.
     pub(crate) fn known_parameter_types(&self) -> &Arc<[u8]> {
         self.described_types.as_ref().unwrap_or(&self.types)
@@ -37,6 +41,8 @@ impl PreparedStatement {
 pub(crate) struct Portal {
     pub(crate) decision: Arc<PostgresDecision>,
     pub(crate) version: DecisionVersion,
+    /// The value of [`PreparedNames::generation`] at Bind.
+    pub(crate) generation: u64,
     /// The name resolution state at Bind.
     pub(crate) names: Arc<SessionNames>,
     /// The Bind message's formats and values.
@@ -58,6 +64,8 @@ pub(crate) struct PreparedNames {
     pub(crate) bound_portals: HashSet<Box<[u8]>, ahash::RandomState>,
     /// For each name, the last SQL PREPARE that is known to have succeeded, and every later one.
     pub(crate) by_sql: BTreeMap<Box<[u8]>, Vec<Arc<PostgresDecision>>>,
+    /// Grows whenever a named statement may have been removed or replaced.
+    pub(crate) generation: u64,
 }
 
 /// Truncates a portal name as PostgreSQL does.
@@ -113,6 +121,13 @@ impl PreparedNames {
             Some(prepared) => self.statements.insert(name, prepared),
             None => self.statements.remove(name),
         };
+        if !name.is_empty() {
+            // Close also removes a statement that SQL's PREPARE created.
+            let is_replaced = self.statements.get(name).is_none_or(|now| {
+                before.as_ref().is_some_and(|before| !before.is_same_on_server(now))
+            });
+            self.generation += u64::from(is_replaced);
+        }
         UndoRecord::Statement(name.into(), before.map(Box::new))
     }
 

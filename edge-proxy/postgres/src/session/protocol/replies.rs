@@ -158,6 +158,22 @@ impl ReplyTracker {
         self.is_name_redefinition_pending(|undo| undo.statement() == Some(name))
     }
 
+    /// Returns true if a pending reply decides which statement has this name. Makes sure that the
+    /// server sends it.
+    pub(crate) fn awaits_statement_definition(
+        &mut self,
+        name: &str,
+        cx: &mut StepContext<'_>,
+    ) -> bool {
+        let mut running = self.pending.iter().filter_map(PendingReply::running_statement);
+        let awaits = running.any(|run| run.decision.facts.prepares.contains(name))
+            || self.is_statement_pending(name.as_bytes());
+        if awaits {
+            self.flush(cx);
+        }
+        awaits
+    }
+
     /// Returns true if a pending message at index `at` or later may drop portals. Makes sure that
     /// the server sends its reply.
     #[inline]

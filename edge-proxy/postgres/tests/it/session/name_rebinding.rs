@@ -72,28 +72,53 @@ fn execute_is_decided_again_after_its_name_is_prepared_again() {
 }
 
 #[test]
-fn successful_prepare_replaces_earlier_statements_but_not_those_in_flight() {
-    let harmless = "prepare p select";
-    let denied = "prepare p deny";
-    for (first, second, succeeds, runs) in [
-        (denied, harmless, Some(true), true),
-        (denied, harmless, Some(false), false),
-        (denied, harmless, None, false),
-        (harmless, denied, None, false),
+fn pipelined_execute_is_decided_on_the_definition_that_succeeds() {
+    let run = |sql: &str| [parse("", sql), bind("", ""), execute(""), sync()].concat();
+    let prepared = [frame(b'1', b""), frame(b'2', b""), complete("PREPARE"), ready(b'I')].concat();
+    let parsed = [frame(b'1', b""), ready(b'I')].concat();
+    let duplicate = [error("42P05"), ready(b'I')].concat();
+    let parse_as_p = |sql: &str| [parse("p", sql), sync()].concat();
+
+    for (definitions, replies, runs) in [
+        (["prepare p deny", "prepare p select"].map(run), [&prepared, &prepared], true),
+        (["prepare p deny", "prepare p select"].map(run), [&prepared, &duplicate], false),
+        (["prepare p select", "prepare p deny"].map(run), [&prepared, &prepared], false),
+        (["select deny", "select"].map(parse_as_p), [&parsed, &duplicate], false),
+        (["select", "select deny"].map(parse_as_p), [&parsed, &duplicate], true),
     ] {
         let mut rig = Rig::new();
-        rig.client(&[query(first), query(second)].concat());
-        complete_query(&mut rig, "PREPARE", b'I');
-        match succeeds {
-            Some(true) => complete_query(&mut rig, "PREPARE", b'I'),
-            Some(false) => _ = rig.server(&[error("42P05"), ready(b'I')].concat()),
-            None => {}
+        rig.client(&[definitions.concat(), run("execute p")].concat());
+        for reply in replies {
+            rig.server(reply);
         }
 
-        rig.client(&query("execute p"));
         let sent = String::from_utf8_lossy(&rig.to_server()).into_owned();
-        assert!(sent.contains(second), "{sent}");
-        assert_eq!(sent.contains("execute p"), runs, "{first}; {second}: {succeeds:?}");
+        assert_eq!(sent.contains("execute p"), runs, "{sent}");
+        assert_eq!(sent.contains("writ_refused"), !runs, "{sent}");
+    }
+}
+
+#[test]
+fn portal_of_an_execute_is_refused_after_its_statement_was_replaced() {
+    let close = [frame(b'C', b"Sp\0"), sync()].concat();
+    for (between, reply, runs) in [
+        (query("deallocate p"), complete("DEALLOCATE"), false),
+        (close, frame(b'3', b""), false),
+        (query("select"), complete("SELECT 0"), true),
+    ] {
+        let mut rig = Rig::new();
+        rig.client(&query("prepare p select"));
+        complete_query(&mut rig, "PREPARE", b'T');
+        rig.client(&[parse("s", "execute p"), bind("c", "s"), sync()].concat());
+        rig.server(&[frame(b'1', b""), frame(b'2', b""), ready(b'T')].concat());
+
+        rig.client(&between);
+        rig.server(&[reply, ready(b'T')].concat());
+        rig.to_server();
+        rig.client(&[execute("c"), sync()].concat());
+
+        let sent = String::from_utf8_lossy(&rig.to_server()).into_owned();
+        assert_eq!(sent.contains("writ_refused"), !runs, "{sent}");
     }
 }
 
