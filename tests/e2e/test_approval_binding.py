@@ -12,6 +12,7 @@ import psycopg
 import psycopg2
 import pytest
 
+from approvals.helpers import wait_for_edge
 from testkit.dev import SSN, until
 
 SMALL, BIG = "smoke_small", "smoke_big"
@@ -213,6 +214,7 @@ def approved_change(dev, *statements):
     asked = dev.writ("approvals", "request", "--file", path, "--database", "shop", "--json", token="DEVELOPER")
     request = json.loads(asked.stdout)["id"]
     assert approve(dev, request).returncode == 0
+    wait_for_edge(dev)
     return path, request
 
 
