@@ -127,8 +127,11 @@ def test_a_history_that_was_rewritten_with_the_lakes_key_is_detected(dev):
     assert verify(dev, lake)["intact"] and verify(dev, lake, "--witness-policy", policy, "--offline")["intact"], "the copy is consistent"
     assert f"has seen {witness.size()} records" in verify(dev, lake, "--witness-policy", policy)["findings"][0]
     dev.bring_back("lake")
-    # Each query is a record.
-    until("a longer history", lambda: int(dev.psql_lake("SELECT max(tree_size) FROM checkpoints")) > witness.size(), interval=0.1)
+    # Each query is a record, so these replace the lost ones.
+    tree_size = "SELECT max(tree_size) FROM checkpoints"
+    lost = witness.size() - int(dev.psql_lake(tree_size))
+    dev.run(["psql", dev.env["WRIT_LAKE_URL"], "-X", *["-c", tree_size] * lost])
+    until("a longer history", lambda: int(dev.psql_lake(tree_size)) > witness.size(), interval=0.1)
     until("the refusal", lambda: "another history" in problems(dev).get("north", ""), interval=0.5)
     assert not dev.lake("SELECT 1 FROM statements WHERE statement_text LIKE '%to_be_hidden%'")
     for check in lambda *options: verify(dev, lake, *options), lambda *options: verify_remotely(dev, *options):
