@@ -36,7 +36,7 @@ EDGE = os.environ.get("REGRESS_EDGE", "")
 PRINCIPAL = "ada"
 SETTINGS = ["fsync=off", "max_prepared_transactions=2", "max_connections=120", "log_line_prefix=%m [%p] %q%a ", "listen_addresses=127.0.0.1",
             "lc_messages=C", "log_min_messages=warning", "jit=off"]
-# A test that prints nothing for so long hangs, and is ended.
+# If no test prints anything for so long, the running ones hang. One test alone may be silent for longer while the others use the CPU.
 HANGS_S = 300
 # A schema that the edge has put before a name. The server repeats it in messages and in the text of cursors.
 SCHEMA = r'(?:[a-z_]\w*|"[^"]+")\.'
@@ -124,11 +124,15 @@ def regress(dev, sources, name, host, port, env):
 
 
 def end_what_hangs(results):
-    """Ends each psql that writes to one of these files and has not for long."""
+    """Ends each psql that writes to a file in the directory `results`, if none of the files has changed for long."""
+    last_output = max(map(os.path.getmtime, [results, *glob.glob(f"{results}/*.out")]))
+    if time.time() - last_output <= HANGS_S:
+        return
+
     for process in glob.glob("/proc/[0-9]*"):
         try:
             output = os.readlink(f"{process}/fd/1")
-            if os.path.dirname(output) == results and time.time() - os.path.getmtime(output) > HANGS_S:
+            if os.path.dirname(output) == results:
                 print(f"ended      {os.path.basename(output)}: nothing came for {HANGS_S} s", flush=True)
                 os.kill(int(os.path.basename(process)), signal.SIGTERM)
         except OSError:
