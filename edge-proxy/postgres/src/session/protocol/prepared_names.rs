@@ -1,7 +1,7 @@
 //! A session's prepared statements and portals, by name. Most are unnamed, and looking those up
 //! needs no hashing.
 
-use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use writ_enforcement::{DecisionVersion, UsedGrant};
@@ -61,7 +61,7 @@ pub(crate) struct PreparedNames {
     pub(crate) statements: NameMap<PreparedStatement>,
     pub(crate) portals: NameMap<Portal>,
     /// The names of the portals bound in this transaction, truncated as FETCH would truncate them.
-    pub(crate) bound_portals: HashSet<Box<[u8]>, ahash::RandomState>,
+    pub(crate) bound_portals: BTreeSet<Box<[u8]>>,
     /// For each name, the last SQL PREPARE that is known to have succeeded, and every later one.
     pub(crate) by_sql: BTreeMap<Box<[u8]>, Vec<Arc<PostgresDecision>>>,
     /// Grows whenever a named statement may have been removed or replaced.
