@@ -337,13 +337,18 @@ impl TryFrom<v1::ColumnClassification> for ColumnClassification {
             reason,
             source,
             untrusted: _,
+            other_tags,
         } = wire;
+        let other_tags =
+            other_tags.iter().map(|text| parse_id::<Tag>("classification.other_tags", text));
+
         Ok(Self {
             column: ColumnRef { schema, relation, column },
             tag: match tag.as_str() {
                 "" => None,
                 text => Some(parse_id::<Tag>("classification.tag", text)?),
             },
+            other_tags: other_tags.collect::<Result<_, _>>()?,
             confidence_percent: u8::try_from(confidence_percent).unwrap_or(100).min(100),
             reason,
             source: match v1::ClassificationSource::try_from(source) {
@@ -362,12 +367,14 @@ impl TryFrom<v1::ColumnClassification> for ColumnClassification {
 
 impl From<&ColumnClassification> for v1::ColumnClassification {
     fn from(model: &ColumnClassification) -> Self {
-        let ColumnClassification { column, tag, confidence_percent, reason, source } = model;
+        let ColumnClassification { column, tag, other_tags, confidence_percent, reason, source } =
+            model;
         Self {
             schema: column.schema.clone(),
             relation: column.relation.clone(),
             column: column.column.clone(),
             tag: tag.as_ref().map(ToString::to_string).unwrap_or_default(),
+            other_tags: other_tags.iter().map(ToString::to_string).collect(),
             confidence_percent: u32::from(*confidence_percent),
             reason: reason.clone(),
             untrusted: false,

@@ -481,14 +481,19 @@ fn classification_row(column: v1::ColumnClassification) -> Value {
         confidence_percent,
         reason,
         untrusted,
+        other_tags,
         source: _,
     } = column;
     json!({
         "column": format!("{schema}.{relation}.{column}"),
         "holds": if tag.is_empty() { "harmless" } else { tag.as_str() },
+        "also_holds": other_tags,
         "confidence": format!("{confidence_percent} %"),
         "source": source,
-        "reason": reason,
+        "reason": match other_tags.is_empty() {
+            true => reason,
+            false => format!("{reason}; it also holds {}", other_tags.join(", ")),
+        },
         "untrusted": untrusted,
         "text": if untrusted { "untrusted" } else { "" },
     })

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use writ_model::ColumnRef;
+use writ_model::{ColumnRef, Tag};
 
 use crate::detectors::{checksums, dates, formats, person_names};
 use crate::tags::DataCategory;
@@ -58,7 +58,34 @@ pub(crate) fn build_finding(
     reason: String,
 ) -> ColumnFinding {
     let tag = kind.and_then(|k| k.as_str().parse().ok());
-    ColumnFinding { column: column.clone(), tag, confidence_percent, reason }
+    ColumnFinding {
+        column: column.clone(),
+        tag,
+        other_tags: BTreeSet::new(),
+        confidence_percent,
+        reason,
+    }
+}
+
+/// Returns the tags besides `tag` of the data inside a column of free text or of documents.
+pub(crate) fn find_other_tags(sample: &ColumnSample, tag: &Tag) -> BTreeSet<Tag> {
+    let is_free_text =
+        [DataCategory::FreeText, DataCategory::Key].iter().any(|it| it.as_str() == tag.as_str());
+    if !is_free_text && !matches!(classify_column_type(sample), TypeClass::Document) {
+        return BTreeSet::new();
+    }
+
+    let mut found = BTreeSet::new();
+    for value in non_empty_values(sample).into_iter().filter(|it| may_embed_values(it)) {
+        found.extend(embedded::categories_in(value));
+        found.extend(documents::categories_of_keys(value));
+    }
+    found.into_iter().filter_map(|kind| kind.as_str().parse().ok()).filter(|it| it != tag).collect()
+}
+
+/// Returns true if `value` is more than a single word or number.
+fn may_embed_values(value: &str) -> bool {
+    value.contains(char::is_whitespace) || value.contains(['{', '=', '@']) || value.contains("://")
 }
 
 /// Returns the non-empty values, trimmed. Arrays are split into their elements.
@@ -294,12 +321,9 @@ fn detect_by_column_name(hint: Option<DataCategory>, values: &[&str]) -> Option<
 
 /// Detects sensitive data embedded in text. A single match is enough.
 fn detect_embedded_sensitive_data(values: &[&str]) -> Option<ColumnAssessment> {
-    let in_text = |v: &&&str| {
-        v.contains(char::is_whitespace) || v.contains(['{', '=', '@']) || v.contains("://")
-    };
     let found: BTreeSet<DataCategory> = values
         .iter()
-        .filter(in_text)
+        .filter(|v| may_embed_values(v))
         .filter_map(|v| embedded::most_sensitive_category(v))
         .collect();
     if found.contains(&DataCategory::Key)

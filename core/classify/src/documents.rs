@@ -25,20 +25,35 @@ pub(crate) fn is_structured_document(text: &str) -> bool {
     is_php || text.contains("\"=>") || ["{", "[", "<", "---"].iter().any(|it| text.starts_with(it))
 }
 
+/// Returns the personal category that the name of a field suggests.
+fn category_of_field(name: &str) -> Option<DataCategory> {
+    name_hints::suggested_category(name).filter(|kind| kind.marks_table_as_personal())
+}
+
+/// Returns the categories that the keys of `text` suggest, if it is a document.
+pub(crate) fn categories_of_keys(text: &str) -> Vec<DataCategory> {
+    if !is_structured_document(text) {
+        return Vec::new();
+    }
+
+    let category = |part| match part {
+        DocumentPart::Key(key) => category_of_field(key),
+        DocumentPart::Value(_) => None,
+    };
+    split_keys_and_values(text).into_iter().filter_map(category).collect()
+}
+
 /// Returns a verdict if the keys or the values of `documents` show personal data.
 pub(crate) fn assess_documents(documents: &[&str]) -> Option<ColumnAssessment> {
-    let category = |text: &str| {
-        name_hints::suggested_category(text).filter(|kind| kind.marks_table_as_personal())
-    };
     let names_field = |part: DocumentPart<'_>| match part {
-        DocumentPart::Key(key) => category(key).is_some(),
+        DocumentPart::Key(key) => category_of_field(key).is_some(),
         DocumentPart::Value(_) => false,
     };
     // `{"field": "last_name"}` names a field too. `{"provider": "email"}` may, but then the text
     // scanner finds the address.
     let is_field_name = |part: DocumentPart<'_>| {
         matches!(part, DocumentPart::Value(value) if !value.contains(' ')
-            && !matches!(category(value), None | Some(DataCategory::Email | DataCategory::Phone)))
+            && !matches!(category_of_field(value), None | Some(DataCategory::Email | DataCategory::Phone)))
     };
     let is_person = |part: DocumentPart<'_>| matches!(part, DocumentPart::Value(it) if person_names::is_known_full_name(it) || formats::is_street_address(it));
     let has = |test: &dyn Fn(DocumentPart<'_>) -> bool| {

@@ -8,14 +8,19 @@ use crate::tags::DataCategory;
 
 static SCANNER: LazyLock<Scanner> = LazyLock::new(Scanner::new);
 
+/// Returns the category of each sensitive value in `text`.
+pub(crate) fn categories_in(text: &str) -> impl Iterator<Item = DataCategory> {
+    // An IP or MAC address alone does not make text personal. Logs are full of them.
+    let kinds = SCANNER.find(text.as_bytes()).map(|found| found.kind);
+    kinds.filter(|kind| !matches!(kind, DataCategory::Ip | DataCategory::Mac))
+}
+
 /// Returns the most sensitive category found in `text`.
 pub(crate) fn most_sensitive_category(text: &str) -> Option<DataCategory> {
     let mut worst = None;
-    for found in SCANNER.find(text.as_bytes()) {
-        match found.kind {
+    for kind in categories_in(text) {
+        match kind {
             DataCategory::Key | DataCategory::Password => return Some(DataCategory::Key),
-            // An IP or MAC address alone does not make text personal. Logs are full of them.
-            DataCategory::Ip | DataCategory::Mac => {}
             _ => worst = Some(DataCategory::FreeText),
         }
     }

@@ -22,6 +22,8 @@ mod table_context;
 mod tags;
 mod value_rules;
 
+use std::collections::BTreeSet;
+
 pub use column::classify;
 pub use detectors::person_names::find_person_names;
 pub use foreign_keys::propagate_tags;
@@ -52,6 +54,8 @@ pub struct ColumnFinding {
     pub column: ColumnRef,
     /// The detected category, or `None` if the column was examined and found harmless.
     pub tag: Option<Tag>,
+    /// The categories of the other data that was found in the column's text or documents.
+    pub other_tags: BTreeSet<Tag>,
     /// The confidence, from 0 to 100.
     pub confidence_percent: u8,
     /// A human-readable explanation.

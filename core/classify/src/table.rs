@@ -4,8 +4,8 @@
 use writ_model::ColumnRef;
 
 use crate::column::{
-    ColumnAssessment, assess_column, base_type_name, build_finding, is_text_or_document,
-    non_empty_values, percent_matching, person_name_or_id_hint,
+    ColumnAssessment, assess_column, base_type_name, build_finding, find_other_tags,
+    is_text_or_document, non_empty_values, percent_matching, person_name_or_id_hint,
 };
 use crate::detectors::{dates, person_names};
 use crate::table_context::TableContext;
@@ -52,6 +52,12 @@ pub fn classify_table(samples: &[ColumnSample]) -> Vec<ColumnFinding> {
     };
     let mut findings: Vec<ColumnFinding> = judged.into_iter().map(in_table).collect();
     search_vectors::untag_harmless_tsvectors(samples, &mut findings);
+
+    for (finding, sample) in findings.iter_mut().zip(samples) {
+        if let Some(tag) = &finding.tag {
+            finding.other_tags = find_other_tags(sample, tag);
+        }
+    }
     findings
 }
 

@@ -23,10 +23,10 @@ pub fn is_conclusive(finding: &ColumnClassification) -> bool {
     finding.is_conclusive()
 }
 
-/// The classification of each known column: a tag, or `None` if it was examined and found harmless.
+/// The tags of each known column, with its main tag last. A column that was found harmless has none.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct KnownColumns {
-    tags: HashMap<String, HashMap<String, BTreeMap<String, Option<Tag>>>>,
+    tags: HashMap<String, HashMap<String, BTreeMap<String, Vec<Tag>>>>,
     /// Columns that an override marks as harmless.
     harmless: HashSet<ColumnRef>,
     /// Columns that an override gives a tag.
@@ -69,7 +69,10 @@ impl KnownColumns {
                 .or_default()
                 .entry(relation.clone())
                 .or_default()
-                .insert(column.clone(), entry.tag.clone());
+                .insert(
+                    column.clone(),
+                    entry.other_tags.iter().chain(&entry.tag).cloned().collect(),
+                );
         }
         known
     }
@@ -104,7 +107,7 @@ impl KnownColumns {
                 let columns = self.tags.get_mut(&part.schema).and_then(|of| of.get_mut(&part.name));
                 if let Some(columns) = columns.filter(|_| !self.tagged_by_override.contains(&here))
                 {
-                    columns.insert(cleared.column.clone(), None);
+                    columns.insert(cleared.column.clone(), Vec::new());
                     self.low_confidence.remove(&here);
                     self.harmless.insert(here);
                 }
@@ -152,19 +155,18 @@ impl KnownColumns {
             }
             self.low_confidence.remove(&here);
             let said = known.column_tags_of_relation(&relation.schema, &relation.name);
-            let said = said.and_then(|said| said.get(&column.name)?.clone());
-            let said = said.filter(|_| known.tagged_by_override.contains(&here));
+            let said = said.and_then(|said| said.get(&column.name).cloned());
+            let said =
+                said.filter(|tags| !tags.is_empty() && known.tagged_by_override.contains(&here));
             match before {
-                Some((before, tag)) => {
+                Some((before, tags)) => {
                     if known.low_confidence.contains(&before) {
                         self.low_confidence.insert(here);
                     }
-                    columns.insert(column.name.clone(), tag.or(said));
+                    let tags = if tags.is_empty() { said.unwrap_or_default() } else { tags };
+                    columns.insert(column.name.clone(), tags);
                 }
-                None if said.is_some() => {
-                    columns.insert(column.name.clone(), said);
-                }
-                None => {}
+                None => columns.extend(said.map(|tags| (column.name.clone(), tags))),
             }
         }
         let of_schema = self.tags.entry(relation.schema.clone()).or_default();
@@ -207,7 +209,7 @@ impl KnownColumns {
         &self,
         schema: &str,
         name: &str,
-    ) -> Option<&BTreeMap<String, Option<Tag>>> {
+    ) -> Option<&BTreeMap<String, Vec<Tag>>> {
         self.tags.get(schema)?.get(name)
     }
 }
@@ -359,25 +361,25 @@ fn is_temporary(relation: &Relation) -> bool {
 
 fn collect_sensitive_columns(
     relation: &Relation,
-    known: Option<&BTreeMap<String, Option<Tag>>>,
+    known: Option<&BTreeMap<String, Vec<Tag>>>,
     found: &mut Vec<ColumnSensitivity>,
 ) {
     let unclassified = UNCLASSIFIED.parse::<Tag>().ok();
-    let personal = known.is_some_and(|columns| columns.values().any(Option::is_some));
+    let personal = known.is_some_and(|columns| columns.values().any(|tags| !tags.is_empty()));
     for column in &relation.columns {
         let entry = known.and_then(|columns| columns.get(&column.name));
-        let tag = match entry {
-            Some(tag) => tag.clone(),
+        let tags = match entry {
+            Some(tags) => tags.as_slice(),
             // New in a table with personal data: masked until it is classified.
-            None if personal => unclassified.clone(),
+            None if personal => unclassified.as_slice(),
             // The table has not been classified yet.
             None if known.is_none() && can_type_hold_personal_data(column.type_category) => {
-                unclassified.clone()
+                unclassified.as_slice()
             }
-            None => None,
+            None => &[],
         };
-        if let Some(tag) = tag {
-            found.push(column_sensitivity(&relation.schema, &relation.name, &column.name, &tag));
+        for tag in tags {
+            found.push(column_sensitivity(&relation.schema, &relation.name, &column.name, tag));
         }
     }
 }

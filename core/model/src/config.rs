@@ -250,6 +250,9 @@ pub struct ColumnClassification {
     pub column: ColumnRef,
     /// The column's tag, or `None` if it was examined and found harmless.
     pub tag: Option<Tag>,
+    /// The tags of the other data that was found in the column's text or documents.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub other_tags: BTreeSet<Tag>,
     /// The confidence, from 0 to 100.
     pub confidence_percent: u8,
     /// A human-readable explanation.
@@ -276,6 +279,7 @@ impl ColumnClassification {
     pub fn is_equivalent_to(&self, other: &Self) -> bool {
         self.column == other.column
             && self.tag == other.tag
+            && self.other_tags == other.other_tags
             && self.source == other.source
             && self.is_conclusive() == other.is_conclusive()
     }

@@ -70,6 +70,7 @@ fn classify_columns(table: &TableSample) -> Vec<ColumnClassification> {
         .map(|finding| ColumnClassification {
             column: finding.column,
             tag: finding.tag,
+            other_tags: finding.other_tags,
             confidence_percent: finding.confidence_percent,
             reason: finding.reason,
             source: ClassificationSource::Detected,

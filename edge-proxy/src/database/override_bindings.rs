@@ -100,6 +100,7 @@ mod tests {
                 column: "note".into(),
             },
             tag: None,
+            other_tags: [].into(),
             confidence_percent: 100,
             reason: String::new(),
             source: ClassificationSource::Override,

@@ -87,6 +87,7 @@ pub fn classified(relation: &str, column: &str, tag: Option<&str>) -> ColumnClas
             column: column.into(),
         },
         tag: tag.map(|t| t.parse().expect("tag")),
+        other_tags: [].into(),
         confidence_percent: 99,
         reason: String::new(),
         source: ClassificationSource::Detected,

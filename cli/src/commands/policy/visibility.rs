@@ -97,6 +97,7 @@ mod tests {
                 column: column.into(),
             },
             tag: tag.map(|tag| tag.parse().expect("a tag")),
+            other_tags: [].into(),
             confidence_percent: 100,
             reason: String::new(),
             source: ClassificationSource::Detected,

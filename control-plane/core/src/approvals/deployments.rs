@@ -362,6 +362,7 @@ fn tag_copies(
             classification: ColumnClassification {
                 column,
                 tag: Some(tag),
+                other_tags: [].into(),
                 confidence_percent: 100,
                 reason: format!("deployment {id} filled it with the values of a sensitive column"),
                 source: ClassificationSource::Override,

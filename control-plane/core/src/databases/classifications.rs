@@ -262,6 +262,7 @@ fn override_events(
     let classification = ColumnClassification {
         column: column.clone(),
         tag: tag.cloned(),
+        other_tags: [].into(),
         confidence_percent: 100,
         reason: reason.to_owned(),
         source: ClassificationSource::Override,

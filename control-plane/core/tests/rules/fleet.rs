@@ -19,6 +19,7 @@ fn detected(name: &str, tag: Option<&str>) -> ColumnClassification {
     ColumnClassification {
         column: column(name),
         tag: tag.map(|t| t.parse().expect("tag")),
+        other_tags: [].into(),
         confidence_percent: 90,
         reason: "name".into(),
         source: ClassificationSource::Detected,

@@ -152,6 +152,7 @@ fn restore_recovers_edge_removals_and_sensitive_tags_from_a_node() {
             column: name.into(),
         },
         tag: tag.map(|tag| tag.parse().expect("tag")),
+        other_tags: [].into(),
         confidence_percent: 90,
         reason: "name".into(),
         source,
@@ -276,6 +277,7 @@ fn restore_recovers_the_reset_of_a_manual_tag_while_two_administrators_are_neede
     let detected = ColumnClassification {
         column: column.clone(),
         tag: Some("pii.email".parse().expect("tag")),
+        other_tags: [].into(),
         confidence_percent: 90,
         reason: "values".into(),
         source: ClassificationSource::Detected,

@@ -254,3 +254,20 @@ fn amounts_in_a_payroll_table_are_tagged_as_salary() {
     let year = column("salaries", "year", "int4", rows(|n| n.digits(4)));
     assert_eq!(tags(&[year]), ["year -"], "control: no amount");
 }
+
+#[test]
+fn text_and_documents_keep_the_tag_of_everything_that_was_found() {
+    let other_tags = |kind: &str, values: &[&str]| -> Vec<String> {
+        let findings = classify_table(&[column("tickets", "body", kind, strings(values))]);
+        findings.iter().flat_map(|it| &it.other_tags).map(ToString::to_string).collect()
+    };
+
+    let tickets = [
+        "paid with 4111 1111 1111 1111 yesterday",
+        "reach me at dana.k@example.org",
+        "no parcel yet",
+    ];
+    assert_eq!(other_tags("text", &tickets), ["payment.card", "pii.email"]);
+    assert_eq!(other_tags("jsonb", &[r#"{"card_number": "4111111111111111"}"#]), ["payment.card"]);
+    assert!(other_tags("text", &["no parcel yet"]).is_empty());
+}

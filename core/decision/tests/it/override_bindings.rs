@@ -37,6 +37,7 @@ fn column_override(column: &str, tag: Option<&str>) -> ColumnClassification {
             column: column.into(),
         },
         tag: tag.map(|tag| tag.parse::<Tag>().expect("a tag")),
+        other_tags: [].into(),
         confidence_percent: 100,
         reason: String::new(),
         source: ClassificationSource::Override,

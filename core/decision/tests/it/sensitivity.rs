@@ -46,6 +46,7 @@ fn classification(
             column: column.into(),
         },
         tag: tag.map(|t| t.parse().expect("tag")),
+        other_tags: [].into(),
         confidence_percent: 90,
         reason: String::new(),
         source,

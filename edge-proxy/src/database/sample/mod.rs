@@ -147,7 +147,7 @@ impl TableFindings {
             let Some(known) = before.finding_for(column) else { continue };
             let was_seen = !before.outcome.needs_retry() || !is_unclassified(known);
             if was_seen && keeps_earlier_finding(known, finding, settled) {
-                *finding = with_column_name_of(finding, known);
+                *finding = with_added_tags_of(finding, known);
             }
         }
         if self.findings == before.findings {
@@ -181,6 +181,20 @@ fn with_column_name_of(
     ColumnClassification { column: finding.column.clone(), ..known.clone() }
 }
 
+/// Returns `known` with the column name and the additional tags from the newer `finding`.
+fn with_added_tags_of(
+    finding: &ColumnClassification,
+    known: &ColumnClassification,
+) -> ColumnClassification {
+    let mut merged = with_column_name_of(finding, known);
+    let found = finding.tag.iter().chain(&finding.other_tags);
+    let added =
+        found.filter(|tag| tag.as_str() != UNCLASSIFIED && Some(*tag) != known.tag.as_ref());
+
+    merged.other_tags.extend(added.cloned());
+    merged
+}
+
 fn is_unclassified(finding: &ColumnClassification) -> bool {
     finding.tag.as_ref().is_some_and(|tag| tag.as_str() == UNCLASSIFIED)
 }
@@ -204,6 +218,7 @@ fn classify_unsampled_column(
     ColumnClassification {
         column: column_ref(relation, column),
         tag: closed.then(|| UNCLASSIFIED.parse().ok()).flatten(),
+        other_tags: [].into(),
         confidence_percent: 0,
         reason: "not sampled yet".to_owned(),
         source: ClassificationSource::Detected,

@@ -135,6 +135,7 @@ async fn columns_of_an_unreadable_table_are_tagged_unclassified() {
         all.map(|found| ColumnClassification {
             column: column(&found.name),
             tag: None,
+            other_tags: [].into(),
             confidence_percent: 90,
             reason: String::new(),
             source: ClassificationSource::Detected,

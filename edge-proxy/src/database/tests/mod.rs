@@ -156,6 +156,7 @@ fn email_classifier(seen: &Arc<Mutex<Vec<TableSample>>>) -> ColumnClassifierFn {
                 .iter()
                 .any(|value| value.contains('@'))
                 .then(|| "pii.email".parse().expect("a tag")),
+            other_tags: [].into(),
             confidence_percent: 90,
             reason: "has an @".to_owned(),
             source: ClassificationSource::Detected,

@@ -66,6 +66,7 @@ pub(super) fn populated_world() -> World {
     let detected = |name: &str, tag: Option<&str>| ColumnClassification {
         column: column(name),
         tag: tag.map(|it| it.parse().expect("tag")),
+        other_tags: [].into(),
         confidence_percent: 90,
         reason: String::new(),
         source: ClassificationSource::Detected,

@@ -67,6 +67,7 @@ fn databases_with_one_name_have_their_own_owners_and_classifications() {
     let columns = vec![ColumnClassification {
         column,
         tag: None,
+        other_tags: [].into(),
         confidence_percent: 90,
         reason: String::new(),
         source,
