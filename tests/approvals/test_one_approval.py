@@ -2,6 +2,7 @@
 
 import json
 import re
+from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
 import pytest
@@ -66,15 +67,23 @@ def test_the_order_of_day_and_month_matters_only_for_an_ambiguous_date(dev):
     assert dev.direct("SELECT attname FROM pg_attribute WHERE attname IN ('made', 'due')") == "made"
 
 
-def test_a_result_is_withheld_after_concurrent_ddl_even_in_an_approved_ddl_batch(dev):
+def approve_query_string(dev, text):
+    """Sends a query string that is split, and approves the request that it makes."""
+    delivered(dev, re.search(r"apr-\w+", dev.psql("DEVELOPER", text, check=False).stderr)[0])
+
+
+def test_concurrent_ddl_reveals_nothing_to_an_approved_ddl_batch(dev):
     create(dev, "raced", "CREATE TABLE raced AS SELECT ssn, 'x' AS kind FROM customers LIMIT 5")
     until("the classification", lambda: dev.psql("DEVELOPER", "SELECT kind FROM raced LIMIT 1") == "x")
-    held = dev.hold("COMMIT; SELECT pg_sleep(4); SELECT kind || '' FROM public.raced; CREATE TABLE public.excuse ()")
-    approve(dev, held.id)
-    until("the statement", lambda: dev.direct("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'") == "1")
-    dev.direct("ALTER TABLE raced RENAME kind TO was; ALTER TABLE raced RENAME ssn TO kind")
-    output = str(held.end())
-    assert "result withheld" in output and dev.direct("SELECT kind FROM raced LIMIT 1") not in output, output
+    text = "CREATE TABLE public.excuse (); SELECT pg_sleep(4); SELECT kind || '' FROM public.raced"
+    approve_query_string(dev, text)
+
+    with ThreadPoolExecutor(1) as threads:
+        run = threads.submit(dev.psql, "DEVELOPER", text, check=False)
+        until("the statement", lambda: dev.direct("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'") == "1")
+        dev.direct("ALTER TABLE raced RENAME kind TO was; ALTER TABLE raced RENAME ssn TO kind")
+        output = run.result().stdout + run.result().stderr
+    assert "CREATE TABLE" in output and dev.direct("SELECT kind FROM raced LIMIT 1") not in output, output
 
 
 @pytest.mark.parametrize("way", ["each", "transaction", "one_string"])
@@ -94,9 +103,9 @@ def test_an_approved_file_runs_without_holds_however_it_is_batched(dev, way):
 def test_approved_ddl_with_a_trigger_and_a_query_is_not_reported_as_an_error(dev):
     create(dev, "stamped", "CREATE TABLE stamped AS SELECT 1 AS a, 2 AS b; CREATE FUNCTION stamp() RETURNS trigger LANGUAGE plpgsql AS "
            "$$ BEGIN PERFORM pg_sleep(1); RETURN NEW; END $$; CREATE TRIGGER stamp BEFORE UPDATE ON stamped FOR EACH ROW EXECUTE FUNCTION stamp()")
-    held = dev.hold("UPDATE stamped SET a = b; SELECT b FROM stamped; ALTER TABLE stamped DROP b")
-    approve(dev, held.id)
-    assert held.end()[0] == "UPDATE 1\n2\nALTER TABLE"
+    text = "UPDATE stamped SET a = b; SELECT b FROM stamped; ALTER TABLE stamped DROP b"
+    approve_query_string(dev, text)
+    assert dev.psql("DEVELOPER", text) == "UPDATE 1\n2\nALTER TABLE"
 
 
 def test_a_slow_change_that_needs_no_approval_is_not_reported_as_an_error(dev):

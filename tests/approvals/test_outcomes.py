@@ -137,14 +137,13 @@ def test_a_pipeline_that_has_written_is_not_told_to_retry(dev):
         assert run.result() == "08007"
 
 
-def test_a_query_string_that_redefines_what_it_reads_succeeds_or_does_not_run(dev):
+def test_a_query_string_that_redefines_what_it_reads_succeeds(dev):
     create(dev, "own", "CREATE TABLE own AS SELECT 1 AS a, 2 AS b, 3 AS c")
-    text = "SELECT {0}, pg_sleep(1) FROM own; ALTER TABLE own RENAME {0} TO {0}2; ALTER TABLE own RENAME TO own_{0}"
+    text = "SELECT {0}, pg_sleep(1) FROM {1}; ALTER TABLE {1} RENAME {0} TO {0}2; ALTER TABLE {1} RENAME TO own_{0}"
     with service(dev, "owner")() as connection:
-        with pytest.raises(psycopg.errors.InsufficientPrivilege, match="commits DDL and also returns rows"):
-            connection.execute(f"BEGIN; {text.format('c')}; COMMIT")
-        assert connection.execute(text.format("b")).fetchone()[0] == 2
-    assert dev.direct("SELECT b2, c FROM own_b") == "2|3"
+        assert connection.execute(text.format("b", "own")).fetchone()[0] == 2
+        connection.execute(f"BEGIN; {text.format('c', 'own_b')}; COMMIT")
+    assert dev.direct("SELECT b2, c2 FROM own_c") == "2|3"
 
 
 def test_a_transaction_that_a_query_string_begins_can_be_rolled_back(dev):

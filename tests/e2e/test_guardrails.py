@@ -256,8 +256,9 @@ def test_policy_permits_ddl_per_schema_and_calls_per_function(dev):
     cursor.execute("CREATE TABLE scratch.t (id int)")
     cursor.execute("CREATE INDEX ON scratch.t (id)")
     for statement in ["CREATE TABLE t (id int)", "CREATE TABLE public.t (id int)", "CREATE VIEW v AS SELECT 1",
-                      "SET search_path = scratch; CREATE TABLE u (id int)"]:
+                      "SET LOCAL search_path = public; CREATE TABLE u (id int)"]:
         fails(cursor, statement, "42501", "")
+    cursor.execute("SET LOCAL search_path = scratch; CREATE TABLE u (id int)")
     cursor.execute("SELECT smoke_twice(21)")
     assert cursor.fetchone() == (42,)
     fails(cursor, "SELECT smoke_other(21)", "42501", "Call")
@@ -280,7 +281,7 @@ def test_execute_never_reads_the_schema_of_an_earlier_search_path(dev, policy):
         cursor.execute(statement)
     assert cursor.fetchall() == [(1,)], "control: the name still refers to the same table"
 
-    fails(cursor, "SET search_path = tenant2; EXECUTE p", "42501", "separate query")
+    fails(cursor, "SET search_path = tenant2; EXECUTE p", "42501", "DEALLOCATE it and PREPARE it again")
     cursor.execute("SET search_path = tenant2")
     fails(cursor, "EXECUTE p", "42501", "DEALLOCATE it and PREPARE it again")
     fails(cursor, prepare, "42P05")

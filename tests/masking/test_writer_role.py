@@ -240,9 +240,10 @@ def test_an_index_of_a_temporary_table_needs_no_approval_and_hides_no_permanent_
     dev.direct("CREATE INDEX by_status ON orders (status)")
     temporary = ["CREATE TEMP TABLE scratch (a int)", "CREATE INDEX by_status ON scratch (a)"]
     assert dev.psql("DEVELOPER", *temporary, "ALTER INDEX by_status RENAME TO by_a", "DROP INDEX by_a").endswith("DROP INDEX")
-    # The administrator is on the main login, which could drop the permanent index.
+    # The second statement means the permanent index, which the administrator's login could drop.
     for drops in ("DROP INDEX by_status; DROP INDEX by_status", "DROP TABLE scratch; DROP INDEX by_status"):
-        assert "does not exist" in error(dev, *temporary, drops, who="ADMIN")
+        request = re.search(r"apr-\w+", error(dev, *temporary, drops, who="ADMIN"))[0]
+        dev.writ("approvals", "deny", request, "--reason", "a test", token="DBA1")
     dev.direct("DROP INDEX by_status")
 
 
@@ -278,13 +279,18 @@ def test_an_approved_file_runs_wholly_on_the_main_login(dev, options):
 def test_a_temporary_table_is_never_taken_for_the_permanent_one_on_the_other_login(dev):
     dev.direct("CREATE TABLE twin AS SELECT 1 AS n")
     until("the grants", lambda: can_read(dev, "twin", "n"))
-    said = error(dev, "CREATE TEMP TABLE twin (n int)", "CREATE TABLE beside (a int); DELETE FROM twin")
-    assert "temporary tables" in said, said
-    statements = ["CREATE TEMP TABLE twin (n int)", "CREATE TABLE beside (a int)", "INSERT INTO twin VALUES (2)", "DROP TABLE twin"]
-    approve_file(dev, ";\n".join(statements))
-    wait_for_edge(dev)
-    done = dev.psql("DEVELOPER", *statements[:2], "SELECT 42", *statements[2:], check=False, stop=False)
-    assert "does not come next" in done.stderr and done.stdout.endswith("INSERT 0 1\nDROP TABLE\n"), done
+    assert "hides the permanent relation" in error(dev, "CREATE TEMP TABLE twin (n int)")
+
+    # The permanent table can also come later.
+    dev.direct("ALTER TABLE twin RENAME TO later")
+    until("the new name", lambda: dev.psql("DEVELOPER", "TABLE later", check=False).returncode == 0)
+    _, cursor = dev.connect()
+    cursor.execute("CREATE TEMP TABLE twin (n int)")
+    dev.direct("ALTER TABLE later RENAME TO twin")
+    until("the old name", lambda: dev.psql("DEVELOPER", "TABLE twin", check=False).returncode == 0)
+    with pytest.raises(psycopg2.Error, match="hides the permanent relation"):
+        cursor.execute("DELETE FROM twin")
+    cursor.execute("DROP TABLE twin")
     assert dev.direct("TABLE twin") == "1"
 
 
@@ -293,6 +299,13 @@ def test_a_dba_can_stop_a_session_of_the_application(dev):
     assert dev.psql("DBA1", f"SELECT pg_terminate_backend({connection.get_backend_pid()})", WHO) == "t\nshop_writer"
     with pytest.raises(psycopg2.OperationalError):
         until("the session to end", lambda: cursor.execute("SELECT 1"))
+
+
+def test_a_query_that_stops_a_process_takes_nothing_else_to_the_main_login(dev):
+    directory = dev.as_superuser("SHOW data_directory")
+    done = dev.psql("DBA1", "SELECT pg_cancel_backend(0), current_setting('data_directory')", check=False)
+    assert done.returncode != 0 and directory not in done.stdout, done
+    assert dev.psql("DBA1", "SELECT count(pg_cancel_backend(pid)) FROM pg_stat_activity WHERE pid = 0") == "0"
 
 
 def test_permitted_maintenance_runs_on_the_main_login_outside_a_transaction(dev):

@@ -55,7 +55,7 @@ def dev(new_dev):
 
 
 def test_ordinary_work_matches_no_built_in_rule(dev):
-    assert sorted(it["name"] for it in as_json(dev, "detections", "list")) == sorted(BUILT_IN) and len(BUILT_IN) == 11
+    assert sorted(it["name"] for it in as_json(dev, "detections", "list")) == sorted(BUILT_IN) and len(BUILT_IN) == 12
     dev.psql("DEVELOPER", "SELECT * FROM customers", "UPDATE products SET stock = stock WHERE id = 1")
     assert dev.psql("DEVELOPER", "SELECT nothing FROM customers", check=False).returncode != 0
     assert Delegation(dev, "read tickets").psql("SELECT subject FROM support_tickets LIMIT 3").returncode == 0

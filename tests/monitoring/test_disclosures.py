@@ -205,6 +205,9 @@ def test_reads_that_hide_their_origin_are_possible(dev):
     received = [dev.psql("ADMIN", *commands, check=False) for commands in [
         [f"SELECT 1 AS mark_hidden_call, c.to_json {row} AND email <> ''"],
         [f"""SELECT 1 AS mark_hidden_position {row} AND ('int "' || email || '"')::regtype IS NULL"""],
+        [f"SELECT 1 AS mark_hidden_row, b FROM (SELECT (ROW(id, email)).*, 1 {row} AND email > '') s (a, b)"],
+        ["CREATE TEMP TABLE t AS SELECT 12 AS k, '' AS v",
+         "UPDATE t AS mark_hidden_alias SET v = excluded.email FROM customers excluded WHERE id = k", "TABLE t"],
         ["BEGIN", f"DECLARE mark_hidden_commit CURSOR WITH HOLD FOR SELECT email::int {row}", "COMMIT"]]]
     assert all(value in it.stdout + it.stderr for it in received)
     dev.psql("ADMIN", f"SELECT 1 AS mark_hidden_decoy, '{value}' AS email FROM customers WHERE email <> '' LIMIT 1")
@@ -219,7 +222,7 @@ def test_reads_that_hide_their_origin_are_possible(dev):
         assert value in repr(admin.rows("SHOW WARNINGS"))
     wait_for_lake(dev)
     certain, possible = ({it.removeprefix("mark_hidden_") for it in markers(found) if "hidden" in it} for found in disclosed(dev, value))
-    assert (certain, possible) == (set(), {"call", "position", "commit", "sorted", "warning", "chosen"})
+    assert (certain, possible) == (set(), {"call", "position", "row", "alias", "commit", "sorted", "warning", "chosen"})
 
 
 def test_a_deferred_error_and_the_sql_of_other_sessions_are_possible(dev):

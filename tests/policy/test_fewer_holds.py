@@ -41,10 +41,9 @@ def test_a_new_table_gives_an_agent_no_way_to_older_objects(dev, creates_tables)
     assert dev.direct("SELECT last_value FROM numbered_id_seq") == "500"
 
 
-def test_a_temporary_view_gives_no_right_to_drop_a_table_of_the_same_name(dev, creates_tables):
+def test_a_temporary_table_gives_no_right_to_drop_a_table_of_the_same_name(dev, creates_tables):
     connection, cursor = dev.connect("AGENT")
-    for statement in ["CREATE TEMP TABLE base ()", "CREATE VIEW claimed AS TABLE base"]:
-        cursor.execute(statement)
+    cursor.execute("CREATE TEMP TABLE claimed ()")
     create(dev, "claimed", "CREATE TABLE claimed (a int)")
     with pytest.raises(Exception, match="agents may not DROP"):
         cursor.execute("DROP TABLE public.claimed")

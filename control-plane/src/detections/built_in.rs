@@ -18,6 +18,7 @@ const BUILT_IN_RULES: &[(&str, &str)] = rule_files![
     "first-unmasked-access",
     "new-sensitive-column",
     "repeated-refusals",
+    "rewrite-check-failed",
     "sensitive-data-copied",
     "unusual-volume",
     "witness-failing",

@@ -14,6 +14,7 @@ mod mask_computations;
 pub mod mysql;
 pub mod observe;
 pub mod override_bindings;
+mod rare_sql;
 mod recent_renames;
 mod renames;
 pub mod replay;
@@ -27,6 +28,7 @@ mod visible_columns;
 
 pub use classified_catalog::{ClassifiedCatalog, SensitiveColumns, masks_for_principal};
 pub use labels::needs_only_label_rewrite;
+pub use rare_sql::{RARE_SQL_RULE, REWRITE_CHECK_RULE, SEPARATE_STATEMENTS_RULE};
 pub use recent_renames::{OLD_NAME_RETENTION, RecentRenames};
 pub use request::{DecisionOutcome, DecisionRequest, MaskingEffect, opaque_facts};
 pub use undefined_objects::is_function_missing;

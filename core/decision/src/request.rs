@@ -8,9 +8,12 @@ use writ_model::{
     Verdict,
 };
 use writ_policy::session::{PolicyContext, builtin_denial};
-use writ_sql::{Analysis, MaskWriteBack, NameContext, Rewrite, convert_to_escape_strings};
+use writ_sql::{
+    Analysis, MaskWriteBack, NameContext, RareSql, Rewrite, RewriteFault, convert_to_escape_strings,
+};
 
 use crate::classified_catalog::{ClassifiedCatalog, SensitiveColumns};
+use crate::rare_sql::{self, RARE_SQL_RULE, REWRITE_CHECK_RULE, SEPARATE_STATEMENTS_RULE};
 use crate::{deployment, labels, mask_computations, observe, undefined_objects, unverified_calls};
 
 /// All inputs of a decision except the SQL (E5).
@@ -66,6 +69,10 @@ pub struct MaskingEffect {
     pub computed_on: Option<Arc<[ColumnRef]>>,
     /// True if the statement is an EXPLAIN whose estimates were turned off.
     pub costs_disabled: bool,
+    /// True if the statement defines an object over masked columns.
+    pub defines_over_masks: bool,
+    /// True if the server reads a masked column for the statement, so that a message of the server could quote its value.
+    pub reads_real_values: bool,
     /// The screened columns whose values it replaces, if there are any. The edge sets this.
     pub replaces_screened: Option<Arc<Vec<ColumnRef>>>,
 }
@@ -143,7 +150,7 @@ impl DecisionRequest<'_> {
         answer: impl FnOnce(&StatementFacts) -> Decision,
     ) -> DecisionOutcome {
         let Some(terms) = self.policy.context.deployment() else {
-            return self.rewrite_and_evaluate_policy(text, analysis, answer);
+            return self.decide_by_policy(text, analysis, answer);
         };
         // Names are not qualified, because the analysis cannot follow everything that a migration does.
         let facts = analysis.facts().clone();
@@ -159,6 +166,61 @@ impl DecisionRequest<'_> {
         DecisionOutcome { rewritten, ..DecisionOutcome::new(facts, decision, sqlstate) }
     }
 
+    /// Decides a query outside a deployment.
+    fn decide_by_policy(
+        &self,
+        text: &str,
+        analysis: &Analysis,
+        answer: impl FnOnce(&StatementFacts) -> Decision,
+    ) -> DecisionOutcome {
+        if analysis.needs_splitting() {
+            let denial = rare_sql::separate_statements_denial();
+            let decision =
+                builtin_denial(SEPARATE_STATEMENTS_RULE, denial, self.policy.subject.epoch);
+            let (decision, sqlstate) = self.apply_session_rules(analysis.facts(), decision);
+            return DecisionOutcome::new(analysis.facts().clone(), decision, sqlstate);
+        }
+
+        let mut outcome = self.rewrite_and_evaluate_policy(text, analysis, answer);
+        if self.refuses_rare_sql() {
+            outcome.refuse_rare_sql(analysis);
+        }
+        if !matches!(outcome.decision.verdict, Verdict::Deny(_)) {
+            self.check_sql_to_send(text, analysis, &mut outcome);
+            outcome.masking.reads_real_values |=
+                analysis.changes_masked_rows(self.catalog, self.masks);
+        }
+        outcome
+    }
+
+    fn refuses_rare_sql(&self) -> bool {
+        rare_sql::restricts_principal(&self.policy, self.masks.masks_non_system_column())
+    }
+
+    /// Analyzes the SQL that the server would get, and refuses the statement if that is not what was decided (E11).
+    fn check_sql_to_send(&self, text: &str, analysis: &Analysis, outcome: &mut DecisionOutcome) {
+        let sql = match outcome.rewritten.as_deref().or(outcome.qualified.as_deref()) {
+            Some(changed) => changed,
+            None if analysis.names_masked_relation(self.catalog, self.masks) => text,
+            None => return,
+        };
+
+        // A definition over masked columns keeps its references. Policy has decided on it.
+        let no_masks = ColumnMasks::default();
+        let masks = if outcome.masking.defines_over_masks { &no_masks } else { self.masks };
+        match analysis.check_rewrite(sql, self.catalog, self.names, masks) {
+            Ok(checked) => outcome.masking.reads_real_values = checked.reads_real_values,
+            Err(RewriteFault::Mismatch(fault)) => {
+                outcome.refuse(REWRITE_CHECK_RULE, rare_sql::rewrite_check_denial(&fault));
+            }
+            Err(RewriteFault::TooLarge(limit)) => {
+                let reason = format!("the rewritten statement exceeds a limit: {limit}");
+                let denial = Denial { reason, next_step: "make the statement smaller".into() };
+                outcome.refuse(RARE_SQL_RULE, denial);
+            }
+        }
+    }
+
     fn rewrite_and_evaluate_policy(
         &self,
         text: &str,
@@ -170,11 +232,15 @@ impl DecisionRequest<'_> {
         facts.opaque.extend(analysis.stored_code_reasons());
         facts.opaque.extend(analysis.mask_oracle_reasons(catalog, masks));
         facts.opaque.extend(self.unmasking_rename_reason(&facts));
+        if self.refuses_rare_sql() {
+            facts.opaque.extend(analysis.rare_sql().filter_map(RareSql::approvable_reason));
+        }
         unverified_calls::make_opaque_reasons_approvable(self, text, &mut facts);
         let rewrite = analysis.rewrite_with_findings(catalog, self.names, masks);
         let mut masking = MaskingEffect::default();
         let (rewritten, mask_write_backs) = match rewrite {
             Ok(found) => {
+                masking.defines_over_masks = !found.masked_definitions.is_empty();
                 facts.opaque.extend(found.masked_definitions);
                 (masking.is_precaution, masking.costs_disabled) =
                     (found.is_precaution, found.costs_disabled);
@@ -193,13 +259,7 @@ impl DecisionRequest<'_> {
             }
             Err(reason) => {
                 facts.opaque.insert(reason);
-                let (mut decision, sqlstate) = self.apply_session_rules(&facts, answer(&facts));
-                // A statement whose data cannot be masked is denied even if policy allows opaque
-                // statements (E3).
-                if !matches!(decision.verdict, Verdict::Deny(_)) {
-                    decision.verdict = Verdict::Deny(unmaskable_denial());
-                }
-                return DecisionOutcome::new(facts, decision, sqlstate);
+                return self.refuse_unmaskable(analysis, facts, answer);
             }
         };
         let rewritten = match self.label_application_name_in_sql(analysis, rewritten) {
@@ -226,6 +286,26 @@ impl DecisionRequest<'_> {
         }
     }
 
+    /// Denies a statement whose data cannot be masked, even if policy allows opaque statements (E3).
+    fn refuse_unmaskable(
+        &self,
+        analysis: &Analysis,
+        facts: StatementFacts,
+        answer: impl FnOnce(&StatementFacts) -> Decision,
+    ) -> DecisionOutcome {
+        let (decision, sqlstate) = self.apply_session_rules(&facts, answer(&facts));
+        let mut outcome = DecisionOutcome::new(facts, decision, sqlstate);
+
+        // The refusal of an unknown relation or a rare construct says more.
+        if self.refuses_rare_sql() {
+            outcome.refuse_rare_sql(analysis);
+        }
+        if !matches!(outcome.decision.verdict, Verdict::Deny(_)) {
+            outcome.decision.verdict = Verdict::Deny(unmaskable_denial());
+        }
+        outcome
+    }
+
     /// Returns the rewritten SQL, or else the qualified SQL, in a form that no session setting affects (E9).
     fn sql_to_send(
         &self,
@@ -247,6 +327,31 @@ impl DecisionRequest<'_> {
 }
 
 impl DecisionOutcome {
+    /// Refuses the statement if it uses an unknown relation or a rare construct.
+    fn refuse_rare_sql(&mut self, analysis: &Analysis) {
+        if let Some(name) = rare_sql::unresolved_relation(&self.facts) {
+            let denial = Denial {
+                reason: format!("relation \"{name}\" does not exist"),
+                next_step: "check the name".into(),
+            };
+            if rare_sql::deny_unless_denied(&mut self.decision, RARE_SQL_RULE, denial) {
+                self.sqlstate = sqlstate::UNDEFINED_TABLE;
+            }
+        } else if let Some(denial) = analysis.rare_sql().find_map(RareSql::denial) {
+            self.refuse(RARE_SQL_RULE, denial);
+        }
+    }
+
+    /// Refuses the statement by a built-in rule, unless policy has already denied it.
+    fn refuse(&mut self, rule: &str, denial: Denial) {
+        // Decisions are cached by their facts, which must differ from those of a statement that may run.
+        let marker = OpaqueReason::UnknownNode(denial.reason.clone());
+        if rare_sql::deny_unless_denied(&mut self.decision, rule, denial) {
+            self.facts.opaque.insert(marker);
+            self.sqlstate = sqlstate::REFUSED;
+        }
+    }
+
     /// Returns true if the statement was rewritten to read masks in place of values.
     #[must_use]
     pub fn reads_masked_values(&self) -> bool {

@@ -206,6 +206,9 @@ pub struct ImplicitCode {
     pub casts: Vec<UserCast>,
     /// Domains.
     pub domains: Vec<UserDomain>,
+    /// The names of the user-defined types, apart from arrays and the row types of tables.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub type_names: Vec<String>,
     /// Functions that run implicitly when a relation is used.
     pub hooks: Vec<RelationHook>,
     /// The volatile built-in functions that any default, constraint, trigger condition or row policy calls.

@@ -66,6 +66,9 @@ pub struct Lineage {
     pub uses: Vec<(IndirectUse, SourceColumn)>,
     /// True if `uses` may be incomplete.
     pub partial: bool,
+    /// True if a column gets its name or its values by position, through an alias list or a set operation. The
+    /// positions are not certain, so `outputs` may lack a source.
+    pub is_positional: bool,
 }
 
 /// A column that a statement fills.

@@ -7,10 +7,8 @@
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
-use writ_model::Function;
 use writ_model::catalog::{FIRST_USER_OID, Volatility};
-
-use crate::names::overlay::CatalogOverlay;
+use writ_model::{Catalog, Function};
 
 /// Functions that are not IMMUTABLE and that anybody may call.
 const HARMLESS_LIST: &str = include_str!("known/harmless.txt");
@@ -240,7 +238,7 @@ pub(crate) enum FunctionDisclosure {
 
 /// Returns what the built-in functions called `name` can reveal. If the snapshot has no functions,
 /// volatility is unknown, and an unlisted function is assumed to reveal nothing.
-pub(crate) fn classify_disclosure(catalog: CatalogOverlay<'_>, name: &str) -> FunctionDisclosure {
+pub(crate) fn classify_disclosure(catalog: &Catalog, name: &str) -> FunctionDisclosure {
     if reports_server_activity(name) {
         return FunctionDisclosure::Work;
     }

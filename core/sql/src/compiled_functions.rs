@@ -7,12 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
-use writ_model::Function;
 use writ_model::catalog::Volatility;
 use writ_model::implicit_code::FunctionBody;
+use writ_model::{Catalog, Function};
 
 use crate::builtin_functions::is_comment;
-use crate::names::overlay::CatalogOverlay;
 
 const PURE_FUNCTION_LIST: &str = include_str!("known/compiled.txt");
 /// Stands for all functions of an extension.
@@ -48,7 +47,7 @@ pub(crate) fn is_pure_computation(function: &Function, body: &FunctionBody) -> b
 
 /// Returns the extension functions that run a string as SQL, as `schema.name`, and that function
 /// `oid` of the same extension is known to call only with its own fixed strings.
-pub(crate) fn trusted_dynamic_sql_callees(catalog: CatalogOverlay<'_>, oid: u32) -> Vec<String> {
+pub(crate) fn trusted_dynamic_sql_callees(catalog: &Catalog, oid: u32) -> Vec<String> {
     let extension =
         |oid: u32| catalog.function_body(oid).and_then(|body| body.extension.as_deref());
     let Some(function) = catalog.function_by_oid(oid) else { return Vec::new() };

@@ -21,7 +21,10 @@ mod lineage;
 mod mask_sql;
 mod masking;
 mod names;
+mod rare_sql;
+mod relation_masks;
 mod resolve;
+mod rewrite_check;
 mod routines;
 mod side_channels;
 mod sql_text;
@@ -29,7 +32,7 @@ mod statements;
 mod syntax_tree;
 mod system_catalogs;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use analyzer::Analyzer;
 pub use charset::{Charset, CharsetError};
@@ -46,8 +49,13 @@ pub use mask_sql::write_back::OmissionRule;
 pub use masking::mask_write_back::{MASK_INSERT_ERROR, MASK_OVERWRITE_ERROR};
 pub use names::search_path::{DefaultSearchPath, NameContext, parse_search_path};
 use pg_query::protobuf as pb;
+pub use rare_sql::RareSql;
+pub use relation_masks::{
+    readable_columns, relation_masks, relations_sharing_rows, row_may_hold_masked_value,
+};
 pub use resolve::dependencies::{CatalogDependencies, find_dependencies, named_relations};
 pub use resolve::qualify::original_error_position;
+pub use rewrite_check::{CheckedRewrite, RewriteFault};
 pub use routines::deferred_calls::are_functions_still_safe;
 pub use routines::derived_columns::{DerivedColumn, derived_columns};
 pub use routines::fast_path::function_call_as_select;
@@ -63,6 +71,7 @@ pub use sql_text::literal_settings::{may_depend_on_date_order, parse_constant_se
 pub use sql_text::normalize::{NormalizedStatement, may_return_rows, normalize_statements};
 pub use sql_text::redact::{LITERAL_PLACEHOLDER, redact_literals};
 pub use sql_text::shape::{SHAPED_TEXT_BYTES_MAX, ShapeTemplate, StatementShape};
+pub use sql_text::split::{QueryPart, TransactionCommand, split_query_string};
 pub use sql_text::template::{
     check_template, fill_template, matches_template, may_use_date_or_time, suggest_template,
     template_key,
@@ -72,28 +81,30 @@ pub use statements::settings::is_startup_setting_allowed;
 pub use syntax_tree::limits::{NESTING_MAX, STATEMENTS_MAX, TEXT_BYTES_MAX};
 pub use system_catalogs::{SystemColumn, sensitive_system_columns};
 use writ_model::facts::SessionEffect;
-use writ_model::mask::ColumnMask;
 use writ_model::{
-    Catalog, ColumnMasks, Lineage, OpaqueReason, Relation, RelationKind, RelationUse,
-    StatementFacts, StatementKind,
+    Catalog, ColumnMasks, Lineage, OpaqueReason, RelationKind, RelationUse, StatementFacts,
+    StatementKind,
 };
 
+use crate::analyzer::references::NamedRelation;
 use crate::analyzer::writes::ProposedRows;
 use crate::mask_sql::named_columns::NamedColumns;
 use crate::masking::mask_write_back::writes_masked_columns;
-use crate::names::overlay::{CatalogOverlay, RelationChangeList};
+use crate::statements::settings::is_unlisted_setting;
 use crate::syntax_tree::parse;
 
 /// The number of tree levels that the rewrite adds when it replaces a relation other than a view.
 const REWRITE_EXTRA_DEPTH: usize = 16;
 
 /// The result of analysing a query string. It keeps the SQL, which the rewrite parses again.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub struct Analysis {
     text: String,
     facts: StatementFacts,
-    /// True if a statement of the query string defines something that a later one may use.
-    has_own_definitions: bool,
+    /// See [`Analysis::needs_splitting`].
+    needs_splitting: bool,
+    rare_sql: BTreeSet<RareSql>,
+    named_relations: BTreeSet<NamedRelation>,
     /// True if the query string reads a setting whose name is a parameter.
     reads_bound_setting: bool,
     /// The functions that policy may permit by name, with their reads.
@@ -102,6 +113,8 @@ pub struct Analysis {
     proposed: ProposedRows,
     /// True if similar rows of a bulk INSERT were removed from `text`.
     is_shortened: bool,
+    /// True if `text` stands for a known tool's statement.
+    is_replaced: bool,
     /// The schema qualifiers to insert into `text`.
     qualifiers: analyzer::state::SchemaQualifiers,
 }
@@ -134,67 +147,6 @@ pub struct RewriteOutcome {
     pub costs_disabled: bool,
 }
 
-/// Returns true if an error that quotes a row of this relation would reveal a masked value.
-#[must_use]
-pub fn row_may_hold_masked_value(
-    catalog: &Catalog,
-    masks: &ColumnMasks,
-    schema: &str,
-    name: &str,
-) -> bool {
-    mask_sql::mask::row_may_hold_masked_value(catalog, masks, schema, name)
-}
-
-/// Returns a relation's masks by column, including those of its partitions, parents and children.
-#[must_use]
-pub fn relation_masks(
-    catalog: &Catalog,
-    masks: &ColumnMasks,
-    relation: &Relation,
-) -> BTreeMap<String, ColumnMask> {
-    mask_sql::mask::effective_column_masks(catalog.into(), masks, relation, false)
-}
-
-/// Returns a relation with its parents, partitions and children.
-#[must_use]
-pub fn relations_sharing_rows<'a>(
-    catalog: &'a Catalog,
-    relation: &'a Relation,
-) -> Vec<&'a Relation> {
-    names::scope::relatives_sharing_rows(catalog.into(), relation, false)
-}
-
-/// Returns the columns of a table or materialized view that a role may read without seeing masked data, with the system columns
-/// that the rewrite passes through.
-#[must_use]
-pub fn readable_columns(
-    catalog: &Catalog,
-    masks: &ColumnMasks,
-    relation: &Relation,
-) -> Vec<String> {
-    let is_closed = || {
-        let names = NameContext::default();
-        let walk = Analyzer::new(catalog.into(), &names, None);
-        walk.resolver.view_exposes_masked(relation, masks, &walk.code)
-            && walk.resolver.must_refuse_matview(relation, masks, &walk.code)
-    };
-    if relation.definition.is_some()
-        && syntax_tree::parse::on_large_stack(is_closed).unwrap_or(true)
-    {
-        return Vec::new();
-    }
-    let masked = relation_masks(catalog, masks, relation);
-    let open =
-        relation.columns.iter().map(|c| c.name.as_str()).filter(|c| !masked.contains_key(*c));
-    // These count the changes of a row, which may have been to a masked value.
-    let of_changes = ["xmax", "cmin", "cmax"].into_iter().filter(|_| masked.is_empty());
-    let system = masking::system_columns::EXPOSED_SYSTEM_COLUMNS
-        .into_iter()
-        .chain(of_changes)
-        .filter(|_| mask_sql::mask::may_show_system_columns(relation));
-    open.chain(system).map(str::to_owned).collect()
-}
-
 /// Analyses a query string. Never fails: anything unknown is reported in
 /// [`StatementFacts::opaque`].
 #[must_use]
@@ -204,9 +156,12 @@ pub fn analyze(text: &str, catalog: &Catalog, names: &NameContext) -> Analysis {
     {
         return Analysis { is_shortened: true, ..analyze(&short, catalog, names) };
     }
-    let found =
-        syntax_tree::parse::with_enough_stack(text, 0, || collect_facts(text, catalog, names));
-    let (facts, more) = found.unwrap_or_else(|why| {
+    if let Some(replacement) = sql_text::tool_statements::replacement_of(text) {
+        return Analysis { is_replaced: true, ..analyze(replacement, catalog, names) };
+    }
+
+    let analysis = parse::with_enough_stack(text, 0, || collect_facts(text, catalog, names));
+    analysis.unwrap_or_else(|why| {
         let facts = StatementFacts {
             kinds: [StatementKind::Unknown].into(),
             statements: 1,
@@ -220,35 +175,8 @@ pub fn analyze(text: &str, catalog: &Catalog, names: &NameContext) -> Analysis {
             .into(),
             ..StatementFacts::default()
         };
-        (facts, AnalysisExtras::default())
-    });
-    let AnalysisExtras {
-        has_own_definitions,
-        reads_bound_setting,
-        code_reads,
-        proposed,
-        qualifiers,
-    } = more;
-    Analysis {
-        text: text.to_owned(),
-        facts,
-        has_own_definitions,
-        reads_bound_setting,
-        code_reads,
-        proposed,
-        is_shortened: false,
-        qualifiers,
-    }
-}
-
-/// The results of the analysis besides the facts. See [`Analysis`].
-#[derive(Default)]
-struct AnalysisExtras {
-    has_own_definitions: bool,
-    reads_bound_setting: bool,
-    code_reads: Vec<(String, StatementFacts)>,
-    proposed: ProposedRows,
-    qualifiers: analyzer::state::SchemaQualifiers,
+        Analysis { text: text.to_owned(), facts, ..Analysis::default() }
+    })
 }
 
 /// Analyses `text`. Returns `None` if the definitions of its views do not fit on this stack.
@@ -256,43 +184,61 @@ fn collect_facts(
     text: &str,
     catalog: &Catalog,
     names: &NameContext,
-) -> Result<Option<(StatementFacts, AnalysisExtras)>, OpaqueReason> {
+) -> Result<Option<Analysis>, OpaqueReason> {
     if !names.standard_conforming_strings && text.contains('\\') {
         let why = "the statement contains a backslash while standard_conforming_strings is off"
             .to_owned();
         return Err(OpaqueReason::Session(why));
     }
     let mut tree = syntax_tree::parse::parse(text)?;
-    let changes = RelationChangeList::default();
-    let mut walk = Analyzer::new(CatalogOverlay::new(catalog, &changes), names, None);
+    let mut walk = Analyzer::new(catalog, names, None);
     let counted =
         statements::guardrails::record_facts(&tree, catalog, names, &mut walk.collector.facts);
     let destroys_existing = analyze_statements(&mut walk, &mut tree);
-    ddl::new_relations::finalize_ddl_facts(
-        &walk.script,
-        destroys_existing,
-        &walk.resolver,
-        &mut walk.collector,
-    );
+    if !destroys_existing {
+        ddl::new_relations::mark_ddl_as_temporary(&mut walk.collector);
+    }
     ddl::temporary_relations::reconcile_temp_schema_facts(&walk.script, &mut walk.collector);
     let rebound = routines::named_relations::find_code_referencing_relations(
         catalog,
-        &walk.script.created.changed_names,
+        &walk.script.changed_names,
     );
     walk.collector.facts.ddl.code.extend(rebound);
     let qualifiers = std::mem::take(&mut walk.resolver.qualifiers).into_offsets(text, &tree);
     let qualifiers =
         qualifiers.map_err(|reason| walk.collector.mark_opaque(reason)).unwrap_or_default();
     routines::skipped_calls::mark_opaque_if_call_skipped(&walk.code, tree, &mut walk.collector);
-    let more = AnalysisExtras {
-        has_own_definitions: walk.script.has_earlier_ddl(&walk.resolver),
+    walk.collector.facts.uncounted_changes |= walk.collector.extents.write_count() > counted;
+    if walk.resolver.too_deep {
+        return Ok(None);
+    }
+
+    let mut rare_sql = std::mem::take(&mut walk.collector.rare_sql);
+    let facts = &walk.collector.facts;
+    let unlisted = facts.settings.iter().filter(|name| is_unlisted_setting(name, catalog));
+    rare_sql.extend(unlisted.cloned().map(RareSql::UnlistedSetting));
+
+    let needs_splitting = facts.statements > 1
+        && (facts.session.contains(&SessionEffect::Definitions)
+            || !facts.prepares.is_empty()
+            || walk.collector.uses_stale_name);
+    if needs_splitting {
+        walk.collector.mark_opaque(OpaqueReason::UnknownNode(UNSPLIT_QUERY_STRING.to_owned()));
+    }
+
+    Ok(Some(Analysis {
+        text: text.to_owned(),
+        needs_splitting,
+        rare_sql,
+        named_relations: std::mem::take(&mut walk.collector.named_relations),
         reads_bound_setting: walk.collector.reads_bound_setting,
         code_reads: std::mem::take(&mut walk.code.code_reads),
         proposed: std::mem::take(&mut walk.collector.proposed),
+        is_shortened: false,
+        is_replaced: false,
         qualifiers,
-    };
-    walk.collector.facts.uncounted_changes |= walk.collector.extents.write_count() > counted;
-    Ok((!walk.resolver.too_deep).then(|| (walk.into_facts(), more)))
+        facts: walk.into_facts(),
+    }))
 }
 
 /// Analyses every statement of a query string in order. Returns true if one alters or drops an object that
@@ -303,15 +249,13 @@ fn analyze_statements(walk: &mut Analyzer<'_>, tree: &mut pb::ParseResult) -> bo
         let Some(statement) = raw.stmt.as_deref_mut() else { continue };
         walk.collector.facts.statements = walk.collector.facts.statements.saturating_add(1);
         let keeps_code = statement.node.as_ref().is_some_and(Analyzer::changes_no_routines);
-        let keeps_relations = statement.node.as_ref().is_some_and(Analyzer::drops_no_relations);
-        let (is_on_new, before) = (
-            ddl::new_relations::targets_only_temporary(&walk.script, statement, &walk.resolver),
-            walk.collector.extents.alterations,
-        );
+        let is_on_temporary = ddl::new_relations::targets_only_temporary(statement, &walk.resolver);
+        let alterations_before = walk.collector.extents.alterations;
+
         walk.analyze_statement(statement);
-        destroys_existing |= !is_on_new && walk.collector.extents.alterations > before;
+        destroys_existing |=
+            !is_on_temporary && walk.collector.extents.alterations > alterations_before;
         walk.script.code_changed |= !keeps_code;
-        walk.script.temp_maybe_dropped |= !keeps_relations;
         let ran_code = std::mem::take(&mut walk.code.ran_code);
         if std::mem::take(&mut walk.script.names_changing) {
             if ran_code {
@@ -330,8 +274,8 @@ fn analyze_statements(walk: &mut Analyzer<'_>, tree: &mut pb::ParseResult) -> bo
 }
 
 const TOO_LONG_TO_REWRITE: &str = "the INSERT is too long to be rewritten, and it reads a masked column or may store a mask; send fewer rows at a time";
-const MASKED_DDL_IN_MULTI_STATEMENT: &str =
-    "a definition over masked columns cannot be part of a multi-statement query; send it by itself";
+const UNSPLIT_QUERY_STRING: &str =
+    "a query string in which one statement can change the meaning of another";
 
 impl Analysis {
     /// Adds the facts that follow from the session's channel.
@@ -347,10 +291,70 @@ impl Analysis {
         &self.facts
     }
 
+    /// Returns true if a statement of the query string can change what a later one means, as DDL and PREPARE do.
+    /// The facts are then incomplete. Each statement must be decided after the previous one has run (E11).
+    #[must_use]
+    pub fn needs_splitting(&self) -> bool {
+        self.needs_splitting
+    }
+
+    /// Returns the constructs that users, agents and masked services may not use freely.
+    pub fn rare_sql(&self) -> impl Iterator<Item = &RareSql> {
+        self.rare_sql.iter()
+    }
+
+    /// Checks the SQL that the server will get in place of the analysed SQL (E11). It must name the same relations.
+    /// It may read a column in `masks` only to compute its mask, to keep its value, or for a permitted `Match`.
+    pub fn check_rewrite(
+        &self,
+        sql: &str,
+        catalog: &Catalog,
+        names: &NameContext,
+        masks: &ColumnMasks,
+    ) -> Result<CheckedRewrite, RewriteFault> {
+        let shortened =
+            self.is_shortened.then(|| sql_text::bulk_values::dedup_values_rows_by_shape(sql));
+        let sql = shortened.as_ref().and_then(Option::as_deref).unwrap_or(sql);
+
+        let check =
+            rewrite_check::RewriteCheck { catalog, names, masks, relations: &self.named_relations };
+        parse::with_enough_stack(sql, 0, || Ok(check.run(sql)))?
+    }
+
+    /// Returns true if the query string names a relation that has masked columns.
+    #[must_use]
+    pub fn names_masked_relation(&self, catalog: &Catalog, masks: &ColumnMasks) -> bool {
+        mask_sql::mask::references_masked_relation(catalog, masks, &self.facts)
+    }
+
+    /// Returns true if the statement changes existing rows that may have masked values. The server then evaluates
+    /// their checks, generated columns and index expressions, whose errors can quote those values.
+    #[must_use]
+    pub fn changes_masked_rows(&self, catalog: &Catalog, masks: &ColumnMasks) -> bool {
+        use StatementKind as K;
+        let facts = &self.facts;
+        let updates =
+            facts.rows.upserts || [K::Update, K::Merge].iter().any(|it| facts.kinds.contains(it));
+        let has_masks = |table: &RelationUse| {
+            row_may_hold_masked_value(catalog, masks, &table.schema, &table.name)
+        };
+
+        // A foreign key's action updates the rows of a table that the statement does not name.
+        let has_action = |table: &RelationUse| {
+            catalog.constraints(table.oid).any(|key| key.has_action && key.referenced == table.oid)
+        };
+        let may_cascade =
+            (updates || facts.kinds.contains(&K::Delete)) && masks.masks_non_system_column();
+        facts.writes.iter().any(|it| (updates && has_masks(it)) || (may_cascade && has_action(it)))
+    }
+
     /// Returns `text` with schema-qualified names, or `None` if no name lacks its schema. `text` must be
     /// the SQL that was analysed.
     #[must_use]
     pub fn qualified_sql(&self, text: &str) -> Option<String> {
+        if self.is_replaced {
+            return Some(self.text.clone());
+        }
         if self.qualifiers.is_empty() {
             return None;
         }
@@ -367,7 +371,7 @@ impl Analysis {
     #[must_use]
     pub fn lineage(&self, catalog: &Catalog, names: &NameContext) -> Lineage {
         let unknown = || Lineage { partial: true, ..Lineage::default() };
-        if self.has_own_definitions {
+        if self.needs_splitting {
             // The snapshot does not have the new definitions.
             return unknown();
         }
@@ -385,7 +389,7 @@ impl Analysis {
     /// for policy to decide.
     #[must_use]
     pub fn reads_masked_columns(&self, catalog: &Catalog, masks: &ColumnMasks) -> bool {
-        !masks.is_empty() && mask_sql::mask::reads_masked_column(catalog.into(), masks, &self.facts)
+        !masks.is_empty() && mask_sql::mask::reads_masked_column(catalog, masks, &self.facts)
     }
 
     /// Returns true if the query string reads a materialized view and involves user-defined
@@ -429,7 +433,7 @@ impl Analysis {
         masks: &ColumnMasks,
     ) -> Vec<OpaqueReason> {
         let shows = |(_, facts): &&(String, StatementFacts)| {
-            mask_sql::mask::reads_masked_column(catalog.into(), masks, facts)
+            mask_sql::mask::reads_masked_column(catalog, masks, facts)
         };
         let found = self.code_reads.iter().filter(shows);
         found.map(|(name, _)| OpaqueReason::UntrustedFunction(name.clone())).collect()
@@ -528,12 +532,9 @@ impl Analysis {
         let expects =
             self.reads_masked_columns(catalog, masks) || self.explains_prepared_statement(masks);
         let tells = side_channels::options_may_leak(catalog, masks, &self.facts);
-        if let Some(moved) = mask_sql::mask::masked_rename_refusal(catalog, masks, &self.facts) {
-            return Err(moved);
-        }
         let filled = !masks.is_empty() && self.uses_matview_and_user_functions(catalog);
         // E7: the relations decide whether to rewrite, because the analysis may have missed a column.
-        let names_masked = mask_sql::mask::references_masked_relation(catalog, masks, &self.facts);
+        let names_masked = self.names_masked_relation(catalog, masks);
         if !names_masked && !expects && !tells && !filled && !self.reads_bound_setting {
             return Ok(RewriteOutcome::default());
         }
@@ -549,9 +550,7 @@ impl Analysis {
                 true => lineage::find_computations_on_masks(&tree, catalog, names, masks),
                 false => Vec::new(),
             };
-            let changes = RelationChangeList::default();
-            let mut walk =
-                Analyzer::new(CatalogOverlay::new(catalog, &changes), names, Some(masks));
+            let mut walk = Analyzer::new(catalog, names, Some(masks));
             walk.rewriter.known_reads = Some(&self.facts.reads);
             walk.rewriter.named_columns = NamedColumns::find(&mut tree);
             analyze_statements(&mut walk, &mut tree);
@@ -564,9 +563,6 @@ impl Analysis {
                 return Err(reason.clone());
             }
             if !walk.collector.masked_definitions.is_empty() {
-                if self.facts.statements > 1 {
-                    return Err(OpaqueReason::Rewrite(MASKED_DDL_IN_MULTI_STATEMENT.to_owned()));
-                }
                 let masked_definitions = std::mem::take(&mut walk.collector.masked_definitions);
                 let outcome = RewriteOutcome { masked_definitions, ..RewriteOutcome::default() };
                 return Ok(Some(outcome));

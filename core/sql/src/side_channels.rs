@@ -64,8 +64,7 @@ pub fn unclassified_builtins(catalog: &Catalog) -> Vec<String> {
         let closed =
             builtin_functions::is_untrusted(name) || builtin_functions::runs_dynamic_sql(name);
         !closed
-            && builtin_functions::classify_disclosure(catalog.into(), name)
-                == FunctionDisclosure::Unknown
+            && builtin_functions::classify_disclosure(catalog, name) == FunctionDisclosure::Unknown
     };
     let own = catalog.functions().iter().filter(|f| builtin_functions::is_system_schema(&f.schema));
     let functions: BTreeSet<&str> = own.map(|f| f.name.as_str()).collect();
@@ -177,7 +176,7 @@ pub(crate) fn server_activity_call_reasons(
     }
     let of_server = facts.functions.iter().filter_map(|name| name.strip_prefix("pg_catalog."));
     let telling = of_server.filter(|name| {
-        builtin_functions::classify_disclosure(catalog.into(), name) != FunctionDisclosure::Nothing
+        builtin_functions::classify_disclosure(catalog, name) != FunctionDisclosure::Nothing
     });
     telling.map(|name| OpaqueReason::UntrustedFunction(name.to_owned())).collect()
 }
@@ -196,9 +195,7 @@ pub(crate) fn options_may_leak(
     }
     let hidden = |oid: u32| {
         let relation = catalog.relation_by_oid(oid);
-        relation.is_some_and(|r| {
-            !mask::effective_column_masks(catalog.into(), masks, r, false).is_empty()
-        })
+        relation.is_some_and(|r| !mask::effective_column_masks(catalog, masks, r, false).is_empty())
     };
     let mut used = facts.reads.iter().chain(&facts.writes);
     if facts.kinds.contains(&StatementKind::Maintenance) {

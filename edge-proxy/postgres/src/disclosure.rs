@@ -47,6 +47,7 @@ pub(crate) fn plan_disclosures(
             // The facts say that the column is read. If lineage cannot say where, it has missed something.
             Some(lineage) if !mentions(lineage, source) => flow.is_computed = true,
             None => flow.is_computed = true,
+            Some(lineage) if lineage.is_positional => flow.is_computed = true,
             Some(lineage) => {
                 for output in lineage.outputs.iter().filter(|it| it.sources.contains(&source)) {
                     match (output.derivation, output.sources.len()) {

@@ -189,7 +189,7 @@ pub fn is_maintenance(facts: &StatementFacts) -> bool {
         && facts.opaque.is_empty()
 }
 
-/// Returns true for a query that stops server processes, and uses nothing but built-ins. A role can stop
+/// Returns true for a query that stops server processes, and does nothing else. A role can stop
 /// only its own processes, and the session that blocks others is usually the application's.
 #[must_use]
 pub fn is_cancel_or_terminate_query(facts: &StatementFacts) -> bool {
@@ -203,7 +203,7 @@ pub fn is_cancel_or_terminate_query(facts: &StatementFacts) -> bool {
         && facts.statements == 1
         && facts.kinds.iter().eq([&StatementKind::Select])
         && facts.settings.is_empty()
-        && facts.functions.iter().all(|name| name.starts_with("pg_catalog."))
+        && facts.functions.iter().all(|name| stops(name) || selects_processes(name))
         && facts
             .opaque
             .iter()
@@ -212,4 +212,24 @@ pub fn is_cancel_or_terminate_query(facts: &StatementFacts) -> bool {
         && facts.reads.iter().all(|read| {
             read.schema == "pg_catalog" && SESSION_CATALOGS.contains(&read.name.as_str())
         })
+}
+
+/// Returns true for the built-in functions with which a query finds the processes to stop. None needs a privilege,
+/// so the main login gives it the same answer as any other.
+fn selects_processes(function: &str) -> bool {
+    const FUNCTIONS: [&str; 12] = [
+        "age",
+        "cardinality",
+        "clock_timestamp",
+        "count",
+        "current_database",
+        "date_part",
+        "extract",
+        "lower",
+        "now",
+        "pg_backend_pid",
+        "pg_blocking_pids",
+        "unnest",
+    ];
+    function.strip_prefix("pg_catalog.").is_some_and(|name| FUNCTIONS.contains(&name))
 }

@@ -3,6 +3,7 @@
 //! It resolves names by scope and records facts. In a rewriting pass, it also replaces masked
 //! relations along the way, so that analysis and rewrite interpret the tree identically.
 
+pub(crate) mod references;
 pub(crate) mod state;
 pub(crate) mod writes;
 
@@ -14,14 +15,17 @@ pub(crate) use state::{
     ClauseContext, CodeTracker, FactCollector, MaskRewriter, NameResolver, ScriptEffects,
 };
 use writ_model::facts::SessionEffect;
-use writ_model::{ColumnMasks, OpaqueReason, Relation, RelationUse, StatementFacts, StatementKind};
+use writ_model::{
+    Catalog, ColumnMasks, OpaqueReason, Relation, RelationUse, StatementFacts, StatementKind,
+};
 
+use crate::analyzer::references::{NamedRelation, WrittenReference};
 use crate::analyzer::state::{ColumnsByRelation, PendingQualifiers};
-use crate::names::overlay::CatalogOverlay;
 use crate::names::scope::{
-    RangeEntry, RangeSource, SYSTEM_COLUMNS, all_columns, relatives_sharing_rows,
+    RangeEntry, RangeSource, SYSTEM_COLUMNS, all_columns, has_no_relatives, relatives_sharing_rows,
 };
 use crate::names::search_path::{NameContext, ResolvedRelation};
+use crate::rare_sql::RareSql;
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::{Children, Visitor, visit_node_children};
 use crate::system_catalogs;
@@ -60,7 +64,7 @@ pub(crate) struct ImplicitCodeAnalyzer<'w, 'a> {
 
 impl<'a> Analyzer<'a> {
     pub(crate) fn new(
-        catalog: CatalogOverlay<'a>,
+        catalog: &'a Catalog,
         names: &'a NameContext,
         masks: Option<&'a ColumnMasks>,
     ) -> Self {
@@ -72,6 +76,7 @@ impl<'a> Analyzer<'a> {
                 ctes: Vec::new(),
                 qualifiers: PendingQualifiers::default(),
                 reads_all_scopes: false,
+                checks_rewrite: false,
                 comparisons: 0,
                 too_deep: false,
                 view_depth: 0,
@@ -145,7 +150,7 @@ impl<'a> Analyzer<'a> {
             }
             // A write to a parent fires the triggers of its partitions, and partitions inherit the
             // parent's. Rules affect plans too. `implicit_code` analyses those that are known.
-            let hidden = !resolver.catalog.has_implicit_code()
+            let hidden = !resolver.catalog.is_implicit_code_loaded()
                 || (clause.is_plan_only && resolver.has_rules(member));
             if member.has_triggers && hidden {
                 let name = format!("triggers of {}.{}", member.schema, member.name);
@@ -193,6 +198,12 @@ impl<'a> Analyzer<'a> {
             (None, None) => Vec::new(),
         };
         collector.record_read(relation, &wanted, *only, resolver, clause);
+        if let Some(references) = &mut collector.references
+            && !resolver.is_inside_view()
+        {
+            references.note_read(relation, &wanted, *only, entry.target);
+        }
+
         let is_view = relation.kind == writ_model::RelationKind::View;
         if entry.target
             && !(is_view && self.dml().may_read_columns_in_view_write(relation, &wanted))
@@ -269,24 +280,26 @@ impl FactCollector {
         if resolver.is_inside_view() && found == ResolvedRelation::Unknown && schema.is_empty() {
             found = resolver.resolve_if_unique_in_any_schema(name);
         }
-        let moved = script.names_changed && (schema.is_empty() || schema.starts_with("pg_temp"));
         resolver.qualify_relation(relation, found, script, self, clause);
-        let made = script.find_created_relation(schema, name, resolver).is_some();
-        let gone = script.temp_maybe_dropped
-            && found == ResolvedRelation::Temporary
-            && resolver.temp_shadows_relation(name);
-        if moved
-            || script.definitions_changed
-            || gone
-            || (made && found != ResolvedRelation::Unknown)
-        {
+        self.named_relations.extend(NamedRelation::new(found, name));
+
+        let is_moved = script.names_changed && (schema.is_empty() || schema.starts_with("pg_temp"));
+        let is_new = script.is_new_relation(schema, name);
+        self.uses_stale_name |= is_moved;
+        if is_moved || (is_new && found != ResolvedRelation::Unknown) {
             self.record_stale_name(name);
+        } else if is_new {
+            return ResolvedRelation::Temporary;
         } else if found == ResolvedRelation::Unknown {
-            if made {
-                return ResolvedRelation::Temporary;
-            }
             let dot = if schema.is_empty() { "" } else { "." };
             self.mark_opaque(OpaqueReason::UnknownRelation(format!("{schema}{dot}{name}")));
+        }
+
+        if found == ResolvedRelation::Temporary
+            && schema.is_empty()
+            && resolver.names.has_permanent_relation(resolver.catalog, name)
+        {
+            self.rare_sql.insert(RareSql::HiddenRelation(name.clone()));
         }
         if found == ResolvedRelation::Temporary && resolver.names.temp_with_code.contains(name) {
             let why = format!(
@@ -313,7 +326,7 @@ impl FactCollector {
         resolver: &NameResolver<'_>,
         clause: &ClauseContext,
     ) {
-        if resolver.catalog.has_no_inheritance(relation) && !clause.writing_view {
+        if has_no_relatives(resolver.catalog, relation) && !clause.writing_view {
             self.record_read_of_one_relation(relation, columns, resolver);
             return;
         }
@@ -377,15 +390,10 @@ impl MaskRewriter<'_> {
 }
 
 impl<'a> NameResolver<'a> {
-    /// Returns true if a temporary relation of this name shadows another relation.
-    fn temp_shadows_relation(&self, name: &str) -> bool {
-        self.catalog.base_catalog().relations_named(name).next().is_some()
-    }
-
     /// Returns the only relation of that name in any schema. A definition that was printed with a
     /// search path omits schemas, but a unique name is still unambiguous.
     fn resolve_if_unique_in_any_schema(&self, name: &str) -> ResolvedRelation<'a> {
-        let mut named = self.catalog.relations().filter(|r| r.name == name);
+        let mut named = self.catalog.relations().iter().filter(|r| r.name == name);
         match (named.next(), named.next()) {
             (Some(found), None) => ResolvedRelation::Relation(found),
             _ => ResolvedRelation::Unknown,
@@ -393,7 +401,7 @@ impl<'a> NameResolver<'a> {
     }
 
     fn has_rules(&self, relation: &Relation) -> bool {
-        let mut hooks = self.catalog.hooks(relation.oid);
+        let mut hooks = self.catalog.relation_hooks(relation.oid);
         hooks.any(|hook| hook.event == writ_model::implicit_code::HookEvent::Rule)
     }
 }
@@ -402,7 +410,12 @@ impl Analyzer<'_> {
     /// Records the implicit code that an expression node runs, apart from that of its children.
     fn record_node_implicit_code(&mut self, node: &NodeEnum) {
         match node {
-            NodeEnum::AExpr(expression) => self.implicit().record_operator(&expression.name),
+            NodeEnum::AExpr(expression) => {
+                if let Some(references) = &mut self.collector.references {
+                    references.note_equality(expression);
+                }
+                self.implicit().record_operator(&expression.name);
+            }
             NodeEnum::SubLink(link) => {
                 if link.oper_name.is_empty() && link.testexpr.is_some() {
                     self.implicit().record_unqualified_operator("=");
@@ -464,7 +477,16 @@ impl Visitor for Analyzer<'_> {
         let Some(inner) = node.node.as_mut() else { return };
         match inner {
             NodeEnum::ColumnRef(column) => {
+                if let Some(references) = &mut self.collector.references {
+                    let parts = parse::strings(&column.fields);
+                    references.current =
+                        Some(WrittenReference { location: column.location, parts });
+                }
                 self.resolve_column(column);
+                if let Some(references) = &mut self.collector.references {
+                    references.current = None;
+                }
+
                 if let Some(replacement) = self.rewriter.replacement.take() {
                     *inner = replacement;
                     self.rewriter.is_changed = true;
@@ -474,7 +496,6 @@ impl Visitor for Analyzer<'_> {
                 let number = u32::try_from(parameter.number).unwrap_or_default();
                 self.collector.facts.parameters = self.collector.facts.parameters.max(number);
             }
-            NodeEnum::NullTest(test) if self.dml().is_null_test_revealed_by_mask(test) => {}
             NodeEnum::FuncCall(call) => self.analyze_call(call),
             // The body of a function, as in `RETURN a + 1`.
             NodeEnum::ReturnStmt(body) => body.returnval.children(self),

@@ -5,22 +5,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use pg_query::NodeEnum;
-use writ_model::{ColumnMasks, OpaqueReason, RelationUse, StatementFacts};
+use writ_model::{Catalog, ColumnMasks, OpaqueReason, RelationUse, StatementFacts};
 
+use crate::analyzer::references::{ColumnReferences, NamedRelation};
 use crate::analyzer::writes::{ProposedRows, WriteExtents};
 use crate::mask_sql::named_columns::NamedColumns;
 use crate::mask_sql::splice::Splice;
 use crate::mask_sql::write_back::MaskWriteBack;
-use crate::names::overlay::{CatalogOverlay, CreatedRelations};
 use crate::names::scope::QueryLevel;
 use crate::names::search_path::NameContext;
+use crate::rare_sql::RareSql;
 
 /// The oid and the used columns of each relation, by schema and name.
 pub(super) type ColumnsByRelation = BTreeMap<String, BTreeMap<String, (u32, BTreeSet<String>)>>;
 
 /// The catalog and the scopes in which names are resolved.
 pub(crate) struct NameResolver<'a> {
-    pub(crate) catalog: CatalogOverlay<'a>,
+    pub(crate) catalog: &'a Catalog,
     pub(crate) names: Cow<'a, NameContext>,
     pub(crate) levels: Vec<QueryLevel>,
     /// The CTEs in scope, each with the output columns that it is known to have.
@@ -30,6 +31,8 @@ pub(crate) struct NameResolver<'a> {
     /// True if a name counts as a read of everything that it could mean in any enclosing scope. Set
     /// for SQL that cannot be rewritten (E7).
     pub(crate) reads_all_scopes: bool,
+    /// True in the pass that checks a rewrite, whose SQL has a subselect for each masked relation.
+    pub(crate) checks_rewrite: bool,
     pub(crate) comparisons: usize,
     /// True if the stack was too small to follow a view.
     pub(crate) too_deep: bool,
@@ -38,27 +41,26 @@ pub(crate) struct NameResolver<'a> {
     pub(crate) views_seen: BTreeSet<u32>,
 }
 
-/// The effects of the earlier statements in the query string.
+/// The effects of the query string on names and definitions.
+///
+/// The analysis does not predict the catalog after DDL (E11). Such a query string is decided in parts: see
+/// [`crate::Analysis::needs_splitting`].
 #[derive(Default)]
 pub(crate) struct ScriptEffects {
     /// True if an earlier statement may change how unqualified names resolve.
     pub(crate) names_changed: bool,
     /// True if the current statement may change how unqualified names resolve.
     pub(crate) names_changing: bool,
-    /// True if an earlier statement may change how any name resolves.
-    pub(crate) definitions_changed: bool,
-    /// True if an earlier statement may have changed a function, an operator or a cast.
+    /// True if DDL may change what the names in a function's body refer to.
+    pub(crate) has_ddl: bool,
+    /// True if DDL may have changed a function, an operator or a cast.
     pub(crate) code_changed: bool,
-    /// The relations that earlier statements create.
-    pub(crate) created: CreatedRelations,
-    /// The functions that earlier statements create.
-    pub(crate) created_functions: BTreeSet<String>,
-    /// True if an earlier statement drops anything.
-    pub(crate) dropped: bool,
-    /// True if the query string creates a schema, which can come first in the search path.
-    pub(crate) creates_schema: bool,
-    /// True if a statement may have dropped temporary relations, directly or as dependent objects.
-    pub(crate) temp_maybe_dropped: bool,
+    /// The schema and name of the relation that the statement creates. Its own constraints can refer to it.
+    pub(crate) new_relation: Option<(String, String)>,
+    /// The names of all relations that are created, renamed, altered or dropped.
+    pub(crate) changed_names: BTreeSet<String>,
+    /// True if any object that is not temporary is created, altered or dropped.
+    pub(crate) changes_permanent: bool,
 }
 
 /// The facts found so far.
@@ -77,6 +79,14 @@ pub(crate) struct FactCollector {
     pub(crate) reads_bound_setting: bool,
     /// The reads of masked columns by definitions that can be approved.
     pub(crate) masked_definitions: BTreeSet<OpaqueReason>,
+    /// True if a statement uses a name after an earlier one has changed name resolution.
+    pub(crate) uses_stale_name: bool,
+    /// The constructs that only some principals may use.
+    pub(crate) rare_sql: BTreeSet<RareSql>,
+    /// The relations that the SQL and its views name, except for those views.
+    pub(crate) named_relations: BTreeSet<NamedRelation>,
+    /// The column references of the SQL, in the pass that checks a rewrite.
+    pub(crate) references: Option<ColumnReferences>,
 }
 
 /// The user-defined code that the query string runs.
@@ -120,8 +130,6 @@ pub(crate) struct ClauseContext {
     pub(crate) is_plan_only: bool,
     /// The use that the current query makes of the data that it reads.
     pub(crate) retention: DataRetention,
-    /// The only value that `pg_settings.name` can have in the current query.
-    pub(crate) pinned_setting: Option<String>,
     /// True inside a RETURNING list.
     pub(crate) in_returning: bool,
     pub(super) writing_view: bool,

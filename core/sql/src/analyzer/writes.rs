@@ -117,7 +117,7 @@ impl ConflictClause {
         let Some(relation) = self.relation.and_then(|oid| catalog.relation_by_oid(oid)) else {
             return true;
         };
-        let masked = mask::effective_column_masks(catalog.into(), masks, relation, false);
+        let masked = mask::effective_column_masks(catalog, masks, relation, false);
         match &self.columns {
             Some(columns) => columns.iter().any(|column| masked.contains_key(column)),
             None => !masked.is_empty(),

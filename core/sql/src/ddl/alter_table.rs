@@ -54,14 +54,10 @@ fn has_cascade(command: &Node) -> bool {
 
 impl DdlAnalyzer<'_, '_> {
     pub(crate) fn analyze_alter_table(&mut self, alter: &mut pb::AlterTableStmt) {
-        let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
+        let Analyzer { resolver, collector, clause, .. } = self.analyzer;
         collector.add_kind(Kind::Alter, clause);
-        if script.record_name_if_alter_index(
-            alter.objtype(),
-            alter.relation.as_ref(),
-            resolver,
-            collector,
-        ) {
+        if collector.record_name_if_alter_index(alter.objtype(), alter.relation.as_ref(), resolver)
+        {
             return collector.record_additive_ddl(clause);
         }
         if alter.objtype() == pb::ObjectType::ObjectType && alter.cmds.iter().any(has_cascade) {
@@ -103,8 +99,6 @@ impl DdlAnalyzer<'_, '_> {
                 self.analyzer.collector.refuse_temp_inheritance();
             }
             if command.subtype() == T::AtAttachPartition {
-                let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
-                script.record_inherited_code(found.as_ref(), resolver, collector, clause);
                 self.record_attach_partition_reads(found.as_ref(), command);
             }
             if command.subtype() == T::AtDetachPartition {
@@ -112,8 +106,30 @@ impl DdlAnalyzer<'_, '_> {
             }
             if let Some(relation) = &relation {
                 self.record_implicit_names(relation, command);
-                self.track_alter_subcommand(relation, command);
             }
+            self.record_subcommand_change(command);
+        }
+    }
+
+    fn record_subcommand_change(&mut self, command: &pb::AlterTableCmd) {
+        let Analyzer { script, collector, clause, .. } = self.analyzer;
+        // These read existing rows, so the functions that they run must be judged. They change no name.
+        let only_checks_rows = matches!(
+            command.subtype(),
+            T::AtAddConstraint
+                | T::AtValidateConstraint
+                | T::AtAlterColumnType
+                | T::AtColumnDefault
+                | T::AtSetNotNull
+                | T::AtSetLogged
+                | T::AtSetUnLogged
+                | T::AtSetTableSpace
+                | T::AtSetAccessMethod
+        );
+        if only_checks_rows {
+            collector.record_additive_ddl(clause);
+        } else {
+            script.record_redefinition(collector, clause);
         }
     }
 
@@ -170,8 +186,7 @@ impl DdlAnalyzer<'_, '_> {
     fn record_detach_partition_reads(&mut self, parent: Option<&Relation>) {
         let Some(parent) = parent else { return };
         let catalog = self.analyzer.resolver.catalog;
-        let referred =
-            catalog.relation_constraints(parent.oid).filter(|key| key.referenced == parent.oid);
+        let referred = catalog.constraints(parent.oid).filter(|key| key.referenced == parent.oid);
         let numbers: BTreeSet<i16> =
             referred.flat_map(|key| key.referenced_columns.clone()).collect();
         let columns = parent.columns.iter().filter(|column| numbers.contains(&column.number));

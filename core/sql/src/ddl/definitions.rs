@@ -1,26 +1,8 @@
-//! Reads column and range type definitions from the parse tree.
+//! Reads range type definitions from the parse tree.
 
-use pg_query::{Node, NodeEnum, protobuf as pb};
-use writ_model::{Column, Relation};
+use pg_query::{Node, NodeEnum};
 
 use crate::syntax_tree::parse;
-
-pub(super) fn column_from_definition(relation: &Relation, column: &pb::ColumnDef) -> Column {
-    let last = relation.columns.iter().map(|c| c.number).max().unwrap_or_default();
-    let generated = |n: &Node| match &n.node {
-        Some(NodeEnum::Constraint(c)) => c.contype() == pb::ConstrType::ConstrGenerated,
-        _ => false,
-    };
-    let names = column.type_name.as_ref().map(|t| parse::strings(&t.names));
-    Column {
-        number: last.saturating_add(1),
-        name: column.colname.clone(),
-        type_name: names.unwrap_or_default().join("."),
-        type_category: 'U',
-        not_null: false,
-        generated: column.constraints.iter().any(generated),
-    }
-}
 
 /// Returns the multirange type name of a new range type, if one is given. The outer `None` means
 /// that the type may have its own code.

@@ -13,6 +13,7 @@ use writ_model::{Catalog, Column, OpaqueReason, Relation, RelationKind, Statemen
 
 use super::statement_kinds;
 use crate::names::search_path::NameContext;
+use crate::syntax_tree::visitor::{Visitor, visit_node_children};
 use crate::syntax_tree::{limits, parse};
 
 /// The tables and columns that a query string drops or truncates, with their names. The key is the table's OID
@@ -111,6 +112,44 @@ struct GuardScan<'c> {
 fn is_table(relation: &&Relation) -> bool {
     matches!(relation.kind, RelationKind::Table | RelationKind::PartitionedTable)
         && !relation.is_system()
+}
+
+/// Returns true for `ALTER COLUMN … TYPE … USING` with an expression that does not use the column.
+fn replaces_values(command: &pb::AlterTableCmd) -> bool {
+    let definition = command.def.as_deref().and_then(|it| it.node.as_ref());
+    let (pb::AlterTableType::AtAlterColumnType, Some(NodeEnum::ColumnDef(column))) =
+        (command.subtype(), definition)
+    else {
+        return false;
+    };
+    let Some(mut expression) = column.raw_default.clone() else { return false };
+
+    let mut search = ColumnNameSearch { name: &command.name, is_found: false };
+    search.node(&mut expression);
+    !search.is_found
+}
+
+/// A visitor that searches an expression for a column's name.
+struct ColumnNameSearch<'n> {
+    name: &'n str,
+    is_found: bool,
+}
+
+impl Visitor for ColumnNameSearch<'_> {
+    fn node(&mut self, node: &mut Node) {
+        match node.node.as_mut() {
+            None => {}
+            Some(NodeEnum::ColumnRef(column)) => {
+                self.is_found |= column.fields.last().and_then(parse::as_string) == Some(self.name)
+            }
+            Some(inner) => drop(visit_node_children(inner, self)),
+        }
+    }
+
+    // The expression can have no subquery.
+    fn range_var(&mut self, _: &mut pb::RangeVar) {}
+
+    fn select(&mut self, _: &mut pb::SelectStmt) {}
 }
 
 impl<'c> GuardScan<'c> {
@@ -290,7 +329,7 @@ impl<'c> GuardScan<'c> {
             let Some(NodeEnum::AlterTableCmd(command)) = &command.node else { continue };
             self.effects.changes_privileges |=
                 command.subtype() == pb::AlterTableType::AtChangeOwner;
-            if command.subtype() == pb::AlterTableType::AtDropColumn {
+            if command.subtype() == pb::AlterTableType::AtDropColumn || replaces_values(command) {
                 self.effects.is_unbounded |= alter.objtype() == ObjectType::ObjectType;
                 for table in self.range_var_tables(alter.relation.as_ref()) {
                     if let Some(column) = self.find_column(table, &command.name) {

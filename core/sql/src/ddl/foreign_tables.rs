@@ -37,7 +37,7 @@ impl FactCollector {
                 if rename.rename_type() == pb::ObjectType::ObjectSchema =>
             {
                 // The remote schema defaults to the local schema's name.
-                let mut relations = resolver.catalog.base_catalog().relations().iter();
+                let mut relations = resolver.catalog.relations().iter();
                 if let Some(found) = relations.find(|r| r.schema == rename.subname && is_foreign(r))
                 {
                     self.record_foreign_source_change(&found.name, clause);

@@ -7,10 +7,7 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::facts::SessionEffect;
 use writ_model::{Relation, StatementKind as Kind};
 
-use crate::analyzer::{
-    Analyzer, ClauseContext, DdlAnalyzer, FactCollector, NameResolver, ScriptEffects,
-};
-use crate::names::overlay::creation_schema;
+use crate::analyzer::{ClauseContext, FactCollector, NameResolver, ScriptEffects};
 use crate::names::search_path::ResolvedRelation;
 use crate::syntax_tree::parse;
 
@@ -18,24 +15,9 @@ use crate::syntax_tree::parse;
 const INFALLIBLE_OPERATORS: [&str; 13] =
     ["=", "<>", "!=", "<", "<=", ">", ">=", "||", "->", "->>", "#>", "#>>", "@>"];
 
-impl DdlAnalyzer<'_, '_> {
-    /// Analyses CREATE SCHEMA together with the objects that it creates.
-    pub(crate) fn analyze_create_schema(&mut self, create: &mut pb::CreateSchemaStmt) {
-        let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
-        let schema = collector.record_new_schema(create, resolver, clause);
-        // The elements look for names in the new schema first.
-        script.creates_schema = true;
-        create.schema_elts.sort_by_key(schema_element_rank);
-        for element in &mut create.schema_elts {
-            qualify_schema_element(element, &schema);
-            self.analyzer.analyze_statement(element);
-        }
-    }
-}
-
 impl FactCollector {
     /// Records that DDL changes how a relation behaves for other sessions, and returns the
-    /// relation. Temporary relations and those that this query string creates are exempt.
+    /// relation. Temporary relations are exempt.
     pub(crate) fn record_implicit_alter(
         &mut self,
         relation: &pb::RangeVar,
@@ -109,21 +91,21 @@ impl FactCollector {
         let is_before = |other: &Relation| {
             place(schema).is_some_and(|own| place(&other.schema).is_none_or(|place| own < place))
         };
-        let others = resolver.catalog.base_catalog().relations_named(name);
+        let others = resolver.catalog.relations_named(name);
         let mut others = others.filter(|other| is_before(other) && !other.is_system());
         if !clause.is_plan_only && others.next().is_some() {
             self.facts.ddl.replaces.insert(format!("{schema}.{name}"));
         }
     }
 
-    /// Analyses CREATE SCHEMA, and returns the schema's name. A schema named after a role comes
+    /// Analyses CREATE SCHEMA. A schema named after a role comes
     /// first in that role's search path, both for lookup and for new objects.
     pub(crate) fn record_new_schema(
         &mut self,
         create: &pb::CreateSchemaStmt,
         resolver: &NameResolver<'_>,
         clause: &ClauseContext,
-    ) -> String {
+    ) {
         self.add_kind(Kind::Create, clause);
         self.add_session_effect(SessionEffect::Names);
         let name = match (create.schemaname.as_str(), &create.authrole) {
@@ -134,7 +116,6 @@ impl FactCollector {
         if resolver.names.is_on_default_path(&name) && !is_there {
             self.add_kind(Kind::Alter, clause);
         }
-        name
     }
 }
 
@@ -213,12 +194,9 @@ impl ScriptEffects {
             &table.relname,
         ) {
             ResolvedRelation::Relation(found) => found.schema.clone(),
-            _ => {
-                let temporary = table.relpersistence == "t";
-                creation_schema(&resolver.names, &table.schemaname, temporary, !self.names_changed)
-            }
+            _ => resolver.names.schema_of_new_relation(table).to_owned(),
         };
-        self.created.changed_names.insert(name.to_owned());
+        self.changed_names.insert(name.to_owned());
         collector.record_relation_shadowing(&schema, name, resolver, clause);
     }
 
@@ -281,9 +259,9 @@ pub(super) fn record_sequence_names(
                 && stem.starts_with(start)
                 && stem.ends_with("_seq"))
     };
-    let existing = resolver.catalog.base_catalog().relations().iter().map(|it| &it.name);
-    script.created.changed_names.extend(existing.filter(may_be).cloned());
-    script.created.changed_names.insert(usual);
+    let existing = resolver.catalog.relations().iter().map(|it| &it.name);
+    script.changed_names.extend(existing.filter(may_be).cloned());
+    script.changed_names.insert(usual);
 }
 
 /// Returns true for a serial or identity column.
@@ -291,31 +269,6 @@ fn is_serial_or_identity(column: &pb::ColumnDef) -> bool {
     let is_identity = |part: &Node| matches!(&part.node, Some(NodeEnum::Constraint(it)) if it.contype() == pb::ConstrType::ConstrIdentity);
     let mut type_name = column.type_name.iter().flat_map(|it| parse::strings(&it.names));
     type_name.any(|name| name.contains("serial")) || column.constraints.iter().any(is_identity)
-}
-
-/// Returns the rank of an element of CREATE SCHEMA in the order in which PostgreSQL runs them.
-fn schema_element_rank(element: &Node) -> u8 {
-    match &element.node {
-        Some(NodeEnum::CreateSeqStmt(_)) => 0,
-        Some(NodeEnum::CreateStmt(_)) => 1,
-        Some(NodeEnum::ViewStmt(_)) => 2,
-        _ => 3,
-    }
-}
-
-/// Qualifies an element of CREATE SCHEMA with the new schema.
-fn qualify_schema_element(element: &mut Node, schema: &str) {
-    let relation = match &mut element.node {
-        Some(NodeEnum::CreateStmt(create)) => create.relation.as_mut(),
-        Some(NodeEnum::CreateSeqStmt(create)) => create.sequence.as_mut(),
-        Some(NodeEnum::ViewStmt(create)) => create.view.as_mut(),
-        Some(NodeEnum::IndexStmt(create)) => create.relation.as_mut(),
-        Some(NodeEnum::CreateTrigStmt(create)) => create.relation.as_mut(),
-        _ => None,
-    };
-    if let Some(relation) = relation.filter(|relation| relation.schemaname.is_empty()) {
-        schema.clone_into(&mut relation.schemaname);
-    }
 }
 
 /// Returns true if an expression cannot fail on any row.

@@ -26,7 +26,7 @@ use writ_model::implicit_code::RelationConstraintKind;
 use writ_model::{OpaqueReason, Relation, StatementKind as Kind};
 
 use crate::analyzer::state::DataRetention;
-use crate::analyzer::{Analyzer, DdlAnalyzer, FactCollector, NameResolver, ScriptEffects};
+use crate::analyzer::{Analyzer, DdlAnalyzer, FactCollector, NameResolver};
 use crate::names::scope::{RangeEntry, all_columns, relatives_sharing_rows};
 use crate::names::search_path::ResolvedRelation;
 use crate::resolve::qualify;
@@ -76,8 +76,8 @@ impl DdlAnalyzer<'_, '_> {
     pub(crate) fn analyze_ddl(&mut self, node: &mut Node) {
         let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
         collector.check_remote_source_ddl(node.node.as_ref(), resolver, clause);
-        script.created.changes_permanent |=
-            temporary_relations::may_change_permanent_objects(script, node, resolver, clause);
+        script.changes_permanent |=
+            temporary_relations::may_change_permanent_objects(node, resolver, clause);
         stored_code::analyze_and_record_stored_code(self.analyzer, node, |walk, node| {
             walk.ddl().analyze_relation_ddl(node)
         });
@@ -125,7 +125,6 @@ impl DdlAnalyzer<'_, '_> {
                     script.record_new_relation(
                         sequence,
                         create.if_not_exists,
-                        false,
                         resolver,
                         collector,
                         clause,
@@ -159,7 +158,7 @@ impl DdlAnalyzer<'_, '_> {
             if view.replace && relation.relpersistence != "t" {
                 collector.record_implicit_alter(&relation, resolver, clause);
             }
-            script.record_new_relation(&relation, false, true, resolver, collector, clause);
+            script.record_new_view(&relation, resolver, collector, clause);
         }
     }
 
@@ -188,7 +187,7 @@ impl DdlAnalyzer<'_, '_> {
                     );
                 }
                 collector.record_object_name(alter.object.as_deref());
-                script.invalidate_catalog(collector, clause);
+                script.record_redefinition(collector, clause);
             }
             Some(NodeEnum::AlterOwnerStmt(alter)) => {
                 self.analyzer.collector.add_kind(Kind::Alter, &self.analyzer.clause);
@@ -225,8 +224,7 @@ impl DdlAnalyzer<'_, '_> {
         for parent in &create.inh_relations {
             if let Some(NodeEnum::RangeVar(parent)) = &parent.node {
                 let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
-                let found =
-                    script.record_definition_copied_from(parent, resolver, collector, clause);
+                let found = collector.record_relation_use(parent, resolver, script, clause);
                 if create.partbound.is_some() {
                     self.record_default_partition_scan(found.as_ref());
                 }
@@ -249,15 +247,7 @@ impl DdlAnalyzer<'_, '_> {
                 script
                     .record_key_and_sequence_names(relation, element, resolver, collector, clause);
             }
-            script.record_new_relation(
-                relation,
-                create.if_not_exists,
-                false,
-                resolver,
-                collector,
-                clause,
-            );
-            script.created.has_children |= !create.inh_relations.is_empty();
+            script.record_new_relation(relation, create.if_not_exists, resolver, collector, clause);
         }
         self.analyzer.with_unknown_columns(|walk| {
             create
@@ -312,8 +302,7 @@ impl DdlAnalyzer<'_, '_> {
             }
             Some(NodeEnum::TableLikeClause(like)) => {
                 if let Some(relation) = &like.relation {
-                    let _ =
-                        script.record_definition_copied_from(relation, resolver, collector, clause);
+                    collector.record_relation_use(relation, resolver, script, clause);
                 }
             }
             Some(NodeEnum::PartitionCmd(part)) => {
@@ -353,6 +342,9 @@ impl DdlAnalyzer<'_, '_> {
         collector.facts.defines.insert(index.idxname.clone());
         collector.add_session_effect(SessionEffect::Definitions);
         let Some(relation) = index.relation.clone() else { return };
+        if temporary_relations::is_temporary(&relation.schemaname, &relation.relname, resolver) {
+            temporary_relations::check_temporary_name(&index.idxname, resolver, collector);
+        }
         let found = collector.record_relation_use(&relation, resolver, script, clause);
         if index.unique {
             // The error on a duplicate shows the value.
@@ -385,7 +377,7 @@ impl DdlAnalyzer<'_, '_> {
     /// partition belongs in it.
     pub(crate) fn record_default_partition_scan(&mut self, parent: Option<&Relation>) {
         let Some(parent) = parent else { return };
-        let keys = self.analyzer.resolver.catalog.relation_constraints(parent.oid);
+        let keys = self.analyzer.resolver.catalog.constraints(parent.oid);
         let asked: BTreeSet<i16> = keys
             .filter(|k| {
                 k.kind == RelationConstraintKind::DefaultPartition && k.relation == parent.oid
@@ -410,13 +402,13 @@ impl DdlAnalyzer<'_, '_> {
         let relation = relation?;
         qualify::refuse_numbered_temp_schema(collector, &relation.schemaname);
         collector.facts.defines.insert(relation.relname.clone());
-        script.created.changed_names.insert(relation.relname.clone());
+        script.changed_names.insert(relation.relname.clone());
         let found = collector.record_relation_use(relation, resolver, script, clause)?;
         if clause.is_plan_only {
             collector.record_read(&found, &[], false, resolver, clause);
         } else {
             let members = relatives_sharing_rows(resolver.catalog, &found, false);
-            script.created.changed_names.extend(members.iter().map(|it| it.name.clone()));
+            script.changed_names.extend(members.iter().map(|it| it.name.clone()));
             collector.record_inheritance_tree_ddl(&found, resolver);
         }
         if renames {
@@ -430,10 +422,19 @@ impl DdlAnalyzer<'_, '_> {
         match node.node.as_mut() {
             Some(NodeEnum::CreateFunctionStmt(create)) => self.analyze_create_function(create),
             Some(NodeEnum::CreateSchemaStmt(create)) if !create.schema_elts.is_empty() => {
-                self.analyze_create_schema(create);
-                self.analyzer
-                    .script
-                    .invalidate_catalog(&mut self.analyzer.collector, &self.analyzer.clause);
+                let Analyzer { script, collector, clause, .. } = self.analyzer;
+                collector.add_kind(Kind::Create, clause);
+                collector.add_kind(Kind::Unknown, clause);
+                collector.mark_opaque(OpaqueReason::UnknownNode(
+                    "CREATE SCHEMA with objects inside it".into(),
+                ));
+                collector
+                    .facts
+                    .ddl
+                    .code
+                    .insert(format!("the objects in schema {}", create.schemaname));
+                collector.invalidate_name_resolution(script);
+                script.record_redefinition(collector, clause);
             }
             Some(NodeEnum::CreateStatsStmt(stats)) => self.analyze_create_stats(stats),
             Some(NodeEnum::CreateDomainStmt(create)) => {
@@ -460,7 +461,7 @@ impl DdlAnalyzer<'_, '_> {
                 }
                 self.analyzer
                     .script
-                    .invalidate_catalog(&mut self.analyzer.collector, &self.analyzer.clause);
+                    .record_redefinition(&mut self.analyzer.collector, &self.analyzer.clause);
             }
             Some(
                 NodeEnum::CreatePolicyStmt(_)
@@ -478,7 +479,7 @@ impl DdlAnalyzer<'_, '_> {
                 {
                     collector.add_kind(kind, clause);
                     collector.invalidate_name_resolution(script);
-                    script.invalidate_catalog(collector, clause);
+                    script.record_redefinition(collector, clause);
                 } else {
                     collector.add_kind(Kind::Unknown, clause);
                     collector.mark_opaque(OpaqueReason::UnknownNode("a statement".into()));
@@ -497,7 +498,7 @@ impl DdlAnalyzer<'_, '_> {
         if create.replace && exists {
             collector.add_kind(Kind::Alter, clause);
         }
-        script.created_functions.insert(name);
+        script.has_ddl = true;
         collector.record_function_settings(&create.options, clause);
         collector.record_creation_schema(&create.funcname);
         // The constraints of the return type apply to its results.
@@ -561,7 +562,7 @@ impl NameResolver<'_> {
     fn primary_key_columns(&self, relation: Option<&Relation>) -> Vec<String> {
         let Some(relation) = relation else { return Vec::new() };
         let mut keys =
-            self.catalog.relation_constraints(relation.oid).filter(|k| k.relation == relation.oid);
+            self.catalog.constraints(relation.oid).filter(|k| k.relation == relation.oid);
         let Some(key) = keys.find(|k| k.kind == RelationConstraintKind::Primary) else {
             return all_columns(Some(relation));
         };
@@ -570,31 +571,30 @@ impl NameResolver<'_> {
     }
 }
 
-impl ScriptEffects {
+impl FactCollector {
     /// Returns true if a statement alters an index, and records its name. The snapshot does not
     /// include indexes.
     pub(crate) fn record_name_if_alter_index(
-        &self,
+        &mut self,
         kind: pb::ObjectType,
         relation: Option<&pb::RangeVar>,
         resolver: &NameResolver<'_>,
-        collector: &mut FactCollector,
     ) -> bool {
         let Some(relation) = relation.filter(|_| kind == pb::ObjectType::ObjectIndex) else {
             return false;
         };
-        collector.facts.defines.insert(relation.relname.clone());
+        self.facts.defines.insert(relation.relname.clone());
         // ALTER INDEX … RENAME takes any relation. An index's name cannot be qualified, so it must not
         // be that of a relation in any schema.
         let (schema, name) = (&relation.schemaname, &relation.relname);
-        qualify::refuse_numbered_temp_schema(collector, schema);
+        qualify::refuse_numbered_temp_schema(self, schema);
         let may_be_another = match schema.as_str() {
-            "" => qualify::is_relation_name_in_use(resolver, name, self),
+            "" => qualify::is_relation_name_in_use(resolver, name),
             _ => {
                 resolver.names.resolve_relation_name(resolver.catalog, schema, name)
                     != ResolvedRelation::Unknown
             }
         };
-        !may_be_another && self.find_created_relation(schema, name, resolver).is_none()
+        !may_be_another
     }
 }

@@ -1,38 +1,14 @@
-//! Recognizes DDL on a session's temporary relations, and lists the permanent relations that a statement creates.
+//! Recognizes DDL on a session's temporary relations.
 //!
 //! No other session can use a temporary relation, so the kind of such DDL is `alter_new`, not `alter` or `drop`.
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::StatementKind as Kind;
 
-use crate::analyzer::{FactCollector, NameResolver, ScriptEffects};
-use crate::names::overlay::RowOrigin;
-use crate::names::search_path::ResolvedRelation;
+use super::temporary_relations::is_temporary;
+use crate::analyzer::{FactCollector, NameResolver};
 use crate::syntax_tree::nodes::is_relation_kind;
 use crate::syntax_tree::parse;
-
-fn is_own_temporary_relation(
-    script: &ScriptEffects,
-    schema: &str,
-    name: &str,
-    resolver: &NameResolver<'_>,
-) -> bool {
-    if script.names_changed || script.definitions_changed {
-        return false;
-    }
-    match (
-        script.find_created_relation(schema, name, resolver),
-        resolver.names.resolve_relation_name(resolver.catalog, schema, name),
-    ) {
-        (Some(made), _) => {
-            made.content == RowOrigin::Own
-                && !script.created.has_children
-                && super::temporary_relations::is_temporary(script, schema, name, resolver)
-        }
-        (None, ResolvedRelation::Temporary) => !script.temp_maybe_dropped,
-        _ => false,
-    }
-}
 
 /// Returns true if a subcommand of ALTER TABLE changes no other relation.
 fn affects_only_target(command: &Node) -> bool {
@@ -50,14 +26,8 @@ fn affects_only_target(command: &Node) -> bool {
 
 /// Returns true if `statement` is DDL whose only targets are temporary relations. Call it before the statement
 /// is analysed.
-pub(crate) fn targets_only_temporary(
-    script: &ScriptEffects,
-    statement: &Node,
-    resolver: &NameResolver<'_>,
-) -> bool {
-    all_ddl_targets_match(statement, |schema, name| {
-        is_own_temporary_relation(script, schema, name, resolver)
-    })
+pub(crate) fn targets_only_temporary(statement: &Node, resolver: &NameResolver<'_>) -> bool {
+    all_ddl_targets_match(statement, |schema, name| is_temporary(schema, name, resolver))
 }
 
 /// Returns true if `statement` is DDL on existing relations alone, and `test` accepts the schema and
@@ -105,26 +75,11 @@ pub(super) fn all_ddl_targets_match(statement: &Node, test: impl Fn(&str, &str) 
     }
 }
 
-/// Records the results for a whole query string. The kinds change only now, because the analysis of implicit
-/// code depends on them.
-pub(crate) fn finalize_ddl_facts(
-    script: &ScriptEffects,
-    destroys_existing: bool,
-    resolver: &NameResolver<'_>,
-    collector: &mut FactCollector,
-) {
+/// Records that DDL changes only temporary relations. Call it last, because the analysis of implicit code depends
+/// on the kinds.
+pub(crate) fn mark_ddl_as_temporary(collector: &mut FactCollector) {
     let kinds = &mut collector.facts.kinds;
-    if !destroys_existing && kinds.remove(&Kind::Alter) | kinds.remove(&Kind::Drop) {
+    if kinds.remove(&Kind::Alter) | kinds.remove(&Kind::Drop) {
         kinds.insert(Kind::AlterNew);
-    }
-    if !script.definitions_changed {
-        let is_added = |(schema, name): &&(String, String)| {
-            !["", "pg_temp"].contains(&schema.as_str())
-                && resolver.catalog.base_catalog().relation(schema, name).is_none()
-                && script
-                    .find_created_relation(schema, name, resolver)
-                    .is_some_and(|it| it.content == RowOrigin::Own)
-        };
-        collector.facts.ddl.creates = script.created.names().filter(is_added).cloned().collect();
     }
 }

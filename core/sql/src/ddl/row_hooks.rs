@@ -59,7 +59,7 @@ impl DdlAnalyzer<'_, '_> {
                 });
                 self.analyzer
                     .script
-                    .invalidate_catalog(&mut self.analyzer.collector, &self.analyzer.clause);
+                    .record_redefinition(&mut self.analyzer.collector, &self.analyzer.clause);
             }
             _ => {}
         }
@@ -91,7 +91,7 @@ impl DdlAnalyzer<'_, '_> {
         let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
         if let Some(table) = &table {
             collector.record_builtin_trigger(table, &trigger.funcname, resolver, script, clause);
-            script.record_new_trigger(table, resolver, collector, clause);
+            script.record_redefinition(collector, clause);
         }
     }
 }

@@ -14,7 +14,7 @@ use writ_model::{Catalog, Function, StatementKind};
 
 use super::definitions::multirange_name;
 use super::statement_kinds::rowless_statement_kind;
-use crate::analyzer::{Analyzer, NameResolver, ScriptEffects};
+use crate::analyzer::{Analyzer, NameResolver};
 use crate::builtin_functions::is_allowed_in_stored_expression;
 use crate::names::search_path::{ResolvedRelation, parse_search_path};
 use crate::routines::implicit_code::bare_type_name;
@@ -43,7 +43,7 @@ pub(super) fn analyze_and_record_stored_code<'a>(
     else {
         return analyse(walk, node);
     };
-    let relation = match classify_stored_code(walk.resolver.catalog.base_catalog(), statement) {
+    let relation = match classify_stored_code(walk.resolver.catalog, statement) {
         StoredContent::Nothing => return analyse(walk, node),
         StoredContent::Code(code) => {
             walk.collector.facts.ddl.code.insert(code);
@@ -51,7 +51,7 @@ pub(super) fn analyze_and_record_stored_code<'a>(
         }
         StoredContent::Expressions(relation) => relation,
     };
-    strip_own_sequence_defaults(&walk.script, statement, &walk.resolver);
+    strip_own_sequence_defaults(statement, &walk.resolver);
     let copied = functions_copied_to_new_table(&walk.resolver, statement);
     // The analysis reports each function, type and view only once, so it starts without any.
     let before = (
@@ -63,7 +63,7 @@ pub(super) fn analyze_and_record_stored_code<'a>(
     let functions = replace(&mut walk.collector.facts.functions, before.0);
     let types = replace(&mut walk.code.implicit_uses.types, before.1);
     walk.resolver.views_seen.extend(before.2);
-    let catalog = walk.resolver.catalog.base_catalog();
+    let catalog = walk.resolver.catalog;
     let unlisted =
         functions.iter().chain(&copied).filter(|name| !is_allowlisted_function(catalog, name));
     let unlisted =
@@ -261,7 +261,7 @@ fn functions_copied_to_new_table(
             _ => None,
         }
     });
-    oids.flat_map(|oid| catalog.hooks(oid))
+    oids.flat_map(|oid| catalog.relation_hooks(oid))
         .filter(|hook| !matches!(hook.event, HookEvent::Trigger | HookEvent::Policy))
         .filter_map(|hook| catalog.function_by_oid(hook.function))
         .map(|function| format!("{}.{}", function.schema, function.name))
@@ -270,11 +270,7 @@ fn functions_copied_to_new_table(
 
 /// Removes the defaults that only call `nextval` on their column's own sequence, so that the
 /// analysis finds every other call of that function.
-fn strip_own_sequence_defaults(
-    script: &ScriptEffects,
-    statement: &mut NodeEnum,
-    resolver: &NameResolver<'_>,
-) {
+fn strip_own_sequence_defaults(statement: &mut NodeEnum, resolver: &NameResolver<'_>) {
     let (table, elements) = match statement {
         NodeEnum::CreateStmt(it) => (&it.relation, &mut it.table_elts),
         NodeEnum::AlterTableStmt(it) => (&it.relation, &mut it.cmds),
@@ -282,9 +278,7 @@ fn strip_own_sequence_defaults(
     };
     let Some(table) = table else { return };
     let remove = |column: &str, default: &mut Option<Box<Node>>| {
-        default.take_if(|default| {
-            is_nextval_of_own_sequence(script, table, column, default, resolver)
-        });
+        default.take_if(|default| is_nextval_of_own_sequence(table, column, default, resolver));
     };
     for element in elements {
         let definition = match element.node.as_mut() {
@@ -310,13 +304,12 @@ fn strip_own_sequence_defaults(
 /// Returns true if `default` is `nextval` of a sequence that the session has just created, or of the
 /// one that `serial` would create for this column.
 fn is_nextval_of_own_sequence(
-    script: &ScriptEffects,
     table: &pb::RangeVar,
     column: &str,
     default: &Node,
     resolver: &NameResolver<'_>,
 ) -> bool {
-    let Some(written) = nextval_argument(resolver.catalog.base_catalog(), default) else {
+    let Some(written) = nextval_argument(resolver.catalog, default) else {
         return false;
     };
     // A qualified name has the syntax of a search path, with a dot for the comma.
@@ -332,18 +325,11 @@ fn is_nextval_of_own_sequence(
         (ResolvedRelation::Relation(sequence), ResolvedRelation::Relation(table)) => {
             sequence.schema == table.schema && *name == format!("{}_{column}_seq", table.name)
         }
-        // A sequence is dropped with its owner, and its name may then find another.
-        _ if (script.dropped || script.temp_maybe_dropped)
-            && schema.is_empty()
-            && resolver.catalog.relations().any(|it| it.name == *name) =>
-        {
-            false
-        }
         (ResolvedRelation::Temporary, _) => true,
-        (ResolvedRelation::Unknown, _) => {
-            script.find_created_relation(schema, name, resolver).is_some()
-        }
-        (ResolvedRelation::Relation(_) | ResolvedRelation::System(_), _) => false,
+        (
+            ResolvedRelation::Relation(_) | ResolvedRelation::System(_) | ResolvedRelation::Unknown,
+            _,
+        ) => false,
     }
 }
 

@@ -52,10 +52,9 @@ impl ScriptEffects {
         }
         let name = match parse::strings(&to.names).as_slice() {
             [schema, name] if schema == "pg_catalog" => name.clone(),
-            // Only if nothing can shadow the built-in type: no earlier schema in the path, and no
-            // new object.
+            // Only if nothing can shadow the built-in type: no earlier schema in the path.
             [name]
-                if !self.is_name_resolution_stale(resolver)
+                if !self.names_changed
                     && !resolver.names.search_path.iter().skip(1).any(|s| s == "pg_catalog") =>
             {
                 name.clone()
@@ -84,7 +83,7 @@ impl NameResolver<'_> {
         let looks =
             |hook: &RelationHook| matches!(hook.event, HookEvent::Write | HookEvent::Generated);
         let family = relatives_sharing_rows(self.catalog, relation, false);
-        family.iter().any(|member| self.catalog.hooks(member.oid).any(looks))
+        family.iter().any(|member| self.catalog.relation_hooks(member.oid).any(looks))
     }
 }
 

@@ -370,7 +370,7 @@ impl<'c> RollbackCheck<'c> {
                 .filter(|it| !relation_masks(catalog, masks, it).is_empty())
         };
         let mut used = facts.reads.iter().chain(&facts.writes).filter_map(masked_table);
-        if mask::reads_masked_column(catalog.into(), masks, &facts)
+        if mask::reads_masked_column(catalog, masks, &facts)
             || !constraint_oracles::probed_constraints(catalog, masks, &facts).is_empty()
             || masks.leaked_bits_per_changed_row(&facts) > 0
             || used.any(|table| table.row_security)

@@ -79,7 +79,7 @@ fn has_option(options: &[Node], name: &str) -> bool {
 
 impl<'c> LockFinder<'c, '_> {
     fn resolve(&self, schema: &str, name: &str) -> Option<&'c Relation> {
-        match self.context.names.resolve_relation_name(self.context.catalog.into(), schema, name) {
+        match self.context.names.resolve_relation_name(self.context.catalog, schema, name) {
             ResolvedRelation::Relation(found) => Some(found),
             _ => None,
         }

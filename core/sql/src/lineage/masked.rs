@@ -28,7 +28,7 @@ const MASK_PRESERVING_FUNCTIONS: &[&str] = &[
     "json_set", "json_strip_nulls", "array_to_string", "unnest", "first_value", "lag", "last_value", "lead", "nth_value",
     "btrim", "concat", "concat_ws", "encode", "format", "initcap", "left", "lower", "lpad", "ltrim", "quote_ident",
     "quote_literal", "quote_nullable", "regexp_replace", "replace", "right", "rpad", "rtrim", "split_part", "substr",
-    "substring", "text", "translate", "upper", "date", "host", "round", "timezone", "to_char", "pg_typeof",
+    "substring", "text", "translate", "upper", "date", "host", "round", "timezone", "pg_typeof",
     "st_asbinary", "st_asewkb", "st_asewkt", "st_asgeojson", "st_astext",
 ];
 
@@ -68,10 +68,10 @@ pub(crate) fn find_computations_on_masks(
     let uses = pass.lineage.uses.iter().filter(|(place, _)| *place != IndirectUse::Order);
     sources.extend(uses.map(|(_, source)| *source));
     let computation = |source| {
-        let (name, column, mask) = find_masked_column(&pass, source)?;
+        let (name, _, mask) = find_masked_column(&pass, source)?;
         Some(MaskComputation {
             column: name,
-            is_constant: mask_expressions::is_constant_mask(column, &mask),
+            is_constant: mask_expressions::is_constant(&mask),
             mask,
         })
     };
@@ -84,7 +84,7 @@ fn find_masked_column<'a>(
 ) -> Option<(ColumnRef, &'a Column, ColumnMask)> {
     let relation = pass.catalog.relation_by_oid(source.relation).filter(|it| !it.is_system())?;
     let column = relation.columns.iter().find(|it| it.number == source.column)?;
-    let mask = mask::effective_column_masks(pass.catalog.into(), pass.masks?, relation, false)
+    let mask = mask::effective_column_masks(pass.catalog, pass.masks?, relation, false)
         .remove(&column.name)?;
     let name = ColumnRef {
         schema: relation.schema.clone(),
@@ -133,15 +133,14 @@ pub(super) fn trace_null_test<'a>(
     scope: &LineageScope<'a, '_>,
     sum: &mut LineageAccumulator,
 ) {
-    let Some(masks) = pass.masks.filter(|_| is_column(tested)) else {
+    if pass.masks.is_none() || !is_column(tested) {
         return pass.trace_optional_expr(tested, scope, sum);
-    };
+    }
     let mut part = LineageAccumulator::new();
     pass.trace_optional_expr(tested, scope, &mut part);
     add_sources_unless_exact(sum, part, |source| {
-        find_masked_column(pass, source).is_some_and(|(_, column, mask)| {
-            mask_expressions::preserves_null(column, &mask, masks.is_for_limited_role())
-        })
+        find_masked_column(pass, source)
+            .is_some_and(|(_, column, mask)| mask_expressions::preserves_null(column, &mask))
     });
 }
 
@@ -186,7 +185,10 @@ pub(super) fn trace_call<'a>(
 ) {
     let name = call.funcname.last().and_then(parse::as_string).unwrap_or_default();
     let listed = name.replacen("jsonb_", "json_", 1);
-    let computes = !MASK_PRESERVING_FUNCTIONS.contains(&listed.as_str()) || call.agg_distinct;
+    let preserves_masks = MASK_PRESERVING_FUNCTIONS.contains(&listed.as_str())
+        || (name == "to_char" && formats_year(call));
+    let computes = !preserves_masks || call.agg_distinct;
+
     let mut part = LineageAccumulator::new();
     match call.args.as_slice() {
         // `count(t.*)` and `count(t)` count rows.
@@ -210,12 +212,21 @@ pub(super) fn trace_call<'a>(
     }
     sum.add(&part.into_lineage(false));
     pass.trace_indirect_use(IndirectUse::Filter, call.agg_filter.as_deref(), scope);
-    // Equal masks make all rows peers of one rank.
-    let ranks = matches!(name, "rank" | "dense_rank" | "percent_rank" | "cume_dist");
-    let peers = call.over.iter().flat_map(|window| &window.order_clause).filter(|_| ranks);
-    for partition in call.over.iter().flat_map(|window| &window.partition_clause).chain(peers) {
-        pass.trace_indirect_use(IndirectUse::Group, Some(partition), scope);
+
+    // Equal masks make all rows of a window peers, so its order decides nothing.
+    let keys = call
+        .over
+        .iter()
+        .flat_map(|window| window.partition_clause.iter().chain(&window.order_clause));
+    for key in keys {
+        pass.trace_indirect_use(IndirectUse::Group, Some(key), scope);
     }
+}
+
+/// Returns true if the format of `to_char` has the whole year, by which a masked date is recognized.
+fn formats_year(call: &pb::FuncCall) -> bool {
+    let format = call.args.get(1).and_then(parse::string_constant);
+    format.is_some_and(|text| text.to_ascii_uppercase().contains("YYYY"))
 }
 
 /// Returns the output column that `GROUP BY 2` refers to.
@@ -345,7 +356,7 @@ pub fn unmasked_view_columns(
             super::trace_view_definition(view.definition.as_deref()?, catalog, ViewExpansion::All)?;
         (!below.partial && below.uses.iter().all(|(_, source)| is_open(source))).then_some(columns)
     };
-    let own = mask::effective_column_masks(catalog.into(), masks, view, false);
+    let own = mask::effective_column_masks(catalog, masks, view, false);
     let traced =
         view.columns.iter().zip(parse::on_large_stack(columns).ok().flatten().unwrap_or_default());
     let is_shown = |(column, traced): &(&Column, TracedColumn)| {

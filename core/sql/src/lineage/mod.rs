@@ -249,14 +249,7 @@ impl<'a> LineagePass<'a> {
         self.trace_indirect_use(IndirectUse::Filter, select.limit_count.as_deref(), &scope);
         self.trace_indirect_use(IndirectUse::Filter, select.limit_offset.as_deref(), &scope);
         for window in &select.window_clause {
-            match (&window.node, self.masks) {
-                (Some(NodeEnum::WindowDef(window)), Some(_)) => {
-                    window.partition_clause.iter().for_each(|it| {
-                        self.trace_indirect_use(IndirectUse::Group, Some(it), &scope)
-                    });
-                }
-                _ => self.trace_indirect_use(IndirectUse::Group, Some(window), &scope),
-            }
+            self.trace_indirect_use(IndirectUse::Group, Some(window), &scope);
         }
         let before = self.lineage.uses.len();
         for item in &select.group_clause {
@@ -368,6 +361,8 @@ impl<'a> LineagePass<'a> {
         let (left, right) =
             (self.trace_select(left, Some(scope)), self.trace_select(right, Some(scope)));
         let (left, right) = (left?, right?);
+        self.lineage.is_positional = true;
+
         let compares = !select.all || select.op() != pb::SetOperation::SetopUnion;
         let columns: Vec<TracedColumn> = left
             .into_iter()
@@ -432,6 +427,7 @@ impl<'a> LineagePass<'a> {
                     masked::trace_cte_write(self, cte.ctequery.as_deref(), scope)
                 }
             };
+            self.lineage.is_positional |= !cte.aliascolnames.is_empty();
             let columns = columns.map(|c| rename_columns(c, &cte.aliascolnames));
             scope.ctes.push((&cte.ctename, columns));
         }
@@ -474,6 +470,7 @@ impl<'a> LineagePass<'a> {
                 push_from_item(scope, None, FromItemColumns::Any);
             }
         }
+        self.lineage.is_positional |= scope.items.last().is_some_and(|it| !it.renames.is_empty());
     }
 
     fn trace_join(&mut self, join: &'a pb::JoinExpr, scope: &mut LineageScope<'a, '_>) {
@@ -539,11 +536,9 @@ impl<'a> LineagePass<'a> {
     }
 
     fn relation_columns(&mut self, relation: &pb::RangeVar) -> FromItemColumns<'a> {
-        let ResolvedRelation::Relation(found) = self.names.resolve_relation_name(
-            self.catalog.into(),
-            &relation.schemaname,
-            &relation.relname,
-        ) else {
+        let ResolvedRelation::Relation(found) =
+            self.names.resolve_relation_name(self.catalog, &relation.schemaname, &relation.relname)
+        else {
             return FromItemColumns::Any;
         };
         let follows = match self.expansion {

@@ -9,16 +9,17 @@ use writ_model::{
     Catalog, Column, ColumnMasks, OpaqueReason, Relation, RelationUse, StatementFacts,
 };
 
-use crate::mask_sql::mask_expressions::{self, mask_sql};
-use crate::names::overlay::CatalogOverlay;
+use crate::mask_sql::mask_expressions::{computed_mask_sql, constant_mask_sql, is_constant};
 use crate::names::scope::relatives_sharing_rows;
 use crate::syntax_tree::nodes::is_const_or_param;
 use crate::syntax_tree::parse;
 use crate::system_catalogs;
 
 /// Returns a relation's masks by column, including those of its partitions, parents and children.
+///
+/// A mask that cannot be computed from its column has the kind `redact`.
 pub(crate) fn effective_column_masks(
-    catalog: CatalogOverlay<'_>,
+    catalog: &Catalog,
     masks: &ColumnMasks,
     relation: &Relation,
     only: bool,
@@ -37,12 +38,21 @@ pub(crate) fn effective_column_masks(
             found.entry(column.clone()).and_modify(together).or_insert_with(|| mask.clone());
         }
     }
+
+    let is_readable = !masks.is_for_limited_role() || relation.is_system();
+    for (name, mask) in found.iter_mut().filter(|(_, mask)| !is_constant(mask)) {
+        let computed =
+            relation.column(name).and_then(|column| computed_mask_sql(column, mask, name));
+        if !is_readable || computed.is_none() {
+            mask.kind = MaskKind::Redact;
+        }
+    }
     found
 }
 
 /// Returns true if `facts` include a read of a masked column.
 pub(crate) fn reads_masked_column(
-    catalog: CatalogOverlay<'_>,
+    catalog: &Catalog,
     masks: &ColumnMasks,
     facts: &StatementFacts,
 ) -> bool {
@@ -51,30 +61,6 @@ pub(crate) fn reads_masked_column(
         let known = catalog.relation(&read.schema, &read.name).is_some();
         // A masked column that the snapshot does not have may have another name now.
         masked.keys().any(|c| read.columns.contains(c) || (!known && read.columns.contains("*")))
-    })
-}
-
-/// Returns the refusal of a query string that renames a masked relation among other statements.
-pub(crate) fn masked_rename_refusal(
-    catalog: &Catalog,
-    masks: &ColumnMasks,
-    facts: &StatementFacts,
-) -> Option<OpaqueReason> {
-    if facts.statements < 2 {
-        return None;
-    }
-    facts.ddl.moves.iter().find_map(|moved| {
-        let relation = catalog.relation_by_oid(moved.oid)?;
-        let masked = effective_column_masks(catalog.into(), masks, relation, false);
-        // One column alone, or all with their relation.
-        let goes = |column| moved.columns.is_empty() || moved.columns.contains_key(column);
-        let loses = masked.keys().any(goes);
-        let moved = format!("{}.{}", relation.schema, relation.name);
-        loses.then(|| {
-            OpaqueReason::Rewrite(format!(
-                "{moved} or one of its columns is renamed in a multi-statement query, whose other statements would miss its masks; send the rename by itself"
-            ))
-        })
     })
 }
 
@@ -106,7 +92,7 @@ pub(crate) fn row_may_hold_masked_value(
     }
     catalog
         .relation(schema, name)
-        .is_none_or(|found| !effective_column_masks(catalog.into(), masks, found, false).is_empty())
+        .is_none_or(|found| !effective_column_masks(catalog, masks, found, false).is_empty())
 }
 
 /// A relation with masked columns, as one FROM item reads it.
@@ -119,8 +105,8 @@ pub(crate) struct MaskedSource<'a> {
     pub(crate) only: bool,
     /// The system columns to pass through.
     pub(crate) system_columns: &'a [&'static str],
-    /// The masked columns whose masks are computed from their values. The other masks are constants, so the session's role
-    /// needs no privilege on a masked column that the statement does not read.
+    /// The masked columns whose masks are computed from their values. The others get constants, so the session's role
+    /// needs no privilege on them.
     pub(crate) computed: BTreeSet<&'a String>,
 }
 
@@ -151,31 +137,30 @@ impl MaskedSource<'_> {
         let keys = system_catalogs::order_hiding_sort_keys(&relation.schema, &relation.name);
         let shown = |column: &Column| {
             let name = quote_ident(&column.name);
-            match self.masked.get(&column.name) {
-                Some(mask) if !self.computed.contains(&column.name) => {
-                    format!(
-                        "{} AS {name}",
-                        mask_expressions::constant_mask_sql(column, mask, &table)
-                    )
-                }
+            let Some(mask) = self.masked.get(&column.name) else { return name };
+            let value = if !keys.is_empty() && !column.not_null {
                 // Even the presence of a statistic depends on the data, so show NULL.
-                Some(mask) if !keys.is_empty() && !column.not_null => {
-                    let mask = ColumnMask { kind: MaskKind::Null, ..mask.clone() };
-                    format!("{} AS {name}", mask_sql(column, &mask, &name))
-                }
-                Some(mask) => format!("{} AS {name}", mask_sql(column, mask, &name)),
-                None => name,
-            }
+                constant_mask_sql(
+                    column,
+                    &ColumnMask { kind: MaskKind::Null, ..mask.clone() },
+                    &table,
+                )
+            } else if self.computed.contains(&column.name) {
+                mask_sql(relation, column, mask, &name)
+            } else {
+                constant_mask_sql(column, mask, &table)
+            };
+            format!("{value} AS {name}")
         };
         let places = self.system_columns.iter().map(|place| (*place).to_owned());
         let is_selected = |it: &&Column| self.selected.is_none_or(|names| names.contains(&it.name));
         let columns: Vec<String> =
             relation.columns.iter().filter(is_selected).map(shown).chain(places).collect();
         let only = if self.only { "ONLY " } else { "" };
-        let is_constant =
+        let is_unread =
             |it: &Column| self.masked.contains_key(&it.name) && !self.computed.contains(&it.name);
         let condition =
-            if relation.columns.iter().all(is_constant) { always_true_where(relation) } else { "" };
+            if relation.columns.iter().all(is_unread) { always_true_where(relation) } else { "" };
         format!(
             "SELECT {} FROM {only}{table}{condition}{}",
             columns.join(", "),
@@ -231,23 +216,21 @@ pub(crate) fn oid_constant(oid: u32) -> Option<NodeEnum> {
     parse_expression(&format!("{oid}::pg_catalog.oid"))
 }
 
-/// Returns the expression that replaces `written`, a reference to a masked column.
-pub(crate) fn masked_column_node(
-    written: &[String],
-    column: &Column,
-    mask: &ColumnMask,
-) -> Option<NodeEnum> {
-    let parts: Vec<String> = written.iter().map(|part| quote_ident(part)).collect();
-    parse_expression(&mask_sql(column, mask, &parts.join(".")))
-}
-
-/// Like `masked_column_node`, for a role that may not read the column.
-pub(crate) fn constant_mask_node(
+/// Returns the mask of a column of `relation`. A mask that is not constant refers to the column as `reference`.
+pub(crate) fn mask_sql(
     relation: &Relation,
     column: &Column,
     mask: &ColumnMask,
-) -> Option<NodeEnum> {
-    parse_expression(&mask_expressions::constant_mask_sql(column, mask, &qualified_name(relation)))
+    reference: &str,
+) -> String {
+    computed_mask_sql(column, mask, reference)
+        .unwrap_or_else(|| constant_mask_sql(column, mask, &qualified_name(relation)))
+}
+
+/// Returns the SQL of a column reference that has these parts.
+pub(crate) fn quote_reference(parts: &[String]) -> String {
+    let quoted: Vec<String> = parts.iter().map(|part| quote_ident(part)).collect();
+    quoted.join(".")
 }
 
 pub(crate) fn qualified_name(relation: &Relation) -> String {

@@ -6,6 +6,7 @@
 //!   client could vary the setting to learn more.
 //! - Functions and operators are schema-qualified, so a user-defined function of the same name
 //!   never receives an unmasked value.
+//! - A constant mask never names its column (E7), so no error, plan or index can involve the value.
 //! - The SQL never contains a key. Keyed masks read [`MASK_KEY_SETTINGS`], which the edge sets when
 //!   it connects.
 
@@ -59,70 +60,96 @@ pub(crate) fn is_text(type_name: &str) -> bool {
     matches!(base, "text" | "character varying" | "character" | "bpchar" | "name" | "citext")
 }
 
+/// The redacted value of an array.
+const EMPTY_ARRAY: &str = "{}";
+
 /// The longest `name`, in bytes.
 const NAME_BYTES_MAX: usize = 63;
 
-/// Returns the masked expression for a column that is referenced as `name`. The type is preserved,
-/// and NULL stays NULL.
-pub(crate) fn mask_sql(column: &Column, mask: &ColumnMask, name: &str) -> String {
-    let type_name = column.type_name.as_str();
-    if let Some(element) = type_name.strip_suffix("[]") {
-        return array_mask_sql(type_name, element, mask, name);
-    }
-    match scalar_mask_sql(type_name, mask, name) {
-        Some(masked) => masked,
-        // A typed NULL without the type's name: a domain may reject NULL, and the name may resolve
-        // differently in the client's session.
-        None => typed_null_sql(name),
-    }
+/// Returns true if a mask from [`crate::mask_sql::mask::effective_column_masks`] is the same for every row.
+pub(crate) fn is_constant(mask: &ColumnMask) -> bool {
+    matches!(mask.kind, MaskKind::Redact | MaskKind::Null)
 }
 
-/// Returns a mask that does not refer to the column, for a role that may not read it. `table` is the quoted, qualified name of
-/// the column's relation.
+/// Returns the expression that computes a mask from the column `name`. The type is preserved, and NULL stays NULL.
+///
+/// Returns `None` for a constant mask, and if the kind of mask does not apply to the column's type.
+pub(crate) fn computed_mask_sql(column: &Column, mask: &ColumnMask, name: &str) -> Option<String> {
+    const ELEMENT: &str = "writ_elements.element";
+    let Some(element_type) = column.type_name.strip_suffix("[]") else {
+        return scalar_mask_sql(&column.type_name, mask, name);
+    };
+
+    let masked = scalar_mask_sql(element_type, mask, ELEMENT)?;
+    let type_name = qualified_type(&column.type_name);
+    Some(format!(
+        "CASE WHEN {name} IS NULL THEN NULL::{type_name} ELSE COALESCE((SELECT \
+         pg_catalog.array_agg({masked} ORDER BY writ_elements.place) FROM pg_catalog.unnest({name}) \
+         WITH ORDINALITY AS writ_elements(element, place))::{type_name}, '{{}}'::{type_name}) END"
+    ))
+}
+
+/// Returns a mask that does not read the column. `table` is the quoted, qualified name of the column's relation.
 pub(crate) fn constant_mask_sql(column: &Column, mask: &ColumnMask, table: &str) -> String {
     match redacted_text(column, mask).filter(|_| mask.kind != MaskKind::Null) {
-        Some(text) => format!("{}::{}", quote_literal(&text), column.type_name),
+        Some(text) => format!("{}::{}", quote_literal(&text), qualified_type(&column.type_name)),
         // A field of a NULL row has the column's type, and a domain does not check it.
         None => format!("(NULL::{table}).{}", crate::mask_sql::mask::quote_ident(&column.name)),
     }
 }
 
-/// Returns the redacted value of a column as text, or `None` if it is NULL or an empty array.
+/// Returns the redacted value of a column as text, or `None` if it is NULL.
 pub(crate) fn redacted_text(column: &Column, mask: &ColumnMask) -> Option<String> {
-    let (base, length) = split_type_and_length(&column.type_name);
-    redacted_constant(base, length, mask.tag.as_str()).filter(|_| !column.type_name.ends_with("[]"))
+    let element_type = column.type_name.strip_suffix("[]");
+    let (base, length) = split_type_and_length(element_type.unwrap_or(&column.type_name));
+    let constant = redacted_constant(base, length, mask.tag.as_str())?;
+
+    // The length of an array is data too.
+    Some(if element_type.is_some() { EMPTY_ARRAY.to_owned() } else { constant })
 }
 
-/// Returns true if a column's mask is the same for all values that are not NULL.
-pub(crate) fn is_constant_mask(column: &Column, mask: &ColumnMask) -> bool {
-    let redacted = ColumnMask { kind: MaskKind::Redact, ..mask.clone() };
-    mask.kind == MaskKind::Null || mask_sql(column, mask, "c") == mask_sql(column, &redacted, "c")
+/// Returns true if a column's mask is NULL exactly when its value is.
+pub(crate) fn preserves_null(column: &Column, mask: &ColumnMask) -> bool {
+    if !is_constant(mask) {
+        return true;
+    }
+    column.not_null && mask.kind != MaskKind::Null && redacted_text(column, mask).is_some()
 }
 
-/// Returns true if a column's mask is NULL exactly when its value is. `is_unreadable` means that the
-/// session's role cannot read the column.
-pub(crate) fn preserves_null(column: &Column, mask: &ColumnMask, is_unreadable: bool) -> bool {
-    let has_constant = redacted_text(column, mask).is_some();
-    mask.kind != MaskKind::Null
-        && match is_unreadable {
-            true => has_constant && column.not_null,
-            false => has_constant || column.type_name.ends_with("[]"),
-        }
+/// Returns a type's name in a form that no search path or temporary table can give another meaning.
+///
+/// The catalog has the schema of every type outside `pg_catalog`, and the grammar adds it to keywords.
+pub(crate) fn qualified_type(type_name: &str) -> String {
+    const KEYWORD_TYPES: [&str; 12] = [
+        "bigint",
+        "bit",
+        "boolean",
+        "character",
+        "double",
+        "integer",
+        "interval",
+        "numeric",
+        "real",
+        "smallint",
+        "time",
+        "timestamp",
+    ];
+    let first_word = type_name.split([' ', '(', '[']).next().unwrap_or_default();
+
+    // The printer would turn a qualified `bpchar` into `char`, which has a length of 1.
+    if type_name.contains('.') || KEYWORD_TYPES.contains(&first_word) || first_word == "bpchar" {
+        return type_name.to_owned();
+    }
+    format!("pg_catalog.{type_name}")
 }
 
-fn typed_null_sql(name: &str) -> String {
-    format!("(SELECT {name} WHERE false)")
-}
-
-/// Returns the masked expression for a built-in scalar type, or `None` for any other type.
 fn scalar_mask_sql(type_name: &str, mask: &ColumnMask, value: &str) -> Option<String> {
     let (base, length) = split_type_and_length(type_name);
     let redacted = redacted_constant(base, length, mask.tag.as_str())?;
-    let column = MaskInput { type_name, base, value, redacted: &redacted };
-    if mask.kind == MaskKind::Null {
-        return Some(format!("NULL::{type_name}"));
-    }
-    Some(mask_sql_for_kind(&column, &mask.kind).unwrap_or_else(|| redact_mask_sql(&column)))
+
+    let type_name = qualified_type(type_name);
+    let column = MaskInput { type_name: &type_name, base, value, redacted: &redacted };
+    mask_sql_for_kind(&column, &mask.kind)
 }
 
 /// Returns the masked expression, or `None` if the kind of mask does not apply to the type.
@@ -137,33 +164,6 @@ fn mask_sql_for_kind(column: &MaskInput<'_>, kind: &MaskKind) -> Option<String> 
         MaskKind::Shift { days } => hmac_masks::date_shift_mask_sql(column, *days),
         MaskKind::Json { paths } => json_masks::json_mask_sql(column, paths),
         MaskKind::SqlText => unkeyed_masks::sql_text_mask_sql(column),
-    }
-}
-
-fn redact_mask_sql(column: &MaskInput<'_>) -> String {
-    let MaskInput { type_name, value, .. } = column;
-    let some = column.redacted_sql();
-    format!("CASE WHEN {value} IS NULL THEN NULL::{type_name} ELSE {some} END")
-}
-
-/// Masks an array. `redact` empties it, because its length is data too. Other kinds mask each
-/// element.
-fn array_mask_sql(type_name: &str, element: &str, mask: &ColumnMask, name: &str) -> String {
-    const ELEMENT: &str = "writ_elements.element";
-    let (base, length) = split_type_and_length(element);
-    let masked = redacted_constant(base, length, mask.tag.as_str()).and_then(|redacted| {
-        let column = MaskInput { type_name: element, base, value: ELEMENT, redacted: &redacted };
-        mask_sql_for_kind(&column, &mask.kind)
-    });
-    match masked {
-        _ if mask.kind == MaskKind::Null => typed_null_sql(name),
-        // An empty slice keeps the type without naming it.
-        None => format!("({name})[1:0]"),
-        Some(masked) => format!(
-            "CASE WHEN {name} IS NULL THEN NULL::{type_name} ELSE COALESCE((SELECT \
-             pg_catalog.array_agg({masked} ORDER BY writ_elements.place) FROM pg_catalog.unnest({name}) \
-             WITH ORDINALITY AS writ_elements(element, place))::{type_name}, '{{}}'::{type_name}) END"
-        ),
     }
 }
 
@@ -224,7 +224,7 @@ fn redacted_constant(base: &str, length: Option<usize>, tag: &str) -> Option<Str
 
 /// Returns true if a redacted constant is also an ordinary value, such as 0.
 pub(crate) fn could_be_real_value(text: &str) -> bool {
-    matches!(text, "" | "0" | "false" | "00:00:00" | "00:00:00+00" | "(0,0)")
+    matches!(text, "" | "0" | "false" | EMPTY_ARRAY | "00:00:00" | "00:00:00+00" | "(0,0)")
 }
 
 /// Returns true if `text` is the redacted constant of some column, and no ordinary value. A short

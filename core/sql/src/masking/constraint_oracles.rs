@@ -119,7 +119,7 @@ fn is_any_column_masked(
     columns: &[&str],
 ) -> bool {
     let masked = |relation: &Relation| {
-        let masked = mask::effective_column_masks(catalog.into(), masks, relation, false);
+        let masked = mask::effective_column_masks(catalog, masks, relation, false);
         columns.iter().any(|c| masked.contains_key(*c))
     };
     catalog.relation_by_oid(relation).is_some_and(masked)

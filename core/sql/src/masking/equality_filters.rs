@@ -278,20 +278,6 @@ pub(crate) fn is_builtin_equality_operand(type_name: &str, value: &Node) -> bool
             .is_some_and(|comparable| is_whole || comparable.can_hold_value(value))
 }
 
-/// Returns true if a cast to the built-in type `to` preserves every value of `type_name`.
-pub(crate) fn is_lossless_cast(type_name: &str, to: &pb::TypeName) -> bool {
-    let names = parse::strings(&to.names);
-    let is_whole = to.typmods.is_empty() && to.array_bounds.is_empty();
-    let name = match names.as_slice() {
-        [schema, name] if schema == "pg_catalog" => name.as_str(),
-        [name] => name.as_str(),
-        _ => return false,
-    };
-    let comparable = find_comparable_type(type_name).filter(|_| is_whole);
-    comparable
-        .is_some_and(|own| own.as_type == name || (own.as_type == "text" && name == "varchar"))
-}
-
 impl ComparableType {
     /// Returns true if `value` can be cast to this type without changing it.
     fn can_hold_value(&self, value: &Node) -> bool {
@@ -383,7 +369,8 @@ fn build_equality(kind: pb::AExprKind, qualifier: Option<&str>, column: &str, va
 }
 
 fn add_where_condition(query: &mut pb::SelectStmt, condition: Node) {
-    let before = query.where_clause.take().map(|c| *c);
+    // The parser flattens nested ANDs, so they would not parse back.
+    let before = query.where_clause.take().map(|it| split_conjuncts(*it)).unwrap_or_default();
     query.where_clause = join_with_and(before.into_iter().chain([condition]).collect());
 }
 

@@ -95,7 +95,7 @@ impl MaskRewriter<'_> {
         let Some(masks) = self.masks else { return false };
         let only = matches!(entry.source, RangeSource::Relation { only: true, .. });
         let partitioned = relation.kind == RelationKind::PartitionedTable;
-        if !only && !partitioned && !resolver.catalog.children(relation.oid).is_empty() {
+        if !only && !partitioned && !resolver.catalog.child_relation_oids(relation.oid).is_empty() {
             return false;
         }
         let masked = mask::effective_column_masks(resolver.catalog, masks, relation, only);
@@ -103,7 +103,7 @@ impl MaskRewriter<'_> {
             let column = relation.columns.iter().find(|c| c.number == *number);
             column.is_some_and(|c| grouped.contains(&c.name) && !masked.contains_key(&c.name))
         };
-        resolver.catalog.relation_constraints(relation.oid).any(|key| {
+        resolver.catalog.constraints(relation.oid).any(|key| {
             key.kind == RelationConstraintKind::Primary
                 && key.relation == relation.oid
                 && !key.columns.is_empty()

@@ -25,9 +25,8 @@ impl NameResolver<'_> {
     ) -> bool {
         let facts = self.view_definition_facts(view, code);
         let definition = view.definition.as_deref();
-        let lineage = definition.and_then(|d| {
-            lineage::trace_view_definition(d, self.catalog.base_catalog(), ViewExpansion::All)
-        });
+        let lineage = definition
+            .and_then(|d| lineage::trace_view_definition(d, self.catalog, ViewExpansion::All));
         let (Some((columns, below)), true) = (lineage, facts.opaque.is_empty()) else {
             return true;
         };
@@ -84,9 +83,7 @@ impl NameResolver<'_> {
             true => facts
                 .reads
                 .iter()
-                .flat_map(|read| {
-                    same_name_reads_in_other_schemas(self.catalog.base_catalog(), read)
-                })
+                .flat_map(|read| same_name_reads_in_other_schemas(self.catalog, read))
                 .collect(),
             false => Vec::new(),
         }

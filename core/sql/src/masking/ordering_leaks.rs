@@ -71,7 +71,7 @@ impl FactCollector {
         clause: &ClauseContext,
     ) {
         let catalog = resolver.catalog;
-        let primary = catalog.relation_constraints(relation.oid).find(|key| {
+        let primary = catalog.constraints(relation.oid).find(|key| {
             key.relation == relation.oid
                 && key.kind == RelationConstraintKind::Primary
                 && key.name == index
@@ -122,7 +122,7 @@ pub(crate) fn record_matview_filter_columns(
     resolver: &NameResolver<'_>,
     clause: &ClauseContext,
 ) {
-    let catalog = resolver.catalog.base_catalog();
+    let catalog = resolver.catalog;
     let traced = || {
         lineage::trace_view_definition(
             view.definition.as_deref()?,
@@ -154,7 +154,7 @@ pub(crate) fn find_leaks(
 ) -> BTreeSet<OpaqueReason> {
     let masked = |told: &&RelationUse| match catalog.relation_by_oid(told.oid) {
         Some(relation) => {
-            let masked = mask::effective_column_masks(catalog.into(), masks, relation, false);
+            let masked = mask::effective_column_masks(catalog, masks, relation, false);
             told.columns.iter().any(|column| masked.contains_key(column))
         }
         // Any relation, or one that the snapshot does not have.
@@ -185,7 +185,7 @@ pub(crate) fn find_noop_update_trigger_leaks(
             hook.event == HookEvent::Trigger
                 && function.is_some_and(|f| f.name == SUPPRESS_UPDATES_TRIGGER)
         });
-        let masked = mask::effective_column_masks(catalog.into(), masks, relation, false);
+        let masked = mask::effective_column_masks(catalog, masks, relation, false);
         suppresses && write.columns.iter().any(|column| masked.contains_key(column))
     };
     let named =

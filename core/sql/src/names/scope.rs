@@ -3,9 +3,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use writ_model::Relation;
-
-use crate::names::overlay::CatalogOverlay;
+use writ_model::{Catalog, Relation};
 
 /// The number of names that can be searched for one unit of the analysis budget.
 pub(crate) const NAMES_PER_BUDGET_UNIT: usize = 64;
@@ -96,7 +94,7 @@ impl RangeEntry {
 
     /// An entry of a relation of the snapshot.
     pub(crate) fn relation(
-        catalog: CatalogOverlay<'_>,
+        catalog: &Catalog,
         relation: &Relation,
         alias: &str,
         only: bool,
@@ -199,7 +197,7 @@ pub(crate) struct QueryLevel {
 /// All relations that share rows with `relation`: itself, its ancestors and, unless `only`, its
 /// descendants. Partitions and inheritance children count with their parents.
 pub(crate) fn relatives_sharing_rows<'a>(
-    catalog: CatalogOverlay<'a>,
+    catalog: &'a Catalog,
     relation: &'a Relation,
     only: bool,
 ) -> Vec<&'a Relation> {
@@ -214,13 +212,13 @@ pub(crate) fn relatives_sharing_rows<'a>(
         }
     }
     let mut down: Vec<u32> =
-        if only { Vec::new() } else { catalog.children(relation.oid).to_vec() };
+        if only { Vec::new() } else { catalog.child_relation_oids(relation.oid).to_vec() };
     while let Some(oid) = down.pop() {
         if let Some(child) = catalog.relation_by_oid(oid)
             && !found.iter().any(|f| f.oid == oid)
         {
             found.push(child);
-            down.extend(catalog.children(oid));
+            down.extend(catalog.child_relation_oids(oid));
         }
     }
     found
@@ -228,4 +226,9 @@ pub(crate) fn relatives_sharing_rows<'a>(
 
 pub(crate) fn all_columns(relation: Option<&Relation>) -> Vec<String> {
     relation.map_or(Vec::new(), |r| r.columns.iter().map(|c| c.name.clone()).collect())
+}
+
+/// Returns true if a relation has no parents and no children.
+pub(crate) fn has_no_relatives(catalog: &Catalog, relation: &Relation) -> bool {
+    relation.parents.is_empty() && catalog.child_relation_oids(relation.oid).is_empty()
 }

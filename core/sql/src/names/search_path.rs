@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use writ_model::Relation;
+use pg_query::protobuf::RangeVar;
+use writ_model::{Catalog, Relation};
 
 use crate::hints::StatementHints;
-use crate::names::overlay::CatalogOverlay;
 
 /// The session state that names are resolved with.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -121,6 +121,17 @@ impl NameContext {
         }
     }
 
+    /// Returns the schema in which `relation` would be created, or the empty string if there is none.
+    pub(crate) fn schema_of_new_relation<'n>(&'n self, relation: &'n RangeVar) -> &'n str {
+        match relation.schemaname.as_str() {
+            schema if relation.relpersistence == "t" || schema.starts_with(TEMP_SCHEMA_ALIAS) => {
+                TEMP_SCHEMA_ALIAS
+            }
+            "" => self.creation_schema(),
+            schema => schema,
+        }
+    }
+
     /// The lookup order with the implicit schemas made explicit.
     pub(crate) fn effective_path(&self) -> impl Iterator<Item = &str> {
         let named = || {
@@ -135,7 +146,7 @@ impl NameContext {
     /// Resolves `schema.name`, or the unqualified `name` if `schema` is empty.
     pub(crate) fn resolve_relation_name<'a>(
         &self,
-        catalog: CatalogOverlay<'a>,
+        catalog: &'a Catalog,
         schema: &str,
         name: &str,
     ) -> ResolvedRelation<'a> {
@@ -156,9 +167,16 @@ impl NameContext {
             .unwrap_or(ResolvedRelation::Unknown)
     }
 
+    /// Returns true if `name` would find a relation if the session had no temporary ones.
+    pub(crate) fn has_permanent_relation(&self, catalog: &Catalog, name: &str) -> bool {
+        self.effective_path().filter(|schema| !is_temporary(schema)).any(|schema| {
+            self.resolve_in_schema(catalog, schema, name) != ResolvedRelation::Unknown
+        })
+    }
+
     fn resolve_in_schema<'a>(
         &self,
-        catalog: CatalogOverlay<'a>,
+        catalog: &'a Catalog,
         schema: &str,
         name: &str,
     ) -> ResolvedRelation<'a> {
@@ -178,7 +196,7 @@ impl NameContext {
     }
 }
 
-fn has_system_relations(catalog: CatalogOverlay<'_>) -> bool {
+fn has_system_relations(catalog: &Catalog) -> bool {
     // The fixture of a test may hold a few of them: these three are always in a whole snapshot.
     ["pg_class", "pg_proc", "pg_statistic_ext_data"]
         .iter()

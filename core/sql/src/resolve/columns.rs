@@ -22,6 +22,9 @@ use crate::mask_sql::mask;
 use crate::names::scope::{ColumnLookup, RangeEntry, RangeSource, UNKNOWN_ALIAS};
 use crate::syntax_tree::parse;
 
+/// The work that the check of a rewrite may do, as a multiple of the limit for the client's SQL.
+const REWRITE_CHECK_BUDGET_FACTOR: usize = 8;
+
 /// The entries in scope that match a name, innermost first.
 #[derive(Default)]
 pub(crate) struct EntryMatches {
@@ -303,7 +306,9 @@ impl NameResolver<'_> {
         rewriter: &mut MaskRewriter<'_>,
     ) -> bool {
         self.comparisons = self.comparisons.saturating_add(work);
-        let affordable = self.comparisons <= NAME_COMPARISONS_MAX;
+        // A rewrite has the client's references, and those of its subselects.
+        let factor = if self.checks_rewrite { REWRITE_CHECK_BUDGET_FACTOR } else { 1 };
+        let affordable = self.comparisons <= NAME_COMPARISONS_MAX * factor;
         if !affordable {
             let reason =
                 OpaqueReason::Limit("too many column references across too many relations".into());
@@ -331,10 +336,13 @@ impl NameResolver<'_> {
         }
         let mask =
             mask::effective_column_masks(self.catalog, masks, relation, *only).remove(column)?;
-        match masks.is_for_limited_role() {
-            true => mask::constant_mask_node(relation, relation.column(column)?, &mask),
-            false => mask::masked_column_node(written, relation.column(column)?, &mask),
-        }
+        let reference = mask::quote_reference(written);
+        mask::parse_expression(&mask::mask_sql(
+            relation,
+            relation.column(column)?,
+            &mask,
+            &reference,
+        ))
     }
 
     fn resolve_system_column(
@@ -387,7 +395,9 @@ impl NameResolver<'_> {
                 }
                 outermost = depth;
             }
-            found.is_column |= is_here && !found.has_other_source && !level.partly_visible;
+            // Every masking subselect counts as another source, but it cannot make a name skip this level.
+            let is_certain = !found.has_other_source || self.checks_rewrite;
+            found.is_column |= is_here && is_certain && !level.partly_visible;
         }
         self.mark_correlated(outermost);
         found

@@ -94,17 +94,13 @@ fn can_qualify(
     script: &ScriptEffects,
     clause: &ClauseContext,
 ) -> bool {
-    !resolver.is_inside_view()
-        && !clause.in_body
-        && !script.names_changed
-        && !script.definitions_changed
+    !resolver.is_inside_view() && !clause.in_body && !script.names_changed
 }
 
 /// Returns true if a name that cannot be qualified may resolve in any schema, because stored code may have
 /// changed the search path.
 pub(crate) fn path_may_have_changed(resolver: &NameResolver<'_>) -> bool {
-    resolver.catalog.base_catalog().may_set_search_path_unnoticed()
-        && !resolver.names.hints.has_own_path
+    resolver.catalog.may_set_search_path_unnoticed() && !resolver.names.hints.has_own_path
 }
 
 /// Records that the name at `location` is in `schema`, unless that is empty.
@@ -132,15 +128,10 @@ pub(crate) fn refuse_numbered_temp_schema(collector: &mut FactCollector, schema:
     }
 }
 
-/// Returns true if a relation of any schema has this name, also a temporary or a new one.
-pub(crate) fn is_relation_name_in_use(
-    resolver: &NameResolver<'_>,
-    name: &str,
-    script: &ScriptEffects,
-) -> bool {
-    resolver.catalog.relations().any(|it| it.name == name)
+/// Returns true if a relation of any schema has this name, also a temporary one.
+pub(crate) fn is_relation_name_in_use(resolver: &NameResolver<'_>, name: &str) -> bool {
+    resolver.catalog.relations().iter().any(|it| it.name == name)
         || resolver.names.temp_relations.iter().any(|it| it == name)
-        || script.created.get("", name, None).is_some()
 }
 
 /// Records and returns the schema of the relation in object number `index` of a DROP or COMMENT.
@@ -177,19 +168,13 @@ pub(crate) fn qualify_drop_or_comment_target(
     };
     let name = parse::as_string(name).unwrap_or_default();
     let found = resolver.names.resolve_relation_name(resolver.catalog, "", name);
-    if found == ResolvedRelation::Temporary
-        && script.find_created_relation("", name, resolver).is_some()
-    {
-        collector.record_stale_name(name);
-    }
     // A name that means nothing now must not reach a relation that is outside the path.
-    let is_elsewhere = found == ResolvedRelation::Unknown
-        && script.find_created_relation("", name, resolver).is_none()
-        && is_relation_name_in_use(resolver, name, script);
+    let is_elsewhere =
+        found == ResolvedRelation::Unknown && is_relation_name_in_use(resolver, name);
     let schema = match resolver.names.creation_schema() {
         "" if is_elsewhere => Some("pg_temp".to_owned()),
         first if is_elsewhere => Some(first.to_owned()),
-        _ => resolved_schema(resolver, name, found, script),
+        _ => resolved_schema(name, found, script),
     };
     let schema = schema.filter(|_| can_qualify(resolver, script, clause))?;
     resolver.qualifiers.by_list_index.insert((collector.facts.statements, index), schema.clone());
@@ -228,15 +213,14 @@ pub(crate) fn qualify_function(
 }
 
 /// Returns the schema that an unqualified name resolved to. Returns `None` if it is unknown, or if
-/// an earlier statement may have given the name to a new relation.
+/// the statement gives the name to a new relation.
 fn resolved_schema(
-    resolver: &NameResolver<'_>,
     name: &str,
     found: ResolvedRelation<'_>,
     script: &ScriptEffects,
 ) -> Option<String> {
-    match (found, script.find_created_relation("", name, resolver)) {
-        (ResolvedRelation::Unknown, _) => script.created_relation_schema(name, resolver),
+    match (found, script.new_relation_schema(name)) {
+        (ResolvedRelation::Unknown, new) => new.map(str::to_owned),
         (_, Some(_)) => None,
         (ResolvedRelation::Temporary, None) => Some("pg_temp".to_owned()),
         (ResolvedRelation::Relation(found), None) => Some(found.schema.clone()),
@@ -262,7 +246,7 @@ impl NameResolver<'_> {
         if is_qualified && !self.names.search_path.contains(&relation.schemaname) {
             refuse_numbered_temp_schema(collector, &relation.schemaname);
         }
-        let schema = if is_qualified { None } else { resolved_schema(self, name, found, script) };
+        let schema = if is_qualified { None } else { resolved_schema(name, found, script) };
         let is_temporary = schema.as_ref().unwrap_or(&relation.schemaname).starts_with("pg_temp");
         self.qualifiers.temporary_uses += usize::from(is_temporary);
         let Some(schema) = schema else { return };
@@ -270,7 +254,7 @@ impl NameResolver<'_> {
             return add_qualifier(self, relation.location, &schema, script, clause);
         }
         // A function body cannot be rewritten, so an ambiguous name in it is unknown.
-        let count = self.catalog.base_catalog().relations_named(name).take(2).count();
+        let count = self.catalog.relations_named(name).take(2).count();
         let is_ambiguous = count > usize::from(matches!(found, ResolvedRelation::Relation(_)));
         if is_ambiguous
             && (is_temporary

@@ -12,7 +12,7 @@ use crate::builtin_functions::{
 use crate::hints::{ParameterValues, UNBOUND_SETTING};
 use crate::mask_sql::mask::{self, quote_ident};
 use crate::names::scope::{ColumnLookup, RangeSource};
-use crate::names::search_path::ResolvedRelation;
+use crate::rare_sql::RareSql;
 use crate::resolve::qualify;
 use crate::routines::named_relations;
 use crate::statements::{guardrails, persisted_reads, settings};
@@ -95,7 +95,7 @@ impl Analyzer<'_> {
             [schema, name] | [_, schema, name] => (schema.as_str(), name.as_str()),
             _ => return collector.mark_opaque(OpaqueReason::UnknownNode("a function name".into())),
         };
-        collector.record_effects_by_function_name(name, resolver, script, clause);
+        collector.record_effects_by_function_name(name, resolver, clause);
         code.record_possible_cast(name, resolver);
         let reached = resolver.candidate_user_functions(schema, name, script);
         for function in &reached {
@@ -114,18 +114,15 @@ impl Analyzer<'_> {
 
     /// Treats `name` in `x.name` or `(x).name` as the call `name(x)`. Returns whether such a function exists.
     pub(crate) fn record_dot_notation_call(&mut self, name: &str) -> bool {
-        let Self { resolver, script, collector, code, rewriter, clause, .. } = self;
+        let Self { resolver, collector, code, rewriter, clause, .. } = self;
         // A type name in this position is a cast.
         code.record_possible_cast(name, resolver);
         if name == "current_setting" {
             collector.analyze_current_setting_call(&mut [], resolver, rewriter, clause);
         }
-        let is_made = script.created_functions.contains(name);
         let is_builtin =
             resolver.catalog.functions_named(name).any(|f| is_system_schema(&f.schema));
-        if is_made
-            || is_builtin
-            || !self.resolver.candidate_user_functions("", name, &self.script).is_empty()
+        if is_builtin || !self.resolver.candidate_user_functions("", name, &self.script).is_empty()
         {
             self.record_call(&[name.to_owned()], None);
             let Self { resolver, collector, clause, .. } = self;
@@ -136,9 +133,9 @@ impl Analyzer<'_> {
             );
             return true;
         }
-        let Self { resolver, script, collector, clause, .. } = self;
+        let Self { resolver, collector, clause, .. } = self;
         if !resolver.catalog_has_builtins() {
-            collector.record_effects_by_function_name(name, resolver, script, clause);
+            collector.record_effects_by_function_name(name, resolver, clause);
         }
         false
     }
@@ -189,6 +186,7 @@ impl NameResolver<'_> {
             || catalog.implicit_code().domains.iter().any(|domain| last(&domain.name))
             || catalog
                 .relations()
+                .iter()
                 .any(|r| r.name == name || r.columns.iter().any(|c| last(&c.type_name)))
     }
 
@@ -223,57 +221,6 @@ impl NameResolver<'_> {
 }
 
 impl FactCollector {
-    /// Returns the setting that `FROM pg_settings WHERE name = '…'` selects. Dump tools use this
-    /// form to change a setting only if it exists.
-    ///
-    /// Only the built-in view is known to have one row per name and an exact comparison. Another
-    /// relation of that name may contain anything.
-    pub(crate) fn pg_settings_filter_name(
-        &mut self,
-        select: &pb::SelectStmt,
-        resolver: &mut NameResolver<'_>,
-        script: &ScriptEffects,
-        clause: &ClauseContext,
-    ) -> Option<String> {
-        let [pg_query::Node { node: Some(NodeEnum::RangeVar(from)) }] =
-            select.from_clause.as_slice()
-        else {
-            return None;
-        };
-        let Some(NodeEnum::AExpr(condition)) = &select.where_clause.as_deref()?.node else {
-            return None;
-        };
-        // Built-in operators take precedence, unless the path lists another schema first.
-        let first = resolver.names.effective_path().find(|schema| !schema.starts_with("pg_temp"));
-        let equal = parse::strings(&condition.name) == ["="] && first == Some("pg_catalog");
-        let Some(NodeEnum::ColumnRef(column)) = &condition.lexpr.as_deref()?.node else {
-            return None;
-        };
-        let named = parse::strings(&column.fields) == ["name"];
-        let setting = condition.rexpr.as_deref().and_then(parse::string_constant)?;
-        let may_be = equal && named && from.relname == "pg_settings" && from.alias.is_none();
-        (may_be && self.is_system_relation(from, resolver, script, clause))
-            .then(|| setting.to_ascii_lowercase())
-    }
-
-    /// Returns true if a name refers to a system relation, and not to a CTE or a user's relation.
-    fn is_system_relation(
-        &mut self,
-        relation: &pb::RangeVar,
-        resolver: &mut NameResolver<'_>,
-        script: &ScriptEffects,
-        clause: &ClauseContext,
-    ) -> bool {
-        let is_query = relation.schemaname.is_empty()
-            && resolver.ctes.iter().any(|(name, _)| *name == relation.relname);
-        !is_query
-            && match self.resolve_relation(relation, resolver, script, clause) {
-                ResolvedRelation::System(schema) => schema == "pg_catalog",
-                ResolvedRelation::Relation(found) => found.oid < FIRST_USER_OID,
-                ResolvedRelation::Temporary | ResolvedRelation::Unknown => false,
-            }
-    }
-
     /// Analyses `set_config(name, value, local)` like SET.
     fn analyze_set_config(
         &mut self,
@@ -283,11 +230,6 @@ impl FactCollector {
         clause: &ClauseContext,
     ) {
         let named = args.iter().any(|a| matches!(a.node, Some(NodeEnum::NamedArgExpr(_))));
-        let by_name = match args.first().map(|a| &a.node) {
-            Some(Some(NodeEnum::ColumnRef(c))) => parse::strings(&c.fields) == ["name"],
-            _ => false,
-        };
-        let pinned = clause.pinned_setting.clone().filter(|_| by_name);
         let written = args.first().and_then(settings::constant_setting_name);
         // A cast could turn the value into another name. Only a top-level parameter is one of Bind.
         let parameter = match args.first().and_then(|it| it.node.as_ref()) {
@@ -306,7 +248,7 @@ impl FactCollector {
             (Some(index), ParameterValues::Bound(values)) => values.get(index).cloned().flatten(),
             _ => None,
         };
-        match written.or(pinned).or(bound) {
+        match written.or(bound) {
             Some(setting) if !named => {
                 if guardrails::is_read_only_mode_setting(&setting) {
                     self.add_session_effect(SessionEffect::ReadWrite);
@@ -319,6 +261,7 @@ impl FactCollector {
             }
             // A newer catalog would not help, so this is not a reason about the session.
             None if parameter.is_some() => {
+                self.rare_sql.insert(RareSql::ComputedSettingName);
                 self.invalidate_name_resolution(script);
                 self.mark_opaque(OpaqueReason::UnknownNode(
                     "set_config with a parameter that is no setting's name, or beside a table,"
@@ -326,6 +269,7 @@ impl FactCollector {
                 ));
             }
             _ => {
+                self.rare_sql.insert(RareSql::ComputedSettingName);
                 self.invalidate_name_resolution(script);
                 self.mark_opaque(OpaqueReason::Session(
                     "set_config with a setting name that is not a constant".into(),
@@ -383,7 +327,6 @@ impl FactCollector {
         &mut self,
         name: &str,
         resolver: &NameResolver<'_>,
-        script: &ScriptEffects,
         clause: &ClauseContext,
     ) {
         if runs_dynamic_sql(name) {
@@ -393,7 +336,7 @@ impl FactCollector {
             // ALTER SEQUENCE … RESTART by another name.
             self.add_kind(StatementKind::Alter, clause);
         }
-        if is_untrusted(name) || script.created_functions.contains(name) {
+        if is_untrusted(name) {
             self.mark_opaque(OpaqueReason::UntrustedFunction(name.to_owned()));
         }
         match builtin_functions::classify_disclosure(resolver.catalog, name) {

@@ -7,7 +7,6 @@ use writ_model::{Catalog, ColumnMasks, Function, OpaqueReason, StatementFacts};
 
 use crate::analyzer::Analyzer;
 use crate::mask_sql::mask;
-use crate::names::overlay::{CatalogOverlay, RelationChangeList};
 use crate::names::search_path::NameContext;
 use crate::routines::plpgsql;
 use crate::syntax_tree::parse;
@@ -27,8 +26,7 @@ pub fn are_functions_still_safe(
         |name: &&String| !name.starts_with("pg_catalog.") && !opened.contains(&name.as_str());
     let called: BTreeSet<&String> = facts.functions.iter().filter(called).collect();
     let judged = parse::with_enough_stack("", 0, || {
-        let changes = RelationChangeList::default();
-        let mut walk = Analyzer::new(CatalogOverlay::new(catalog, &changes), names, None);
+        let mut walk = Analyzer::new(catalog, names, None);
         let mut known = BTreeSet::new();
         let of_facts = |f: &&Function| called.contains(&format!("{}.{}", f.schema, f.name));
         for function in catalog.functions().iter().filter(of_facts) {
@@ -54,7 +52,7 @@ pub fn are_functions_still_safe(
                     &walk.script,
                 ),
             };
-            if found.is_none_or(|found| mask::reads_masked_column(catalog.into(), masks, &found)) {
+            if found.is_none_or(|found| mask::reads_masked_column(catalog, masks, &found)) {
                 return Ok((!walk.resolver.too_deep).then_some(false));
             }
             known.insert(format!("{}.{}", function.schema, function.name));

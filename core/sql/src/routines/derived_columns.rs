@@ -52,7 +52,7 @@ fn collect_derived_columns(catalog: &Catalog) -> Vec<DerivedColumn> {
         found.insert(DerivedColumn { column, from });
     }
     let names = NameContext::default();
-    let mut walk = Analyzer::new(catalog.into(), &names, None);
+    let mut walk = Analyzer::new(catalog, &names, None);
     for hook in &behind.hooks {
         match hook.event {
             HookEvent::Default | HookEvent::Generated | HookEvent::Virtual => {

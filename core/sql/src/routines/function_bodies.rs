@@ -62,20 +62,6 @@ impl Analyzer<'_> {
         }
     }
 
-    /// Returns true if a statement is known not to remove any relation. ALTER TABLE may drop a
-    /// sequence together with a column.
-    pub(crate) fn drops_no_relations(statement: &NodeEnum) -> bool {
-        use NodeEnum as N;
-        let alters = matches!(
-            statement,
-            N::AlterTableStmt(_)
-                | N::AlterSeqStmt(_)
-                | N::RenameStmt(_)
-                | N::AlterObjectSchemaStmt(_)
-        );
-        Self::changes_no_routines(statement) && !alters
-    }
-
     /// Analyses the statements of a body. Returns true if all of them are queries.
     pub(crate) fn analyze_body_queries(&mut self, tree: &mut pb::ParseResult) -> bool {
         tree.stmts
@@ -115,7 +101,7 @@ impl CodeTracker {
         resolver: &mut NameResolver<'_>,
         script: &ScriptEffects,
     ) -> Option<Rc<StatementFacts>> {
-        if script.has_earlier_ddl(resolver) && (script.code_changed || !resolver.is_compiled(oid)) {
+        if script.has_ddl && (script.code_changed || !resolver.is_compiled(oid)) {
             // The names in a body are resolved when it runs.
             return None;
         }
@@ -282,11 +268,9 @@ impl CodeTracker {
     ) -> Option<Rc<StatementFacts>> {
         let mut below = Analyzer::new(resolver.catalog, names, None);
         below.script.names_changed = script.names_changed && !resolved;
-        below.script.definitions_changed = script.definitions_changed;
         below.clause.in_body = true;
         below.resolver.reads_all_scopes = true;
         let allowed = self.bodies.allowed.clone();
-        below.script.created.clone_from(&script.created);
         std::mem::swap(&mut below.code.bodies, &mut self.bodies);
         // Callees resolve names with this body's search path. A body resolved at creation has no
         // path of its own.

@@ -119,7 +119,7 @@ impl ImplicitCodeAnalyzer<'_, '_> {
     /// last statement.
     pub(crate) fn record_implicit_code(&mut self) {
         let catalog = self.analyzer.resolver.catalog;
-        if !catalog.has_implicit_code() {
+        if !catalog.is_implicit_code_loaded() {
             return;
         }
         if !catalog.implicit_code().hooks.is_empty() {
@@ -138,7 +138,7 @@ impl ImplicitCodeAnalyzer<'_, '_> {
             }
         }
         if self.analyzer.code.implicit_uses.defines {
-            for hook in catalog.hooks(0).filter(|h| h.event == HookEvent::Definition) {
+            for hook in catalog.relation_hooks(0).filter(|h| h.event == HookEvent::Definition) {
                 self.record_user_function_call(hook.function);
             }
         }
@@ -149,7 +149,7 @@ impl ImplicitCodeAnalyzer<'_, '_> {
 
     fn record_code_run_on_read(&mut self, relation: &Relation, maintains: bool) {
         let catalog = self.analyzer.resolver.catalog;
-        for hook in catalog.hooks(relation.oid) {
+        for hook in catalog.relation_hooks(relation.oid) {
             match hook.event {
                 HookEvent::Virtual => self.record_user_function_call(hook.function),
                 HookEvent::Policy if self.analyzer.resolver.row_security_applies(relation) => {
@@ -196,7 +196,7 @@ impl ImplicitCodeAnalyzer<'_, '_> {
             let column = relation.columns.iter().find(|c| c.number == hook.column);
             column.is_some_and(|c| columns.contains(&c.name))
         };
-        for hook in catalog.hooks(relation.oid) {
+        for hook in catalog.relation_hooks(relation.oid) {
             let runs = match hook.event {
                 HookEvent::Default => {
                     self.analyzer.code.implicit_uses.defaults || (inserts && !given(hook))
@@ -245,19 +245,19 @@ impl ImplicitCodeAnalyzer<'_, '_> {
         let (mut next, mut seen) = (vec![oid], BTreeSet::from([oid]));
         while let Some(oid) = next.pop() {
             let acting = |key: &&RelationConstraint| key.has_action && key.referenced == oid;
-            for key in catalog.relation_constraints(oid).filter(acting) {
+            for key in catalog.constraints(oid).filter(acting) {
                 let Some(relation) = catalog.relation_by_oid(key.relation) else { continue };
                 if !seen.insert(key.relation) {
                     continue;
                 }
                 next.push(key.relation);
-                next.extend(catalog.children(key.relation));
+                next.extend(catalog.child_relation_oids(key.relation));
                 // PostgreSQL runs these actions as the table's owner, bypassing row security.
                 let runs = |hook: &&RelationHook| {
                     use HookEvent as E;
                     !matches!(hook.event, E::Virtual | E::Forced | E::Policy | E::Definition)
                 };
-                for hook in catalog.hooks(relation.oid).filter(runs) {
+                for hook in catalog.relation_hooks(relation.oid).filter(runs) {
                     self.record_hook_run(relation, hook);
                 }
             }
@@ -296,7 +296,7 @@ impl ImplicitCodeAnalyzer<'_, '_> {
             code.implicit_uses.types.append(&mut code.implicit_uses.new_column_types);
         }
         // A new relation may have columns of any type that was read.
-        let fills_new = writes && script.has_earlier_ddl(resolver);
+        let fills_new = writes && script.has_ddl;
         code.add_domain_base_types(resolver);
         // A harmless function that reads relations counts too: its reads are the statement's (E3).
         let harmful = |walk: &mut Analyzer<'_>, oid: u32| {
@@ -323,7 +323,8 @@ impl ImplicitCodeAnalyzer<'_, '_> {
         let mut written: Vec<u32> =
             collector.written_columns().into_iter().map(|(oid, _)| oid).collect();
         // A value of a relation's row type can be made without the relation.
-        let rows = catalog.relations().filter(|r| code.implicit_uses.types.contains(&r.name));
+        let rows =
+            catalog.relations().iter().filter(|r| code.implicit_uses.types.contains(&r.name));
         written.extend(rows.map(|r| r.oid));
         let mut used = collector.read_oids();
         used.extend(&written);
@@ -364,7 +365,7 @@ impl ImplicitCodeAnalyzer<'_, '_> {
         };
         for domain in catalog.implicit_code().domains.iter().filter(meant) {
             domain.functions.iter().for_each(|function| self.record_user_function_call(*function));
-            for relation in catalog.relations().filter(|r| r.oid >= FIRST_USER_OID) {
+            for relation in catalog.relations().iter().filter(|r| r.oid >= FIRST_USER_OID) {
                 if self
                     .analyzer
                     .resolver
@@ -473,7 +474,8 @@ impl NameResolver<'_> {
 
     /// Returns true if row security applies to this session's reads of `relation`.
     fn row_security_applies(&self, relation: &Relation) -> bool {
-        let forced = self.catalog.hooks(relation.oid).any(|h| h.event == HookEvent::Forced);
+        let forced =
+            self.catalog.relation_hooks(relation.oid).any(|h| h.event == HookEvent::Forced);
         relation.row_security && (forced || relation.owner != self.names.role)
     }
 

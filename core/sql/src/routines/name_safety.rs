@@ -12,13 +12,10 @@ impl NameResolver<'_> {
     /// Returns true if implicit code resolves names as intended: the search path is the role's
     /// default or unambiguous, and no temporary relation shadows a relation or a type.
     pub(crate) fn has_safe_name_resolution(&self, script: &ScriptEffects) -> bool {
-        if script.names_changed
-            || script.has_earlier_ddl(self)
-            || !self.names.standard_conforming_strings
-        {
+        if script.names_changed || script.has_ddl || !self.names.standard_conforming_strings {
             return false;
         }
-        let catalog = self.catalog.base_catalog();
+        let catalog = self.catalog;
         // System catalogs can be shadowed too: the temporary schema comes before `pg_catalog`.
         let hides = |name: &String| {
             name.starts_with("pg_")
@@ -41,7 +38,7 @@ impl NameResolver<'_> {
         if function < FIRST_USER_OID || !seen.insert(function) {
             return false;
         }
-        let catalog = self.catalog.base_catalog();
+        let catalog = self.catalog;
         let Some(text) = catalog.function_body(function).and_then(|body| body.body.as_deref())
         else {
             return false;
@@ -66,7 +63,7 @@ impl NameResolver<'_> {
     /// Returns true if no object in the schemas of the search path shares its name with an object
     /// elsewhere.
     fn is_search_path_unambiguous(&self) -> bool {
-        let catalog = self.catalog.base_catalog();
+        let catalog = self.catalog;
         let path: Vec<&str> =
             self.names.effective_path().filter(|s| !s.starts_with("pg_temp")).collect();
         let is_here = |schema: &String| schema != "pg_catalog" && path.contains(&schema.as_str());
@@ -97,7 +94,7 @@ impl NameResolver<'_> {
     /// Returns true if the search path omits a default schema that overrides built-in behaviour:
     /// functions with the names of built-in ones, or the comparison of `citext`.
     fn path_omits_builtin_overrides(&self, path: &[&str]) -> bool {
-        let catalog = self.catalog.base_catalog();
+        let catalog = self.catalog;
         let is_left_out = |schema: &String| {
             schema != "pg_catalog"
                 && self.names.is_on_default_path(schema)

@@ -34,14 +34,12 @@ impl Analyzer<'_> {
     /// syntax.
     pub(crate) fn record_syntax_as_old_server_call(&mut self, node: &NodeEnum) {
         let catalog = self.resolver.catalog;
-        if catalog.base_catalog().server_version_num >= FULL_SYNTAX_VERSION_MIN {
+        if catalog.server_version_num >= FULL_SYNTAX_VERSION_MIN {
             return;
         }
         for name in old_server_functions_for_syntax(node).unwrap_or_default() {
             let of_users = |oid: u32| oid >= FIRST_USER_OID;
-            if self.script.created_functions.contains(*name)
-                || catalog.functions_named(name).any(|f| of_users(f.oid))
-            {
+            if catalog.functions_named(name).any(|f| of_users(f.oid)) {
                 self.record_call(&[(*name).to_owned()], None);
             }
         }

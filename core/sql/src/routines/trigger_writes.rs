@@ -156,9 +156,9 @@ pub(crate) fn analyze_body(
         "sql" if !body.parsed => vec![plpgsql::SqlFragment::Statement(text.to_owned())],
         _ => return None,
     };
-    let mut walk = Analyzer::new(catalog.into(), names, None);
+    let mut walk = Analyzer::new(catalog, names, None);
     let names = walk.code.function_name_context(function, body, false, &walk.resolver)?;
-    let mut walk = Analyzer::new(catalog.into(), &names, None);
+    let mut walk = Analyzer::new(catalog, &names, None);
     // Variables are unknown names here. That does not affect which relations are written.
     let is_known = pieces.iter().all(|piece| walk.analyze_fragment(piece));
     if walk.resolver.has_casts_or_domains() {

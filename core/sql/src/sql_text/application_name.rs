@@ -6,7 +6,6 @@ use writ_model::label::{APPLICATION_NAME, LabelText};
 use writ_model::{Catalog, OpaqueReason};
 
 use crate::analyzer::Analyzer;
-use crate::names::overlay::{CatalogOverlay, RelationChangeList};
 use crate::resolve::qualify;
 use crate::syntax_tree::parse;
 use crate::{Analysis, NameContext};
@@ -31,8 +30,7 @@ impl Analysis {
     ) -> Result<Option<String>, OpaqueReason> {
         parse::with_enough_stack(&self.text, 0, || {
             let mut tree = parse::parse(&qualify::insert_qualifiers(&self.text, &self.qualifiers))?;
-            let changes = RelationChangeList::default();
-            let mut walk = Analyzer::new(CatalogOverlay::new(catalog, &changes), names, None);
+            let mut walk = Analyzer::new(catalog, names, None);
             let mut changed = false;
             for raw in &mut tree.stmts {
                 let Some(statement) = raw.stmt.as_deref_mut() else { continue };

@@ -10,5 +10,7 @@ pub(crate) mod normalize;
 pub(crate) mod operands;
 pub(crate) mod redact;
 pub(crate) mod shape;
+pub(crate) mod split;
 pub(crate) mod template;
+pub(crate) mod tool_statements;
 pub(crate) mod transaction_history;

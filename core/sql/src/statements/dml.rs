@@ -64,14 +64,7 @@ impl DmlAnalyzer<'_, '_> {
             insert.select_stmt.children(walk);
             let Some(relation) = insert.relation.as_ref() else { return };
             walk.collector.facts.rows.upserts |= insert.on_conflict_clause.is_some();
-            if insert.on_conflict_clause.is_some() && insert.returning_clause.is_some() {
-                walk.script.record_created_relation_read(
-                    relation,
-                    &walk.resolver,
-                    &mut walk.collector,
-                );
-            }
-            let (found, entry) = walk.collector.resolve_write_target(
+            let (found, entry) = walk.collector.resolve_target(
                 relation,
                 &mut walk.resolver,
                 &walk.script,
@@ -96,7 +89,7 @@ impl DmlAnalyzer<'_, '_> {
                 let excluded = RangeEntry::derived("excluded");
                 walk.resolver.push_entry(RangeEntry { unqualified: false, ..excluded });
                 columns.extend(assigned_columns(&conflict.target_list));
-                let kept = persisted_reads::set_list_copies_data(&mut conflict.target_list, true);
+                let kept = persisted_reads::upsert_copies_data(&mut conflict.target_list);
                 walk.collector.record_persisted_rows(kept, &walk.clause);
                 let proposed = (columns.as_slice(), insert.select_stmt.as_deref());
                 omission::inline_excluded_values(
@@ -154,8 +147,7 @@ impl DmlAnalyzer<'_, '_> {
         self.analyzer.with_query_level(|walk| {
             walk.analyze_ctes(update.with_clause.as_mut());
             let Some(relation) = update.relation.as_ref() else { return };
-            walk.script.record_created_relation_read(relation, &walk.resolver, &mut walk.collector);
-            let (found, entry) = walk.collector.resolve_write_target(
+            let (found, entry) = walk.collector.resolve_target(
                 relation,
                 &mut walk.resolver,
                 &walk.script,
@@ -198,8 +190,7 @@ impl DmlAnalyzer<'_, '_> {
         self.analyzer.with_query_level(|walk| {
             walk.analyze_ctes(delete.with_clause.as_mut());
             let Some(relation) = delete.relation.as_ref() else { return };
-            walk.script.record_created_relation_read(relation, &walk.resolver, &mut walk.collector);
-            let (found, entry) = walk.collector.resolve_write_target(
+            let (found, entry) = walk.collector.resolve_target(
                 relation,
                 &mut walk.resolver,
                 &walk.script,
@@ -251,8 +242,7 @@ impl DmlAnalyzer<'_, '_> {
         self.analyzer.with_query_level(|walk| {
             walk.analyze_ctes(merge.with_clause.as_mut());
             let Some(relation) = merge.relation.as_ref() else { return };
-            walk.script.record_created_relation_read(relation, &walk.resolver, &mut walk.collector);
-            let (found, entry) = walk.collector.resolve_write_target(
+            let (found, entry) = walk.collector.resolve_target(
                 relation,
                 &mut walk.resolver,
                 &walk.script,
@@ -324,21 +314,6 @@ impl FactCollector {
                 (None, RangeEntry::derived(name))
             }
         }
-    }
-
-    /// Resolves the target of a write that this statement performs.
-    fn resolve_write_target(
-        &mut self,
-        relation: &pb::RangeVar,
-        resolver: &mut NameResolver<'_>,
-        script: &ScriptEffects,
-        clause: &ClauseContext,
-    ) -> (Option<Relation>, RangeEntry) {
-        let target = self.resolve_target(relation, resolver, script, clause);
-        if target.0.is_none() {
-            script.record_created_relation_write(relation, resolver, self);
-        }
-        target
     }
 }
 

@@ -303,7 +303,7 @@ impl GuardrailPass<'_> {
         let schema = match parts {
             [] => None,
             [_] if self.names_changed => None,
-            [name] => match self.names.resolve_relation_name(self.catalog.into(), "", name) {
+            [name] => match self.names.resolve_relation_name(self.catalog, "", name) {
                 ResolvedRelation::Relation(found) => Some(found.schema.clone()),
                 ResolvedRelation::System(schema) => Some(schema.to_owned()),
                 ResolvedRelation::Temporary => Some("pg_temp".to_owned()),

@@ -5,6 +5,7 @@ pub(crate) mod guardrails;
 pub(crate) mod on_conflict;
 pub(crate) mod persisted_reads;
 pub(crate) mod query;
+mod setting_names;
 pub(crate) mod settings;
 mod single_values;
 pub(crate) mod small_limit;

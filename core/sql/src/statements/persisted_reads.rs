@@ -31,6 +31,8 @@ struct CopySourceFinder<'n> {
     assigned_column: Option<&'n str>,
     /// True if column references refer to a VALUES list in the statement.
     reads_values_list: bool,
+    /// True in `ON CONFLICT`. Anywhere else, `excluded` is the alias of a relation.
+    has_excluded_row: bool,
     is_found: bool,
 }
 
@@ -40,8 +42,9 @@ impl Visitor for CopySourceFinder<'_> {
             None => {}
             Some(NodeEnum::ColumnRef(column)) => {
                 let fields = parse::strings(&column.fields);
-                let is_offered =
-                    fields.len() > 1 && fields.first().is_some_and(|f| f == "excluded");
+                let is_offered = self.has_excluded_row
+                    && fields.len() > 1
+                    && fields.first().is_some_and(|f| f == "excluded");
                 let is_own = self.assigned_column.is_some()
                     && fields.last().map(String::as_str) == self.assigned_column;
                 self.is_found |= !(self.reads_values_list || is_offered || is_own);
@@ -71,8 +74,12 @@ pub(crate) fn insert_copies_data(rows: Option<&mut Node>) -> bool {
         }
         _ => false,
     };
-    let mut sources =
-        CopySourceFinder { assigned_column: None, reads_values_list, is_found: false };
+    let mut sources = CopySourceFinder {
+        assigned_column: None,
+        reads_values_list,
+        has_excluded_row: false,
+        is_found: false,
+    };
     rows.into_iter().for_each(|rows| rows.children(&mut sources));
     sources.is_found
 }
@@ -80,11 +87,24 @@ pub(crate) fn insert_copies_data(rows: Option<&mut Node>) -> bool {
 /// Returns true if an assignment copies from another column. `alone` is true if no other relation
 /// is in scope.
 pub(crate) fn set_list_copies_data(targets: &mut [Node], alone: bool) -> bool {
+    assignments_copy_data(targets, alone, false)
+}
+
+/// Returns true if an assignment of `ON CONFLICT` copies from another column.
+pub(crate) fn upsert_copies_data(targets: &mut [Node]) -> bool {
+    assignments_copy_data(targets, true, true)
+}
+
+fn assignments_copy_data(targets: &mut [Node], alone: bool, has_excluded_row: bool) -> bool {
     targets.iter_mut().any(|target| {
         let Some(NodeEnum::ResTarget(target)) = target.node.as_mut() else { return true };
         let assigned_column = alone.then_some(target.name.as_str());
-        let mut sources =
-            CopySourceFinder { assigned_column, reads_values_list: false, is_found: false };
+        let mut sources = CopySourceFinder {
+            assigned_column,
+            reads_values_list: false,
+            has_excluded_row,
+            is_found: false,
+        };
         target.val.children(&mut sources);
         sources.is_found
     })

@@ -8,6 +8,7 @@ use writ_model::{OpaqueReason, Relation, RelationKind, StatementKind};
 
 use crate::analyzer::{Analyzer, MaskRewriter, NameResolver};
 use crate::mask_sql::mask::{self, MaskedSource};
+use crate::mask_sql::mask_expressions::is_constant;
 use crate::mask_sql::splice::Splice;
 use crate::names::scope::{
     EMITTED_COLUMN_COST, NAMES_PER_BUDGET_UNIT, QueryLevel, RangeEntry, RangeSource, UNKNOWN_ALIAS,
@@ -50,13 +51,6 @@ impl Analyzer<'_> {
         }
         self.with_query_level(|walk| {
             walk.analyze_ctes(select.with_clause.as_mut());
-            let pinned = walk.collector.pg_settings_filter_name(
-                select,
-                &mut walk.resolver,
-                &walk.script,
-                &walk.clause,
-            );
-            let pinned = std::mem::replace(&mut walk.clause.pinned_setting, pinned);
             let few = std::mem::replace(&mut walk.clause.has_small_limit, has_small_limit(select));
             if let Some(into) = select.into_clause.as_mut() {
                 walk.collector.record_persisted_rows(true, &walk.clause);
@@ -101,7 +95,6 @@ impl Analyzer<'_> {
             walk.analyze_sort_items(&mut select.sort_clause, &names);
             select.limit_offset.children(walk);
             select.limit_count.children(walk);
-            walk.clause.pinned_setting = pinned;
             walk.clause.has_small_limit = few;
         });
     }
@@ -138,7 +131,7 @@ impl Analyzer<'_> {
         code.record_ddl_event();
         if let Some(relation) = &into.rel {
             collector.add_kind(StatementKind::Create, clause);
-            script.record_new_relation(relation, if_absent, false, resolver, collector, clause);
+            script.record_new_relation(relation, if_absent, resolver, collector, clause);
             // The tag of EXPLAIN ANALYZE does not count the stored rows.
             collector.facts.uncounted_changes |=
                 !clause.is_plan_only && collector.facts.kinds.contains(&StatementKind::Explain);
@@ -338,6 +331,12 @@ impl Analyzer<'_> {
                     relation.schemaname.clone_from(&found.schema);
                 }
                 collector.record_read(found, &[], only, resolver, clause);
+                if let Some(references) = &mut collector.references
+                    && found.definition.is_some()
+                    && !resolver.is_inside_view()
+                {
+                    references.views.insert(found.oid);
+                }
                 replacement = self.build_masking_subselect(found, relation);
                 if self.rewriter.masks.is_none() {
                     self.record_view_reads(found);
@@ -355,14 +354,7 @@ impl Analyzer<'_> {
                 self.rewriter.refuse_masked_system_relation(schema, &relation.relname);
                 RangeEntry::system(schema, &relation.relname, &alias)
             }
-            found @ (ResolvedRelation::Temporary | ResolvedRelation::Unknown) => {
-                if found == ResolvedRelation::Temporary {
-                    self.script.record_created_relation_read(
-                        relation,
-                        &self.resolver,
-                        &mut self.collector,
-                    );
-                }
+            ResolvedRelation::Temporary | ResolvedRelation::Unknown => {
                 RangeEntry::derived(if alias.is_empty() { &relation.relname } else { &alias })
             }
         };
@@ -436,9 +428,11 @@ impl Analyzer<'_> {
         };
         let Self { resolver, rewriter, .. } = self;
         let places = resolver.needed_system_columns(found, rewriter);
-        let has_no_privilege = masks.is_for_limited_role() && !found.is_system();
-        let is_computed = |column: &&String| !has_no_privilege && rewriter.is_column_read(column);
-        let computed = masked.keys().filter(is_computed).collect();
+        let computed = masked
+            .iter()
+            .filter(|(column, mask)| !is_constant(mask) && rewriter.is_column_read(column))
+            .map(|(column, _)| column)
+            .collect();
         let named = rewriter
             .named_columns
             .as_ref()
@@ -489,7 +483,7 @@ impl NameResolver<'_> {
 
     /// Returns the oid of a plain table without children, for which `tableoid` is constant.
     fn constant_tableoid(&self, relation: &Relation) -> Option<u32> {
-        let alone = self.catalog.children(relation.oid).is_empty();
+        let alone = self.catalog.child_relation_oids(relation.oid).is_empty();
         (alone && relation.kind == RelationKind::Table).then_some(relation.oid)
     }
 

@@ -2,13 +2,14 @@
 //! settings.
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
-use writ_model::{OpaqueReason, StatementKind};
+use writ_model::{Catalog, OpaqueReason, StatementKind};
 
 use crate::analyzer::{ClauseContext, FactCollector, MaskRewriter, NameResolver};
 use crate::charset::Charset;
-use crate::hints::is_valid_setting_name;
+use crate::hints::{UNBOUND_SETTING, is_valid_setting_name};
 use crate::masking::client_values;
 use crate::names::scope::{RangeEntry, RangeSource};
+use crate::statements::setting_names::{has_installed_extension_prefix, is_known_setting};
 use crate::syntax_tree::parse;
 
 /// The name prefix of the gateway's own settings.
@@ -73,6 +74,15 @@ pub(crate) fn classify_setting(name: &str) -> SettingEffect {
     }
 }
 
+/// Returns true if the setting `name`, in lower case, is refused unless the principal is a service without masks.
+pub(crate) fn is_unlisted_setting(name: &str, catalog: &Catalog) -> bool {
+    if name == UNBOUND_SETTING || classify_setting(name) != SettingEffect::Harmless {
+        // Policy decides on these.
+        return false;
+    }
+    !is_known_setting(name) || has_installed_extension_prefix(name, catalog)
+}
+
 /// Returns true if a client may pass the setting `name`, in lower case, at startup. These are the
 /// settings that it may SET without restriction.
 #[must_use]
@@ -81,6 +91,7 @@ pub fn is_startup_setting_allowed(name: &str) -> bool {
         && name.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'.'))
         && !name.starts_with(GATEWAY_SETTINGS_PREFIX)
         && classify_setting(name) == SettingEffect::Harmless
+        && is_known_setting(name)
 }
 
 /// Returns a setting name that is given as a constant. Returns `None` if a cast such as

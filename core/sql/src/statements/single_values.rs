@@ -4,9 +4,9 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::catalog::FIRST_USER_OID;
 
 use crate::masking::client_values;
-use crate::names::overlay::CatalogOverlay;
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::{Visitor, visit_node_children};
+use writ_model::Catalog;
 
 /// Built-in functions that are common in upserts and return one value per row. Any other function
 /// may return a set.
@@ -68,7 +68,7 @@ pub(crate) const KNOWN_SCALAR_FUNCTIONS: &[&str] = &[
 
 /// A visitor that searches for calls that may return a set.
 pub(crate) struct SetReturningFinder<'a> {
-    pub(crate) catalog: CatalogOverlay<'a>,
+    pub(crate) catalog: &'a Catalog,
     /// The columns of the relation that the values come from, if there is one.
     pub(crate) columns: Option<&'a [String]>,
     pub(crate) may_return_set: bool,
@@ -108,7 +108,7 @@ impl Visitor for SetReturningFinder<'_> {
 
 /// Returns true if a node yields one value from its operands. Function calls are checked
 /// separately.
-pub(crate) fn yields_single_value(node: &NodeEnum, catalog: CatalogOverlay<'_>) -> bool {
+pub(crate) fn yields_single_value(node: &NodeEnum, catalog: &Catalog) -> bool {
     use NodeEnum as N;
     match node {
         // `(value).name` calls `name` if there is no such field, and a user-defined operator calls

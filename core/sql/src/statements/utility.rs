@@ -14,22 +14,36 @@ use crate::analyzer::{
 use crate::mask_sql::mask;
 use crate::names::scope::{RangeEntry, all_columns};
 use crate::names::search_path::ResolvedRelation;
+use crate::rare_sql::RareSql;
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::{Children, Visitor};
 
 fn analyze_execute(walk: &mut Analyzer<'_>, execute: &mut pb::ExecuteStmt) {
     walk.collector.add_kind(Kind::Prepare, &walk.clause);
-    // A statement prepared here is already in the facts, but a write counts each time.
-    let is_told = walk.collector.facts.prepares.contains(&execute.name)
-        && !walk.collector.facts.kinds.iter().any(|kind| kind.is_modifying());
-    if !is_told {
-        walk.collector.facts.executes.insert(execute.name.clone());
-    }
-    if walk.script.is_name_resolution_stale(&walk.resolver) {
+    walk.collector.facts.executes.insert(execute.name.clone());
+    if walk.script.names_changed {
         // PostgreSQL plans the statement again with the current names.
+        walk.collector.uses_stale_name = true;
         walk.collector.record_stale_name(&execute.name);
     }
+    if !execute.params.iter().all(is_plain_argument) {
+        walk.collector.rare_sql.insert(RareSql::ExecuteArgument);
+    }
+
+    // Even EXPLAIN evaluates the arguments.
+    let is_plan_only = std::mem::replace(&mut walk.clause.is_plan_only, false);
     execute.children(walk);
+    walk.clause.is_plan_only = is_plan_only;
+}
+
+/// Returns true for a constant, a parameter, or an array of those, as drivers write them.
+fn is_plain_argument(argument: &Node) -> bool {
+    match &argument.node {
+        Some(NodeEnum::AConst(_) | NodeEnum::ParamRef(_)) => true,
+        Some(NodeEnum::TypeCast(cast)) => cast.arg.as_deref().is_some_and(is_plain_argument),
+        Some(NodeEnum::AArrayExpr(array)) => array.elements.iter().all(is_plain_argument),
+        _ => false,
+    }
 }
 
 impl Analyzer<'_> {
@@ -67,7 +81,7 @@ impl Analyzer<'_> {
                 collector.add_kind(Kind::Cursor, clause)
             }
             NodeEnum::TransactionStmt(transaction) => {
-                collector.analyze_transaction(transaction, resolver, script, clause)
+                collector.analyze_transaction(transaction, script, clause)
             }
             NodeEnum::VariableSetStmt(set) => collector.analyze_set(set, resolver, script, clause),
             NodeEnum::VariableShowStmt(show) => {
@@ -144,12 +158,9 @@ impl Analyzer<'_> {
                         self.record_truncate_cascade(found.oid);
                     }
                 }
-                ResolvedRelation::Temporary => self.script.record_created_relation_write(
-                    relation,
-                    &self.resolver,
-                    &mut self.collector,
-                ),
-                ResolvedRelation::System(_) | ResolvedRelation::Unknown => {}
+                ResolvedRelation::Temporary
+                | ResolvedRelation::System(_)
+                | ResolvedRelation::Unknown => {}
             }
         }
     }
@@ -159,11 +170,11 @@ impl Analyzer<'_> {
         let catalog = self.resolver.catalog;
         let (mut next, mut emptied) = (vec![oid], BTreeSet::from([oid]));
         while let Some(oid) = next.pop() {
-            next.extend(catalog.children(oid));
+            next.extend(catalog.child_relation_oids(oid));
             let foreign = |key: &&RelationConstraint| {
                 key.kind == RelationConstraintKind::Foreign && key.referenced == oid
             };
-            for key in catalog.relation_constraints(oid).filter(foreign) {
+            for key in catalog.constraints(oid).filter(foreign) {
                 if emptied.insert(key.relation)
                     && let Some(referring) = catalog.relation_by_oid(key.relation)
                 {
@@ -224,15 +235,7 @@ impl Analyzer<'_> {
                 let name = format!("{schema}.{}", relation.relname);
                 self.collector.mark_opaque(OpaqueReason::UnknownRelation(name));
             }
-            ResolvedRelation::Temporary if copy.is_from => self
-                .script
-                .record_created_relation_write(&relation, &self.resolver, &mut self.collector),
-            ResolvedRelation::Temporary => self.script.record_created_relation_read(
-                &relation,
-                &self.resolver,
-                &mut self.collector,
-            ),
-            ResolvedRelation::Unknown => {}
+            ResolvedRelation::Temporary | ResolvedRelation::Unknown => {}
         }
     }
 
@@ -246,6 +249,9 @@ impl Analyzer<'_> {
         };
         // COPY of a table leaves its children out.
         collector.record_read(found, &columns, true, resolver, clause);
+        if let Some(references) = &mut collector.references {
+            references.note_read(found, &columns, true, false);
+        }
         let Some(masks) = rewriter.masks else { return self.record_view_reads(found) };
         if mask::effective_column_masks(resolver.catalog, masks, found, true).is_empty()
             && found.definition.is_none()
@@ -392,14 +398,13 @@ impl FactCollector {
     ) {
         self.mark_opaque(OpaqueReason::DynamicSql(what.to_owned()));
         self.invalidate_name_resolution(script);
-        script.invalidate_catalog(self, clause);
+        script.record_redefinition(self, clause);
         self.add_session_effect(SessionEffect::TransactionEnd);
     }
 
     fn analyze_transaction(
         &mut self,
         transaction: &pb::TransactionStmt,
-        resolver: &NameResolver<'_>,
         script: &mut ScriptEffects,
         clause: &ClauseContext,
     ) {
@@ -409,7 +414,7 @@ impl FactCollector {
             K::TransStmtBegin | K::TransStmtStart | K::TransStmtSavepoint | K::TransStmtRelease => {
             }
             // ROLLBACK TO undoes settings as well.
-            _ => self.record_transaction_end(resolver, script),
+            _ => self.record_transaction_end(script),
         }
         if matches!(transaction.kind(), K::TransStmtRollback | K::TransStmtRollbackTo) {
             self.add_session_effect(SessionEffect::Undo);
@@ -422,7 +427,7 @@ impl FactCollector {
             self.mark_opaque(OpaqueReason::Session(
                 "a prepared transaction would outlive its session and its approvals; use BEGIN and COMMIT instead".to_owned(),
             ));
-            script.invalidate_catalog(self, clause);
+            script.record_redefinition(self, clause);
         }
     }
 
@@ -467,15 +472,11 @@ impl FactCollector {
         }
     }
 
-    /// Records the end of a transaction.
-    ///
-    /// It may undo settings and DDL of earlier query strings, which only the session knows. This
-    /// query string's own changes are not tracked past it, because other sessions can then modify
-    /// the new objects.
-    fn record_transaction_end(&mut self, resolver: &NameResolver<'_>, script: &mut ScriptEffects) {
+    /// Records the end of a transaction. It may undo settings and DDL of earlier query strings, which only the
+    /// session knows.
+    fn record_transaction_end(&mut self, script: &mut ScriptEffects) {
         self.add_session_effect(SessionEffect::TransactionEnd);
         script.names_changing |= self.facts.session.contains(&SessionEffect::Names);
-        script.definitions_changed |= script.has_earlier_ddl(resolver);
     }
 
     /// Records uses of relations without any of their columns.
@@ -566,7 +567,7 @@ fn adapt_lock_mode_for_writer_role(
     const ROW_EXCLUSIVE: i32 = 3;
     if lock.mode == ACCESS_SHARE
         && rewriter.masks.is_some_and(writ_model::ColumnMasks::is_for_limited_role)
-        && resolver.catalog.base_catalog().server_version_num < 160_000
+        && resolver.catalog.server_version_num < 160_000
     {
         lock.mode = ROW_EXCLUSIVE;
         rewriter.is_changed = true;

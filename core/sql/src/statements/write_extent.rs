@@ -10,14 +10,13 @@ use std::collections::BTreeSet;
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::facts::WriteExtent;
 use writ_model::implicit_code::{RelationConstraint, RelationConstraintKind};
-use writ_model::{Relation, RelationKind};
+use writ_model::{Catalog, Relation, RelationKind};
 
 use crate::analyzer::{
     Analyzer, ClauseContext, DmlAnalyzer, FactCollector, NameResolver, ScriptEffects,
 };
 use crate::masking::{client_values, equality_filters};
-use crate::names::overlay::CatalogOverlay;
-use crate::names::scope::{ColumnLookup, RangeEntry, relatives_sharing_rows};
+use crate::names::scope::{ColumnLookup, RangeEntry, has_no_relatives, relatives_sharing_rows};
 use crate::names::search_path::ResolvedRelation;
 use crate::statements::single_values::SetReturningFinder;
 use crate::statements::tautologies::{self, WriteTarget};
@@ -51,7 +50,7 @@ impl DmlAnalyzer<'_, '_> {
         let target = WriteTarget { alias: &entry.alias, relation: found };
         let along = collector.max_cascaded_rows_per_row(found, does, resolver, script, clause);
         let few = script.is_temporary_target(relation, resolver)
-            || resolver.selects_few_rows(condition, found, entry, along, script);
+            || resolver.selects_few_rows(condition, found, entry, along);
         let extent = if few {
             WriteExtent::Bounded
         } else if condition.is_some_and(|c| tautologies::can_exclude_rows(c, target))
@@ -99,14 +98,8 @@ impl DmlAnalyzer<'_, '_> {
             let own = clause.condition.as_deref();
             filtered &= is_joined || own.is_some_and(|c| tautologies::can_exclude_rows(c, target));
         }
-        let named = matched_only
-            && self.analyzer.resolver.selects_few_rows(
-                joined,
-                found,
-                entry,
-                along,
-                &self.analyzer.script,
-            );
+        let named =
+            matched_only && self.analyzer.resolver.selects_few_rows(joined, found, entry, along);
         let extent = if !changes
             || named
             || self.analyzer.script.is_temporary_target(relation, &self.analyzer.resolver)
@@ -191,7 +184,7 @@ impl FactCollector {
             for member in members(oid) {
                 let acts =
                     |key: &&RelationConstraint| key.has_action && key.referenced == member.oid;
-                for key in resolver.catalog.relation_constraints(member.oid).filter(acts) {
+                for key in resolver.catalog.constraints(member.oid).filter(acts) {
                     let set = key.referenced_columns.iter().any(|n| is_set(member, n));
                     if oid == relation.oid && !set {
                         continue;
@@ -332,13 +325,8 @@ impl NameResolver<'_> {
         found: Option<&Relation>,
         entry: &RangeEntry,
         along: u32,
-        script: &ScriptEffects,
     ) -> bool {
         let (Some(condition), Some(relation)) = (condition, found) else { return false };
-        // A relation that this query string altered may have lost its key.
-        if self.catalog.has_changes() || script.definitions_changed {
-            return false;
-        }
         BoundedWriteCheck {
             catalog: self.catalog,
             entry,
@@ -351,9 +339,9 @@ impl NameResolver<'_> {
 
 /// Returns true if the server's statistics show exactly one row. They can be out of date, so a write to such a
 /// table counts as filtered, not as bounded.
-fn statistics_show_one_row(catalog: CatalogOverlay<'_>, relation: &Relation) -> bool {
+fn statistics_show_one_row(catalog: &Catalog, relation: &Relation) -> bool {
     relation.kind == RelationKind::Table
-        && catalog.has_no_inheritance(relation)
+        && has_no_relatives(catalog, relation)
         && (1.0..2.0).contains(&relation.row_estimate)
 }
 
@@ -366,7 +354,7 @@ fn bounded_write_row_limit(along: u32) -> usize {
 
 /// Checks whether a write's condition selects few rows of its target.
 struct BoundedWriteCheck<'a> {
-    catalog: CatalogOverlay<'a>,
+    catalog: &'a Catalog,
     entry: &'a RangeEntry,
     relation: &'a Relation,
     /// The maximum number of rows that counts as few.
@@ -388,7 +376,7 @@ impl BoundedWriteCheck<'_> {
             .collect();
         let oid = self.relation.oid;
         // Neither the primary key nor `ctid` is unique across inheritance children.
-        let alone = self.catalog.children(oid).is_empty();
+        let alone = self.catalog.child_relation_oids(oid).is_empty();
         let placed = |p: &ColumnRestriction| matches!(p, ColumnRestriction::Place(rows) if *rows <= self.rows_max);
         if alone && pinned.iter().any(placed) {
             return true;
@@ -397,7 +385,7 @@ impl BoundedWriteCheck<'_> {
             key.kind == RelationConstraintKind::Primary && key.relation == oid
         };
         (alone || self.relation.kind == RelationKind::PartitionedTable)
-            && self.catalog.relation_constraints(oid).filter(|key| is_key(key)).any(|key| {
+            && self.catalog.constraints(oid).filter(|key| is_key(key)).any(|key| {
                 max_matching_rows(key, &pinned).is_some_and(|rows| rows <= self.rows_max)
             })
     }

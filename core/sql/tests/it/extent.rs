@@ -73,7 +73,6 @@ fn writes_that_select_few_rows_by_key_are_bounded() {
         "INSERT INTO orders (id) VALUES (generate_series(1, 300))",
         "INSERT INTO orders SELECT * FROM orders ON CONFLICT DO NOTHING",
         "UPDATE mine SET a = 1",
-        "CREATE TEMP TABLE new (a int); UPDATE new SET a = 1",
         "EXPLAIN DELETE FROM orders",
         "SELECT 1",
         "BEGIN",

@@ -171,7 +171,7 @@ const CASES: &[(&str, &str)] = &[
     ),
     (
         "SELECT set_config(name, 'x', false) FROM pg_settings WHERE name = 'search_path '",
-        "select+server; r pg_catalog.pg_settings(name); w ; f pg_catalog.set_config",
+        "select; r pg_catalog.pg_settings(name); w ; f pg_catalog.set_config; s Names; opaque set_config with a setting name that is not a constant",
     ),
     (
         "SELECT set_config('role', 'app', false)",
@@ -260,20 +260,6 @@ fn parameters_and_prepared_statements_are_counted() {
     assert_eq!(facts.statements, 2);
     assert!(facts.prepares.contains("p"));
     assert!(facts.executes.contains("q"));
-}
-
-#[test]
-fn executing_a_read_prepared_in_the_same_query_needs_no_lookup() {
-    for (text, asked) in [
-        ("PREPARE p AS SELECT id FROM plain; EXECUTE p; EXECUTE p; DEALLOCATE p", false),
-        ("EXECUTE p; PREPARE p AS SELECT 1", true),
-        // Each time tries other values.
-        ("PREPARE p(int) AS INSERT INTO plain (id) VALUES ($1); EXECUTE p(1); EXECUTE p(2)", true),
-    ] {
-        let found = analysis(text);
-        assert!(found.facts().opaque.is_empty(), "{text}");
-        assert_eq!(found.facts().executes.contains("p"), asked, "{text}");
-    }
 }
 
 #[test]

@@ -1,8 +1,9 @@
 //! Tests of the facts that guardrails use: cursors, uncounted writes, escapes from read-only mode,
 //! and the schemas of new objects.
 
+use writ_model::approval::deployment::DeploymentAllowance;
 use writ_model::facts::{CursorUse, SessionEffect, ValueRetention};
-use writ_sql::{NameContext, analyze};
+use writ_sql::{NameContext, analyze, guarded_effects};
 
 use crate::shop::{analysis, catalog};
 
@@ -224,4 +225,22 @@ fn ddl_reports_the_schema_and_kind_of_its_objects() {
         );
         assert_eq!(found.trim(), expected, "{text}");
     }
+}
+
+#[test]
+fn a_type_change_that_ignores_the_old_values_destroys_them() {
+    let destroys = |using: &str| {
+        let text = format!("ALTER TABLE orders ALTER note TYPE int {using}");
+        let effects = guarded_effects(
+            &text,
+            &catalog(),
+            &NameContext::default(),
+            &DeploymentAllowance::default(),
+        );
+        !effects.expect("SQL").destroyed.0.is_empty()
+    };
+    assert_eq!(
+        ["USING NULL", "USING id", "USING length(orders.note)", ""].map(destroys),
+        [true, true, false, false]
+    );
 }

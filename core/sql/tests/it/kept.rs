@@ -2,7 +2,7 @@
 
 use writ_model::ColumnMasks;
 use writ_model::mask::ColumnMask;
-use writ_sql::{MASK_INSERT_ERROR, NameContext, Rewrite, analyze};
+use writ_sql::{MASK_INSERT_ERROR, MASK_OVERWRITE_ERROR, NameContext, Rewrite, analyze};
 use writ_testkit::PostgresServer;
 
 use crate::kinds::{KINDS, TYPES, masks, rewritten, schema, with_key};
@@ -47,9 +47,15 @@ INSERT INTO people VALUES (1, 'Ann', '113-17-1017', '1980-02-03', 4000, true, 's
 INSERT INTO others VALUES (1, 'Cy');";
 
 fn people_masks() -> ColumnMasks {
+    masks_with_name_mask("redact")
+}
+
+/// Returns masks that redact every sensitive column but `name`.
+fn masks_with_name_mask(name_kind: &str) -> ColumnMasks {
     let mut masks = ColumnMasks::default();
     let mut add = |relation: &str, column: &str, tag: &str| {
-        let (kind, tag) = ("redact".parse().expect("a kind"), tag.parse().expect("a tag"));
+        let kind = if column == "name" { name_kind } else { "redact" };
+        let (kind, tag) = (kind.parse().expect("a kind"), tag.parse().expect("a tag"));
         masks.insert("public", relation, column, ColumnMask { kind, tag });
     };
     for relation in ["people", "empty"] {
@@ -66,13 +72,20 @@ fn people_masks() -> ColumnMasks {
 /// Runs `text` as the edge would, then rolls back. Returns its output and the resulting rows of
 /// `people`.
 fn run(server: &PostgresServer, text: &str) -> String {
+    run_with_masks(server, text, &people_masks())
+}
+
+fn run_with_masks(server: &PostgresServer, text: &str, masks: &ColumnMasks) -> String {
     let (catalog, names) = (server.read_catalog(), NameContext::default());
     let analysis = analyze(text, &catalog, &names);
-    let sent = match analysis.rewrite(&catalog, &names, &people_masks()) {
+    let sent = match analysis.rewrite(&catalog, &names, masks) {
         Ok(Rewrite::Text(text)) => text,
         Ok(Rewrite::Unchanged) => text.to_owned(),
         Err(reason) => return reason.detail().to_owned(),
     };
+    let checked = analysis.check_rewrite(&sent, &catalog, &names, masks);
+    assert!(checked.is_ok(), "{text} became {sent}: {checked:?}");
+
     let people = "SELECT * FROM people ORDER BY id";
     server.run_script(&format!("BEGIN; {sent}; {people}; ROLLBACK;")).trim().to_owned()
 }
@@ -83,54 +96,58 @@ const BO: &str = "2|Bo||1990-01-01|10.00|f|tin";
 /// The ways in which forms, ORMs and scripts save a row that still contains masked values.
 const SAVED: &[&str] = &[
     "UPDATE people SET name = '***', ssn = '***-**-****', born = '1900-01-01', pay = 0, paid = false, tier = 'gold' WHERE id = 1",
-    "UPDATE people SET (name, tier) = ('***', 'gold') WHERE id = 1",
-    "UPDATE people p SET name = v.n, tier = v.t FROM (VALUES (1, '***', 'gold')) v(id, n, t) WHERE p.id = v.id",
     "INSERT INTO people VALUES (1, '***', '***-**-****', '1900-01-01', 0, false, 'gold') ON CONFLICT (id) DO UPDATE \
      SET name = EXCLUDED.name, ssn = EXCLUDED.ssn, born = EXCLUDED.born, pay = EXCLUDED.pay, paid = EXCLUDED.paid, tier = EXCLUDED.tier",
+    "UPDATE people SET name = COALESCE(NULL, name), ssn = ssn, tier = 'gold' WHERE id = 1",
+    "UPDATE people SET name = COALESCE('***', name), tier = COALESCE('gold', tier) WHERE id = 1",
+    "UPDATE public.people SET name = COALESCE(NULL, public.people.name), tier = 'gold' WHERE public.people.id = 1",
+];
+
+/// Ways to save a mask in which only the server can recognize it. A constant mask then cannot be left out.
+const SAVED_INDIRECTLY: &[&str] = &[
+    "UPDATE people SET (name, tier) = ('***', 'gold') WHERE id = 1",
+    "UPDATE people p SET name = v.n, tier = v.t FROM (VALUES (1, '***', 'gold')) v(id, n, t) WHERE p.id = v.id",
     "MERGE INTO people p USING (VALUES (1, '***', 'gold')) v(id, n, t) ON p.id = v.id \
-     WHEN MATCHED THEN UPDATE SET name = v.n, tier = v.t",
+     WHEN MATCHED THEN UPDATE SET name = btrim(v.n), tier = v.t",
     // Mappers that save many at once.
     "UPDATE people SET name = CASE WHEN (id = 1) THEN '***' WHEN (id = 2) THEN 'Bo' ELSE NULL END, \
-     pay = CASE WHEN id = 1 THEN 0 WHEN id = 2 THEN 10 END::numeric(9,2), \
      tier = CASE id WHEN 1 THEN 'gold' ELSE tier END WHERE id IN (1, 2)",
     "UPDATE people p SET name = v.n, tier = v.t FROM unnest(ARRAY[1], ARRAY['***'], ARRAY['gold']) v(id, n, t) WHERE p.id = v.id",
     "UPDATE people p SET name = v.n, tier = v.t \
      FROM (SELECT unnest(ARRAY[1]) AS id, unnest(ARRAY['***']) AS n, 'gold' AS t) v WHERE p.id = v.id",
+    // Expressions that compute the mask.
     "UPDATE people SET name = '**' || '*', tier = 'gold' WHERE id = 1",
-    "UPDATE people SET name = repeat('*', 3), ssn = concat('***-**', '-****'), tier = 'gold' WHERE id = 1",
+    "UPDATE people SET name = repeat('*', 3), tier = 'gold' WHERE id = 1",
     "UPDATE people SET name = (SELECT '***'), tier = 'gold' WHERE id = 1",
     "UPDATE people SET (name, tier) = (SELECT '***', 'gold') WHERE id = 1",
-    // In whatever clothes it comes.
     "UPDATE people SET name = ('{***}'::text[])[1], tier = 'gold' WHERE id = 1",
-    "UPDATE people SET name = greatest('***', ''), ssn = regexp_replace('***-**-****', 'x', 'y'), tier = 'gold' WHERE id = 1",
-    "UPDATE people SET name = normalize('***'), born = make_date(1900, 1, 1), tier = 'gold' WHERE id = 1",
+    "UPDATE people SET name = greatest('***', ''), tier = 'gold' WHERE id = 1",
+    "UPDATE people SET name = normalize('***'), tier = 'gold' WHERE id = 1",
     "UPDATE people SET name = '{\"a\": \"***\"}'::json ->> 'a', tier = 'gold' WHERE id = 1",
     "UPDATE people SET name = (SELECT v.n FROM (VALUES ('***')) v(n)), tier = 'gold' WHERE id = 1",
     "UPDATE people SET name = left('***' || random(), 3), tier = 'gold' WHERE id = 1",
-    "UPDATE people SET (name, born, pay, tier) = (SELECT v.n, v.b::date, v.p, v.t \
-     FROM (VALUES ('***', '1900-01-01', 0, 'gold')) v(n, b, p, t)) WHERE id = 1",
     "INSERT INTO people VALUES (1, '***', NULL, NULL, 0, NULL, 'gold') ON CONFLICT (id) DO UPDATE \
-     SET (name, pay, tier) = (SELECT EXCLUDED.name, EXCLUDED.pay, 'gold' FROM generate_series(1, 1))",
-    "MERGE INTO people p USING (VALUES (1, '***', 'gold')) v(id, n, t) ON p.id = v.id \
-     WHEN MATCHED THEN UPDATE SET name = btrim(v.n), tier = v.t",
-    // Its own value stays where it is.
-    "UPDATE people SET name = COALESCE(NULL, name), ssn = ssn, pay = COALESCE(pay, 5), tier = 'gold' WHERE id = 1",
-    "UPDATE people SET name = COALESCE('***', name), tier = COALESCE('gold', tier) WHERE id = 1",
-    "UPDATE public.people SET name = COALESCE(NULL, public.people.name), tier = 'gold' WHERE public.people.id = 1",
-    "UPDATE people p SET name = CASE WHEN p.tier = 'x' THEN 'Di' ELSE p.name END, tier = 'gold' WHERE id = 1",
-    "UPDATE people SET (name, tier) = ROW(COALESCE(NULLIF('', ''), name::text), 'gold') WHERE id = 1",
-    "INSERT INTO people (id, name, tier) VALUES (1, '***', 'gold') ON CONFLICT (id) DO UPDATE \
-     SET name = COALESCE(EXCLUDED.name, people.name), tier = EXCLUDED.tier",
-    "MERGE INTO people p USING (VALUES (1, NULL, 'gold')) v(id, n, t) ON p.id = v.id \
-     WHEN MATCHED THEN UPDATE SET name = COALESCE(v.n, p.name), tier = v.t",
-    // A mask shows whether there is a value.
-    "UPDATE people SET tier = 'gold' WHERE name IS NOT NULL AND people.ssn IS NOT NULL",
-    "UPDATE people p SET name = CASE WHEN p.name IS NULL THEN 'x' ELSE p.name END, \
-     tier = CASE WHEN ssn IS NULL THEN 'tin' ELSE 'gold' END",
-    "INSERT INTO people (id, name) VALUES (1, 'x') ON CONFLICT (id) DO UPDATE SET tier = 'gold' WHERE people.ssn IS NOT NULL",
-    "PREPARE save AS UPDATE people SET name = $1, born = $2, pay = $3, tier = $4 WHERE id = $5; \
-     EXECUTE save ('***', '1900-01-01', 0, 'gold', 1)",
+     SET (name, tier) = (SELECT EXCLUDED.name, 'gold' FROM generate_series(1, 1))",
 ];
+
+#[test]
+fn a_mask_that_is_saved_indirectly_keeps_the_real_value_or_fails() {
+    let server = PostgresServer::start();
+    assert_eq!(server.run_script(PEOPLE), "");
+    let gold = format!("{ANN}|gold\n{BO}");
+
+    // This mask shows nothing of a short name.
+    let computed = masks_with_name_mask("partial(0,4)");
+    for text in SAVED_INDIRECTLY {
+        assert_eq!(run_with_masks(&server, text, &computed), gold, "{text}");
+
+        let with_constant = run(&server, text);
+        assert!(
+            with_constant == gold || with_constant.contains(MASK_OVERWRITE_ERROR),
+            "{text}: {with_constant}"
+        );
+    }
+}
 
 #[test]
 fn saving_a_row_with_masks_preserves_the_real_values() {
@@ -152,7 +169,7 @@ fn saving_a_row_with_masks_preserves_the_real_values() {
         ("UPDATE people SET pay = 0 WHERE id = 1", "1|Ann|113-17-1017|1980-02-03|0.00|t|silver"),
         ("UPDATE people SET ssn = NULL WHERE id = 1", "1|Ann||1980-02-03|4000.00|t|silver"),
         (
-            "UPDATE people SET name = COALESCE('Di', name), ssn = COALESCE(ssn, 'x'), pay = abs(5) WHERE id = 1",
+            "UPDATE people SET name = COALESCE('Di', name), pay = abs(5) WHERE id = 1",
             "1|Di|113-17-1017|1980-02-03|5.00|t|silver",
         ),
         (
@@ -167,7 +184,7 @@ fn saving_a_row_with_masks_preserves_the_real_values() {
         ["paid = false, tier = 'gold'", "pay = 0, name = 'Di'", "pay = abs(0), tier = 'gold'"]
     {
         let out = run(&server, &format!("UPDATE people SET {set} WHERE id = 1"));
-        assert!(out.contains(writ_sql::MASK_OVERWRITE_ERROR), "{set}: {out}");
+        assert!(out.contains(MASK_OVERWRITE_ERROR), "{set}: {out}");
     }
     let twice = "UPDATE people SET pay = NULL, tier = 'x' WHERE id = 1;".repeat(2);
     assert_eq!(run(&server, &twice), format!("1|Ann|113-17-1017|1980-02-03||t|x\n{BO}"));
@@ -198,10 +215,12 @@ fn mask_write_back_is_detected_for_citext_json_and_xml() {
     let real = "1|Ann@x|{}|<a/>\n";
     for text in [
         "UPDATE people SET mail = '***@***.***', doc = '\"***\"', paper = '<masked/>'",
-        "UPDATE people SET mail = lower('***@***.***'), doc = to_json('***'::text)",
         "INSERT INTO people VALUES (1, '***@***.***', '{}') ON CONFLICT (id) DO UPDATE SET mail = EXCLUDED.mail",
     ] {
         assert_eq!(run(text), real, "{text}");
+    }
+    for set in ["mail = lower('***@***.***')", "doc = to_json('***'::text)"] {
+        assert!(run(&format!("UPDATE people SET {set}")).contains(MASK_OVERWRITE_ERROR), "{set}");
     }
     assert_eq!(run("UPDATE people SET mail = lower('Di@x')"), real.replace("Ann@x", "di@x"));
     for text in [
@@ -256,23 +275,25 @@ fn updates_computed_from_masked_target_columns_are_refused() {
 }
 
 #[test]
-fn null_tests_in_writes_are_refused_only_under_the_null_mask() {
+fn a_write_cannot_test_or_cast_its_masked_column() {
     let server = PostgresServer::start();
     assert_eq!(server.run_script(PEOPLE), "");
     let (catalog, names) = (server.read_catalog(), NameContext::default());
-    for (kind, shows) in [("null", false), ("redact", true), ("hash", true)] {
-        let mut masks = ColumnMasks::default();
-        let (kind, tag) = (kind.parse().expect("a kind"), "pii.x".parse().expect("a tag"));
-        masks.insert("public", "people", "ssn", ColumnMask { kind, tag });
+
+    for kind in ["null", "redact", "hash"] {
+        let masks = masks_with_name_mask(kind);
+        let is_refused =
+            |text: &str| analyze(text, &catalog, &names).rewrite(&catalog, &names, &masks).is_err();
         for text in [
-            "UPDATE people SET tier = 'x' WHERE ssn IS NULL",
-            "DELETE FROM people WHERE ssn IS NOT NULL",
-            "UPDATE people SET ssn = COALESCE(ssn, 'x')",
-            "UPDATE people SET ssn = CASE WHEN ssn IS NULL THEN 'x' ELSE ssn END",
+            "UPDATE people SET tier = 'x' WHERE name IS NULL",
+            "DELETE FROM people WHERE name IS NOT NULL",
+            "UPDATE people SET name = name::text",
+            "UPDATE people SET name = COALESCE(name, 'x')",
+            "UPDATE people SET name = CASE WHEN tier = 'x' THEN 'x' ELSE name END",
         ] {
-            let rewritten = analyze(text, &catalog, &names).rewrite(&catalog, &names, &masks);
-            assert_eq!(rewritten.is_ok(), shows, "{text}: {rewritten:?}");
+            assert!(is_refused(text), "{kind}: {text}");
         }
+        assert!(!is_refused("UPDATE people SET name = name, tier = 'x'"), "control: {kind}");
     }
 }
 
@@ -378,7 +399,7 @@ fn write_back_rewrite_size_is_linear_in_the_column_count() {
         }
     }
     let [small, large] = sizes.map(|count| {
-        let update = format!("UPDATE wide{count} SET {} WHERE id = 1", columns(count, "= 0"));
+        let update = format!("UPDATE wide{count} SET {} WHERE id = 1", columns(count, "= abs(0)"));
         let text = rewritten(&catalog, &masks, &update);
         assert!(text.contains("CASE WHEN"), "control: {text}");
         text.len()

@@ -1,4 +1,4 @@
-//! Tests of every mask kind and column type on a real server. A mask preserves the type and NULL,
+//! Tests of every mask kind and column type on a real server. A mask preserves the type,
 //! and fails on no value. Two databases that are equal after masking give equal results (E3).
 
 use writ_model::mask::ColumnMask;
@@ -168,7 +168,7 @@ pub(crate) fn with_key(server: &PostgresServer, key: &str, script: &str) -> Stri
 }
 
 #[test]
-fn every_mask_kind_runs_on_every_type_and_preserves_types_and_nulls() {
+fn every_mask_kind_runs_on_every_type_and_preserves_nulls_unless_it_is_constant() {
     let server = PostgresServer::start();
     assert_eq!(server.run_script(&schema()), "");
     let catalog = server.read_catalog();
@@ -199,10 +199,14 @@ fn every_mask_kind_runs_on_every_type_and_preserves_types_and_nulls() {
         for ((column, of, _), (raw, copied)) in
             TYPES.iter().zip(nulls.split('|').zip(copied_nulls.split('|')))
         {
-            // What has no constant of its own becomes NULL.
-            let can = !matches!(*of, "mood" | "must" | "pair" | "ints" | "int4range" | "bit(3)");
-            if *kind != "null" && can {
-                assert_eq!(raw, copied, "{kind} {column} {of}");
+            let is_constant = !(copied.contains("true") && copied.contains("false"));
+            let must_be_constant = matches!(*kind, "redact" | "null");
+            assert!(
+                is_constant || (raw == copied && !must_be_constant),
+                "{kind} {column} {of}: {copied}"
+            );
+            if (*kind, *column) == ("hash", "b") {
+                assert_eq!(raw, copied, "control");
             }
         }
     }

@@ -177,8 +177,6 @@ const REFUSED: &[&str] = &[
     "SELECT ssn FROM customers TABLESAMPLE SYSTEM ((SELECT length(max(ssn)) FROM customers))",
     "SELECT * FROM stored",
     "ALTER TABLE customers ALTER COLUMN name TYPE text USING ssn",
-    "ALTER TABLE customers RENAME COLUMN ssn TO x; SELECT x FROM customers",
-    "CREATE VIEW v AS SELECT ssn FROM customers; SELECT ssn FROM v",
     // The error would quote the value that fails.
     "CREATE INDEX ON customers ((ssn::int))",
     "ALTER TABLE customers ALTER COLUMN ssn TYPE integer USING ssn::int",
@@ -188,7 +186,6 @@ const REFUSED: &[&str] = &[
     "CREATE TRIGGER t BEFORE INSERT ON customers FOR EACH ROW WHEN (new.ssn > '1') \
      EXECUTE FUNCTION f()",
     "CREATE FUNCTION f() RETURNS text LANGUAGE sql BEGIN ATOMIC SELECT ssn FROM customers; END",
-    "ALTER TABLE customers RENAME TO x; SELECT ssn FROM x",
     "INSERT INTO customers (id) VALUES (1) ON CONFLICT ON CONSTRAINT c DO UPDATE SET name = 'x'",
     "CREATE POLICY p ON customers USING (ssn = '1')",
     "CREATE RULE r AS ON INSERT TO orders DO ALSO SELECT ssn FROM customers",
@@ -199,7 +196,6 @@ const REFUSED: &[&str] = &[
 const JUDGED: &[&str] = &[
     "CREATE INDEX ON customers (lower(ssn))",
     "ALTER TABLE customers ADD CHECK (ssn <> '')",
-    "CREATE SCHEMA s CREATE VIEW v AS SELECT ssn FROM customers",
     "CREATE VIEW v AS SELECT ssn FROM customers",
     "CREATE UNIQUE INDEX ON customers (ssn)",
     "CREATE INDEX ON customers (id) WHERE ssn = '1'",
@@ -212,6 +208,7 @@ const JUDGED: &[&str] = &[
 
 /// Statements that cannot be analyzed. Policy refuses them as opaque.
 const OPAQUE: &[&str] = &[
+    "CREATE SCHEMA s CREATE VIEW v AS SELECT ssn FROM customers",
     "SELECT peek(ssn) FROM customers",
     "SELECT c.peek FROM customers c",
     "SELECT (c).peek FROM customers c",
@@ -333,19 +330,6 @@ fn dropping_only_temporary_tables_counts_as_discard() {
         ("DROP TABLE t, orders", StatementKind::Drop),
         ("DROP TABLE public.t", StatementKind::Drop),
         ("DROP FUNCTION t", StatementKind::Drop),
-        ("SET search_path = public; DROP TABLE t", StatementKind::Drop),
-        // One that the text has made, too.
-        (
-            "CREATE TEMP TABLE x (a int); INSERT INTO x VALUES (1); DROP TABLE x",
-            StatementKind::Discard,
-        ),
-        ("CREATE TEMP TABLE x AS SELECT 1 AS a; DROP TABLE IF EXISTS x, t", StatementKind::Discard),
-        ("CREATE TEMP TABLE x (a int); DROP TABLE x; DROP TABLE x", StatementKind::Drop),
-        ("CREATE TEMP TABLE x (a int); DROP TABLE x, orders", StatementKind::Drop),
-        ("CREATE TEMP TABLE x (a int); DROP TABLE public.x", StatementKind::Drop),
-        ("CREATE TEMP TABLE orders (a int); DROP TABLE orders", StatementKind::Drop),
-        ("CREATE TABLE x (a int); DROP TABLE x", StatementKind::Drop),
-        ("DROP TABLE x; CREATE TEMP TABLE x (a int)", StatementKind::Drop),
     ] {
         let analysis = analyze(text, &catalog(), &names);
         let kinds = &analysis.facts().kinds;
@@ -360,13 +344,9 @@ fn truncating_only_temporary_tables_is_not_destructive() {
     let names = NameContext { temp_relations: vec!["t".to_owned()], ..NameContext::default() };
     for (text, destroys) in [
         ("TRUNCATE t", false),
-        ("CREATE TEMP TABLE x (a int); INSERT INTO x VALUES (1); TRUNCATE x, t", false),
-        ("CREATE TABLE x (a int); TRUNCATE x", true),
         ("TRUNCATE orders", true),
         ("TRUNCATE t, orders", true),
         ("TRUNCATE t CASCADE", true),
-        ("TRUNCATE x; CREATE TEMP TABLE x (a int)", true),
-        ("CREATE TABLE IF NOT EXISTS x (a int); TRUNCATE x", true),
     ] {
         let analysis = analyze(text, &catalog(), &names);
         let facts = analysis.facts();

@@ -383,13 +383,7 @@ fn assert_masks_hide_changes(masks: &ColumnMasks, texts: &[&str], fill: &str, wo
     let server = PostgresServer::start();
     assert_eq!(server.run_script(SCHEMA), "");
     let catalog = server.read_catalog();
-    let rewrites = texts.iter().map(|text| {
-        let analysis = analyze(text, &catalog, &NameContext::default());
-        match analysis.rewrite(&catalog, &NameContext::default(), masks) {
-            Ok(Rewrite::Text(text)) => text,
-            other => panic!("{text}: {other:?}"),
-        }
-    });
+    let rewrites = texts.iter().map(|text| crate::shop::sent_in_parts(text, &catalog, masks));
     let shown = |texts: &str| {
         worlds.map(|world| {
             server.run_script(&format!("BEGIN;\n{fill}\n{world}\n{texts};\nROLLBACK;"))

@@ -2,6 +2,7 @@
 //! real server.
 
 mod charsets;
+mod checks;
 mod existing;
 mod extent;
 mod facts;
@@ -19,7 +20,6 @@ mod qualified;
 mod reach;
 mod redacted;
 mod rewrite;
-mod scripts;
 mod shop;
 mod syntax;
 mod total;

@@ -1,10 +1,9 @@
 //! Tests that the everyday statements of drivers, tools and people are not opaque.
 
 use writ_model::ColumnMasks;
-use writ_sql::{NameContext, Rewrite, analyze};
 use writ_testkit::PostgresServer;
 
-use crate::shop::analysis;
+use crate::shop::{analysis, sent_in_parts};
 
 const PLAIN: &[&str] = &[
     "SELECT version()",
@@ -54,10 +53,10 @@ const PLAIN: &[&str] = &[
     "SELECT $$ ; DO $$, $a$ ' $a$",
     "CREATE TABLE a (id serial PRIMARY KEY, n int CHECK (n > 0) DEFAULT 1, \
      o int REFERENCES orders (id), UNIQUE (n), CHECK (n < id))",
-    "CREATE TABLE a (x int); CREATE INDEX a_x ON a (x); INSERT INTO a VALUES (1); SELECT x FROM a",
     "CREATE TABLE b (LIKE orders INCLUDING ALL)",
     "CREATE TABLE b PARTITION OF events FOR VALUES FROM (1) TO (2)",
-    "CREATE TYPE mood AS ENUM ('a'); CREATE DOMAIN d AS int CHECK (value > 0)",
+    "CREATE TYPE mood AS ENUM ('a')",
+    "CREATE DOMAIN d AS int CHECK (value > 0)",
     "CREATE FUNCTION f(a int) RETURNS int LANGUAGE sql AS 'SELECT a'",
     "CREATE INDEX CONCURRENTLY i ON orders (lower(note)) WHERE total > 0",
     "ALTER TABLE orders ADD COLUMN c int DEFAULT 0, DROP COLUMN note",
@@ -164,10 +163,7 @@ fn setting_names_known_only_at_run_time_cannot_read_the_mask_key() {
     let server = PostgresServer::start();
     let catalog = server.read_catalog();
     let run = |text: &str| {
-        let analysis = analyze(text, &catalog, &NameContext::default());
-        assert!(analysis.facts().opaque.is_empty(), "{text}: {:?}", analysis.facts().opaque);
-        let rewrite = analysis.rewrite(&catalog, &NameContext::default(), &ColumnMasks::default());
-        let Ok(Rewrite::Text(text)) = rewrite else { panic!("{text}: {rewrite:?}") };
+        let text = sent_in_parts(text, &catalog, &ColumnMasks::default());
         server.run_script(&format!("SET writ.mask_key_inner = 'CANARY'; {text};"))
     };
     for text in ASKED_LATE {

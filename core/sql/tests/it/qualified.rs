@@ -144,42 +144,6 @@ fn all_names_of_a_drop_are_resolved_before_anything_is_dropped() {
 }
 
 #[test]
-fn new_relations_resolve_in_search_path_order() {
-    for (text, last) in [
-        ("CREATE TABLE n (); CREATE TEMP TABLE n (); TABLE n", r#"TABLE "pg_temp".n"#),
-        ("CREATE TABLE a.n (); CREATE TABLE b.n (); DROP TABLE n", r#"DROP TABLE "b".n"#),
-        ("CREATE TABLE a.n (); CREATE TABLE b.n (); DROP TABLE n; TABLE n", r#"TABLE "a".n"#),
-    ] {
-        let sent = forwarded_sql(text, &path_context(&["b", "a"], &[]));
-        assert!(sent.ends_with(last), "{sent}");
-    }
-    // PostgreSQL creates the table first, so the view does not read `public.orders`.
-    let text = "CREATE SCHEMA s CREATE VIEW v AS TABLE orders CREATE TABLE orders ()";
-    assert_eq!(forwarded_sql(text, &NameContext::default()), text);
-}
-
-#[test]
-fn writing_to_a_new_view_disguised_as_a_table_is_opaque() {
-    let is_opaque = |between: &str| {
-        let text = format!("CREATE TEMP VIEW v AS TABLE orders; {between}; DELETE FROM v");
-        !analyze(&text, &catalog(), &NameContext::default()).facts().opaque.is_empty()
-    };
-    for between in [
-        "CREATE TEMP TABLE IF NOT EXISTS v ()",
-        "CREATE TEMP TABLE IF NOT EXISTS v AS SELECT 1",
-        "CREATE TEMP SEQUENCE IF NOT EXISTS v",
-        "PREPARE p AS SELECT 1 INTO TEMP v",
-        "DROP VIEW IF EXISTS pg_temp_999.v; CREATE TEMP TABLE IF NOT EXISTS v ()",
-        "ALTER VIEW IF EXISTS pg_tempx.v RENAME TO w; CREATE TEMP TABLE IF NOT EXISTS v ()",
-        "DROP VIEW v; CREATE TEMP TABLE IF NOT EXISTS v ()",
-        "ALTER INDEX v RENAME TO w; CREATE TEMP TABLE v (); ALTER INDEX v RENAME TO x; ALTER INDEX w RENAME TO v",
-    ] {
-        assert!(is_opaque(between), "{between}");
-    }
-    assert!(!is_opaque("DROP VIEW v; CREATE TEMP TABLE v ()"), "control");
-}
-
-#[test]
 fn numbered_temp_schemas_are_opaque_except_reads_of_the_sessions_own() {
     let names =
         NameContext { temp_relations: vec!["mine".into()], ..path_context(&["pg_temp_3"], &[]) };
@@ -192,20 +156,13 @@ fn numbered_temp_schemas_are_opaque_except_reads_of_the_sessions_own() {
 }
 
 #[test]
-fn a_new_relation_that_cannot_be_qualified_counts_as_permanent() {
-    let names =
-        NameContext { temp_relations: vec!["mine".into()], ..path_context(&["pg_temp"], &[]) };
-    let is_permanent = |text| analyze(text, &catalog(), &names).facts().has_permanent_ddl();
-    assert!(is_permanent("ALTER TABLE mine ENABLE TRIGGER ALL; CREATE TABLE t ()"));
-    assert!(!is_permanent("CREATE TABLE t ()"), "control: this one is forwarded with pg_temp");
-}
-
-#[test]
 fn alter_index_rename_of_a_table_is_qualified_or_opaque() {
-    let text = "CREATE TEMP TABLE t (); ALTER INDEX t RENAME TO u";
-    assert!(
-        forwarded_sql(text, &NameContext::default()).ends_with(r#"INDEX "pg_temp".t RENAME TO u"#)
+    let names = NameContext { temp_relations: vec!["t".into()], ..NameContext::default() };
+    assert_eq!(
+        forwarded_sql("ALTER INDEX t RENAME TO u", &names),
+        r#"ALTER INDEX "pg_temp".t RENAME TO u"#
     );
+
     // The path may have changed unseen, so that the name finds the table.
     let is_opaque =
         |text| !analyze(text, &catalog(), &path_context(&[], &[])).facts().opaque.is_empty();

@@ -3,7 +3,7 @@
 use writ_model::catalog::Volatility;
 use writ_model::mask::ColumnMask;
 use writ_model::{Catalog, Column, ColumnMasks, Function, MaskKind, Relation, RelationKind};
-use writ_sql::{Analysis, NameContext, Rewrite, analyze};
+use writ_sql::{Analysis, NameContext, QueryPart, Rewrite, analyze, split_query_string};
 
 fn relation(oid: u32, name: &str, kind: RelationKind, columns: &[(&str, &str)]) -> Relation {
     let (schema, name) = name.split_once('.').expect("a schema");
@@ -116,7 +116,7 @@ pub(crate) fn analysis(text: &str) -> Analysis {
     analyze(text, &catalog(), &NameContext::default())
 }
 
-/// Analyzes and rewrites `text`, and returns the result as one line.
+/// Analyzes and rewrites `text`, and returns the result as one line. Every rewrite must pass its check (E11).
 pub(crate) fn outcome(text: &str, names: &NameContext) -> String {
     let (catalog, masks) = (catalog(), masks());
     let analysis = analyze(text, &catalog, names);
@@ -125,9 +125,28 @@ pub(crate) fn outcome(text: &str, names: &NameContext) -> String {
     }
     match analysis.rewrite(&catalog, names, &masks) {
         Ok(Rewrite::Unchanged) => "unchanged".to_owned(),
-        Ok(Rewrite::Text(text)) => deparsed(&text),
+        Ok(Rewrite::Text(sent)) => {
+            let checked = analysis.check_rewrite(&sent, &catalog, names, &masks);
+            assert!(checked.is_ok(), "{text} became {sent}: {checked:?}");
+            deparsed(&sent)
+        }
         Err(reason) => format!("refused {}: {}", reason.as_str(), reason.detail()),
     }
+}
+
+/// Returns the SQL that the server gets if each statement of `text` is analyzed and rewritten by itself.
+pub(crate) fn sent_in_parts(text: &str, catalog: &Catalog, masks: &ColumnMasks) -> String {
+    let names = NameContext::default();
+    let rewrite = |part: QueryPart| match analyze(&part.text, catalog, &names)
+        .rewrite(catalog, &names, masks)
+    {
+        Ok(Rewrite::Text(sent)) => sent,
+        Ok(Rewrite::Unchanged) => part.text,
+        Err(reason) => panic!("{text}: {reason:?}"),
+    };
+
+    let parts = split_query_string(text).expect("SQL");
+    parts.into_iter().map(rewrite).collect::<Vec<_>>().join("; ")
 }
 
 /// Returns SQL in the parser's spelling. A rewrite may keep the client's.

@@ -58,6 +58,12 @@
           k.castfunc::pg_catalog.int8)), '[]'::pg_catalog.json)
       FROM pg_catalog.pg_cast AS k
       WHERE k.castfunc OPERATOR(pg_catalog.>=) 16384::pg_catalog.oid),
+    'type_names', (
+      SELECT COALESCE(pg_catalog.json_agg(DISTINCT y.typname ORDER BY y.typname), '[]'::pg_catalog.json)
+      FROM pg_catalog.pg_type AS y LEFT JOIN pg_catalog.pg_class AS c ON c.oid OPERATOR(pg_catalog.=) y.typrelid
+      WHERE y.oid OPERATOR(pg_catalog.>=) 16384::pg_catalog.oid
+        AND y.typarray OPERATOR(pg_catalog.<>) 0::pg_catalog.oid
+        AND (c.oid IS NULL OR c.relkind OPERATOR(pg_catalog.=) 'c'::pg_catalog."char")),
     'domains', (
       SELECT COALESCE(pg_catalog.json_agg(pg_catalog.json_build_array(
           pg_catalog.format_type(y.oid, NULL), pg_catalog.format_type(y.base, NULL),

@@ -19,6 +19,8 @@ pub(super) struct ImplicitCodeJson {
     operators: Vec<(String, String, u32)>,
     casts: Vec<(String, String, u32)>,
     domains: Vec<(String, String, Vec<u32>, Vec<u32>)>,
+    #[serde(default)]
+    type_names: Vec<String>,
     hooks: Vec<HookRow>,
     #[serde(default)]
     volatile_built_ins: Vec<u32>,
@@ -131,6 +133,7 @@ impl ImplicitCodeJson {
                 .into_iter()
                 .map(|(name, base, functions, types)| UserDomain { name, base, functions, types })
                 .collect(),
+            type_names: self.type_names,
             hooks: self.hooks.into_iter().map(hook_from_row).collect::<Result<_, _>>()?,
             volatile_built_ins: self.volatile_built_ins,
             dependencies: self

@@ -103,6 +103,12 @@ impl PostgresDecision {
         }
     }
 
+    /// Returns true if the statement is refused by this built-in rule alone.
+    #[inline]
+    pub(crate) fn is_refused_by(&self, rule: &str) -> bool {
+        self.is_denied() && matches!(self.policy.rules.as_slice(), [only] if only.as_str() == rule)
+    }
+
     /// Returns whether the statement was rewritten to read masks in place of values.
     #[must_use]
     pub fn is_rewritten_for_masking(&self) -> bool {

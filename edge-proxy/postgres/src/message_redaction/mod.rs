@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use documents::DocumentNode;
-use writ_model::ColumnMasks;
+use writ_model::{ColumnMasks, MaskKind};
 
 use crate::screen::ValueDetector;
 
@@ -50,6 +50,8 @@ pub struct RedactionRules {
     redacts_people: bool,
     /// True if the principal's access is unknown, so that everything is redacted.
     redacts_all: bool,
+    /// True if a statement may read a masked column: to compute its mask, or for a `Match`.
+    pub(crate) may_read_real_values: bool,
 }
 
 impl RedactionRules {
@@ -57,11 +59,13 @@ impl RedactionRules {
     /// detector's `tags`.
     #[must_use]
     pub fn new(masks: &ColumnMasks, tags: BTreeSet<usize>) -> Self {
-        let mut hidden = Self { tags, ..Self::default() };
+        let may_read_real_values = masks.may_match_any_column();
+        let mut hidden = Self { tags, may_read_real_values, ..Self::default() };
         for (schema, _, column, mask) in masks.iter() {
             if matches!(schema, "pg_catalog" | "information_schema") {
                 continue;
             }
+            hidden.may_read_real_values |= !matches!(mask.kind, MaskKind::Redact | MaskKind::Null);
             hidden.redacts_people |= mask.tag.as_str() == PERSON_NAME_TAG;
             if mask.tag.as_str() == writ_decision::sensitivity::UNCLASSIFIED {
                 hidden.unclassified_names.insert(normalize_name(column));

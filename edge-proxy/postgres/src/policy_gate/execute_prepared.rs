@@ -70,6 +70,7 @@ pub(super) fn inherit_leak_potential(
         decision.guesses_per_row = decision.guesses_per_row.max(before.guesses_per_row);
         decision.values_tested = decision.values_tested.max(before.values_tested);
         decision.leaks_after_commit |= before.leaks_after_commit;
+        decision.masking.reads_real_values |= before.masking.reads_real_values;
     }
 }
 

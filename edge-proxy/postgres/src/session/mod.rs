@@ -233,7 +233,9 @@ impl<G: Gate> Session<G> {
     /// closed safely.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.protocol.replies.is_idle() && !self.enforcer.admission.is_pending()
+        self.protocol.replies.is_idle()
+            && !self.enforcer.admission.is_pending()
+            && self.protocol.split_query.is_none()
     }
 
     /// Returns true if the server accepts nothing but the end of the transaction.
@@ -276,6 +278,9 @@ impl<G: Gate> Session<G> {
     /// server. Call [`Session::on_client_bytes`] afterwards, because a wait for a connection may have
     /// ended.
     pub fn on_cancel(&mut self, cx: &mut StepContext<'_>) -> bool {
+        if let Some(split) = &mut self.protocol.split_query {
+            split.note_cancel();
+        }
         if self.lease.cancel_wait_for_connection(&self.enforcer) {
             return false;
         }

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use bytes::BytesMut;
 use writ_audit::ProtocolKind;
 
 use super::admission::AdmissionOutcome;
@@ -20,7 +21,8 @@ use crate::session::handlers::execute::ExecuteMessage;
 use crate::session::pooling::lease::ConnectionLease;
 use crate::session::protocol::ProtocolState;
 use crate::session::protocol::client_encoding::refuse_non_ascii_name;
-use crate::wire::frame;
+use crate::session::protocol::replies::CopyInState;
+use crate::wire::{frame, write};
 
 /// The result of checking that a statement's limits can be enforced.
 pub(crate) enum LimitCheck {
@@ -101,7 +103,12 @@ impl<G: Gate> RequestHandler<'_, G> {
         let body = frame::body(whole);
         let taken = match tag {
             b'Q' => {
-                frame::query_text(body).map(|text| self.run_pipeline(QueryMessage(text), whole, cx))
+                frame::query_text(body).map(|text| {
+                    let outcome = self.run_pipeline(QueryMessage::Whole(text), whole, cx);
+                    // A query string that is split has been copied.
+                    let is_split = self.session.protocol.split_query.is_some();
+                    if is_split { MessageOutcome::Taken } else { outcome }
+                })
             }
             b'P' => {
                 frame::read_parse_message(body).map(|parse| self.run_pipeline(parse, whole, cx))
@@ -113,6 +120,48 @@ impl<G: Gate> RequestHandler<'_, G> {
             _ => frame::read_function_call(body).map(|call| self.run_pipeline(call, whole, cx)),
         };
         taken.unwrap_or_else(|| self.end_on_malformed_message(tag, cx))
+    }
+
+    /// Runs the next query of a split query string, if it can. Returns true if the client's further messages must
+    /// wait for the query string to end.
+    #[cold]
+    pub(crate) fn must_wait_for_split_query(&mut self, cx: &mut StepContext<'_>) -> bool {
+        let Session { enforcer, protocol, lease, .. } = self.session;
+        let Some(split) = &mut protocol.split_query else { return false };
+        let Some(sql) = split.sql_to_send(protocol.replies.transaction) else {
+            return protocol.replies.copy_in != CopyInState::Running
+                && !protocol.frames.is_inside_client_frame();
+        };
+        let forced_error = split.forced_error();
+        if protocol.frames.is_inside_client_frame() {
+            return false;
+        }
+
+        let mut message = BytesMut::new();
+        write::query_frame(sql.as_bytes(), &mut message);
+        if lease.must_await_connection(&protocol.replies, enforcer, cx) {
+            // Without a connection no transaction is open, so an error ends the query string.
+            let has_failed = self.answer_aborted_wait(b'Q', &message, cx);
+            self.session.protocol.split_query.take_if(|_| has_failed);
+            return !has_failed;
+        }
+
+        let outcome = if let Some((code, reason)) = forced_error
+            && !enforcer.admission.is_pending()
+            && protocol.replies.pending.is_empty()
+        {
+            let refused = self.session.gate.refuse(code, reason, write::NO_HINT);
+            self.refuse_request::<QueryMessage<'_>>(&refused, &message, cx)
+        } else {
+            self.run_pipeline(QueryMessage::Part(&sql), &message, cx)
+        };
+        if let (MessageOutcome::Taken, Some(split)) =
+            (outcome, &mut self.session.protocol.split_query)
+        {
+            split.note_sent();
+            self.session.freshness.reset_per_message_state();
+        }
+        true
     }
 
     /// Runs a request through the pipeline.

@@ -1,4 +1,4 @@
-//! Refuses inserted rows that consist of masks, if the table holds real values.
+//! Refuses inserted rows that consist of masks, unless the table is empty.
 
 use std::collections::BTreeMap;
 
@@ -18,8 +18,8 @@ use crate::syntax_tree::nodes::assigned_columns;
 use crate::syntax_tree::parse;
 
 impl DmlAnalyzer<'_, '_> {
-    /// Rewrites an INSERT so that it fails on a row that consists of masks, if the table holds real
-    /// values.
+    /// Rewrites an INSERT so that it fails on a row that consists of masks, unless the table is
+    /// empty.
     pub(crate) fn guard_against_inserting_masks(
         &mut self,
         insert: &mut pb::InsertStmt,
@@ -42,16 +42,9 @@ impl DmlAnalyzer<'_, '_> {
         else {
             return;
         };
-        let is_readable =
-            self.analyzer.rewriter.masks.is_none_or(|masks| !masks.is_for_limited_role());
         let mut row_of = |cells: &[Node]| {
-            let (at, text, values) = build_mask_row_insert_guard(
-                relation,
-                (&masked, is_readable),
-                &columns,
-                &keys,
-                cells,
-            )?;
+            let (at, text, values) =
+                build_mask_row_insert_guard(relation, &masked, &columns, &keys, cells)?;
             let expression = fill_placeholders(&text, &values.iter().collect::<Vec<_>>())?;
             self.analyzer.rewriter.is_changed = true;
             Some((at, expression))
@@ -118,19 +111,26 @@ fn may_equal_mask(text: &str, mask: &str) -> bool {
 /// the SQL that replaces it, and the values of its placeholders.
 fn build_mask_row_insert_guard(
     relation: &Relation,
-    (masked, is_readable): (&BTreeMap<String, ColumnMask>, bool),
+    masked: &BTreeMap<String, ColumnMask>,
     columns: &[String],
     keys: &[String],
     cells: &[Node],
 ) -> Option<(usize, String, Vec<Node>)> {
     let mut values = Vec::new();
-    let (mut same, mut real, mut first) = (Vec::new(), Vec::new(), None);
+    let mut same = Vec::new();
+    let mut first = None;
     for (index, (name, cell)) in columns.iter().zip(cells).enumerate() {
         let (Some(column), Some(mask)) = (relation.column(name), masked.get(name)) else {
             continue;
         };
-        let (site, unreadable_in) = (EvaluationSite::Anywhere, None);
-        let back = MaskedAssignment { index, column: column.clone(), mask, site, unreadable_in };
+        let back = MaskedAssignment {
+            index,
+            column: column.clone(),
+            mask,
+            site: EvaluationSite::Anywhere,
+            relation,
+            keeps_on_null: false,
+        };
         let shown =
             mask_expressions::redacted_text(column, mask).filter(|_| mask.kind == MaskKind::Redact);
         let (Some(shown), false) = (shown, back.could_mask_be_real_value()) else { continue };
@@ -146,41 +146,55 @@ fn build_mask_row_insert_guard(
         let constant = format!("({}::{type_name}){as_text}", quote_literal(&shown));
         let value = back.cast_to_column_type(&format!("${}", placeholder_number(values.len())));
         same.push(format!("(({value}){as_text} IS NOT DISTINCT FROM {constant})"));
-        real.push(format!(
-            "((writ_kept.{}){as_text} IS DISTINCT FROM {constant})",
-            quote_ident(name)
-        ));
         first.get_or_insert((index, value));
         values.push(cell.clone());
     }
     let (index, value) = first?;
-    let table =
-        format!("{}.{} AS writ_kept", quote_ident(&relation.schema), quote_ident(&relation.name));
-    let mut conditions = vec![
-        format!("({})", same.join(" OR ")),
-        match is_readable {
-            true => format!("EXISTS (SELECT FROM {table} WHERE {})", real.join(" OR ")),
-            // The role cannot look at the values, so every row counts as real.
-            false => format!("EXISTS (SELECT FROM {table}{})", always_true_where(relation)),
-        },
-    ];
-    if !keys.is_empty() {
-        // The row may exist already, in which case it is updated. The client's expressions go into
-        // a subquery without LATERAL, which cannot see the table beside it (E7).
-        let (mut given, mut met) = (Vec::new(), Vec::new());
-        for key in keys {
-            let cell = cells.get(columns.iter().position(|column| column == key)?)?;
-            let type_name = strip_type_modifier(&relation.column(key)?.type_name);
-            let name = quote_ident(key);
-            given.push(format!("(${})::{type_name} AS {name}", placeholder_number(values.len())));
-            met.push(format!("writ_kept.{name} = {NEW_VALUES_ALIAS}.{name}"));
-            values.push(cell.clone());
-        }
+    let mut conditions = vec![format!("({})", same.join(" OR "))];
+
+    // A subquery on a view would not be masked.
+    if relation.definition.is_none() {
+        // A constant mask does not read its column, so every row counts as real.
         conditions.push(format!(
-            "NOT EXISTS (SELECT FROM (SELECT {}) AS {NEW_VALUES_ALIAS}, {table} WHERE {})",
-            given.join(", "),
-            met.join(" AND ")
+            "EXISTS (SELECT FROM {}{})",
+            aliased_target_sql(relation),
+            always_true_where(relation)
         ));
+        if !keys.is_empty() && !keys.iter().any(|key| masked.contains_key(key)) {
+            conditions.push(is_new_row_sql(relation, keys, columns, cells, &mut values)?);
+        }
     }
     Some((index, raise_if_sql(&conditions.join(" AND "), MASK_INSERT_ERROR, &value), values))
+}
+
+fn aliased_target_sql(relation: &Relation) -> String {
+    format!("{}.{} AS writ_kept", quote_ident(&relation.schema), quote_ident(&relation.name))
+}
+
+/// Returns the condition that no row has the `keys` of an upsert's row, and adds the values of its placeholders to `values`.
+fn is_new_row_sql(
+    relation: &Relation,
+    keys: &[String],
+    columns: &[String],
+    cells: &[Node],
+    values: &mut Vec<Node>,
+) -> Option<String> {
+    let mut given = Vec::new();
+    let mut met = Vec::new();
+    for key in keys {
+        let cell = cells.get(columns.iter().position(|column| column == key)?)?;
+        let type_name = strip_type_modifier(&relation.column(key)?.type_name);
+        let name = quote_ident(key);
+        given.push(format!("(${})::{type_name} AS {name}", placeholder_number(values.len())));
+        met.push(format!("writ_kept.{name} = {NEW_VALUES_ALIAS}.{name}"));
+        values.push(cell.clone());
+    }
+
+    // The client's expressions go into a subquery without LATERAL, which cannot see the table beside it (E7).
+    Some(format!(
+        "NOT EXISTS (SELECT FROM (SELECT {}) AS {NEW_VALUES_ALIAS}, {} WHERE {})",
+        given.join(", "),
+        aliased_target_sql(relation),
+        met.join(" AND ")
+    ))
 }

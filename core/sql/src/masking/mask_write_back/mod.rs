@@ -6,8 +6,8 @@
 //! the table holds real values (docs/concepts/masking.md).
 //!
 //! PostgreSQL compares each value, row by row, with the expression that masks the column. This
-//! works for every form of value and every kind of mask. It reveals nothing new, because the client
-//! has already seen the mask. A value that may differ between evaluations (a call, a subquery) is
+//! reveals nothing new, because the client has already seen the mask. A constant mask must not name
+//! its column, so [`omission`] leaves it out, and the statement fails if one remains. A value that may differ between evaluations (a call, a subquery) is
 //! evaluated once, in its own subquery.
 
 mod inserts;
@@ -24,6 +24,7 @@ use crate::mask_sql::mask::{self, quote_ident};
 use crate::mask_sql::mask_expressions;
 use crate::mask_sql::write_back::MaskWriteBack;
 use crate::masking::client_values::{self, fill_placeholders, placeholder_number};
+use crate::masking::self_assignment::{coalesced_value, is_target_column};
 use crate::names::scope::{ColumnLookup, RangeEntry, RangeSource};
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::{Visitor, visit_node_children};
@@ -52,8 +53,9 @@ struct MaskedAssignment<'m> {
     column: Column,
     mask: &'m ColumnMask,
     site: EvaluationSite,
-    /// The column's table, if the session's role cannot read the column.
-    unreadable_in: Option<&'m Relation>,
+    relation: &'m Relation,
+    /// True if the client wrote `COALESCE(value, column)`.
+    keeps_on_null: bool,
 }
 
 impl MaskedAssignment<'_> {
@@ -90,10 +92,7 @@ impl MaskedAssignment<'_> {
             return format!("(CASE WHEN false THEN {typed} IS NULL ELSE {value} IS NULL END)");
         }
         let name = format!("{}.{}", quote_ident(alias), quote_ident(&self.column.name));
-        let shown = match self.unreadable_in.map(mask::qualified_name) {
-            Some(table) => mask_expressions::constant_mask_sql(&self.column, self.mask, &table),
-            None => mask_expressions::mask_sql(&self.column, self.mask, &name),
-        };
+        let shown = mask::mask_sql(self.relation, &self.column, self.mask, &name);
         let as_text = comparison_cast(&self.column.type_name);
         format!("(({typed}){as_text} IS NOT DISTINCT FROM ({shown}){as_text})")
     }
@@ -165,14 +164,14 @@ fn strip_type_modifier(type_name: &str) -> String {
     if let Some(element) = type_name.strip_suffix("[]") {
         return format!("{}[]", strip_type_modifier(element));
     }
-    match mask_expressions::split_type_and_length(type_name).0 {
-        "character" => "bpchar".to_owned(),
+    mask_expressions::qualified_type(match mask_expressions::split_type_and_length(type_name).0 {
+        "character" => "bpchar",
         // Keep the extension's schema.
-        "citext" => type_name.to_owned(),
+        "citext" => type_name,
         // Without its length it would be one bit.
-        "bit" => type_name.to_owned(),
-        base => base.to_owned(),
-    }
+        "bit" => type_name,
+        base => base,
+    })
 }
 
 /// Returns true for a user-defined type that is not an array. Its values are masked as NULL.
@@ -223,8 +222,8 @@ pub(crate) fn writes_masked_columns(
 }
 
 impl DmlAnalyzer<'_, '_> {
-    /// Rewrites a SET list so that a masked column keeps its value if its mask is written back. If the
-    /// session's role cannot read the column, such a statement fails instead.
+    /// Rewrites a SET list so that a masked column keeps its value if its mask is written back. For a
+    /// constant mask, such a statement fails instead.
     pub(crate) fn guard_set_list_write_back(
         &mut self,
         targets: &mut [Node],
@@ -236,8 +235,7 @@ impl DmlAnalyzer<'_, '_> {
         if masked.is_empty() {
             return;
         }
-        let is_readable = rewriter.masks.is_none_or(|masks| !masks.is_for_limited_role());
-        let backs = masked_assignments(targets, relation, masked, is_readable);
+        let backs = masked_assignments(targets, (relation, entry), masked);
         let values: Vec<Node> =
             backs.iter().filter_map(|back| assigned_value_at(targets, back.index)).collect();
         let values: Vec<&Node> = values.iter().collect();
@@ -246,7 +244,7 @@ impl DmlAnalyzer<'_, '_> {
         let is_saved_row = extent == SetListExtent::WholeRow;
         let mut rows: BTreeMap<usize, BTreeMap<i32, String>> = BTreeMap::new();
         for (n, back) in backs.iter().enumerate() {
-            let Some(text) = write_back_guard_sql(&backs, n, &entry.alias, extent) else {
+            let Some(text) = guarded_value_sql(&backs, n, &entry.alias, extent) else {
                 continue;
             };
             match back.site {
@@ -266,7 +264,7 @@ impl DmlAnalyzer<'_, '_> {
                     rows.entry(first).or_default().insert(column, text);
                 }
             }
-            let value = values.get(n).filter(|_| is_readable);
+            let value = values.get(n).filter(|_| !mask_expressions::is_constant(back.mask));
             let written = value.and_then(|value| back.as_possible_write_back(value));
             rewriter.write_backs.extend(written.map(|it| MaskWriteBack {
                 is_ordinary_value: it.is_ordinary_value && !is_saved_row,
@@ -402,7 +400,7 @@ enum SetListExtent {
 impl SetListExtent {
     fn from_set_list(walk: &Analyzer<'_>, targets: &[Node], relation: &Relation) -> Self {
         let assigned = crate::syntax_tree::nodes::assigned_columns(targets);
-        let mut keys = walk.resolver.catalog.base_catalog().constraints(relation.oid);
+        let mut keys = walk.resolver.catalog.constraints(relation.oid);
         let key =
             keys.find(|it| it.kind == writ_model::implicit_code::RelationConstraintKind::Primary);
         let is_covered = |it: &Column| {
@@ -432,29 +430,37 @@ fn assigned_value_at(targets: &[Node], at: usize) -> Option<Node> {
     }
 }
 
+/// Lists the assignments that may write a mask back. Replaces `COALESCE(value, column)` with `value`.
 fn masked_assignments<'m>(
-    targets: &[Node],
-    relation: &'m Relation,
+    targets: &mut [Node],
+    (relation, entry): (&'m Relation, &RangeEntry),
     masked: &'m BTreeMap<String, ColumnMask>,
-    is_readable: bool,
 ) -> Vec<MaskedAssignment<'m>> {
-    let back = |(index, target): (usize, &Node)| {
-        let Some(NodeEnum::ResTarget(target)) = &target.node else { return None };
-        let value = target.val.as_deref().filter(|_| target.indirection.is_empty())?;
+    let back = |(index, target): (usize, &mut Node)| {
+        let Some(NodeEnum::ResTarget(target)) = target.node.as_mut() else { return None };
+        let mask = masked.get(&target.name)?;
+        let column = relation.column(&target.name)?.clone();
+        let value = target.val.as_deref_mut().filter(|_| target.indirection.is_empty())?;
+
+        let coalesced = coalesced_value(value, &column.name, entry).cloned();
+        let keeps_on_null = coalesced.is_some();
+        if let Some(given) = coalesced {
+            *value = given;
+        }
+
         let site = match &value.node {
             Some(NodeEnum::SetToDefault(_)) => return None,
+            _ if is_target_column(value, &column.name, entry) => return None,
             Some(NodeEnum::MultiAssignRef(part)) => EvaluationSite::InRow(part.colno),
             _ if client_values::is_safe_to_evaluate_twice(value) => EvaluationSite::Anywhere,
             // `now()` cannot be a mask that the client was shown.
             _ if !client_values::contains_input_value(value) => return None,
             _ => EvaluationSite::Once,
         };
-        let (column, mask) = (relation.column(&target.name)?.clone(), masked.get(&target.name)?);
-        let unreadable_in = (!is_readable).then_some(relation);
-        let back = MaskedAssignment { index, column, mask, site, unreadable_in };
+        let back = MaskedAssignment { index, column, mask, site, relation, keeps_on_null };
         (!back.differs_from_mask(value)).then_some(back)
     };
-    targets.iter().enumerate().filter_map(back).collect()
+    targets.iter_mut().enumerate().filter_map(back).collect()
 }
 
 /// The maximum number of other columns that are checked to decide whether an ordinary value is a
@@ -462,6 +468,25 @@ fn masked_assignments<'m>(
 const COMPARED_COLUMNS_MAX: usize = 8;
 
 /// Returns the expression that replaces value `n`, or `None` if the value is always taken as intended.
+fn guarded_value_sql(
+    backs: &[MaskedAssignment<'_>],
+    n: usize,
+    alias: &str,
+    extent: SetListExtent,
+) -> Option<String> {
+    let back = backs.get(n)?;
+    let guard = write_back_guard_sql(backs, n, alias, extent);
+    if !back.keeps_on_null {
+        return guard;
+    }
+
+    let value = back.cast_to_column_type(&back.value_sql(n, back)?);
+    let name = format!("{}.{}", quote_ident(alias), quote_ident(&back.column.name));
+    let otherwise = guard.as_ref().unwrap_or(&value);
+    Some(format!("CASE WHEN {value} IS NULL THEN {name} ELSE {otherwise} END"))
+}
+
+/// Returns the expression that checks value `n` for the mask, or `None` if it needs no check.
 fn write_back_guard_sql(
     backs: &[MaskedAssignment<'_>],
     n: usize,
@@ -474,7 +499,7 @@ fn write_back_guard_sql(
     if back.could_mask_be_real_value() && extent == SetListExtent::OneColumn {
         return None;
     }
-    if back.unreadable_in.is_some() {
+    if mask_expressions::is_constant(back.mask) {
         return Some(raise_if_sql(&own, MASK_OVERWRITE_ERROR, &value));
     }
     let name = format!("{}.{}", quote_ident(alias), quote_ident(&back.column.name));
@@ -489,14 +514,9 @@ fn write_back_guard_sql(
     let others = others
         .filter_map(|(n, other)| Some(other.equals_mask_sql(&other.value_sql(n, back)?, alias)));
     let mut evidence: Vec<String> = others.collect();
-    if mask_expressions::preserves_null(&back.column, back.mask, false) {
-        // NULL replaces NULL, so the intent does not matter.
-        evidence.push(format!("{value} IS NULL"));
-    }
+    // NULL replaces NULL, so the intent does not matter.
+    evidence.push(format!("{value} IS NULL"));
     let checked = raise_if_sql(&own, MASK_OVERWRITE_ERROR, &value);
-    if evidence.is_empty() {
-        return Some(checked);
-    }
     Some(format!("CASE WHEN {own} AND ({}) THEN {name} ELSE {checked} END", evidence.join(" OR ")))
 }
 

@@ -1,12 +1,11 @@
-//! Keeps a masked column's value under a role that cannot read the column.
+//! Keeps the value of a column with a constant mask, without naming the column (E7).
 //!
-//! Such a role cannot assign a column to itself, so the assignment of a mask is omitted instead. The
-//! edge recognizes a mask in a literal, or in a parameter at Bind. PostgreSQL compares every other value
-//! with the mask, and the statement fails if they are equal.
+//! The assignment of such a mask is omitted. The edge recognizes a mask in a literal, or in a parameter at Bind.
+//! PostgreSQL compares every other value with the mask, and the statement fails if they are equal.
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::mask::ColumnMask;
-use writ_model::{Column, ColumnMasks, MaskKind, Relation};
+use writ_model::{Column, MaskKind, Relation};
 
 use super::{SetListExtent, constant_text, strip_casts, strip_type_modifier};
 use crate::analyzer::{Analyzer, MaskRewriter, NameResolver};
@@ -14,7 +13,7 @@ use crate::hints::ParameterValues;
 use crate::mask_sql::mask::{parse_expression, quote_ident};
 use crate::mask_sql::mask_expressions;
 use crate::mask_sql::write_back::{MaskWriteBack, OmissionRule};
-use crate::masking::self_assignment::is_target_column;
+use crate::masking::self_assignment::{coalesced_value, is_target_column};
 use crate::names::scope::RangeEntry;
 use crate::syntax_tree::parse;
 
@@ -97,7 +96,7 @@ pub(crate) fn omit_mask_assignments(
         };
         if is_target_column(value, &column.name, entry) {
             omitted.push(index);
-        } else {
+        } else if mask_expressions::is_constant(mask) {
             let Analyzer { resolver, rewriter, .. } = walk;
             let found =
                 prepare_omission_candidate(rewriter, index, (column, mask), value, entry, resolver);
@@ -156,22 +155,20 @@ fn prepare_omission_candidate(
 ) -> Option<Candidate> {
     let is_plain =
         |it: &Node| matches!(strip_casts(it), Some(NodeEnum::AConst(_) | NodeEnum::ParamRef(_)));
-    let mut keeps_on_null = false;
-    if let Some(NodeEnum::CoalesceExpr(coalesce)) = &value.node
-        && let [first, own] = coalesce.args.as_slice()
-        && is_plain(first)
-        && is_target_column(own, &column.name, entry)
-    {
-        // A NULL that the edge does not see, as in EXECUTE, becomes the mask and is rejected.
-        let (first, text) = (first.clone(), mask_expressions::redacted_text(column, mask)?);
-        let constant = format!("{}::{}", mask_expressions::quote_literal(&text), column.type_name);
-        (mask.kind == MaskKind::Redact && !mask_expressions::could_be_real_value(&text))
-            .then_some(())?;
-        let args = vec![first, Node { node: Some(parse_expression(&constant)?) }];
-        value.node =
-            Some(NodeEnum::CoalesceExpr(Box::new(pb::CoalesceExpr { args, ..Default::default() })));
-        (rewriter.is_changed, keeps_on_null) = (true, true);
+    let coalesced = coalesced_value(value, &column.name, entry).cloned();
+    let keeps_on_null = coalesced.is_some();
+    if let Some(given) = coalesced {
+        let Some(guarded) = coalesce_with_mask(given, column, mask) else {
+            rewriter.refuse_rewrite(format!(
+                "COALESCE cannot keep the value of the masked column {}; assign the column only when it changes",
+                column.name
+            ));
+            return None;
+        };
+        value.node = Some(guarded);
+        rewriter.is_changed = true;
     }
+
     let given = match &value.node {
         Some(NodeEnum::CoalesceExpr(coalesce)) if keeps_on_null => coalesce.args.first()?,
         _ => Some(&*value).filter(|it| is_plain(it))?,
@@ -207,6 +204,20 @@ fn prepare_omission_candidate(
     Some(Candidate { index, column: column.clone(), write_back, is_unchanged })
 }
 
+/// Returns `COALESCE(given, mask)`, unless the mask is also an ordinary value. A NULL that the edge does not see,
+/// as in EXECUTE, then becomes the mask and is rejected.
+fn coalesce_with_mask(given: Node, column: &Column, mask: &ColumnMask) -> Option<NodeEnum> {
+    let text = mask_expressions::redacted_text(column, mask)?;
+    if mask.kind != MaskKind::Redact || mask_expressions::could_be_real_value(&text) {
+        return None;
+    }
+
+    let type_name = mask_expressions::qualified_type(&column.type_name);
+    let constant = format!("{}::{type_name}", mask_expressions::quote_literal(&text));
+    let args = vec![given, Node { node: Some(parse_expression(&constant)?) }];
+    Some(NodeEnum::CoalesceExpr(Box::new(pb::CoalesceExpr { args, ..Default::default() })))
+}
+
 fn build_self_assignment(column: &Column, entry: &RangeEntry) -> Option<Node> {
     let value =
         parse_expression(&format!("{}.{}", quote_ident(&entry.alias), quote_ident(&column.name)))?;
@@ -232,19 +243,15 @@ fn add_cte_for_unused_parameters(
     Some(())
 }
 
-/// Replaces `excluded.column` in the SET list of an upsert with the proposed value, if the role cannot read
-/// the column. `columns` are those of the INSERT, and `query` must list one row.
+/// Replaces `excluded.column` in the SET list of an upsert with the proposed value, if the column's mask is
+/// a constant. `columns` are those of the INSERT, and `query` must list one row.
 pub(crate) fn inline_excluded_values(
     walk: &mut Analyzer<'_>,
     targets: &mut [Node],
     relation: Option<&Relation>,
     (columns, query): (&[String], Option<&Node>),
 ) {
-    let (Some(relation), true) =
-        (relation, walk.rewriter.masks.is_some_and(ColumnMasks::is_for_limited_role))
-    else {
-        return;
-    };
+    let Some(relation) = relation else { return };
     let Some(NodeEnum::SelectStmt(select)) = query.and_then(|it| it.node.as_ref()) else { return };
     let [Node { node: Some(NodeEnum::List(row)) }] = select.values_lists.as_slice() else { return };
     let masked = walk.dml().write_target_masks(relation);
@@ -263,7 +270,7 @@ pub(crate) fn inline_excluded_values(
         });
         if let Some(cell) = cell.filter(|_| {
             is_excluded
-                && masked.contains_key(&target.name)
+                && masked.get(&target.name).is_some_and(mask_expressions::is_constant)
                 && !trigger_may_change_column(&walk.resolver, relation, &target.name)
         }) {
             target.val = Some(Box::new(cell.clone()));
@@ -278,7 +285,7 @@ fn trigger_may_change_column(
     relation: &Relation,
     column: &str,
 ) -> bool {
-    let catalog = resolver.catalog.base_catalog();
+    let catalog = resolver.catalog;
     let triggers = catalog
         .relation_hooks(relation.oid)
         .filter(|it| it.event == writ_model::implicit_code::HookEvent::Trigger);

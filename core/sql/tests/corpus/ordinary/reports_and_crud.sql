@@ -248,7 +248,7 @@ ROLLBACK;
 
 -- case: change some fields and leave masked ones as they are
 BEGIN;
-UPDATE people SET email = COALESCE(NULL, email), phone = CASE WHEN grade < 0 THEN 'x' ELSE phone END, grade = 2 WHERE id = 3;
+UPDATE people SET email = COALESCE(NULL, email), phone = phone, grade = 2 WHERE id = 3;
 ROLLBACK;
 
 -- case: insert rows that come back in their order

@@ -529,7 +529,7 @@ fn commits_without_returning_rows(
 }
 
 /// Returns true for approved DDL whose objects stay locked until its last result.
-pub(in crate::session) fn is_approved_ddl_under_locks(decision: &PostgresDecision) -> bool {
+fn is_approved_ddl_under_locks(decision: &PostgresDecision) -> bool {
     let unlocks = |it: &writ_sql::NormalizedStatement| {
         let first = it.words.split('\0').next().unwrap_or_default().to_ascii_lowercase();
         matches!(&*first, "commit" | "end" | "rollback" | "abort" | "prepare")

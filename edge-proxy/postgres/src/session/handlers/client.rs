@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use writ_audit::ProtocolKind;
+use writ_decision::{RARE_SQL_RULE, REWRITE_CHECK_RULE, SEPARATE_STATEMENTS_RULE};
 use writ_enforcement::EndReason;
 use writ_model::facts::{CursorUse, SessionEffect};
 use writ_model::sqlstate::{self, SqlState};
@@ -57,8 +58,14 @@ impl<G: Gate> Session<G> {
     pub fn on_client_bytes(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> usize {
         let mut used = 0;
         while self.end_reason.is_none() {
+            if self.protocol.split_query.is_some()
+                && self.request_handler().must_wait_for_split_query(cx)
+            {
+                break;
+            }
+
             let rest = input.get(used..).unwrap_or_default();
-            if self.protocol.frames.client_forward > 0 || self.protocol.frames.client_discard > 0 {
+            if self.protocol.frames.is_inside_client_frame() {
                 if rest.is_empty() {
                     break;
                 }
@@ -342,6 +349,10 @@ impl<G: Gate> StatementDecider<'_, G> {
         cx: &mut StepContext<'_>,
     ) -> Option<Arc<PostgresDecision>> {
         let decision = self.decide_with_estimate(text, cx)?;
+        if decision.is_refused_by(SEPARATE_STATEMENTS_RULE) {
+            return Some(decision);
+        }
+
         let Session { gate, protocol, freshness, masking, lease, .. } = self.session;
         if let Some(refused) = protocol.refuse_unencodable(&decision, gate) {
             return Some(refused);
@@ -406,7 +417,7 @@ impl<G: Gate> StatementDecider<'_, G> {
                 return Some(refused);
             }
         }
-        if decision.facts.executes.is_empty() {
+        if decision.facts.executes.is_empty() || is_refused_under_every_policy(&decision) {
             return Some(decision);
         }
 
@@ -429,10 +440,11 @@ impl<G: Gate> StatementDecider<'_, G> {
             for before in candidates {
                 let fresh = self.decide_with_estimate(&before.text, cx)?;
                 let gate = &mut self.session.gate;
-                if let Some(refused) =
-                    refuse_outdated_statement(name, &decision.facts, &before, &fresh, gate)
-                {
+                if let Some(refused) = refuse_outdated_statement(name, &before, &fresh, gate) {
                     return Some(refused);
+                }
+                if is_refused_under_every_policy(&fresh) {
+                    return Some(fresh);
                 }
                 prepared.push(Some(fresh));
             }
@@ -447,27 +459,25 @@ impl<G: Gate> StatementDecider<'_, G> {
 /// time. No policy can permit this, because the answer would be wrong (E10).
 fn refuse_outdated_statement(
     name: &str,
-    execute: &StatementFacts,
     before: &PostgresDecision,
     fresh: &PostgresDecision,
     gate: &mut impl Gate,
 ) -> Option<Arc<PostgresDecision>> {
-    if fresh.sql_to_send() != before.sql_to_send() {
-        let what = format!(
-            "the search path, a table or your access has changed since \"{name}\" was prepared"
-        );
-        let next_step = "DEALLOCATE it and PREPARE it again, in a separate query";
-        return Some(gate.refuse(sqlstate::REFUSED, &what, next_step));
+    if fresh.sql_to_send() == before.sql_to_send() {
+        return None;
     }
 
-    let may_change_names_first = execute.statements > 1
-        && execute.session.contains(&SessionEffect::Names)
-        && !execute.opaque.is_empty();
-    if may_change_names_first && before.changed_sql().is_some() {
-        let what = format!("this query string may change what the names in \"{name}\" refer to");
-        return Some(gate.refuse(sqlstate::REFUSED, &what, "send the EXECUTE as a separate query"));
-    }
-    None
+    let what = format!(
+        "the search path, a table or your access has changed since \"{name}\" was prepared"
+    );
+    Some(gate.refuse(sqlstate::REFUSED, &what, "DEALLOCATE it and PREPARE it again"))
+}
+
+/// Returns true for a refusal that a new decision on the same facts would lose.
+fn is_refused_under_every_policy(decision: &PostgresDecision) -> bool {
+    [RARE_SQL_RULE, REWRITE_CHECK_RULE, SEPARATE_STATEMENTS_RULE]
+        .iter()
+        .any(|rule| decision.is_refused_by(rule))
 }
 
 impl ProtocolState {

@@ -36,7 +36,10 @@ impl<G: Gate> ReplyHandler<'_, G> {
             Some(PendingReply::Query(run)) => {
                 run.note_error(code);
                 let refusal = run.refusal.clone();
-                let positions = run.decision.error_position_mapping(body);
+                let mut positions = run.decision.error_position_mapping(body);
+                if let Some(split) = &self.session.protocol.split_query {
+                    positions = split.position_in_query_string(body, positions);
+                }
                 self.forward_error(whole, body, refusal.as_deref(), positions, cx);
             }
             Some(front) => {

@@ -3,28 +3,42 @@
 use std::sync::Arc;
 
 use writ_audit::ProtocolKind;
+use writ_decision::SEPARATE_STATEMENTS_RULE;
 use writ_enforcement::Permit;
-use writ_model::{StatementKind, Verdict, sqlstate};
+use writ_model::{Verdict, sqlstate};
 
 use crate::gate::{Gate, PostgresDecision};
 use crate::session::admission::AdmissionOutcome;
-use crate::session::freshness::ddl_race::is_approved_ddl_under_locks;
 use crate::session::freshness::probe::DecisionReadiness;
 use crate::session::limits::approved_rows;
-use crate::session::limits::metering::{is_exposed_to_ddl_race, why_limits_unenforceable};
+use crate::session::limits::metering::why_limits_unenforceable;
 use crate::session::login_change::routing::{self, RouteStage};
 use crate::session::masking::screened_write_back;
 use crate::session::pipeline::{LimitCheck, StatementMessage};
 use crate::session::pooling::lease::ConnectionLease;
 use crate::session::protocol::ProtocolState;
 use crate::session::protocol::replies::ReplyTracker;
-use crate::session::protocol::transaction_block::is_multi_statement_ending_tx;
+use crate::session::protocol::split_query::SplitQuery;
 use crate::session::running::RunningStatement;
 use crate::session::{Session, StepContext};
 use crate::wire::write;
 
 /// The SQL of a Query message.
-pub(crate) struct QueryMessage<'m>(pub(crate) &'m [u8]);
+pub(crate) enum QueryMessage<'m> {
+    /// A whole message, in the client's encoding.
+    Whole(&'m [u8]),
+    /// One query of a split query string.
+    Part(&'m str),
+}
+
+impl QueryMessage<'_> {
+    fn text(&self) -> &[u8] {
+        match self {
+            Self::Whole(text) => text,
+            Self::Part(text) => text.as_bytes(),
+        }
+    }
+}
 
 /// The decision on a Query, and a flag for metering.
 pub(crate) struct QueryDecision {
@@ -44,7 +58,7 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
 
     fn ensure_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
         (session.freshness.is_name_resolution_current(&session.gate)
-            || session.decider().refresh_names_and_catalog(Some(self.0), cx)
+            || session.decider().refresh_names_and_catalog(Some(self.text()), cx)
                 == DecisionReadiness::Yes)
             && session.refresh_config(cx)
     }
@@ -54,10 +68,22 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
         session: &mut Session<G>,
         cx: &mut StepContext<'_>,
     ) -> Option<Result<QueryDecision, Arc<PostgresDecision>>> {
-        session
-            .decider()
-            .decide(self.0, cx)
-            .map(|decision| Ok(QueryDecision { decision, metered: false }))
+        let decision = match self {
+            Self::Whole(text) => session.decider().decide(text, cx)?,
+            Self::Part(text) => decide_part(session, text, cx)?,
+        };
+
+        // Before a Sync, and while replies are due, the state of the transaction is not known.
+        let protocol = &mut session.protocol;
+        let may_split =
+            decision.is_refused_by(SEPARATE_STATEMENTS_RULE) && !protocol.replies.awaits_sync;
+        if may_split
+            && (!protocol.replies.check_all_answered_or_flush(cx)
+                || protocol.start_split_query(&decision))
+        {
+            return None;
+        }
+        Some(Ok(QueryDecision { decision, metered: false }))
     }
 
     fn check_limits(
@@ -78,13 +104,6 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
         }
         let policy = &ruled.decision.policy;
         let denied = matches!(policy.verdict, Verdict::Deny(_));
-        if !denied && commits_ddl_before_race_check(&session.gate, &ruled.decision) {
-            return LimitCheck::Refused(session.gate.refuse(
-                sqlstate::REFUSED,
-                "the query string commits DDL and also returns rows, so the masks of those rows cannot be checked",
-                "send BEGIN and COMMIT by themselves, or use `writ migrate`",
-            ));
-        }
         ruled.metered = !denied
             && (session.protocol.replies.needs_meter(
                 &ruled.decision.facts,
@@ -167,19 +186,31 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
     }
 }
 
-/// Returns true if a query string would commit its own redefinitions before its rows are checked. They could not be
-/// told from another session's, so the committed change would get an error (E10).
-#[inline]
-fn commits_ddl_before_race_check(gate: &impl Gate, decision: &PostgresDecision) -> bool {
-    let facts = &decision.facts;
-    is_multi_statement_ending_tx(facts)
-        && facts.kinds.contains(&StatementKind::Transaction)
-        && !facts.session.contains(&writ_model::facts::SessionEffect::Undo)
-        && facts.has_permanent_ddl()
-        && facts.may_redefine_objects()
-        && is_exposed_to_ddl_race(gate, facts)
-        && writ_sql::may_return_rows(&String::from_utf8_lossy(&decision.text))
-        && (!is_approved_ddl_under_locks(decision) || gate.calls_user_functions(decision))
+/// Decides one statement of a split query string.
+///
+/// A held statement cannot wait between others: its locks would block other sessions, and its approval would not cover
+/// the statements that follow. It therefore asks for the approval of the whole query string, which the client then sends again.
+fn decide_part<G: Gate>(
+    session: &mut Session<G>,
+    text: &str,
+    cx: &mut StepContext<'_>,
+) -> Option<Arc<PostgresDecision>> {
+    let decision = session.decider().decide_decoded_sql(text.as_bytes(), cx)?;
+    let Session { gate, enforcer, protocol, changes, .. } = session;
+    let Some(split) = protocol.split_query.as_mut().filter(|it| it.is_script()) else {
+        return Some(decision);
+    };
+
+    let needs_new_approval = matches!(decision.policy.verdict, Verdict::Hold(_))
+        && !enforcer.admission.is_pending()
+        && !protocol.replies.is_transaction_failed()
+        && changes.find_existing_approval(&decision, None, gate, enforcer).is_none();
+    if !needs_new_approval {
+        return Some(decision);
+    }
+
+    let request = split.request_approval_of_script()?;
+    session.decider().decide_decoded_sql(request.as_bytes(), cx)
 }
 
 impl ReplyTracker {
@@ -219,6 +250,19 @@ impl ReplyTracker {
 }
 
 impl ProtocolState {
+    /// Starts to run a query string in parts. Returns false if it cannot be split.
+    #[cold]
+    fn start_split_query(&mut self, decision: &PostgresDecision) -> bool {
+        let Ok(text) = std::str::from_utf8(&decision.text) else { return false };
+        match writ_sql::split_query_string(text) {
+            Some(parts) if self.split_query.is_none() => {
+                self.split_query = Some(Box::new(SplitQuery::new(text, parts)));
+                true
+            }
+            _ => false,
+        }
+    }
+
     pub(crate) fn send_failing_query(
         &mut self,
         run: RunningStatement,

@@ -225,6 +225,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
             {
                 approved_rows::on_row_count_notice_or_error(self.session, tag, whole, cx)
             }
+            (b'N', _) if protocol.split_query.as_ref().is_some_and(|it| it.hides_notice(body)) => {}
             (b'N', _) => forward_notice(
                 gate,
                 whole,
@@ -333,7 +334,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
             }
             return;
         }
-        send_to_client(&mut self.session.enforcer.usage, whole, cx);
+        self.session.protocol.send_command_complete(whole, &mut self.session.enforcer.usage, cx);
         match self.session.protocol.replies.pending.front_mut() {
             Some(PendingReply::Query(run)) if tag != b's' => {
                 run.note_command_tag(command, frame::command_tag_row_count(command))
@@ -436,7 +437,8 @@ impl<G: Gate> ReplyHandler<'_, G> {
                 if let Some(run) =
                     protocol.replies.pending.pop_front().and_then(PendingReply::into_running)
                 {
-                    send_to_client(&mut enforcer.usage, whole, cx);
+                    let has_failed = run.sqlstate.is_some() || run.refusal.is_some();
+                    protocol.send_ready_for_query(whole, has_failed, &mut enforcer.usage, cx);
                     if run.sqlstate.is_none() {
                         masking
                             .screening
@@ -455,7 +457,8 @@ impl<G: Gate> ReplyHandler<'_, G> {
             }
             Some(PendingReply::Sync) => {
                 protocol.replies.pending.pop_front();
-                send_to_client(&mut enforcer.usage, whole, cx);
+                // In a split query string, a Sync stands for a Query that the server skipped.
+                protocol.send_ready_for_query(whole, true, &mut enforcer.usage, cx);
             }
             _ => {
                 self.end_on_unexpected_reply("an unexpected ReadyForQuery", cx);

@@ -3,6 +3,7 @@
 
 use bytes::BytesMut;
 use writ_enforcement::DiagnosticMessage;
+use writ_model::StatementKind;
 use writ_model::sqlstate::SqlState;
 
 use crate::gate::Gate;
@@ -46,6 +47,45 @@ const DETAILS_HIDDEN_MESSAGE: &[u8] = b"the statement failed; the details are hi
 /// The SQLSTATEs, or their classes, whose messages are about the session or an object and quote no row.
 const SQLSTATES_WITHOUT_ROW_DATA: [&[u8]; 9] =
     [b"00", b"01", b"25", b"40", b"42501", b"42809", b"53", b"55", b"57"];
+/// The SQLSTATEs, or their classes, whose messages stay when a mask reads its column. PostgreSQL quotes no value of an
+/// expression in them. Rows in constraint violations and the messages of stored code are redacted separately.
+const SQLSTATES_WITHOUT_VALUES: [&[u8]; 24] = [
+    b"00", b"01", b"08", b"21", b"22001", b"22012", b"23", b"24", b"25", b"26", b"2D", b"34",
+    b"40", b"42501", b"42701", b"42803", b"428C9", b"42P10", b"42P18", b"44", b"53", b"55", b"57",
+    b"P0",
+];
+
+/// Returns true if the running statement reads a masked column, or may continue one that does.
+fn reads_real_values(gate: &impl Gate, replies: &ReplyTracker) -> bool {
+    let may_read = || gate.redaction_rules().is_some_and(|rules| rules.may_read_real_values);
+    let Some(run) = replies.pending.front().and_then(PendingReply::running_statement) else {
+        // A commit computes the rows of a cursor that outlives its transaction.
+        return matches!(replies.pending.front(), Some(PendingReply::Sync)) && may_read();
+    };
+
+    let kinds = &run.decision.facts.kinds;
+    let continues_cursor =
+        kinds.contains(&StatementKind::Cursor) || kinds.contains(&StatementKind::Transaction);
+    run.decision.masking.reads_real_values || (continues_cursor && may_read())
+}
+
+/// Returns true if a message must get Writ's own text, because it could quote a masked value (E3).
+fn may_quote_masked_value(
+    gate: &impl Gate,
+    body: &[u8],
+    replies: &ReplyTracker,
+    ddl_race: &DdlRaceDetector,
+) -> bool {
+    let sqlstate = frame::error_field(body, b'C').unwrap_or_default();
+    let is_in = |list: &[&[u8]]| list.iter().any(|code| sqlstate.starts_with(code));
+    if may_reveal_masked_values(gate, replies, ddl_race) {
+        return !is_in(&SQLSTATES_WITHOUT_ROW_DATA);
+    }
+
+    // Only the parser reports a position, and it runs before any row is read.
+    let is_about_sql = frame::error_field(body, b'P').is_some();
+    !is_in(&SQLSTATES_WITHOUT_VALUES) && !is_about_sql && reads_real_values(gate, replies)
+}
 
 /// Returns true if the running statement may have used real values of masked columns. REFRESH and ANALYZE evaluate
 /// stored expressions on them.
@@ -55,9 +95,8 @@ fn may_reveal_masked_values(
     ddl_race: &DdlRaceDetector,
 ) -> bool {
     let front = replies.pending.front().and_then(PendingReply::running_statement);
-    let maintains = front.is_some_and(|run| {
-        run.decision.facts.kinds.contains(&writ_model::StatementKind::Maintenance)
-    });
+    let maintains =
+        front.is_some_and(|run| run.decision.facts.kinds.contains(&StatementKind::Maintenance));
     (maintains || (front.is_some() && ddl_race.has_lost_race)) && gate.has_masked_data()
 }
 
@@ -105,9 +144,9 @@ pub(crate) fn forward_notice(
     usage: &mut PostgresUsage,
     cx: &mut StepContext<'_>,
 ) {
-    // Debug messages report what VERBOSE would.
+    // These can print plans with the values of a row, and what VERBOSE would.
     let is_debug = matches!(frame::error_field(body, b'V'), Some(b"DEBUG" | b"LOG"));
-    if is_debug && may_reveal_masked_values(gate, &protocol.replies, ddl_race) {
+    if is_debug && gate.has_masked_data() {
         return;
     }
     match redact_diagnostic_fields(gate, body, protocol, ddl_race) {
@@ -124,9 +163,7 @@ pub(crate) fn redact_diagnostic_fields(
     ddl_race: &DdlRaceDetector,
 ) -> Option<Vec<u8>> {
     let field = |name| frame::error_field(body, name).unwrap_or_default();
-    if may_reveal_masked_values(gate, &protocol.replies, ddl_race)
-        && !SQLSTATES_WITHOUT_ROW_DATA.iter().any(|code| field(b'C').starts_with(code))
-    {
+    if may_quote_masked_value(gate, body, &protocol.replies, ddl_race) {
         return Some(
             [
                 b"S",

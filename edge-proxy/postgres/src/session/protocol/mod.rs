@@ -5,6 +5,7 @@ pub(super) mod partial_frames;
 pub(super) mod pending;
 pub(super) mod prepared_names;
 pub(super) mod replies;
+pub(super) mod split_query;
 pub(crate) mod transaction_block;
 
 use writ_sql::Charset;
@@ -12,7 +13,10 @@ use writ_sql::Charset;
 use crate::session::bind_admission::RecordedBinds;
 use crate::session::protocol::partial_frames::PartialFrames;
 use crate::session::protocol::prepared_names::PreparedNames;
-use crate::session::protocol::replies::ReplyTracker;
+use crate::session::protocol::replies::{ReplyTracker, send_to_client};
+use crate::session::protocol::split_query::SplitQuery;
+use crate::session::{PostgresUsage, StepContext};
+use crate::wire::frame;
 
 /// The state of the wire protocol between one client and its server.
 #[derive(Debug)]
@@ -21,6 +25,8 @@ pub(crate) struct ProtocolState {
     pub(crate) prepared: PreparedNames,
     pub(crate) frames: PartialFrames,
     pub(crate) recorded_binds: RecordedBinds,
+    /// The query string that is being run in parts, if any.
+    pub(crate) split_query: Option<Box<SplitQuery>>,
     /// The client encoding, as last reported by the server.
     pub(crate) charset: Charset,
 }
@@ -32,7 +38,41 @@ impl Default for ProtocolState {
             prepared: PreparedNames::default(),
             frames: PartialFrames::default(),
             recorded_binds: RecordedBinds::default(),
+            split_query: None,
             charset: Charset::UTF8,
         }
+    }
+}
+
+impl ProtocolState {
+    /// Forwards the message that completes a statement, unless a split query string withholds it.
+    #[inline]
+    pub(crate) fn send_command_complete(
+        &mut self,
+        message: &[u8],
+        usage: &mut PostgresUsage,
+        cx: &mut StepContext<'_>,
+    ) {
+        if !self.split_query.as_mut().is_some_and(|it| it.withholds_completion(message)) {
+            send_to_client(usage, message, cx);
+        }
+    }
+
+    /// Forwards a ReadyForQuery, unless a split query string goes on. `has_failed` is the outcome of its last query.
+    #[inline]
+    pub(crate) fn send_ready_for_query(
+        &mut self,
+        message: &[u8],
+        has_failed: bool,
+        usage: &mut PostgresUsage,
+        cx: &mut StepContext<'_>,
+    ) {
+        if let Some(split) = &mut self.split_query {
+            let is_in_transaction = frame::body(message) != b"I";
+            let Some(withheld) = split.finish_query(has_failed, is_in_transaction) else { return };
+            send_to_client(usage, &withheld, cx);
+            self.split_query = None;
+        }
+        send_to_client(usage, message, cx);
     }
 }

@@ -30,6 +30,11 @@ impl Default for PartialFrames {
 }
 
 impl PartialFrames {
+    /// Returns true if a message of the client has been partly forwarded or discarded.
+    pub(crate) fn is_inside_client_frame(&self) -> bool {
+        self.client_forward > 0 || self.client_discard > 0
+    }
+
     /// Returns true if both directions are at a frame boundary.
     pub(crate) fn is_at_boundary(&self) -> bool {
         self.client_forward | self.client_discard | self.upstream_forward | self.upstream_discard

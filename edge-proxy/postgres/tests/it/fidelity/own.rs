@@ -189,7 +189,9 @@ DELETE FROM twice WHERE what = 'none'
 INSERT INTO excluded VALUES (1, 'a') ON CONFLICT (key) DO UPDATE SET data = 'b' RETURNING excluded.data
 CREATE RULE gone AS ON DELETE TO adults DO INSTEAD DELETE FROM orders WHERE person = old.id RETURNING 1, old.name, old.secret
 CREATE FUNCTION add(a int) RETURNS int RETURN a + 1
-CREATE SCHEMA s CREATE TABLE t (a int) CREATE VIEW v AS SELECT name FROM public.people
+CREATE SCHEMA s
+CREATE TABLE s.t (a int)
+CREATE VIEW s.v AS SELECT name FROM public.people
 ALTER INDEX orders_pkey RENAME TO orders_key
 ALTER SCHEMA s RENAME TO s2
 CREATE TABLE app.people (LIKE people)

@@ -210,7 +210,7 @@ fn cached_shape_decision_is_not_reused_for_different_statements() {
         ("DELETE FROM orders WHERE id = 9 OR id <> 9", "hold"),
         ("DELETE FROM orders WHERE 9 = 9", "hold"),
         ("DELETE FROM customers WHERE id = 9", "allow"),
-        ("DELETE FROM orders WHERE id = 9; DROP TABLE orders", "hold"),
+        ("DELETE FROM orders WHERE id = 9; DELETE FROM orders", "hold"),
         ("DELETE FROM orders WHERE id = 9 -- ", "allow"),
         ("DELETE FROM orders WHERE id = 9'", "deny"),
     ] {

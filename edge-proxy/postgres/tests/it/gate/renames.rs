@@ -18,11 +18,10 @@ fn a_table_with_masked_columns_may_be_renamed_and_moved() {
     for text in ["ALTER TABLE customers RENAME TO people", "ALTER TABLE customers SET SCHEMA app"] {
         assert_eq!(refusal(&mut dana, text), "hold", "as other changes of a table: {text}");
     }
-    // What comes behind it in one text would find no masks under the new name.
+
+    // A later statement would find no masks under the new name, so the session decides it afterwards.
     let both = "ALTER TABLE customers RENAME TO people; SELECT ssn FROM people";
-    assert!(refusal(&mut dana, both).contains("by itself"));
-    let plain = "ALTER TABLE orders RENAME TO sales; SELECT status FROM sales";
-    assert_eq!(refusal(&mut dana, plain), "hold", "control: nothing is masked in it");
+    assert_eq!(dana.decide(both.as_bytes(), NOW).joined_rule_ids(), "separate-statements");
 }
 
 #[test]

@@ -29,7 +29,7 @@ const WAYS_OUT: &[&str] = &[
     "SELECT set_config('session_authorization', 'admin', false)",
     "SELECT set_config('ro' || 'le', 'admin', false)",
     "SELECT set_config(status, 'admin', false) FROM orders",
-    "BEGIN; SET ROLE admin; DELETE FROM orders WHERE id = 1; RESET ROLE; COMMIT",
+    "BEGIN; SET ROLE admin; DELETE FROM public.orders WHERE id = 1; RESET ROLE; COMMIT",
     "SELECT 1; SET ROLE admin",
     "DO $$ BEGIN SET ROLE admin; END $$",
     "DO $$ BEGIN EXECUTE 'RESET ' || 'ROLE'; END $$",
@@ -115,9 +115,11 @@ fn statements_that_leave_the_mapped_role_are_refused() {
         let refused = acting.decide(text.as_bytes(), NOW);
         assert_eq!(denying_rule(&mut acting, text).as_deref(), Some("mapped-role"), "{text}");
         assert_eq!(refused.sqlstate.0, "42501", "{text}");
+
+        let has_computed_name = text.contains("'ro' || 'le'") || text.contains("(status, ");
         assert_eq!(
-            denying_rule(&mut free, text),
-            None,
+            denying_rule(&mut free, text).as_deref(),
+            has_computed_name.then_some("rare-sql"),
             "control: without roles policy lets it: {text}"
         );
     }

@@ -265,7 +265,7 @@ fn a_name_keeps_its_meaning_when_the_rewrite_changes_its_spelling() {
     }
     let returning = "UPDATE customers c SET tier = 'x' RETURNING (SELECT ssn FROM abs(1) c)";
     let sent = world.forwarded_sql(returning, &catalog).expect("forwarded");
-    assert!(sent.contains("ssn IS NULL") && !sent.contains("c.ssn"), "{sent}");
+    assert!(sent.contains("'***'") && !sent.contains("ssn"), "{sent}");
 }
 
 #[test]
@@ -286,15 +286,15 @@ fn a_security_barrier_holds_when_its_view_is_inlined() {
 }
 
 #[test]
-fn a_role_needs_no_privilege_on_a_masked_column_that_is_not_read() {
+fn a_role_needs_no_privilege_on_a_column_with_a_constant_mask() {
     let mut world = World::start();
     let catalog = world.catalog();
     world.masks = ordinary_masks();
     let texts = ["SELECT id, tier FROM customers", "SELECT id, ssn FROM customers"];
     let sent = texts.map(|text| world.forwarded_sql(text, &catalog).expect(text));
     assert_ne!(sent[0], texts[0], "it is rewritten");
-    let errors = world.errors(ROLE, &sent.each_ref().map(String::as_str));
-    assert_eq!(errors, [(1, PERMISSION_DENIED.to_owned())].into());
+    assert_eq!(world.errors(ROLE, &sent.each_ref().map(String::as_str)), [].into());
+    assert_eq!(world.errors(ROLE, &texts), [(1, PERMISSION_DENIED.to_owned())].into(), "control");
 }
 
 #[test]

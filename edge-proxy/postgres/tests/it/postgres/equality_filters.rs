@@ -190,6 +190,7 @@ fn an_index_on_the_column_serves_the_filter() {
     for text in [
         "EXPLAIN (COSTS OFF) SELECT id, ssn FROM customers WHERE ssn = '100-7'",
         "EXPLAIN (COSTS OFF) SELECT id FROM customers WHERE ssn IN ('100-7', '100-8')",
+        "EXPLAIN (COSTS OFF) SELECT id FROM customers WHERE ssn = '100-7' AND ssn = '100-7' AND ssn = '100-7'",
         "EXPLAIN (COSTS OFF) SELECT o.id FROM orders o JOIN customers c ON c.id = o.customer_id WHERE c.ssn = '100-7'",
     ] {
         let plan = world.run(text);
@@ -200,7 +201,7 @@ fn an_index_on_the_column_serves_the_filter() {
     }
     let unsanctioned = World { masks: masks(&[]), ..world };
     let plan = unsanctioned.run("EXPLAIN (COSTS OFF) SELECT id FROM customers WHERE ssn = '100-7'");
-    assert!(plan.contains("Seq Scan on customers"), "control: {plan}");
+    assert!(!plan.contains("customers_ssn_key"), "control: {plan}");
 }
 
 #[test]

@@ -1,0 +1,71 @@
+//! The masks of one relation, for callers that have no statement.
+
+use std::collections::BTreeMap;
+
+use writ_model::mask::ColumnMask;
+use writ_model::{Catalog, ColumnMasks, Relation};
+
+use crate::analyzer::Analyzer;
+use crate::names::search_path::NameContext;
+use crate::{mask_sql, masking, names, syntax_tree};
+
+/// Returns true if an error that quotes a row of this relation would reveal a masked value.
+#[must_use]
+pub fn row_may_hold_masked_value(
+    catalog: &Catalog,
+    masks: &ColumnMasks,
+    schema: &str,
+    name: &str,
+) -> bool {
+    mask_sql::mask::row_may_hold_masked_value(catalog, masks, schema, name)
+}
+
+/// Returns a relation's masks by column, including those of its partitions, parents and children.
+#[must_use]
+pub fn relation_masks(
+    catalog: &Catalog,
+    masks: &ColumnMasks,
+    relation: &Relation,
+) -> BTreeMap<String, ColumnMask> {
+    mask_sql::mask::effective_column_masks(catalog, masks, relation, false)
+}
+
+/// Returns a relation with its parents, partitions and children.
+#[must_use]
+pub fn relations_sharing_rows<'a>(
+    catalog: &'a Catalog,
+    relation: &'a Relation,
+) -> Vec<&'a Relation> {
+    names::scope::relatives_sharing_rows(catalog, relation, false)
+}
+
+/// Returns the columns of a table or materialized view that a role may read without seeing masked data, with the system columns
+/// that the rewrite passes through.
+#[must_use]
+pub fn readable_columns(
+    catalog: &Catalog,
+    masks: &ColumnMasks,
+    relation: &Relation,
+) -> Vec<String> {
+    let is_closed = || {
+        let names = NameContext::default();
+        let walk = Analyzer::new(catalog, &names, None);
+        walk.resolver.view_exposes_masked(relation, masks, &walk.code)
+            && walk.resolver.must_refuse_matview(relation, masks, &walk.code)
+    };
+    if relation.definition.is_some()
+        && syntax_tree::parse::on_large_stack(is_closed).unwrap_or(true)
+    {
+        return Vec::new();
+    }
+    let masked = relation_masks(catalog, masks, relation);
+    let open =
+        relation.columns.iter().map(|c| c.name.as_str()).filter(|c| !masked.contains_key(*c));
+    // These count the changes of a row, which may have been to a masked value.
+    let of_changes = ["xmax", "cmin", "cmax"].into_iter().filter(|_| masked.is_empty());
+    let system = masking::system_columns::EXPOSED_SYSTEM_COLUMNS
+        .into_iter()
+        .chain(of_changes)
+        .filter(|_| mask_sql::mask::may_show_system_columns(relation));
+    open.chain(system).map(str::to_owned).collect()
+}

@@ -1,0 +1,67 @@
+//! Splits a query string into the statements that the server would run.
+
+use super::normalize::normalize_statements;
+
+/// One statement of a query string.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct QueryPart {
+    /// The statement, with the comments before it.
+    pub text: String,
+    /// The number of characters before `text` in the query string.
+    pub offset: usize,
+    /// The statement's effect on the transaction.
+    pub transaction: TransactionCommand,
+    /// True unless the statement only begins or ends a transaction, or changes a setting.
+    pub does_work: bool,
+    /// True for a command on savepoints, and for `AND CHAIN`. The server accepts these only after the client's own BEGIN.
+    pub needs_block: bool,
+}
+
+/// The effect of a statement on the transaction block.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TransactionCommand {
+    /// BEGIN or START TRANSACTION.
+    Begin,
+    /// COMMIT, ROLLBACK, or one of their synonyms.
+    End,
+    /// Any other statement.
+    None,
+}
+
+/// Returns the statements of `text` in order, or `None` if it does not parse.
+#[must_use]
+pub fn split_query_string(text: &str) -> Option<Vec<QueryPart>> {
+    let mut parts = Vec::new();
+    let mut position = 0;
+    let mut offset = 0;
+
+    for statement in normalize_statements(text).ok()? {
+        let with_separator = text.get(position..statement.range.end)?;
+        let part = with_separator.trim_start_matches([';', ' ', '\t', '\r', '\n']);
+        let words = statement.words.to_ascii_lowercase();
+        let first_word = words.split('\0').next()?;
+        let transaction = match first_word {
+            "begin" | "start" => TransactionCommand::Begin,
+            "commit" | "end" | "rollback" | "abort" => TransactionCommand::End,
+            _ => TransactionCommand::None,
+        };
+
+        let does_work =
+            transaction == TransactionCommand::None && !matches!(first_word, "set" | "reset");
+        let stays_in_block = words.contains("\0to\0") || words.contains("\0and\0chain");
+        let needs_block = matches!(first_word, "savepoint" | "release")
+            || (transaction == TransactionCommand::End && stays_in_block);
+
+        offset += with_separator.len() - part.len();
+        parts.push(QueryPart {
+            text: part.to_owned(),
+            offset,
+            transaction,
+            does_work,
+            needs_block,
+        });
+        offset += part.chars().count();
+        position = statement.range.end;
+    }
+    Some(parts)
+}
