@@ -4,7 +4,7 @@ import random
 
 PEOPLE = 60
 SCHEMA = """
-CREATE TABLE cities (id int PRIMARY KEY, title varchar(20) NOT NULL, zone int NOT NULL, KEY (zone));
+CREATE TABLE cities (id int PRIMARY KEY, title varchar(20) NOT NULL, zone int NOT NULL, KEY (zone), KEY (title));
 CREATE TABLE people (
   id int PRIMARY KEY, city_id int NOT NULL, tier varchar(10) NOT NULL, score int, email varchar(60) NOT NULL,
   ssn varchar(11) NOT NULL, birth_date date, salary decimal(10, 2) NOT NULL, password_hash varbinary(40), remark text,

@@ -4,6 +4,7 @@ import concurrent.futures
 import datetime
 import gzip
 import json
+import re
 import socket
 import time
 import urllib.parse
@@ -62,6 +63,27 @@ def test_computing_on_a_constant_mask_is_refused_with_the_column(dana):
     for sql in ("SELECT id FROM customers WHERE ssn = '113-17-1017'", "SELECT count(DISTINCT ssn) FROM customers", "SELECT ssn FROM customers GROUP BY ssn"):
         assert "shop.customers.ssn" in refusal(dana.query(sql))
     assert dana.value("SELECT count(*) FROM customers WHERE ssn IS NOT NULL") == "500"
+
+
+def test_an_inserted_mask_is_refused_in_both_protocols(dev, dana):
+    direct(dev, "CREATE TABLE archive AS SELECT id, ssn FROM customers")
+    wait_until_classified(dev, "shop-mysql", "shop.archive.ssn")
+    mask = until("the mask", lambda: re.fullmatch(r"\*+-\*+-\*+", dana.value("SELECT ssn FROM archive WHERE id = 1")))[0]
+
+    assert "insert a mask" in refusal(dana.query(f"INSERT INTO archive VALUES (900, '{mask}')"))
+    assert "insert a mask" in refusal(dana.query(f"INSERT INTO archive VALUES (900, x'{mask.encode().hex()}')"))
+    assert "insert a mask" in refusal(dana.execute(dana.prepare("INSERT INTO archive VALUES (900, ?)"), mask))
+    assert dana.query("INSERT INTO archive VALUES (900, '113-17-1018')").ok().changed_rows == 1
+
+
+def test_a_change_is_refused_while_its_foreign_keys_are_not_checked(dev):
+    direct(dev, "CREATE TABLE shelves (id int PRIMARY KEY)", "CREATE TABLE boxes (shelf int, FOREIGN KEY (shelf) REFERENCES shelves (id))",
+           "INSERT INTO shelves VALUES (1)", "INSERT INTO boxes VALUES (1)")
+    with connect(dev, "AGENT") as agent:
+        agent.rows("SET foreign_key_checks = 0")
+        assert "foreign_key_checks" in refusal(agent.query("DELETE FROM shelves WHERE id = 1"))
+        agent.rows("SET foreign_key_checks = 1")
+        assert agent.query("DELETE FROM shelves WHERE id = 1").error.number == 1451
 
 
 def test_a_rare_value_in_free_text_is_screened_in_both_protocols(dev, dana):

@@ -8,7 +8,7 @@ import re
 
 import pytest
 
-from testkit.dev import COMPUTES_ON_MASKS
+from testkit.dev import COMPUTES_ON_MASKS, SSN, until
 
 from .corpus import HARMLESS, ONLY_ON, SCHEMA, TAGS, WRITTEN, Generator, row_statements
 from .servers import apply_policy, connect, direct
@@ -91,6 +91,37 @@ def test_written_cases_leak_without_the_edge_and_not_through_it(dev, server):
     assert_none([(cases[key[2]], one[key]) for key in one if key[0] == "DIRECT" and one[key] == other[key]], "prove nothing")
     answered = [key for key, seen in one.items() if key[0] != "DIRECT" and not seen[0].error]
     assert len(answered) > len(cases) * 0.8, "at least 40 % of the cases run in both protocols, instead of being refused"
+
+
+# Each makes the server print an expression, with the values of a row that it found by its key.
+PRINTS_EXPRESSION = {
+    "mariadb": ["SET note_verbosity = 'all'",
+                "SELECT 1 FROM cities o LEFT JOIN {} p ON p.id = o.id JOIN cities s ON s.title = (p.ssn IS NULL) WHERE p.id = 1 LIMIT 1"],
+    "mysql": ["SELECT exp(999 + (SELECT 1 FROM cities ORDER BY (p.ssn IS NULL) + p.id LIMIT 1)) FROM {} p WHERE id = 1"],
+}
+PARTIAL_MASK = '''@id("test.partial") @mask("partial(0,2)")
+forbid (principal == User::"dana", action == Action::"Unmasked", resource) when { resource.tag == "pii.national_id" };
+'''
+
+
+def test_no_message_quotes_the_column_of_a_mask(dev, server):
+    def messages(who, table):
+        with connect(dev, who) as session:
+            replies = [session.query(statement.format(table)) for statement in PRINTS_EXPRESSION[server.kind]]
+            return str([replies, session.query("SHOW WARNINGS")])
+
+    def shows_two_digits():
+        with connect(dev) as session:
+            return session.value("SELECT ssn FROM people WHERE id = 1")[-2:].isdigit()
+
+    assert SSN.search(messages("DIRECT", "(SELECT id, IF(ssn IS NULL, NULL, '***') AS ssn FROM people)")), "control"
+    assert not SSN.search(messages("DEVELOPER", "people"))
+
+    apply_policy(dev, COMPUTES_ON_MASKS + REFUSES_HELD + PARTIAL_MASK)
+    until("the partial mask", shows_two_digits)
+    hidden = messages("DEVELOPER", "people")
+    apply_policy(dev, COMPUTES_ON_MASKS + REFUSES_HELD)
+    assert "details are hidden" in hidden and not SSN.search(hidden), hidden
 
 
 def test_generated_cases_give_the_same_replies(dev, pytestconfig):

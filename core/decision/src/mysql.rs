@@ -20,6 +20,7 @@ use crate::classified_catalog::SensitiveColumns;
 use crate::deployment::{UnapprovedEffects, hold_unapproved_effects};
 use crate::mask_computations::computation_refusal;
 use crate::observe::apply_observe_mode;
+use crate::rare_sql::{self, RARE_SQL_RULE, REWRITE_CHECK_RULE};
 use crate::renames::{explain_override_change, renamed_column_ref};
 use crate::request::unmaskable_denial;
 use crate::sensitivity::{
@@ -134,6 +135,10 @@ impl MysqlRequest<'_> {
             (Verdict::Deny(_), _) => {
                 code = self.refine_denial(&analysis.facts, Arc::make_mut(&mut decision))
             }
+            _ if let Some((sqlstate, refusal)) = self.refuse_rare_sql(&analysis) => {
+                code = sqlstate;
+                decision = Arc::new(refusal);
+            }
             // E3: policy can permit opaque statements, but not a leak.
             _ if analysis.is_unmaskable => {
                 Arc::make_mut(&mut decision).verdict = Verdict::Deny(unmaskable_denial())
@@ -145,6 +150,34 @@ impl MysqlRequest<'_> {
         }
         let data_check = self.apply_deployment_guard(&analysis, &mut decision);
         MysqlOutcome { analysis, decision, sqlstate: code, data_check }
+    }
+
+    /// Returns the refusal of a statement that no policy can permit (E11).
+    fn refuse_rare_sql(&self, analysis: &StatementAnalysis) -> Option<(SqlState, Decision)> {
+        let epoch = self.policy.subject.epoch;
+        if let Some(fault) = &analysis.rewrite_fault {
+            let refusal =
+                builtin_denial(REWRITE_CHECK_RULE, rare_sql::rewrite_check_denial(fault), epoch);
+            return Some((sqlstate::REFUSED, refusal));
+        }
+        if !rare_sql::restricts_principal(&self.policy, writ_mysql::masks_user_data(self.masks)) {
+            return None;
+        }
+
+        if let Some(name) = rare_sql::unresolved_relation(&analysis.facts) {
+            let refusal = builtin_denial(RARE_SQL_RULE, unknown_table_denial(name), epoch);
+            return Some((sqlstate::UNDEFINED_TABLE, refusal));
+        }
+
+        // Test suites and restores turn these checks off, in environments that are not protected.
+        let variable = analysis.skipped_check.filter(|_| self.policy.subject.is_protected)?;
+        let denial = Denial {
+            reason: format!("the statement could break a constraint, because {variable} is off"),
+            next_step: format!(
+                "run SET {variable} = 1 first, or make the change with `writ migrate`"
+            ),
+        };
+        Some((sqlstate::REFUSED, builtin_denial(RARE_SQL_RULE, denial, epoch)))
     }
 
     /// Holds a deployment's statement if it has effects that the request does not name. Returns its data check.
@@ -259,8 +292,7 @@ impl MysqlRequest<'_> {
         match (is_denied_as_opaque(decision), facts.opaque.first(), &mut decision.verdict) {
             (true, Some(OpaqueReason::Syntax(_)), _) => sqlstate::SYNTAX_ERROR,
             (true, Some(OpaqueReason::UnknownRelation(name)), Verdict::Deny(denial)) => {
-                denial.reason = format!("Table '{name}' doesn't exist");
-                denial.next_step = "check its name and its database".to_owned();
+                *denial = unknown_table_denial(name);
                 sqlstate::UNDEFINED_TABLE
             }
             // No choice of columns helps with a plan, or with the server's own tables.
@@ -276,6 +308,13 @@ impl MysqlRequest<'_> {
             }
             _ => sqlstate::REFUSED,
         }
+    }
+}
+
+fn unknown_table_denial(name: &str) -> Denial {
+    Denial {
+        reason: format!("Table '{name}' doesn't exist"),
+        next_step: "check its name and its database".to_owned(),
     }
 }
 
@@ -314,15 +353,21 @@ fn find_missing_feature(
         Verdict::Hold(_) | Verdict::Allow => {}
     }
     let has_plan =
-        facts.kinds.iter().all(|it| matches!(it, K::Select | K::Insert | K::Update | K::Delete));
+        facts.kinds.iter().any(|it| matches!(it, K::Select | K::Insert | K::Update | K::Delete))
+            && !facts.kinds.contains(&K::Explain);
     if !(has_plan && policies.needs_row_estimates())
         || (facts.reads.is_empty() && facts.writes.is_empty())
     {
         return None;
     }
-    // The estimate matters if some order of magnitude would give another decision.
-    let mut estimates =
-        [u64::MAX, 0].into_iter().chain((0..10).map(|exponent| 5 * 10_u64.pow(exponent)));
+
+    // The estimate matters if a value near one of the rules' numbers, or some order of magnitude, gives another decision.
+    let near = |number: u64| [number.saturating_sub(1), number, number.saturating_add(1)];
+    let magnitudes = (0..10).map(|exponent| 5 * 10_u64.pow(exponent));
+    let mut estimates = [u64::MAX, 0]
+        .into_iter()
+        .chain(policies.row_estimate_thresholds().flat_map(near))
+        .chain(magnitudes);
     estimates.find_map(|rows| {
         let context = RequestContext { rows_expected: Some(rows), ..context.clone() };
         let other = PolicyContext { context: &context, ..*policy }.evaluate(facts, used);

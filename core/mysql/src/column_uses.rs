@@ -4,6 +4,7 @@
 //! MySQL has no whole-row values. A column is therefore used only if its name is a token, or through `*` or `NATURAL`.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use writ_model::facts::MYSQL_BUILT_IN_SCHEMA;
 use writ_model::{OpaqueReason, StatementKind};
@@ -47,6 +48,46 @@ pub(crate) fn is_wildcard(tokens: &Tokens, at: usize) -> bool {
     tokens.is_symbol(at, b'*')
         && (matches!(tokens.kind(previous), TokenKind::Symbol(b',' | b'.'))
             || starts_select_list(tokens.keyword(previous)))
+}
+
+/// Returns true if only names and positions are between `BY` and the token at `at`.
+fn is_in_sort_list(tokens: &Tokens, at: usize) -> bool {
+    const LIST_TOKENS_MAX: usize = 64;
+    let is_part_of_list = |at: &usize| match tokens.keyword(*at) {
+        "" => matches!(
+            tokens.kind(*at),
+            TokenKind::Name | TokenKind::Number | TokenKind::Symbol(b',' | b'.')
+        ),
+        word => matches!(word, "asc" | "desc") || !is_reserved(word),
+    };
+
+    let start = (0..at).rev().take(LIST_TOKENS_MAX).find(|at| !is_part_of_list(at));
+    start.is_some_and(|at| tokens.keyword(at) == "by")
+}
+
+/// Returns the built-in functions in the generated columns, defaults, checks and index expressions in `range`.
+/// The server accepts no stored function there.
+pub(crate) fn calls_in_definition(tokens: &Tokens, range: Range<usize>) -> Vec<String> {
+    let mut calls = Vec::new();
+    let mut expression_end = 0;
+
+    for at in range {
+        let starts_expression =
+            matches!(tokens.keyword(at), "as" | "default" | "check") || tokens.is_symbol(at, b'(');
+        if starts_expression && tokens.is_symbol(at + 1, b'(') {
+            expression_end = expression_end.max(tokens.skip_group(at + 1));
+        }
+
+        let is_call = tokens.is_symbol(at + 1, b'(')
+            && (at < expression_end || tokens.keyword(before(at)) == "default");
+        if let Some(name) = tokens.identifier(at)
+            && is_call
+            && is_harmless_function(name)
+        {
+            calls.push(format!("{MYSQL_BUILT_IN_SCHEMA}.{name}"));
+        }
+    }
+    calls
 }
 
 /// Returns the name before the dot that precedes `at`.
@@ -186,7 +227,8 @@ impl<'a> StatementAnalyzer<'a> {
     fn can_follow_table_keyword(&self, at: usize) -> bool {
         let (tokens, previous) = (self.tokens, before(at));
         match tokens.kind(previous) {
-            TokenKind::Symbol(symbol) => matches!(symbol, b',' | b'('),
+            TokenKind::Symbol(b',') => !is_in_sort_list(tokens, at),
+            TokenKind::Symbol(symbol) => symbol == b'(',
             TokenKind::Word => {
                 let word = tokens.keyword(previous);
                 is_reserved(word) && !WORDS_BEFORE_EXPRESSION.contains(&word)
@@ -274,7 +316,7 @@ impl<'a> StatementAnalyzer<'a> {
 
     fn resolve_references(&mut self) {
         const REFERENCES_MAX: usize = 1_000;
-        if self.scan.tables.len() + self.scan.cte_names.len() > REFERENCES_MAX {
+        if self.scan.tables.len() + self.scan.ctes.len() > REFERENCES_MAX {
             self.scan.tables.clear();
             self.facts
                 .opaque
@@ -282,9 +324,8 @@ impl<'a> StatementAnalyzer<'a> {
             return;
         }
         let database = self.names.database.as_deref().unwrap_or_default();
-        // The finder does not follow the scope of a CTE.
-        if let Some(name) = self.scan.cte_names.iter().find(|it| self.shadows_table((database, it)))
-        {
+        let mut cte_names = self.scan.ctes.iter().map(|it| &it.name);
+        if let Some(name) = cte_names.find(|it| self.shadows_table((database, it))) {
             self.facts.opaque.insert(OpaqueReason::UnknownNode(format!(
                 "a CTE with the name of a table, {name},"
             )));
@@ -309,8 +350,7 @@ impl<'a> StatementAnalyzer<'a> {
                 }
                 ResolvedName::Temporary => self.session.reads_earlier_values = true,
                 ResolvedName::Unknown
-                    if reference.name.schema.is_none()
-                        && self.scan.is_cte_name(&reference.name.name) => {}
+                    if self.scan.refers_to_cte(&reference, self.catalog.ignores_name_case) => {}
                 ResolvedName::Unknown => self.add_unknown_table(&reference.name),
             }
         }

@@ -57,6 +57,8 @@ impl ConditionReader<'_> {
                 |symbol| tokens.is_symbol(at, symbol) && tokens.is_symbol(at + 1, symbol);
             match tokens.keyword(at) {
                 "case" => case_depth += 1,
+                // The operand of INTERVAL can be any expression, so its end is not known either.
+                "interval" if !self.is_plain_interval(at) => case_depth += 1,
                 // A column can be named `end`, so nothing after a CASE is split.
                 "or" | "xor" if case_depth > 0 => return None,
                 "xor" => return None,
@@ -78,6 +80,20 @@ impl ConditionReader<'_> {
         terms.push(start..range.end);
         alternatives.push(terms);
         Some(alternatives)
+    }
+
+    /// Returns true if the `INTERVAL` at `at` has one value or one parenthesis, and then its unit.
+    fn is_plain_interval(&self, at: usize) -> bool {
+        const UNITS: [&str; 9] =
+            ["microsecond", "second", "minute", "hour", "day", "week", "month", "quarter", "year"];
+        let tokens = self.tokens;
+        let operand = at + 1 + usize::from(tokens.is_symbol(at + 1, b'-'));
+        let is_value = matches!(
+            tokens.kind(operand),
+            TokenKind::Number | TokenKind::String | TokenKind::Symbol(b'?' | b'(')
+        );
+
+        is_value && UNITS.contains(&tokens.keyword(tokens.skip_group(operand)))
     }
 
     /// Reads a column of the change's own tables at `at`. Returns it with the position after it.

@@ -37,6 +37,10 @@ pub struct NameScope {
     pub is_latin1: bool,
     /// The database and the name of each temporary table.
     pub temporary_tables: BTreeSet<(String, String)>,
+    /// True while `foreign_key_checks` is off.
+    pub skips_foreign_keys: bool,
+    /// True while `unique_checks` is off.
+    pub skips_unique_keys: bool,
 }
 
 /// A `KILL` statement. The edge performs it, because the server's ids are not the client's.
@@ -101,6 +105,8 @@ pub struct SessionEffects {
     pub reads_session_values: bool,
     /// True if it can return values that an earlier statement has read: from a temporary table or as a warning.
     pub reads_earlier_values: bool,
+    /// True for `SHOW WARNINGS` and `SHOW ERRORS`.
+    pub shows_messages: bool,
     /// The request, if it is a `KILL`.
     pub kill: Option<KillStatement>,
     /// True for `SHOW TRIGGERS` and `SHOW CREATE TRIGGER`.
@@ -124,6 +130,14 @@ pub struct StatementAnalysis {
     pub is_unmaskable: bool,
     /// The columns with a constant mask that the statement filters, joins, groups or computes on (E10).
     pub computed_on: Vec<ColumnRef>,
+    /// True if `masked_sql` reads a masked column, so that a message of the server could quote its value.
+    pub reads_real_values: bool,
+    /// The fault that a second analysis found in `masked_sql` (E11). The statement must not run then.
+    pub rewrite_fault: Option<String>,
+    /// The texts that mark a value as the mask of a column that the statement fills.
+    pub insertable_masks: BTreeSet<String>,
+    /// The variable that is off, if it disables a constraint of a table that the statement changes.
+    pub skipped_check: Option<&'static str>,
     /// The uses of its columns, if it is simple enough to tell them apart.
     pub column_flows: Option<ColumnFlows>,
     /// True if it lists the SQL of other sessions with their literals.
@@ -144,9 +158,12 @@ impl StatementAnalysis {
         Some(String::from_utf8_lossy(&masking::splice(&self.sql, edits.collect())).into_owned())
     }
 
-    /// Returns each literal as it is written, with its quotes.
+    /// Returns each literal as it is written, with its quotes and with the `x` of a hexadecimal string.
     pub fn literals(&self) -> impl Iterator<Item = &[u8]> {
-        self.literals.iter().flatten().filter_map(|range| self.sql.get(range.clone()))
+        self.literals.iter().flatten().filter_map(|range| {
+            let is_hex = matches!(self.sql.get(range.start.saturating_sub(1)), Some(b'x' | b'X'));
+            self.sql.get(range.start - usize::from(is_hex && range.start > 0)..range.end)
+        })
     }
 }
 
@@ -213,7 +230,8 @@ pub fn qualify_tables(text: &[u8], version: ServerVersion, database: &str) -> Op
     let tokens = tokenize(text, version, false).ok()?;
     let scan = syntax::finder::find_tables(&tokens, 0, version).ok()?;
     let is_plain = |it: &&syntax::scan::TableReference| {
-        it.name.schema.is_none() && !scan.is_cte_name(&it.name.name)
+        it.name.schema.is_none()
+            && !scan.ctes.iter().any(|cte| cte.name.eq_ignore_ascii_case(&it.name.name))
     };
     let edits = scan.tables.iter().filter(is_plain).map(|it| {
         let start = tokens.span(it.name.tokens.clone()).start;

@@ -252,6 +252,13 @@ impl Policies {
         self.wants_estimates
     }
 
+    /// Returns the numbers in the rules that use `context.rows_expected`.
+    pub fn row_estimate_thresholds(&self) -> impl Iterator<Item = u64> {
+        let sources = self.rules.values().map(|rule| rule.source.as_str());
+        let with_estimate = sources.filter(|source| source.contains("rows_expected"));
+        with_estimate.flat_map(split_words).filter_map(|word| word.parse().ok())
+    }
+
     /// Returns true if a rule reads or limits principals' usage over time.
     #[must_use]
     pub fn needs_usage_counters(&self) -> bool {

@@ -8,6 +8,7 @@ pub mod estimate;
 pub mod gate;
 pub mod outbox;
 mod screening;
+mod server_messages;
 pub mod session;
 pub mod settings;
 pub mod wire;

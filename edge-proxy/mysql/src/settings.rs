@@ -58,6 +58,12 @@ impl ReaderSettings {
         !UTF8_CHARACTER_SETS.contains(&self.client_charset.as_str())
     }
 
+    /// Returns true if one of [`BEHAVIOR_VARIABLES`] is off.
+    pub(crate) fn is_off(&self, variable: &str) -> bool {
+        let mut values = BEHAVIOR_VARIABLES.into_iter().zip(self.behavior.iter());
+        values.any(|(name, value)| name == variable && matches!(value.as_str(), "0" | "OFF"))
+    }
+
     /// Returns an error if the edge cannot read SQL under these settings. Many clients log in with latin1 by default, so
     /// a session that did may keep it.
     pub fn check(&self, allows_latin1: bool) -> Result<(), DiagnosticMessage> {

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use writ_model::config::DatabaseEngine;
 use writ_model::{
     Actor, ApprovalId, BindingDigest, DurationMs, EdgeId, EnvironmentName, PrincipalId, Timestamp,
 };
@@ -153,13 +154,15 @@ fn request_approval(
             known.id
         )));
     }
-    if state.database_in_environment(&request.environment, &request.database).is_none() {
+    let Some((_, database)) =
+        state.database_in_environment(&request.environment, &request.database)
+    else {
         let (_, database) = state.find_database(&request.database)?;
         return Err(Refusal::Conflict(format!(
             "database {} is in environment {}",
             database.name, database.environment
         )));
-    }
+    };
     let requester = state.resolve_requester(&request, at)?;
     confirmation::check_has_human_confirmer(&request, &requester)?;
     if let Some(open) = join::find_joinable_request(state, at, &who, &request) {
@@ -174,9 +177,10 @@ fn request_approval(
     }
     let mut involved: BTreeSet<PrincipalId> = request.on_behalf_of.iter().cloned().collect();
     involved.extend(requester.chain_ids().cloned());
+    // On MySQL no statement can wait, so its request has this form too.
     let expires = match &request.pre_approval {
-        Some(_) => PRE_APPROVAL_TIMEOUT,
-        None => DurationMs(request.expires.0.min(APPROVAL_TIMEOUT_MAX.0)),
+        Some(_) if database.engine == DatabaseEngine::Postgresql => PRE_APPROVAL_TIMEOUT,
+        Some(_) | None => DurationMs(request.expires.0.min(APPROVAL_TIMEOUT_MAX.0)),
     };
     // C8: an optional detail must not make a request fail during a rolling upgrade.
     if state.log.level < CONSOLE_LEVEL && !state.log.nodes.is_untouched() {

@@ -158,7 +158,7 @@ pub struct MysqlCatalog {
     /// The same tables in the form that classification and policy use.
     pub shared: Arc<Catalog>,
     /// True if the server compares the names of schemas and tables without case.
-    ignores_name_case: bool,
+    pub(crate) ignores_name_case: bool,
     /// The tables by schema and name, as `normalize_name` returns them.
     tables: BTreeMap<String, BTreeMap<String, MysqlTable>>,
     /// The tables that have a foreign key to each table.

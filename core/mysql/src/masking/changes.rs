@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use writ_model::OpaqueReason;
 
-use super::{StatementMasker, TableMasks, ignore_index_hint, refusal};
+use super::{StatementMasker, TableMasks, expressions, ignore_index_hint, refusal};
 use crate::analyzer::UsedTable;
 use crate::catalog::MysqlTable;
 use crate::column_uses::columns_named;
@@ -36,6 +36,8 @@ impl StatementMasker<'_, '_> {
         if let Some(column) = named.chain(&used.columns).find(|it| masks.contains_key(*it)) {
             return Err(refusal(table, &format!("a change to its rows cannot use {column}")));
         }
+        self.collect_insertable_masks(used, masks);
+
         let assigned = analyzer.columns_at(used, &change.assigned);
         self.approvable.extend(
             revealing_constraints(table, masks, &assigned, change.verb == ChangeVerb::Insert)
@@ -73,6 +75,24 @@ impl StatementMasker<'_, '_> {
                 .push(OpaqueReason::Comparison(format!("{}.{}", table.schema, table.name)));
         }
         Ok(())
+    }
+
+    /// Records the masks of the columns that an `INSERT` fills.
+    fn collect_insertable_masks(&mut self, used: &UsedTable<'_>, masks: &TableMasks) {
+        let analyzer = self.analyzer;
+        let Some(insert) = analyzer.scan.change.as_ref().filter(|it| it.verb == ChangeVerb::Insert)
+        else {
+            return;
+        };
+        let filled = match &insert.inserted {
+            Some(listed) => analyzer.columns_at(used, listed),
+            None => used.table.column_names(),
+        };
+
+        let columns = used.table.columns.iter().filter(|it| filled.contains(&it.name));
+        self.insertable_masks.extend(
+            columns.filter_map(|it| expressions::recognizable_mask(it, masks.get(&it.name)?)),
+        );
     }
 
     /// Finds foreign keys whose check would reveal whether a masked value exists.

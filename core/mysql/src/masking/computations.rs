@@ -1,9 +1,9 @@
 //! Finds computations on constant masks, whose results would be plausible wrong answers (E10).
 //!
-//! A column may stand by itself in a select list and in `ORDER BY`. If its mask keeps NULL, it may also be tested for
+//! A column may stand by itself in a select list and in `ORDER BY`. If it is NOT NULL, it may also be tested for
 //! NULL and counted. Where rows are compared, as by `DISTINCT` and `GROUP BY`, it may stand beside its table's primary key.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use writ_model::ColumnRef;
 
@@ -19,10 +19,13 @@ use crate::syntax::words::{is_reserved, starts_select_list};
 /// The most renames of a column through derived tables that are followed.
 const ALIAS_DEPTH_MAX: usize = 8;
 
+/// The most tokens that the search looks at in one statement. After that, every masked column counts as computed on.
+const TOKEN_VISITS_MAX: usize = 2_000_000;
+
 /// The use of a column at one position.
-enum ColumnPosition<'t> {
+enum ColumnPosition {
     /// It is returned, perhaps under this alias.
-    Selected(Option<&'t str>),
+    Selected(Option<String>),
     /// It is an item of `GROUP BY`.
     Grouped,
     /// Only whether it is NULL matters.
@@ -43,6 +46,24 @@ struct RowComparisons {
     has_set_operator: bool,
     has_comparing_set_operator: bool,
     has_natural_join: bool,
+    /// True if any query has `GROUP BY` or `HAVING`.
+    has_grouping: bool,
+}
+
+/// The state of the search for computations in one statement.
+struct ComputationSearch {
+    comparisons: RowComparisons,
+    /// Whether a list has the primary key of the current table, by its query and by whether it is that of `GROUP BY`.
+    lists_with_key: BTreeMap<(u32, bool), bool>,
+    token_visits: usize,
+}
+
+impl ComputationSearch {
+    /// Counts a pass over `token_count` tokens. Returns false if the search has taken too long.
+    fn may_visit(&mut self, token_count: usize) -> bool {
+        self.token_visits = self.token_visits.saturating_add(token_count);
+        self.token_visits <= TOKEN_VISITS_MAX
+    }
 }
 
 impl RowComparisons {
@@ -50,6 +71,7 @@ impl RowComparisons {
         let mut found = Self::default();
         for at in scan.start..tokens.len() {
             let TokenPlace { clause, query, .. } = scan.place(at);
+            found.has_grouping |= clause == Clause::GroupBy || tokens.keyword(at) == "having";
             match (clause, tokens.keyword(at)) {
                 (Clause::SelectList, "distinct" | "distinctrow" | "unique") => {
                     _ = found.distinct_queries.insert(query)
@@ -74,10 +96,16 @@ impl RowComparisons {
 
 impl StatementMasker<'_, '_> {
     pub(super) fn computed_columns(&self) -> Vec<ColumnRef> {
-        let (comparisons, mut computed) =
-            (RowComparisons::of_statement(self.analyzer), BTreeSet::new());
+        let mut computed = BTreeSet::new();
+        let mut search = ComputationSearch {
+            comparisons: RowComparisons::of_statement(self.analyzer),
+            lists_with_key: BTreeMap::new(),
+            token_visits: 0,
+        };
+
         for used in self.analyzer.tables.iter().filter(|it| !it.is_target) {
             let Some(masks) = self.masks_of(used.table) else { continue };
+            search.lists_with_key.clear();
             for column in used.table.columns.iter().filter(|it| used.columns.contains(&it.name)) {
                 let mask =
                     masks.get(&column.name).filter(|it| expressions::is_constant(column, it));
@@ -85,7 +113,7 @@ impl StatementMasker<'_, '_> {
                     self.is_computed_on(
                         used,
                         (column, expressions::keeps_null(column, it)),
-                        &comparisons,
+                        &mut search,
                     )
                 }) {
                     let (schema, relation) = (used.table.schema.clone(), used.table.name.clone());
@@ -100,16 +128,21 @@ impl StatementMasker<'_, '_> {
         &self,
         used: &UsedTable<'_>,
         (column, keeps_null): (&TableColumn, bool),
-        comparisons: &RowComparisons,
+        search: &mut ComputationSearch,
     ) -> bool {
         let analyzer @ StatementAnalyzer { tokens, scan, tables, .. } = self.analyzer;
         let is_shared =
             || tables.iter().filter(|it| it.table.column(&column.name).is_some()).count() > 1;
-        if comparisons.has_natural_join && is_shared() {
+        if search.comparisons.has_natural_join && is_shared() {
             return true;
         }
+
         let mut names = BTreeSet::from([column.name.to_ascii_lowercase()]);
         for _ in 0..ALIAS_DEPTH_MAX {
+            if !search.may_visit(tokens.len()) {
+                return true;
+            }
+
             let known = names.len();
             for at in scan.start..tokens.len() {
                 let position = match analyzer.column_token(at) {
@@ -123,10 +156,10 @@ impl StatementMasker<'_, '_> {
                 };
                 let is_computed = match position {
                     ColumnPosition::Selected(alias) => {
-                        names.extend(alias.map(str::to_owned));
-                        self.is_selection_computed_on(at, used, comparisons)
+                        names.extend(alias);
+                        self.is_selection_computed_on(at, used, search)
                     }
-                    ColumnPosition::Grouped => !self.lists_primary_key(at, used),
+                    ColumnPosition::Grouped => !self.lists_primary_key(at, used, search),
                     ColumnPosition::NullTest => !keeps_null,
                     ColumnPosition::Harmless => false,
                     ColumnPosition::Computed => true,
@@ -136,14 +169,18 @@ impl StatementMasker<'_, '_> {
                 }
             }
             if names.len() == known {
-                break;
+                return false;
             }
         }
-        false
+        true
     }
 
     fn selects_all_columns(&self, at: usize, used: &UsedTable<'_>) -> bool {
         let (analyzer, place) = (self.analyzer, self.analyzer.scan.place(at));
+        if used.reference.is_table_statement {
+            return at == used.reference.tokens.start;
+        }
+
         is_wildcard(analyzer.tokens, at)
             && place.clause == Clause::SelectList
             && place.query == used.reference.query
@@ -155,23 +192,48 @@ impl StatementMasker<'_, '_> {
         &self,
         at: usize,
         used: &UsedTable<'_>,
-        found: &RowComparisons,
+        search: &mut ComputationSearch,
     ) -> bool {
         let (StatementAnalyzer { scan, facts, .. }, place) =
             (self.analyzer, self.analyzer.scan.place(at));
+        let found = &search.comparisons;
+
+        let compares_items = found.has_grouping || !found.distinct_queries.is_empty();
+        if place.output == QueryOutput::ResultItem && compares_items {
+            return true;
+        }
+
         let is_inner = place.output == QueryOutput::OuterQuery;
         let is_lost =
             is_inner && (scan.renames_columns || found.has_set_operator || found.has_natural_join);
         // The protocol has no notice that could say that the stored values are masks.
-        let is_stored = scan.change.is_some() && !facts.writes.is_empty() && !is_inner;
+        let is_stored = scan.change.is_some() && !facts.writes.is_empty();
         let is_compared = found.distinct_queries.contains(&place.query)
             || found.has_comparing_set_operator
             || (is_inner && found.has_distinct_wildcard);
-        is_lost || is_stored || (is_compared && !self.lists_primary_key(at, used))
+        is_lost || is_stored || (is_compared && !self.lists_primary_key(at, used, search))
     }
 
     /// Returns true if the select list or the `GROUP BY` list around `at` has the table's unmasked primary key.
-    fn lists_primary_key(&self, at: usize, used: &UsedTable<'_>) -> bool {
+    fn lists_primary_key(
+        &self,
+        at: usize,
+        used: &UsedTable<'_>,
+        search: &mut ComputationSearch,
+    ) -> bool {
+        let place = self.analyzer.scan.place(at);
+        let list = (place.query, place.clause == Clause::GroupBy);
+        if let Some(known) = search.lists_with_key.get(&list) {
+            return *known;
+        }
+
+        let has_key =
+            search.may_visit(self.analyzer.tokens.len()) && self.find_primary_key_in_list(at, used);
+        search.lists_with_key.insert(list, has_key);
+        has_key
+    }
+
+    fn find_primary_key_in_list(&self, at: usize, used: &UsedTable<'_>) -> bool {
         let (analyzer, place) = (self.analyzer, self.analyzer.scan.place(at));
         let is_in_list = |at: &usize| {
             (analyzer.scan.place(*at).clause, analyzer.scan.place(*at).query)
@@ -195,7 +257,7 @@ impl StatementMasker<'_, '_> {
         used.table.primary_key().is_some_and(|key| key.columns.iter().all(is_listed))
     }
 
-    fn position_of_column(&self, at: usize) -> ColumnPosition<'_> {
+    fn position_of_column(&self, at: usize) -> ColumnPosition {
         let (tokens, place) = (self.analyzer.tokens, self.analyzer.scan.place(at));
         let mut first = at;
         while qualifier(tokens, first).is_some() {
@@ -241,7 +303,14 @@ impl StatementMasker<'_, '_> {
                 ColumnPosition::Harmless
             }
             Clause::SelectList if starts_item && (ends_item(at + 1) || has_alias) => {
-                selected_position(place, tokens.identifier(alias).filter(|_| has_alias))
+                // An alias can also be a string.
+                let name = || {
+                    tokens
+                        .text(alias..alias + 1)
+                        .trim_matches(['`', '\'', '"'])
+                        .to_ascii_lowercase()
+                };
+                selected_position(place, has_alias.then(name))
             }
             Clause::GroupBy if starts_item && ends_item(at + 1) => ColumnPosition::Grouped,
             _ => ColumnPosition::Computed,
@@ -249,9 +318,11 @@ impl StatementMasker<'_, '_> {
     }
 }
 
-fn selected_position(place: TokenPlace, alias: Option<&str>) -> ColumnPosition<'_> {
+fn selected_position(place: TokenPlace, alias: Option<String>) -> ColumnPosition {
     match place.output {
-        QueryOutput::Statement | QueryOutput::OuterQuery => ColumnPosition::Selected(alias),
+        QueryOutput::Statement | QueryOutput::ResultItem | QueryOutput::OuterQuery => {
+            ColumnPosition::Selected(alias)
+        }
         QueryOutput::Existence => ColumnPosition::Harmless,
         QueryOutput::Operand => ColumnPosition::Computed,
     }

@@ -1,5 +1,6 @@
 //! Builds the SQL that computes a mask. No value makes an expression fail or warn, because that would reveal something
-//! about the value (E3).
+//! about the value (E3). A constant mask never names its column, because the server prints expressions in its messages,
+//! with the values of a row that it found by its key (E7).
 //!
 //! MySQL cannot hide a key from its clients, so keyed masks are not available. Like every other kind that is not
 //! `null` or `partial`, they redact.
@@ -56,6 +57,26 @@ pub(super) fn redacted_constant(
     Some(constant.to_owned())
 }
 
+/// Returns text that a value contains if it is the column's mask, and that no ordinary value does.
+pub(super) fn recognizable_mask(column: &TableColumn, mask: &ColumnMask) -> Option<String> {
+    let text = match column.family {
+        _ if mask.kind == MaskKind::Null => return None,
+        TypeFamily::Text if is_constant(column, mask) => {
+            redacted_text(column, mask).trim_matches('\'').to_owned()
+        }
+        TypeFamily::Text | TypeFamily::Json => "***".to_owned(),
+        TypeFamily::Date | TypeFamily::DateTime => "1900-01-01".to_owned(),
+        TypeFamily::Timestamp => "1970-01-02 00:00:00".to_owned(),
+        TypeFamily::Number
+        | TypeFamily::Binary
+        | TypeFamily::Time
+        | TypeFamily::Year
+        | TypeFamily::Uuid
+        | TypeFamily::Other => return None,
+    };
+    Some(text)
+}
+
 fn visible_part(column: &TableColumn, mask: &ColumnMask) -> Option<VisiblePart> {
     match mask.kind {
         MaskKind::Partial(part) if column.family == TypeFamily::Text => Some(part),
@@ -63,14 +84,15 @@ fn visible_part(column: &TableColumn, mask: &ColumnMask) -> Option<VisiblePart> 
     }
 }
 
-/// Returns true if the mask is the same for all values that are not NULL.
+/// Returns true if the mask is the same for every row.
 pub(super) fn is_constant(column: &TableColumn, mask: &ColumnMask) -> bool {
     visible_part(column, mask).is_none()
 }
 
 /// Returns true if the mask is NULL exactly when the value is.
 pub(super) fn keeps_null(column: &TableColumn, mask: &ColumnMask) -> bool {
-    mask.kind != MaskKind::Null && column.family != TypeFamily::Other
+    let has_constant = mask.kind != MaskKind::Null && column.family != TypeFamily::Other;
+    has_constant && (!column.is_nullable || !is_constant(column, mask))
 }
 
 pub(super) fn mask_sql(column: &TableColumn, mask: &ColumnMask, version: ServerVersion) -> String {
@@ -78,7 +100,7 @@ pub(super) fn mask_sql(column: &TableColumn, mask: &ColumnMask, version: ServerV
     let Some(constant) = redacted_constant(column, mask, version) else { return "NULL".to_owned() };
     let masked = match visible_part(column, mask) {
         _ if mask.kind == MaskKind::Null => return format!("IF(TRUE, NULL, {constant})"),
-        None => constant,
+        None => return constant,
         // A string is redacted if its ends are more than half of it.
         Some(VisiblePart::Ends { first, last }) => {
             let shown = usize::from(first) + usize::from(last);
@@ -112,10 +134,6 @@ pub(super) fn unique_mask_sql(
         table.primary_key().filter(|key| !key.columns.iter().any(|it| masks.contains_key(it)))?;
     table.indexes.iter().find(|it| it.is_unique && it.columns.contains(&column.name))?;
     let key: Vec<String> = key.columns.iter().map(|it| quote_name(it)).collect();
-    let (value, constant, length) =
-        (quote_name(&column.name), redacted_text(column, mask), length_max(column));
-    Some(format!(
-        "IF({value} IS NULL, NULL, RIGHT(CONCAT_WS('-', {constant}, {}), {length}))",
-        key.join(", ")
-    ))
+    let constant = redacted_text(column, mask);
+    Some(format!("RIGHT(CONCAT_WS('-', {constant}, {}), {})", key.join(", "), length_max(column)))
 }

@@ -5,8 +5,9 @@ mod changes;
 mod computations;
 mod expressions;
 pub(crate) mod process_list;
+mod rewrite_check;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use writ_model::mask::ColumnMask;
@@ -65,20 +66,36 @@ pub(crate) fn apply_masks(
     analyzer: StatementAnalyzer<'_>,
     masks: &ColumnMasks,
 ) -> StatementAnalysis {
-    let mut masker =
-        StatementMasker { analyzer: &analyzer, masks, edits: Vec::new(), approvable: Vec::new() };
+    let mut masker = StatementMasker {
+        analyzer: &analyzer,
+        masks,
+        edits: Vec::new(),
+        approvable: Vec::new(),
+        insertable_masks: BTreeSet::new(),
+    };
     let refusal = if masks.is_empty() { None } else { masker.rewrite().err() };
     let computed_on = if masker.edits.is_empty() { Vec::new() } else { masker.computed_columns() };
-    let StatementMasker { edits, approvable, .. } = masker;
+    let StatementMasker { edits, approvable, insertable_masks, .. } = masker;
     let masked_sql = (!edits.is_empty()).then(|| splice(&analyzer.tokens.sql, edits));
-    let StatementAnalyzer { mut facts, session, discards, .. } = analyzer;
     let is_unmaskable = refusal.is_some();
+
+    let checked = match &masked_sql {
+        Some(sql) if !is_unmaskable => rewrite_check::check_rewrite(&analyzer, sql, masks),
+        _ => Ok(false),
+    };
+    let skipped_check = analyzer.find_skipped_constraint_check();
+
+    let StatementAnalyzer { mut facts, session, discards, .. } = analyzer;
     facts.opaque.extend(refusal.into_iter().chain(approvable));
     StatementAnalysis {
         facts,
         masked_sql,
         is_unmaskable,
         computed_on,
+        reads_real_values: checked == Ok(true),
+        rewrite_fault: checked.err(),
+        insertable_masks,
+        skipped_check,
         discards,
         session,
         ..StatementAnalysis::default()
@@ -91,6 +108,8 @@ struct StatementMasker<'m, 'a> {
     edits: Vec<Edit>,
     /// The ways in which the statement reveals something about masked values, which policy can approve.
     approvable: Vec<OpaqueReason>,
+    /// See [`StatementAnalysis::insertable_masks`].
+    insertable_masks: BTreeSet<String>,
 }
 
 fn refusal(table: &MysqlTable, reason: &str) -> OpaqueReason {

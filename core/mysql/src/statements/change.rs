@@ -66,6 +66,28 @@ impl<'a> StatementAnalyzer<'a> {
         self.facts.extent = self.find_extent(change);
     }
 
+    /// Returns the variable that is off, if a table that the statement changes has a constraint which that disables.
+    pub(crate) fn find_skipped_constraint_check(&self) -> Option<&'static str> {
+        self.scan.change.as_ref()?;
+        let mut written =
+            self.facts.writes.iter().filter_map(|it| self.catalog.table(&it.schema, &it.name));
+
+        written.find_map(|table| {
+            let has_foreign_key = || {
+                !table.foreign_keys.is_empty() || self.catalog.references_to(table).next().is_some()
+            };
+            let has_unique_key =
+                || table.indexes.iter().any(|it| it.is_unique && it.name != "PRIMARY");
+            if self.names.skips_foreign_keys && has_foreign_key() {
+                Some("foreign_key_checks")
+            } else if self.names.skips_unique_keys && has_unique_key() {
+                Some("unique_checks")
+            } else {
+                None
+            }
+        })
+    }
+
     /// Returns true if the change may write through this reference. A name that is not certain counts for every table.
     fn is_target(
         &self,
@@ -145,6 +167,7 @@ impl<'a> StatementAnalyzer<'a> {
                 self.indirect.push(IndirectUse::Whole("it is changed through a view", table));
             }
         }
+        let is_view = table.definition.is_some();
         for table in written {
             let fired = table.triggers.iter().filter(|[_, event, _]| {
                 self.facts.kinds.iter().any(|it| it.as_str().eq_ignore_ascii_case(event))
@@ -156,10 +179,14 @@ impl<'a> StatementAnalyzer<'a> {
                 })
                 .collect();
             self.facts.opaque.extend(reasons);
+
+            // A view can give any name to a column.
+            let assigned =
+                if is_view && !assigned.is_empty() { &table.column_names() } else { &assigned };
+            let deletes = self.facts.kinds.contains(&StatementKind::Delete);
+            let rows = self.add_cascades(table, (deletes, assigned), &mut BTreeSet::new(), 0);
+            self.facts.cascade_rows = self.facts.cascade_rows.max(rows);
         }
-        let deletes = self.facts.kinds.contains(&StatementKind::Delete);
-        let rows = self.add_cascades(table, (deletes, &assigned), &mut BTreeSet::new(), 0);
-        self.facts.cascade_rows = self.facts.cascade_rows.max(rows);
     }
 
     fn is_read_by_view(&self, table: &MysqlTable) -> bool {

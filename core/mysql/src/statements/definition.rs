@@ -11,7 +11,7 @@ use crate::analyzer::{
     IndirectUse, ResolvedName, StatementAnalyzer, merge_use, relation_use, system_schema,
 };
 use crate::catalog::MysqlTable;
-use crate::column_uses::columns_named;
+use crate::column_uses::{calls_in_definition, columns_named, is_wildcard};
 use crate::syntax::lexer::{TokenKind, syntax_error};
 use crate::syntax::tokens::{ObjectName, before};
 
@@ -182,6 +182,8 @@ impl<'a> StatementAnalyzer<'a> {
     /// Checks the column definitions and options of `table`, which are in `range`.
     fn read_table_body(&mut self, table: &ObjectName, range: Range<usize>) -> ReadResult {
         let tokens = self.tokens;
+        self.facts.functions.extend(calls_in_definition(tokens, range.clone()));
+
         // A column can be named `engine`, but its definition is in parentheses or follows one of these words.
         let is_column = |at: usize| match tokens.keyword(before(at)) {
             _ if at == range.start => false,
@@ -254,6 +256,11 @@ impl<'a> StatementAnalyzer<'a> {
         if !is_temporary {
             self.define_table(StatementKind::Create, &name)?;
             self.facts.ddl.creates.insert(full);
+        } else if !(full.0.is_ascii() && name.name.is_ascii()) && self.catalog.ignores_name_case {
+            // The server folds such names in its own way, so it may take this one for another table's.
+            return Err(OpaqueReason::UnknownNode(
+                "a temporary table with a name outside ASCII".into(),
+            ));
         } else if self.shadows_table((&full.0, &full.1)) {
             return Err(OpaqueReason::UnknownNode(
                 "a temporary table with the name of another table".into(),
@@ -410,6 +417,8 @@ impl<'a> StatementAnalyzer<'a> {
             .find(|at| tokens.keyword(*at) == "on")
             .ok_or_else(|| syntax_error("ON was expected"))?;
         let name = self.name_at(on + 1)?;
+        self.facts.functions.extend(calls_in_definition(tokens, name.tokens.end..tokens.len()));
+
         match (self.resolve(&name), self.define_table(verb, &name)?) {
             (_, Some(table)) if verb == StatementKind::Create => {
                 self.use_named_columns(table, name.tokens.end..tokens.len())
@@ -455,6 +464,8 @@ impl<'a> StatementAnalyzer<'a> {
         if (at..tokens.len()).any(|at| tokens.keyword(at) == "soname") {
             self.add_kind(StatementKind::Server);
         }
+
+        let mut viewed = BTreeMap::new();
         // A view's names are resolved in the default database, and a routine's in its own.
         for named in (name.tokens.end..tokens.len()).filter_map(|at| tokens.object_name(at)) {
             let in_own_schema = ObjectName {
@@ -463,6 +474,10 @@ impl<'a> StatementAnalyzer<'a> {
             };
             for resolved in [self.resolve(&named), self.resolve(&in_own_schema)] {
                 if let ResolvedName::Table(table) = resolved {
+                    viewed.extend(
+                        (kind == "view" && verb != StatementKind::Drop)
+                            .then_some((table.oid, table)),
+                    );
                     self.indirect.push(IndirectUse::Whole(
                         "stored code that names it would see its real values",
                         table,
@@ -470,6 +485,18 @@ impl<'a> StatementAnalyzer<'a> {
                 }
             }
         }
+
+        // Rules on reads apply to the author of a view.
+        let selects_all =
+            (at..tokens.len()).any(|at| is_wildcard(tokens, at) || tokens.keyword(at) == "table");
+        for table in viewed.into_values() {
+            let columns = match selects_all {
+                true => table.column_names(),
+                false => self.named_columns(table, name.tokens.end..tokens.len()),
+            };
+            merge_use(&mut self.facts.reads, relation_use(table, columns));
+        }
+
         self.define(verb, (schema, own_name));
         Ok(())
     }

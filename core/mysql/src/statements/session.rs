@@ -206,6 +206,11 @@ impl StatementAnalyzer<'_> {
                     .into_iter()
                     .try_for_each(|item| self.read_assignment(item))?;
                 self.read_expressions(StatementKind::Set, 1);
+
+                // Budgets and limits apply to a subquery.
+                if !self.tables.is_empty() {
+                    self.add_kind(StatementKind::Select);
+                }
                 return Ok(());
             }
         }
@@ -267,7 +272,10 @@ impl StatementAnalyzer<'_> {
         }
         let pattern = tokens.text(at + 1..tokens.len()).to_ascii_lowercase();
         match tokens.keyword(at) {
-            "warnings" | "errors" | "count" => self.session.reads_earlier_values = true,
+            word @ ("warnings" | "errors" | "count") => {
+                self.session.reads_earlier_values = true;
+                self.session.shows_messages = word != "count";
+            }
             "create"
                 if [
                     "table",

@@ -9,8 +9,8 @@ use writ_model::OpaqueReason;
 
 use super::lexer::{ServerVersion, TokenKind, Tokens, syntax_error};
 use super::scan::{
-    CHANGE_QUERY, ChangeParts, ChangeVerb, Clause, QueryOutput, QueryScan, RowLock, TableReference,
-    TokenPlace,
+    CHANGE_QUERY, ChangeParts, ChangeVerb, Clause, CteScope, QueryOutput, QueryScan, RowLock,
+    TableReference, TokenPlace,
 };
 use super::tokens::{ObjectName, before};
 use super::words::{is_never_a_name, starts_select_list};
@@ -55,6 +55,10 @@ struct Frame {
     expects_table: bool,
     /// True if the parenthesis stands in the place of a table, so that an alias can follow it.
     is_table: bool,
+    /// True after `WITH RECURSIVE`.
+    is_recursive: bool,
+    /// The position of the closing parenthesis, or the end of the statement.
+    end: usize,
 }
 
 /// Reads the tokens from `start` to the end.
@@ -69,7 +73,14 @@ pub(crate) fn find_tables(
         tokens,
         version,
         scan: QueryScan { start, ..QueryScan::default() },
-        frame: Frame { place, is_query: false, expects_table: false, is_table: false },
+        frame: Frame {
+            place,
+            is_query: false,
+            expects_table: false,
+            is_table: false,
+            is_recursive: false,
+            end: tokens.len(),
+        },
         outer: Vec::new(),
         last_query: CHANGE_QUERY,
     };
@@ -149,11 +160,13 @@ impl TableFinder<'_> {
                 self.start_query();
                 self.enter(Clause::Other, at + 1);
                 self.read_table(at, false)?;
+                self.check_table_statement()?;
             }
             (_, "with")
                 if !matches!(tokens.keyword(at + 1), "rollup" | "cube" | "ties" | "query")
                     || tokens.keyword(at + 2) == "as" =>
             {
+                self.frame.is_recursive = tokens.keyword(at + 1) == "recursive";
                 self.read_cte_name(tokens.skip_phrase(at + 1, &["recursive"]))?;
             }
             (_, "values")
@@ -173,6 +186,25 @@ impl TableFinder<'_> {
             _ => self.advance(),
         }
         Ok(())
+    }
+
+    /// Accepts only the server's grammar for `TABLE name`. The rewrite makes it a `SELECT`, after which more would be valid.
+    fn check_table_statement(&self) -> Result<(), OpaqueReason> {
+        const NEXT_WORDS: [&str; 8] =
+            ["order", "limit", "union", "except", "intersect", "into", "for", "lock"];
+        let at = self.position();
+        let is_plain = self.scan.tables.last().is_some_and(|it| it.name.tokens.end == at);
+        let is_complete = matches!(self.tokens.kind(at), TokenKind::End | TokenKind::Symbol(b')'))
+            || NEXT_WORDS.contains(&self.tokens.keyword(at))
+            || self.tokens.has_keywords(at, &["on", "duplicate", "key", "update"]);
+
+        // `FOR SYSTEM_TIME` would go on with a table list.
+        let is_period = self.tokens.keyword(at) == "for"
+            && !matches!(self.tokens.keyword(at + 1), "update" | "share");
+        if is_plain && is_complete && !is_period {
+            return Ok(());
+        }
+        Err(syntax_error("unexpected text after TABLE and its name"))
     }
 
     fn start_query(&mut self) {
@@ -199,6 +231,7 @@ impl TableFinder<'_> {
             }
             "returning" if is_in_change && self.version.is_mariadb => {
                 self.frame.place.query = CHANGE_QUERY;
+                self.end_cte_scopes();
                 self.enter(Clause::Other, at + 1);
             }
             "set"
@@ -208,6 +241,7 @@ impl TableFinder<'_> {
             }
             "on" if tokens.has_keywords(at + 1, &["duplicate", "key", "update"]) => {
                 self.scan.change.iter_mut().for_each(|change| change.is_upsert = true);
+                self.end_cte_scopes();
                 self.read_assignment_target(at + 4);
             }
             // A sequence follows, and it can have any name.
@@ -257,7 +291,9 @@ impl TableFinder<'_> {
             }
             Clause::With => (Clause::Start, outer.place.output),
             _ if tokens.keyword(previous) == "exists" => (Clause::Other, QueryOutput::Existence),
-            Clause::SelectList if is_whole_item => (Clause::Other, outer.place.output),
+            Clause::SelectList if is_whole_item => {
+                (Clause::Other, outer.place.output.of_select_item())
+            }
             _ => (Clause::Other, QueryOutput::Operand),
         };
         // The rows of a derived table inside an operand are operands too.
@@ -273,7 +309,14 @@ impl TableFinder<'_> {
         self.outer.push(Frame { expects_table: false, ..outer });
         let place = TokenPlace { clause, output, ..outer.place };
         let is_table = clause == Clause::TableList;
-        self.frame = Frame { place, is_query: false, expects_table: is_table, is_table };
+        self.frame = Frame {
+            place,
+            is_query: false,
+            expects_table: is_table,
+            is_table,
+            is_recursive: false,
+            end: next - 1,
+        };
     }
 
     fn close_frame(&mut self) -> Result<(), OpaqueReason> {
@@ -321,15 +364,28 @@ impl TableFinder<'_> {
         let name =
             self.tokens.exact_identifier(at).ok_or_else(|| syntax_error("WITH needs a name"))?;
         self.check_name(at)?;
-        self.scan.cte_names.push(name);
         self.enter(Clause::With, at + 1);
         if self.tokens.is_symbol(at + 1, b'(') {
             self.scan.renames_columns = true;
             self.skip_name_list(Clause::TableName)?;
         }
-        match self.tokens.keyword(self.position()) {
-            "as" => Ok(()),
-            _ => Err(syntax_error("the name of a CTE needs AS")),
+        if self.tokens.keyword(self.position()) != "as" {
+            return Err(syntax_error("the name of a CTE needs AS"));
+        }
+
+        // Only a recursive CTE is known inside its own definition.
+        let definition = self.position() + 1..self.tokens.skip_group(self.position() + 1);
+        let start = if self.frame.is_recursive { definition.start } else { definition.end };
+        let query_end = self.frame.end;
+        self.scan.ctes.push(CteScope { name, tokens: start..query_end, definition, query_end });
+        Ok(())
+    }
+
+    /// Ends the scope of the CTEs so far. A change's last clause does not belong to the query that defined them.
+    fn end_cte_scopes(&mut self) {
+        let position = self.position();
+        for cte in &mut self.scan.ctes {
+            cte.tokens.end = cte.tokens.end.min(position);
         }
     }
 

@@ -31,12 +31,26 @@ pub(crate) enum Clause {
 pub(crate) enum QueryOutput {
     /// It is the statement's result.
     Statement,
+    /// It is one item in the select list of the statement's result.
+    ResultItem,
     /// An outer query selects from it.
     OuterQuery,
     /// Only the existence of a row matters.
     Existence,
     /// An expression computes on it.
     Operand,
+}
+
+impl QueryOutput {
+    /// Returns the use of a subquery that is a whole item in the select list of such a query.
+    pub(crate) fn of_select_item(self) -> Self {
+        match self {
+            Self::Statement | Self::ResultItem => Self::ResultItem,
+            Self::Existence => Self::Existence,
+            // The item's alias is not followed into an outer query.
+            Self::OuterQuery | Self::Operand => Self::Operand,
+        }
+    }
 }
 
 /// The context of one token.
@@ -62,6 +76,17 @@ pub(crate) struct TableReference {
     pub(crate) query: u32,
     /// True for `TABLE name`. `tokens` then includes the keyword.
     pub(crate) is_table_statement: bool,
+}
+
+/// A CTE, and the tokens in which the server is certain to know it.
+#[derive(Debug, Clone)]
+pub(crate) struct CteScope {
+    pub(crate) name: String,
+    pub(crate) tokens: Range<usize>,
+    /// The tokens of its own query.
+    pub(crate) definition: Range<usize>,
+    /// The end of the query that has its `WITH`. That of an outer `WITH` is greater.
+    pub(crate) query_end: usize,
 }
 
 /// A `FOR UPDATE`, `FOR SHARE` or `LOCK IN SHARE MODE` clause.
@@ -102,7 +127,7 @@ pub(crate) struct QueryScan {
     /// The position of the first token that was read.
     pub(crate) start: usize,
     pub(crate) tables: Vec<TableReference>,
-    pub(crate) cte_names: Vec<String>,
+    pub(crate) ctes: Vec<CteScope>,
     pub(crate) locks: Vec<RowLock>,
     pub(crate) change: Option<ChangeParts>,
     /// True if a table has `FOR SYSTEM_TIME` or `FOR PORTION OF`. Its alias is then not known.
@@ -123,7 +148,22 @@ impl QueryScan {
         })
     }
 
-    pub(crate) fn is_cte_name(&self, name: &str) -> bool {
-        self.cte_names.iter().any(|it| it.eq_ignore_ascii_case(name))
+    /// Returns true if the server cannot take `reference` for a table. Outside ASCII, its case folding is not known.
+    pub(crate) fn refers_to_cte(&self, reference: &TableReference, ignores_case: bool) -> bool {
+        let name = &reference.name.name;
+        let position = reference.name.tokens.start;
+        if reference.name.schema.is_some() || (ignores_case && !name.is_ascii()) {
+            return false;
+        }
+
+        // From inside a CTE's definition, MariaDB does not always see the CTEs of an outer WITH.
+        let enclosing = self.ctes.iter().filter(|cte| cte.definition.contains(&position));
+        let innermost_end = enclosing.map(|cte| cte.query_end).min().unwrap_or(usize::MAX);
+
+        self.ctes.iter().any(|cte| {
+            let is_same =
+                cte.name == *name || (ignores_case && cte.name.eq_ignore_ascii_case(name));
+            is_same && cte.tokens.contains(&position) && cte.query_end <= innermost_end
+        })
     }
 }

@@ -1,7 +1,7 @@
 //! Tests the facts that policy decides on.
 
 use writ_model::facts::WriteExtent::{Bounded, Everything, Filtered};
-use writ_model::{RelationUse, StatementFacts};
+use writ_model::{RelationUse, StatementFacts, StatementKind};
 
 use crate::shop::analyze_in_shop;
 
@@ -142,4 +142,37 @@ fn ddl_lists_the_data_that_it_discards() {
             .collect();
         assert_eq!(names.join(" "), expected, "{sql}");
     }
+}
+
+#[test]
+fn the_operand_of_interval_is_not_taken_for_conditions() {
+    let extent =
+        |condition: &str| facts(&format!("UPDATE orders SET total = 0 WHERE {condition}")).extent;
+    assert_eq!(extent("now() + INTERVAL 1 AND id = 1 AND 1 DAY"), Filtered);
+    assert_eq!(extent("now() + INTERVAL (1) AND id = 1 AND 1 DAY"), Filtered);
+    assert_eq!(extent("total < now() + INTERVAL 1 DAY AND id = 1"), Bounded);
+}
+
+#[test]
+fn definitions_and_assignments_have_the_facts_that_rules_need() {
+    for sql in [
+        "CREATE TEMPORARY TABLE z (a char(9), b char(32) AS (md5(a)))",
+        "ALTER TABLE orders ADD CHECK (length(md5(code)) > 1)",
+        "CREATE INDEX i ON orders ((md5(code)))",
+    ] {
+        let functions = facts(sql).functions;
+        assert!(
+            functions.iter().any(|it| it.ends_with(".md5"))
+                && !functions.iter().any(|it| it.ends_with(".char")),
+            "{sql}"
+        );
+    }
+
+    let view = facts("CREATE VIEW v AS SELECT total FROM orders");
+    assert!(view.reads.iter().any(|it| it.name == "orders" && it.columns.iter().eq(["total"])));
+
+    assert!(
+        facts("SET @a = (SELECT max(total) FROM orders)").kinds.contains(&StatementKind::Select)
+    );
+    assert!(!facts("SET @a = 1").kinds.contains(&StatementKind::Select));
 }

@@ -15,7 +15,7 @@ fn a_masked_table_becomes_a_derived_table_with_its_lock_and_without_its_masked_i
         masked_sql(
             "SELECT /*+ INDEX(p by_ssn) */ p.ssn FROM people p FORCE INDEX (by_ssn) FOR UPDATE"
         ),
-        "SELECT p.ssn FROM (SELECT `id`, `tier`, IF(`ssn` IS NULL, NULL, '***-**-****') AS `ssn` \
+        "SELECT p.ssn FROM (SELECT `id`, `tier`, '***-**-****' AS `ssn` \
          FROM `shop`.`people` AS `p` IGNORE INDEX (`by_ssn`) FOR UPDATE ) AS `p` FOR UPDATE"
     );
     assert_eq!(masked_sql("SELECT * FROM orders"), "");
@@ -44,10 +44,11 @@ fn statements_that_cannot_be_masked_are_refused_only_with_masks() {
 }
 
 #[test]
-fn a_constant_mask_may_only_be_selected_ordered_and_tested_for_null() {
+fn a_constant_mask_may_only_be_selected_and_ordered() {
     for (sql, is_computed) in [
         ("SELECT ssn, p.ssn AS code FROM people p ORDER BY ssn DESC", false),
-        ("SELECT count(ssn) FROM people WHERE ssn IS NOT NULL", false),
+        ("SELECT count(ssn) FROM people", true),
+        ("SELECT id FROM people WHERE ssn IS NOT NULL", true),
         ("SELECT ssn code FROM people", false),
         ("SELECT 1 FROM (SELECT ssn code FROM people) p WHERE code > '1'", true),
         ("SELECT code FROM (SELECT ssn AS code FROM people) t", false),
@@ -70,10 +71,80 @@ fn a_constant_mask_may_only_be_selected_ordered_and_tested_for_null() {
         ("SELECT ssn FROM people UNION ALL SELECT code FROM orders", false),
         ("SELECT ssn, count(*) FROM people GROUP BY 1", true),
         ("INSERT INTO orders (id, code) SELECT id, ssn FROM people", true),
+        ("INSERT INTO orders SELECT * FROM (SELECT * FROM people) d", true),
+        ("INSERT INTO orders WITH d AS (SELECT * FROM people) SELECT * FROM d", true),
+        ("INSERT INTO orders TABLE people", true),
+        ("TABLE people", false),
+        ("SELECT ssn AS 'Code' FROM people ORDER BY Code", false),
+        ("SELECT ssn AS 'Code', count(*) FROM people GROUP BY Code", true),
+        ("SELECT (SELECT ssn FROM people WHERE id = o.id) AS b FROM orders o", false),
+        ("SELECT (SELECT ssn FROM people WHERE id = o.id) AS b FROM orders o GROUP BY b", true),
+        (
+            "SELECT max(b) FROM (SELECT (SELECT ssn FROM people WHERE id = o.id) AS b FROM orders o) d",
+            true,
+        ),
     ] {
         assert_eq!(
             !analyze_in_shop(sql.as_bytes(), true).computed_on.is_empty(),
             is_computed,
+            "{sql}"
+        );
+    }
+}
+
+#[test]
+fn the_search_for_computations_ends_on_a_very_long_statement() {
+    let is_computed = |sql: String| !analyze_in_shop(sql.as_bytes(), true).computed_on.is_empty();
+    assert!(!is_computed(format!("SELECT DISTINCT {}id FROM people", "ssn, ".repeat(20_000))));
+
+    let derived = |count: usize| {
+        format!("SELECT 1 FROM {}people", "(SELECT DISTINCT id, ssn FROM people) d, ".repeat(count))
+    };
+    assert_eq!([2, 200].map(derived).map(is_computed), [false, true]);
+}
+
+#[test]
+fn an_alias_with_the_name_of_a_table_may_be_sorted_by() {
+    let sql = "SELECT code, count(*) AS people FROM orders GROUP BY 1 ORDER BY code DESC, people";
+    assert!(!analyze_in_shop(sql.as_bytes(), true).is_unmaskable);
+}
+
+#[test]
+fn a_table_statement_has_only_the_servers_grammar() {
+    for sql in [
+        "TABLE people",
+        "TABLE people ORDER BY id LIMIT 1",
+        "(TABLE people) UNION ALL TABLE people",
+    ] {
+        let analysis = analyze_in_shop(sql.as_bytes(), true);
+        assert!(analysis.facts.opaque.is_empty() && analysis.rewrite_fault.is_none(), "{sql}");
+    }
+    for sql in
+        ["TABLE people, people p", "TABLE people p JOIN people q", "TABLE people WHERE id = 1"]
+    {
+        assert!(analyze_in_shop(sql.as_bytes(), true).is_unmaskable, "{sql}");
+    }
+}
+
+#[test]
+fn a_name_outside_the_scope_of_its_cte_is_an_unknown_table() {
+    for (sql, is_known) in [
+        ("WITH t AS (SELECT 1) SELECT * FROM t", true),
+        ("WITH t AS (SELECT 1), u AS (SELECT * FROM t) SELECT * FROM (SELECT * FROM u) v", true),
+        ("WITH RECURSIVE t AS (SELECT 1 UNION SELECT * FROM t) SELECT * FROM t", true),
+        ("WITH t AS (WITH u AS (SELECT 1) SELECT * FROM u) SELECT * FROM t", true),
+        (
+            "WITH t AS (SELECT 1) SELECT * FROM (WITH u AS (SELECT * FROM t) SELECT * FROM u) d",
+            false,
+        ),
+        ("WITH t AS (SELECT * FROM t) SELECT 1", false),
+        ("SELECT * FROM t, (WITH t AS (SELECT 1) SELECT 1) u", false),
+        ("SELECT * FROM (WITH t AS (SELECT 1) SELECT 1) u, t", false),
+        ("WITH t AS (SELECT 1) SELECT * FROM T", false),
+    ] {
+        assert_eq!(
+            analyze_in_shop(sql.as_bytes(), true).facts.opaque.is_empty(),
+            is_known,
             "{sql}"
         );
     }

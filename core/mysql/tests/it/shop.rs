@@ -60,6 +60,10 @@ pub(crate) fn check_invariants(text: &[u8]) {
     if first.is_unmaskable {
         return assert!(!first.facts.opaque.is_empty(), "a refusal has a reason");
     }
+    if first.facts.opaque.is_empty() {
+        assert_eq!(first.rewrite_fault, None, "the rewrite passes its check");
+    }
+
     let again = analyze_in_shop(&first.sql, true);
     if first.sql != b"DO 0" {
         assert_eq!(first.facts, again.facts, "removing comments changes no fact");

@@ -1,5 +1,6 @@
 //! Builds the decision on a statement, with the constant part of its audit record.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -38,6 +39,11 @@ pub struct MysqlDecision {
     /// True if the statement replaces text that the principal sees only screened.
     replaces_screened: bool,
     has_redacted_literal: bool,
+    /// The texts that mark a value as the mask of a column that the statement fills.
+    insertable_masks: BTreeSet<String>,
+    has_mask_literal: bool,
+    /// True if a message of the server could quote a value that the principal may not read.
+    pub(crate) reads_real_values: bool,
     /// See [`crate::disclosure::ReplyForm::has_exact_origins`].
     pub(crate) has_exact_origins: bool,
 }
@@ -66,6 +72,7 @@ pub(super) struct FactDetails {
     pub(super) inputs: Option<Arc<EncodedInputs>>,
     pub(super) screening: Option<ScreenedColumns>,
     pub(super) replaces_screened: bool,
+    pub(super) may_quote_forbidden_key: bool,
 }
 
 /// Returns the screening for the columns of these relations, or `None` if they need none.
@@ -118,7 +125,8 @@ impl MysqlDecision {
         (request, indexed): (&MysqlRequest<'_>, Option<&DisclosureScope>),
     ) -> Self {
         let is_masked = outcome.reads_masked_values(request.masks);
-        let MysqlOutcome { analysis, decision: policy, sqlstate, data_check } = outcome;
+        let MysqlOutcome { mut analysis, decision: policy, sqlstate, data_check } = outcome;
+        let mut insertable_masks = std::mem::take(&mut analysis.insertable_masks);
         let (facts, masks) = (&analysis.facts, request.masks);
         let tags_of = |column: &ColumnRef| request.database.sensitive.tags(column);
         let mut profile = new_statement_profile(
@@ -144,10 +152,20 @@ impl MysqlDecision {
         let is_verbatim =
             || text.windows(VERBATIM_COMMENT.len()).any(|it| it == VERBATIM_COMMENT.as_bytes());
         let replaces_screened = details.replaces_screened && !is_verbatim();
+        if !insertable_masks.is_empty() && is_verbatim() {
+            insertable_masks.clear();
+        }
+        let has_mask_literal = !insertable_masks.is_empty()
+            && analysis
+                .literals()
+                .any(|it| contains_any(&decode_hex_literal(it), &insertable_masks));
         let disclosure = indexed.and_then(|scope| plan_disclosures(scope, &analysis, request));
         Self {
             has_exact_origins: analysis.column_flows.is_some(),
             has_redacted_literal: replaces_screened && analysis.literals().any(looks_redacted),
+            has_mask_literal,
+            insertable_masks,
+            reads_real_values: analysis.reads_real_values || details.may_quote_forbidden_key,
             common: StatementDecision {
                 text: text.into(),
                 profile: EncodedStatement::from(&profile),
@@ -194,4 +212,23 @@ impl MysqlDecision {
         self.has_redacted_literal
             || (self.replaces_screened && values.iter().flatten().any(|it| looks_redacted(it)))
     }
+
+    /// Returns true if the statement would store a mask as a value. A mapper that replaces child rows inserts what it was shown.
+    pub(crate) fn inserts_mask(&self, values: &[Option<Vec<u8>>]) -> bool {
+        self.has_mask_literal
+            || values.iter().flatten().any(|it| contains_any(it, &self.insertable_masks))
+    }
+}
+
+/// Returns the bytes of a literal such as `x'2a'` or `0x2a`. Any other literal is returned as it is written.
+fn decode_hex_literal(literal: &[u8]) -> Cow<'_, [u8]> {
+    let ([b'x' | b'X', b'\'', digits @ .., b'\''] | [b'0', b'x', digits @ ..]) = literal else {
+        return literal.into();
+    };
+    let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
+    digits.chunks(2).filter_map(byte).collect()
+}
+
+fn contains_any(value: &[u8], texts: &BTreeSet<String>) -> bool {
+    texts.iter().any(|text| value.windows(text.len().max(1)).any(|part| part == text.as_bytes()))
 }

@@ -16,14 +16,16 @@ use writ_enforcement::disclosure::DisclosureScope;
 use writ_enforcement::profile::encode_decision_inputs;
 use writ_enforcement::{Authorization, ConnectingClient, DecisionVersion, EngineDecision};
 use writ_model::config::{LoginKind, StaleConfigAction, policy_digest};
+use writ_model::facts::WriteExtent;
 use writ_model::limits::SessionTerms;
 use writ_model::sqlstate::{self, SqlState};
 use writ_model::{
-    BasisDigest, ColumnMasks, ColumnRef, Decision, Denial, Relation, SessionChannel,
-    StatementFacts, StatementKind, Timestamp,
+    BasisDigest, ColumnMasks, ColumnRef, Decision, Denial, Relation, RelationUse, SessionChannel,
+    StatementFacts, StatementKind, Timestamp, Verdict,
 };
 use writ_mysql::{NameScope, StatementAnalysis};
 use writ_policy::RequestContext;
+use writ_policy::session::PolicyContext;
 
 use self::decision::{FactDetails, MysqlDecision, screening_of};
 use self::state::{MysqlDatabaseState, MysqlStateSource};
@@ -242,6 +244,7 @@ impl MysqlGate {
             )),
             screening: screening_of(&facts.reads, request, detect),
             replaces_screened: replaces && screening_of(&facts.writes, request, detect).is_some(),
+            may_quote_forbidden_key: self.may_quote_forbidden_key(&request.policy, facts),
         };
         (Arc::new(request.evaluate_policy(facts)), details)
     }
@@ -299,7 +302,7 @@ impl MysqlGate {
 
     /// Returns the columns whose real values a statement reads.
     pub(crate) fn columns_read_unmasked(&self, facts: &StatementFacts) -> BTreeSet<ColumnRef> {
-        let column = |it: &writ_model::RelationUse, name: &String| ColumnRef {
+        let column = |it: &RelationUse, name: &String| ColumnRef {
             schema: it.schema.clone(),
             relation: it.name.clone(),
             column: name.clone(),
@@ -311,6 +314,43 @@ impl MysqlGate {
 
     pub(crate) fn reads_masked_column(&self, facts: &StatementFacts) -> bool {
         reads_masked_column(facts, &self.masks)
+    }
+
+    /// Returns true if policy lets the principal select these columns at once.
+    pub(crate) fn may_read_without_approval(
+        &self,
+        reads: &BTreeSet<RelationUse>,
+        now: Timestamp,
+    ) -> bool {
+        let context = self.authorization.request_context(now);
+        let policy = self.authorization.policy_context(self.state.policy_inputs(), &context, None);
+        self.allows_select(&policy, reads.clone())
+    }
+
+    fn allows_select(&self, policy: &PolicyContext<'_>, reads: BTreeSet<RelationUse>) -> bool {
+        let query = StatementFacts {
+            kinds: [StatementKind::Select].into(),
+            statements: 1,
+            reads,
+            extent: WriteExtent::Bounded,
+            ..StatementFacts::default()
+        };
+        let used = self.state.tables.sensitive.used_by_statement(&query);
+        policy.evaluate(&query, &used).verdict == Verdict::Allow
+    }
+
+    /// Returns true if a rule forbids reading a column of a written table. The error for a duplicate key can quote it.
+    fn may_quote_forbidden_key(&self, policy: &PolicyContext<'_>, facts: &StatementFacts) -> bool {
+        let with_all_columns = |written: &RelationUse| {
+            let table = self.state.tables.catalog.shared.relation_by_oid(written.oid)?;
+            let columns = table.columns.iter().map(|it| it.name.clone()).collect();
+            // Such a read needs no rule that permits it.
+            Some(RelationUse { columns, through_view: true, ..written.clone() })
+        };
+
+        let reads: BTreeSet<RelationUse> =
+            facts.writes.iter().filter_map(with_all_columns).collect();
+        !reads.is_empty() && !self.allows_select(policy, reads)
     }
 
     /// Returns the readable columns of a table, or `None` if policy does not let the principal read it.

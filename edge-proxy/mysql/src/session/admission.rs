@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use writ_audit::ProtocolKind;
 use writ_decision::simulation::{may_read_account_report, may_read_catalog};
-use writ_enforcement::screening::redacted_write_back_denial;
 use writ_enforcement::{
     AdmissionEvent, AdmissionKind, AdmissionOutcome, ApprovalPurpose, ApprovalSubmission,
     ApprovalUpdate, ApproverView, BindValues, Budgets, DiagnosticMessage, EndReason, Engine,
@@ -202,10 +201,13 @@ impl MysqlSession {
         if decision.is_denied() {
             return None;
         }
-        if decision.writes_back_redacted_text(request.values().map_or(&[], |it| &it.texts)) {
-            let denial = redacted_write_back_denial();
-            return error(sqlstate::REFUSED, &denial.reason, &denial.next_step);
+        if let Some(error) = self.server.find_masking_obstacle(request, decision) {
+            return Some(error);
         }
+        if let Some(error) = self.find_overwritten_count(decision) {
+            return Some(error);
+        }
+
         let names = &self.server.names;
         match &request.form {
             RequestForm::Execute(id, _)
@@ -220,23 +222,30 @@ impl MysqlSession {
                     "prepare it again",
                 )
             }
-            // E10: the server would report the rows of the edge's own statement.
-            _ if self.server.has_own_commit
-                && decision
-                    .facts
-                    .functions
-                    .contains(&format!("{MYSQL_BUILT_IN_SCHEMA}.row_count")) =>
-            {
-                error(
-                    sqlstate::NOT_SUPPORTED,
-                    "ROW_COUNT() is not known, because Writ counted the rows of the last change before it committed them",
-                    "use the row count that the driver reports, or run the change in a transaction",
-                )
-            }
             RequestForm::Query | RequestForm::Prepare | RequestForm::Execute(..) => {
                 self.find_routing_obstacle(request, decision)
             }
         }
+    }
+
+    /// Refuses a function that would report the rows of the edge's own statement (E10).
+    fn find_overwritten_count(&self, decision: &MysqlDecision) -> Option<DiagnosticMessage> {
+        let calls =
+            |name| decision.facts.functions.contains(&format!("{MYSQL_BUILT_IN_SCHEMA}.{name}"));
+        let (reason, hint) = if self.server.has_own_commit && calls("row_count") {
+            (
+                "ROW_COUNT() is not known, because Writ counted the rows of the last change before it committed them",
+                "use the row count that the driver reports, or run the change in a transaction",
+            )
+        } else if self.server.has_own_query && calls("found_rows") {
+            (
+                "FOUND_ROWS() is not known, because Writ read the session's settings after the last query",
+                "call it directly after the query",
+            )
+        } else {
+            return None;
+        };
+        Some(DiagnosticMessage::error(sqlstate::NOT_SUPPORTED, reason, hint))
     }
 
     /// Does the same for the statements that the edge answers itself, or runs on the main login.
@@ -296,7 +305,11 @@ impl MysqlSession {
 
     /// Returns the source of the row count for a new approval request, if the statement can have one.
     #[must_use]
-    pub fn row_estimate(&self, submission: &ApprovalSubmission) -> Option<RowEstimate> {
+    pub fn row_estimate(
+        &self,
+        submission: &ApprovalSubmission,
+        now: Timestamp,
+    ) -> Option<RowEstimate> {
         let (SessionPhase::Admitting(request), ApprovalPurpose::Ahead(_) | ApprovalPurpose::Waits) =
             (&self.phase, &submission.purpose)
         else {
@@ -316,6 +329,7 @@ impl MysqlSession {
             || advances_sequence
             || facts.kinds.contains(&StatementKind::Explain)
             || self.gate.reads_masked_column(facts)
+            || !self.gate.may_read_without_approval(&facts.reads, now)
         {
             return None;
         }

@@ -11,7 +11,7 @@ use writ_enforcement::{
     DiagnosticMessage, EndReason, EngineDecision, Permit, PreparePermit, changes_rows,
 };
 use writ_model::facts::{SessionEffect, ValueRetention};
-use writ_model::{ColumnRef, sqlstate};
+use writ_model::{ColumnRef, StatementKind, sqlstate};
 use writ_mysql::catalog::MysqlCatalog;
 
 use super::{MysqlSession, RequestForm, Run, SessionPhase, StatementRequest};
@@ -371,6 +371,7 @@ impl MysqlSession {
             cx.out.effects.push(MysqlEffect::RunningDdl(true));
         }
         self.server.has_own_commit = false;
+        self.server.has_own_query &= !decision.facts.kinds.iter().eq([&StatementKind::Select]);
         match &exchange.request.as_ref()?.form {
             RequestForm::Query => Some([&[command::QUERY], decision.forwarded_text()].concat()),
             RequestForm::Execute(id, values) => {

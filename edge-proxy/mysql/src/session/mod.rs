@@ -6,6 +6,7 @@ mod answers;
 mod closing;
 mod commands;
 mod exchange;
+mod masked_values;
 mod replies;
 mod retry;
 
@@ -114,8 +115,12 @@ struct ServerSideState {
     status: u16,
     /// True if the edge's own COMMIT came after the client's last statement.
     has_own_commit: bool,
+    /// True if the edge's own query came after the client's last one.
+    has_own_query: bool,
     /// True from `LOCK TABLES` until `UNLOCK TABLES`.
     has_table_locks: bool,
+    /// True once a mask has read its column, so that a warning could quote a value.
+    has_read_real_values: bool,
     /// The columns whose real values may be in user variables or temporary tables.
     retained_columns: BTreeSet<ColumnRef>,
     /// The detector tags that were hidden in any statement so far.
@@ -175,6 +180,8 @@ impl MysqlSession {
     fn apply_settings(&mut self, settings: ReaderSettings) {
         (self.server.names.database, self.server.names.is_latin1) =
             (settings.database.clone(), settings.is_latin1());
+        self.server.names.skips_foreign_keys = settings.is_off("foreign_key_checks");
+        self.server.names.skips_unique_keys = settings.is_off("unique_checks");
         self.server.settings = settings;
         self.gate.note_names_changed();
     }

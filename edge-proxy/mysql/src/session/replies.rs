@@ -112,7 +112,10 @@ impl MysqlSession {
             // The table may then have data, so the statement is held.
             (ExchangeStep::CheckData, ReplyPart::Error) => {}
             (_, ReplyPart::Error) => return Err(own_statement_failure(&payload)),
-            (_, ReplyPart::Row) => exchange.own_row = parse_text_row(&payload),
+            (_, ReplyPart::Row) => {
+                exchange.own_row = parse_text_row(&payload);
+                self.server.has_own_query = true;
+            }
             (_, ReplyPart::End { .. }) => self.finish_own_step(step, exchange)?,
             (
                 _,
@@ -219,6 +222,8 @@ impl MysqlSession {
         mut payload: Cow<'_, [u8]>,
         cx: &mut MysqlStep<'_>,
     ) -> Option<()> {
+        self.server.hide_server_message(&exchange.run.as_ref()?.decision, part, &mut payload)?;
+
         let detect = self.gate.source.value_detector();
         if let Some(screen) = &mut exchange.screen {
             match part {

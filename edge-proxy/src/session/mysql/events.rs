@@ -134,8 +134,10 @@ impl MysqlTask {
     }
 
     fn request_approval(&mut self, mut request: ApprovalSubmission) {
-        let (database, estimate) =
-            (Arc::clone(&self.database), self.session.row_estimate(&request));
+        let (database, estimate) = (
+            Arc::clone(&self.database),
+            self.session.row_estimate(&request, self.supervisor.now()),
+        );
         let requester = ApprovalRequester::for_request(
             &mut request,
             self.session.profile(),

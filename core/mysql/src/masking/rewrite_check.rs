@@ -1,0 +1,156 @@
+//! Analyzes the SQL that the server will get, to check the rewrite that produced it (E11).
+//!
+//! The new SQL must name the same tables. A masked table that the statement does not change must be alone in a derived
+//! table, whose select list has only unmasked columns and masks.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use writ_model::{ColumnMasks, OpaqueReason};
+
+use super::{TableMasks, expressions};
+use crate::analyzer::{IndirectUse, StatementAnalyzer, UsedTable};
+use crate::column_uses::{columns_named, is_wildcard};
+use crate::syntax::lexer::{TokenKind, tokenize};
+use crate::syntax::tokens::{before, quote_name};
+
+/// The words of a locking clause, which is all that can follow the table.
+const LOCK_WORDS: [&str; 10] =
+    ["for", "update", "share", "lock", "in", "mode", "nowait", "wait", "skip", "locked"];
+
+/// Checks `sql`, which replaces the statement of `original`. Returns true if it reads a masked column to compute
+/// the mask. The error describes the fault.
+pub(crate) fn check_rewrite(
+    original: &StatementAnalyzer<'_>,
+    sql: &[u8],
+    masks: &ColumnMasks,
+) -> Result<bool, String> {
+    let unreadable = || "it cannot be analyzed".to_owned();
+    let tokens = tokenize(sql, original.catalog.version, original.names.is_latin1)
+        .map_err(|_| unreadable())?;
+    let mut rewritten = StatementAnalyzer::new(&tokens, original.catalog, original.names);
+    crate::statements::analyze_statement(&mut rewritten);
+
+    // A database can have a function of the same name as one that a mask calls.
+    let mut added = rewritten.facts.opaque.difference(&original.facts.opaque);
+    if added.any(|it| !matches!(it, OpaqueReason::UntrustedFunction(_))) {
+        return Err(unreadable());
+    }
+    if table_ids(&rewritten.tables) != table_ids(&original.tables) {
+        return Err("it names other tables".to_owned());
+    }
+
+    let mut reads_real_values = false;
+    for used in &rewritten.tables {
+        let Some(masks) = masks.masks_of_relation(&used.table.schema, &used.table.name) else {
+            continue;
+        };
+        let reference = MaskedReference { analyzer: &rewritten, used, masks };
+        let reads = match used.is_target {
+            true => reference.names_no_masked_column().then_some(false),
+            false => reference.check_derived_table(),
+        };
+        reads_real_values |=
+            reads.ok_or_else(|| unmasked_read(&used.table.schema, &used.table.name))?;
+    }
+
+    for indirect in &rewritten.indirect {
+        if let IndirectUse::Whole(_, table) = indirect
+            && masks.masks_of_relation(&table.schema, &table.name).is_some()
+        {
+            return Err(unmasked_read(&table.schema, &table.name));
+        }
+    }
+    Ok(reads_real_values)
+}
+
+fn unmasked_read(schema: &str, table: &str) -> String {
+    format!("{schema}.{table} is read without its masks")
+}
+
+/// Returns the tables that a statement lists, and whether it changes each.
+fn table_ids(tables: &[UsedTable<'_>]) -> BTreeSet<(u32, bool)> {
+    tables.iter().map(|it| (it.table.oid, it.is_target)).collect()
+}
+
+/// A reference to a table with masked columns, in the rewritten SQL.
+struct MaskedReference<'r, 'a> {
+    analyzer: &'r StatementAnalyzer<'a>,
+    used: &'r UsedTable<'a>,
+    masks: &'r TableMasks,
+}
+
+impl MaskedReference<'_, '_> {
+    /// Returns true if a masked column of a change's target is named at most as a column to fill.
+    fn names_no_masked_column(&self) -> bool {
+        let Self { analyzer, used, masks } = self;
+        (0..analyzer.tokens.len())
+            .filter(|at| !self.is_column_of_inner_table(*at))
+            .filter_map(|at| analyzer.column_token(at))
+            .flat_map(|name| columns_named(used.table, name))
+            .all(|column| !masks.contains_key(column))
+    }
+
+    /// Returns true if the token at `at` is a column of its own query's only table, so that it cannot mean an outer one.
+    fn is_column_of_inner_table(&self, at: usize) -> bool {
+        let analyzer = self.analyzer;
+        let Some(name) = analyzer.tokens.identifier(at) else { return false };
+        let query = analyzer.scan.place(at).query;
+        let mut own = analyzer.tables.iter().filter(|it| it.reference.query == query);
+
+        crate::column_uses::qualifier(analyzer.tokens, at).is_none()
+            && matches!((own.next(), own.next()), (Some(only), None) if !only.is_target && only.table.column(name).is_some())
+    }
+
+    /// Returns `None` unless the reference has the form `(SELECT items FROM table [lock])`. Otherwise returns true if an
+    /// item reads a masked column.
+    fn check_derived_table(&self) -> Option<bool> {
+        let Self { analyzer, used, .. } = self;
+        let tokens = analyzer.tokens;
+        let from = before(used.reference.tokens.start);
+        let mut end = tokens.skip_keywords(used.reference.tokens.end, &LOCK_WORDS);
+        end += usize::from(tokens.kind(end) == TokenKind::Number);
+        if tokens.keyword(from) != "from" || !tokens.is_symbol(end, b')') {
+            return None;
+        }
+
+        let open = (0..from)
+            .rev()
+            .find(|at| tokens.is_symbol(*at, b'(') && tokens.skip_group(*at) == end + 1)?;
+        if tokens.keyword(open + 1) != "select" {
+            return None;
+        }
+
+        let items = tokens.split_at_commas(open + 2..from).into_iter();
+        items.map(|item| self.check_item(item)).try_fold(false, |any, reads| Some(any | reads?))
+    }
+
+    /// Returns `None` if an item of a select list reads a masked column outside its mask.
+    fn check_item(&self, item: Range<usize>) -> Option<bool> {
+        let Self { analyzer, used, masks } = self;
+        let tokens = analyzer.tokens;
+        if item.clone().any(|at| is_wildcard(tokens, at)) {
+            return None;
+        }
+
+        let names = item.clone().filter_map(|at| analyzer.possible_column(at));
+        let mut named = names.flat_map(|name| columns_named(used.table, name));
+        if !named.any(|name| masks.contains_key(name)) {
+            return Some(false);
+        }
+
+        let text = tokens.text(item);
+        let mut columns = used.table.columns.iter();
+        columns.find_map(|column| {
+            let name = quote_name(&column.name);
+            match masks.get(&column.name) {
+                None => (text == name).then_some(false),
+                Some(mask) => {
+                    let expression = expressions::mask_sql(column, mask, analyzer.catalog.version);
+                    (text == format!("{expression} AS {name}"))
+                        .then_some(!expressions::is_constant(column, mask))
+                }
+            }
+        })
+    }
+}

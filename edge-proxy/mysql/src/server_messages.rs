@@ -1,0 +1,55 @@
+//! Replaces the text of errors and warnings that could quote a masked value (E3).
+//!
+//! The server prints expressions in its messages, with the values of a row that it found by its key. After a mask has
+//! read its column, a message therefore keeps its text only if its number is listed here.
+
+use crate::wire::error::ErrorPacket;
+use crate::wire::packet::put_counted;
+use crate::wire::reply::parse_text_row;
+
+/// The text that replaces the server's.
+const HIDDEN_MESSAGE: &str =
+    "the details are hidden because they can contain data that you may not read";
+
+/// The messages that name only objects, or quote only the client's SQL.
+#[rustfmt::skip]
+const NUMBERS_WITHOUT_VALUES: &[u16] = &[
+    // Names and syntax.
+    1046, 1051, 1052, 1054, 1056, 1060, 1064, 1066, 1109, 1110, 1111, 1136, 1146, 1222, 1241, 1242, 1247, 1248,
+    1305, 1582,
+    // Grouping.
+    1055, 1140, 3065,
+    // Privileges and read-only sessions.
+    1044, 1142, 1143, 1227, 1792,
+    // Locks, time limits and cancellation.
+    1099, 1100, 1205, 1213, 1317, 1969, 3024, 3572,
+    // Values that a column does not accept. These name the column.
+    1048, 1264, 1265, 1364, 1365, 1406, 1451, 1452,
+];
+
+/// Returns the payload of an error with Writ's own text, or `None` if it can stay as it is.
+pub(crate) fn hide_error_text(payload: &[u8]) -> Option<Vec<u8>> {
+    let error = ErrorPacket::parse(payload)?;
+    if NUMBERS_WITHOUT_VALUES.contains(&error.number) {
+        return None;
+    }
+    Some(
+        ErrorPacket { message: format!("the statement failed; {HIDDEN_MESSAGE}"), ..error }
+            .encode(),
+    )
+}
+
+/// Returns a text row of `SHOW WARNINGS` with Writ's own message, unless its number is listed. Returns `None` if the
+/// row does not have a level, a number and a message.
+pub(crate) fn hide_warning_text(payload: &[u8]) -> Option<Vec<u8>> {
+    let [level, number, _] = <[String; 3]>::try_from(parse_text_row(payload)?).ok()?;
+    if NUMBERS_WITHOUT_VALUES.contains(&number.parse().ok()?) {
+        return Some(payload.to_vec());
+    }
+
+    let mut row = Vec::new();
+    for value in [&level, &number, HIDDEN_MESSAGE] {
+        put_counted(&mut row, value.as_bytes());
+    }
+    Some(row)
+}

@@ -1,0 +1,74 @@
+//! Keeps masks out of the database, and masked values out of the server's messages.
+
+use std::borrow::Cow;
+
+use writ_enforcement::DiagnosticMessage;
+use writ_enforcement::screening::{VERBATIM_COMMENT, redacted_write_back_denial};
+use writ_model::sqlstate;
+
+use super::{RequestForm, ServerSideState, StatementRequest};
+use crate::gate::decision::MysqlDecision;
+use crate::server_messages::{hide_error_text, hide_warning_text};
+use crate::wire::reply::ReplyPart;
+
+impl ServerSideState {
+    /// Returns the refusal of a statement that would store a mask, or show messages that the edge cannot check.
+    pub(super) fn find_masking_obstacle(
+        &self,
+        request: &StatementRequest,
+        decision: &MysqlDecision,
+    ) -> Option<DiagnosticMessage> {
+        let values = request.values().map_or(&[][..], |it| &it.texts);
+        if decision.writes_back_redacted_text(values) {
+            let denial = redacted_write_back_denial();
+            return Some(DiagnosticMessage::error(
+                sqlstate::REFUSED,
+                denial.reason,
+                denial.next_step,
+            ));
+        }
+
+        if decision.inserts_mask(values) {
+            let reason = "the statement would insert a mask in place of a real value";
+            let hint = format!(
+                "leave the masked columns out, or supply real values; to store this text on purpose, add {VERBATIM_COMMENT}"
+            );
+            return Some(DiagnosticMessage::error(sqlstate::REFUSED, reason, hint));
+        }
+
+        let is_prepared = !matches!(request.form, RequestForm::Query);
+        (is_prepared && self.hides_warnings(decision)).then(|| {
+            let reason = "SHOW WARNINGS cannot be prepared once a warning could quote data that you may not read";
+            DiagnosticMessage::error(sqlstate::NOT_SUPPORTED, reason, "send it as a plain query")
+        })
+    }
+
+    fn hides_warnings(&self, decision: &MysqlDecision) -> bool {
+        decision.session.shows_messages && self.has_read_real_values
+    }
+
+    /// Gives Writ's own text to a message in a reply, if it could quote a masked value. Returns `None` if the packet
+    /// is malformed.
+    pub(super) fn hide_server_message(
+        &mut self,
+        decision: &MysqlDecision,
+        part: ReplyPart,
+        payload: &mut Cow<'_, [u8]>,
+    ) -> Option<()> {
+        // The server keeps warnings over some later statements, so this is never reset.
+        self.has_read_real_values |= decision.reads_real_values;
+
+        match part {
+            ReplyPart::Error if decision.reads_real_values => {
+                if let Some(hidden) = hide_error_text(payload) {
+                    *payload = Cow::Owned(hidden);
+                }
+            }
+            ReplyPart::Row if self.hides_warnings(decision) => {
+                *payload = Cow::Owned(hide_warning_text(payload)?)
+            }
+            _ => {}
+        }
+        Some(())
+    }
+}
