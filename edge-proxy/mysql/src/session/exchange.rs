@@ -21,7 +21,7 @@ use crate::screening::{ResultScreen, ScreenedColumns};
 use crate::settings::{READ_ONLY_STATEMENT, SETTINGS_QUERY};
 use crate::wire::command;
 use crate::wire::packet::{PACKET_BYTES_MAX, PacketError, put_packet, read_packet};
-use crate::wire::reply::{ReplyReader, set_transaction_flags};
+use crate::wire::reply::{ReplyReader, clear_plan_flags, set_transaction_flags};
 
 /// One round trip to the server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -392,6 +392,10 @@ impl MysqlSession {
             (None, Some(mut packet)) => {
                 if undo == UndoScope::OwnTransaction || own_status.is_some() {
                     set_transaction_flags(&mut packet, self.server.status);
+                }
+                // E3: the choice of a plan can depend on the statistics of masked columns.
+                if run.as_ref().is_some_and(|it| it.decision.is_masked()) {
+                    clear_plan_flags(&mut packet);
                 }
                 self.send_to_client(&packet, cx);
             }

@@ -13,6 +13,8 @@ pub const AUTOCOMMIT: u16 = 1 << 1;
 const MORE_RESULTS: u16 = 1 << 3;
 /// The status flags that describe the transaction: the two above, and that of a read-only one.
 const TRANSACTION_FLAGS: u16 = IN_TRANSACTION | AUTOCOMMIT | 1 << 13;
+/// The flags which say that the plan had no good index, or none at all.
+const PLAN_FLAGS: u16 = 1 << 4 | 1 << 5;
 
 /// Returns the packets of a result with one text column. Its rows are the parts of `document`.
 #[must_use]
@@ -80,11 +82,19 @@ pub(crate) fn locate_values(
 
 /// Replaces the transaction flags of an OK or EOF packet.
 pub(crate) fn set_transaction_flags(payload: &mut [u8], status: u16) {
+    replace_flags(payload, TRANSACTION_FLAGS, status);
+}
+
+/// Clears the flags of an OK or EOF packet that describe the statement's plan.
+pub(crate) fn clear_plan_flags(payload: &mut [u8]) {
+    replace_flags(payload, PLAN_FLAGS, 0);
+}
+
+fn replace_flags(payload: &mut [u8], flags: u16, status: u16) {
     let field =
         read_summary(payload).and_then(|(_, at)| payload.get_mut(at..)?.first_chunk_mut::<2>());
     if let Some(field) = field {
-        *field = (u16::from_le_bytes(*field) & !TRANSACTION_FLAGS | status & TRANSACTION_FLAGS)
-            .to_le_bytes();
+        *field = (u16::from_le_bytes(*field) & !flags | status & flags).to_le_bytes();
     }
 }
 
