@@ -71,7 +71,7 @@ PSQL = r"""
 \dP+ tools.*
 \drds
 \dRp+
-\dRs+
+\dRs
 \ds+ tools.*
 \dt+
 \dt+ *.*

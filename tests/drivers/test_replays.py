@@ -81,7 +81,7 @@ def replay(dev, name):
     for (text, names, rows), (_, _, real_rows) in zip(edge, direct):
         for row, real in zip(rows, real_rows):
             for n, column in enumerate(names):
-                if column in MASKED and real[n] is not None:
+                if column in MASKED:
                     assert row[n] != real[n], f"{column} is not masked: {text}"
                     masks.setdefault((text, column), set()).add(row[n])
                     real[n] = row[n]

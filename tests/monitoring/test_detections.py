@@ -129,7 +129,7 @@ def test_a_copy_of_sensitive_data_and_its_new_column(dev):
     dev.apply_policy("")
     found = sorted(re.fullmatch("user:ada copied sensitive data to the new table (.*) in shop: customers.(.*)", it).groups()
                    for it in findings(dev, "sensitive-data-copied"))
-    assert found == [("first or second", "email"), ("kept", "email"), ("leads", "email"), ("notes", "ssn"), ("x.customers", "email")]
+    assert found == [("kept", "email"), ("leads", "email"), ("notes", "ssn"), ("second", "email"), ("x.customers", "email")]
     until("the new column", lambda: "leads in shop has new sensitive data: email (pii.email)" in findings(dev, "new-sensitive-column"))
 
 
