@@ -95,11 +95,13 @@ def test_a_write_that_does_not_answer_has_an_unknown_outcome(dev):
 
 @pytest.mark.parametrize("name, rows", [("revoked", "0"), ("cancelled", "1")])
 def test_a_pipelined_write_starts_after_a_cancel_request_but_not_after_a_revocation(dev, name, rows):
-    create(dev, name, f"CREATE TABLE {name} (n int)")
+    create(dev, name, f"CREATE TABLE {name} (n int PRIMARY KEY)")
+    # PostgreSQL signals a cancel request twice, and the second signal can fail one later statement.
+    writes = 2 * [f"INSERT INTO {name} VALUES (1) ON CONFLICT DO NOTHING"]
     with contextlib.closing(service(dev, name)()) as connection:
         connection.execute(f"INSERT INTO {name} VALUES (0)")
         connection.pgconn.enter_pipeline_mode()
-        for statement in "SELECT pg_sleep(100)", f"INSERT INTO {name} VALUES (1)":
+        for statement in "SELECT pg_sleep(100)", *writes:
             connection.pgconn.send_query_params(statement.encode(), None)
             connection.pgconn.pipeline_sync()
         backend = until("the first statement", lambda: dev.direct(ASLEEP.replace("count(*)", "pid")))
