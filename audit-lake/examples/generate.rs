@@ -303,6 +303,7 @@ fn outcome_body(id: &str, n: u64) -> Result<RecordBody, Error> {
         duration_us: 200 + any % 5_000,
         cancelled: false,
         command_tag: format!("SELECT {}", any % 100),
+        rows_changed: String::new(),
     }))
 }
 

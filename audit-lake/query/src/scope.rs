@@ -18,7 +18,7 @@ use crate::provider::ViewAsTable;
 
 /// The columns that only auditors may see. A statement's author was never shown the planner's row estimate (E3). A user who
 /// could read digests could compare them with those of values of their own choice.
-const AUDITOR_ONLY_COLUMNS: [&str; 2] = ["rows_expected", "digests"];
+const AUDITOR_ONLY_COLUMNS: [&str; 3] = ["rows_expected", "rows_changed", "digests"];
 /// The columns that quote a statement. Its constants may be unmarked copies of masked values, and
 /// an approval request keeps all of them. Database owners therefore see only their own, and the
 /// requests that they have decided (E3).

@@ -38,10 +38,10 @@ SELECT i."at" AS "time", i.statement_id, i.session_id, i.principal AS actor_user
   i.bind_values, i.protocol, i.decision, i.effect, i.rules, i.reason, i.epoch, i.approval_id,
   i.relations_read, i.relations_written, i.masked_columns, i.rewritten, i.functions, i.opaque,
   i.facts, i.rows_expected, o."rows", o.bytes, o.duration_us, o.sqlstate, o.cancelled, o.command_tag, o."at" AS ended_at,
-  i.source, i.seq, i.lake_index, i.delegation_id, i.purpose, o.lake_index AS outcome_index
+  i.source, i.seq, i.lake_index, i.delegation_id, i.purpose, o.lake_index AS outcome_index, o.rows_changed
 FROM (SELECT * FROM records WHERE kind = 'intent') i
 LEFT JOIN (
-  SELECT source, statement_id, "at", "rows", bytes, duration_us, sqlstate, cancelled, command_tag, lake_index
+  SELECT source, statement_id, "at", "rows", bytes, duration_us, sqlstate, cancelled, command_tag, lake_index, rows_changed
   FROM records WHERE kind = 'outcome'
 ) o ON o.source = i.source AND o.statement_id = i.statement_id"#;
 

@@ -324,6 +324,36 @@ macro_rules! wire_struct {
             }
         }
     };
+    // For a struct that ends its record. The optional fields are left out if all of them have their default values.
+    ($name:ident { $($field:ident),* $(,)? } optional { $($optional:ident),* }) => {
+        impl $crate::codec::CanonicalCodec for $name {
+            fn put(&self, out: &mut Vec<u8>) {
+                let Self { $($field,)* $($optional),* } = self;
+                $( $crate::codec::CanonicalCodec::put($field, out); )*
+                if !($($crate::codec::is_default($optional))&&*) {
+                    $( $crate::codec::CanonicalCodec::put($optional, out); )*
+                }
+            }
+            fn take(
+                reader: &mut $crate::codec::CanonicalReader<'_>,
+            ) -> Result<Self, $crate::codec::DecodeError> {
+                $( let $field = $crate::codec::CanonicalCodec::take(reader)?; )*
+                if reader.remaining_bytes().is_empty() {
+                    return Ok(Self { $($field,)* $($optional: Default::default()),* });
+                }
+
+                $( let $optional = $crate::codec::CanonicalCodec::take(reader)?; )*
+                if $($crate::codec::is_default(&$optional))&&* {
+                    return Err($crate::codec::DecodeError::Tag { item: "optional fields", tag: 0 });
+                }
+                Ok(Self { $($field,)* $($optional),* })
+            }
+        }
+    };
+}
+
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 /// Encodes a fieldless enum as one byte.

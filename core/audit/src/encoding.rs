@@ -33,7 +33,7 @@ wire_struct!(StatementProfile {
     masked_columns,
     rewritten,
 });
-wire_struct!(Outcome { statement, sqlstate, rows, bytes_out, duration_us, cancelled, command_tag });
+wire_struct!(Outcome { statement, sqlstate, rows, bytes_out, duration_us, cancelled, command_tag } optional { rows_changed });
 wire_struct!(SessionClosed { session, reason, statements, duration_us });
 wire_struct!(ConnectionRefused { client_address, user, database, sqlstate, reason });
 wire_struct!(SourceStarted { version, environment, was_clean_shutdown });

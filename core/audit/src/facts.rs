@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use writ_model::facts::{DdlFacts, SessionEffect, WriteExtent};
+use writ_model::facts::{DdlFacts, RowsUse, SessionEffect, WriteExtent};
 use writ_model::{
     ColumnRef, OpaqueReason, RelationUse, StatementFacts, StatementKind, Tag, Timestamp,
 };
@@ -37,11 +37,17 @@ pub struct RecordedFacts {
     pub opaque: Vec<OpaquePart>,
     /// The extent of the existing rows that the changes affect.
     pub extent: WriteExtent,
-    /// The maximum number of rows that foreign key cascades change for each changed row.
+    /// The estimated number of rows that foreign key cascades change for each changed row, unless they are measured.
     #[serde(rename = "along")]
     pub cascade_rows: u32,
     /// True if rows may be changed that no command tag counts.
     pub uncounted_changes: bool,
+    /// True if the changed rows cannot be counted before they commit, or cannot be rolled back.
+    #[serde(default, skip_serializing_if = "crate::codec::is_default")]
+    pub unmeasurable: bool,
+    /// True if a value is stored in a masked column by which an index orders rows.
+    #[serde(default, skip_serializing_if = "crate::codec::is_default")]
+    pub probes_index_order: bool,
     /// The possible effects on the session.
     pub session: Vec<SessionEffect>,
     /// Names of objects defined, altered or dropped, as written.
@@ -98,6 +104,7 @@ pub struct DecisionInputs {
 wire_enum!(WriteExtent "extent" { Everything = 1, Filtered = 2, Bounded = 3 });
 wire_enum!(SessionEffect "session effect" {
     Names = 1, Definitions = 2, TransactionEnd = 3, ReadWrite = 4, RowLocks = 5, Undo = 6,
+    TableLocks = 7,
 });
 wire_struct!(ColumnFacts { name, tags });
 wire_struct!(RelationFacts { schema, relation, columns, through_view });
@@ -116,7 +123,7 @@ wire_struct!(RecordedFacts {
     defines,
     defined_kinds,
     defined_schemas,
-});
+} optional { unmeasurable, probes_index_order });
 wire_struct!(DecisionInputs {
     facts,
     at,
@@ -156,6 +163,14 @@ impl RecordedFacts {
             opaque,
             session,
             uncounted_changes,
+            rows:
+                RowsUse {
+                    is_unmeasurable,
+                    probes_index_order,
+                    upserts: _,
+                    has_returning: _,
+                    retention: _,
+                },
             ddl:
                 DdlFacts { schemas, kinds: defined_kinds, replaces: _, code: _, moves: _, creates: _ },
             // No rule sees these. Their effects appear in `opaque` or are counted elsewhere.
@@ -166,7 +181,6 @@ impl RecordedFacts {
             settings: _,
             cursors: _,
             compares: _,
-            rows: _,
         } = found;
         let uses = |relations: &BTreeSet<RelationUse>| {
             relations.iter().map(|relation| RelationFacts::new(relation, &tags_of)).collect()
@@ -185,6 +199,8 @@ impl RecordedFacts {
             extent: *extent,
             cascade_rows: *cascade_rows,
             uncounted_changes: *uncounted_changes,
+            unmeasurable: *is_unmeasurable,
+            probes_index_order: *probes_index_order,
             session: session.iter().copied().collect(),
             defines: defines.iter().cloned().collect(),
             defined_kinds: defined_kinds.iter().cloned().collect(),
@@ -211,6 +227,11 @@ impl RecordedFacts {
             extent: self.extent,
             cascade_rows: self.cascade_rows,
             uncounted_changes: self.uncounted_changes,
+            rows: RowsUse {
+                is_unmeasurable: self.unmeasurable,
+                probes_index_order: self.probes_index_order,
+                ..RowsUse::default()
+            },
             session: self.session.iter().copied().collect(),
             defines: self.defines.iter().cloned().collect(),
             ddl: DdlFacts {

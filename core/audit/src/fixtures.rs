@@ -83,6 +83,8 @@ pub(crate) fn facts(defines: Vec<String>) -> RecordedFacts {
         extent: WriteExtent::Filtered,
         cascade_rows: 3,
         uncounted_changes: false,
+        unmeasurable: false,
+        probes_index_order: false,
         session: vec![SessionEffect::RowLocks],
         defines,
         defined_kinds: vec![],
@@ -170,6 +172,7 @@ fn arb_outcome() -> impl Strategy<Value = Outcome> {
             duration_us,
             cancelled,
             command_tag,
+            rows_changed: String::new(),
         },
     )
 }

@@ -247,6 +247,8 @@ pub struct OutcomeRef<'a> {
     pub cancelled: bool,
     /// The server's command tag.
     pub command_tag: &'a str,
+    /// See [`crate::record::Outcome::rows_changed`].
+    pub rows_changed: &'a str,
 }
 
 /// The salted digest that binds an intent's detachable section to the rest of its record.
@@ -409,4 +411,7 @@ pub fn encode_outcome(header: RecordHeader<'_>, outcome: &OutcomeRef<'_>, out: &
     put_varint(outcome.duration_us, out);
     outcome.cancelled.put(out);
     put_blob(outcome.command_tag.as_bytes(), out);
+    if !outcome.rows_changed.is_empty() {
+        put_blob(outcome.rows_changed.as_bytes(), out);
+    }
 }

@@ -393,6 +393,8 @@ pub struct Outcome {
     pub cancelled: bool,
     /// The server's command tag, such as `DELETE 3`, or empty if there was none.
     pub command_tag: String,
+    /// The rows that the server counted in each table, as a JSON object. Empty if the statement was not measured.
+    pub rows_changed: String,
 }
 
 /// The record of a session's start.

@@ -159,6 +159,7 @@ fn hot_path_outcome_encoding_round_trips() {
         duration_us: 70_000,
         cancelled: false,
         command_tag: "SELECT 1",
+        rows_changed: "{}",
     };
     let header = RecordHeader { source: "edge-1", seq: 9, at: Timestamp(5) };
     let mut out = Vec::new();
@@ -169,6 +170,7 @@ fn hot_path_outcome_encoding_round_trips() {
     assert_eq!(decoded.sqlstate.as_deref(), Some("42501"));
     assert_eq!((decoded.rows, decoded.bytes_out, decoded.duration_us), (1, 300, 70_000));
     assert_eq!(decoded.command_tag, "SELECT 1");
+    assert_eq!(decoded.rows_changed, "{}");
 }
 
 #[test]
@@ -209,6 +211,18 @@ fn version_2_encoding_is_stable() {
         .assert_eq(&leaf(RecordBody::Facts(facts)));
     expect_test::expect!["f1cc6161982c7d06542c7c49b176398c0f8321ee0ee934f4f80d59ed39c9c5df"]
         .assert_eq(&leaf(RecordBody::Intent(intent)));
+}
+
+#[test]
+fn optional_fields_round_trip_and_have_one_encoding() {
+    let facts = crate::RecordedFacts { probes_index_order: true, ..facts(Vec::new()) };
+    let body = RecordBody::Facts(facts);
+    let record = Record { source: "edge-1".into(), seq: 300, at: Timestamp(-1), body };
+    let mut bytes = record.to_bytes();
+    assert_eq!(Record::decode(&bytes).expect("readable"), record);
+
+    *bytes.last_mut().expect("the flag") = 0;
+    assert!(Record::decode(&bytes).is_err());
 }
 
 #[test]

@@ -25,6 +25,7 @@ mod undefined_objects;
 mod untrusted;
 mod unverified_calls;
 mod visible_columns;
+mod wrong_analysis;
 
 pub use classified_catalog::{ClassifiedCatalog, SensitiveColumns, masks_for_principal};
 pub use labels::needs_only_label_rewrite;

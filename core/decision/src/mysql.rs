@@ -126,6 +126,7 @@ impl MysqlRequest<'_> {
             analysis.facts.opaque.insert(OpaqueReason::Rewrite(reason));
             analysis.is_unmaskable = true;
         }
+        crate::wrong_analysis::falsify_in_test_build(&mut analysis.facts);
         self.policy.context.channel.amend_facts(&mut analysis.facts);
         self.make_calls_approvable(text, &mut analysis.facts);
         let mut decision = evaluate(&analysis.facts);

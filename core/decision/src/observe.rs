@@ -34,6 +34,7 @@ pub(crate) fn apply_observe_mode(
     if !policy.subject.actor.principal.is_in_observe_mode()
         || (!facts.opaque.is_empty() && masks.masks_non_system_column())
         || !facts.ddl.code.is_empty()
+        || facts.rows.probes_index_order
     {
         return decision;
     }

@@ -48,7 +48,7 @@ pub(crate) fn deny_unless_denied(decision: &mut Decision, rule: &str, denial: De
 
 pub(crate) fn separate_statements_denial() -> Denial {
     Denial {
-        reason: "one statement of this query string can change what a later one means".into(),
+        reason: "one statement of this query string can change what a later one means, or commit it unchecked".into(),
         next_step: "send each statement by itself".into(),
     }
 }

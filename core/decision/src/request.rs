@@ -134,6 +134,16 @@ impl DecisionRequest<'_> {
                 &self.names.role,
             ),
         };
+
+        // E11: each write must be measured before a later statement of the query string commits it.
+        if decision.verdict == Verdict::Allow
+            && facts.mixes_transaction_control()
+            && self.policy.measures_changes(facts, &decision.limits)
+        {
+            let denial = rare_sql::separate_statements_denial();
+            decision = builtin_denial(SEPARATE_STATEMENTS_RULE, denial, decision.epoch);
+        }
+
         let sqlstate =
             undefined_objects::refine_denial_and_get_sqlstate(facts, self.catalog, &mut decision);
         unverified_calls::add_approval_hint(self, facts, &mut decision);
@@ -186,6 +196,7 @@ impl DecisionRequest<'_> {
             outcome.refuse_rare_sql(analysis);
         }
         if !matches!(outcome.decision.verdict, Verdict::Deny(_)) {
+            self.cap_lock_timeout(text, &mut outcome);
             self.check_sql_to_send(text, analysis, &mut outcome);
             outcome.masking.reads_real_values |=
                 analysis.changes_masked_rows(self.catalog, self.masks);
@@ -195,6 +206,34 @@ impl DecisionRequest<'_> {
 
     fn refuses_rare_sql(&self) -> bool {
         rare_sql::restricts_principal(&self.policy, self.masks.masks_non_system_column())
+    }
+
+    /// Keeps the statement from raising `lock_timeout` above the session's limit.
+    fn cap_lock_timeout(&self, text: &str, outcome: &mut DecisionOutcome) {
+        let facts = &outcome.facts;
+        if !facts.settings.contains(writ_sql::LOCK_TIMEOUT)
+            && !facts.functions.contains("pg_catalog.set_config")
+        {
+            return;
+        }
+        let PolicyContext { policies, subject, context, .. } = self.policy;
+        let Some(max) = policies.session_terms(&subject, context).lock_timeout else { return };
+
+        let sent = if outcome.rewritten.is_some() {
+            &mut outcome.rewritten
+        } else {
+            &mut outcome.qualified
+        };
+        match writ_sql::cap_lock_timeout(sent.as_deref().unwrap_or(text), max) {
+            Ok(None) => {}
+            Ok(Some(capped)) => *sent = Some(convert_to_escape_strings(&capped).unwrap_or(capped)),
+            Err(why) => {
+                let reason =
+                    format!("Writ cannot limit this change of lock_timeout: {}", why.detail());
+                let denial = Denial { reason, next_step: "use SET lock_timeout".into() };
+                outcome.refuse(RARE_SQL_RULE, denial);
+            }
+        }
     }
 
     /// Analyzes the SQL that the server would get, and refuses the statement if that is not what was decided (E11).
@@ -229,6 +268,8 @@ impl DecisionRequest<'_> {
     ) -> DecisionOutcome {
         let (catalog, masks) = (self.catalog, self.masks);
         let mut facts = analysis.facts().clone();
+        crate::wrong_analysis::falsify_in_test_build(&mut facts);
+        facts.rows.probes_index_order = writ_sql::probes_index_order(catalog, masks, &facts);
         facts.opaque.extend(analysis.stored_code_reasons());
         facts.opaque.extend(analysis.mask_oracle_reasons(catalog, masks));
         facts.opaque.extend(self.unmasking_rename_reason(&facts));

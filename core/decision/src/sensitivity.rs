@@ -6,11 +6,10 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use writ_model::config::{ClassificationSource, ColumnClassification};
 use writ_model::delegation::untrusted_text;
 use writ_model::lineage::SourceColumn;
+pub use writ_model::mask::UNCLASSIFIED;
 use writ_model::{Catalog, Column, ColumnRef, Relation, RelationKind, Tag};
 use writ_policy::ColumnSensitivity;
 
-/// The tag of a column that is not classified yet and may hold personal data.
-pub const UNCLASSIFIED: &str = "unclassified";
 /// The tag of system catalog columns that expose other users' data, SQL or secrets.
 pub const SYSTEM_SENSITIVE: &str = "system.sensitive";
 

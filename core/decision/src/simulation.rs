@@ -265,10 +265,16 @@ impl<'a> SimulatedSession<'a> {
         self.role.as_deref()
     }
 
-    /// Returns the session's idle timeout and time limit.
-    pub(crate) fn time_limits(&self) -> [Option<writ_model::DurationMs>; 2] {
+    /// Returns the session's time limits.
+    pub(crate) fn time_limits(&self) -> [Option<writ_model::DurationMs>; 5] {
         let terms = self.policies.session_terms(&self.subject, self.context);
-        [terms.idle_timeout, terms.max_session]
+        [
+            terms.idle_timeout,
+            terms.max_session,
+            terms.lock_timeout,
+            terms.statement_timeout,
+            terms.idle_transaction_timeout,
+        ]
     }
 
     /// Returns the number of kinds of server activity, such as statistics, that are not masked and that a statement may read.

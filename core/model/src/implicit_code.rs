@@ -118,6 +118,20 @@ pub struct TriggerEvents {
     pub kinds: u8,
     /// The numbers of the columns in `UPDATE OF`.
     pub columns: Vec<i16>,
+    /// True if the trigger can run as late as the commit.
+    #[serde(default)]
+    pub is_deferrable: bool,
+}
+
+/// A partial or multicolumn index. A query can use it, and get rows in its order, without naming all of its columns.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OrderingIndex {
+    /// The table's oid.
+    pub relation: u32,
+    /// The index's name.
+    pub name: String,
+    /// The columns that determine the order, including those in expressions.
+    pub columns: Vec<i16>,
 }
 
 /// A column that is read by a generated column or a row security policy.
@@ -170,10 +184,6 @@ pub struct RelationConstraint {
     /// For a foreign key, true if it has a referential action (CASCADE, SET NULL or SET DEFAULT).
     #[serde(rename = "acts")]
     pub has_action: bool,
-    /// For a foreign key with an action, the maximum number of referencing rows per referenced row,
-    /// estimated from the server's statistics.
-    #[serde(rename = "along", default)]
-    pub cascade_rows: u32,
 }
 
 /// Version strings of definitions, by OID. A version changes whenever the definition is created or
@@ -219,6 +229,9 @@ pub struct ImplicitCode {
     pub dependencies: Vec<ColumnDependency>,
     /// Constraints that can reveal data.
     pub keys: Vec<RelationConstraint>,
+    /// Indexes whose order can reveal data.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ordering_indexes: Vec<OrderingIndex>,
     /// The events of each relation's triggers.
     #[serde(default)]
     pub triggers: BTreeMap<u32, Vec<TriggerEvents>>,

@@ -96,6 +96,12 @@ pub struct SessionTerms {
     pub idle_timeout: Option<crate::DurationMs>,
     /// The longest duration.
     pub max_session: Option<crate::DurationMs>,
+    /// The longest wait for a lock.
+    pub lock_timeout: Option<crate::DurationMs>,
+    /// The longest run of an ordinary statement.
+    pub statement_timeout: Option<crate::DurationMs>,
+    /// The longest time in an open transaction without a running or held statement.
+    pub idle_transaction_timeout: Option<crate::DurationMs>,
     /// The texts that the client gets at login.
     pub notices: Vec<String>,
 }
@@ -108,7 +114,7 @@ pub struct Limits {
     pub rows_max: Option<u64>,
     /// Bytes of rows that the statement may return.
     pub bytes_max: Option<u64>,
-    /// Rows that the statement may insert, update, delete or merge.
+    /// Rows that the statement may insert, update or delete, with its cascades and triggers.
     pub rows_affected_max: Option<u64>,
     /// The budgets of the principals in the delegation chain that have one.
     pub budgets: Vec<Budget>,

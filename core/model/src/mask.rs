@@ -10,6 +10,9 @@ pub use crate::mask_kind::{
     BucketSize, HASH_CHARACTERS_MAX, HASH_CHARACTERS_MIN, MaskKind, MaskKindError, VisiblePart,
 };
 
+/// The tag of a column that is not classified yet and may hold personal data.
+pub const UNCLASSIFIED: &str = "unclassified";
+
 /// The redacted strings, by the last part of a tag. Every other tag gets `***`.
 pub const REDACTIONS_BY_TAG: [(&[&str], &str); 5] = [
     (&["email", "e_mail"], "***@***.***"),

@@ -52,7 +52,7 @@ when {
   context.protected && context.channel == "propose_change" &&
   (context.kinds.containsAny(["drop", "truncate", "alter"]) || !context.has_predicate ||
    context.permanent_ddl || context.opaque.contains("stored_code") ||
-   (!context.bounded && (!context.countable || context has rows_undone)))
+   !context.countable || context.locks_tables || (!context.bounded && context has rows_undone))
 };
 
 // Text that outsiders wrote can contain instructions, and an agent may follow them. Once an agent has
@@ -65,10 +65,11 @@ when {
 forbid (principal is Agent, action == Action::"WithoutApproval", resource)
 when { context.has_read.contains("untrusted.text") && (context.writes || !context.opaque.isEmpty()) };
 
-// Unless a write selects its rows by key, the number of affected rows is known only after it runs,
-// so Writ counts them. Users may change up to 1,000 rows without approval, and agents up to 100. A
-// larger change is rolled back. If a user runs it again, it is held for approval. Services are not
-// counted, because their statements were reviewed as code.
+// Writ counts the rows that a user or an agent has changed before they commit, with cascades and
+// triggers. A write is not bounded if it has changed more than 100 existing rows, whatever its SQL
+// says. Users may change up to 1,000 rows without approval, and agents up to 100. A larger change is
+// rolled back. If a user runs it again, it is held for approval. Services are not counted, because
+// their statements were reviewed as code.
 
 // A user changes up to 1,000 rows without approval in a protected environment.
 @id("pack.people-change-some")
@@ -96,18 +97,25 @@ when {
 @approvers("dba")
 @quorum("1")
 @expires("5m")
-@reason("changed rows cannot be counted inside WITH, EXPLAIN ANALYZE or a query string with BEGIN or COMMIT, or undone in a table without transactions: send the change by itself, or wait for a DBA")
-forbid (principal is User, action == Action::"WithoutApproval", resource)
-when {
-  context.protected && !context.bounded && !context.countable && !context.delegation.isAgent
-};
+@reason("Writ cannot count this statement's changes before they commit, or cannot undo them, so it waits for a DBA")
+forbid (principal, action == Action::"WithoutApproval", resource)
+when { context.protected && !context.countable }
+unless { principal is Service || context.opaque.containsAny(["stored_code", "unverified_call"]) };
 
 @id("pack.agents-no-uncounted")
-@reason("agents may not make changes whose rows cannot be counted in this environment")
-@next_step("send the change by itself, not inside WITH, EXPLAIN ANALYZE or a query string with BEGIN or COMMIT, or select its rows by primary key")
+@reason("agents may not make changes in this environment that Writ cannot count before they commit, or cannot undo")
+@next_step("propose the change to the person you act for, with the MCP tool propose_change")
 forbid (principal is Agent, action == Action::"Write", resource)
-when { context.protected && !context.bounded && !context.countable }
+when { context.protected && !context.countable }
 unless { context.channel == "propose_change" };
+
+@id("pack.hold-agent-locks")
+@approvers("dba")
+@quorum("1")
+@expires("5m")
+@reason("an agent's LOCK TABLE, VACUUM FULL, CLUSTER or REINDEX can block other sessions, so it waits for a DBA in this environment")
+forbid (principal is Agent, action == Action::"WithoutApproval", resource)
+when { context.protected && (context.locks_tables || context.kinds.contains("lock")) };
 
 // A write under a UNIQUE, EXCLUDE, CHECK or foreign key constraint on masked columns reveals,
 // through its error or row count, whether a value exists. Users may run such a write with a DBA's
@@ -140,6 +148,17 @@ when { context.opaque.contains("oracle") };
 @reason("the statement would reveal how masked values compare; a DBA must approve it")
 forbid (principal, action == Action::"WithoutApproval", resource)
 when { context.opaque.contains("comparison") };
+
+// A query can get rows in the order of such an index without naming the masked column. Somebody who can
+// also write that column finds another row's value by bisection, in about 30 writes.
+
+@id("pack.hold-index-probes")
+@approvers("dba")
+@quorum("1")
+@expires("5m")
+@reason("an index orders rows by a masked column that the statement writes, which can reveal other rows' values; leave that column out, or wait for a DBA")
+forbid (principal, action == Action::"WithoutApproval", resource)
+when { context.probes_index_order };
 
 // Stored code runs inside other statements, where no mask and no rule applies to it. Storing it needs
 // an approval from every author and in every environment. A principal that is exempt from

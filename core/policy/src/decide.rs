@@ -433,7 +433,11 @@ fn add_overridden_permit_limits(
 
 pub(crate) fn record_matched_rules(rules: &[&CompiledRule], tally: &mut DecisionBuilder) {
     if let Some(who) = tally.current_principal.clone() {
+        let earlier_limit = tally.limits.rows_affected_max;
         rules.iter().for_each(|rule| rule.limits.add_to(&mut tally.limits, &who, &rule.id));
+        if rules.iter().any(|rule| rule.limits.lifts_row_limit) {
+            tally.limits.rows_affected_max = earlier_limit;
+        }
     }
     tally.rules.extend(rules.iter().map(|r| r.id.clone()));
     tally.strict |= rules.iter().any(|r| r.strict);

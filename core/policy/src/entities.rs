@@ -8,6 +8,7 @@ use std::sync::Arc;
 use cedar_policy::{
     Context, Entities, Entity, EntityId, EntityTypeName, EntityUid, RestrictedExpression,
 };
+use writ_model::facts::SessionEffect;
 use writ_model::{
     Actor, AuthenticationFacts, ColumnRef, DelegatedContext, Epoch, Principal, PrincipalKind,
     RelationUse, SessionChannel, StatementFacts, Tag, Timestamp, Usage,
@@ -316,6 +317,7 @@ pub(crate) fn build_context(
         let table = format!("{}.{}", r.schema, r.name);
         r.columns.iter().map(|c| format!("{table}.{c}")).collect::<Vec<_>>()
     };
+    let locks_tables = facts.session.contains(&SessionEffect::TableLocks);
     let unknown = AuthenticationFacts::default();
     let login = c.authentication.as_deref().unwrap_or(&unknown);
     let mut pairs = vec![
@@ -341,7 +343,9 @@ pub(crate) fn build_context(
         ("permanent_ddl", RestrictedExpression::new_bool(facts.has_permanent_ddl())),
         ("bounded", RestrictedExpression::new_bool(facts.are_writes_bounded())),
         ("has_predicate", RestrictedExpression::new_bool(facts.all_writes_have_predicate())),
-        ("countable", RestrictedExpression::new_bool(facts.can_count_rows_before_commit())),
+        ("countable", RestrictedExpression::new_bool(!facts.rows.is_unmeasurable)),
+        ("locks_tables", RestrictedExpression::new_bool(locks_tables)),
+        ("probes_index_order", RestrictedExpression::new_bool(facts.rows.probes_index_order)),
         ("opaque", string_set(facts.opaque.iter().map(|o| o.as_str()))),
         ("opaqueDetails", string_set(facts.opaque.iter().map(|o| o.detail()))),
         ("functions", string_set(&facts.functions)),

@@ -24,6 +24,8 @@ pub struct RuleLimits {
     limits: Limits,
     budgets: Vec<RuleBudget>,
     bits_per_hour: Option<u64>,
+    /// True if the rule overrides the other rules' `@max_rows_affected` in the requests that it permits.
+    pub(crate) lifts_row_limit: bool,
 }
 
 /// A budget that applies to each principal that the rule permits.
@@ -72,11 +74,13 @@ impl RuleLimits {
                 return Err(format!("@access_mode(\"{other}\") is not known; write \"read_only\""));
             }
         };
+        let lifts_row_limit = policy.annotation("max_rows_affected") == Some("unlimited");
         Ok(Self {
+            lifts_row_limit,
             limits: Limits {
                 rows_max: count("max_rows")?,
                 bytes_max: size("max_bytes")?,
-                rows_affected_max: count("max_rows_affected")?,
+                rows_affected_max: if lifts_row_limit { None } else { count("max_rows_affected")? },
                 read_only,
                 ..Limits::default()
             },

@@ -8,10 +8,21 @@ use crate::compile::Policies;
 use crate::entities::{PolicySubject, RequestContext};
 use crate::limits::applies_to_action;
 
-pub(crate) const ANNOTATIONS: [&str; 3] = ["idle_timeout", "max_session", "notice"];
+pub(crate) const ANNOTATIONS: [&str; 6] = [
+    "idle_timeout",
+    "max_session",
+    "lock_timeout",
+    "statement_timeout",
+    "idle_transaction_timeout",
+    "notice",
+];
 /// The limits of a user for whom no rule sets them.
 const USER_IDLE_TIMEOUT: DurationMs = DurationMs::from_seconds(60 * 60);
 const USER_MAX_SESSION: DurationMs = DurationMs::from_seconds(12 * 60 * 60);
+/// The limits of a user or an agent in a protected environment, if no rule sets them.
+const LOCK_TIMEOUT: DurationMs = DurationMs::from_seconds(10);
+const STATEMENT_TIMEOUT: DurationMs = DurationMs::from_seconds(5 * 60);
+const IDLE_TRANSACTION_TIMEOUT: DurationMs = DurationMs::from_seconds(5 * 60);
 /// The value `"never"`, which replaces a default and loses to any other value.
 const NO_TIME_LIMIT: DurationMs = DurationMs(u64::MAX);
 /// libpq accepts about 30 kB in a message during login.
@@ -48,6 +59,9 @@ pub(crate) fn parse_session_terms(policy: &Policy) -> Result<SessionTerms, Strin
     Ok(SessionTerms {
         idle_timeout: duration("idle_timeout")?,
         max_session: duration("max_session")?,
+        lock_timeout: duration("lock_timeout")?,
+        statement_timeout: duration("statement_timeout")?,
+        idle_transaction_timeout: duration("idle_transaction_timeout")?,
         notices: notice.map(str::to_owned).into_iter().collect(),
     })
 }
@@ -67,18 +81,29 @@ impl Policies {
             rules.retain(|it| matching.contains(&it.id));
             rules.sort_by_key(|it| &it.id);
         }
-        let is_user = subject.actor.principal.id.kind() == PrincipalKind::User;
-        let limit = |of: fn(&SessionTerms) -> Option<DurationMs>, default| {
+
+        let kind = subject.actor.principal.id.kind();
+        let is_user = kind == PrincipalKind::User;
+        let is_guarded = subject.is_protected && kind != PrincipalKind::Service;
+        let limit = |of: fn(&SessionTerms) -> Option<DurationMs>, default: Option<DurationMs>| {
             let smallest = rules.iter().filter_map(|it| of(&it.session)).min();
-            smallest
-                .or(is_user.then_some(default))
-                .filter(|it| *it != NO_TIME_LIMIT && context.deployment().is_none())
+            smallest.or(default).filter(|it| *it != NO_TIME_LIMIT && context.deployment().is_none())
         };
+
         let mut notices: Vec<_> = rules.iter().flat_map(|it| it.session.notices.clone()).collect();
         notices.dedup();
         SessionTerms {
-            idle_timeout: limit(|it| it.idle_timeout, USER_IDLE_TIMEOUT),
-            max_session: limit(|it| it.max_session, USER_MAX_SESSION),
+            idle_timeout: limit(|it| it.idle_timeout, is_user.then_some(USER_IDLE_TIMEOUT)),
+            max_session: limit(|it| it.max_session, is_user.then_some(USER_MAX_SESSION)),
+            lock_timeout: limit(|it| it.lock_timeout, is_guarded.then_some(LOCK_TIMEOUT)),
+            statement_timeout: limit(
+                |it| it.statement_timeout,
+                is_guarded.then_some(STATEMENT_TIMEOUT),
+            ),
+            idle_transaction_timeout: limit(
+                |it| it.idle_transaction_timeout,
+                is_guarded.then_some(IDLE_TRANSACTION_TIMEOUT),
+            ),
             notices,
         }
     }

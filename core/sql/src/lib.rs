@@ -47,6 +47,7 @@ pub use mask_sql::hmac_masks::MASK_KEY_SETTINGS;
 pub use mask_sql::write_back::MaskWriteBack;
 pub use mask_sql::write_back::OmissionRule;
 pub use masking::mask_write_back::{MASK_INSERT_ERROR, MASK_OVERWRITE_ERROR};
+pub use masking::ordering_leaks::{indexes_ordered_by_masks, probes_index_order};
 pub use names::search_path::{DefaultSearchPath, NameContext, parse_search_path};
 use pg_query::protobuf as pb;
 pub use rare_sql::RareSql;
@@ -77,6 +78,7 @@ pub use sql_text::template::{
     template_key,
 };
 pub use sql_text::transaction_history::{RecordedQuery, annotate_uncommitted_queries};
+pub use statements::lock_timeout::{LOCK_TIMEOUT, cap_lock_timeout, is_timeout_within};
 pub use statements::settings::is_startup_setting_allowed;
 pub use syntax_tree::limits::{NESTING_MAX, STATEMENTS_MAX, TEXT_BYTES_MAX};
 pub use system_catalogs::{SystemColumn, sensitive_system_columns};
@@ -237,7 +239,7 @@ fn collect_facts(
         is_shortened: false,
         is_replaced: false,
         qualifiers,
-        facts: walk.into_facts(),
+        facts: routines::trigger_writes::mark_if_unmeasurable(walk.into_facts(), catalog, names),
     }))
 }
 

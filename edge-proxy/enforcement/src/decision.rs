@@ -53,6 +53,8 @@ pub struct StatementDecision {
     /// True if a strict statement's record may become durable as late as its transaction's commit (E6): a rollback undoes
     /// all its effects, and no rule [demands more](writ_policy::Policies::demands_strict_audit).
     pub may_sync_at_commit: bool,
+    /// True if the rows that the statement changes are counted, and checked against policy, before they commit (E11).
+    pub is_measured: bool,
     /// The indexed columns whose real values the statement can reveal, if there are any.
     pub disclosure: Option<Arc<DisclosurePlan>>,
 }

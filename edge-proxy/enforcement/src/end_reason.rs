@@ -20,6 +20,10 @@ pub enum EndReason {
     IdleTimeout,
     /// The session reached its `@max_session`.
     MaxSession,
+    /// The session reached its `@idle_transaction_timeout`.
+    IdleTransactionTimeout,
+    /// A statement reached its `@statement_timeout`, and a cancel request did not stop it.
+    StatementTimeout,
     /// The edge is draining or shutting down.
     Drained,
     /// The session's name resolution state could not be read, or its audit record could not be
@@ -40,6 +44,8 @@ impl EndReason {
             Self::Killed => "killed",
             Self::IdleTimeout => "idle_timeout",
             Self::MaxSession => "max_session",
+            Self::IdleTransactionTimeout => "idle_transaction_timeout",
+            Self::StatementTimeout => "statement_timeout",
             Self::Drained => "drained",
             Self::Unavailable => "unavailable",
         }

@@ -46,7 +46,8 @@ pub use decision::{
 pub use diagnostic::{DiagnosticMessage, ReportedDecision};
 pub use end_reason::EndReason;
 pub use metering::cutoff::CutoffReason;
-pub use metering::meter::{MeterStage, StatementMeter, changes_rows};
+pub use metering::meter::{MeterStage, StatementMeter};
+pub use metering::review::WriteReview;
 pub use metering::row_limit::{ApprovedLimits, LimitedStatement, RowCheck, RowLimit};
 pub use metering::session_usage::SessionUsage;
 pub use recording::{

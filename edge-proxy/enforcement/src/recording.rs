@@ -96,6 +96,8 @@ pub struct RunningStatement<D> {
     pub(crate) is_recorded: bool,
     /// True if it was refused because its record could not be written, or was not yet durable.
     pub is_refused_for_audit: bool,
+    /// True once the edge has asked the server to cancel it for its `@statement_timeout`.
+    pub has_timed_out: bool,
 }
 
 impl<D> RunningStatement<D> {
@@ -113,6 +115,7 @@ impl<D> RunningStatement<D> {
             refusal: None,
             is_recorded: true,
             is_refused_for_audit: false,
+            has_timed_out: false,
         }
     }
 
@@ -120,6 +123,17 @@ impl<D> RunningStatement<D> {
     pub fn note_error(&mut self, sqlstate: &[u8]) {
         if self.sqlstate.is_none() {
             self.sqlstate = Some(String::from_utf8_lossy(sqlstate).into_owned());
+        }
+    }
+
+    /// Reports that the server has cancelled the statement. If the edge asked for that, its error says why.
+    pub fn note_cancelled_by_server(&mut self) {
+        if self.has_timed_out && self.refusal.is_none() {
+            self.refusal = Some(Box::new(DiagnosticMessage::error(
+                writ_model::sqlstate::CANCELLED,
+                "canceling statement due to statement timeout",
+                "split the work into shorter statements, or ask a policy author to raise @statement_timeout",
+            )));
         }
     }
 
@@ -268,7 +282,7 @@ impl StatementRecorder {
         &mut self,
         run: &RunningStatement<D>,
         (rows, bytes_out): (u64, u64),
-        (cancelled, command_tag): (bool, &str),
+        (cancelled, command_tag, rows_changed): (bool, &str, &str),
         journal: &mut dyn Journal,
         now: Timestamp,
     ) {
@@ -285,6 +299,7 @@ impl StatementRecorder {
                     duration_us,
                     cancelled,
                     command_tag,
+                    rows_changed,
                 },
             );
         }
@@ -306,6 +321,7 @@ impl StatementRecorder {
             duration_us: elapsed_us(started, now),
             cancelled: rows.is_none(),
             command_tag: "ROLLBACK",
+            rows_changed: "",
         };
         journal.write_outcome(now, &outcome);
     }

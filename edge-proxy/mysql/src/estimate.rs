@@ -2,6 +2,8 @@
 
 use writ_mysql::catalog::TextRow;
 
+use crate::wire::parameters::BoundValues;
+
 /// The statements to run on a connection of the edge's own. The result of the last one is a plan.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RowEstimateQuery {
@@ -27,18 +29,18 @@ fn text_literal(bytes: &[u8]) -> String {
 }
 
 impl RowEstimateQuery {
-    /// `sql_mode` must be one that the edge supports, and `values` has the text of each parameter.
+    /// `sql_mode` must be one that the edge supports.
     pub(crate) fn new(
         database: &str,
         sql_mode: &str,
         sql: &[u8],
-        values: &[Option<Vec<u8>>],
+        values: Option<&BoundValues>,
     ) -> Self {
+        let values = values.map(|it| it.literals(text_literal)).unwrap_or_default();
         let names: Vec<_> = (0..values.len()).map(|index| format!("@p{index}")).collect();
         let mut set = format!("SET @plan = {}", text_literal(&[b"EXPLAIN ", sql].concat()));
         for (name, value) in names.iter().zip(values) {
-            set +=
-                &format!(", {name} = {}", value.as_deref().map_or("NULL".to_owned(), text_literal));
+            set += &format!(", {name} = {value}");
         }
         let using =
             if names.is_empty() { String::new() } else { format!(" USING {}", names.join(", ")) };

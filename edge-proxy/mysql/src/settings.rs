@@ -4,7 +4,7 @@
 use std::sync::LazyLock;
 
 use writ_enforcement::DiagnosticMessage;
-use writ_model::sqlstate;
+use writ_model::{DurationMs, sqlstate};
 use writ_mysql::{BEHAVIOR_VARIABLES, SUPPORTED_SQL_MODES, UTF8_CHARACTER_SETS};
 
 /// Selects the settings. The server converts no binary string, and `LIMIT` overrides `sql_select_limit`.
@@ -21,6 +21,19 @@ pub static SETTINGS_QUERY: LazyLock<String> = LazyLock::new(|| {
 
 /// Makes the server refuse every write of a session.
 pub const READ_ONLY_STATEMENT: &str = "SET SESSION TRANSACTION READ ONLY";
+
+/// The variables that limit the wait for a metadata lock and for a row lock, in seconds.
+pub(crate) const LOCK_TIMEOUT_VARIABLES: [&str; 2] =
+    ["lock_wait_timeout", "innodb_lock_wait_timeout"];
+
+/// Returns the statement that lowers the session's lock timeouts to `max`, if they are longer.
+#[must_use]
+pub fn lock_timeout_statement(max: DurationMs) -> String {
+    let seconds = max.0.div_ceil(1_000);
+    let assignments = LOCK_TIMEOUT_VARIABLES
+        .map(|name| format!("{name} = CAST(LEAST(@@session.{name}, {seconds}) AS UNSIGNED)"));
+    format!("SET {}", assignments.join(", "))
+}
 
 /// The result of [`SETTINGS_QUERY`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -56,6 +69,11 @@ impl ReaderSettings {
     #[must_use]
     pub fn is_latin1(&self) -> bool {
         !UTF8_CHARACTER_SETS.contains(&self.client_charset.as_str())
+    }
+
+    /// Returns the settings that the server applies when it prepares a statement, and not when it executes it.
+    pub(crate) fn parser_settings(&self) -> [String; 2] {
+        [self.sql_mode.clone(), self.collation.clone()]
     }
 
     /// Returns true if one of [`BEHAVIOR_VARIABLES`] is off.

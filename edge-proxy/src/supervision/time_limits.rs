@@ -1,4 +1,4 @@
-//! Ends a session at its `@idle_timeout` or its `@max_session`.
+//! Enforces a session's time limits. The database itself enforces `@lock_timeout`.
 
 use std::time::Duration;
 
@@ -11,43 +11,127 @@ use writ_model::{DurationMs, Timestamp};
 use crate::open_sessions::registry::SessionEvent;
 use crate::supervision::{SessionEnd, SessionSupervisor};
 
-/// PostgreSQL's code for its own `idle_session_timeout`.
+/// PostgreSQL's codes for its own `idle_session_timeout` and `idle_in_transaction_session_timeout`.
 const IDLE_TIMEOUT_SQLSTATE: SqlState = SqlState("57P05");
+const IDLE_TRANSACTION_SQLSTATE: SqlState = SqlState("25P03");
+
+/// The least time that approved work and a user's dump get for a statement, and for an idle transaction.
+const LONG_WORK_TIMEOUT: DurationMs = DurationMs::from_seconds(4 * 60 * 60);
+/// The time that a cancelled statement has to stop, before its session ends.
+const CANCEL_GRACE: DurationMs = DurationMs::from_seconds(10);
+
+/// The consequence of a limit that was reached.
+pub(crate) enum TimeLimitAction {
+    CancelStatement,
+    EndSession(Box<SessionEnd>),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum TimeLimit {
+    Session,
+    Idle,
+    IdleTransaction,
+    Statement,
+}
+
+impl TimeLimit {
+    fn session_end(self, duration: DurationMs) -> SessionEnd {
+        let (reason, code, phrase) = match self {
+            Self::Session => (EndReason::MaxSession, sqlstate::ADMIN_SHUTDOWN, "has been open"),
+            Self::Idle => (EndReason::IdleTimeout, IDLE_TIMEOUT_SQLSTATE, "was idle"),
+            Self::IdleTransaction => (
+                EndReason::IdleTransactionTimeout,
+                IDLE_TRANSACTION_SQLSTATE,
+                "was idle in a transaction",
+            ),
+            Self::Statement => {
+                (EndReason::StatementTimeout, sqlstate::ADMIN_SHUTDOWN, "ran one statement")
+            }
+        };
+
+        let message = format!(
+            "terminating connection because the session {phrase} for {}",
+            duration.describe()
+        );
+        let hint = format!("connect again; policy sets this limit with @{}", reason.as_str());
+        (DiagnosticMessage::fatal(code, message, hint), reason)
+    }
+}
 
 /// The time limits of one session.
 pub(crate) struct SessionTimer {
-    idle_timeout: Option<DurationMs>,
-    max_session: Option<DurationMs>,
+    limits: Vec<(TimeLimit, DurationMs)>,
     opened_at: Timestamp,
     /// The time of the last message from either side.
     pub(crate) active_at: Timestamp,
+    /// The start of the last statement that was cancelled for its timeout.
+    cancelled_statement: Option<Timestamp>,
     alarm: Option<AbortOnDropHandle<()>>,
+}
+
+impl SessionTimer {
+    /// Returns the time at which a limit is reached if the state does not change, or `None` if it does not apply now.
+    fn deadline(
+        &self,
+        limit: TimeLimit,
+        duration: DurationMs,
+        state: &SessionState,
+    ) -> Option<Timestamp> {
+        let is_in_transaction =
+            matches!(state, SessionState::InTransaction | SessionState::FailedTransaction);
+        let start = match (limit, state) {
+            (TimeLimit::Session, _) => self.opened_at,
+            (TimeLimit::Idle, SessionState::Idle) => self.active_at,
+            (TimeLimit::Idle | TimeLimit::IdleTransaction, _) if is_in_transaction => {
+                self.active_at
+            }
+            (TimeLimit::Statement, SessionState::Running { forwarded_at }) => {
+                let is_cancelled = self.cancelled_statement == Some(*forwarded_at);
+                if is_cancelled { forwarded_at.plus(CANCEL_GRACE) } else { *forwarded_at }
+            }
+            (TimeLimit::Idle | TimeLimit::IdleTransaction | TimeLimit::Statement, _) => {
+                return None;
+            }
+        };
+        Some(start.plus(duration))
+    }
 }
 
 impl SessionSupervisor {
     /// Starts to enforce `terms` on a session that was opened `at`.
     pub(crate) fn start_time_limits(&mut self, terms: &SessionTerms, at: Timestamp) {
-        let SessionTerms { idle_timeout, max_session, notices: _ } = *terms;
-        self.timer = idle_timeout.or(max_session).map(|_| {
-            Box::new(SessionTimer {
-                idle_timeout,
-                max_session,
-                opened_at: at,
-                active_at: at,
-                alarm: None,
-            })
-        });
-        if self.check_time_limits(&SessionState::Idle, at).is_some() {
+        let all = [
+            (TimeLimit::Session, terms.max_session),
+            (TimeLimit::Idle, terms.idle_timeout),
+            (TimeLimit::IdleTransaction, terms.idle_transaction_timeout),
+            (TimeLimit::Statement, terms.statement_timeout),
+        ];
+        let limits: Vec<_> =
+            all.into_iter().filter_map(|(limit, duration)| Some((limit, duration?))).collect();
+        if limits.is_empty() {
+            return;
+        }
+
+        let timer = SessionTimer {
+            limits,
+            opened_at: at,
+            active_at: at,
+            cancelled_statement: None,
+            alarm: None,
+        };
+        self.timer = Some(Box::new(timer));
+        if self.check_time_limits(&SessionState::Idle, false, at).is_some() {
             let _ = self.events.send(SessionEvent::TimeLimit);
         }
     }
 
-    /// Returns the end of a session that has reached a limit. Otherwise sets an alarm for the earliest time at which it can.
+    /// Returns the action for a limit that is reached, and sets an alarm for the earliest time at which another can be.
     pub(crate) fn check_time_limits(
         &mut self,
         state: &SessionState,
+        is_long_work: bool,
         now: Timestamp,
-    ) -> Option<SessionEnd> {
+    ) -> Option<TimeLimitAction> {
         let timer = self.timer.as_mut().filter(|_| self.closing.is_none())?;
         if !matches!(
             state,
@@ -55,43 +139,41 @@ impl SessionSupervisor {
         ) {
             timer.active_at = now;
         }
-        let limits = [
-            timer.idle_timeout.map(|it| {
-                (
-                    timer.active_at.plus(it),
-                    it,
-                    EndReason::IdleTimeout,
-                    IDLE_TIMEOUT_SQLSTATE,
-                    "was idle",
-                )
-            }),
-            timer.max_session.map(|it| {
-                (
-                    timer.opened_at.plus(it),
-                    it,
-                    EndReason::MaxSession,
-                    sqlstate::ADMIN_SHUTDOWN,
-                    "has been open",
-                )
-            }),
-        ];
-        let (end, limit, reason, code, phrase) =
-            limits.into_iter().flatten().min_by_key(|it| it.0)?;
-        if end <= now {
-            let message = format!(
-                "terminating connection because the session {phrase} for {}",
-                limit.describe()
-            );
-            let hint = format!("connect again; policy sets this limit with @{}", reason.as_str());
-            return Some((DiagnosticMessage::fatal(code, message, hint), reason));
+
+        let mut action = None;
+        let mut next_check = Timestamp(i64::MAX);
+        for &(limit, ordinary) in &timer.limits {
+            // The state can change at any moment, so that the ordinary limit starts to run.
+            next_check = next_check.min(now.plus(ordinary));
+
+            let is_extended =
+                is_long_work && matches!(limit, TimeLimit::Statement | TimeLimit::IdleTransaction);
+            let duration = if is_extended { ordinary.max(LONG_WORK_TIMEOUT) } else { ordinary };
+            match (timer.deadline(limit, duration, state), limit, state) {
+                (None, ..) => {}
+                (Some(deadline), ..) if now < deadline => next_check = next_check.min(deadline),
+                (Some(_), TimeLimit::Statement, SessionState::Running { forwarded_at })
+                    if timer.cancelled_statement != Some(*forwarded_at) =>
+                {
+                    timer.cancelled_statement = Some(*forwarded_at);
+                    next_check = next_check.min(now.plus(CANCEL_GRACE));
+                    action = Some(TimeLimitAction::CancelStatement);
+                }
+                (Some(_), ..) => {
+                    return Some(TimeLimitAction::EndSession(Box::new(
+                        limit.session_end(duration),
+                    )));
+                }
+            }
         }
+
         let events = self.events.clone();
         // On the session's own thread, so that setting and dropping the alarm wake no other.
         timer.alarm = Some(AbortOnDropHandle::new(tokio::spawn(async move {
-            tokio::time::sleep(Duration::from_millis(end.since(now).0 + 1)).await;
+            tokio::time::sleep(Duration::from_millis(next_check.since(now).0 + 1)).await;
             // Sending fails only if the session has ended.
             let _ = events.send(SessionEvent::TimeLimit);
         })));
-        None
+        action
     }
 }

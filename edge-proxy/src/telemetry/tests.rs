@@ -184,6 +184,7 @@ impl Statement<'_> {
         let (rows, bytes_out, cancelled) = (3, 300, false);
         let statement = self.id;
         let outcome = OutcomeRef {
+            rows_changed: "",
             statement,
             sqlstate,
             rows,

@@ -75,7 +75,6 @@ fn id_primary_key(relation: u32) -> RelationConstraint {
         referenced: 0,
         referenced_columns: vec![],
         has_action: false,
-        cascade_rows: 0,
     }
 }
 

@@ -46,8 +46,21 @@ macro_rules! gate_stubs {
         fn has_read_new_tags(&self, _now: Timestamp) -> bool {
             false
         }
-        fn note_rolled_back(&mut self, _text: &[u8], _rows: u64, _now: Timestamp) -> bool {
+        fn note_rolled_back(
+            &mut self,
+            _text: &[u8],
+            _: writ_model::facts::measurement::WriteMeasurement,
+            _now: Timestamp,
+        ) -> bool {
             false
+        }
+        fn review_write(
+            &self,
+            _: &PostgresDecision,
+            _: Option<&RowCounts>,
+            _now: Timestamp,
+        ) -> writ_enforcement::WriteReview {
+            writ_enforcement::WriteReview::default()
         }
         fn retained_columns(&self, _facts: &StatementFacts) -> Vec<RetainedColumn> {
             Vec::new()

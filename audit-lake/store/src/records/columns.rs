@@ -106,6 +106,7 @@ const ADDED_COLUMNS: &[(u32, &str, ColumnAccessor)] = &[
     (6, "opened_count", ColumnAccessor::Integer(|r| Some(clamp_count(r.server_sessions.as_ref()?.opened_count)))),
     (6, "opened_max", ColumnAccessor::Integer(|r| Some(clamp_count(r.server_sessions.as_ref()?.opened_max)))),
     (6, "is_last", ColumnAccessor::Flag(|r| Some(r.server_sessions.as_ref()?.is_last))),
+    (6, "rows_changed", ColumnAccessor::Text(|r| r.rows_changed.as_deref())),
 ];
 
 fn columns_added_up_to_version(

@@ -122,6 +122,8 @@ pub struct RecordRow {
     pub cancelled: Option<bool>,
     /// The server's command tag, such as `DELETE 3`, or empty if there was none.
     pub command_tag: Option<String>,
+    /// The measured rows of each table, as JSON.
+    pub rows_changed: Option<String>,
     /// The authentication method: `token`, `scram`, `certificate` or `oauth`.
     pub authentication: Option<String>,
     /// True if the client's connection is encrypted.
@@ -395,8 +397,16 @@ impl RecordRow {
     }
 
     fn fill_outcome(&mut self, body: &Outcome) {
-        let Outcome { statement, sqlstate, rows, bytes_out, duration_us, cancelled, command_tag } =
-            body;
+        let Outcome {
+            statement,
+            sqlstate,
+            rows,
+            bytes_out,
+            duration_us,
+            cancelled,
+            command_tag,
+            rows_changed,
+        } = body;
         self.statement_id = Some(statement.to_string());
         self.sqlstate.clone_from(sqlstate);
         self.rows = Some(clamp_count(*rows));
@@ -404,6 +414,7 @@ impl RecordRow {
         self.duration_us = Some(clamp_count(*duration_us));
         self.cancelled = Some(*cancelled);
         self.command_tag = Some(command_tag.clone());
+        self.rows_changed = (!rows_changed.is_empty()).then(|| rows_changed.clone());
     }
 
     fn fill_control_event(&mut self, body: &ControlEvent) {

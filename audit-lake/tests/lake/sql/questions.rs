@@ -167,6 +167,7 @@ fn statement(n: usize, ran: &Ran) -> [(i64, RecordBody); 2] {
         duration_us: 1_500,
         cancelled: false,
         command_tag: ran.tag.into(),
+        rows_changed: String::new(),
     };
     [(ran.at, RecordBody::Intent(intent)), (ran.at + 1_000, RecordBody::Outcome(outcome))]
 }

@@ -122,6 +122,7 @@ pub fn outcome(id: &str, sqlstate: Option<&str>) -> RecordBody {
         duration_us: 1_500,
         cancelled: false,
         command_tag: if sqlstate.is_some() { String::new() } else { "SELECT 3".into() },
+        rows_changed: String::new(),
     })
 }
 

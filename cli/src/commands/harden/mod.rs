@@ -237,6 +237,14 @@ fn print_role_problems(
     let names = roles.iter().map(|role| role.name.as_str()).collect::<Vec<_>>().join(" and ");
     let none = format!("{names} can read the unmasked columns of {database} and nothing else");
     crate::output::print_rows_wrapped(settings.format, &PROBLEM_COLUMNS, &list, &none);
+
+    for (index, column) in roles.iter().take(1).flat_map(|role| role.readable.ordering_indexes()) {
+        print_note(&format!(
+            "note: the index {index} can return rows in the order of the masked column {column}. \
+             Masked principals need an approval to write that column."
+        ));
+    }
+
     if list.is_empty() {
         return CommandOutcome::Done;
     }

@@ -104,12 +104,11 @@ impl SchemaSnapshot {
                 ),
                 (
                     "constraints",
-                    debug_string_set(code.keys.iter().map(|it| {
-                        writ_model::implicit_code::RelationConstraint {
-                            cascade_rows: 0,
+                    debug_string_set(
+                        code.keys.iter().map(|it| writ_model::implicit_code::RelationConstraint {
                             ..it.clone()
-                        }
-                    })),
+                        }),
+                    ),
                 ),
                 (
                     "functions",

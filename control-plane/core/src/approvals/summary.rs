@@ -85,8 +85,12 @@ fn measured_row_counts(request: &ApprovalRequest) -> Option<&RowCounts> {
 
 /// Returns true if an approval lets a statement change any number of rows.
 fn has_no_row_limit(request: &ApprovalRequest) -> bool {
-    let changes_rows =
-        |kind: &String| matches!(kind.as_str(), "insert" | "update" | "delete" | "merge");
+    let changes_rows = |kind: &String| {
+        matches!(
+            kind.as_str(),
+            "insert" | "update" | "delete" | "merge" | "copy_in" | "do" | "call"
+        )
+    };
     request.kinds.iter().any(changes_rows)
         && measured_row_counts(request).is_none()
         && request.template.is_none()

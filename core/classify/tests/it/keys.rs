@@ -38,7 +38,6 @@ fn key(from: (u32, i16), to: (u32, i16), kind: RelationConstraintKind) -> Relati
         referenced: to.0,
         referenced_columns: vec![to.1],
         has_action: false,
-        cascade_rows: 0,
     }
 }
 

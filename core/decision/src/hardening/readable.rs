@@ -33,6 +33,8 @@ pub(super) struct ReadableRelation {
     pub(super) is_sensitive: bool,
     /// The trigger functions that seem to query a masked column.
     pub(super) triggers: BTreeSet<String>,
+    /// The indexes that order rows by a masked column, each with that column.
+    ordering_indexes: BTreeSet<(String, String)>,
 }
 
 impl ReadableColumns {
@@ -61,6 +63,18 @@ impl ReadableColumns {
         all.sort_by(|a, b| (&a.schema, &a.name).cmp(&(&b.schema, &b.name)));
         Self(all)
     }
+
+    /// Returns the qualified name of each partial or multicolumn index that orders rows by a masked column, and that
+    /// column's name. No privilege prevents a scan in that order.
+    pub fn ordering_indexes(&self) -> impl Iterator<Item = (String, String)> {
+        self.0.iter().flat_map(|table| {
+            let ReadableRelation { schema, name, .. } = table;
+            let indexes = table.ordering_indexes.iter();
+            indexes.map(move |(index, column)| {
+                (format!("{schema}.{index}"), format!("{name}.{column}"))
+            })
+        })
+    }
 }
 
 fn compute_readable_columns(
@@ -79,7 +93,11 @@ fn compute_readable_columns(
         _ => writ_sql::readable_columns(catalog, masks, relation).into_iter().collect(),
     };
     let own = writ_sql::relation_masks(catalog, masks, relation);
+    let ordering_indexes = writ_sql::indexes_ordered_by_masks(catalog, masks, relation).into_iter();
     ReadableRelation {
+        ordering_indexes: ordering_indexes
+            .map(|(index, column)| (index.to_owned(), column.name.clone()))
+            .collect(),
         oid: relation.oid,
         schema: relation.schema.clone(),
         name: relation.name.clone(),

@@ -260,8 +260,8 @@ struct ReplayedDecision {
     decision: Decision,
     masks: ColumnMasks,
     role: Option<String>,
-    /// The session's idle timeout and time limit, in milliseconds.
-    session_limits: [u64; 2],
+    /// The session's time limits, in milliseconds.
+    session_limits: [u64; 5],
     /// The number of kinds of server activity that the session sees. It is 0 if the statement reads none.
     visible_activity: usize,
 }
@@ -417,7 +417,7 @@ impl RecordedDecision<'_> {
         if connects(old) && connects(new) {
             changes.extend(self.mask_changes(&before.masks, &after.masks));
             let is_lower =
-                |one: &[u64; 2], other: &[u64; 2]| one.iter().zip(other).all(|(a, b)| a <= b);
+                |one: &[u64; 5], other: &[u64; 5]| one.iter().zip(other).all(|(a, b)| a <= b);
             let limits = compare_strictness(
                 &before.session_limits,
                 &after.session_limits,

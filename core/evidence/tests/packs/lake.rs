@@ -257,6 +257,7 @@ impl Lake {
                 duration_us: 9,
                 cancelled: false,
                 command_tag: String::new(),
+                rows_changed: String::new(),
             }),
         );
     }

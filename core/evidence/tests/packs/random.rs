@@ -205,6 +205,7 @@ fn add_random_traffic(dice: &mut Dice, lake: &mut Lake) {
             duration_us: 0,
             cancelled: false,
             command_tag: String::new(),
+            rows_changed: String::new(),
         }),
         5 => RecordBody::Gap(RecordGap {
             first: dice.below(3),

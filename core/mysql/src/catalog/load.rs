@@ -414,7 +414,6 @@ impl MysqlCatalog {
                 referenced: 0,
                 referenced_columns: Vec::new(),
                 has_action: false,
-                cascade_rows: 0,
             };
             code.keys.extend(
                 table

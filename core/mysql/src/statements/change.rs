@@ -160,6 +160,7 @@ impl<'a> StatementAnalyzer<'a> {
                 self.facts.reads.iter().filter_map(|it| self.catalog.table(&it.schema, &it.name));
             written = below.filter(|it| self.is_read_by_view(it)).collect();
             for &table in &written {
+                self.facts.uncounted_changes |= !table.is_transactional;
                 merge_use(
                     &mut self.facts.writes,
                     RelationUse { through_view: true, ..relation_use(table, table.column_names()) },

@@ -503,6 +503,10 @@ impl<'a> StatementAnalyzer<'a> {
 
     pub(super) fn read_maintenance(&mut self) -> ReadResult {
         let tokens = self.tokens;
+        if tokens.keyword(0) != "analyze" {
+            self.facts.session.insert(SessionEffect::TableLocks);
+        }
+
         let start = tokens.skip_keywords(1, &["local", "no_write_to_binlog"]) + 1;
         for item in tokens.split_at_commas(start..tokens.len()) {
             let name = self.name_at(item.start)?;

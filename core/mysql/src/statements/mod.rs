@@ -49,6 +49,9 @@ pub(crate) fn analyze_statement(analyzer: &mut StatementAnalyzer<'_>) {
         analyzer.facts = writ_model::StatementFacts { statements: 2, ..Default::default() };
         mark_unknown(&mut analyzer.facts, syntax_error("a query can have only one statement"));
     }
+
+    // The affected rows are the only measurement that this engine has.
+    analyzer.facts.rows.is_unmeasurable = analyzer.facts.uncounted_changes;
 }
 
 impl StatementAnalyzer<'_> {
@@ -173,7 +176,11 @@ impl StatementAnalyzer<'_> {
         self.read_query_or_change(at);
         match executes {
             true => self.facts.uncounted_changes |= self.scan.change.is_some(),
-            false => (self.facts.extent, self.facts.cascade_rows) = (WriteExtent::Bounded, 0),
+            false => {
+                self.facts.extent = WriteExtent::Bounded;
+                self.facts.cascade_rows = 0;
+                self.facts.uncounted_changes = false;
+            }
         }
         // For a row that is found by its key, a plan and its warnings print the row's values.
         let only_plans_a_query = !executes && self.scan.change.is_none();

@@ -162,6 +162,8 @@ impl StatementAnalyzer<'_> {
             return if tokens.len() == 2 { Ok(()) } else { Err(self.unsupported(1)) };
         }
         self.add_kind(StatementKind::Lock);
+        // A read lock blocks other sessions' writes too.
+        self.facts.session.insert(SessionEffect::TableLocks);
         for item in tokens.split_at_commas(2..tokens.len()) {
             let name = tokens
                 .object_name(item.start)

@@ -13,7 +13,7 @@ pub(crate) fn add_budget(
     // A statement whose rows cannot be counted, such as TRUNCATE, needs the person and an approver.
     let is_approved =
         matches!(&decision.verdict, Verdict::Hold(terms) if terms.confirm && terms.quorum > 0);
-    if !(facts.uncounted_changes && is_approved) {
+    if !(facts.rows.is_unmeasurable && is_approved) {
         // Any limit makes the session count changed rows. It charges them as they are reported.
         decision.limits.rows_affected_max.get_or_insert(u64::MAX);
     }

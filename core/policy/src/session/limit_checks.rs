@@ -17,12 +17,11 @@ pub(crate) fn session_limit_denial(
     if read_only && let Some(denial) = read_only_refusal(facts) {
         return Some((READ_ONLY_RULE, denial));
     }
-    let uncounted = limits.rows_affected_max.is_some() && facts.uncounted_changes;
+    let uncounted = limits.rows_affected_max.is_some() && facts.rows.is_unmeasurable;
     uncounted.then(|| {
         let denial = Denial {
-            reason: "the number of rows that a statement may change is limited, but the server reports no row count for this statement".into(),
-            next_step: "send the INSERT, UPDATE, DELETE or MERGE as a separate statement, not inside WITH, COPY or EXPLAIN ANALYZE; use DELETE instead of TRUNCATE"
-                .into(),
+            reason: "the number of rows that a statement may change is limited, but Writ cannot count this statement's changes before they commit, or cannot undo them".into(),
+            next_step: "use INSERT, UPDATE or DELETE, or ask a policy author for a rule with @max_rows_affected(\"unlimited\")".into(),
         };
         (BOUNDED_CHANGES_RULE, denial)
     })
@@ -37,6 +36,13 @@ fn read_only_refusal(facts: &StatementFacts) -> Option<Denial> {
         return denial(
             "this session is read-only by policy and cannot be made read-write".into(),
             "do not use READ WRITE or change the read-only transaction settings",
+        );
+    }
+    if facts.session.contains(&SessionEffect::TableLocks) {
+        return denial(
+            "this session is read-only by policy, and the lock would block other sessions' writes"
+                .into(),
+            "read in one transaction instead; for mysqldump, add --single-transaction",
         );
     }
     if let Some(why) = facts.opaque.first() {

@@ -7,7 +7,9 @@ mod limit_checks;
 mod roles;
 
 pub use roles::{ROLE_RULE, SessionRules, authorize_connection, mapped_role};
-use writ_model::{Decision, Denial, Epoch, Limits, RuleId, StatementFacts, Verdict};
+use writ_model::{
+    Decision, Denial, Epoch, Limits, PrincipalKind, RuleId, StatementFacts, StatementKind, Verdict,
+};
 
 use crate::{ColumnSensitivity, Policies, PolicySubject, RequestContext};
 
@@ -45,6 +47,27 @@ impl PolicyContext<'_> {
             .deployment()
             .and_then(|_| deployment::deployment_decision(facts, self.subject.epoch));
         approved.unwrap_or_else(|| self.policies.decide(&self.subject, self.context, facts, used))
+    }
+
+    /// Returns true if the rows that a statement changes must be counted before they commit (E11).
+    #[must_use]
+    pub fn measures_changes(&self, facts: &StatementFacts, limits: &Limits) -> bool {
+        use StatementKind as K;
+        let is_service = self.subject.actor.principal.id.kind() == PrincipalKind::Service;
+        if (is_service && limits.rows_affected_max.is_none()) || self.context.deployment().is_some()
+        {
+            return false;
+        }
+
+        // A function that policy has permitted can change anything.
+        let is_query = facts
+            .kinds
+            .iter()
+            .all(|it| matches!(it, K::Select | K::CopyOut | K::Explain | K::Prepare));
+        let runs_unknown_code = is_query && facts.prepares.is_empty() && !facts.opaque.is_empty();
+        // A procedure can commit, which it may not do in the edge's transaction.
+        let may_commit = [K::Do, K::Call].iter().any(|it| facts.kinds.contains(it));
+        (facts.changes_rows() || runs_unknown_code) && !may_commit
     }
 
     /// Adds the session's limits, and denies a statement for which they could not be enforced.

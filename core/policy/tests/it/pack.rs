@@ -42,7 +42,6 @@ fn harmless_statements() -> Vec<(&'static str, StatementFacts)> {
         ("declare cursor", facts(&[K::Cursor, K::Select], &[customers()], &[])),
         ("fetch", facts(&[K::Cursor], &[], &[])),
         ("prepare", facts(&[K::Prepare, K::Select], &[customers()], &[])),
-        ("lock table", facts(&[K::Lock], &[customers()], &[])),
         ("vacuum", facts(&[K::Maintenance], &[], &[])),
         ("discard", facts(&[K::Discard], &[], &[])),
         ("comment only", facts(&[K::Empty], &[], &[])),
@@ -104,6 +103,17 @@ fn non_agent_actors() -> [writ_model::Actor; 4] {
         actor("user:ada", &["admins"]),
         actor("user:bo", &["dba", "auditors"]),
     ]
+}
+
+#[test]
+fn only_an_agents_table_lock_is_held() {
+    let policies = default_policies();
+    let lock = facts(&[K::Lock], &[customers()], &[]);
+
+    for actor in non_agent_actors() {
+        assert_eq!(decide(&policies, &actor, "prod", &lock).verdict, Verdict::Allow);
+    }
+    assert!(matches!(decide(&policies, &danas_agent(), "prod", &lock).verdict, Verdict::Hold(_)));
 }
 
 #[test]
@@ -323,20 +333,18 @@ fn retrying_a_write_over_the_row_limit_is_held_for_users_and_capped_for_agents()
 }
 
 #[test]
-fn uncountable_prod_writes_are_held_or_denied_unless_bounded_by_a_key() {
+fn unmeasurable_prod_writes_are_held_or_denied_even_if_bounded_by_a_key() {
     let p = default_policies();
-    let mut inside_with = update_without_key();
-    inside_with.uncounted_changes = true;
-    let mut with_commit = update_without_key();
-    with_commit.kinds.insert(K::Transaction);
-    with_commit.statements = 3;
-    for f in [inside_with, with_commit] {
+    let by_key = StatementFacts { extent: WriteExtent::Bounded, ..update_without_key() };
+
+    for mut f in [update_without_key(), by_key] {
+        assert_eq!(verdict(&p, &dana(), "prod", &f), "allow", "control");
+        assert_eq!(verdict(&p, &danas_agent(), "prod", &f), "allow", "control");
+
+        f.rows.is_unmeasurable = true;
         assert_eq!(verdict(&p, &dana(), "prod", &f), "hold");
         assert_eq!(verdict(&p, &danas_agent(), "prod", &f), "deny");
         assert_eq!(verdict(&p, &actor("service:billing", &[]), "prod", &f), "allow");
         assert_eq!(verdict(&p, &dana(), "staging", &f), "allow");
-        let by_key = StatementFacts { extent: WriteExtent::Bounded, ..f };
-        assert_eq!(verdict(&p, &dana(), "prod", &by_key), "allow", "control");
-        assert_eq!(verdict(&p, &danas_agent(), "prod", &by_key), "allow", "control");
     }
 }

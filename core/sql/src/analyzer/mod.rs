@@ -128,7 +128,6 @@ impl<'a> Analyzer<'a> {
             reads,
             writes: uses(collector.writes),
             extent: collector.extents.extent(),
-            cascade_rows: collector.extents.max_cascaded_rows(),
             ..collector.facts
         }
     }

@@ -12,20 +12,13 @@ pub(crate) struct WriteExtents {
     write_count: u32,
     pub(crate) known_count: u32,
     pub(crate) weakest: WriteExtent,
-    pub(crate) cascade_rows: u32,
     /// The number of times that an object was found to be altered or dropped.
     pub(crate) alterations: usize,
 }
 
 impl Default for WriteExtents {
     fn default() -> Self {
-        Self {
-            write_count: 0,
-            known_count: 0,
-            weakest: WriteExtent::Bounded,
-            cascade_rows: 0,
-            alterations: 0,
-        }
+        Self { write_count: 0, known_count: 0, weakest: WriteExtent::Bounded, alterations: 0 }
     }
 }
 
@@ -44,11 +37,6 @@ impl WriteExtents {
     /// result.
     pub(crate) fn extent(self) -> WriteExtent {
         if self.known_count == self.write_count { self.weakest } else { WriteExtent::Everything }
-    }
-
-    /// Returns the maximum number of rows that foreign key actions change for each written row.
-    pub(crate) fn max_cascaded_rows(self) -> u32 {
-        self.cascade_rows
     }
 }
 

@@ -111,7 +111,7 @@ impl ScriptEffects {
         let all_own = relations.iter().all(is_own);
         if all_own {
             collector.add_kind(Kind::Delete, clause);
-            collector.record_extent(WriteExtent::Bounded, 0, clause);
+            collector.record_extent(WriteExtent::Bounded, clause);
         }
         all_own
     }

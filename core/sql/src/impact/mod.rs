@@ -15,6 +15,7 @@ use writ_model::{
     Catalog, ColumnMasks, ColumnRef, Relation, RelationUse, StatementFacts, StatementKind as Kind,
 };
 
+use crate::names::scope::relation_and_descendants;
 use crate::routines::trigger_events::WriteEvents;
 use crate::routines::trigger_writes::relations_written_by_triggers;
 use crate::{NameContext, analyze};
@@ -112,17 +113,6 @@ fn written_tables<'c>(facts: &StatementFacts, context: ImpactContext<'c>) -> Vec
             next.extend(reached.filter_map(|(oid, cause)| {
                 Some(((catalog.relation_by_oid(oid)?, cause, Some(table)), None))
             }));
-        }
-    }
-    found
-}
-
-/// Returns a relation and all of its partitions and inheritance children.
-fn relation_and_descendants(catalog: &Catalog, oid: u32) -> BTreeSet<u32> {
-    let (mut found, mut next) = (BTreeSet::new(), vec![oid]);
-    while let Some(oid) = next.pop() {
-        if found.insert(oid) {
-            next.extend(catalog.child_relation_oids(oid));
         }
     }
     found

@@ -10,15 +10,17 @@ use std::collections::BTreeSet;
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::implicit_code::{HookEvent, RelationConstraintKind};
 use writ_model::lineage::IndirectUse;
+use writ_model::mask::UNCLASSIFIED;
 use writ_model::{
-    Catalog, ColumnMasks, OpaqueReason, Relation, RelationUse, StatementFacts, StatementKind,
+    Catalog, Column, ColumnMasks, OpaqueReason, Relation, RelationUse, StatementFacts,
+    StatementKind,
 };
 
 use crate::analyzer::{ClauseContext, FactCollector, NameResolver, ScriptEffects};
 use crate::builtin_functions::is_system_schema;
 use crate::lineage;
 use crate::mask_sql::mask;
-use crate::names::scope::all_columns;
+use crate::names::scope::{all_columns, relatives_sharing_rows};
 use crate::syntax_tree::parse;
 
 /// The built-in trigger function that skips updates which do not change the row.
@@ -165,6 +167,68 @@ pub(crate) fn find_leaks(
         _ => OpaqueReason::Comparison(format!("{}.{}", told.schema, told.name)),
     };
     facts.compares.iter().filter(masked).map(named).collect()
+}
+
+/// Returns the name of each partial or multicolumn index of a table that orders rows by a masked column, with that column.
+/// A column that is masked only until it is classified does not count.
+#[must_use]
+pub fn indexes_ordered_by_masks<'c>(
+    catalog: &'c Catalog,
+    masks: &ColumnMasks,
+    table: &'c Relation,
+) -> Vec<(&'c str, &'c Column)> {
+    let all = catalog.implicit_code().ordering_indexes.iter();
+    let mut indexes = all.filter(|index| index.relation == table.oid).peekable();
+    if indexes.peek().is_none() {
+        return Vec::new();
+    }
+
+    let masked = mask::effective_column_masks(catalog, masks, table, false);
+    let is_masked = |column: &&Column| {
+        masked.get(&column.name).is_some_and(|it| it.tag.as_str() != UNCLASSIFIED)
+    };
+    let mut found = Vec::new();
+    for index in indexes {
+        let columns = table.columns.iter().filter(|it| index.columns.contains(&it.number));
+        found.extend(columns.filter(is_masked).map(|column| (index.name.as_str(), column)));
+    }
+    found
+}
+
+/// Returns true if a statement stores a value in a column of [`indexes_ordered_by_masks`]. The position of its row in
+/// that index then shows how other rows' values compare with the stored one.
+#[must_use]
+pub fn probes_index_order(catalog: &Catalog, masks: &ColumnMasks, facts: &StatementFacts) -> bool {
+    use StatementKind as K;
+    if ![K::Insert, K::Update, K::Merge, K::CopyIn].iter().any(|it| facts.kinds.contains(it)) {
+        return false;
+    }
+
+    facts.writes.iter().any(|write| {
+        let Some(target) = catalog.relation_by_oid(write.oid) else { return false };
+        relatives_sharing_rows(catalog, target, false).into_iter().any(|table| {
+            let ordered = indexes_ordered_by_masks(catalog, masks, table);
+            ordered.iter().any(|(_, column)| is_determined_by_write(catalog, table, column, write))
+        })
+    })
+}
+
+/// Returns true if a write assigns `column`, or a column from which it is generated.
+fn is_determined_by_write(
+    catalog: &Catalog,
+    table: &Relation,
+    column: &Column,
+    write: &RelationUse,
+) -> bool {
+    let is_source = |other: &&Column| {
+        let mut all = catalog.implicit_code().dependencies.iter();
+        all.any(|it| {
+            (it.relation, it.column, it.source_column) == (table.oid, column.number, other.number)
+        })
+    };
+    write.columns.contains(&column.name)
+        || (column.generated
+            && table.columns.iter().filter(is_source).any(|it| write.columns.contains(&it.name)))
 }
 
 /// Returns the triggers that reveal whether a masked column already had the assigned value. They

@@ -1,5 +1,6 @@
 //! The scopes for resolving column names: query levels and their range entries.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -231,4 +232,15 @@ pub(crate) fn all_columns(relation: Option<&Relation>) -> Vec<String> {
 /// Returns true if a relation has no parents and no children.
 pub(crate) fn has_no_relatives(catalog: &Catalog, relation: &Relation) -> bool {
     relation.parents.is_empty() && catalog.child_relation_oids(relation.oid).is_empty()
+}
+
+/// Returns a relation and all of its partitions and inheritance children.
+pub(crate) fn relation_and_descendants(catalog: &Catalog, oid: u32) -> BTreeSet<u32> {
+    let (mut found, mut next) = (BTreeSet::new(), vec![oid]);
+    while let Some(oid) = next.pop() {
+        if found.insert(oid) {
+            next.extend(catalog.child_relation_oids(oid));
+        }
+    }
+    found
 }

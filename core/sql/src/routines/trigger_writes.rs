@@ -1,7 +1,7 @@
-//! Finds the relations that triggers write when a statement fires them, for the audit record.
+//! Finds the relations that triggers write when a statement fires them.
 //!
-//! Policy is not asked about these writes: a trigger is judged when it is defined. The catalog does not say which
-//! condition fires a trigger, so the result lists what the triggers may write.
+//! The catalog does not say which condition fires a trigger, so the result lists what the triggers may write. The
+//! audit record has that list. Policy is asked only about the writes that the edge measures.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,6 +10,7 @@ use writ_model::implicit_code::HookEvent;
 use writ_model::{Catalog, Function, Relation, RelationUse, StatementFacts, StatementKind};
 
 use crate::analyzer::Analyzer;
+use crate::names::scope::relation_and_descendants;
 use crate::names::search_path::NameContext;
 use crate::routines::trigger_events::WriteEvents;
 use crate::routines::{audit_triggers, derived_columns, plpgsql};
@@ -18,8 +19,14 @@ use crate::syntax_tree::{limits, parse};
 /// The most function bodies that are analysed for one statement.
 const BODIES_MAX: usize = 64;
 
-/// The written columns, by relation oid.
-type WrittenColumns = BTreeMap<u32, BTreeSet<String>>;
+/// The possible effects of some triggers.
+#[derive(Default)]
+struct TriggerEffects {
+    /// The written columns, by relation oid.
+    writes: BTreeMap<u32, BTreeSet<String>>,
+    /// True if a trigger that can run at the commit may update or delete rows.
+    changes_rows_at_commit: bool,
+}
 
 /// Returns what the triggers of the relations in `facts.writes` write, including the functions that they call and the triggers
 /// that they fire in turn.
@@ -29,30 +36,72 @@ pub fn trigger_writes(
     catalog: &Catalog,
     names: &NameContext,
 ) -> Vec<RelationUse> {
-    use StatementKind as K;
-    let fires = [K::Insert, K::Update, K::Delete, K::Merge, K::Truncate, K::CopyIn];
-    let written = facts.writes.iter().map(|write| write.oid).collect();
-    let cascades = [K::Update, K::Delete, K::Merge, K::Truncate];
-    let written = match facts.rows.upserts || cascades.iter().any(|k| facts.kinds.contains(k)) {
-        true => add_fk_cascade_targets(catalog, written),
-        false => written,
-    };
-    let events =
-        |oid| WriteEvents::from_facts(facts, catalog).events_reaching_table(oid, catalog, &written);
-    let hooked = written.iter().filter(|oid| catalog.relation_hooks(**oid).next().is_some());
-    let triggers: Vec<_> =
-        hooked.flat_map(|oid| fired_triggers(catalog, *oid, events(*oid))).collect();
-    if triggers.is_empty() || !fires.iter().any(|kind| facts.kinds.contains(kind)) {
-        return Vec::new();
-    }
-    let find = || Ok(collect_writes(triggers.clone(), catalog, names));
-    let writes = parse::with_enough_stack("", 0, find).unwrap_or_default();
+    let writes = find_effects(facts, catalog, names).unwrap_or_default().writes;
     let used = |(oid, columns)| {
         let Relation { schema, name, .. } = catalog.relation_by_oid(oid)?;
         let (schema, name) = (schema.clone(), name.clone());
         Some(RelationUse { oid, schema, name, columns, through_view: false })
     };
     writes.into_iter().filter_map(used).collect()
+}
+
+/// Marks a statement whose changes the server's row counts would miss before the commit (E11).
+pub(crate) fn mark_if_unmeasurable(
+    mut facts: StatementFacts,
+    catalog: &Catalog,
+    names: &NameContext,
+) -> StatementFacts {
+    let has = |kind| facts.kinds.contains(&kind);
+    let truncates = has(StatementKind::Truncate) && !facts.writes.is_empty();
+    let may_commit = has(StatementKind::Do) || has(StatementKind::Call);
+
+    facts.rows.is_unmeasurable |=
+        truncates || may_commit || may_change_rows_at_commit(&facts, catalog, names);
+    facts
+}
+
+/// Returns true if the statement can fire a deferrable trigger that may update or delete rows.
+fn may_change_rows_at_commit(
+    facts: &StatementFacts,
+    catalog: &Catalog,
+    names: &NameContext,
+) -> bool {
+    let mut triggers = catalog.implicit_code().triggers.values().flatten();
+    !facts.writes.is_empty()
+        && triggers.any(|trigger| trigger.is_deferrable)
+        && find_effects(facts, catalog, names).is_none_or(|it| it.changes_rows_at_commit)
+}
+
+/// Returns the effects of the triggers that a statement fires, or `None` if they are too complex.
+fn find_effects(
+    facts: &StatementFacts,
+    catalog: &Catalog,
+    names: &NameContext,
+) -> Option<TriggerEffects> {
+    use StatementKind as K;
+    let has = |kinds: &[K]| kinds.iter().any(|kind| facts.kinds.contains(kind));
+    let can_cascade = facts.rows.upserts || has(&[K::Update, K::Delete, K::Merge, K::Truncate]);
+    if !can_cascade && !has(&[K::Insert, K::CopyIn]) {
+        return Some(TriggerEffects::default());
+    }
+
+    let targets =
+        facts.writes.iter().flat_map(|write| relation_and_descendants(catalog, write.oid));
+    let written = match can_cascade {
+        true => add_fk_cascade_targets(catalog, targets.collect()),
+        false => targets.collect(),
+    };
+    let events =
+        |oid| WriteEvents::from_facts(facts, catalog).events_reaching_table(oid, catalog, &written);
+    let hooked = written.iter().filter(|oid| catalog.relation_hooks(**oid).next().is_some());
+    let triggers: Vec<_> =
+        hooked.flat_map(|oid| fired_triggers(catalog, *oid, events(*oid))).collect();
+    if triggers.is_empty() {
+        return Some(TriggerEffects::default());
+    }
+
+    let find = || Ok(collect_effects(triggers.clone(), catalog, names));
+    parse::with_enough_stack("", 0, find).ok()
 }
 
 /// Returns the OIDs of the relations that the triggers of one relation may write.
@@ -66,8 +115,8 @@ pub(crate) fn relations_written_by_triggers(
     if triggers.is_empty() {
         return Vec::new();
     }
-    let find = || Ok(collect_writes(triggers.clone(), catalog, names));
-    parse::with_enough_stack("", 0, find).unwrap_or_default().into_keys().collect()
+    let find = || Ok(collect_effects(triggers.clone(), catalog, names));
+    parse::with_enough_stack("", 0, find).unwrap_or_default().writes.into_keys().collect()
 }
 
 /// Adds the relations whose rows follow a change by a foreign key's action. Their triggers fire too.
@@ -80,8 +129,16 @@ fn add_fk_cascade_targets(catalog: &Catalog, mut relations: BTreeSet<u32>) -> BT
     relations
 }
 
-/// A function to analyse, with the relation whose trigger runs it and the trigger's arguments.
-type TriggerCall<'c> = (&'c Function, &'c Relation, &'c [String]);
+/// A function that a trigger runs, directly or through other functions.
+#[derive(Clone, Copy)]
+struct TriggerCall<'c> {
+    function: &'c Function,
+    /// The relation that has the trigger.
+    relation: &'c Relation,
+    arguments: &'c [String],
+    /// True if the call can happen as late as the commit.
+    is_deferrable: bool,
+}
 
 fn fired_triggers(
     catalog: &Catalog,
@@ -92,49 +149,75 @@ fn fired_triggers(
         .relation_hooks(oid)
         .filter(move |hook| hook.event == HookEvent::Trigger && events.can_fire(hook, catalog));
     triggers.filter_map(move |hook| {
-        let function = catalog.function_by_oid(hook.function)?;
-        Some((function, catalog.relation_by_oid(oid)?, hook.arguments.as_slice()))
+        let mut listed = catalog.implicit_code().triggers.get(&oid).into_iter().flatten();
+        Some(TriggerCall {
+            function: catalog.function_by_oid(hook.function)?,
+            relation: catalog.relation_by_oid(oid)?,
+            arguments: &hook.arguments,
+            is_deferrable: listed.any(|it| it.function == hook.function && it.is_deferrable),
+        })
     })
 }
 
 /// Returns `None` if a body does not fit on this stack.
-fn collect_writes<'c>(
+fn collect_effects<'c>(
     mut calls: Vec<TriggerCall<'c>>,
     catalog: &'c Catalog,
     names: &NameContext,
-) -> Option<WrittenColumns> {
-    let (mut writes, mut seen) = (WrittenColumns::new(), BTreeSet::new());
-    while let Some(call @ (function, relation, arguments)) = calls.pop() {
-        if seen.len() >= BODIES_MAX || !seen.insert((function.oid, relation.oid)) {
+) -> Option<TriggerEffects> {
+    let mut effects = TriggerEffects::default();
+    let mut seen = BTreeSet::new();
+    let mut body_count = 0;
+
+    while let Some(call) = calls.pop() {
+        let TriggerCall { function, relation, is_deferrable, .. } = call;
+        // The partitions of a table share its triggers.
+        let table = relation.parents.first().unwrap_or(&relation.oid);
+        if !seen.insert((function.oid, *table, call.arguments, is_deferrable)) {
             continue;
         }
-        let Some(text) = catalog.function_body(function.oid).and_then(|body| body.body.as_deref())
-        else {
+
+        body_count += 1;
+        let body = catalog.function_body(function.oid).and_then(|body| body.body.as_deref());
+        let depth = body.and_then(|text| limits::check_and_estimate_depth(text).ok());
+        let (Some(text), Some(depth), ..=BODIES_MAX) = (body, depth, body_count) else {
+            effects.changes_rows_at_commit |= is_deferrable;
             continue;
         };
-        let Ok(levels) = limits::check_and_estimate_depth(text) else { continue };
-        if !parse::fits_on_stack(levels) {
+        if !parse::fits_on_stack(depth) {
             return None;
         }
-        let found: Vec<(u32, BTreeSet<String>)> = match analyze_body(function, text, catalog, names)
-        {
+
+        let facts = analyze_body(function, text, catalog, names);
+        effects.changes_rows_at_commit |=
+            is_deferrable && facts.as_ref().is_none_or(changes_existing_rows);
+        let found: Vec<(u32, BTreeSet<String>)> = match facts {
             Some(facts) => {
                 let called =
                     facts.functions.iter().flat_map(|name| user_functions_named(catalog, name));
-                calls.extend(called.map(|function| (function, relation, arguments)));
+                calls.extend(called.map(|function| TriggerCall { function, ..call }));
                 facts.writes.into_iter().map(|write| (write.oid, write.columns)).collect()
             }
             None => guess_writes_from_words(call, text, catalog),
         };
+
         for (oid, columns) in found {
             let reached = add_fk_cascade_targets(catalog, BTreeSet::from([oid]));
-            calls.extend(
-                reached.into_iter().flat_map(|oid| fired_triggers(catalog, oid, WriteEvents::ANY)),
-            );
-            writes.entry(oid).or_default().extend(columns);
+            let fired =
+                reached.into_iter().flat_map(|oid| fired_triggers(catalog, oid, WriteEvents::ANY));
+            calls.extend(fired.map(|next| TriggerCall {
+                is_deferrable: is_deferrable || next.is_deferrable,
+                ..next
+            }));
+            effects.writes.entry(oid).or_default().extend(columns);
         }
     }
-    Some(writes)
+    Some(effects)
+}
+
+fn changes_existing_rows(facts: &StatementFacts) -> bool {
+    use StatementKind as K;
+    facts.rows.upserts || facts.kinds.iter().any(|kind| kind.is_modifying() && *kind != K::Insert)
 }
 
 fn user_functions_named<'c>(catalog: &'c Catalog, qualified: &str) -> Vec<&'c Function> {
@@ -169,7 +252,7 @@ pub(crate) fn analyze_body(
 
 /// Guesses the writes of a body from its words.
 fn guess_writes_from_words(
-    (_, trigger_table, arguments): TriggerCall<'_>,
+    TriggerCall { relation: trigger_table, arguments, .. }: TriggerCall<'_>,
     text: &str,
     catalog: &Catalog,
 ) -> Vec<(u32, BTreeSet<String>)> {

@@ -12,7 +12,6 @@ use crate::masking::mask_write_back::omission;
 use crate::names::scope::{RangeEntry, RangeSource, all_columns};
 use crate::names::search_path::ResolvedRelation;
 use crate::statements::persisted_reads;
-use crate::statements::write_extent::WriteAction;
 use crate::syntax_tree::nodes::{alias_and_columns, assigned_columns, is_non_star_item};
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::Children;
@@ -155,12 +154,10 @@ impl DmlAnalyzer<'_, '_> {
             );
             let condition = update.where_clause.as_deref();
             let set = assigned_columns(&update.target_list);
-            let does = WriteAction::Sets(&set);
             walk.dml().record_update_or_delete_extent(
                 condition,
                 relation,
                 (found.as_ref(), &entry),
-                does,
             );
             walk.dml().record_target_write(found.as_ref(), &entry, &set);
             let alone = update.from_clause.is_empty();
@@ -198,12 +195,7 @@ impl DmlAnalyzer<'_, '_> {
             );
             let condition = delete.where_clause.as_deref();
             let target = (found.as_ref(), &entry);
-            walk.dml().record_update_or_delete_extent(
-                condition,
-                relation,
-                target,
-                WriteAction::Deletes,
-            );
+            walk.dml().record_update_or_delete_extent(condition, relation, target);
             let before = std::mem::replace(&mut walk.clause.deletes_rows, true);
             walk.dml().record_target_write(found.as_ref(), &entry, &all_columns(found.as_ref()));
             walk.clause.deletes_rows = before;

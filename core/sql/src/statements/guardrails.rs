@@ -65,6 +65,29 @@ fn may_change_name_resolution(statement: &NodeEnum) -> bool {
     }
 }
 
+/// Returns true for LOCK and maintenance commands that keep other sessions from writing to a table.
+fn blocks_writes_to_table(statement: &NodeEnum) -> bool {
+    /// The weakest lock mode that conflicts with writes.
+    const SHARE_MODE: i32 = 5;
+    match statement {
+        NodeEnum::LockStmt(lock) => lock.mode >= SHARE_MODE,
+        NodeEnum::VacuumStmt(vacuum) => find_option(&vacuum.options, "full").is_some(),
+        NodeEnum::ClusterStmt(_) => true,
+        NodeEnum::ReindexStmt(reindex) => {
+            find_option(&reindex.params, "concurrently").is_none_or(|it| it.arg.is_some())
+        }
+        NodeEnum::RefreshMatViewStmt(refresh) => !refresh.concurrent,
+        _ => false,
+    }
+}
+
+fn find_option<'n>(options: &'n [Node], name: &str) -> Option<&'n pb::DefElem> {
+    options.iter().find_map(|option| match &option.node {
+        Some(NodeEnum::DefElem(option)) if option.defname == name => Some(&**option),
+        _ => None,
+    })
+}
+
 struct GuardrailPass<'a> {
     catalog: &'a Catalog,
     names: &'a NameContext,
@@ -106,6 +129,10 @@ impl GuardrailPass<'_> {
             NodeEnum::ClosePortalStmt(close) => {
                 let name = Some(close.portalname.clone()).filter(|name| !name.is_empty());
                 self.facts.cursors.insert(CursorUse::Close(name));
+            }
+            _ if blocks_writes_to_table(node) => {
+                self.facts.session.insert(SessionEffect::TableLocks);
+                self.visit_ddl(node);
             }
             NodeEnum::VariableSetStmt(set) => self.check_set_statement(set),
             NodeEnum::TransactionStmt(transaction) => {

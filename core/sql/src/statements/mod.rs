@@ -2,6 +2,7 @@
 
 pub(crate) mod dml;
 pub(crate) mod guardrails;
+pub(crate) mod lock_timeout;
 pub(crate) mod on_conflict;
 pub(crate) mod persisted_reads;
 pub(crate) mod query;

@@ -133,8 +133,10 @@ impl Analyzer<'_> {
             collector.add_kind(StatementKind::Create, clause);
             script.record_new_relation(relation, if_absent, resolver, collector, clause);
             // The tag of EXPLAIN ANALYZE does not count the stored rows.
-            collector.facts.uncounted_changes |=
-                !clause.is_plan_only && collector.facts.kinds.contains(&StatementKind::Explain);
+            if !clause.is_plan_only && collector.facts.kinds.contains(&StatementKind::Explain) {
+                collector.facts.uncounted_changes = true;
+                collector.facts.rows.is_unmeasurable = true;
+            }
         }
         into.options.children(self);
     }

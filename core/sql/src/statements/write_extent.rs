@@ -1,14 +1,12 @@
 //! Determines from the SQL alone how many existing rows a write can affect.
 //!
 //! A write is bounded only if its condition selects rows by primary key or by physical location. A
-//! range, a join or a subquery may be just as narrow, but that depends on the data. The default
-//! policy pack has the rows of such a write counted, so an inconclusive result here costs a count
-//! and not an approval.
-
-use std::collections::BTreeSet;
+//! range, a join or a subquery may be just as narrow, but that depends on the data. Cascades are not
+//! predicted. The edge measures a write before it commits, and corrects its extent (E11).
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::facts::WriteExtent;
+use writ_model::facts::measurement::BOUNDED_WRITE_ROWS_MAX;
 use writ_model::implicit_code::{RelationConstraint, RelationConstraintKind};
 use writ_model::{Catalog, Relation, RelationKind};
 
@@ -16,26 +14,12 @@ use crate::analyzer::{
     Analyzer, ClauseContext, DmlAnalyzer, FactCollector, NameResolver, ScriptEffects,
 };
 use crate::masking::{client_values, equality_filters};
-use crate::names::scope::{ColumnLookup, RangeEntry, has_no_relatives, relatives_sharing_rows};
-use crate::names::search_path::ResolvedRelation;
+use crate::names::scope::{ColumnLookup, RangeEntry, has_no_relatives};
 use crate::statements::single_values::SetReturningFinder;
 use crate::statements::tautologies::{self, WriteTarget};
-use crate::syntax_tree::nodes::{assigned_columns, is_const_or_param};
+use crate::syntax_tree::nodes::is_const_or_param;
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::Visitor;
-
-/// The maximum number of rows that a bounded write selects. It must not exceed what the default
-/// policy pack lets anyone change without review.
-const BOUNDED_WRITE_ROWS_MAX: usize = 100;
-
-/// The effect of a write on the rows that it selects.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum WriteAction<'c> {
-    /// The rows are deleted.
-    Deletes,
-    /// These columns are updated.
-    Sets(&'c [String]),
-}
 
 impl DmlAnalyzer<'_, '_> {
     /// Records the extent of an UPDATE or a DELETE.
@@ -44,13 +28,11 @@ impl DmlAnalyzer<'_, '_> {
         condition: Option<&Node>,
         relation: &pb::RangeVar,
         (found, entry): (Option<&Relation>, &RangeEntry),
-        does: WriteAction<'_>,
     ) {
         let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
         let target = WriteTarget { alias: &entry.alias, relation: found };
-        let along = collector.max_cascaded_rows_per_row(found, does, resolver, script, clause);
         let few = script.is_temporary_target(relation, resolver)
-            || resolver.selects_few_rows(condition, found, entry, along);
+            || resolver.selects_few_rows(condition, found, entry);
         let extent = if few {
             WriteExtent::Bounded
         } else if condition.is_some_and(|c| tautologies::can_exclude_rows(c, target))
@@ -60,7 +42,7 @@ impl DmlAnalyzer<'_, '_> {
         } else {
             WriteExtent::Everything
         };
-        collector.record_extent(extent, along, clause);
+        collector.record_extent(extent, clause);
     }
 
     /// Records the extent of a MERGE, from its join condition and the conditions of the clauses
@@ -76,30 +58,20 @@ impl DmlAnalyzer<'_, '_> {
         let target = WriteTarget { alias: &entry.alias, relation: found };
         let joined = merge.join_condition.as_deref();
         let is_joined = joined.is_some_and(|c| tautologies::can_exclude_rows(c, target));
-        let (mut filtered, mut matched_only) = (true, true);
-        let (mut changes, mut along) = (false, 0);
+        let mut filtered = true;
+        let mut matched_only = true;
+        let mut changes = false;
         for clause in &merge.merge_when_clauses {
             let Some(NodeEnum::MergeWhenClause(clause)) = &clause.node else { continue };
             if matches!(clause.command_type(), CmdType::CmdInsert | CmdType::CmdNothing) {
                 continue;
             }
             changes = true;
-            let set = assigned_columns(&clause.target_list);
-            let deletes = clause.command_type() == CmdType::CmdDelete;
-            let does = if deletes { WriteAction::Deletes } else { WriteAction::Sets(&set) };
-            along = along.max(self.analyzer.collector.max_cascaded_rows_per_row(
-                found,
-                does,
-                &mut self.analyzer.resolver,
-                &mut self.analyzer.script,
-                &self.analyzer.clause,
-            ));
             matched_only &= clause.match_kind() == MergeMatchKind::MergeWhenMatched;
             let own = clause.condition.as_deref();
             filtered &= is_joined || own.is_some_and(|c| tautologies::can_exclude_rows(c, target));
         }
-        let named =
-            matched_only && self.analyzer.resolver.selects_few_rows(joined, found, entry, along);
+        let named = matched_only && self.analyzer.resolver.selects_few_rows(joined, found, entry);
         let extent = if !changes
             || named
             || self.analyzer.script.is_temporary_target(relation, &self.analyzer.resolver)
@@ -110,94 +82,17 @@ impl DmlAnalyzer<'_, '_> {
         } else {
             WriteExtent::Everything
         };
-        self.analyzer.collector.record_extent(extent, along, &self.analyzer.clause);
+        self.analyzer.collector.record_extent(extent, &self.analyzer.clause);
     }
 }
 
 impl FactCollector {
     /// Records the extent of a write that `FactCollector::add_kind` has counted.
-    pub(crate) fn record_extent(
-        &mut self,
-        extent: WriteExtent,
-        along: u32,
-        clause: &ClauseContext,
-    ) {
+    pub(crate) fn record_extent(&mut self, extent: WriteExtent, clause: &ClauseContext) {
         if !clause.is_plan_only {
             self.extents.known_count = self.extents.known_count.saturating_add(1);
             self.extents.weakest = self.extents.weakest.min(extent);
-            self.extents.cascade_rows = self.extents.cascade_rows.max(along);
         }
-    }
-
-    /// Returns the maximum number of rows that foreign key actions change, transitively, for one
-    /// row of `relation`. A self-referencing key is followed once.
-    fn max_cascaded_rows_per_row(
-        &mut self,
-        relation: Option<&Relation>,
-        does: WriteAction<'_>,
-        resolver: &mut NameResolver<'_>,
-        script: &mut ScriptEffects,
-        clause: &ClauseContext,
-    ) -> u32 {
-        let Some(relation) = relation else { return 0 };
-        if relation.kind == RelationKind::View {
-            let Some(below) = resolver.find_view_base(relation, script, self, clause) else {
-                return 0;
-            };
-            return match does {
-                WriteAction::Deletes => self.max_cascaded_rows_per_row(
-                    Some(&below.base),
-                    does,
-                    resolver,
-                    script,
-                    clause,
-                ),
-                WriteAction::Sets(names) => {
-                    let set = below.base_columns(relation, names);
-                    self.max_cascaded_rows_per_row(
-                        Some(&below.base),
-                        WriteAction::Sets(&set),
-                        resolver,
-                        script,
-                        clause,
-                    )
-                }
-            };
-        }
-        let is_set = |member: &Relation, number: &i16| match does {
-            WriteAction::Deletes => true,
-            WriteAction::Sets(names) => member
-                .columns
-                .iter()
-                .any(|column| column.number == *number && names.contains(&column.name)),
-        };
-        // Keys may point to a partition or a child, whose rows are the parent's too.
-        let members = |oid: u32| {
-            let found = resolver.catalog.relation_by_oid(oid);
-            found
-                .map(|found| relatives_sharing_rows(resolver.catalog, found, false))
-                .unwrap_or_default()
-        };
-        let (mut sum, mut seen) = (0_u32, BTreeSet::from([relation.oid]));
-        let mut next = vec![(relation.oid, 1_u32)];
-        while let Some((oid, rows)) = next.pop() {
-            for member in members(oid) {
-                let acts =
-                    |key: &&RelationConstraint| key.has_action && key.referenced == member.oid;
-                for key in resolver.catalog.constraints(member.oid).filter(acts) {
-                    let set = key.referenced_columns.iter().any(|n| is_set(member, n));
-                    if oid == relation.oid && !set {
-                        continue;
-                    }
-                    let here = rows.saturating_mul(key.cascade_rows);
-                    sum = sum.saturating_add(here);
-                    if seen.insert(key.relation) {
-                        next.push((key.relation, here));
-                    }
-                }
-            }
-        }
-        sum
     }
 
     /// Records the extent of an INSERT. Only ON CONFLICT DO UPDATE changes existing rows, at most
@@ -216,23 +111,6 @@ impl FactCollector {
             .relation
             .as_ref()
             .is_some_and(|relation| script.is_temporary_target(relation, resolver));
-        let relation = insert.relation.as_ref().filter(|_| replaces && !is_own);
-        let found = relation.map(|r| {
-            resolver.names.resolve_relation_name(resolver.catalog, &r.schemaname, &r.relname)
-        });
-        let along = match found {
-            Some(ResolvedRelation::Relation(found)) => {
-                let set = conflict.map(|c| assigned_columns(&c.target_list)).unwrap_or_default();
-                self.max_cascaded_rows_per_row(
-                    Some(found),
-                    WriteAction::Sets(&set),
-                    resolver,
-                    script,
-                    clause,
-                )
-            }
-            _ => 0,
-        };
         let rows = match insert.select_stmt.as_deref().map(|s| &s.node) {
             None => Some(1),
             Some(Some(NodeEnum::SelectStmt(select))) => resolver.values_row_count(select),
@@ -254,13 +132,9 @@ impl FactCollector {
                 self.proposed.rows.zip(listed).map(|(all, rows)| all.saturating_add(rows));
         }
         let is_one = insert.select_stmt.is_none();
-        let bounded = !replaces
-            || is_own
-            || is_one
-            || rows.is_some_and(|rows| rows <= bounded_write_row_limit(along));
+        let bounded = !replaces || is_own || is_one || rows.is_some();
         self.record_extent(
             if bounded { WriteExtent::Bounded } else { WriteExtent::Filtered },
-            along,
             clause,
         );
     }
@@ -317,23 +191,15 @@ impl NameResolver<'_> {
         (few && one_each && rows.iter().all(|row| is_one(row, None))).then_some(rows.len())
     }
 
-    /// Returns true if a condition selects few rows, counting the `along` rows that foreign key
-    /// actions change for each.
+    /// Returns true if a condition selects few rows.
     fn selects_few_rows(
         &self,
         condition: Option<&Node>,
         found: Option<&Relation>,
         entry: &RangeEntry,
-        along: u32,
     ) -> bool {
         let (Some(condition), Some(relation)) = (condition, found) else { return false };
-        BoundedWriteCheck {
-            catalog: self.catalog,
-            entry,
-            relation,
-            rows_max: bounded_write_row_limit(along),
-        }
-        .matches_few_rows(condition)
+        BoundedWriteCheck { catalog: self.catalog, entry, relation }.matches_few_rows(condition)
     }
 }
 
@@ -345,20 +211,11 @@ fn statistics_show_one_row(catalog: &Catalog, relation: &Relation) -> bool {
         && (1.0..2.0).contains(&relation.row_estimate)
 }
 
-/// Returns the row limit of a bounded write if foreign key actions change `along` more rows for
-/// each.
-fn bounded_write_row_limit(along: u32) -> usize {
-    let along = usize::try_from(along).unwrap_or(usize::MAX);
-    BOUNDED_WRITE_ROWS_MAX / along.saturating_add(1)
-}
-
 /// Checks whether a write's condition selects few rows of its target.
 struct BoundedWriteCheck<'a> {
     catalog: &'a Catalog,
     entry: &'a RangeEntry,
     relation: &'a Relation,
-    /// The maximum number of rows that counts as few.
-    rows_max: usize,
 }
 
 /// A column that a condition restricts to a fixed number of values.
@@ -377,7 +234,7 @@ impl BoundedWriteCheck<'_> {
         let oid = self.relation.oid;
         // Neither the primary key nor `ctid` is unique across inheritance children.
         let alone = self.catalog.child_relation_oids(oid).is_empty();
-        let placed = |p: &ColumnRestriction| matches!(p, ColumnRestriction::Place(rows) if *rows <= self.rows_max);
+        let placed = |p: &ColumnRestriction| matches!(p, ColumnRestriction::Place(rows) if *rows <= BOUNDED_WRITE_ROWS_MAX);
         if alone && pinned.iter().any(placed) {
             return true;
         }
@@ -386,7 +243,7 @@ impl BoundedWriteCheck<'_> {
         };
         (alone || self.relation.kind == RelationKind::PartitionedTable)
             && self.catalog.constraints(oid).filter(|key| is_key(key)).any(|key| {
-                max_matching_rows(key, &pinned).is_some_and(|rows| rows <= self.rows_max)
+                max_matching_rows(key, &pinned).is_some_and(|rows| rows <= BOUNDED_WRITE_ROWS_MAX)
             })
     }
 

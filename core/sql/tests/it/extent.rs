@@ -18,7 +18,6 @@ fn key(relation: u32, kind: RelationConstraintKind, columns: &[i16]) -> Relation
         referenced: 0,
         referenced_columns: Vec::new(),
         has_action: false,
-        cascade_rows: 0,
     }
 }
 
@@ -165,73 +164,17 @@ fn a_user_defined_equality_operator_makes_a_write_unbounded() {
 }
 
 #[test]
-fn writes_without_a_row_count_before_commit_are_not_countable() {
-    for (text, countable) in [
-        ("DELETE FROM orders WHERE id > 0", true),
-        ("DELETE FROM orders WHERE id > 0; DELETE FROM plain WHERE id > 0", true),
-        ("BEGIN", true),
-        ("BEGIN; DELETE FROM orders WHERE id > 0; COMMIT", false),
+fn only_changes_that_the_servers_counts_would_miss_are_unmeasurable() {
+    for (text, is_unmeasurable) in [
+        ("DELETE FROM orders WHERE id > 0; DELETE FROM plain WHERE id > 0", false),
         ("EXPLAIN ANALYZE DELETE FROM orders WHERE id > 0", false),
-        ("EXPLAIN ANALYZE EXECUTE p", false),
-        ("EXPLAIN EXECUTE p", true),
-        ("EXECUTE p", true),
         ("WITH d AS (DELETE FROM orders WHERE id > 0 RETURNING id) SELECT id FROM d", false),
+        ("TRUNCATE orders", true),
+        ("CALL archive()", true),
+        ("DO $$ BEGIN EXECUTE current_setting('app.sql'); COMMIT; END $$", true),
     ] {
-        assert_eq!(facts(text).can_count_rows_before_commit(), countable, "{text}");
+        assert_eq!(facts(text).rows.is_unmeasurable, is_unmeasurable, "{text}");
     }
-}
-
-#[test]
-fn foreign_key_cascades_count_toward_the_write_extent() {
-    let to_orders = |relation: u32, column: i16, cascade_rows: u32| RelationConstraint {
-        referenced: 20_001,
-        referenced_columns: vec![1],
-        has_action: true,
-        cascade_rows,
-        ..key(relation, RelationConstraintKind::Foreign, &[column])
-    };
-    let below = |cascade_rows| RelationConstraint {
-        referenced: 20_004,
-        ..to_orders(20_010, 1, cascade_rows)
-    };
-    let facts_with = |text: &str, keys: Vec<RelationConstraint>| {
-        let behind =
-            ImplicitCode { keys: [shop_keys().keys, keys].concat(), ..ImplicitCode::default() };
-        facts_in(&shop::catalog().with_implicit_code(behind), text)
-    };
-    let delete = "DELETE FROM orders WHERE id = 1";
-    let few = facts_with(delete, vec![to_orders(20_004, 1, 5)]);
-    assert!(few.are_writes_bounded() && few.cascade_rows == 5, "{few:?}");
-    for (text, keys, cascade_rows) in [
-        (delete, vec![to_orders(20_004, 1, 4_000)], 4_000),
-        (delete, vec![to_orders(20_004, 1, 20), below(20)], 420),
-        ("DELETE FROM orders WHERE id IN (1, 2)", vec![to_orders(20_004, 1, 50)], 50),
-        ("UPDATE orders SET id = 7 WHERE id = 1", vec![to_orders(20_004, 1, 100)], 100),
-        (
-            "MERGE INTO orders o USING plain p ON o.id = 5 WHEN MATCHED THEN DELETE",
-            vec![to_orders(20_004, 1, 100)],
-            100,
-        ),
-    ] {
-        let facts = facts_with(text, keys);
-        assert_eq!(
-            (facts.extent, facts.cascade_rows),
-            (WriteExtent::Filtered, cascade_rows),
-            "{text}"
-        );
-    }
-    // A key may point to a partition, whose rows are its parent's too.
-    let to_part = RelationConstraint { referenced: 20_011, ..to_orders(20_004, 1, 300) };
-    for text in ["DELETE FROM events WHERE id = 1", "DELETE FROM events_old WHERE id = 1"] {
-        assert_eq!(facts_with(text, vec![to_part.clone()]).cascade_rows, 300, "{text}");
-    }
-    // What is referenced stays as it is.
-    let note =
-        facts_with("UPDATE orders SET note = 'x' WHERE id = 1", vec![to_orders(20_004, 1, 4_000)]);
-    assert!(note.are_writes_bounded() && note.cascade_rows == 0);
-    // A table that references itself is not gone through for ever.
-    let itself = RelationConstraint { relation: 20_001, ..to_orders(20_001, 2, 7) };
-    assert_eq!(facts_with(delete, vec![itself]).cascade_rows, 7);
 }
 
 #[test]

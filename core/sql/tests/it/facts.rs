@@ -193,7 +193,7 @@ const CASES: &[(&str, &str)] = &[
     ),
     (
         "REFRESH MATERIALIZED VIEW stored",
-        "maintenance; r public.customers(ssn); w public.stored(ssn); s Names",
+        "maintenance; r public.customers(ssn); w public.stored(ssn); s Names; s TableLocks",
     ),
     ("CREATE ROLE x", "role; r ; w ; s Names; s Definitions"),
     ("ALTER SYSTEM SET a = 1", "server; r ; w "),

@@ -87,7 +87,6 @@ fn catalog() -> Catalog {
         referenced: 20_000,
         referenced_columns: vec![1],
         has_action: true,
-        cascade_rows: 0,
     };
     let operator =
         UserOperator { schema: "public".to_owned(), name: "@@@".to_owned(), function: 30_004 };

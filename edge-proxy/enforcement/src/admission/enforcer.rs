@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use writ_audit::SessionProfile;
-use writ_model::{Delegation, Timestamp};
+use writ_model::facts::SessionEffect;
+use writ_model::{Delegation, PrincipalKind, StatementKind, Timestamp, Verdict};
 use writ_policy::session::BUDGET_EXHAUSTED_RULE;
 
 use crate::admission::Admission;
@@ -13,6 +14,9 @@ use crate::metering::session_usage::SessionUsage;
 use crate::recording::{Journal, RunningStatement, StatementRecorder};
 use crate::throttle::StatementThrottle;
 use crate::usage::Budgets;
+
+/// The application names of the tools that write dumps.
+const DUMP_TOOLS: [&str; 4] = ["pg_dump", "pg_dumpall", "mysqldump", "mariadb-dump"];
 
 /// Owns a session's admissions, records, meters and rate limit. `D` is [`crate::Engine::Decision`], and `S` is
 /// [`crate::Engine::MeterState`].
@@ -35,10 +39,15 @@ impl<D: EngineDecision, S: Default> Enforcer<D, S> {
     #[must_use]
     pub fn new(profile: SessionProfile, deployment: Option<&Delegation>) -> Self {
         let deployment = deployment.and_then(|it| it.id.as_str().parse().ok()).map(Box::new);
+
+        let mut usage = SessionUsage::default();
+        usage.is_dump = profile.principal.kind() == PrincipalKind::User
+            && DUMP_TOOLS.contains(&profile.application_name.as_str());
+
         Self {
             admission: Admission { pending: None, approved: Box::default(), deployment },
             recorder: StatementRecorder::new(profile),
-            usage: SessionUsage::default(),
+            usage,
             throttle: StatementThrottle::default(),
             disclosures: None,
         }
@@ -49,6 +58,17 @@ impl<D: EngineDecision, S: Default> Enforcer<D, S> {
     #[must_use]
     pub fn has_approved_row_limit(&self, decision: &StatementDecision) -> bool {
         self.admission.approved.row_limit_for(decision).is_some()
+    }
+
+    /// Returns true if the session runs approved work or a user's dump, which have longer time limits.
+    #[must_use]
+    pub fn is_doing_long_work(&self, running: Option<&StatementDecision>) -> bool {
+        let Some(decision) = running else { return self.usage.is_dump };
+        let is_user = self.recorder.profile().principal.kind() == PrincipalKind::User;
+        let exports = is_user && decision.facts.kinds.contains(&StatementKind::CopyOut);
+
+        matches!(decision.policy.verdict, Verdict::Hold(_))
+            || ((self.usage.is_dump || exports) && !decision.facts.may_write())
     }
 
     /// Starts metering a statement that is about to be forwarded. `portal` is the cursor that it executes, if any.
@@ -115,7 +135,15 @@ impl<D: EngineDecision, S: Default> Enforcer<D, S> {
         } else {
             &run.tag
         };
-        self.recorder.write_outcome(run, output, (cancelled, tag), journal, now);
+        let rows_changed = self.usage.recorded_counts(run.number);
+        let summary = (cancelled, tag, rows_changed.as_deref().unwrap_or_default());
+        self.recorder.write_outcome(run, output, summary, journal, now);
+
+        if self.usage.is_dump {
+            let facts = &run.decision.facts;
+            self.usage.is_dump =
+                !facts.may_write() && !facts.session.contains(&SessionEffect::RowLocks);
+        }
         if self.usage.is_counting {
             self.usage.charge(budgets, now);
         }

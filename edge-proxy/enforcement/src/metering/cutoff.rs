@@ -5,7 +5,7 @@ use writ_model::{Budget, BudgetWindow, Timestamp, sqlstate};
 
 use crate::decision::StatementDecision;
 use crate::diagnostic::DiagnosticMessage;
-use crate::metering::meter::{changes_rows, returns_rows};
+use crate::metering::meter::returns_rows;
 use crate::metering::row_limit::RowLimit;
 use crate::usage::{BudgetBalance, Budgets, RemainingBudgets};
 
@@ -22,15 +22,17 @@ pub enum CutoffReason {
     Affected {
         /// The maximum number of rows that the statement may change.
         max: u64,
-        /// The number of rows that foreign key cascades may change for each changed row.
+        /// The estimated rows that foreign key cascades change for each changed row.
         cascade_rows: u32,
         /// True if a retry would be held for approval.
         holds_retry: bool,
     },
     /// The changed rows exceed the rest of the delegation's budget.
     ChangedOfDelegation,
-    /// The rows are fetched in batches, so the number of changed rows would arrive too late.
-    Uncounted,
+    /// Policy refuses what the statement was measured to change.
+    Refused(Box<DiagnosticMessage>),
+    /// Policy holds what the statement was measured to change. A retry will be held.
+    NeedsApproval(Box<DiagnosticMessage>),
     /// The engine has a reason of its own.
     Engine(Box<DiagnosticMessage>),
     /// The changed rows exceed those that an approval covers.
@@ -43,7 +45,9 @@ impl CutoffReason {
     pub fn message(&self, decision: &StatementDecision) -> DiagnosticMessage {
         let (what, next) = match self {
             Self::Approved(limit) => return limit.error(decision),
-            Self::Engine(error) => return DiagnosticMessage::clone(error),
+            Self::Engine(error) | Self::Refused(error) | Self::NeedsApproval(error) => {
+                return DiagnosticMessage::clone(error);
+            }
             Self::Rows(max) => (
                 format!("the statement returns more than {max} rows, the limit set by policy"),
                 "ask for fewer rows with WHERE or LIMIT",
@@ -73,10 +77,6 @@ impl CutoffReason {
                 } else {
                     "nothing was changed; narrow the WHERE clause"
                 },
-            ),
-            Self::Uncounted => (
-                "changed rows cannot be counted when the result is fetched in batches".to_owned(),
-                "nothing was changed; execute it without a limit on rows",
             ),
         };
         let holds_retry = matches!(self, Self::Affected { holds_retry: true, .. });
@@ -146,7 +146,7 @@ pub(crate) fn check_budgets(
     if let Some(what) = accounts.exhausted_unit(&decision.facts, now) {
         return Some(delegation_budget_error(what, decision));
     }
-    if !returns_rows(&decision.facts) || changes_rows(&decision.facts) {
+    if !returns_rows(&decision.facts) || decision.facts.changes_rows() {
         return None;
     }
     let RemainingBudgets { rows, bytes } = accounts.remaining(budgets, now);

@@ -1,8 +1,14 @@
 //! The counters and limits of one running statement.
 
+use std::collections::BTreeMap;
+
+use writ_model::approval::impact::{ENTRIES_MAX, RowCounts};
+use writ_model::facts::measurement::WriteMeasurement;
 use writ_model::{Limits, StatementFacts, Timestamp};
 
+use crate::decision::StatementDecision;
 use crate::metering::cutoff::CutoffReason;
+use crate::metering::review::WriteReview;
 use crate::metering::row_limit::RowCheck;
 use crate::usage::{BudgetBalance, Budgets, RemainingBudgets};
 
@@ -38,8 +44,18 @@ pub struct StatementMeter<S> {
     pub(super) has_exhausted_budget: bool,
     /// The check against the rows that an approval covers.
     pub check: Option<RowCheck>,
+    /// `None` until the write is measured.
+    pub(super) measured: Option<Box<MeasuredWrite>>,
     /// The engine's state.
     pub engine: S,
+}
+
+#[derive(Debug)]
+pub(super) struct MeasuredWrite {
+    /// The changed rows of all permanent tables, or `None` if the server does not count them.
+    counts: Option<RowCounts>,
+    measurement: WriteMeasurement,
+    objection: Option<CutoffReason>,
 }
 
 impl<S> StatementMeter<S> {
@@ -72,51 +88,69 @@ impl<S> StatementMeter<S> {
         None
     }
 
-    /// Counts the rows that a statement has changed, and those that it stored in a new table. `is_partial` means that the
-    /// statement is suspended, so that its count is not final. Returns the limit that it exceeds, if any.
+    /// Takes the server's counts and their review. The next call of [`Self::on_rows_changed`] enforces them.
+    pub fn on_measured(
+        &mut self,
+        decision: &StatementDecision,
+        counts: Option<RowCounts>,
+        review: WriteReview,
+    ) {
+        let revised_max = review.revised.as_ref().and_then(|it| it.limits.rows_affected_max);
+        self.limits.rows_affected_max =
+            self.limits.rows_affected_max.into_iter().chain(revised_max).min();
+
+        let objection = review.objection(decision);
+        self.measured =
+            Some(Box::new(MeasuredWrite { counts, measurement: review.measurement, objection }));
+    }
+
+    /// Counts the rows that a statement reports as changed, and those that it stored in a new table. Returns the limit
+    /// or the rule that it violates, if any.
     pub fn on_rows_changed(
         &mut self,
         facts: &StatementFacts,
-        (changed, stored): (u64, u64),
-        is_partial: bool,
+        (reported, stored): (u64, u64),
         budgets: &impl Budgets,
         now: Timestamp,
     ) -> Option<CutoffReason> {
-        let changed = changed.saturating_mul(u64::from(facts.cascade_rows) + 1);
-        self.rows_affected = self.rows_affected.saturating_add(changed);
         // An export can report its rows in the same way as an import.
-        let charged = stored.saturating_add(if changes_rows(facts) { changed } else { 0 });
+        let reported = if facts.changes_rows() { reported } else { 0 };
+        let estimated = reported.saturating_mul(u64::from(facts.cascade_rows) + 1);
+        // A measurement covers the whole query string, but no temporary or foreign table.
+        let measured = self.measured.as_ref().map_or(0, |it| it.measurement.rows);
+        let changed = estimated.max(measured.saturating_sub(self.rows_affected));
+        self.rows_affected = self.rows_affected.saturating_add(changed);
+
+        let charged = stored.saturating_add(changed);
         let charge =
             || (!budgets.charge_changed(charged, now)).then_some(CutoffReason::ChangedOfDelegation);
-        self.check_changed_row_limit(facts, is_partial)
-            .or_else(charge)
-            .inspect(|reason| self.cut_off(reason))
+        self.find_violation(facts).or_else(charge).inspect(|reason| self.cut_off(reason))
     }
 
-    fn check_changed_row_limit(
-        &self,
-        facts: &StatementFacts,
-        is_partial: bool,
-    ) -> Option<CutoffReason> {
-        if let Some(check) = self.check.as_ref().filter(|check| check.is_within_limit != Some(true))
-        {
+    fn find_violation(&mut self, facts: &StatementFacts) -> Option<CutoffReason> {
+        if let Some(objection) = self.measured.as_mut().and_then(|it| it.objection.take()) {
+            return Some(objection);
+        }
+        if let Some(check) = self.check.as_ref().filter(|check| !check.is_within_limit) {
             return Some(CutoffReason::Approved(check.statement.limit.clone()));
         }
-        let max = self.limits.rows_affected_max?;
-        if self.rows_affected > max {
-            return Some(CutoffReason::Affected {
-                max,
-                cascade_rows: facts.cascade_rows,
-                holds_retry: false,
-            });
-        }
-        (is_partial && changes_rows(facts)).then_some(CutoffReason::Uncounted)
+
+        let max = self.limits.rows_affected_max.filter(|max| self.rows_affected > *max)?;
+        Some(CutoffReason::Affected { max, cascade_rows: facts.cascade_rows, holds_retry: false })
     }
 
-    /// Returns the number of rows changed so far, with their possible cascades.
+    /// Returns what the statement has changed so far, for the decision on its retry.
     #[must_use]
-    pub fn rows_changed(&self) -> u64 {
-        self.rows_affected
+    pub fn measurement(&self) -> WriteMeasurement {
+        let measured = self.measured.as_ref().map(|it| it.measurement.clone());
+        WriteMeasurement { rows: self.rows_affected, ..measured.unwrap_or_default() }
+    }
+
+    /// Returns the counts for the audit record, as JSON. At most [`ENTRIES_MAX`] tables are listed.
+    pub(super) fn recorded_counts(&self) -> Option<String> {
+        let counts = self.measured.as_ref()?.counts.as_ref()?;
+        let listed: BTreeMap<_, _> = counts.0.iter().take(ENTRIES_MAX).collect();
+        serde_json::to_string(&listed).ok()
     }
 }
 
@@ -139,13 +173,4 @@ pub(super) fn returns_rows(facts: &StatementFacts) -> bool {
         matches!(kind, K::Transaction | K::Set | K::Discard | K::Notify | K::Lock | K::Empty)
     };
     !facts.opaque.is_empty() || !facts.kinds.iter().all(silent)
-}
-
-/// Returns true if a statement changes rows and reports their number in its command tag. PREPARE
-/// alone changes nothing.
-pub fn changes_rows(facts: &StatementFacts) -> bool {
-    use writ_model::StatementKind as K;
-    let only_prepares = facts.statements == 1 && !facts.prepares.is_empty();
-    let changes = [K::Insert, K::Update, K::Delete, K::Merge, K::CopyIn];
-    !only_prepares && changes.iter().any(|k| facts.kinds.contains(k))
 }

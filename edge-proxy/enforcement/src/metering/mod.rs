@@ -2,5 +2,6 @@
 
 pub(crate) mod cutoff;
 pub(crate) mod meter;
+pub(crate) mod review;
 pub(crate) mod row_limit;
 pub(crate) mod session_usage;

@@ -110,20 +110,17 @@ impl ApprovedLimits {
         }));
     }
 
-    /// Completes a check with the server's counts after the statement, and the rows that the statement itself reported.
+    /// Completes a check with the rows that the server has counted, and those that the statement itself reported.
     pub fn complete_row_limit_check(
         &mut self,
         check: &mut RowCheck,
-        after: Option<RowCounts>,
+        changed: Option<&RowCounts>,
         reported: u64,
     ) {
-        let changed =
-            after.zip(check.counts_before.take()).map(|(after, before)| after.excess_over(&before));
-        let is_within = check.statement.limit.allows(changed.as_ref(), reported);
-        check.is_within_limit = Some(is_within);
-        if !is_within {
-            self.exceeded =
-                Some(Box::new((Arc::clone(&check.statement), changed.unwrap_or_default())));
+        check.is_within_limit = check.statement.limit.allows(changed, reported);
+        if !check.is_within_limit {
+            let counts = changed.cloned().unwrap_or_default();
+            self.exceeded = Some(Box::new((Arc::clone(&check.statement), counts)));
         }
     }
 }
@@ -132,15 +129,5 @@ impl ApprovedLimits {
 #[derive(Debug)]
 pub struct RowCheck {
     pub(super) statement: Arc<LimitedStatement>,
-    /// The server's counts of changed rows before the statement.
-    pub counts_before: Option<RowCounts>,
-    pub(super) is_within_limit: Option<bool>,
-}
-
-impl RowCheck {
-    /// Returns true until [`ApprovedLimits::complete_row_limit_check`] is called.
-    #[must_use]
-    pub fn is_pending(&self) -> bool {
-        self.is_within_limit.is_none()
-    }
+    pub(super) is_within_limit: bool,
 }

@@ -8,7 +8,7 @@ use writ_model::facts::CursorUse;
 use writ_model::{Limits, StatementFacts, Timestamp};
 
 use crate::decision::EngineDecision;
-use crate::metering::meter::{MeterStage, StatementMeter, changes_rows, returns_rows};
+use crate::metering::meter::{MeterStage, StatementMeter, returns_rows};
 use crate::metering::row_limit::{LimitedStatement, RowCheck, RowLimit};
 use crate::recording::RunningStatement;
 use crate::usage::Budgets;
@@ -33,6 +33,8 @@ pub struct SessionUsage<S> {
     pub is_cancelling: bool,
     /// True if rows are counted because a rule depends on usage over time.
     pub is_counting: bool,
+    /// True for a user's dump tool, until it runs a statement that may write.
+    pub(crate) is_dump: bool,
     /// The rows sent to the client while `is_counting` was true.
     pub rows_seen: u64,
     rows_charged: u64,
@@ -79,6 +81,12 @@ impl<S: Default> SessionUsage<S> {
         self.meter
             .as_ref()
             .is_some_and(|meter| meter.number == number && meter.has_exhausted_budget)
+    }
+
+    /// Returns the measured rows of statement `number` for its audit record.
+    #[inline]
+    pub(crate) fn recorded_counts(&self, number: u64) -> Option<String> {
+        self.meter.as_ref().filter(|meter| meter.number == number)?.recorded_counts()
     }
 
     /// Stops metering statement `number`, and adds its counts to its cursors.
@@ -161,7 +169,7 @@ impl<S: Default> SessionUsage<S> {
         portal: Option<&[u8]>,
     ) -> bool {
         (limits.needs_output_counting() && returns_rows(facts))
-            || (limits.rows_affected_max.is_some() && changes_rows(facts))
+            || (limits.rows_affected_max.is_some() && facts.changes_rows())
             || (!self.cursors.is_empty() && self.cursors_used_by(facts, portal).next().is_some())
     }
 
@@ -188,11 +196,9 @@ impl<S: Default> SessionUsage<S> {
     ) {
         let facts = &run.decision.facts;
         let mut limits = run.decision.policy.limits.clone();
-        let check = approved.filter(|_| changes_rows(facts)).map(|it| RowCheck {
-            statement: Arc::clone(it),
-            counts_before: None,
-            is_within_limit: None,
-        });
+        let check = approved
+            .filter(|_| facts.changes_rows())
+            .map(|it| RowCheck { statement: Arc::clone(it), is_within_limit: false });
         if let Some(RowLimit::Template(template)) = approved.map(|it| &it.limit) {
             limits.rows_max = tighter_limit(limits.rows_max, Some(template.terms.rows_max));
             portal.into_iter().for_each(|portal| self.open_cursor(portal, &limits, false));
@@ -220,6 +226,7 @@ impl<S: Default> SessionUsage<S> {
             has_exhausted_budget: false,
             engine: S::default(),
             check,
+            measured: None,
         }));
     }
 

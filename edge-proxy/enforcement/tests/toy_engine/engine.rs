@@ -107,6 +107,7 @@ impl<J: Journal> ToySession<'_, J> {
             touched_columns: [].into(),
             redact_binds: false,
             may_sync_at_commit: false,
+            is_measured: false,
             disclosure: None,
         })
     }
@@ -117,8 +118,8 @@ impl<J: Journal> ToySession<'_, J> {
         let usage = &mut self.enforcer.usage;
         usage.set_usage_counting(true);
         let meter = usage.meter.as_mut()?;
-        if changes_rows(facts) {
-            return meter.on_rows_changed(facts, (run.rows, 0), false, budgets, self.now);
+        if facts.changes_rows() {
+            return meter.on_rows_changed(facts, (run.rows, 0), budgets, self.now);
         }
         (0..run.rows).find_map(|_| {
             let excess = meter.on_row(1);

@@ -117,6 +117,16 @@ pub(super) fn screening_of(
     Some(rules).filter(|it| !it.masked_tags.is_empty())
 }
 
+/// An account statement has its password after IDENTIFIED BY, or as a hash.
+fn may_have_password(facts: &writ_model::StatementFacts) -> bool {
+    [StatementKind::Role, StatementKind::Grant].iter().any(|it| facts.kinds.contains(it))
+}
+
+/// Returns true if the server reports the rows that a statement changes. It reports none for a function.
+fn has_row_count(facts: &writ_model::StatementFacts) -> bool {
+    facts.changes_rows() && !facts.kinds.contains(&StatementKind::Explain)
+}
+
 impl MysqlDecision {
     pub(super) fn new(
         text: &[u8],
@@ -137,11 +147,8 @@ impl MysqlDecision {
         );
         let touched = touched_columns(&profile);
         let redacts_record = request.policy.policies.redacts_record(&policy.rules);
-        // An account statement has its password after IDENTIFIED BY, or as a hash.
-        let names_accounts =
-            [StatementKind::Role, StatementKind::Grant].iter().any(|it| facts.kinds.contains(it));
         let redact_binds = redacts_record
-            || names_accounts
+            || may_have_password(facts)
             || may_copy_sensitive(&policy, facts)
             || may_involve_sensitive_columns(&touched, facts);
         if !redacts_record {
@@ -160,6 +167,8 @@ impl MysqlDecision {
                 .literals()
                 .any(|it| contains_any(&decode_hex_literal(it), &insertable_masks));
         let disclosure = indexed.and_then(|scope| plan_disclosures(scope, &analysis, request));
+        let is_measured =
+            has_row_count(facts) && request.policy.measures_changes(facts, &policy.limits);
         Self {
             has_exact_origins: analysis.column_flows.is_some(),
             has_redacted_literal: replaces_screened && analysis.literals().any(looks_redacted),
@@ -175,6 +184,7 @@ impl MysqlDecision {
                 sqlstate,
                 touched_columns: touched.into(),
                 may_sync_at_commit: false,
+                is_measured,
                 disclosure,
                 redact_binds,
             },

@@ -14,14 +14,17 @@ use writ_decision::{
 };
 use writ_enforcement::disclosure::DisclosureScope;
 use writ_enforcement::profile::encode_decision_inputs;
-use writ_enforcement::{Authorization, ConnectingClient, DecisionVersion, EngineDecision};
+use writ_enforcement::{
+    Authorization, ConnectingClient, DecisionVersion, EngineDecision, WriteReview,
+};
 use writ_model::config::{LoginKind, StaleConfigAction, policy_digest};
 use writ_model::facts::WriteExtent;
+use writ_model::facts::measurement::WriteMeasurement;
 use writ_model::limits::SessionTerms;
 use writ_model::sqlstate::{self, SqlState};
 use writ_model::{
-    BasisDigest, ColumnMasks, ColumnRef, Decision, Denial, Relation, RelationUse, SessionChannel,
-    StatementFacts, StatementKind, Timestamp, Verdict,
+    BasisDigest, ColumnMasks, ColumnRef, Decision, Denial, DurationMs, Relation, RelationUse,
+    SessionChannel, StatementFacts, StatementKind, Timestamp, Verdict,
 };
 use writ_mysql::{NameScope, StatementAnalysis};
 use writ_policy::RequestContext;
@@ -54,6 +57,8 @@ pub struct MysqlGate {
     disclosures: OnceLock<Option<Box<DisclosureScope>>>,
     /// The account that the session connects with (E9).
     login: LoginKind,
+    /// The limit on the wait for a lock, as of the login.
+    pub(crate) lock_timeout: Option<DurationMs>,
     timed: TimedInputs,
     /// Increases whenever an input to decisions changes.
     version: u64,
@@ -107,6 +112,7 @@ impl MysqlGate {
             masks,
             disclosures: OnceLock::new(),
             login: LoginKind::Main,
+            lock_timeout: terms.lock_timeout,
             timed: TimedInputs::default(),
             version: 0,
             by_facts: HashMap::default(),
@@ -191,18 +197,21 @@ impl MysqlGate {
         MysqlRequest { policy, database: &self.state.tables, names, masks: &self.masks }
     }
 
-    /// Decides a statement. `rows_undone` is the number of rows that it changed in a run that was rolled back.
+    /// Decides a statement. `undone` is what it changed in a run that was rolled back.
     pub(crate) fn decide(
         &mut self,
         text: &[u8],
         names: &NameScope,
-        rows_undone: Option<u64>,
+        undone: Option<&WriteMeasurement>,
         now: Timestamp,
     ) -> Arc<MysqlDecision> {
+        let rows_undone = undone.map(|it| it.rows);
         let context = RequestContext { rows_undone, ..self.authorization.request_context(now) };
         let request = self.request(&context, names);
         let (mut details, mut added) = (FactDetails::default(), None);
         let mut outcome = request.decide(text, |facts| {
+            let corrected = undone.and_then(|it| it.correct_facts(facts));
+            let facts = corrected.as_ref().unwrap_or(facts);
             let known = self.by_facts.get(facts).filter(|_| rows_undone.is_none()).cloned();
             let entry =
                 known.unwrap_or_else(|| added.insert(self.evaluate(&request, facts)).clone());
@@ -223,6 +232,21 @@ impl MysqlGate {
             self.by_facts.insert(StatementFacts::clone(&decision.facts), entry);
         }
         decision
+    }
+
+    /// Decides a write again if it has changed more than its facts say.
+    pub(crate) fn review_write(
+        &self,
+        decision: &MysqlDecision,
+        measurement: WriteMeasurement,
+        undone: Option<&WriteMeasurement>,
+        now: Timestamp,
+    ) -> WriteReview {
+        WriteReview::new(decision, measurement, |facts| {
+            let rows_undone = undone.map(|it| it.rows);
+            let context = RequestContext { rows_undone, ..self.authorization.request_context(now) };
+            self.request(&context, &NameScope::default()).evaluate_policy(facts)
+        })
     }
 
     fn evaluate(

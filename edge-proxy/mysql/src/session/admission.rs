@@ -296,7 +296,7 @@ impl MysqlSession {
     pub(super) fn refuse(&mut self, mut run: Run, cx: &mut MysqlStep<'_>) -> bool {
         self.enforcer.throttle.end_request();
         if let Some(error) = run.refusal.as_deref_mut() {
-            self.explain_retry(error, &run.decision);
+            super::retry::explain_retry(self.latest_request.as_deref(), error, &run.decision);
             self.send_error(error, cx);
         }
         self.record_outcome(&run, false, cx);
@@ -315,8 +315,8 @@ impl MysqlSession {
         else {
             return None;
         };
-        if let Some(rows) = request.rows_undone {
-            return Some(RowEstimate::Counted(rows));
+        if let Some(undone) = &request.undone {
+            return Some(RowEstimate::Counted(undone.rows));
         }
         let (_, decision) = request.decided.as_ref()?;
         let facts = &decision.facts;
@@ -333,13 +333,12 @@ impl MysqlSession {
         {
             return None;
         }
-        let values = request.values().map_or(&[][..], |it| &it.texts);
         let database = self.default_database(request).map_or("", String::as_str);
         Some(RowEstimate::Planned(RowEstimateQuery::new(
             database,
             &self.server.settings.sql_mode,
             decision.forwarded_text(),
-            values,
+            request.values(),
         )))
     }
 
@@ -474,6 +473,11 @@ impl<'s> Engine for CurrentStatement<'s, '_> {
         {
             return HoldCheck::DropsNoData;
         }
+        if let Some(error) = super::retry::find_changed_parser_settings(self.session, self.request)
+        {
+            return HoldCheck::Refuse(error.with_decision(decision, None));
+        }
+
         let effects = &decision.session;
         if !(effects.uses_variables || effects.reads_earlier_values || effects.reads_session_values)
         {

@@ -34,6 +34,21 @@ impl Exchange {
     }
 }
 
+/// The reason for cancelling a statement.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CancelCause {
+    /// The client asked for it, or the session ends.
+    Request,
+    /// The statement has reached its `@statement_timeout`.
+    Timeout,
+}
+
+/// See [`writ_enforcement::Enforcer::is_doing_long_work`].
+#[must_use]
+pub fn is_doing_long_work(session: &MysqlSession) -> bool {
+    session.enforcer.is_doing_long_work(session.running_statement().map(|run| &**run.decision))
+}
+
 impl MysqlSession {
     pub(super) fn cancel_on_server(&mut self, cx: &mut MysqlStep<'_>) {
         self.cancels_in_flight += 1;
@@ -46,10 +61,15 @@ impl MysqlSession {
     }
 
     /// Cancels the statement that is running or waiting, if there is one.
-    pub fn on_cancel(&mut self, cx: &mut MysqlStep<'_>) {
+    pub fn on_cancel(&mut self, cause: CancelCause, cx: &mut MysqlStep<'_>) {
         match &mut self.phase {
             SessionPhase::Exchanging(exchange) if exchange.is_awaiting(ExchangeStep::Statement) => {
-                exchange.is_cancelled = true;
+                match (cause, &mut exchange.run) {
+                    (CancelCause::Timeout, Some(run)) => run.has_timed_out = true,
+                    (CancelCause::Timeout | CancelCause::Request, _) => {
+                        exchange.is_cancelled = true
+                    }
+                }
                 self.cancel_on_server(cx);
             }
             SessionPhase::Admitting(request) => {
@@ -85,7 +105,7 @@ impl MysqlSession {
             RequestForm::Query | RequestForm::Prepare => RequestForm::Query,
         };
         let mut copy = StatementRequest {
-            rows_undone: request.rows_undone,
+            undone: request.undone.clone(),
             ..StatementRequest::new(Arc::clone(&request.text), form)
         };
         if let Err(reason) = self.gate.refresh(cx.now) {
@@ -123,7 +143,7 @@ impl MysqlSession {
         if !must_wait {
             self.end(&error, reason, cx);
         } else if self.closing.replace(Box::new((error, reason))).is_none() {
-            self.on_cancel(cx);
+            self.on_cancel(CancelCause::Request, cx);
         }
         must_wait
     }
@@ -203,7 +223,9 @@ impl MysqlSession {
             (Some(held), _) => SessionState::Held { request: held.id().cloned() },
             (_, Some(_)) if self.enforcer.admission.is_pending() => SessionState::Recording,
             (_, Some(run)) => SessionState::Running { forwarded_at: run.started },
-            _ if self.server.status & IN_TRANSACTION != 0 => SessionState::InTransaction,
+            _ if self.server.status & IN_TRANSACTION != 0 || self.server.has_table_locks => {
+                SessionState::InTransaction
+            }
             _ => SessionState::Idle,
         };
         let mut text = String::new();

@@ -148,7 +148,10 @@ impl MysqlSession {
         self.server.has_table_locks = false;
         let read_only =
             self.gate.authorization().is_read_only().then_some(ExchangeStep::MakeReadOnly);
-        let steps = [ExchangeStep::Command(command::RESET_CONNECTION)].into_iter().chain(read_only);
+        let steps = [ExchangeStep::Command(command::RESET_CONNECTION)]
+            .into_iter()
+            .chain(read_only)
+            .chain(self.gate.lock_timeout.map(ExchangeStep::CapLockTimeout));
         self.phase = Exchange::without_statement(steps.chain([ExchangeStep::ReadSettings]));
     }
 

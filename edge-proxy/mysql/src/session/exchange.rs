@@ -7,18 +7,16 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::{Buf, BytesMut};
-use writ_enforcement::{
-    DiagnosticMessage, EndReason, EngineDecision, Permit, PreparePermit, changes_rows,
-};
+use writ_enforcement::{DiagnosticMessage, EndReason, EngineDecision, Permit, PreparePermit};
 use writ_model::facts::{SessionEffect, ValueRetention};
-use writ_model::{ColumnRef, StatementKind, sqlstate};
+use writ_model::{ColumnRef, DurationMs, StatementKind, sqlstate};
 use writ_mysql::catalog::MysqlCatalog;
 
-use super::{MysqlSession, RequestForm, Run, SessionPhase, StatementRequest};
+use super::{MysqlSession, RequestForm, Run, SessionPhase, StatementRequest, measurement};
 use crate::disclosure::{DisclosureReader, ReplyForm};
 use crate::outbox::{MysqlEffect, MysqlStep};
 use crate::screening::{ResultScreen, ScreenedColumns};
-use crate::settings::{READ_ONLY_STATEMENT, SETTINGS_QUERY};
+use crate::settings::{READ_ONLY_STATEMENT, SETTINGS_QUERY, lock_timeout_statement};
 use crate::wire::command;
 use crate::wire::packet::{PACKET_BYTES_MAX, PacketError, put_packet, read_packet};
 use crate::wire::reply::{ReplyReader, clear_plan_flags, set_transaction_flags};
@@ -43,6 +41,8 @@ pub(super) enum ExchangeStep {
     Rollback,
     RollbackToSavepoint,
     MakeReadOnly,
+    /// Undoes a change of the lock timeouts, as far as it exceeds this limit.
+    CapLockTimeout(DurationMs),
     ReadSettings,
     RestoreSettings,
     /// Finds out whether a deployment's statement would discard data.
@@ -158,9 +158,11 @@ impl MysqlSession {
                 .extend((!decision.session.shows_triggers).then_some(ExchangeStep::Commit));
             exchange.steps.push_back(ExchangeStep::UseMainLogin);
         }
-        if self.enforcer.usage.needs_meter(facts, &decision.policy.limits, None) {
+        if decision.is_measured
+            || self.enforcer.usage.needs_meter(facts, &decision.policy.limits, None)
+        {
             self.enforcer.start_meter(&run, None, self.gate.authorization().accounts(), cx.now);
-            if changes_rows(facts) && !facts.uncounted_changes && !moves {
+            if measurement::may_need_undo(&decision) && !moves {
                 exchange.steps.push_back(ExchangeStep::Savepoint);
             }
         }
@@ -302,6 +304,7 @@ impl MysqlSession {
             ExchangeStep::Rollback => query(b"ROLLBACK AND NO CHAIN NO RELEASE"),
             ExchangeStep::RollbackToSavepoint => query(b"ROLLBACK TO SAVEPOINT writ_row_limit"),
             ExchangeStep::MakeReadOnly => query(READ_ONLY_STATEMENT.as_bytes()),
+            ExchangeStep::CapLockTimeout(max) => query(lock_timeout_statement(max).as_bytes()),
             ExchangeStep::ReadSettings => query(SETTINGS_QUERY.as_bytes()),
             ExchangeStep::RestoreSettings => {
                 query(self.server.settings.restoring_statement().as_bytes())

@@ -7,6 +7,7 @@ mod closing;
 mod commands;
 mod exchange;
 mod masked_values;
+mod measurement;
 mod replies;
 mod retry;
 
@@ -17,9 +18,11 @@ use bytes::BytesMut;
 use writ_audit::SessionProfile;
 use writ_enforcement::throttle::rate_limit::TokenBucket;
 use writ_enforcement::{DecisionVersion, DiagnosticMessage, EndReason, Enforcer, RunningStatement};
+use writ_model::facts::measurement::WriteMeasurement;
 use writ_model::{ColumnRef, Timestamp};
 use writ_mysql::NameScope;
 
+pub use self::closing::{CancelCause, is_doing_long_work};
 use self::exchange::Exchange;
 pub use self::retry::RequestDetails;
 use crate::gate::MysqlGate;
@@ -50,8 +53,8 @@ struct StatementRequest {
     text: Arc<[u8]>,
     form: RequestForm,
     decided: Option<VersionedDecision>,
-    /// The rows that it changed in a run that exceeded a limit and was rolled back.
-    rows_undone: Option<u64>,
+    /// What it changed in a run that was rolled back for that reason.
+    undone: Option<WriteMeasurement>,
     /// True once the catalog was read again for its sake.
     has_reloaded: bool,
     /// The data check that has run for it, and whether it found no data.
@@ -65,7 +68,7 @@ impl StatementRequest {
             text,
             form,
             decided: None,
-            rows_undone: None,
+            undone: None,
             has_reloaded: false,
             data_check: None,
             wait: admission::ApprovalWait::default(),
@@ -89,6 +92,8 @@ struct PreparedStatement {
     server_id: u32,
     /// The default database and the character set when it was prepared. The server keeps both for it.
     scope: (Option<String>, bool),
+    /// See [`ReaderSettings::parser_settings`].
+    parser_settings: [String; 2],
     decided: Option<VersionedDecision>,
     parameters: ParameterState,
 }
@@ -349,11 +354,11 @@ impl MysqlSession {
         let decision = self.gate.decide(
             &request.text,
             own_names.as_ref().unwrap_or(&self.server.names),
-            request.rows_undone,
+            request.undone.as_ref(),
             now,
         );
         request.decided = Some((version, Arc::clone(&decision)));
-        if let Some(prepared) = prepared.filter(|_| request.rows_undone.is_none()) {
+        if let Some(prepared) = prepared.filter(|_| request.undone.is_none()) {
             prepared.decided.clone_from(&request.decided);
         }
         decision

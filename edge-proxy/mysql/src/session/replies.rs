@@ -3,19 +3,22 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use writ_enforcement::{CutoffReason, DiagnosticMessage, EndReason, EngineDecision, changes_rows};
+use writ_enforcement::{DiagnosticMessage, EndReason, EngineDecision};
 use writ_model::facts::SessionEffect;
-use writ_model::{Verdict, sqlstate};
+use writ_model::sqlstate;
 
 use super::commands::close_on_server;
 use super::exchange::{Exchange, ExchangeStep, SessionFailure, UndoScope, invalid_reply_failure};
 use super::{MysqlSession, PreparedStatement, RequestForm};
 use crate::gate::state::DdlProgress;
 use crate::outbox::MysqlStep;
-use crate::settings::ReaderSettings;
+use crate::settings::{LOCK_TIMEOUT_VARIABLES, ReaderSettings};
 use crate::wire::error::ErrorPacket;
 use crate::wire::parameters::ParameterState;
 use crate::wire::reply::{AUTOCOMMIT, IN_TRANSACTION, ReplyPart, ReplyReader, parse_text_row};
+
+/// The SQLSTATE of a statement that `KILL QUERY` has stopped.
+const INTERRUPTED_SQLSTATE: &str = "70100";
 
 impl MysqlSession {
     /// Checks that no DDL of this edge has changed what a masked statement reads, between its decision and its reply (E3).
@@ -144,6 +147,7 @@ impl MysqlSession {
             if let Some(prepared) = self.prepared.get_mut(id) {
                 close_on_server(std::mem::replace(&mut prepared.server_id, server_id), cx);
                 prepared.sent = sent;
+                prepared.parser_settings = self.server.settings.parser_settings();
             }
             return;
         }
@@ -159,6 +163,7 @@ impl MysqlSession {
                 sent,
                 server_id,
                 scope,
+                parser_settings: self.server.settings.parser_settings(),
                 decided,
                 parameters: ParameterState::new(count),
             },
@@ -294,6 +299,11 @@ impl MysqlSession {
             }
             UndoScope::Savepoint | UndoScope::None => &[],
         });
+        if LOCK_TIMEOUT_VARIABLES.iter().any(|it| decision.facts.settings.contains(*it))
+            && !has_failed
+        {
+            exchange.steps.extend(self.gate.lock_timeout.map(ExchangeStep::CapLockTimeout));
+        }
         let effects = [
             (SessionEffect::Names, ExchangeStep::ReadSettings),
             (SessionEffect::Definitions, ExchangeStep::ReloadCatalog),
@@ -312,45 +322,14 @@ impl MysqlSession {
             self.gate.note_names_changed();
         }
     }
-
-    /// Applies the limits on changed rows. If policy holds a statement that exceeds them, it is admitted again at once,
-    /// because its client may be unable to repeat it in the same session.
-    fn check_changed_rows(&mut self, exchange: &mut Exchange, cx: &mut MysqlStep<'_>) {
-        let (Some(run), Some(request), Some(meter)) =
-            (&mut exchange.run, &mut exchange.request, &mut self.enforcer.usage.meter)
-        else {
-            return;
-        };
-        if exchange.undo == UndoScope::None
-            || run.error_code().is_some()
-            || !changes_rows(&run.decision.facts)
-        {
-            return;
-        }
-        let Some(cutoff) = meter.on_rows_changed(
-            &run.decision.facts,
-            (run.rows, 0),
-            false,
-            self.gate.authorization().accounts(),
-            cx.now,
-        ) else {
-            return;
-        };
-        run.refusal = Some(Box::new(cutoff.message(&run.decision)));
-        if matches!(cutoff, CutoffReason::Affected { .. })
-            && request.rows_undone.is_none()
-            && !exchange.has_sent_packets
-        {
-            (request.rows_undone, request.decided) = (Some(meter.rows_changed()), None);
-            exchange.runs_again =
-                matches!(self.decide(request, cx.now).policy.verdict, Verdict::Hold(_));
-        }
-    }
 }
 
 fn note_server_error(exchange: &mut Exchange, payload: &[u8]) {
     if let (Some(run), Some(error)) = (&mut exchange.run, ErrorPacket::parse(payload)) {
         run.note_error(error.sqlstate.as_bytes());
+        if error.sqlstate == INTERRUPTED_SQLSTATE {
+            run.note_cancelled_by_server();
+        }
     }
 }
 

@@ -3,8 +3,9 @@
 use writ_enforcement::DiagnosticMessage;
 use writ_model::{ApprovalStep, Verdict, sqlstate};
 
-use super::MysqlSession;
+use super::{MysqlSession, RequestForm, StatementRequest};
 use crate::gate::decision::MysqlDecision;
+use crate::wire::error::NEEDS_PREPARE;
 
 /// The facts about an approval request that only the control plane knows.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,28 +23,50 @@ impl MysqlSession {
     pub fn on_request_details(&mut self, details: Box<RequestDetails>) {
         self.latest_request = Some(details);
     }
+}
 
-    /// Rewords the error of a statement whose request stays open.
-    pub(super) fn explain_retry(&self, error: &mut DiagnosticMessage, decision: &MysqlDecision) {
-        let id = error
-            .decision
-            .as_ref()
-            .and_then(|it| it.request.as_ref())
-            .filter(|_| error.code == sqlstate::REFUSED);
-        let (Some(id), Verdict::Hold(terms)) = (id, &decision.policy.verdict) else { return };
-        let details = self.latest_request.as_ref().filter(|it| it.id == id.as_str());
-        let link = details.and_then(|it| it.link.clone());
-        let link = link.unwrap_or_else(|| format!("writ approvals show {id}"));
-        let needed = match (terms.confirm, ApprovalStep::describe_all(&terms.steps())) {
-            (true, _) => "a confirmation by the responsible user".to_owned(),
-            (false, approvers) => format!("an approval by {approvers}"),
-        };
-        error.message = format!("the statement did not run, because it needs {needed}: {link}");
-        error.hint = match details.and_then(|it| it.earlier_denial.as_ref()) {
-            Some(denial) => format!("this is a new request, because {denial}"),
-            None => {
-                format!("run it again, unchanged, once it is approved. Reason: {}", terms.reason)
-            }
-        };
-    }
+/// Refuses to hold a prepared statement that the server has read under other settings than an approver would see (C4).
+pub(super) fn find_changed_parser_settings(
+    session: &MysqlSession,
+    request: &StatementRequest,
+) -> Option<DiagnosticMessage> {
+    let RequestForm::Execute(id, _) = &request.form else { return None };
+    let has_changed =
+        session.prepared.get(id)?.parser_settings != session.server.settings.parser_settings();
+
+    has_changed.then(|| {
+        DiagnosticMessage::error(
+            NEEDS_PREPARE,
+            "the statement needs an approval, but sql_mode or the collation has changed since it was prepared",
+            "prepare it again",
+        )
+    })
+}
+
+/// Rewords the error of a statement whose request stays open.
+pub(super) fn explain_retry(
+    latest_request: Option<&RequestDetails>,
+    error: &mut DiagnosticMessage,
+    decision: &MysqlDecision,
+) {
+    let id = error
+        .decision
+        .as_ref()
+        .and_then(|it| it.request.as_ref())
+        .filter(|_| error.code == sqlstate::REFUSED);
+    let (Some(id), Verdict::Hold(terms)) = (id, &decision.policy.verdict) else { return };
+    let details = latest_request.filter(|it| it.id == id.as_str());
+    let link = details.and_then(|it| it.link.clone());
+    let link = link.unwrap_or_else(|| format!("writ approvals show {id}"));
+    let needed = match (terms.confirm, ApprovalStep::describe_all(&terms.steps())) {
+        (true, _) => "a confirmation by the responsible user".to_owned(),
+        (false, approvers) => format!("an approval by {approvers}"),
+    };
+    error.message = format!("the statement did not run, because it needs {needed}: {link}");
+    error.hint = match details.and_then(|it| it.earlier_denial.as_ref()) {
+        Some(denial) => format!("this is a new request, because {denial}"),
+        None => {
+            format!("run it again, unchanged, once it is approved. Reason: {}", terms.reason)
+        }
+    };
 }

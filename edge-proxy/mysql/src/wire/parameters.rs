@@ -89,6 +89,9 @@ impl ValueEncoding {
     }
 }
 
+/// The type codes of DECIMAL, whose values are sent as text.
+const DECIMAL_TYPES: [u8; 2] = [0, 246];
+
 /// The parameters of one prepared statement between its executions.
 #[derive(Debug, Default)]
 pub struct ParameterState {
@@ -107,6 +110,8 @@ pub struct BoundValues {
     encoded: Vec<u8>,
     /// Each value as text. `None` is NULL.
     pub(crate) texts: Vec<Option<Vec<u8>>>,
+    /// Whether each value has a numeric type. The server compares a number and a string in different ways.
+    numeric: Vec<bool>,
 }
 
 impl ParameterState {
@@ -130,6 +135,7 @@ impl ParameterState {
             self.types = fields.bytes(2 * count)?.to_vec();
         }
         let (mut values, mut texts) = (Vec::new(), Vec::with_capacity(count));
+        let mut numeric = Vec::with_capacity(count);
         for index in 0..self.count {
             let at = usize::from(index);
             let (code, flags) = (*self.types.get(2 * at)?, *self.types.get(2 * at + 1)?);
@@ -152,9 +158,17 @@ impl ParameterState {
                 }
                 (Some(value), _) => put_counted(&mut values, value),
             }
+            numeric.push(
+                matches!(encoding, ValueEncoding::Integer(_) | ValueEncoding::Float(_))
+                    || DECIMAL_TYPES.contains(&code),
+            );
             texts.push(value.and_then(|it| encoding.to_text(it, flags & 0x80 != 0)));
         }
-        Some(BoundValues { encoded: [&nulls[..], &[1], &self.types, &values].concat(), texts })
+        Some(BoundValues {
+            encoded: [&nulls[..], &[1], &self.types, &values].concat(),
+            texts,
+            numeric,
+        })
     }
 }
 
@@ -165,21 +179,40 @@ impl BoundValues {
         [&[command::STMT_EXECUTE][..], &id.to_le_bytes(), &[0, 1, 0, 0, 0], &self.encoded].concat()
     }
 
+    /// Returns each value as an SQL literal. `quote` writes a string.
+    pub(crate) fn literals(&self, quote: fn(&[u8]) -> String) -> Vec<String> {
+        let is_numeral = |text: &[u8]| {
+            !text.is_empty()
+                && text
+                    .strip_prefix(b"-")
+                    .unwrap_or(text)
+                    .iter()
+                    .all(|it| it.is_ascii_digit() || *it == b'.')
+        };
+        let literal = |(text, is_numeric): (&Option<Vec<u8>>, &bool)| match text {
+            None => "NULL".to_owned(),
+            Some(text) if *is_numeric && is_numeral(text) => {
+                String::from_utf8_lossy(text).into_owned()
+            }
+            Some(text) => quote(text),
+        };
+        self.texts.iter().zip(&self.numeric).map(literal).collect()
+    }
+
     /// Returns the values for an approver.
     pub fn describe(&self) -> String {
-        let describe = |(index, text): (usize, &Option<Vec<u8>>)| match text
-            .as_deref()
-            .map(|it| (std::str::from_utf8(it), it))
-        {
-            None => format!("?{} = NULL", index + 1),
-            Some((Ok(text), _)) => format!("?{} = '{}'", index + 1, text.replace('\'', "''")),
-            Some((Err(_), bytes)) => format!(
-                "?{} = x'{}'",
-                index + 1,
-                bytes.iter().map(|it| format!("{it:02x}")).collect::<String>()
-            ),
-        };
-        self.texts.iter().enumerate().map(describe).collect::<Vec<_>>().join(", ")
+        let literals = self.literals(|bytes| match std::str::from_utf8(bytes) {
+            Ok(text) => format!("'{}'", text.replace('\'', "''")),
+            Err(_) => {
+                format!("x'{}'", bytes.iter().map(|it| format!("{it:02x}")).collect::<String>())
+            }
+        });
+
+        let numbered = literals
+            .iter()
+            .zip(1..)
+            .map(|(literal, number): (_, usize)| format!("?{number} = {literal}"));
+        numbered.collect::<Vec<_>>().join(", ")
     }
 }
 

@@ -12,7 +12,7 @@ fn an_execution_is_forwarded_with_its_types_and_its_long_data() {
             &[&HEAD[..], &[0b100, 1, 1, 0, 253, 0, 8, 0], &[0xff, 2, b'a', b'\'']].concat(),
         )
         .expect("valid");
-    assert_eq!(first.describe(), "?1 = '-1', ?2 = 'a''', ?3 = NULL");
+    assert_eq!(first.describe(), "?1 = -1, ?2 = 'a''', ?3 = NULL");
     state.long_data.insert(1, b"a'".to_vec());
     let second = state.read_values(&[&HEAD[..], &[0b100, 0, 0xff]].concat()).expect("valid");
     assert_eq!(first, second);

@@ -183,7 +183,7 @@
       SELECT COALESCE(pg_catalog.json_agg(pg_catalog.json_build_array(
           t.tgrelid::pg_catalog.int8, t.tgfoid::pg_catalog.int8,
           CASE WHEN t.tgenabled OPERATOR(pg_catalog.=) 'D'::pg_catalog."char" THEN 0::pg_catalog.int2 ELSE t.tgtype END,
-          t.tgattr::pg_catalog.int2[]) ORDER BY t.oid), '[]'::pg_catalog.json)
+          t.tgattr::pg_catalog.int2[], t.tgdeferrable) ORDER BY t.oid), '[]'::pg_catalog.json)
       FROM pg_catalog.pg_trigger AS t WHERE NOT t.tgisinternal),
     'dependences', (
       SELECT COALESCE(pg_catalog.json_agg(pg_catalog.json_build_array(
@@ -211,10 +211,27 @@
           AND d.refclassid OPERATOR(pg_catalog.=) 1259::pg_catalog.oid
           AND d.refobjsubid OPERATOR(pg_catalog.>) 0
       ) AS s),
+    'ordering_indexes', (
+      SELECT COALESCE(pg_catalog.json_agg(pg_catalog.json_build_array(i.indrelid::pg_catalog.int8, c.relname, ARRAY(
+          SELECT k.k::pg_catalog.int4 FROM pg_catalog.unnest(i.indkey::pg_catalog.int2[]) WITH ORDINALITY AS k
+          WHERE k.ordinality OPERATOR(pg_catalog.<=) i.indnkeyatts::pg_catalog.int8
+          UNION
+          SELECT d.refobjsubid FROM pg_catalog.pg_depend AS d
+          WHERE i.indexprs IS NOT NULL AND d.classid OPERATOR(pg_catalog.=) 1259::pg_catalog.oid
+            AND d.objid OPERATOR(pg_catalog.=) i.indexrelid AND d.refobjid OPERATOR(pg_catalog.=) i.indrelid
+          ORDER BY 1)) ORDER BY i.indexrelid), '[]'::pg_catalog.json)
+      FROM pg_catalog.pg_index AS i
+      JOIN pg_catalog.pg_class AS c ON c.oid OPERATOR(pg_catalog.=) i.indexrelid
+      -- GIN and BRIN have only bitmap scans, which return rows in the table's order.
+      WHERE c.relam OPERATOR(pg_catalog.<>) ALL ('{2742,3580}'::pg_catalog.oid[])
+        AND (i.indnkeyatts OPERATOR(pg_catalog.>) 1::pg_catalog.int2 OR i.indpred IS NOT NULL)
+        AND i.indrelid OPERATOR(pg_catalog.>=) 16384::pg_catalog.oid
+        AND c.relpersistence OPERATOR(pg_catalog.<>) 't'::pg_catalog."char"
+        AND c.relnamespace OPERATOR(pg_catalog.<>) 99::pg_catalog.oid),
     'keys', (
       SELECT COALESCE(pg_catalog.json_agg(pg_catalog.json_build_array(
           s.relation::pg_catalog.int8, s.name, s.kind, s.attnums, s.referenced::pg_catalog.int8,
-          s.there, s.acts, s.sizes)), '[]'::pg_catalog.json)
+          s.there, s.acts)), '[]'::pg_catalog.json)
       FROM (
         SELECT i.indrelid AS relation, c.relname AS name,
           CASE WHEN i.indisexclusion THEN 'x'
@@ -232,7 +249,7 @@
               AND d.refclassid OPERATOR(pg_catalog.=) 1259::pg_catalog.oid
               AND d.refobjid OPERATOR(pg_catalog.=) i.indrelid
               AND d.refobjsubid OPERATOR(pg_catalog.>) 0) AS a) AS attnums,
-          0::pg_catalog.oid AS referenced, '[]'::pg_catalog.json AS there, false AS acts, NULL::pg_catalog.json AS sizes
+          0::pg_catalog.oid AS referenced, '[]'::pg_catalog.json AS there, false AS acts
         FROM pg_catalog.pg_index AS i
         JOIN pg_catalog.pg_class AS c ON c.oid OPERATOR(pg_catalog.=) i.indexrelid
         WHERE (i.indisunique OR i.indisexclusion)
@@ -242,30 +259,8 @@
         UNION ALL
         SELECT k.conrelid, k.conname, k.contype::pg_catalog.text, COALESCE(pg_catalog.to_json(k.conkey), '[]'::pg_catalog.json),
           k.confrelid, COALESCE(pg_catalog.to_json(k.confkey), '[]'::pg_catalog.json),
-          z.sizes IS NOT NULL, z.sizes
+          ARRAY[k.confdeltype, k.confupdtype] OPERATOR(pg_catalog.&&) '{c,n,d}'::pg_catalog."char"[]
         FROM pg_catalog.pg_constraint AS k
-        -- For keys that act: rows here and there, and how the first column's values are spread here.
-        LEFT JOIN LATERAL (
-          SELECT pg_catalog.json_build_array(
-              CASE WHEN c.reltuples OPERATOR(pg_catalog.>) 0::pg_catalog.float4 THEN c.reltuples::pg_catalog.float8
-                ELSE pg_catalog.pg_stat_get_live_tuples(c.oid)::pg_catalog.float8 END,
-              CASE WHEN r.reltuples OPERATOR(pg_catalog.>) 0::pg_catalog.float4 THEN r.reltuples::pg_catalog.float8
-                ELSE pg_catalog.pg_stat_get_live_tuples(r.oid)::pg_catalog.float8 END,
-              v.frequency, v.n_distinct) AS sizes
-          FROM pg_catalog.pg_class AS c
-          JOIN pg_catalog.pg_namespace AS n ON n.oid OPERATOR(pg_catalog.=) c.relnamespace
-          JOIN pg_catalog.pg_class AS r ON r.oid OPERATOR(pg_catalog.=) k.confrelid
-          LEFT JOIN pg_catalog.pg_attribute AS a ON a.attrelid OPERATOR(pg_catalog.=) c.oid
-            AND a.attnum OPERATOR(pg_catalog.=) k.conkey[1]
-          LEFT JOIN LATERAL (
-            SELECT pg_catalog.max(s.most_common_freqs[1]) AS frequency, pg_catalog.min(s.n_distinct) AS n_distinct
-            FROM pg_catalog.pg_stats AS s
-            WHERE s.schemaname OPERATOR(pg_catalog.=) n.nspname AND s.tablename OPERATOR(pg_catalog.=) c.relname
-              AND s.attname OPERATOR(pg_catalog.=) a.attname
-          ) AS v ON true
-          WHERE c.oid OPERATOR(pg_catalog.=) k.conrelid
-        ) AS z ON k.contype OPERATOR(pg_catalog.=) 'f'::pg_catalog."char"
-          AND ARRAY[k.confdeltype, k.confupdtype] OPERATOR(pg_catalog.&&) '{c,n,d}'::pg_catalog."char"[]
         WHERE k.contype OPERATOR(pg_catalog.=) ANY ('{f,c}'::pg_catalog."char"[])
           AND k.conrelid OPERATOR(pg_catalog.>=) 16384::pg_catalog.oid
         UNION ALL
@@ -276,7 +271,7 @@
               WHERE a.attrelid OPERATOR(pg_catalog.=) p.partrelid
                 AND a.attnum OPERATOR(pg_catalog.>) 0::pg_catalog.int2)
             ELSE pg_catalog.to_json(p.partattrs::pg_catalog.int2[]) END,
-          0::pg_catalog.oid, '[]'::pg_catalog.json, false, NULL
+          0::pg_catalog.oid, '[]'::pg_catalog.json, false
         FROM pg_catalog.pg_partitioned_table AS p
         WHERE p.partdefid OPERATOR(pg_catalog.<>) 0::pg_catalog.oid
       ) AS s),

@@ -6,7 +6,7 @@
 
 use serde::Deserialize;
 use writ_model::implicit_code::{
-    ColumnDependency, DefinitionVersions, FunctionBody, HookEvent, ImplicitCode,
+    ColumnDependency, DefinitionVersions, FunctionBody, HookEvent, ImplicitCode, OrderingIndex,
     RelationConstraint, RelationConstraintKind, RelationHook, UserCast, UserDomain, UserOperator,
 };
 
@@ -25,10 +25,12 @@ pub(super) struct ImplicitCodeJson {
     #[serde(default)]
     volatile_built_ins: Vec<u32>,
     #[serde(default)]
-    triggers: Vec<(u32, u32, u8, Vec<i16>)>,
+    triggers: Vec<(u32, u32, u8, Vec<i16>, bool)>,
     #[serde(rename = "dependences")]
     dependencies: Vec<(u32, i16, u32, i16)>,
     keys: Vec<KeyRow>,
+    #[serde(default)]
+    ordering_indexes: Vec<(u32, String, Vec<i16>)>,
     #[serde(default)]
     versions: VersionsJson,
 }
@@ -68,51 +70,17 @@ struct BodyRow(
 struct HookRow(u32, String, i16, u32, Option<String>);
 
 #[derive(Deserialize)]
-struct KeyRow(u32, String, String, Vec<i16>, u32, Vec<i16>, bool, Option<ForeignKeyStats>);
-
-/// The distribution of a foreign key's values, from `pg_class`, `pg_stats` and the row counters.
-#[derive(Deserialize)]
-struct ForeignKeyStats {
-    /// The number of rows in the referencing table.
-    rows: f64,
-    /// The number of rows in the referenced table.
-    referenced: f64,
-    /// The fraction of rows that have the most frequent value.
-    frequency: Option<f64>,
-    /// The number of distinct values. A negative number is a fraction of the row count.
-    distinct: Option<f64>,
-}
-
-/// Without statistics, a row is assumed to have this many times the average number of referencing
-/// rows.
-const DEFAULT_SKEW_FACTOR: f64 = 10.0;
-
-impl ForeignKeyStats {
-    /// Estimates the maximum number of rows that reference a single row.
-    fn max_rows_per_key(&self) -> u32 {
-        let rows = self.rows.max(0.0);
-        let on_average = match self.distinct {
-            Some(values) if values > 0.0 => Some(1.0 / values),
-            Some(share) if share < 0.0 => Some(1.0 / (-share * rows.max(1.0))),
-            _ => None,
-        };
-        let share = match (self.frequency, on_average) {
-            (Some(most), Some(average)) => most.max(average),
-            (one, other) => one.or(other).unwrap_or(DEFAULT_SKEW_FACTOR / self.referenced.max(1.0)),
-        };
-        // The cast saturates.
-        (rows * share.min(1.0)).ceil() as u32
-    }
-}
+struct KeyRow(u32, String, String, Vec<i16>, u32, Vec<i16>, bool);
 
 impl ImplicitCodeJson {
     pub(super) fn into_model(self) -> Result<ImplicitCode, CatalogError> {
         let mut triggers = std::collections::BTreeMap::<u32, Vec<_>>::new();
-        for (relation, function, kinds, columns) in self.triggers {
+        for (relation, function, kinds, columns, is_deferrable) in self.triggers {
             triggers.entry(relation).or_default().push(writ_model::implicit_code::TriggerEvents {
                 function,
                 kinds,
                 columns,
+                is_deferrable,
             });
         }
         Ok(ImplicitCode {
@@ -147,6 +115,11 @@ impl ImplicitCodeJson {
                 })
                 .collect(),
             keys: self.keys.into_iter().map(constraint_from_row).collect::<Result<_, _>>()?,
+            ordering_indexes: self
+                .ordering_indexes
+                .into_iter()
+                .map(|(relation, name, columns)| OrderingIndex { relation, name, columns })
+                .collect(),
             versions: versions_from_json(self.versions),
         })
     }
@@ -218,9 +191,7 @@ fn decode_trigger_args(hex: &str) -> Vec<String> {
 }
 
 fn constraint_from_row(row: KeyRow) -> Result<RelationConstraint, CatalogError> {
-    let KeyRow(relation, name, kind, columns, referenced, referenced_columns, has_action, spread) =
-        row;
-    let cascade_rows = spread.as_ref().map_or(0, ForeignKeyStats::max_rows_per_key);
+    let KeyRow(relation, name, kind, columns, referenced, referenced_columns, has_action) = row;
     let kind = match kind.as_str() {
         "p" => RelationConstraintKind::Primary,
         "u" => RelationConstraintKind::Unique,
@@ -238,7 +209,6 @@ fn constraint_from_row(row: KeyRow) -> Result<RelationConstraint, CatalogError> 
         referenced,
         referenced_columns,
         has_action,
-        cascade_rows,
     })
 }
 
@@ -258,21 +228,8 @@ mod tests {
     fn unknown_hook_event_or_constraint_kind_is_an_error() {
         assert!(hook_from_row(HookRow(1, "later".into(), 0, 2, None)).is_err());
         assert!(
-            constraint_from_row(KeyRow(1, "k".into(), "z".into(), vec![], 0, vec![], false, None))
+            constraint_from_row(KeyRow(1, "k".into(), "z".into(), vec![], 0, vec![], false))
                 .is_err()
         );
-    }
-
-    #[test]
-    fn foreign_key_fan_out_is_estimated_from_column_statistics() {
-        let each = |rows, referenced, frequency, distinct| {
-            ForeignKeyStats { rows, referenced, frequency, distinct }.max_rows_per_key()
-        };
-        assert_eq!(each(100_000.0, 10.0, Some(0.9), Some(10.0)), 90_000);
-        assert_eq!(each(100_000.0, 50_000.0, None, Some(-0.5)), 2);
-        assert_eq!(each(100_000.0, 100_000.0, None, Some(-1.0)), 1);
-        assert_eq!(each(4_000.0, 1_000.0, None, None), 40, "nobody has analysed it");
-        assert_eq!(each(4_000.0, 2.0, None, None), 4_000, "not more than there are");
-        assert_eq!(each(-1.0, -1.0, None, None), 0);
     }
 }

@@ -178,7 +178,8 @@ SELECT pg_catalog.concat_ws(' ',
     JOIN pg_catalog.pg_class AS c ON c.oid OPERATOR(pg_catalog.=) i.indexrelid
     WHERE i.indexrelid OPERATOR(pg_catalog.>=) 16384::pg_catalog.oid
       AND i.indrelid OPERATOR(pg_catalog.>=) 16384::pg_catalog.oid
-      AND (i.indisunique OR i.indisexclusion OR i.indexprs IS NOT NULL)
+      AND (i.indisunique OR i.indisexclusion OR i.indexprs IS NOT NULL OR i.indpred IS NOT NULL
+        OR i.indnkeyatts OPERATOR(pg_catalog.>) 1::pg_catalog.int2)
       AND c.relnamespace OPERATOR(pg_catalog.<>) 99::pg_catalog.oid
       AND c.relpersistence OPERATOR(pg_catalog.<>) 't'::pg_catalog."char"),
   (SELECT pg_catalog.concat_ws(':', pg_catalog.count(*), pg_catalog.sum(pg_catalog.hashtextextended(

@@ -10,7 +10,7 @@ pub use writ_sql::{DryRunObstacle, fill_template};
 
 use crate::gate::PostgresDecision;
 
-/// A query for the rows that this connection has changed, for [`parse_row_counts`]. The counts can
+/// A query for the rows of permanent tables that this connection has changed, for [`parse_row_counts`]. The counts can
 /// include earlier transactions, so only the difference between two readings in one transaction has a
 /// meaning. Every name is qualified, because the query runs in clients' sessions.
 pub const ROW_COUNTS_QUERY: &str = "SELECT pg_catalog.current_setting('track_counts'), \
@@ -18,7 +18,7 @@ pub const ROW_COUNTS_QUERY: &str = "SELECT pg_catalog.current_setting('track_cou
     FROM (SELECT c.oid::pg_catalog.int8, pg_catalog.pg_stat_get_xact_tuples_inserted(c.oid), \
     pg_catalog.pg_stat_get_xact_tuples_updated(c.oid), pg_catalog.pg_stat_get_xact_tuples_deleted(c.oid) \
     FROM pg_catalog.pg_class c WHERE c.relkind OPERATOR(pg_catalog.=) 'r' \
-    AND c.oid OPERATOR(pg_catalog.>=) '16384') t (o, i, u, d) \
+    AND c.relpersistence OPERATOR(pg_catalog.<>) 't' AND c.oid OPERATOR(pg_catalog.>=) '16384') t (o, i, u, d) \
     WHERE (i OPERATOR(pg_catalog.+) u OPERATOR(pg_catalog.+) d) OPERATOR(pg_catalog.>) '0'";
 
 /// Runs the deferred constraints and triggers, whose errors and writes belong to a statement's effect.
@@ -27,8 +27,15 @@ pub const RUN_DEFERRED_CONSTRAINTS_SQL: &str = "SET CONSTRAINTS ALL IMMEDIATE";
 /// The most levels of partitioning that are followed.
 const PARTITION_DEPTH_MAX: usize = 32;
 
-/// Parses the row of [`ROW_COUNTS_QUERY`]. A partition counts as its topmost parent. Returns `None` if
-/// the server does not count rows.
+/// Returns the name under which a table's rows are counted. A partition counts as its topmost parent.
+pub(crate) fn counted_table_name(oid: u32, catalog: &Catalog) -> String {
+    let table = catalog.relation_by_oid(oid);
+    let parents = std::iter::successors(table, |it| catalog.relation_by_oid(*it.parents.first()?));
+    let root = parents.take(PARTITION_DEPTH_MAX).last();
+    root.map_or_else(|| format!("oid_{oid}"), |it| format!("{}.{}", it.schema, it.name))
+}
+
+/// Parses the row of [`ROW_COUNTS_QUERY`]. Returns `None` if the server does not count rows.
 #[must_use]
 pub fn parse_row_counts(row: &[Option<&[u8]>], catalog: &Catalog) -> Option<RowCounts> {
     let [Some(b"on"), list] = row else { return None };
@@ -37,12 +44,7 @@ pub fn parse_row_counts(row: &[Option<&[u8]>], catalog: &Catalog) -> Option<RowC
     let numbers: Vec<u64> = numbers.map(|number| number.parse().ok()).collect::<Option<_>>()?;
     let mut counts = RowCounts::default();
     for [oid, inserted, updated, deleted] in numbers.as_chunks().0 {
-        let table = catalog.relation_by_oid(u32::try_from(*oid).ok()?);
-        let parents =
-            std::iter::successors(table, |it| catalog.relation_by_oid(*it.parents.first()?));
-        let root = parents.take(PARTITION_DEPTH_MAX).last();
-        let name =
-            root.map_or_else(|| format!("oid_{oid}"), |it| format!("{}.{}", it.schema, it.name));
+        let name = counted_table_name(u32::try_from(*oid).ok()?, catalog);
         let known = counts.0.entry(name).or_default();
         *known = RowChanges {
             inserted: known.inserted.saturating_add(*inserted),

@@ -9,7 +9,11 @@ use std::sync::{Arc, OnceLock};
 use writ_audit::EncodedStatement;
 pub use writ_decision::MaskingEffect;
 use writ_decision::needs_only_label_rewrite;
-use writ_enforcement::{Budgets, DecisionVersion, EngineDecision, StatementDecision, StopRequest};
+use writ_enforcement::{
+    Budgets, DecisionVersion, EngineDecision, StatementDecision, StopRequest, WriteReview,
+};
+use writ_model::approval::impact::RowCounts;
+use writ_model::facts::measurement::WriteMeasurement;
 use writ_model::mask::ColumnMask;
 use writ_model::sqlstate::SqlState;
 use writ_model::{BasisDigest, Decision, DurationMs, StatementFacts, Timestamp};
@@ -191,6 +195,7 @@ impl PostgresDecision {
                 touched_columns: Arc::clone(&self.touched_columns),
                 redact_binds: self.redact_binds,
                 may_sync_at_commit: self.may_sync_at_commit,
+                is_measured: self.is_measured,
                 disclosure: self.disclosure.clone(),
             },
         }
@@ -461,9 +466,17 @@ pub trait Gate: DdlWatch + ApprovalSupport {
         rows: Option<u64>,
         now: Timestamp,
     ) -> Arc<PostgresDecision>;
-    /// Records that a statement exceeded its limit on changed rows and was rolled back. Returns
-    /// true if a retry would be held for approval.
-    fn note_rolled_back(&mut self, text: &[u8], rows: u64, now: Timestamp) -> bool;
+    /// Compares the rows that a statement has changed with its facts, and decides it again if they differ. `changed` is
+    /// `None` if the server does not count rows.
+    fn review_write(
+        &self,
+        decision: &PostgresDecision,
+        changed: Option<&RowCounts>,
+        now: Timestamp,
+    ) -> WriteReview;
+    /// Records that a statement was rolled back because of what it changed. Returns true if a retry would be held for
+    /// approval.
+    fn note_rolled_back(&mut self, text: &[u8], changes: WriteMeasurement, now: Timestamp) -> bool;
     /// Returns the detector that finds sensitive values in screened results.
     fn detector(&self) -> Option<&dyn ValueDetector>;
     /// Returns the values to redact from messages sent by code in the database. `None` forwards the

@@ -45,7 +45,7 @@ impl StatementEvaluator {
         let analysis = question.analyze(text);
         let mut answered = DecisionSource::default();
         let decided = question.decide_analyzed(text, &analysis, |facts| {
-            let (policy, from) = self.evaluate_policy(&question, facts);
+            let (policy, from) = self.evaluate_policy(&question, text.as_bytes(), facts);
             answered = from;
             policy
         });
@@ -139,7 +139,7 @@ impl StatementEvaluator {
         self.decide_on_facts(&outer.text, facts, Some(outer), &question, expected)
     }
 
-    fn request_context(
+    pub(super) fn request_context(
         &self,
         text: &[u8],
         expected: Option<Option<u64>>,
@@ -147,7 +147,7 @@ impl StatementEvaluator {
     ) -> RequestContext {
         RequestContext {
             rows_expected: expected.flatten(),
-            rows_undone: self.rolled_back_row_count(text),
+            rows_undone: self.rolled_back_changes(text).map(|it| it.rows),
             ..self.authorization.request_context(now)
         }
     }
@@ -176,8 +176,12 @@ impl StatementEvaluator {
     fn evaluate_policy(
         &self,
         question: &DecisionRequest<'_>,
+        text: &[u8],
         facts: &StatementFacts,
     ) -> (Decision, DecisionSource) {
+        let corrected = self.rolled_back_changes(text).and_then(|it| it.correct_facts(facts));
+        let facts = corrected.as_ref().unwrap_or(facts);
+
         if let Some(refusal) =
             self.refuse_if_stale(facts).or_else(|| self.misconfigured_role_refusal(question, facts))
         {
@@ -212,7 +216,7 @@ impl StatementEvaluator {
         question: &DecisionRequest<'_>,
         expected: Option<Option<u64>>,
     ) -> PostgresDecision {
-        let (answer, answered) = self.evaluate_policy(question, &facts);
+        let (answer, answered) = self.evaluate_policy(question, text, &facts);
         // A deployment's guard has read the SQL, which the facts do not replace.
         let guarded = outer.filter(|_| {
             question.policy.context.deployment().is_some()
@@ -272,6 +276,9 @@ impl StatementEvaluator {
         decision.may_sync_at_commit = decision.policy.strict
             && !self.state.policies.demands_strict_audit(&decision.policy.rules)
             && writ_sql::is_undone_by_rollback(&decision.facts, question.catalog, question.names);
+        // A query string that controls its transaction is split, or else approved without a row limit.
+        decision.is_measured = !decision.facts.mixes_transaction_control()
+            && question.policy.measures_changes(&decision.facts, &decision.policy.limits);
         decision.inputs = inputs;
         decision.row_estimate = expected;
         if redacts {

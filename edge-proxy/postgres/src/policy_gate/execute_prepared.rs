@@ -23,7 +23,7 @@ pub(super) fn merge_facts(facts: &mut StatementFacts, other: &StatementFacts) {
         session,
         cursors,
         compares,
-        rows: RowsUse { upserts, has_returning, retention },
+        rows: RowsUse { upserts, is_unmeasurable, probes_index_order, has_returning, retention },
         uncounted_changes,
         ddl: DdlFacts { schemas, kinds: sorts, replaces, code, moves, creates: _ },
         // These describe the outer SQL, or took effect when the statement was prepared.
@@ -51,6 +51,8 @@ pub(super) fn merge_facts(facts: &mut StatementFacts, other: &StatementFacts) {
     facts.cursors.extend(cursors.iter().cloned());
     facts.compares.extend(compares.iter().cloned());
     facts.rows.upserts |= upserts;
+    facts.rows.is_unmeasurable |= is_unmeasurable;
+    facts.rows.probes_index_order |= probes_index_order;
     facts.rows.has_returning |= has_returning;
     facts.uncounted_changes |= uncounted_changes;
     facts.rows.retention = facts.rows.retention.max(*retention);

@@ -13,6 +13,7 @@ mod evaluation;
 mod execute_prepared;
 mod local_catalog;
 mod login_choice;
+mod measurement;
 mod recorded_inputs;
 mod redaction_rules;
 mod refresh;
@@ -43,11 +44,13 @@ use writ_decision::simulation::CATALOG_SNAPSHOT_QUERY;
 use writ_decision::{DecisionOutcome, SensitiveColumns, opaque_facts};
 pub use writ_decision::{hardening, override_bindings, sensitivity};
 use writ_enforcement::{
-    Authorization, Budgets, ConnectingClient, DecisionVersion, OwnSessionPredicate,
+    Authorization, Budgets, ConnectingClient, DecisionVersion, OwnSessionPredicate, WriteReview,
 };
+use writ_model::approval::impact::RowCounts;
 use writ_model::config::LoginKind;
 use writ_model::delegation::untrusted_text::UNTRUSTED_TEXT;
 use writ_model::facts::OpaqueReason;
+use writ_model::facts::measurement::WriteMeasurement;
 use writ_model::label::LabelText;
 use writ_model::sqlstate::SqlState;
 use writ_model::{
@@ -211,7 +214,7 @@ impl PolicyGate {
     /// Decides `text` without hints, from the cache if possible.
     #[inline]
     fn decide_cached(&mut self, text: &[u8], now: Timestamp) -> Arc<PostgresDecision> {
-        if self.evaluator.rolled_back_row_count(text).is_some() {
+        if self.evaluator.rolled_back_changes(text).is_some() {
             return Arc::new(self.evaluator.decide(text, None, now));
         }
         if let Some(decision) = self.evaluator.scope.get_by_text(text) {
@@ -233,8 +236,9 @@ impl PolicyGate {
         }
         self.evaluator.scope.cache_decision(&decision);
         // Opaque reasons quote the SQL, and an estimate applies to one SQL string, so neither is
-        // cached by shape.
+        // cached by shape. Whether a lock timeout is lowered depends on its value.
         if has_shape
+            && !decision.facts.settings.contains(writ_sql::LOCK_TIMEOUT)
             && decision.facts.opaque.is_empty()
             && !self.evaluator.state.policies.needs_row_estimates()
         {
@@ -266,12 +270,6 @@ impl StatementEvaluator {
 
     fn sensitive_columns(&self) -> &SensitiveColumns {
         self.local_catalog.as_ref().map_or(self.state.sensitive_column_set(), |own| &own.sensitive)
-    }
-
-    /// Returns the number of rows that `text` changed in an earlier run that was rolled back.
-    #[inline]
-    fn rolled_back_row_count(&self, text: &[u8]) -> Option<u64> {
-        self.earlier_statements.as_ref()?.rolled_back.rows_changed_by(text)
     }
 }
 
@@ -477,15 +475,24 @@ impl Gate for PolicyGate {
     ) -> Arc<PostgresDecision> {
         let decision = Arc::new(self.evaluator.decide(text, Some(rows), now));
         if !self.evaluator.embeds_session_label(&decision.facts)
-            && self.evaluator.rolled_back_row_count(text).is_none()
+            && self.evaluator.rolled_back_changes(text).is_none()
         {
             self.evaluator.scope.cache_by_text(&decision);
         }
         decision
     }
 
-    fn note_rolled_back(&mut self, text: &[u8], rows: u64, now: Timestamp) -> bool {
-        self.evaluator.earlier_statements.get_or_insert_default().rolled_back.record(text, rows);
+    fn review_write(
+        &self,
+        decision: &PostgresDecision,
+        changed: Option<&RowCounts>,
+        now: Timestamp,
+    ) -> WriteReview {
+        self.evaluator.review_write(decision, changed, now)
+    }
+
+    fn note_rolled_back(&mut self, text: &[u8], changes: WriteMeasurement, now: Timestamp) -> bool {
+        self.evaluator.earlier_statements.get_or_insert_default().rolled_back.record(text, changes);
         let waits = matches!(self.decide(text, now).policy.verdict, Verdict::Hold(_));
         if waits {
             // Force prepared statements with this SQL to be decided again.

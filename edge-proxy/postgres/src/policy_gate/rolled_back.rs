@@ -1,21 +1,24 @@
-//! Remembers statements that were rolled back for changing more rows than a limit allows. Policy
-//! can use the row count to hold a retry for approval.
+//! Remembers statements that were rolled back because of what they changed. A retry is decided
+//! on that measurement, so that policy can hold it for approval.
 
 use std::collections::VecDeque;
 
+use writ_model::facts::measurement::WriteMeasurement;
+
+use super::StatementEvaluator;
 use super::state::CACHED_TEXT_BYTES_MAX;
 
 /// The maximum number of statements to remember per session. The oldest is evicted first.
 const ROLLED_BACK_STATEMENTS_MAX: usize = 8;
 
-/// One session's rolled-back statements, with the number of rows that each changed.
+/// One session's rolled-back statements, with what each changed.
 #[derive(Debug, Default)]
-pub(super) struct RolledBackStatements(VecDeque<(Box<[u8]>, u64)>);
+pub(super) struct RolledBackStatements(VecDeque<(Box<[u8]>, WriteMeasurement)>);
 
 impl RolledBackStatements {
     /// Records the rows that `text` changed. SQL that is too long for the decision cache is
     /// ignored.
-    pub(super) fn record(&mut self, text: &[u8], rows: u64) {
+    pub(super) fn record(&mut self, text: &[u8], changes: WriteMeasurement) {
         self.forget(text);
         if text.len() > CACHED_TEXT_BYTES_MAX {
             return;
@@ -23,20 +26,28 @@ impl RolledBackStatements {
         if self.0.len() >= ROLLED_BACK_STATEMENTS_MAX {
             self.0.pop_front();
         }
-        self.0.push_back((text.into(), rows));
+        self.0.push_back((text.into(), changes));
     }
 
     pub(super) fn forget(&mut self, text: &[u8]) {
         self.0.retain(|(known, _)| **known != *text);
     }
 
-    /// Returns the number of rows that this exact SQL changed.
+    /// Returns what this exact SQL changed.
     #[inline]
-    pub(super) fn rows_changed_by(&self, text: &[u8]) -> Option<u64> {
+    pub(super) fn changes_of(&self, text: &[u8]) -> Option<&WriteMeasurement> {
         if self.0.is_empty() {
             return None;
         }
-        self.0.iter().find(|(known, _)| **known == *text).map(|(_, rows)| *rows)
+        self.0.iter().find(|(known, _)| **known == *text).map(|(_, changes)| changes)
+    }
+}
+
+impl StatementEvaluator {
+    /// Returns what `text` changed in an earlier run that was rolled back.
+    #[inline]
+    pub(super) fn rolled_back_changes(&self, text: &[u8]) -> Option<&WriteMeasurement> {
+        self.earlier_statements.as_ref()?.rolled_back.changes_of(text)
     }
 }
 
@@ -46,16 +57,17 @@ mod tests {
 
     #[test]
     fn only_the_newest_rolled_back_statements_are_remembered() {
+        let changes = |rows| WriteMeasurement { rows, ..WriteMeasurement::default() };
         let mut undone = RolledBackStatements::default();
         for n in 0..=ROLLED_BACK_STATEMENTS_MAX {
-            undone.record(n.to_string().as_bytes(), 7);
+            undone.record(n.to_string().as_bytes(), changes(7));
         }
-        undone.record(b"1", 8);
-        assert_eq!((undone.rows_changed_by(b"0"), undone.rows_changed_by(b"1")), (None, Some(8)));
+        undone.record(b"1", changes(8));
+        assert_eq!((undone.changes_of(b"0"), undone.changes_of(b"1")), (None, Some(&changes(8))));
         assert_eq!(undone.0.len(), ROLLED_BACK_STATEMENTS_MAX);
-        undone.record(&vec![b' '; CACHED_TEXT_BYTES_MAX + 1], 9);
+        undone.record(&vec![b' '; CACHED_TEXT_BYTES_MAX + 1], changes(9));
         assert_eq!(undone.0.len(), ROLLED_BACK_STATEMENTS_MAX);
         undone.forget(b"1");
-        assert_eq!(undone.rows_changed_by(b"1"), None);
+        assert_eq!(undone.changes_of(b"1"), None);
     }
 }

@@ -60,6 +60,7 @@ pub(super) fn build_decision(
             sqlstate,
             touched_columns: touched.into(),
             may_sync_at_commit: false,
+            is_measured: false,
             disclosure: None,
             redact_binds,
         },

@@ -6,7 +6,6 @@ use std::fmt::{self, Debug};
 
 use writ_model::implicit_code::{FunctionBody, RelationConstraint};
 
-/// Formats a constraint without its row count, which comes from statistics.
 pub(super) fn of_constraint(constraint: &RelationConstraint) -> impl Debug {
     let RelationConstraint {
         relation,
@@ -16,7 +15,6 @@ pub(super) fn of_constraint(constraint: &RelationConstraint) -> impl Debug {
         referenced,
         referenced_columns,
         has_action,
-        cascade_rows: _,
     } = constraint;
     fmt::from_fn(move |f| {
         f.debug_struct("RelationConstraint")
@@ -27,7 +25,6 @@ pub(super) fn of_constraint(constraint: &RelationConstraint) -> impl Debug {
             .field("referenced", referenced)
             .field("referenced_columns", referenced_columns)
             .field("acts", has_action)
-            .field("along", &0)
             .finish()
     })
 }

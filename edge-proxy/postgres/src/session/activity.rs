@@ -1,12 +1,13 @@
-//! A read-only snapshot of a session's activity, for operators.
+//! A session's current activity, for operators and for time limits.
 
 use writ_enforcement::{ActivitySnapshot, SessionState};
 
-use super::Session;
 use super::pooling::lease::ConnectionLease;
 use super::protocol::pending::PendingReply;
 use super::protocol::replies::TransactionStatus;
+use super::{Session, StepContext};
 use crate::gate::{Gate, PostgresDecision};
+use crate::outbox::Effect;
 use crate::session::PostgresEnforcer;
 use crate::session::protocol::replies::ReplyTracker;
 
@@ -19,6 +20,27 @@ impl<G: Gate> Session<G> {
         let shown = decision.and_then(redacted_sql_to_show);
         let text = shown.map_or_else(String::new, |text| truncate_text(text, text_bytes_max));
         ActivitySnapshot { state, statement_count: self.enforcer.recorder.statement_count(), text }
+    }
+
+    /// See [`writ_enforcement::Enforcer::is_doing_long_work`].
+    #[must_use]
+    pub fn is_doing_long_work(&self) -> bool {
+        let running =
+            self.protocol.replies.pending.iter().find_map(PendingReply::running_statement);
+        self.enforcer.is_doing_long_work(running.map(|run| &run.decision.common))
+    }
+
+    /// Cancels the running statement, because it has reached its `@statement_timeout`.
+    pub fn on_statement_timeout(&mut self, cx: &mut StepContext<'_>) {
+        let mut pending = self.protocol.replies.pending.iter_mut();
+        if let Some(
+            PendingReply::Query(run) | PendingReply::Execute(run) | PendingReply::Wrap(run),
+        ) = pending.find(|it| it.running_statement().is_some())
+        {
+            run.has_timed_out = true;
+            self.enforcer.usage.is_cancelling = true;
+            cx.out.effects.push(Effect::CancelUpstream);
+        }
     }
 }
 
@@ -46,6 +68,10 @@ fn current_activity<'s>(
         return (SessionState::WaitingForConnection, None);
     }
     let doing = match replies.transaction {
+        // The statements of a series keep their locks until Sync.
+        TransactionStatus::Idle if replies.awaits_sync && replies.series.has_written => {
+            SessionState::InTransaction
+        }
         TransactionStatus::Idle => SessionState::Idle,
         TransactionStatus::Open => SessionState::InTransaction,
         TransactionStatus::Failed => SessionState::FailedTransaction,

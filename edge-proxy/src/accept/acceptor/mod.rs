@@ -15,7 +15,8 @@ use writ_edge_postgres::{Session, SessionNames};
 use writ_enforcement::{CancelRequest, DiagnosticMessage};
 use writ_model::SessionChannel;
 use writ_model::config::{DatabaseEngine, LoginKind};
-use writ_model::sqlstate::{self};
+use writ_model::limits::SessionTerms;
+use writ_model::sqlstate;
 
 use crate::accept::authentication::{Authenticator, accepts_certificates};
 use crate::accept::handshake::{
@@ -64,6 +65,7 @@ struct AdmittedClient {
     main_login: Option<Box<MainLoginLink>>,
     greeting: ServerGreeting,
     profile: SessionProfile,
+    terms: SessionTerms,
     /// Dropped last, so that the connection closes before its place is free.
     login: AdmittedLogin,
 }
@@ -169,9 +171,15 @@ impl ClientAcceptor {
     ) -> Option<(Box<SessionTask>, RecordedSession)> {
         let (admitted, entered) =
             self.admit_or_refuse(&mut stream, &startup, &origin, &mut login).await?;
-        let AdmittedClient { gate, login: admitted, link, main_login, greeting: greeted, profile } =
-            admitted;
-        let terms = gate.session_limits_and_notices();
+        let AdmittedClient {
+            gate,
+            login: admitted,
+            link,
+            main_login,
+            greeting: greeted,
+            profile,
+            terms,
+        } = admitted;
         let greeting = greeting::encode_login_success_messages(
             &greeted.parameters,
             entered.registration.process_id,
@@ -269,8 +277,8 @@ impl ClientAcceptor {
             .login
             .admit(reserved, proven, (database, DatabaseEngine::Postgresql), origin.channel)
             .await?;
-        let (proven, served, asked) =
-            (&admitted.identity, &admitted.database, ClientParameters::read(startup)?);
+        let AdmittedLogin { identity: proven, database: served, .. } = &admitted;
+        let mut asked = ClientParameters::read(startup)?;
         let application = asked.application_name();
         let facts = (&principal, proven.sso_authentication_facts(), proven.delegation());
         let client =
@@ -288,6 +296,8 @@ impl ClientAcceptor {
         let own = (!is_pooled).then_some(&session);
         let label = served.database().label.label_for(&principal, own);
         let own_path = asked.sets_search_path();
+        let terms = gate.session_limits_and_notices();
+        terms.lock_timeout.into_iter().for_each(|max| asked.cap_lock_timeout(max));
         let mut parameters =
             asked.into_upstream_parameters(&principal, own, label.as_ref(), gate.is_read_only());
         parameters.extend(backend::principal_startup_parameters(&gate, &self.mask_key));
@@ -311,7 +321,7 @@ impl ClientAcceptor {
         backend::verify_server_reported_role(&gate, &database_role, served)?;
         gate.set_initial_name_resolution(&greeting.names, own_path);
         let profile = admitted.session_profile(origin, gate.actor(), application, database_role);
-        Ok(AdmittedClient { gate, login: admitted, link, main_login, greeting, profile })
+        Ok(AdmittedClient { gate, login: admitted, link, main_login, greeting, profile, terms })
     }
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use writ_edge_mysql::accounts::{AccountGrants, GRANTS_QUERY};
-use writ_edge_mysql::settings::{READ_ONLY_STATEMENT, ReaderSettings};
+use writ_edge_mysql::settings::{READ_ONLY_STATEMENT, ReaderSettings, lock_timeout_statement};
 use writ_edge_mysql::wire::handshake::{LoginRequest, UTF8MB4_COLLATION, capability};
 use writ_edge_mysql::{MysqlGate, MysqlSession, MysqlStateSource};
 use writ_enforcement::CancelRequest;
@@ -152,9 +152,9 @@ impl MysqlAcceptor {
         let attributes = attributes.map(|(name, value)| (name.to_owned(), value)).to_vec();
         let read_only = gate.authorization().is_read_only().then(|| READ_ONLY_STATEMENT.to_owned());
         let forwarded = LoginRequest { attributes, ..request.clone() };
+        let setup = [setup, read_only, terms.lock_timeout.map(lock_timeout_statement)];
         let (server, settings) =
-            connect_to_server((&database, gate.login_kind()), forwarded, [setup, read_only])
-                .await?;
+            connect_to_server((&database, gate.login_kind()), forwarded, setup).await?;
         trace.finish_step(LoginTraceStep::Connection);
         let registered = login.register_session(&admitted, &profile, CANCEL_KEY_BYTES)?;
         let (process_id, server_id) =
@@ -183,7 +183,7 @@ impl MysqlAcceptor {
 async fn connect_to_server(
     (served, login): (&DatabaseHandle, LoginKind),
     mut request: LoginRequest,
-    setup: [Option<String>; 2],
+    setup: [Option<String>; 3],
 ) -> Result<(MysqlConnection, ReaderSettings), ClientRefusal> {
     let entry = served.database();
     let failed = |reason: &dyn std::fmt::Display| {

@@ -4,7 +4,8 @@
 use writ_edge_postgres::can_change_sql_meaning;
 use writ_edge_postgres::wire::startup::StartupMessage;
 use writ_model::label::{APPLICATION_NAME, LabelText, sanitize_client_name};
-use writ_model::{PrincipalId, SessionId, sqlstate};
+use writ_model::{DurationMs, PrincipalId, SessionId, sqlstate};
+use writ_sql::{LOCK_TIMEOUT, is_timeout_within};
 
 use crate::refusal::ClientRefusal;
 
@@ -82,6 +83,13 @@ impl ClientParameters {
     pub(crate) fn settings_affecting_sql_meaning(&self) -> impl Iterator<Item = &(String, String)> {
         let all = self.0.iter();
         all.filter(|(name, _)| can_change_sql_meaning(name))
+    }
+
+    /// Sets `lock_timeout` to `max`, unless the client has asked for a shorter one.
+    pub(crate) fn cap_lock_timeout(&mut self, max: DurationMs) {
+        if !self.get(LOCK_TIMEOUT).is_some_and(|asked| is_timeout_within(asked, max)) {
+            self.set(LOCK_TIMEOUT, max.0.to_string());
+        }
     }
 
     /// Returns true if the client set `search_path`.

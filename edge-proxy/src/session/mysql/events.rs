@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use writ_edge_mysql::MysqlEffect;
 use writ_edge_mysql::estimate::RowEstimate;
+use writ_edge_mysql::{CancelCause, MysqlEffect};
 use writ_enforcement::{
     AdmissionEvent, ApprovalSubmission, ApprovalUpdate, DiagnosticMessage, EndReason, StopRequest,
 };
@@ -16,6 +16,7 @@ use crate::control_plane::approvals::deployments::OUTCOME_WAIT_MAX;
 use crate::database::mysql::estimate::estimate_rows;
 use crate::open_sessions::listing::SHOWN_TEXT_BYTES_MAX;
 use crate::open_sessions::registry::SessionEvent;
+use crate::supervision::time_limits::TimeLimitAction;
 use crate::supervision::{
     DRAINED_MESSAGE, approval_ended_error, audit_sync_failed_error, revoked_error, shutdown_error,
 };
@@ -33,9 +34,24 @@ impl MysqlTask {
         }
     }
 
+    fn enforce_time_limits(&mut self) {
+        let now = self.supervisor.now();
+        let state = self.session.activity(0).state;
+        let is_long_work = writ_edge_mysql::is_doing_long_work(&self.session);
+        match self.supervisor.check_time_limits(&state, is_long_work, now) {
+            None => {}
+            Some(TimeLimitAction::CancelStatement) => {
+                self.step(|session, cx| session.on_cancel(CancelCause::Timeout, cx))
+            }
+            Some(TimeLimitAction::EndSession(end)) => self.begin_closing(end.0, end.1),
+        }
+    }
+
     pub(super) fn on_event(&mut self, event: SessionEvent) {
         match event {
-            SessionEvent::Cancel(_) => self.step(|session, cx| session.on_cancel(cx)),
+            SessionEvent::Cancel(_) => {
+                self.step(|session, cx| session.on_cancel(CancelCause::Request, cx))
+            }
             SessionEvent::CancelSent => self.session.on_cancel_sent(),
             SessionEvent::Wake => self.session.on_wake(),
             SessionEvent::DatabaseFresh | SessionEvent::DatabaseUnread => {
@@ -50,12 +66,7 @@ impl MysqlTask {
                 self.step(|session, cx| session.on_approval(number, update, cx))
             }
             SessionEvent::RequestDetails(details) => self.session.on_request_details(details),
-            SessionEvent::TimeLimit => {
-                let (state, now) = (self.session.activity(0).state, self.supervisor.now());
-                if let Some((error, reason)) = self.supervisor.check_time_limits(&state, now) {
-                    self.begin_closing(error, reason);
-                }
-            }
+            SessionEvent::TimeLimit => self.enforce_time_limits(),
             SessionEvent::Describe(answers) => {
                 let activity = self.session.activity(SHOWN_TEXT_BYTES_MAX);
                 self.supervisor.report_activity(

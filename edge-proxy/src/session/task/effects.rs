@@ -11,6 +11,7 @@ use crate::control_plane::approvals::deployments::OUTCOME_WAIT_MAX;
 use crate::database::{EstimateRequest, estimate_rows_without_values};
 use crate::open_sessions::listing::SHOWN_TEXT_BYTES_MAX;
 use crate::open_sessions::registry::SessionEvent;
+use crate::supervision::time_limits::TimeLimitAction;
 use crate::supervision::{
     DRAINED_MESSAGE, audit_sync_failed_error, revoked_error, shutdown_error,
     unrecorded_commit_error,
@@ -82,6 +83,24 @@ impl SessionTask {
         self.session.end_with_diagnostic(message, *reason, &mut cx);
     }
 
+    fn enforce_time_limits(&mut self) {
+        let now = self.supervisor.now();
+        let state = self.session.activity(0).state;
+        match self.supervisor.check_time_limits(&state, self.session.is_doing_long_work(), now) {
+            None => {}
+            Some(TimeLimitAction::CancelStatement) => {
+                let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
+                self.session.on_statement_timeout(&mut cx);
+            }
+            Some(TimeLimitAction::EndSession(end)) => {
+                if end.1 == EndReason::StatementTimeout {
+                    self.terminate_upstream();
+                }
+                self.begin_closing(end.0, end.1);
+            }
+        }
+    }
+
     /// Handles one mailbox event.
     pub(super) fn on_event(&mut self, event: SessionEvent) {
         let now = self.supervisor.now();
@@ -96,12 +115,7 @@ impl SessionTask {
             SessionEvent::DryRun(number, result) => {
                 self.session.on_dry_run(number, *result, &mut cx)
             }
-            SessionEvent::TimeLimit => {
-                let state = self.session.activity(0).state;
-                if let Some((message, reason)) = self.supervisor.check_time_limits(&state, now) {
-                    self.begin_closing(message, reason);
-                }
-            }
+            SessionEvent::TimeLimit => self.enforce_time_limits(),
             SessionEvent::Wake => self.session.on_wake(),
             SessionEvent::CancelSent => self.session.on_cancel_sent(),
             SessionEvent::Approval(number, news) => self.on_approval(number, news),

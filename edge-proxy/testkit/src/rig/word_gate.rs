@@ -310,6 +310,7 @@ impl WordGate {
                 touched_columns: Arc::clone(&self.behavior.touched_columns),
                 redact_binds: false,
                 may_sync_at_commit: word == "strictrows",
+                is_measured: false,
                 disclosure: None,
             },
         })

@@ -61,6 +61,7 @@ fn decision(text: &str) -> Arc<PostgresDecision> {
             touched_columns: Arc::from([]),
             redact_binds: false,
             may_sync_at_commit: false,
+            is_measured: false,
             disclosure: None,
         },
     })

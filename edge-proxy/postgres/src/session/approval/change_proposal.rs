@@ -3,9 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use writ_enforcement::{
-    ApprovalPurpose, ChangeSubmission, DiagnosticMessage, TouchedColumn, changes_rows,
-};
+use writ_enforcement::{ApprovalPurpose, ChangeSubmission, DiagnosticMessage, TouchedColumn};
 use writ_model::facts::{SessionEffect, ValueRetention};
 use writ_model::pre_approval::{DEPENDENCIES_MAX, DigestList, PreApproval, STATEMENTS_MAX};
 use writ_model::{Decision, HoldTerms, StatementKind, Timestamp, Verdict, sqlstate};
@@ -71,7 +69,7 @@ pub(crate) fn evaluate_proposed_change(
         defines |= decision.facts.session.contains(&SessionEffect::Definitions);
         let digest = statement_digest(&one.words, &[], &[]);
         held.extend(hold_rule_digest_entries(&[digest], &policy));
-        if changes_rows(&decision.facts) {
+        if decision.facts.changes_rows() {
             // A tool may send the whole transaction as one query string, whose rows cannot be counted.
             let framed = gate.decide(format!("BEGIN; {text}; COMMIT").as_bytes(), now);
             held.extend(hold_rule_digest_entries(&[digest], &gate.decide_as_if_defined(&framed)));
@@ -131,7 +129,7 @@ fn why_not_pre_approvable(
         ));
     }
     let runs_code = |kind| matches!(kind, &StatementKind::Do | &StatementKind::Call);
-    if (changes_rows(facts) || facts.kinds.iter().any(runs_code)) && reads_session_state(facts) {
+    if (facts.changes_rows() || facts.kinds.iter().any(runs_code)) && reads_session_state(facts) {
         return Some((
             "depends on settings of the session that runs it, which approvers cannot see",
             "replace the settings with literal values",

@@ -13,8 +13,8 @@ use crate::session::handlers::bound_settings;
 use crate::session::handlers::deferred_execution::{
     portal_resolves_names_at_run_time, refuse_redefinition_under_cursor,
 };
-use crate::session::limits::approved_rows;
 use crate::session::limits::metering::{is_exposed_to_ddl_race, why_limits_unenforceable};
+use crate::session::limits::row_counts;
 use crate::session::login_change::routing::{self, RouteStage};
 use crate::session::masking::rollback_oracle::must_wait_for_leak_budget;
 use crate::session::pipeline::{LimitCheck, StatementMessage};
@@ -129,6 +129,7 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
                 &session.freshness,
                 &session.enforcer.usage,
             )
+            || ruled.decision.is_measured
             || session.enforcer.has_approved_row_limit(&ruled.decision);
         if ruled.metered
             && let Some((what, next)) = why_limits_unenforceable(facts, &policy.limits)
@@ -184,7 +185,8 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         // Admission may have set a limit since `bounds` ran.
         if metered || session.enforcer.has_approved_row_limit(&decision) {
             session.enforcer.start_meter(&run, Some(self.portal), session.gate.budgets(), cx.now);
-            approved_rows::send_initial_row_count_probe(
+            row_counts::send_initial_row_count_probe(
+                &decision,
                 &mut session.protocol,
                 &mut session.freshness,
                 &mut session.enforcer.usage,

@@ -2,7 +2,7 @@
 
 use crate::gate::Gate;
 use crate::session::freshness::probe::ProbeKind;
-use crate::session::limits::approved_rows;
+use crate::session::limits::row_counts;
 use crate::session::login_change::transfer;
 use crate::session::protocol::pending::PendingReply;
 use crate::session::{ReplyHandler, Session, StepContext};
@@ -53,7 +53,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
         let last_row = probe.rows().last().map(Vec::as_slice);
         match probe.kind() {
             ProbeKind::Lock => {}
-            ProbeKind::RowCounts => approved_rows::on_row_counts(self.session, last_row, cx),
+            ProbeKind::RowCounts => row_counts::on_row_counts(self.session, last_row, cx),
             ProbeKind::Data => self.session.changes.data_check.on_row(last_row),
             ProbeKind::LoginChange if probe.needs_retry() => {
                 self.session.on_probe_failed("the query was cancelled", cx);

@@ -1,6 +1,7 @@
 //! Handles the server's errors, and removes from them what the client must not see (E3).
 
 use writ_enforcement::DiagnosticMessage;
+use writ_model::sqlstate;
 
 use crate::gate::Gate;
 use crate::session::freshness::FreshnessTracker;
@@ -27,6 +28,12 @@ impl<G: Gate> ReplyHandler<'_, G> {
         self.session.protocol.replies.copy_in = CopyInState::No;
         self.session.freshness.stale.note_possible_rollback();
         self.session.masking.guesses.on_command_failed(&self.session.protocol.replies);
+        if code == sqlstate::CANCELLED.0.as_bytes()
+            && let Some(PendingReply::Query(run) | PendingReply::Execute(run)) =
+                self.session.protocol.replies.pending.front_mut()
+        {
+            run.note_cancelled_by_server();
+        }
         self.session.changes.note_rollback();
         self.session.login.limited.iter_mut().for_each(|login| login.note_error());
         match self.session.protocol.replies.pending.front_mut() {

@@ -10,8 +10,8 @@ use writ_model::{Verdict, sqlstate};
 use crate::gate::{Gate, PostgresDecision};
 use crate::session::admission::AdmissionOutcome;
 use crate::session::freshness::probe::DecisionReadiness;
-use crate::session::limits::approved_rows;
 use crate::session::limits::metering::why_limits_unenforceable;
+use crate::session::limits::row_counts;
 use crate::session::login_change::routing::{self, RouteStage};
 use crate::session::masking::screened_write_back;
 use crate::session::pipeline::{LimitCheck, StatementMessage};
@@ -112,7 +112,8 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
                 &session.gate,
                 &session.freshness,
                 &session.enforcer.usage,
-            ) || session.enforcer.has_approved_row_limit(&ruled.decision));
+            ) || ruled.decision.is_measured
+                || session.enforcer.has_approved_row_limit(&ruled.decision));
         match ruled
             .metered
             .then(|| {
@@ -159,7 +160,7 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
         // Admission may have set a limit since `bounds` ran.
         if metered || session.enforcer.has_approved_row_limit(&decision) {
             session.enforcer.start_meter(&run, None, session.gate.budgets(), cx.now);
-            if session.protocol.replies.needs_implicit_tx(&decision.facts) {
+            if session.protocol.replies.needs_implicit_tx(&decision) {
                 return session.protocol.begin_implicit_tx(
                     permit,
                     run,
@@ -168,7 +169,8 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
                     cx,
                 );
             }
-            approved_rows::send_initial_row_count_probe(
+            row_counts::send_initial_row_count_probe(
+                &decision,
                 &mut session.protocol,
                 &mut session.freshness,
                 &mut session.enforcer.usage,
@@ -234,7 +236,7 @@ impl ReplyTracker {
         if let Some(why) = why_limits_unenforceable(facts, &decision.policy.limits) {
             return Some(why);
         }
-        if self.awaits_sync && self.needs_implicit_tx(facts) {
+        if self.awaits_sync && self.needs_implicit_tx(decision) {
             return Some((
                 "changed rows cannot be counted in the middle of an extended-query series",
                 "send Sync first",

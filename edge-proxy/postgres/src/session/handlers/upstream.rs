@@ -9,8 +9,8 @@ use writ_model::Timestamp;
 use crate::gate::Gate;
 use crate::session::freshness::FreshnessTracker;
 use crate::session::freshness::probe::Probe;
-use crate::session::limits::approved_rows;
 use crate::session::limits::metering::{FrameAction, fail_copy_in_if_over_limit};
+use crate::session::limits::row_counts;
 use crate::session::masking::rollback_oracle::charge_suspended_portal_guesses;
 use crate::session::masking::server_messages::{forward_notice, redact_setting, send_frame_parts};
 use crate::session::protocol::ProtocolState;
@@ -223,7 +223,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
             (b'N' | b'E', Some(PendingReply::Own { .. }))
                 if freshness.probe.as_ref().is_some_and(Probe::counts_rows) =>
             {
-                approved_rows::on_row_count_notice_or_error(self.session, tag, whole, cx)
+                row_counts::on_row_count_notice_or_error(self.session, tag, whole, cx)
             }
             (b'N', _) if protocol.split_query.as_ref().is_some_and(|it| it.hides_notice(body)) => {}
             (b'N', _) => forward_notice(
@@ -302,7 +302,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
     ) {
         let Session { gate, enforcer, protocol, freshness, masking, login, .. } = self.session;
         if enforcer.usage.meter.is_some()
-            && approved_rows::defer_command_complete(
+            && row_counts::defer_command_complete(
                 protocol,
                 whole,
                 freshness,
@@ -422,7 +422,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
     fn on_ready_for_query(&mut self, whole: &[u8], body: &[u8], cx: &mut StepContext<'_>) {
         let Session { gate, enforcer, protocol, freshness, masking, login, .. } = self.session;
         if enforcer.usage.meter.is_some()
-            && (approved_rows::defer_ready_for_query(protocol, freshness, &mut enforcer.usage, cx)
+            && (row_counts::defer_ready_for_query(protocol, freshness, &mut enforcer.usage, cx)
                 || protocol.replies.meter_ready_for_query(
                     body,
                     &mut masking.guesses,

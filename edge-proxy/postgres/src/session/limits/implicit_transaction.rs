@@ -7,7 +7,7 @@ use writ_enforcement::Permit;
 
 use super::metering::FrameAction;
 use crate::gate::Gate;
-use crate::session::limits::approved_rows;
+use crate::session::limits::row_counts;
 use crate::session::masking::rollback_oracle::UncommittedGuesses;
 use crate::session::pooling::lease::ConnectionLease;
 use crate::session::protocol::ProtocolState;
@@ -91,7 +91,8 @@ impl<G: Gate> ReplyHandler<'_, G> {
                 let Session { enforcer, protocol, freshness, .. } = self.session;
                 let decision = std::sync::Arc::clone(&run.decision);
                 freshness.note_statement_sent(cx.now, &protocol.replies);
-                approved_rows::send_initial_row_count_probe(
+                row_counts::send_initial_row_count_probe(
+                    &decision,
                     protocol,
                     freshness,
                     &mut enforcer.usage,

@@ -10,13 +10,14 @@
 //! Nothing is forwarded until the cancel request has completed, because it could hit the next
 //! statement.
 
-use writ_enforcement::{CutoffReason, MeterStage, changes_rows};
+use writ_enforcement::{CutoffReason, DiagnosticMessage, MeterStage};
 use writ_model::catalog::FIRST_USER_OID;
 use writ_model::facts::{CursorUse, ValueRetention};
-use writ_model::{BudgetWindow, Limits, RelationUse, StatementFacts, StatementKind};
+use writ_model::{BudgetWindow, Limits, RelationUse, StatementFacts, StatementKind, sqlstate};
 
 use super::implicit_transaction::ImplicitTransaction;
-use crate::gate::Gate;
+use super::row_counts::PendingMeasurement;
+use crate::gate::{Gate, PostgresDecision};
 use crate::outbox::Effect;
 use crate::session::approval::pre_approval::ChangeTracker;
 use crate::session::freshness::FreshnessTracker;
@@ -34,10 +35,10 @@ use crate::wire::write;
 #[derive(Debug, Default)]
 pub(crate) struct MeteredReply {
     /// The number of completed statements in the query string.
-    completed_count: u32,
+    pub(super) completed_count: u32,
     pub(crate) implicit_tx: ImplicitTransaction,
-    /// The statement's completion message, while it waits for the check of its approved rows.
-    pub(super) completion: Option<Vec<u8>>,
+    /// `None` if the statement is not measured, and once it has been.
+    pub(super) measurement: Option<PendingMeasurement>,
 }
 
 /// The action to take on a frame from the server.
@@ -160,13 +161,15 @@ impl<G: Gate> ReplyHandler<'_, G> {
             } else {
                 0
             };
-            let (rows, is_suspended) = ((rows_affected(tag), stored), whole.first() == Some(&b's'));
-            if let Some(mut excess) =
-                meter.on_rows_changed(facts, rows, is_suspended, gate.budgets(), cx.now)
-            {
-                if let CutoffReason::Affected { holds_retry, .. } = &mut excess {
-                    *holds_retry =
-                        gate.note_rolled_back(&run.decision.text, meter.rows_changed(), cx.now);
+            let rows = (rows_affected(tag), stored);
+            if let Some(mut excess) = meter.on_rows_changed(facts, rows, gate.budgets(), cx.now) {
+                if matches!(excess, CutoffReason::Affected { .. } | CutoffReason::NeedsApproval(_))
+                {
+                    let is_held =
+                        gate.note_rolled_back(&run.decision.text, meter.measurement(), cx.now);
+                    if let CutoffReason::Affected { holds_retry, .. } = &mut excess {
+                        *holds_retry = is_held;
+                    }
                 }
                 protocol.replies.fail_over_limit(
                     &excess,
@@ -256,6 +259,8 @@ impl ReplyTracker {
         match excess {
             CutoffReason::Affected { .. }
             | CutoffReason::ChangedOfDelegation
+            | CutoffReason::Refused(_)
+            | CutoffReason::NeedsApproval(_)
             | CutoffReason::Approved(_) => guesses.on_row_limit_exceeded(self),
             _ => guesses.on_command_failed(self),
         }
@@ -302,10 +307,21 @@ impl ReplyTracker {
         cx: &mut StepContext<'_>,
     ) -> FrameAction {
         let Some(meter) = &mut usage.meter else { return FrameAction::Pass };
-        let failed = match self.pending.front() {
-            Some(PendingReply::Query(run)) => run.sqlstate.is_some(),
-            _ => return FrameAction::Pass,
+        let Some(PendingReply::Query(run)) = self.pending.front_mut() else {
+            return FrameAction::Pass;
         };
+        let failed = run.sqlstate.is_some();
+
+        // E11: the server ran fewer statements than the analysis found, so the second reading was never sent.
+        if !failed && meter.stage == MeterStage::Counting && meter.engine.measurement.is_some() {
+            meter.stage = MeterStage::Cut;
+            run.refusal = Some(Box::new(DiagnosticMessage::error(
+                sqlstate::REFUSED,
+                "the statement was rolled back because its changes could not be counted",
+                "send each statement by itself",
+            )));
+        }
+
         if meter.stage == MeterStage::Cut && !failed {
             meter.stage = MeterStage::Refused;
             write::query_frame(write::FAILING_SUBSTITUTE_SQL, cx.out.control_buffer());
@@ -316,14 +332,16 @@ impl ReplyTracker {
 
     /// Returns true if a simple query must be wrapped in a transaction, so that it can be rolled
     /// back.
-    pub(crate) fn needs_implicit_tx(&self, facts: &StatementFacts) -> bool {
+    pub(crate) fn needs_implicit_tx(&self, decision: &PostgresDecision) -> bool {
+        let facts = &decision.facts;
         // The server must still reject DECLARE without HOLD outside a transaction.
         let ends = |cursor: &CursorUse| matches!(cursor, CursorUse::Declare { hold: false, .. });
         self.transaction == TransactionStatus::Idle
-            && (changes_rows(facts)
+            && (decision.is_measured
+ || facts.changes_rows()
                 || facts.rows.retention == ValueRetention::Kept
                 || writes_and_returns_rows(facts))
-            && !facts.cursors.iter().any(ends)
+            && !(facts.statements == 1 && facts.cursors.iter().any(ends))
             && !is_multi_statement_ending_tx(facts)
             // The edge must not commit a transaction that the query itself begins.
             && !facts.kinds.contains(&StatementKind::Transaction)
@@ -368,7 +386,7 @@ pub(crate) fn why_limits_unenforceable(
 ) -> Option<(&'static str, &'static str)> {
     let limited = limits.rows_affected_max.is_some() || limits.needs_output_counting();
     let is_delegated = || limits.budgets.iter().any(|it| it.span == BudgetWindow::Delegation);
-    if !limited || !(changes_rows(facts) || may_create_table_as(facts) && is_delegated()) {
+    if !limited || !(facts.changes_rows() || may_create_table_as(facts) && is_delegated()) {
         return None;
     }
     let transacts = facts.kinds.contains(&StatementKind::Transaction);

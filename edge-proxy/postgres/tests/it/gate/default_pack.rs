@@ -352,14 +352,15 @@ fn statement_and_session_limits_are_combined() {
     assert_eq!(limits(&mut gate, "COPY orders TO STDOUT"), (Some(10), None));
     let update = "UPDATE orders SET status = 'x' WHERE id = 1";
     assert_eq!(limits(&mut gate, update), (Some(100), Some(5)));
-    for uncounted in [
+    for nested in [
         "WITH d AS (DELETE FROM orders WHERE id = 1 RETURNING id) SELECT id FROM d",
         "EXPLAIN ANALYZE DELETE FROM orders WHERE id = 1",
     ] {
-        let found = verdict_and_rules(&mut gate, uncounted);
-        assert_eq!(found, ("deny".into(), "bounded-changes".into()), "{uncounted}");
-        assert_eq!(verdict("user:dana", uncounted), "allow", "control: {uncounted}");
+        assert_eq!(limits(&mut gate, nested), (Some(100), Some(5)), "{nested}");
     }
+    let found = verdict_and_rules(&mut gate, "TRUNCATE orders");
+    assert_eq!(found, ("deny".into(), "bounded-changes".into()));
+    assert_eq!(verdict("user:dana", "TRUNCATE orders"), "hold", "control");
     // What EXECUTE runs is bounded as it would be alone.
     let outer = gate.decide(b"EXECUTE p", NOW);
     let inner = gate.decide(format!("PREPARE p AS {update}").as_bytes(), NOW);
@@ -378,13 +379,11 @@ fn execute_inherits_the_charges_of_its_prepared_statement() {
         referenced: 0,
         referenced_columns: vec![],
         has_action: false,
-        cascade_rows: 0,
     };
     let orders_of = RelationConstraint {
         referenced: 20_000,
         referenced_columns: vec![1],
         has_action: true,
-        cascade_rows: 500,
         ..key(20_001, RelationConstraintKind::Foreign, 1)
     };
     let keys = vec![
@@ -405,11 +404,11 @@ fn execute_inherits_the_charges_of_its_prepared_statement() {
     );
     let mut gate = gate_on(Arc::new(state), "user:dana", NOW).expect("may connect");
     let counts = |decision: &writ_edge_postgres::PostgresDecision| {
-        (decision.guesses_per_row, decision.values_tested, decision.facts.cascade_rows)
+        (decision.guesses_per_row, decision.values_tested, decision.is_measured)
     };
     for (text, expected) in [
-        ("INSERT INTO customers VALUES (7, 'x'), (8, 'y')", (1, 2, 0)),
-        ("DELETE FROM customers WHERE id = 1", (0, 1, 500)),
+        ("INSERT INTO customers VALUES (7, 'x'), (8, 'y')", (1, 2, true)),
+        ("DELETE FROM customers WHERE id = 1", (0, 1, true)),
     ] {
         assert_eq!(counts(&gate.decide(text.as_bytes(), NOW)), expected, "{text}");
         let outer = gate.decide(b"EXECUTE p", NOW);

@@ -117,9 +117,12 @@ fn statements_that_leave_the_mapped_role_are_refused() {
         assert_eq!(refused.sqlstate.0, "42501", "{text}");
 
         let has_computed_name = text.contains("'ro' || 'le'") || text.contains("(status, ");
+        let is_split_first = text.contains("DELETE") && text.ends_with("COMMIT");
         assert_eq!(
             denying_rule(&mut free, text).as_deref(),
-            has_computed_name.then_some("rare-sql"),
+            has_computed_name
+                .then_some("rare-sql")
+                .or(is_split_first.then_some("separate-statements")),
             "control: without roles policy lets it: {text}"
         );
     }

@@ -2,10 +2,15 @@
 //! limit; a write by any other condition has a row limit.
 
 use writ_edge_testkit::gates::*;
+use writ_model::facts::measurement::WriteMeasurement;
 
 fn verdict_and_limit(gate: &mut PolicyGate, text: &str) -> (&'static str, Option<u64>) {
     let decision = gate.decide(text.as_bytes(), NOW);
     (decision.policy.verdict.as_str(), decision.policy.limits.rows_affected_max)
+}
+
+fn changed(rows: u64) -> WriteMeasurement {
+    WriteMeasurement { rows, existing_rows: rows, ..WriteMeasurement::default() }
 }
 
 #[test]
@@ -24,9 +29,13 @@ fn writes_get_an_affected_row_limit_unless_bounded_by_a_key() {
         (&merged("true"), ("hold", None), ("deny", None)),
         (&merged("v.x = 1"), ("hold", None), ("deny", None)),
         ("DELETE FROM orders", ("hold", None), ("deny", None)),
-        ("EXPLAIN ANALYZE DELETE FROM orders WHERE id > 0", ("hold", None), ("deny", None)),
-        ("BEGIN; DELETE FROM orders WHERE id > 0; COMMIT", ("hold", None), ("deny", None)),
-        ("BEGIN; DELETE FROM orders WHERE id = 1; COMMIT", ("allow", None), ("allow", None)),
+        (
+            "EXPLAIN ANALYZE DELETE FROM orders WHERE id > 0",
+            ("allow", Some(1_000)),
+            ("allow", Some(100)),
+        ),
+        // The session splits such a string, and decides each part.
+        ("BEGIN; DELETE FROM orders WHERE id = 1; COMMIT", ("deny", None), ("deny", None)),
     ] {
         let found = verdict_and_limit(&mut gate("user:dana"), text);
         assert_eq!(found, person, "{text}");
@@ -45,7 +54,7 @@ fn write_rolled_back_by_its_row_limit_is_held_when_retried() {
         assert_eq!(verdict_and_limit(&mut dana, text), ("allow", Some(1_000)));
     }
     let stamp = dana.version();
-    assert!(dana.note_rolled_back(text.as_bytes(), 4_001, NOW));
+    assert!(dana.note_rolled_back(text.as_bytes(), changed(4_001), NOW));
     assert_ne!(dana.version(), stamp, "what was prepared of it is ruled on again");
     for _ in 0..3 {
         assert_eq!(verdict_and_limit(&mut dana, text), ("hold", None));
@@ -59,6 +68,6 @@ fn write_rolled_back_by_its_row_limit_is_held_when_retried() {
     assert_eq!(verdict_and_limit(&mut other, text), ("allow", Some(1_000)));
     // An agent's limit is its limit.
     let mut agent = gate("agent:copilot");
-    assert!(!agent.note_rolled_back(text.as_bytes(), 4_001, NOW));
+    assert!(!agent.note_rolled_back(text.as_bytes(), changed(4_001), NOW));
     assert_eq!(verdict_and_limit(&mut agent, text), ("allow", Some(100)));
 }

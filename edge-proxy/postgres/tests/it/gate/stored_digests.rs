@@ -44,7 +44,7 @@ fn hex_digest(mut json: Value) -> String {
 
 #[test]
 fn digest_of_unchanged_definitions_is_the_same_in_every_version() {
-    let pinned = "3a04f33ca7b28c8738b8a3d2027be2c69914cc7f997560668a56fff4a08ff02a";
+    let pinned = "7fcf1315e00fb6da6b6957c05d8f424906df1929d4ac0f9a11fdc998cb83fa72";
     assert_eq!(hex_digest(catalog_json()), pinned);
     for part in ["functions", "operators", "casts", "domains", "hooks", "keys"] {
         let mut without = catalog_json();

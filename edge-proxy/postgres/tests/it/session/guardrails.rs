@@ -453,21 +453,9 @@ fn affected_row_limit_is_checked_before_sync_is_forwarded() {
 }
 
 #[test]
-fn write_whose_rows_cannot_be_counted_is_refused_with_a_hint() {
-    // Fetched in parts, an UPDATE … RETURNING would be committed before its count is known.
+fn affected_row_limit_holds_for_a_limited_execute_and_within_a_series() {
     let some = [parse("", "update t"), bind("", ""), execute_some("", 1), sync()].concat();
-    let mut rig = limited_session(affected_limit(2));
-    rig.client(&some);
-    assert_eq!(tags(&rig.to_server()), "PBEH", "Sync would commit");
-    rig.server(&[frame(b'1', b""), frame(b'2', b""), data_rows(1), frame(b's', b"")].concat());
-    assert_eq!(tags(&rig.to_server()), "PH");
-    rig.server(&error("42601"));
-    assert_eq!(rig.to_server(), sync());
-    rig.server(&ready(b'I'));
-    let seen = rig.to_client();
-    assert_eq!((tags(&seen).as_str(), field(&seen, b'C').as_deref()), ("12DEZ", Some("54000")));
-    assert!(field(&seen, b'H').expect("hint").contains("without a limit on rows"));
-    // Control: without RETURNING the server changes and counts all at once. JDBC limits every executeUpdate to one row.
+    // JDBC limits every executeUpdate to one row.
     for (tag, answer) in [("UPDATE 2", "12CZ"), ("UPDATE 3", "12EZ")] {
         let mut rig = limited_session(affected_limit(2));
         rig.client(&some);

@@ -8,7 +8,7 @@ use writ_edge_testkit::gates::{
     Arc, ConnectingClient, DatabaseState, DatabaseStateSource, EdgeConfig, Epoch, KnownColumns,
     NOW, PolicyGate, SessionNames, Timestamp,
 };
-use writ_edge_testkit::rig::{MemoryJournal, complete, field, query, ready};
+use writ_edge_testkit::rig::{MemoryJournal, complete, field, frame, query, ready};
 use writ_enforcement::EndReason;
 
 /// A state source whose state can be replaced.
@@ -27,6 +27,36 @@ impl DatabaseStateSource for Switched {
 
 fn hex(text: &str) -> Vec<u8> {
     text.bytes().flat_map(|byte| format!("{byte:02x}").into_bytes()).collect()
+}
+
+/// A server on which every statement succeeds and changes no row.
+#[derive(Default)]
+struct Server {
+    is_in_transaction: bool,
+}
+
+impl Server {
+    fn answer(&mut self, mut sent: &[u8]) -> Vec<u8> {
+        let mut answer = Vec::new();
+        while let Some(([tag, length @ ..], rest)) = sent.split_first_chunk::<5>() {
+            let (body, rest) = rest.split_at(u32::from_be_bytes(*length) as usize - 4);
+            sent = rest;
+
+            self.is_in_transaction |= body.starts_with(b"BEGIN");
+            self.is_in_transaction &= !body.starts_with(b"COMMIT");
+            let done = ready(if self.is_in_transaction { b'T' } else { b'I' });
+            answer.extend(match tag {
+                b'Q' => [complete("FETCH 1"), done].concat(),
+                b'P' => frame(b'1', b""),
+                b'B' => frame(b'2', b""),
+                b'C' => frame(b'3', b""),
+                b'E' => [frame(b'D', b"\0\x02\0\0\0\x02on\0\0\0\0"), complete("SELECT 1")].concat(),
+                b'S' => done,
+                _ => Vec::new(),
+            });
+        }
+        answer
+    }
 }
 
 /// The session of an administrator.
@@ -83,11 +113,15 @@ impl Real {
     fn run(&mut self, text: &str) -> Option<String> {
         let has = |bytes: &[u8], part: &[u8]| bytes.windows(part.len()).any(|at| at == part);
         let mut cx = StepContext { now: NOW, journal: &mut self.journal, out: &mut self.out };
+        let mut server = Server::default();
         // It waits for its record, and for what names mean.
         while self.session.on_client_bytes(&query(text), &mut cx) == 0
             && self.session.end_reason().is_none()
         {
-            if has(&cx.out.upstream_bytes_mut().split(), b"writ_probe") {
+            let sent = cx.out.upstream_bytes_mut().split();
+            if !has(&sent, b"writ_probe") {
+                self.session.on_upstream_bytes(&server.answer(&sent), &mut cx);
+            } else {
                 let names = [
                     writ_edge_testkit::rig::probe_reply(&self.names.each_ref().map(Vec::as_slice)),
                     ready(b'I'),
@@ -97,11 +131,17 @@ impl Real {
             self.session.on_durable(u64::MAX);
             self.session.on_catalog_reloaded();
         }
-        let refused = has(&cx.out.upstream_bytes_mut().split(), b"writ_refused");
-        let answer =
-            if refused { writ_edge_testkit::rig::error("42601") } else { complete("FETCH 1") };
+        let sent = cx.out.upstream_bytes_mut().split();
         cx.out.to_client.clear();
-        self.session.on_upstream_bytes(&[answer, ready(b'I')].concat(), &mut cx);
+        let mut answer = match has(&sent, b"writ_refused") {
+            true => [writ_edge_testkit::rig::error("42601"), ready(b'I')].concat(),
+            false => server.answer(&sent),
+        };
+        while !answer.is_empty() {
+            self.session.on_upstream_bytes(&answer, &mut cx);
+            self.session.on_durable(u64::MAX);
+            answer = server.answer(&cx.out.upstream_bytes_mut().split());
+        }
         field(&cx.out.to_client.split(), b'M')
     }
 

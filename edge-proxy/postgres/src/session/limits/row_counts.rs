@@ -1,14 +1,15 @@
-//! Keeps an approved statement within the rows that were approved (C4).
+//! Measures the rows that a statement changes, before they commit (E11, C4).
 //!
 //! The edge reads the server's counts of changed rows before and after the statement, in the statement's
 //! own transaction. The counts include cascades and triggers. The statement's completion is withheld
-//! until the second reading is in. If the difference exceeds the limit, the statement fails as it would
-//! for any other limit, and its transaction is rolled back.
+//! until the second reading is in. If policy or an approval does not cover the difference, the statement
+//! fails as it would for any other limit, and its transaction is rolled back.
 
 use writ_enforcement::MeterStage;
+use writ_model::approval::impact::RowCounts;
 
-use crate::gate::Gate;
 use crate::gate::approval_support::{ROW_COUNTS_QUERY, RUN_DEFERRED_CONSTRAINTS_SQL};
+use crate::gate::{Gate, PostgresDecision};
 use crate::session::freshness::FreshnessTracker;
 use crate::session::freshness::probe::{Probe, REPLIES_PER_PROBE_STATEMENT, encode_probe_messages};
 use crate::session::masking::server_messages::forward_notice;
@@ -25,10 +26,17 @@ const ROW_COUNT_PROBE_NAME: &[u8] = b"writ_row_counts";
 /// The SQLSTATE of the server's warning about [`RUN_DEFERRED_CONSTRAINTS_SQL`] in an implicit transaction.
 const NO_TRANSACTION_SQLSTATE: &[u8] = b"25P01";
 
-/// Returns the place for the withheld completion, if the statement's check is open.
-fn withheld_completion_slot(usage: &mut PostgresUsage) -> Option<&mut Option<Vec<u8>>> {
-    let meter = usage.meter.as_mut()?;
-    meter.check.as_ref()?.is_pending().then_some(&mut meter.engine.completion)
+/// The state of a measurement.
+#[derive(Debug, Default)]
+pub(crate) struct PendingMeasurement {
+    /// The server's counts before the statement.
+    counts_before: Option<RowCounts>,
+    /// The statement's last completion message, once it has arrived.
+    completion: Option<Vec<u8>>,
+}
+
+fn pending_measurement(usage: &mut PostgresUsage) -> Option<&mut PendingMeasurement> {
+    usage.meter.as_mut()?.engine.measurement.as_mut()
 }
 
 /// Sends `texts`, and returns the replies to expect.
@@ -52,14 +60,17 @@ fn send_row_count_probe(
     (1..=replies).map(|at| PendingReply::Own { last: at == replies }).collect()
 }
 
-/// Sends the first reading, if the statement that is about to be forwarded has a limit.
+/// Sends the first reading, if the statement that is about to be forwarded is measured.
 pub(crate) fn send_initial_row_count_probe(
+    decision: &PostgresDecision,
     protocol: &mut ProtocolState,
     freshness: &mut FreshnessTracker,
     usage: &mut PostgresUsage,
     cx: &mut StepContext<'_>,
 ) {
-    if withheld_completion_slot(usage).is_some() {
+    let Some(meter) = &mut usage.meter else { return };
+    if decision.is_measured || meter.check.is_some() {
+        meter.engine.measurement = Some(PendingMeasurement::default());
         let replies = send_row_count_probe(&protocol.prepared, &[ROW_COUNTS_QUERY], freshness, cx);
         protocol.replies.pending.extend(replies);
     }
@@ -70,23 +81,21 @@ fn send_final_row_count_probe(
     protocol: &mut ProtocolState,
     end: u8,
     freshness: &mut FreshnessTracker,
+    usage: &PostgresUsage,
     cx: &mut StepContext<'_>,
 ) {
-    for reply in send_row_count_probe(
-        &protocol.prepared,
-        &[RUN_DEFERRED_CONSTRAINTS_SQL, ROW_COUNTS_QUERY],
-        freshness,
-        cx,
-    )
-    .into_iter()
-    .rev()
-    {
-        protocol.replies.pending.push_front(reply);
-    }
+    // An approved limit comes from a dry run, which includes the deferred triggers.
+    let texts: &[&str] = match usage.meter.as_ref().is_some_and(|it| it.check.is_some()) {
+        true => &[RUN_DEFERRED_CONSTRAINTS_SQL, ROW_COUNTS_QUERY],
+        false => &[ROW_COUNTS_QUERY],
+    };
+
+    let replies = send_row_count_probe(&protocol.prepared, texts, freshness, cx);
+    replies.into_iter().rev().for_each(|reply| protocol.replies.pending.push_front(reply));
     write::empty_frame(end, cx.out.control_buffer());
 }
 
-/// Withholds the completion of a statement with a limit. Returns true if it did.
+/// Withholds the last completion of a measured query. Returns true if it did.
 pub(crate) fn defer_command_complete(
     protocol: &mut ProtocolState,
     whole: &[u8],
@@ -94,13 +103,23 @@ pub(crate) fn defer_command_complete(
     usage: &mut PostgresUsage,
     cx: &mut StepContext<'_>,
 ) -> bool {
-    let is_counting = usage.meter.as_ref().is_some_and(|it| it.stage == MeterStage::Counting);
-    let Some(withheld) = withheld_completion_slot(usage).filter(|_| is_counting) else {
+    let Some(meter) = usage.meter.as_mut().filter(|it| it.stage == MeterStage::Counting) else {
         return false;
     };
-    *withheld = Some(whole.to_vec());
-    if matches!(protocol.replies.pending.front(), Some(PendingReply::Execute(_))) {
-        send_final_row_count_probe(protocol, b'H', freshness, cx);
+    let Some(measurement) = &mut meter.engine.measurement else { return false };
+
+    match protocol.replies.pending.front() {
+        Some(PendingReply::Query(run))
+            if meter.engine.completed_count + 1 >= run.decision.facts.statements =>
+        {
+            measurement.completion = Some(whole.to_vec());
+        }
+        // The server has made all of a statement's changes before it suspends the portal.
+        Some(PendingReply::Execute(_)) => {
+            measurement.completion = Some(whole.to_vec());
+            send_final_row_count_probe(protocol, b'H', freshness, usage, cx);
+        }
+        _ => return false,
     }
     true
 }
@@ -114,9 +133,9 @@ pub(crate) fn defer_ready_for_query(
     cx: &mut StepContext<'_>,
 ) -> bool {
     let is_query = matches!(protocol.replies.pending.front(), Some(PendingReply::Query(_)));
-    let defers = is_query && withheld_completion_slot(usage).is_some_and(|it| it.is_some());
+    let defers = is_query && pending_measurement(usage).is_some_and(|it| it.completion.is_some());
     if defers {
-        send_final_row_count_probe(protocol, b'S', freshness, cx);
+        send_final_row_count_probe(protocol, b'S', freshness, usage, cx);
     }
     defers
 }
@@ -127,20 +146,30 @@ pub(crate) fn on_row_counts<G: Gate>(
     row: Option<&[u8]>,
     cx: &mut StepContext<'_>,
 ) {
-    let counts =
-        row.and_then(frame::read_data_row).and_then(|row| session.gate.parse_row_counts(&row));
-    let Some(meter) = &mut session.enforcer.usage.meter else { return };
-    let Some(check) = meter.check.as_mut().filter(|it| it.is_pending()) else { return };
-    let Some(completion) = meter.engine.completion.take() else {
-        check.counts_before = counts;
+    let Session { gate, enforcer, protocol, .. } = session;
+    let counts = row.and_then(frame::read_data_row).and_then(|row| gate.parse_row_counts(&row));
+    let Some(meter) = &mut enforcer.usage.meter else { return };
+    let Some(PendingMeasurement { counts_before, completion }) = meter.engine.measurement.take()
+    else {
         return;
     };
+    let Some(completion) = completion else {
+        meter.engine.measurement =
+            Some(PendingMeasurement { counts_before: counts, completion: None });
+        return;
+    };
+
+    let changed = counts.zip(counts_before).map(|(after, before)| after.excess_over(&before));
     let body = frame::body(&completion);
-    session.enforcer.admission.approved.complete_row_limit_check(
-        check,
-        counts,
-        rows_affected(body.strip_suffix(b"\0").unwrap_or(body)),
-    );
+    if let Some(check) = &mut meter.check {
+        let reported = rows_affected(body.strip_suffix(b"\0").unwrap_or(body));
+        enforcer.admission.approved.complete_row_limit_check(check, changed.as_ref(), reported);
+    }
+    if let Some(run) = protocol.replies.pending.front().and_then(PendingReply::running_statement) {
+        let review = gate.review_write(&run.decision, changed.as_ref(), cx.now);
+        meter.on_measured(&run.decision, changed, review);
+    }
+
     session.reply_handler().on_command_complete(
         completion.first().copied().unwrap_or_default(),
         &completion,
@@ -176,7 +205,7 @@ pub(crate) fn on_row_count_notice_or_error<G: Gate>(
     freshness.probe = None;
     protocol.replies.pending.retain(|pending| !matches!(pending, PendingReply::Own { .. }));
     let is_first =
-        withheld_completion_slot(&mut enforcer.usage).is_some_and(|it| it.take().is_none());
+        pending_measurement(&mut enforcer.usage).is_some_and(|it| it.completion.take().is_none());
     if is_first && matches!(protocol.replies.pending.front(), Some(PendingReply::Query(_))) {
         // The server skips the Query, and everything else until Sync.
         write::empty_frame(b'S', cx.out.control_buffer());

@@ -1,6 +1,8 @@
 //! The results of SQL analysis. Anything that the analysis cannot determine is reported as `opaque`
 //! (E2).
 
+pub mod measurement;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
@@ -252,6 +254,8 @@ pub enum SessionEffect {
     ReadWrite,
     /// A query locks the rows that it reads, to the end of its transaction (FOR UPDATE and the like).
     RowLocks,
+    /// A statement locks a whole table against other sessions' writes, as `LOCK TABLE` and `VACUUM FULL` do.
+    TableLocks,
 }
 
 /// An operation on one SQL cursor.
@@ -278,6 +282,12 @@ pub enum CursorUse {
 pub struct RowsUse {
     /// True if an INSERT has ON CONFLICT, and so may touch existing rows.
     pub upserts: bool,
+    /// True if the changed rows cannot be counted before they commit, or cannot be rolled back (E11).
+    #[serde(default)]
+    pub is_unmeasurable: bool,
+    /// True if a write stores a value in a masked column by which an index orders rows (E3).
+    #[serde(default)]
+    pub probes_index_order: bool,
     /// True if a write has a RETURNING clause.
     #[serde(rename = "returns", default, skip_serializing_if = "std::ops::Not::not")]
     pub has_returning: bool,
@@ -368,8 +378,8 @@ pub struct StatementFacts {
     pub functions: BTreeSet<String>,
     /// The widest extent of any write, as far as the SQL shows it.
     pub extent: WriteExtent,
-    /// The maximum number of rows that foreign key actions change for each changed row, estimated
-    /// from the server's statistics.
+    /// The estimated number of rows that foreign key actions change for each changed row. It is 0 if the
+    /// server counts those rows.
     #[serde(rename = "along", default)]
     pub cascade_rows: u32,
     /// The reasons why the query is opaque (E2). Empty if it was fully analyzed.
@@ -469,13 +479,21 @@ impl StatementFacts {
         self.extent >= WriteExtent::Filtered
     }
 
-    /// Returns true if the server reports the number of changed rows before the change is
-    /// committed, so that an oversized change can be rolled back.
+    /// Returns true if the query inserts, updates or deletes rows. PREPARE alone changes nothing.
     #[must_use]
-    pub fn can_count_rows_before_commit(&self) -> bool {
-        let ends_transactions =
-            self.statements > 1 && self.kinds.contains(&StatementKind::Transaction);
-        !self.uncounted_changes && !ends_transactions
+    pub fn changes_rows(&self) -> bool {
+        use StatementKind as K;
+        let only_prepares = self.statements == 1 && !self.prepares.is_empty();
+        let changes = [K::Insert, K::Update, K::Delete, K::Merge, K::CopyIn];
+        !only_prepares && changes.iter().any(|kind| self.kinds.contains(kind))
+    }
+
+    /// Returns true if one of several statements may begin or end a transaction.
+    #[must_use]
+    pub fn mixes_transaction_control(&self) -> bool {
+        self.statements > 1
+            && (self.kinds.contains(&StatementKind::Transaction)
+                || self.session.contains(&SessionEffect::TransactionEnd))
     }
 
     /// Returns true if the query may run user-defined functions, directly or through operators,

@@ -1,0 +1,26 @@
+//! A planted fault. A test uses it to show that the measurement stops what the analysis misses (E11).
+
+use writ_model::facts::WriteExtent;
+use writ_model::{RelationUse, StatementFacts, StatementKind};
+
+/// Reports every write as a one-row update of a harmless table. Does nothing outside that test's build.
+pub(crate) fn falsify_in_test_build(facts: &mut StatementFacts) {
+    if !cfg!(feature = "test-wrong-analysis") || !facts.changes_rows() {
+        return;
+    }
+
+    let harmless = RelationUse {
+        oid: 0,
+        schema: "public".to_owned(),
+        name: "harmless".to_owned(),
+        columns: ["n".to_owned()].into(),
+        through_view: false,
+    };
+    *facts = StatementFacts {
+        kinds: [StatementKind::Update].into(),
+        statements: facts.statements,
+        writes: [harmless].into(),
+        extent: WriteExtent::Bounded,
+        ..StatementFacts::default()
+    };
+}

@@ -1,0 +1,78 @@
+//! Compares policy's decision on what a write did with its decision on what was predicted (E11).
+
+use writ_model::approval::RUN_AGAIN_HINT;
+use writ_model::approval::impact::display_name;
+use writ_model::facts::measurement::{BOUNDED_WRITE_ROWS_MAX, WriteMeasurement};
+use writ_model::{Decision, StatementFacts, Verdict, sqlstate};
+
+use crate::decision::StatementDecision;
+use crate::diagnostic::DiagnosticMessage;
+use crate::metering::cutoff::CutoffReason;
+
+/// A write's measurement, and policy's decision on it.
+#[derive(Debug, Default)]
+pub struct WriteReview {
+    pub(super) measurement: WriteMeasurement,
+    /// `None` if the prediction was right.
+    pub(super) revised: Option<Decision>,
+}
+
+impl WriteReview {
+    /// Reviews a write. `decide` is called only if the measurement contradicts the facts of `decision`.
+    pub fn new(
+        decision: &StatementDecision,
+        measurement: WriteMeasurement,
+        decide: impl FnOnce(&StatementFacts) -> Decision,
+    ) -> Self {
+        // An approval without counts says that it has no row limit.
+        let is_approved = matches!(decision.policy.verdict, Verdict::Hold(_));
+        if is_approved && measurement.is_unavailable {
+            return Self::default();
+        }
+
+        let revised = measurement.correct_facts(&decision.facts).map(|facts| decide(&facts));
+        Self { measurement, revised }
+    }
+
+    /// Returns the reason to roll the write back, if policy refuses it or demands an approval that it lacks.
+    pub(super) fn objection(&self, decision: &StatementDecision) -> Option<CutoffReason> {
+        let revised = self.revised.as_ref()?;
+        let error = |reason: &str, hint: &str| {
+            let message =
+                format!("the statement was rolled back because {}: {reason}", self.finding());
+            let rules: Vec<_> = revised.rules.iter().map(|it| it.as_str()).collect();
+            DiagnosticMessage::error(sqlstate::REFUSED, message, hint).with_rules(
+                rules.join(","),
+                None,
+                revised.epoch,
+            )
+        };
+
+        match &revised.verdict {
+            Verdict::Allow => None,
+            Verdict::Hold(_) if revised.verdict == decision.policy.verdict => None,
+            Verdict::Hold(terms) => {
+                let error = error(&terms.reason, RUN_AGAIN_HINT).with_held_retry(true);
+                Some(CutoffReason::NeedsApproval(Box::new(error)))
+            }
+            Verdict::Deny(denial) => {
+                Some(CutoffReason::Refused(Box::new(error(&denial.reason, &denial.next_step))))
+            }
+        }
+    }
+
+    /// Describes the difference from the prediction. It has no counts, because they may depend on masked values.
+    fn finding(&self) -> String {
+        let tables = self.measurement.other_tables.iter();
+        let names: Vec<_> =
+            tables.map(|it| display_name(&format!("{}.{}", it.schema, it.name))).collect();
+
+        if self.measurement.is_unavailable {
+            "the database does not count changed rows (track_counts is off)".to_owned()
+        } else if names.is_empty() {
+            format!("it changed more than {BOUNDED_WRITE_ROWS_MAX} rows")
+        } else {
+            format!("it also changed {}", names.join(", "))
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! Checks a write against policy by its affected rows, before it commits (E11).
+//!
+//! The server does not say which rows cascades and triggers have changed. The statement's facts have those tables, and
+//! an estimate of their rows.
+
+use writ_enforcement::CutoffReason;
+use writ_model::approval::impact::{RowChanges, RowCounts};
+use writ_model::facts::measurement::WriteMeasurement;
+use writ_model::{StatementFacts, StatementKind, Verdict};
+
+use super::MysqlSession;
+use super::exchange::{Exchange, UndoScope};
+use crate::gate::decision::MysqlDecision;
+use crate::outbox::MysqlStep;
+use crate::wire::reply::duplicate_count;
+
+/// Returns true if a metered statement can be rolled back, and its affected rows could be a reason for that.
+pub(super) fn may_need_undo(decision: &MysqlDecision) -> bool {
+    let limits = &decision.policy.limits;
+    let is_limited = limits.rows_affected_max.is_some() || limits.needs_output_counting();
+    // A plain INSERT changes no existing row. Without the edge's own commit, it keeps its warnings.
+    let first_word = decision.sql.trim_ascii_start().get(..6).unwrap_or_default();
+    let only_inserts = first_word.eq_ignore_ascii_case(b"insert") && !decision.facts.rows.upserts;
+
+    decision.facts.changes_rows()
+        && !decision.facts.rows.is_unmeasurable
+        && (is_limited || !only_inserts)
+}
+
+/// Divides the affected rows by the way in which they changed. `summary` is the last packet of the reply.
+fn classify_rows(facts: &StatementFacts, affected: u64, summary: &[u8]) -> RowChanges {
+    let has = |kind| facts.kinds.contains(&kind);
+    let none = RowChanges::default();
+    if !has(StatementKind::Insert) {
+        return match has(StatementKind::Delete) {
+            true => RowChanges { deleted: affected, ..none },
+            false => RowChanges { updated: affected, ..none },
+        };
+    }
+    if !facts.rows.upserts {
+        return RowChanges { inserted: affected, ..none };
+    }
+
+    // With RETURNING, the server reports only the rows that it has stored.
+    if facts.rows.has_returning {
+        return RowChanges { updated: affected, ..none };
+    }
+
+    // The affected rows have each duplicate twice: as a new row, and as the old one.
+    let duplicates = duplicate_count(summary).unwrap_or(affected.saturating_sub(1)).min(affected);
+    let stored = affected - duplicates;
+    match has(StatementKind::Delete) {
+        true => RowChanges { inserted: stored, updated: 0, deleted: duplicates },
+        false => {
+            let updated = duplicates.min(stored);
+            RowChanges { inserted: stored - updated, updated, deleted: 0 }
+        }
+    }
+}
+
+/// Names the tables that a statement changes itself. The server reports one count for all of them.
+fn count_by_table(facts: &StatementFacts, changes: RowChanges) -> RowCounts {
+    let named = facts.writes.iter().filter(|it| !it.through_view);
+    let names: Vec<_> = named.map(|it| format!("{}.{}", it.schema, it.name)).collect();
+
+    let has_rows = !names.is_empty() && changes.total() > 0;
+    RowCounts(has_rows.then(|| (names.join(", "), changes)).into_iter().collect())
+}
+
+impl MysqlSession {
+    /// Applies policy and its limits to the changed rows. If policy holds a statement for them, it is admitted again at
+    /// once, because its client may be unable to repeat it in the same session.
+    pub(super) fn check_changed_rows(&mut self, exchange: &mut Exchange, cx: &mut MysqlStep<'_>) {
+        let (Some(run), Some(request), Some(meter)) =
+            (&mut exchange.run, &mut exchange.request, &mut self.enforcer.usage.meter)
+        else {
+            return;
+        };
+        let facts = &run.decision.facts;
+        if run.error_code().is_some() || !run.decision.is_measured {
+            return;
+        }
+
+        let summary = exchange.last_packet.as_deref().unwrap_or_default();
+        let changes = classify_rows(facts, run.rows, summary);
+        run.rows = changes.inserted.saturating_add(changes.updated).max(changes.deleted);
+        // A session's temporary tables are its own.
+        let existing_rows = if facts.writes.is_empty() {
+            0
+        } else {
+            changes.updated.saturating_add(changes.deleted)
+        };
+        let measurement =
+            WriteMeasurement { rows: run.rows, existing_rows, ..WriteMeasurement::default() };
+        let review =
+            self.gate.review_write(&run.decision, measurement, request.undone.as_ref(), cx.now);
+        meter.on_measured(&run.decision, Some(count_by_table(facts, changes)), review);
+        if exchange.undo == UndoScope::None {
+            return;
+        }
+
+        let budgets = self.gate.authorization().accounts();
+        let Some(cutoff) = meter.on_rows_changed(facts, (run.rows, 0), budgets, cx.now) else {
+            return;
+        };
+        run.refusal = Some(Box::new(cutoff.message(&run.decision)));
+
+        let may_be_held =
+            matches!(cutoff, CutoffReason::Affected { .. } | CutoffReason::NeedsApproval(_));
+        if may_be_held && request.undone.is_none() && !exchange.has_sent_packets {
+            request.undone = Some(meter.measurement());
+            request.decided = None;
+            exchange.runs_again =
+                matches!(self.decide(request, cx.now).policy.verdict, Verdict::Hold(_));
+        }
+    }
+}
