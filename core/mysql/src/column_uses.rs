@@ -65,6 +65,22 @@ fn is_in_sort_list(tokens: &Tokens, at: usize) -> bool {
     start.is_some_and(|at| tokens.keyword(at) == "by")
 }
 
+/// Returns true if only a table can follow the word at `at`.
+fn starts_table_reference(tokens: &Tokens, at: usize) -> bool {
+    const CALL_TOKENS_MAX: usize = 256;
+    let is_in_call = || {
+        let mut earlier = (0..at).rev().take(CALL_TOKENS_MAX);
+        let open = earlier.find(|it| tokens.is_symbol(*it, b'(') && tokens.skip_group(*it) > at);
+        let function = open.map_or("", |open| tokens.keyword(before(open)));
+        matches!(function, "extract" | "trim" | "substring" | "substr" | "mid")
+    };
+
+    match tokens.keyword(at) {
+        "from" => !is_in_call(),
+        word => matches!(word, "join" | "straight_join" | "table"),
+    }
+}
+
 /// Returns the built-in functions in the generated columns, defaults, checks and index expressions in `range`.
 /// The server accepts no stored function there.
 pub(crate) fn calls_in_definition(tokens: &Tokens, range: Range<usize>) -> Vec<String> {
@@ -201,7 +217,7 @@ impl<'a> StatementAnalyzer<'a> {
             }
             let Some(name) = tokens.object_name(at) else { continue };
             let is_column = name.schema.is_none()
-                && !matches!(tokens.keyword(before(at)), "join" | "straight_join" | "table")
+                && !starts_table_reference(tokens, before(at))
                 && self.tables.iter().any(|it| it.table.column(word).is_some());
             if is_column || matches!(tokens.kind(name.tokens.end), TokenKind::Symbol(b'(' | b'.')) {
                 continue;

@@ -41,6 +41,8 @@ pub struct NameScope {
     pub skips_foreign_keys: bool,
     /// True while `unique_checks` is off.
     pub skips_unique_keys: bool,
+    /// The longest wait for a lock that a statement may ask for, in seconds.
+    pub lock_wait_max: Option<u64>,
 }
 
 /// A `KILL` statement. The edge performs it, because the server's ids are not the client's.
@@ -130,7 +132,7 @@ pub struct StatementAnalysis {
     pub is_unmaskable: bool,
     /// The columns with a constant mask that the statement filters, joins, groups or computes on (E10).
     pub computed_on: Vec<ColumnRef>,
-    /// True if `masked_sql` reads a masked column, so that a message of the server could quote its value.
+    /// True if the server reads a masked column for the statement, so that a message of the server could quote its value.
     pub reads_real_values: bool,
     /// The fault that a second analysis found in `masked_sql` (E11). The statement must not run then.
     pub rewrite_fault: Option<String>,
@@ -144,6 +146,8 @@ pub struct StatementAnalysis {
     pub shows_session_sql: bool,
     /// The tables and columns that it drops or truncates.
     pub discards: BTreeSet<DiscardedData>,
+    /// The tables to which its triggers only add rows. They are recorded, but no rule applies to them.
+    pub trigger_inserts: BTreeSet<writ_model::RelationUse>,
     /// The effects on the session.
     pub session: SessionEffects,
     /// The positions of the literals in `sql`, or `None` if the SQL could not be read.
@@ -190,6 +194,15 @@ pub fn analyze(
         Ok(tokens) => tokens,
         Err(reason) => return unreadable_statement(text, reason, masks),
     };
+    if let Some(capped) = names.lock_wait_max.and_then(|max| cap_lock_waits(&tokens, max)) {
+        return analyze(
+            &capped,
+            catalog,
+            &NameScope { lock_wait_max: None, ..names.clone() },
+            masks,
+        );
+    }
+
     let mut analyzer = StatementAnalyzer::new(&tokens, catalog, names);
     statements::analyze_statement(&mut analyzer);
     let column_flows = analyzer.trace_columns();
@@ -206,6 +219,23 @@ pub fn analyze(
     let had_only_comments = tokens.len() == 0 && tokens.sql != text;
     analysis.sql = if had_only_comments { b"DO 0".to_vec() } else { tokens.sql };
     analysis
+}
+
+/// Returns the SQL with `max` in each `WAIT n` that is longer, or `None` if it has no such clause. Nowhere else can a
+/// number follow that word.
+fn cap_lock_waits(tokens: &syntax::lexer::Tokens, max: u64) -> Option<Vec<u8>> {
+    let is_too_long = |at: &usize| {
+        // `wait + 5` can also be a sum.
+        let is_signed = tokens.is_symbol(at - 1, b'+')
+            && matches!(tokens.keyword(at.saturating_sub(3)), "update" | "mode" | "read" | "write");
+        tokens.keyword(at.saturating_sub(1 + usize::from(is_signed))) == "wait"
+            && tokens.kind(*at) == TokenKind::Number
+            && !tokens.text(*at..at + 1).parse::<f64>().is_ok_and(|seconds| seconds <= max as f64)
+    };
+
+    let numbers = (1..tokens.len()).filter(is_too_long);
+    let edits: Vec<_> = numbers.map(|at| (tokens.span(at..at + 1), format!(" {max} "))).collect();
+    (!edits.is_empty()).then(|| masking::splice(&tokens.sql, edits))
 }
 
 fn unreadable_statement(

@@ -39,6 +39,11 @@ pub fn catalog_queries(version: ServerVersion) -> [String; CATALOG_QUERY_COUNT] 
             "SELECT {schema}, {columns} FROM information_schema.{from} WHERE {schema} NOT IN ({system}) ORDER BY 1, 2{order}"
         )
     };
+    // A default can read other columns of its row, as a generated column does. MySQL lists a literal without quotes.
+    let default = match version.is_mariadb {
+        true => "column_default",
+        false => "IF(extra LIKE '%DEFAULT_GENERATED%', column_default, '')",
+    };
     let (index_details, checks) = match version.is_mariadb {
         true => ("'', ignored = 'YES'", "check_constraints"),
         false => (
@@ -50,7 +55,9 @@ pub fn catalog_queries(version: ServerVersion) -> [String; CATALOG_QUERY_COUNT] 
         select("table_schema", "table_name, table_type, engine", "tables", ""),
         select(
             "table_schema",
-            "table_name, column_name, column_type, is_nullable, extra, generation_expression",
+            &format!(
+                "table_name, column_name, column_type, is_nullable, extra, COALESCE(NULLIF(generation_expression, ''), {default}, '')"
+            ),
             "columns",
             ", ordinal_position",
         ),
@@ -82,7 +89,7 @@ pub fn catalog_queries(version: ServerVersion) -> [String; CATALOG_QUERY_COUNT] 
         .replacen("SELECT", "SELECT DISTINCT", 1),
         select(
             "event_object_schema",
-            "event_object_table, trigger_name, event_manipulation, MD5(action_statement)",
+            "event_object_table, trigger_name, event_manipulation, action_statement",
             "triggers",
             ", 3",
         ),
@@ -181,7 +188,8 @@ impl MysqlTable {
     fn add_generation_expression(&mut self, row: &[String]) {
         let [name, .., expression] = row else { return };
         if !expression.is_empty() {
-            let sources = columns_in_expression(self, expression);
+            let mut sources = columns_in_expression(self, expression);
+            sources.remove(name);
             self.columns
                 .iter_mut()
                 .filter(|it| it.name == *name)

@@ -45,7 +45,7 @@ pub(crate) struct TableColumn {
     pub(crate) family: TypeFamily,
     pub(crate) is_nullable: bool,
     pub(crate) is_invisible: bool,
-    /// The columns that a generated column is computed from.
+    /// The columns that a generated column, or the default, is computed from.
     pub(crate) sources: BTreeSet<String>,
 }
 

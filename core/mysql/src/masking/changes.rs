@@ -3,13 +3,25 @@
 
 use std::collections::BTreeSet;
 
-use writ_model::OpaqueReason;
+use writ_model::{ColumnMasks, OpaqueReason, StatementKind};
 
 use super::{StatementMasker, TableMasks, expressions, ignore_index_hint, refusal};
-use crate::analyzer::UsedTable;
+use crate::analyzer::{StatementAnalyzer, UsedTable};
 use crate::catalog::MysqlTable;
 use crate::column_uses::columns_named;
 use crate::syntax::scan::{ChangeVerb, Clause};
+
+/// Returns true if a statement changes existing rows that have masked columns. The server then evaluates their checks,
+/// generated columns and index expressions.
+pub(super) fn changes_masked_rows(analyzer: &StatementAnalyzer<'_>, masks: &ColumnMasks) -> bool {
+    let facts = &analyzer.facts;
+    let changes_rows =
+        [StatementKind::Update, StatementKind::Delete].iter().any(|it| facts.kinds.contains(it));
+
+    // A trigger can do so for an INSERT too.
+    let mut changed = facts.writes.iter().filter(|it| changes_rows || it.through_view);
+    changed.any(|it| masks.masks_of_relation(&it.schema, &it.name).is_some())
+}
 
 impl StatementMasker<'_, '_> {
     pub(super) fn check_change(

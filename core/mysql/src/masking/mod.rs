@@ -83,20 +83,22 @@ pub(crate) fn apply_masks(
         Some(sql) if !is_unmaskable => rewrite_check::check_rewrite(&analyzer, sql, masks),
         _ => Ok(false),
     };
+    let changes_masked_rows = changes::changes_masked_rows(&analyzer, masks);
     let skipped_check = analyzer.find_skipped_constraint_check();
 
-    let StatementAnalyzer { mut facts, session, discards, .. } = analyzer;
+    let StatementAnalyzer { mut facts, session, discards, trigger_inserts, .. } = analyzer;
     facts.opaque.extend(refusal.into_iter().chain(approvable));
     StatementAnalysis {
         facts,
         masked_sql,
         is_unmaskable,
         computed_on,
-        reads_real_values: checked == Ok(true),
+        reads_real_values: changes_masked_rows || checked == Ok(true),
         rewrite_fault: checked.err(),
         insertable_masks,
         skipped_check,
         discards,
+        trigger_inserts,
         session,
         ..StatementAnalysis::default()
     }

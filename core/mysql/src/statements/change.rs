@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use writ_model::facts::{ValueRetention, WriteExtent};
-use writ_model::{OpaqueReason, RelationUse, StatementKind};
+use writ_model::{RelationUse, StatementKind};
 
+use super::triggers::add_trigger_effects;
 use crate::analyzer::{
     IndirectUse, ResolvedName, StatementAnalyzer, UsedTable, merge_use, relation_use,
 };
@@ -152,7 +153,6 @@ impl<'a> StatementAnalyzer<'a> {
             }
         };
         merge_use(&mut self.facts.writes, relation_use(table, columns));
-        self.facts.uncounted_changes |= !table.is_transactional;
         let mut written = vec![table];
         if table.definition.is_some() {
             // Any table that a view reads may be the one that it writes.
@@ -160,7 +160,6 @@ impl<'a> StatementAnalyzer<'a> {
                 self.facts.reads.iter().filter_map(|it| self.catalog.table(&it.schema, &it.name));
             written = below.filter(|it| self.is_read_by_view(it)).collect();
             for &table in &written {
-                self.facts.uncounted_changes |= !table.is_transactional;
                 merge_use(
                     &mut self.facts.writes,
                     RelationUse { through_view: true, ..relation_use(table, table.column_names()) },
@@ -168,18 +167,15 @@ impl<'a> StatementAnalyzer<'a> {
                 self.indirect.push(IndirectUse::Whole("it is changed through a view", table));
             }
         }
+
+        let mut stored = written.iter().filter(|it| it.definition.is_none()).peekable();
+        self.facts.uncounted_changes |=
+            stored.peek().is_none() || stored.any(|it| !it.is_transactional);
+
         let is_view = table.definition.is_some();
         for table in written {
-            let fired = table.triggers.iter().filter(|[_, event, _]| {
-                self.facts.kinds.iter().any(|it| it.as_str().eq_ignore_ascii_case(event))
-            });
-            // Policy can permit a trigger by its name, as it can a function.
-            let reasons: Vec<_> = fired
-                .map(|[name, ..]| {
-                    OpaqueReason::UntrustedFunction(format!("{}.{name}", table.schema))
-                })
-                .collect();
-            self.facts.opaque.extend(reasons);
+            let kinds = self.facts.kinds.clone();
+            add_trigger_effects(self, table, &kinds, &mut BTreeSet::new());
 
             // A view can give any name to a column.
             let assigned =
@@ -197,7 +193,7 @@ impl<'a> StatementAnalyzer<'a> {
     }
 
     /// Adds the tables that foreign key actions change. Returns their estimated rows for each row of `parent`.
-    fn add_cascades(
+    pub(super) fn add_cascades(
         &mut self,
         parent: &'a MysqlTable,
         (deletes, assigned): (bool, &BTreeSet<String>),

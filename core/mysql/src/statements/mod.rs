@@ -4,6 +4,7 @@ mod change;
 mod definition;
 mod discards;
 mod session;
+mod triggers;
 
 use std::collections::BTreeSet;
 

@@ -71,9 +71,12 @@ pub const BEHAVIOR_VARIABLES: [&str; 12] = [
 ];
 
 /// The other session variables that a client may set.
-const HARMLESS_VARIABLES: [&str; 20] = [
+const HARMLESS_VARIABLES: [&str; 23] = [
     "autocommit",
     "cte_max_recursion_depth",
+    "idle_readonly_transaction_timeout",
+    "idle_transaction_timeout",
+    "idle_write_transaction_timeout",
     "information_schema_stats_expiry",
     "innodb_lock_wait_timeout",
     "interactive_timeout",

@@ -244,19 +244,14 @@ impl TableFinder<'_> {
                 self.end_cte_scopes();
                 self.read_assignment_target(at + 4);
             }
-            // A sequence follows, and it can have any name.
-            "for"
-                if tokens.keyword(before(at)) == "value"
-                    && clause != Clause::TableList
-                    && !matches!(tokens.keyword(at + 1), "update" | "share") =>
-            {
-                self.advance()
+            "next" | "previous" if tokens.has_keywords(at + 1, &["value", "for"]) => {
+                self.read_sequence_name(at + 3)?
             }
             "for" if matches!(tokens.keyword(at + 1), "update" | "share") => {
-                self.read_row_lock(at + 2)
+                self.read_row_lock(at + 2)?
             }
             "lock" if tokens.has_keywords(at + 1, &["in", "share", "mode"]) => {
-                self.read_row_lock(at + 4)
+                self.read_row_lock(at + 4)?
             }
             "for"
                 if clause == Clause::TableList
@@ -456,11 +451,23 @@ impl TableFinder<'_> {
         Ok(at..self.position())
     }
 
-    fn read_row_lock(&mut self, mut end: usize) {
+    /// Advances past the name in `NEXT VALUE FOR name`. Another clause could start with the same words.
+    fn read_sequence_name(&mut self, at: usize) -> Result<(), OpaqueReason> {
+        let is_clause = matches!(self.tokens.keyword(at), "share" | "system_time" | "portion");
+        let name = self.tokens.object_name(at).filter(|_| !is_clause);
+        let name = name.ok_or_else(|| syntax_error("VALUE FOR needs the name of a sequence"))?;
+
+        self.check_name(at)?;
+        self.advance_to(name.tokens.end, self.frame.place.clause);
+        Ok(())
+    }
+
+    fn read_row_lock(&mut self, mut end: usize) -> Result<(), OpaqueReason> {
         let (at, tokens) = (self.position(), self.tokens);
         let (mut sql, mut aliases) = (tokens.text(at..end).into_owned(), Vec::new());
         let mut has_more = tokens.keyword(end) == "of";
         while let Some(name) = tokens.object_name(end + 1).filter(|_| has_more) {
+            self.check_name(end + 1)?;
             aliases.push(name.name.to_ascii_lowercase());
             end = name.tokens.end;
             has_more = tokens.is_symbol(end, b',');
@@ -474,6 +481,11 @@ impl TableFinder<'_> {
         sql = format!("{sql} {}", tokens.text(end..end + options));
         self.scan.locks.push(RowLock { query: self.frame.place.query, sql, aliases });
         self.enter(Clause::Other, end + options);
+
+        match tokens.is_symbol(end + options, b',') {
+            true => Err(syntax_error("a list cannot go on after a locking clause")),
+            false => Ok(()),
+        }
     }
 
     /// Starts an assignment, whose column is named at `at`.

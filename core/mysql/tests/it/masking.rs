@@ -127,6 +127,21 @@ fn a_table_statement_has_only_the_servers_grammar() {
 }
 
 #[test]
+fn the_name_of_a_sequence_does_not_end_its_clause() {
+    for sql in [
+        "SELECT ssn, PREVIOUS VALUE FOR share of FROM people",
+        "DELETE people FROM orders JOIN (SELECT 1) b ON NEXT VALUE FOR share, people",
+        "SELECT 1 FROM orders JOIN (SELECT 1) b ON NEXT VALUE FOR system_time, people",
+        "SELECT ssn FOR SHARE OF FROM people",
+    ] {
+        assert!(analyze_in_shop(sql.as_bytes(), true).is_unmaskable, "{sql}");
+    }
+
+    let control = analyze_in_shop(b"SELECT ssn, PREVIOUS VALUE FOR numbers of FROM people", true);
+    assert!(control.masked_sql.is_some() && !control.is_unmaskable);
+}
+
+#[test]
 fn a_name_outside_the_scope_of_its_cte_is_an_unknown_table() {
     for (sql, is_known) in [
         ("WITH t AS (SELECT 1) SELECT * FROM t", true),

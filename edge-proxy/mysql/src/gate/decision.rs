@@ -117,6 +117,19 @@ pub(super) fn screening_of(
     Some(rules).filter(|it| !it.masked_tags.is_empty())
 }
 
+/// Returns the facts with the tables to which triggers add rows.
+fn facts_to_record(
+    analysis: &writ_mysql::StatementAnalysis,
+) -> std::borrow::Cow<'_, writ_model::StatementFacts> {
+    let mut facts = std::borrow::Cow::Borrowed(&analysis.facts);
+    for inserted in &analysis.trigger_inserts {
+        if facts.writes.iter().all(|it| it.oid != inserted.oid) {
+            facts.to_mut().writes.insert(inserted.clone());
+        }
+    }
+    facts
+}
+
 /// An account statement has its password after IDENTIFIED BY, or as a hash.
 fn may_have_password(facts: &writ_model::StatementFacts) -> bool {
     [StatementKind::Role, StatementKind::Grant].iter().any(|it| facts.kinds.contains(it))
@@ -140,7 +153,7 @@ impl MysqlDecision {
         let (facts, masks) = (&analysis.facts, request.masks);
         let tags_of = |column: &ColumnRef| request.database.sensitive.tags(column);
         let mut profile = new_statement_profile(
-            facts,
+            &facts_to_record(&analysis),
             &policy,
             (masks, &tags_of),
             (is_masked, analysis.masked_sql.is_some()),

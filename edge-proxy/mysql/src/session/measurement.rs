@@ -28,7 +28,8 @@ pub(super) fn may_need_undo(decision: &MysqlDecision) -> bool {
 }
 
 /// Divides the affected rows by the way in which they changed. `summary` is the last packet of the reply.
-fn classify_rows(facts: &StatementFacts, affected: u64, summary: &[u8]) -> RowChanges {
+fn classify_rows(decision: &MysqlDecision, affected: u64, summary: &[u8]) -> RowChanges {
+    let facts = &decision.facts;
     let has = |kind| facts.kinds.contains(&kind);
     let none = RowChanges::default();
     if !has(StatementKind::Insert) {
@@ -46,8 +47,17 @@ fn classify_rows(facts: &StatementFacts, affected: u64, summary: &[u8]) -> RowCh
         return RowChanges { updated: affected, ..none };
     }
 
-    // The affected rows have each duplicate twice: as a new row, and as the old one.
-    let duplicates = duplicate_count(summary).unwrap_or(affected.saturating_sub(1)).min(affected);
+    // The affected rows have each duplicate twice: as a new row, and as the old one. With IGNORE, the server's number
+    // of duplicates means the skipped rows instead.
+    let mut first_words =
+        decision.sql.split(|it| !it.is_ascii_alphabetic()).filter(|it| !it.is_empty()).take(4);
+    let may_ignore = first_words.any(|word| word.eq_ignore_ascii_case(b"ignore"));
+    let reported = duplicate_count(summary).filter(|_| !may_ignore);
+    let duplicates = match (reported, has(StatementKind::Delete)) {
+        (Some(duplicates), _) => duplicates.min(affected),
+        (None, true) => affected.saturating_sub(1),
+        (None, false) => affected / 2,
+    };
     let stored = affected - duplicates;
     match has(StatementKind::Delete) {
         true => RowChanges { inserted: stored, updated: 0, deleted: duplicates },
@@ -82,10 +92,10 @@ impl MysqlSession {
         }
 
         let summary = exchange.last_packet.as_deref().unwrap_or_default();
-        let changes = classify_rows(facts, run.rows, summary);
+        let changes = classify_rows(&run.decision, run.rows, summary);
         run.rows = changes.inserted.saturating_add(changes.updated).max(changes.deleted);
-        // A session's temporary tables are its own.
-        let existing_rows = if facts.writes.is_empty() {
+        // A session's temporary tables are its own. A table that is joined to them could be the real target.
+        let existing_rows = if facts.writes.is_empty() && facts.reads.is_empty() {
             0
         } else {
             changes.updated.saturating_add(changes.deleted)

@@ -187,6 +187,7 @@ impl MysqlSession {
             (settings.database.clone(), settings.is_latin1());
         self.server.names.skips_foreign_keys = settings.is_off("foreign_key_checks");
         self.server.names.skips_unique_keys = settings.is_off("unique_checks");
+        self.server.names.lock_wait_max = self.gate.lock_timeout.map(|it| it.0.div_ceil(1_000));
         self.server.settings = settings;
         self.gate.note_names_changed();
     }

@@ -79,6 +79,12 @@ impl MysqlSession {
         let is_last = exchange.awaited.take_if(|it| it.reader == ReplyReader::Done).is_some();
         match part {
             ReplyPart::End { status, .. } => self.server.status = status,
+            // An error has no status, and the failed statement may have begun a transaction.
+            ReplyPart::Error
+                if step == ExchangeStep::Statement && self.server.status & AUTOCOMMIT == 0 =>
+            {
+                self.server.status |= IN_TRANSACTION
+            }
             ReplyPart::Prepared { id, parameters } => {
                 self.store_prepared_statement(exchange, (id, parameters), cx)
             }

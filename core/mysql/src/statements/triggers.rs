@@ -1,0 +1,134 @@
+//! Finds the tables that triggers write. The server reports neither those tables nor their rows (E11).
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use writ_model::{OpaqueReason, RelationUse, StatementKind};
+
+use crate::analyzer::{StatementAnalyzer, merge_use, relation_use};
+use crate::catalog::{MysqlCatalog, MysqlTable};
+use crate::syntax::lexer::{Tokens, tokenize};
+use crate::syntax::tokens::before;
+
+/// The kinds of change that a statement makes to a table.
+type ChangeKinds = BTreeSet<StatementKind>;
+
+/// Adds the triggers that these kinds of change fire on `table`, and the tables that they write.
+pub(super) fn add_trigger_effects<'a>(
+    analyzer: &mut StatementAnalyzer<'a>,
+    table: &'a MysqlTable,
+    kinds: &ChangeKinds,
+    seen: &mut BTreeSet<(&'a str, &'a str)>,
+) {
+    for [name, event, body] in &table.triggers {
+        let is_fired = kinds.iter().any(|it| it.as_str().eq_ignore_ascii_case(event));
+        if !is_fired || !seen.insert((&table.schema, name)) {
+            continue;
+        }
+
+        // Policy can permit a trigger by its name, as it can a function.
+        let reason = OpaqueReason::UntrustedFunction(format!("{}.{name}", table.schema));
+        analyzer.facts.opaque.insert(reason);
+
+        let tokens = tokenize(body.as_bytes(), analyzer.catalog.version, false).ok();
+        let writes =
+            tokens.as_ref().and_then(|it| find_writes(it, &table.schema, analyzer.catalog));
+        let (Some(tokens), Some(writes)) = (tokens, writes) else {
+            analyzer.facts.uncounted_changes = true;
+            continue;
+        };
+
+        let assigned = assigned_names(&tokens);
+        for (target, kinds) in writes {
+            add_write(analyzer, target, &kinds, &assigned);
+            add_trigger_effects(analyzer, target, &kinds, seen);
+        }
+    }
+}
+
+fn add_write<'a>(
+    analyzer: &mut StatementAnalyzer<'a>,
+    table: &'a MysqlTable,
+    kinds: &ChangeKinds,
+    assigned: &BTreeSet<String>,
+) {
+    let used = RelationUse { through_view: true, ..relation_use(table, BTreeSet::new()) };
+    analyzer.facts.uncounted_changes |= !table.is_transactional;
+    if kinds.iter().all(|it| *it == StatementKind::Insert) {
+        analyzer.trigger_inserts.insert(used);
+        return;
+    }
+
+    merge_use(&mut analyzer.facts.writes, used);
+    let deletes = kinds.contains(&StatementKind::Delete);
+    analyzer.add_cascades(table, (deletes, assigned), &mut BTreeSet::new(), 0);
+}
+
+/// Returns the names that a body may assign to.
+fn assigned_names(tokens: &Tokens) -> BTreeSet<String> {
+    let starts = (0..tokens.len()).filter(|at| {
+        matches!(tokens.keyword(*at), "set" | "update") || tokens.is_symbol(*at, b',')
+    });
+    let names = starts.map(|at| tokens.skip_qualifiers(at + 1));
+    let assigned =
+        names.filter(|at| tokens.is_symbol(at + 1, b'=') || tokens.is_symbol(at + 1, b':'));
+    assigned.filter_map(|at| tokens.exact_identifier(at)).collect()
+}
+
+/// Returns each table that a body may write. Returns `None` if it calls a procedure, or if a target is not known.
+fn find_writes<'a>(
+    tokens: &Tokens,
+    schema: &str,
+    catalog: &'a MysqlCatalog,
+) -> Option<Vec<(&'a MysqlTable, ChangeKinds)>> {
+    let mut writes = Vec::new();
+
+    for at in 0..tokens.len() {
+        if tokens.keyword(at) == "call" {
+            return None;
+        }
+        let Some((names, kinds)) = read_change_head(tokens, at) else { continue };
+
+        let starts = names.filter(|at| !tokens.is_symbol(before(*at), b'.'));
+        let tables = starts
+            .filter_map(|at| tokens.object_name(at))
+            .filter_map(|name| catalog.table(name.schema.as_deref().unwrap_or(schema), &name.name));
+        let known_count = writes.len();
+        writes.extend(tables.map(|table| (table, kinds.iter().copied().collect())));
+        if writes.len() == known_count {
+            return None;
+        }
+    }
+    Some(writes)
+}
+
+/// If a change starts at `at`, returns the tokens that can name its targets, and its kinds.
+fn read_change_head(
+    tokens: &Tokens,
+    at: usize,
+) -> Option<(Range<usize>, &'static [StatementKind])> {
+    use StatementKind as K;
+    let find_end = |word: &str| {
+        let is_end = |it: &usize| tokens.is_symbol(*it, b';') || tokens.keyword(*it) == word;
+        tokens.top_level(at..tokens.len()).find(is_end).unwrap_or(tokens.len())
+    };
+    let inserted_table = || {
+        let modifiers = ["low_priority", "delayed", "high_priority", "ignore", "into"];
+        let name = tokens.skip_keywords(at + 1, &modifiers);
+        name..name + 1
+    };
+
+    match tokens.keyword(at) {
+        // These two are also functions.
+        "insert" | "replace" if tokens.is_symbol(at + 1, b'(') => None,
+        "insert" if tokens.keyword(find_end("update")) == "update" => {
+            Some((inserted_table(), &[K::Insert, K::Update]))
+        }
+        "insert" => Some((inserted_table(), &[K::Insert])),
+        "replace" => Some((inserted_table(), &[K::Insert, K::Delete])),
+        "update" if matches!(tokens.keyword(before(at)), "key" | "for") => None,
+        "update" => Some((at + 1..find_end("set"), &[K::Update])),
+        "delete" => Some((at + 1..find_end("where"), &[K::Delete])),
+        _ => None,
+    }
+}
