@@ -168,6 +168,7 @@ impl RecordedFacts {
                     is_unmeasurable,
                     probes_index_order,
                     upserts: _,
+                    sets_isolation: _,
                     has_returning: _,
                     retention: _,
                 },

@@ -60,7 +60,7 @@ pub use rewrite_check::{CheckedRewrite, RewriteFault};
 pub use routines::deferred_calls::are_functions_still_safe;
 pub use routines::derived_columns::{DerivedColumn, derived_columns};
 pub use routines::fast_path::function_call_as_select;
-pub use routines::trigger_writes::trigger_writes;
+pub use routines::trigger_writes::{has_unmeasurable_trigger, trigger_writes};
 pub use side_channels::{
     SERVER_ACTIVITY_COLUMN, SERVER_ACTIVITY_TAG, SERVER_STATISTICS_COLUMN, SERVER_STATISTICS_TAG,
     mask_server_activity, may_read_server_activity, show_server_activity, unclassified_builtins,

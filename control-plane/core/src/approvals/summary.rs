@@ -88,7 +88,7 @@ fn has_no_row_limit(request: &ApprovalRequest) -> bool {
     let changes_rows = |kind: &String| {
         matches!(
             kind.as_str(),
-            "insert" | "update" | "delete" | "merge" | "copy_in" | "do" | "call"
+            "insert" | "update" | "delete" | "merge" | "truncate" | "copy_in" | "do" | "call"
         )
     };
     request.kinds.iter().any(changes_rows)

@@ -17,6 +17,8 @@ pub struct WriteMeasurement {
     pub other_tables: Vec<RelationUse>,
     /// True if the server does not count rows.
     pub is_unavailable: bool,
+    /// True if an unexpected change can fire a trigger whose changes cannot be measured.
+    pub is_incomplete: bool,
 }
 
 impl WriteMeasurement {
@@ -25,13 +27,14 @@ impl WriteMeasurement {
     pub fn correct_facts(&self, predicted: &StatementFacts) -> Option<StatementFacts> {
         let exceeds_bound =
             predicted.are_writes_bounded() && self.existing_rows > BOUNDED_WRITE_ROWS_MAX as u64;
-        if !exceeds_bound && self.other_tables.is_empty() && !self.is_unavailable {
+        let is_unmeasurable = self.is_unavailable || self.is_incomplete;
+        if !exceeds_bound && self.other_tables.is_empty() && !is_unmeasurable {
             return None;
         }
 
         let mut facts = predicted.clone();
         facts.writes.extend(self.other_tables.iter().cloned());
-        facts.rows.is_unmeasurable |= self.is_unavailable;
+        facts.rows.is_unmeasurable |= is_unmeasurable;
         if exceeds_bound {
             facts.extent = WriteExtent::Filtered;
         }

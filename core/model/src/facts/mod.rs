@@ -288,6 +288,9 @@ pub struct RowsUse {
     /// True if a write stores a value in a masked column by which an index orders rows (E3).
     #[serde(default)]
     pub probes_index_order: bool,
+    /// True if a statement sets a property of its transaction, which no query may precede.
+    #[serde(default)]
+    pub sets_isolation: bool,
     /// True if a write has a RETURNING clause.
     #[serde(rename = "returns", default, skip_serializing_if = "std::ops::Not::not")]
     pub has_returning: bool,
@@ -488,11 +491,12 @@ impl StatementFacts {
         !only_prepares && changes.iter().any(|kind| self.kinds.contains(kind))
     }
 
-    /// Returns true if one of several statements may begin or end a transaction.
+    /// Returns true if one of several statements may begin, configure or end a transaction.
     #[must_use]
     pub fn mixes_transaction_control(&self) -> bool {
         self.statements > 1
             && (self.kinds.contains(&StatementKind::Transaction)
+                || self.rows.sets_isolation
                 || self.session.contains(&SessionEffect::TransactionEnd))
     }
 

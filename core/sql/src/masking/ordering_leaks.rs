@@ -187,10 +187,16 @@ pub fn indexes_ordered_by_masks<'c>(
     let is_masked = |column: &&Column| {
         masked.get(&column.name).is_some_and(|it| it.tag.as_str() != UNCLASSIFIED)
     };
+    let is_or_has_masked_source = |column: &&Column| {
+        is_masked(column) || generation_sources(catalog, table, column).any(|it| is_masked(&it))
+    };
+
     let mut found = Vec::new();
     for index in indexes {
         let columns = table.columns.iter().filter(|it| index.columns.contains(&it.number));
-        found.extend(columns.filter(is_masked).map(|column| (index.name.as_str(), column)));
+        found.extend(
+            columns.filter(is_or_has_masked_source).map(|column| (index.name.as_str(), column)),
+        );
     }
     found
 }
@@ -208,7 +214,15 @@ pub fn probes_index_order(catalog: &Catalog, masks: &ColumnMasks, facts: &Statem
         let Some(target) = catalog.relation_by_oid(write.oid) else { return false };
         relatives_sharing_rows(catalog, target, false).into_iter().any(|table| {
             let ordered = indexes_ordered_by_masks(catalog, masks, table);
-            ordered.iter().any(|(_, column)| is_determined_by_write(catalog, table, column, write))
+            let assigns_masked_column = || {
+                let masked = mask::effective_column_masks(catalog, masks, table, false);
+                write.columns.iter().any(|it| masked.contains_key(it))
+            };
+
+            ordered.iter().any(|(_, column)| {
+                is_determined_by_write(catalog, table, column, write)
+                    || (is_named_by_trigger(catalog, table, column) && assigns_masked_column())
+            })
         })
     })
 }
@@ -220,15 +234,29 @@ fn is_determined_by_write(
     column: &Column,
     write: &RelationUse,
 ) -> bool {
-    let is_source = |other: &&Column| {
-        let mut all = catalog.implicit_code().dependencies.iter();
-        all.any(|it| {
-            (it.relation, it.column, it.source_column) == (table.oid, column.number, other.number)
-        })
-    };
     write.columns.contains(&column.name)
-        || (column.generated
-            && table.columns.iter().filter(is_source).any(|it| write.columns.contains(&it.name)))
+        || generation_sources(catalog, table, column).any(|it| write.columns.contains(&it.name))
+}
+
+/// Returns true if a trigger of the table may fill `column` from another one.
+fn is_named_by_trigger(catalog: &Catalog, table: &Relation, column: &Column) -> bool {
+    let name = column.name.to_lowercase();
+    let mut bodies = catalog
+        .relation_hooks(table.oid)
+        .filter_map(|hook| catalog.function_body(hook.function)?.body.as_deref());
+    bodies.any(|body| body.to_lowercase().contains(&name))
+}
+
+/// Returns the columns from which a generated column is computed.
+fn generation_sources<'c>(
+    catalog: &'c Catalog,
+    table: &'c Relation,
+    column: &Column,
+) -> impl Iterator<Item = &'c Column> + use<'c> {
+    let (key, is_generated) = ((table.oid, column.number), column.generated);
+    let all = catalog.implicit_code().dependencies.iter();
+    let own = all.filter(move |it| is_generated && (it.relation, it.column) == key);
+    own.filter_map(|it| table.columns.iter().find(|source| source.number == it.source_column))
 }
 
 /// Returns the triggers that reveal whether a masked column already had the assigned value. They

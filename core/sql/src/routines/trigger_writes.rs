@@ -24,8 +24,8 @@ const BODIES_MAX: usize = 64;
 struct TriggerEffects {
     /// The written columns, by relation oid.
     writes: BTreeMap<u32, BTreeSet<String>>,
-    /// True if a trigger that can run at the commit may update or delete rows.
-    changes_rows_at_commit: bool,
+    /// True if a trigger may truncate a table, or may update or delete rows as late as the commit.
+    is_unmeasurable: bool,
 }
 
 /// Returns what the triggers of the relations in `facts.writes` write, including the functions that they call and the triggers
@@ -52,24 +52,24 @@ pub(crate) fn mark_if_unmeasurable(
     names: &NameContext,
 ) -> StatementFacts {
     let has = |kind| facts.kinds.contains(&kind);
-    let truncates = has(StatementKind::Truncate) && !facts.writes.is_empty();
     let may_commit = has(StatementKind::Do) || has(StatementKind::Call);
+    let has_such_trigger = !catalog.implicit_code().triggers.is_empty()
+        && find_effects(&facts, catalog, names).is_none_or(|it| it.is_unmeasurable);
 
-    facts.rows.is_unmeasurable |=
-        truncates || may_commit || may_change_rows_at_commit(&facts, catalog, names);
+    facts.rows.is_unmeasurable |= truncates_table(&facts) || may_commit || has_such_trigger;
     facts
 }
 
-/// Returns true if the statement can fire a deferrable trigger that may update or delete rows.
-fn may_change_rows_at_commit(
-    facts: &StatementFacts,
-    catalog: &Catalog,
-    names: &NameContext,
-) -> bool {
-    let mut triggers = catalog.implicit_code().triggers.values().flatten();
-    !facts.writes.is_empty()
-        && triggers.any(|trigger| trigger.is_deferrable)
-        && find_effects(facts, catalog, names).is_none_or(|it| it.changes_rows_at_commit)
+/// Returns true if a change to this table can fire a trigger whose own changes cannot be measured.
+#[must_use]
+pub fn has_unmeasurable_trigger(oid: u32, catalog: &Catalog, names: &NameContext) -> bool {
+    let tables = relation_and_descendants(catalog, oid).into_iter();
+    let triggers: Vec<_> =
+        tables.flat_map(|oid| fired_triggers(catalog, oid, WriteEvents::ANY)).collect();
+
+    let find = || Ok(collect_effects(triggers.clone(), catalog, names));
+    !triggers.is_empty()
+        && parse::with_enough_stack("", 0, find).ok().is_none_or(|it| it.is_unmeasurable)
 }
 
 /// Returns the effects of the triggers that a statement fires, or `None` if they are too complex.
@@ -181,7 +181,7 @@ fn collect_effects<'c>(
         let body = catalog.function_body(function.oid).and_then(|body| body.body.as_deref());
         let depth = body.and_then(|text| limits::check_and_estimate_depth(text).ok());
         let (Some(text), Some(depth), ..=BODIES_MAX) = (body, depth, body_count) else {
-            effects.changes_rows_at_commit |= is_deferrable;
+            effects.is_unmeasurable |= is_deferrable;
             continue;
         };
         if !parse::fits_on_stack(depth) {
@@ -189,8 +189,8 @@ fn collect_effects<'c>(
         }
 
         let facts = analyze_body(function, text, catalog, names);
-        effects.changes_rows_at_commit |=
-            is_deferrable && facts.as_ref().is_none_or(changes_existing_rows);
+        effects.is_unmeasurable |= facts.as_ref().is_some_and(truncates_table)
+            || (is_deferrable && facts.as_ref().is_none_or(changes_existing_rows));
         let found: Vec<(u32, BTreeSet<String>)> = match facts {
             Some(facts) => {
                 let called =
@@ -213,6 +213,10 @@ fn collect_effects<'c>(
         }
     }
     Some(effects)
+}
+
+fn truncates_table(facts: &StatementFacts) -> bool {
+    facts.kinds.contains(&StatementKind::Truncate) && !facts.writes.is_empty()
 }
 
 fn changes_existing_rows(facts: &StatementFacts) -> bool {

@@ -144,6 +144,8 @@ impl GuardrailPass<'_> {
 
     fn check_set_statement(&mut self, set: &pb::VariableSetStmt) {
         let name = set.name.to_ascii_lowercase();
+        self.facts.rows.sets_isolation |= name.starts_with("transaction");
+
         match set.kind() {
             pb::VariableSetKind::VarSetMulti => self.check_transaction_modes(&set.args),
             _ if !is_read_only_mode_setting(&name) => {}

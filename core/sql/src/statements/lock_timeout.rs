@@ -22,8 +22,9 @@ pub fn is_timeout_within(value: &str, max: DurationMs) -> bool {
     let unit_ms = match unit.trim_start() {
         "" | "ms" => 1.0,
         "s" => 1_000.0,
-        "min" => 60_000.0,
-        "h" => 3_600_000.0,
+        // The server rounds a fraction to the next smaller unit, which can give zero.
+        "min" if !number.contains('.') => 60_000.0,
+        "h" if !number.contains('.') => 3_600_000.0,
         _ => return false,
     };
 

@@ -68,7 +68,7 @@ impl<D: EngineDecision, S: Default> Enforcer<D, S> {
         let exports = is_user && decision.facts.kinds.contains(&StatementKind::CopyOut);
 
         matches!(decision.policy.verdict, Verdict::Hold(_))
-            || ((self.usage.is_dump || exports) && !decision.facts.may_write())
+            || ((self.usage.is_dump || exports) && blocks_no_writes(&decision.facts))
     }
 
     /// Starts metering a statement that is about to be forwarded. `portal` is the cursor that it executes, if any.
@@ -140,13 +140,16 @@ impl<D: EngineDecision, S: Default> Enforcer<D, S> {
         self.recorder.write_outcome(run, output, summary, journal, now);
 
         if self.usage.is_dump {
-            let facts = &run.decision.facts;
-            self.usage.is_dump =
-                !facts.may_write() && !facts.session.contains(&SessionEffect::RowLocks);
+            self.usage.is_dump = blocks_no_writes(&run.decision.facts);
         }
         if self.usage.is_counting {
             self.usage.charge(budgets, now);
         }
         self.usage.end_meter(run.number);
     }
+}
+
+fn blocks_no_writes(facts: &writ_model::StatementFacts) -> bool {
+    let locks = [SessionEffect::RowLocks, SessionEffect::TableLocks];
+    !facts.may_write() && !locks.iter().any(|it| facts.session.contains(it))
 }

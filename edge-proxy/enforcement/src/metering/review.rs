@@ -69,6 +69,8 @@ impl WriteReview {
 
         if self.measurement.is_unavailable {
             "the database does not count changed rows (track_counts is off)".to_owned()
+        } else if self.measurement.is_incomplete {
+            "it fired a trigger whose changes cannot be counted".to_owned()
         } else if names.is_empty() {
             format!("it changed more than {BOUNDED_WRITE_ROWS_MAX} rows")
         } else {

@@ -23,7 +23,15 @@ pub(super) fn merge_facts(facts: &mut StatementFacts, other: &StatementFacts) {
         session,
         cursors,
         compares,
-        rows: RowsUse { upserts, is_unmeasurable, probes_index_order, has_returning, retention },
+        rows:
+            RowsUse {
+                upserts,
+                is_unmeasurable,
+                probes_index_order,
+                has_returning,
+                retention,
+                sets_isolation: _,
+            },
         uncounted_changes,
         ddl: DdlFacts { schemas, kinds: sorts, replaces, code, moves, creates: _ },
         // These describe the outer SQL, or took effect when the statement was prepared.

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 
 use writ_enforcement::WriteReview;
-use writ_model::approval::impact::RowCounts;
+use writ_model::approval::impact::{RowChanges, RowCounts};
 use writ_model::facts::measurement::WriteMeasurement;
 use writ_model::{Catalog, ColumnMasks, Relation, RelationUse, StatementFacts, Timestamp};
+use writ_sql::NameContext;
 
 use super::StatementEvaluator;
 use crate::gate::PostgresDecision;
@@ -20,7 +21,7 @@ impl StatementEvaluator {
         now: Timestamp,
     ) -> WriteReview {
         let measurement = match changed {
-            Some(counts) => measure(&decision.facts, counts, self.catalog()),
+            Some(counts) => measure(&decision.facts, counts, self.catalog(), &self.sql_names),
             None => WriteMeasurement { is_unavailable: true, ..WriteMeasurement::default() },
         };
 
@@ -35,7 +36,12 @@ impl StatementEvaluator {
 }
 
 /// Adds up the changed rows, except those that a trigger has added to a table which the statement does not name.
-fn measure(facts: &StatementFacts, counts: &RowCounts, catalog: &Catalog) -> WriteMeasurement {
+fn measure(
+    facts: &StatementFacts,
+    counts: &RowCounts,
+    catalog: &Catalog,
+    names: &NameContext,
+) -> WriteMeasurement {
     let predicted: BTreeSet<String> =
         facts.writes.iter().map(|it| counted_table_name(it.oid, catalog)).collect();
 
@@ -44,11 +50,15 @@ fn measure(facts: &StatementFacts, counts: &RowCounts, catalog: &Catalog) -> Wri
         let table = find_table(name, catalog);
         let existing_rows = changes.updated.saturating_add(changes.deleted);
         let is_predicted = predicted.contains(name);
-        if !is_predicted && existing_rows == 0 && is_filled_by_trigger(name, facts, counts, catalog)
-        {
+        // Dynamic SQL in a trigger can make a change that the analysis has missed.
+        let is_incomplete = (!is_predicted || has_other_kind(facts, changes))
+            && table.is_some_and(|it| writ_sql::has_unmeasurable_trigger(it.oid, catalog, names));
+        let may_be_history = !is_predicted && !is_incomplete && existing_rows == 0;
+        if may_be_history && is_filled_by_trigger(name, facts, counts, catalog) {
             continue;
         }
 
+        measurement.is_incomplete |= is_incomplete;
         measurement.rows = measurement.rows.saturating_add(changes.total());
         measurement.existing_rows = measurement.existing_rows.saturating_add(existing_rows);
         if !is_predicted {
@@ -62,6 +72,16 @@ fn measure(facts: &StatementFacts, counts: &RowCounts, catalog: &Catalog) -> Wri
         }
     }
     measurement
+}
+
+/// Returns true if rows have changed in a way that the statement's own kinds do not explain.
+fn has_other_kind(facts: &StatementFacts, changes: &RowChanges) -> bool {
+    use writ_model::StatementKind as K;
+    let lacks = |kinds: &[K]| !kinds.iter().any(|it| facts.kinds.contains(it));
+
+    (changes.inserted > 0 && lacks(&[K::Insert, K::CopyIn, K::Merge]))
+        || (changes.updated > 0 && !facts.rows.upserts && lacks(&[K::Update, K::Merge]))
+        || (changes.deleted > 0 && lacks(&[K::Delete, K::Merge]))
 }
 
 /// Returns true if the statement has written another relation than `name` that has a trigger. Every trigger is trusted,

@@ -68,10 +68,8 @@ fn current_activity<'s>(
         return (SessionState::WaitingForConnection, None);
     }
     let doing = match replies.transaction {
-        // The statements of a series keep their locks until Sync.
-        TransactionStatus::Idle if replies.awaits_sync && replies.series.has_written => {
-            SessionState::InTransaction
-        }
+        // Even Parse and Bind take locks, which a series keeps until the server has answered its Sync.
+        TransactionStatus::Idle if !replies.is_idle() => SessionState::InTransaction,
         TransactionStatus::Idle => SessionState::Idle,
         TransactionStatus::Open => SessionState::InTransaction,
         TransactionStatus::Failed => SessionState::FailedTransaction,

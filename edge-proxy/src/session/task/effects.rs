@@ -93,7 +93,9 @@ impl SessionTask {
                 self.session.on_statement_timeout(&mut cx);
             }
             Some(TimeLimitAction::EndSession(end)) => {
-                if end.1 == EndReason::StatementTimeout {
+                // The server can also be busy with a Parse or a Bind.
+                if matches!(end.1, EndReason::StatementTimeout | EndReason::IdleTransactionTimeout)
+                {
                     self.terminate_upstream();
                 }
                 self.begin_closing(end.0, end.1);

@@ -86,7 +86,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
         }
     }
 
-    fn forward_error(
+    pub(crate) fn forward_error(
         &mut self,
         whole: &[u8],
         body: &[u8],

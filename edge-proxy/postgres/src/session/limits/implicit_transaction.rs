@@ -59,13 +59,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
         cx: &mut StepContext<'_>,
     ) {
         match tag {
-            b'E' => self.session.protocol.replies.on_implicit_tx_error(
-                whole,
-                body,
-                &mut self.session.masking.guesses,
-                &mut self.session.enforcer.usage,
-                cx,
-            ),
+            b'E' => self.on_implicit_tx_error(whole, body, cx),
             b'Z' => self.on_implicit_tx_ready_for_query(whole, body, cx),
             b'C' => {}
             other => self.end_on_unexpected_reply(
@@ -73,6 +67,24 @@ impl<G: Gate> ReplyHandler<'_, G> {
                 cx,
             ),
         }
+    }
+
+    fn on_implicit_tx_error(&mut self, whole: &[u8], body: &[u8], cx: &mut StepContext<'_>) {
+        let Session { enforcer, protocol, masking, .. } = self.session;
+        if let Some(meter) = &enforcer.usage.meter
+            && matches!(meter.engine.implicit_tx, ImplicitTransaction::Rollback(_))
+        {
+            // The ROLLBACK is retried. The client already has the statement's own error.
+            return;
+        }
+
+        masking.guesses.on_rollback();
+        if let Some(PendingReply::Wrap(run)) = protocol.replies.pending.front_mut() {
+            run.note_error(frame::error_field(body, b'C').unwrap_or_default());
+        }
+
+        // E3: a deferred constraint or trigger can quote a row.
+        self.forward_error(whole, body, None, write::ErrorPositions::LeftOut, cx);
     }
 
     fn on_implicit_tx_ready_for_query(
@@ -192,28 +204,6 @@ impl ReplyTracker {
         }
         self.pending.push_back(PendingReply::Wrap(run));
         FrameAction::Drop
-    }
-
-    fn on_implicit_tx_error(
-        &mut self,
-        whole: &[u8],
-        body: &[u8],
-        guesses: &mut UncommittedGuesses,
-        usage: &mut PostgresUsage,
-        cx: &mut StepContext<'_>,
-    ) {
-        if let Some(meter) = &mut usage.meter
-            && matches!(meter.engine.implicit_tx, ImplicitTransaction::Rollback(_))
-        {
-            // The ROLLBACK is retried. The client already has the statement's own error.
-            return;
-        }
-        guesses.on_rollback();
-        let code = frame::error_field(body, b'C').unwrap_or_default();
-        if let Some(PendingReply::Wrap(run)) = self.pending.front_mut() {
-            run.note_error(code);
-        }
-        send_to_client(usage, whole, cx);
     }
 }
 

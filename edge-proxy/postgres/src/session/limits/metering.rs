@@ -23,9 +23,7 @@ use crate::session::approval::pre_approval::ChangeTracker;
 use crate::session::freshness::FreshnessTracker;
 use crate::session::masking::rollback_oracle::UncommittedGuesses;
 use crate::session::protocol::pending::{PendingReply, UndoRecord};
-use crate::session::protocol::replies::{
-    CopyInState, ReplyTracker, TransactionStatus, rows_affected,
-};
+use crate::session::protocol::replies::{CopyInState, ReplyTracker, rows_affected};
 use crate::session::protocol::transaction_block::is_multi_statement_ending_tx;
 use crate::session::{PostgresUsage, ReplyHandler, Session, StepContext};
 use crate::wire::frame::{self, FrameHeader};
@@ -229,7 +227,7 @@ impl ReplyTracker {
     ) -> bool {
         (facts.rows.retention != ValueRetention::No
             || freshness.stale.catalog_in_transaction
-            || (writes_and_returns_rows(facts) && self.transaction == TransactionStatus::Idle))
+            || (writes_and_returns_rows(facts) && self.may_autocommit()))
             && is_exposed_to_ddl_race(gate, facts)
     }
 
@@ -323,6 +321,14 @@ impl ReplyTracker {
         }
 
         if meter.stage == MeterStage::Cut && !failed {
+            // The record must not claim a rollback if no transaction is left to roll back.
+            let has_committed = body == b"I" && run.decision.facts.changes_rows();
+            if let Some(refusal) = run.refusal.as_mut().filter(|_| has_committed) {
+                refusal.code = sqlstate::OUTCOME_UNKNOWN;
+                refusal.hint =
+                    "the change may have committed; check before you run it again".to_owned();
+            }
+
             meter.stage = MeterStage::Refused;
             write::query_frame(write::FAILING_SUBSTITUTE_SQL, cx.out.control_buffer());
             return FrameAction::Drop;
@@ -336,9 +342,9 @@ impl ReplyTracker {
         let facts = &decision.facts;
         // The server must still reject DECLARE without HOLD outside a transaction.
         let ends = |cursor: &CursorUse| matches!(cursor, CursorUse::Declare { hold: false, .. });
-        self.transaction == TransactionStatus::Idle
+        self.may_autocommit()
             && (decision.is_measured
- || facts.changes_rows()
+                || facts.changes_rows()
                 || facts.rows.retention == ValueRetention::Kept
                 || writes_and_returns_rows(facts))
             && !(facts.statements == 1 && facts.cursors.iter().any(ends))

@@ -48,6 +48,13 @@ impl ReplyTracker {
             || self.block.is_open_until_sync
     }
 
+    /// Returns true if a simple query that is forwarded now could commit by itself. The last status misses a COMMIT
+    /// that no Sync has followed yet.
+    pub(crate) fn may_autocommit(&self) -> bool {
+        self.transaction == TransactionStatus::Idle
+            || (self.awaits_sync && self.block.may_have_ended)
+    }
+
     /// Stores the status from a ReadyForQuery, whose request is no longer pending.
     #[inline]
     pub(crate) fn set_transaction_status(&mut self, status: TransactionStatus) {

@@ -478,6 +478,21 @@ fn affected_row_limit_holds_for_a_limited_execute_and_within_a_series() {
 }
 
 #[test]
+fn limited_query_after_a_commit_without_sync_is_refused() {
+    for (between, is_refused) in [("commit", true), ("select", false)] {
+        let mut rig = limited_session(affected_limit(2));
+        rig.client(&query("begin"));
+        rig.server(&[complete("BEGIN"), ready(b'T')].concat());
+        rig.client(&[parse("", between), bind("", ""), execute("")].concat());
+        rig.server(&[frame(b'1', b""), frame(b'2', b""), complete("COMMIT")].concat());
+        let _ = (rig.to_server(), rig.to_client());
+
+        rig.client(&query("update t"));
+        assert_eq!(rig.to_server().ends_with(&query("writ_refused")), is_refused, "{between}");
+    }
+}
+
+#[test]
 fn outcome_is_recorded_if_upstream_closes_during_a_wrapped_write() {
     let mut rig = limited_session(affected_limit(2));
     rig.client(&query("update t"));
