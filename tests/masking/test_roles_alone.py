@@ -1,12 +1,10 @@
 """Tests the restricted role and the writer role as the only barrier, with an edge that forwards their statements unchanged."""
 
 import re
-import shutil
 
 import pytest
 
 from testkit import tools
-from testkit.paths import DEBUG_BINARY, ROOT
 
 pytestmark = pytest.mark.alone
 
@@ -21,14 +19,9 @@ CHANGES = ["UPDATE customers SET loyalty_tier = ssn", "DROP TABLE order_items", 
 
 @pytest.fixture(scope="module")
 def dev(new_dev):
-    """An instance of the special build. It is moved away at once, so that no other test can run it."""
+    """An instance of the special build."""
     dev = new_dev()
-    build = ["cargo", "build", "--quiet", "--workspace", "--bin", "writ"]
-    try:
-        tools.run(*build, "--features", "writ-edge-postgres/test-pass-through", cwd=ROOT)
-        dev.binary = str(shutil.move(DEBUG_BINARY, dev.work / "writ"))
-    finally:
-        tools.run(*build, cwd=ROOT)
+    dev.binary = tools.build_with_feature("writ-edge-postgres/test-pass-through", dev.work)
     return dev.start()
 
 

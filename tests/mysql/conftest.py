@@ -2,6 +2,7 @@
 
 import pytest
 
+from .engines import ENGINES, Shop
 from .servers import Server, install_mariadb
 
 
@@ -10,6 +11,14 @@ def dev(new_dev):
     """An instance with both sample shops."""
     install_mariadb()
     return new_dev().start("--mysql")
+
+
+@pytest.fixture(params=ENGINES)
+def shop(request, dev):
+    """The sample shop on each engine."""
+    shop = Shop(dev, request.param)
+    yield shop
+    shop.close()
 
 
 @pytest.fixture(scope="module", params=["mariadb", "mysql"])

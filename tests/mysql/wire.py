@@ -10,7 +10,7 @@ import urllib.parse
 QUERY, PREPARE, EXECUTE, CLOSE = 0x03, 0x16, 0x17, 0x19
 # LONG_PASSWORD, CONNECT_WITH_DB, PROTOCOL_41, TRANSACTIONS, SECURE_CONNECTION, MULTI_RESULTS, PLUGIN_AUTH
 CAPABILITIES = 1 | 1 << 3 | 1 << 9 | 1 << 13 | 1 << 15 | 1 << 17 | 1 << 19
-LOCAL_FILES, SSL, MULTI_STATEMENTS = 1 << 7, 1 << 11, 1 << 16
+LOCAL_FILES, SSL, MULTI_STATEMENTS, CONNECT_ATTRIBUTES = 1 << 7, 1 << 11, 1 << 16, 1 << 20
 UTF8MB4 = 45
 FRAME_BYTES_MAX = 0xFFFFFF
 TIMEOUT_SECONDS = 120
@@ -50,6 +50,10 @@ def read_count(data, at):
     return (int.from_bytes(data[at + 1:at + 1 + size], "little"), at + 1 + size) if size else (data[at], at + 1)
 
 
+def counted(data):
+    return bytes([len(data)]) + data
+
+
 def read_strings(data):
     at = 0
     while at < len(data):
@@ -72,7 +76,7 @@ def scramble(method, password, nonce):
 class Connection:
     """Logs in with a mysql:// URL. It uses TLS if the server offers it, and verifies it if the URL has a CA."""
 
-    def __init__(self, url, capabilities=0, collation=UTF8MB4, tls=True):
+    def __init__(self, url, capabilities=0, collation=UTF8MB4, tls=True, program=""):
         parts = urllib.parse.urlsplit(url)
         self.socket = socket.create_connection((parts.hostname, parts.port), TIMEOUT_SECONDS)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -84,6 +88,8 @@ class Connection:
         self.version, self.id, nonce = version.decode(), int.from_bytes(rest[:4], "little"), rest[4:12] + rest[31:43]
         self.offered = int.from_bytes(rest[13:15] + rest[18:20], "little")
         tls = SSL & self.offered if tls else 0
+        attributes = counted(counted(b"program_name") + counted(program.encode())) if program else b""
+        capabilities |= CONNECT_ATTRIBUTES if program else 0
         start = struct.pack("<IIB23x", CAPABILITIES | capabilities | tls, 1 << 30, collation)
         if tls:
             self.write(start)
@@ -95,7 +101,7 @@ class Connection:
             self.socket = context.wrap_socket(self.socket, server_hostname=parts.hostname)
         user, password = (urllib.parse.unquote_to_bytes(it or "") for it in (parts.username, parts.password))
         response = scramble(b"caching_sha2_password", password, nonce)
-        self.write(start + user + b"\0" + bytes([len(response)]) + response + parts.path[1:].encode() + b"\0caching_sha2_password\0")
+        self.write(start + user + b"\0" + bytes([len(response)]) + response + parts.path[1:].encode() + b"\0caching_sha2_password\0" + attributes)
         while (answer := self.read())[0] != 0:
             if answer[0] == 0xFF:
                 raise ServerError(answer)

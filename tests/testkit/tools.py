@@ -13,7 +13,7 @@ import shutil
 import subprocess
 import sys
 
-from .paths import ROOT
+from .paths import DEBUG_BINARY, ROOT
 
 CACHE = pathlib.Path(os.environ.get("WRIT_TEST_TOOLS") or pathlib.Path.home() / ".cache/writ-test-tools").absolute()
 SYSTEM_PYTHON = "/usr/bin/python3"
@@ -47,6 +47,16 @@ def run(*command, **options):
     if done.returncode != 0:
         raise RuntimeError(f"{command} failed ({done.returncode}):\n{done.stdout[-3000:]}\n{done.stderr[-3000:]}")
     return done.stdout.strip()
+
+
+def build_with_feature(feature, directory):
+    """Builds `writ` with a test feature, and returns its path. It is moved to `directory` at once, so that no other test can run it."""
+    build = ["cargo", "build", "--quiet", "--workspace", "--bin", "writ"]
+    try:
+        run(*build, "--features", feature, cwd=ROOT)
+        return str(shutil.move(DEBUG_BINARY, directory / "writ"))
+    finally:
+        run(*build, cwd=ROOT)
 
 
 def debian(*packages):

@@ -1,0 +1,27 @@
+"""A principal cannot find a masked value by writing guesses next to it in an index (E3)."""
+
+import pytest
+
+from approvals.helpers import create, deny
+from testkit.dev import until
+
+
+@pytest.mark.parametrize("name, index", [
+    ("partial", "(ssn) WHERE n = 0"), ("multicolumn", "(n, ssn)"), ("expression", "(n, lower(ssn))"), ("generated", "(n, area)")])
+def test_a_write_to_a_column_that_orders_an_index_is_held(dev, name, index):
+    table = f"ordered_{name}"
+    create(dev, table, f"CREATE TABLE {table} (id int PRIMARY KEY, n int, ssn text, area text GENERATED ALWAYS AS (ssn || '') STORED)",
+           f"INSERT INTO {table} SELECT id, 0, ssn FROM customers; CREATE INDEX ON {table} (ssn)")
+    until("the mask", lambda: dev.psql("DEVELOPER", f"SELECT ssn, area FROM {table} LIMIT 1") == "***-**-****|***-**-****")
+    update = f"UPDATE {table} SET ssn = '500-00-0000' WHERE id = 500"
+    assert dev.psql("DEVELOPER", update) == "UPDATE 1", "control: a plain index does not order a masked query's rows"
+
+    dev.direct(f"CREATE INDEX by_{name} ON {table} {index}")
+    until("the index", lambda: f"public.by_{name} " in dev.writ("databases", "harden", "shop", "--check", token="ADMIN", check=False).stderr)
+    for statement in update, f"INSERT INTO {table} (id, n, ssn) VALUES (900, 0, '500-00-0000')":
+        held = dev.hold(statement)
+        assert "pack.hold-index-probes" in held.request["rules"]
+        deny(dev, held)
+
+    assert dev.psql("DEVELOPER", f"UPDATE {table} SET n = 1 WHERE id = 500") == "UPDATE 1"
+    assert dev.psql("ADMIN", update) == "UPDATE 1"

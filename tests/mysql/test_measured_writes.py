@@ -1,0 +1,302 @@
+"""A user's or an agent's write is measured before it commits, and policy applies to the result (E11)."""
+
+import json
+
+import psycopg
+import pytest
+
+from testkit.dev import SSN, until
+
+from .engines import NAMES
+
+POLICY = """
+@id("test.frozen") @reason("the table is frozen")
+forbid (principal, action == Action::"Write", resource) when { resource is Table && resource.name like "frozen*" };
+@id("test.reviewed") @approvers("dba") @reason("the table is reviewed")
+forbid (principal, action == Action::"WithoutApproval", resource) when { resource is Table && resource.name like "reviewed*" && context.writes };
+@id("test.no-row-limit") @max_rows_affected("unlimited") @exempt_from("pack.hold-uncounted")
+permit (principal, action == Action::"WithoutApproval", resource) when { context.application == "bulk" };
+@id("test.purge") permit (principal, action == Action::"Call", resource) when { resource.name like "purge*" };
+"""
+postgresql_only = pytest.mark.parametrize("shop", ["postgresql"], indirect=True)
+mysql_only = pytest.mark.parametrize("shop", ["mysql"], indirect=True)
+
+
+@pytest.fixture(scope="module", autouse=True)
+def policy(dev):
+    dev.apply_policy(POLICY)
+
+
+def family(shop, children, prefix="child"):
+    """Creates a parent table, and a table whose rows all follow the parent's row 1 when that is deleted."""
+    parent = shop.create_table(3)
+    key = f", FOREIGN KEY (n) REFERENCES {parent} (id) ON DELETE CASCADE"
+    return parent, shop.create_table(children, key, name=f"{prefix}_{next(NAMES)}")
+
+
+def add_trigger(shop, table, body, options=""):
+    kind = "CONSTRAINT TRIGGER" if options else "TRIGGER"
+    shop.direct(f"CREATE FUNCTION on_{table}() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN {body}; RETURN NULL; END $$",
+                f"CREATE {kind} fire AFTER UPDATE ON {table} {options} FOR EACH ROW EXECUTE FUNCTION on_{table}()")
+    # The edge has read the trigger once it knows a later table.
+    shop.create_table(1)
+
+
+@pytest.mark.parametrize("is_prepared", [False, True])
+def test_a_cascade_counts_against_the_row_limit(shop, is_prepared):
+    parent, child = family(shop, 3000)
+    agent = shop.connect("AGENT")
+    shop.direct(f"ANALYZE TABLE {child}" if shop.is_mysql else "SELECT 1")
+
+    def is_refused():
+        agent.run("BEGIN").ok()
+        error = agent.run(f"DELETE FROM {parent} WHERE id = 1", is_prepared).error
+        agent.run("ROLLBACK").ok()
+        return "more than 100 rows" in error
+
+    # MySQL's cascades are estimated from statistics, which reach the edge with its next reading.
+    assert until("the statistics", is_refused) if shop.is_mysql else is_refused()
+    assert "more than 100 rows" in agent.run(f"DELETE FROM {parent} WHERE id = 1", is_prepared).error
+    assert shop.count(child) == 3000
+
+
+def test_a_rule_on_a_table_stops_a_cascade_into_it(shop):
+    parent, child = family(shop, 2, "frozen")
+    session = shop.connect()
+    assert "test.frozen" in session.run(f"DELETE FROM {parent} WHERE id = 1").error
+    assert shop.count(child) == 2
+
+    # Control: the same change passes without the rule.
+    parent, child = family(shop, 2)
+    session.run(f"DELETE FROM {parent} WHERE id = 1").ok()
+    assert shop.count(child) == 0
+
+
+@mysql_only
+def test_a_rule_on_a_table_stops_a_cascade_through_a_view(shop):
+    parent, child = family(shop, 2, "frozen")
+    shop.direct(f"CREATE VIEW all_{parent} AS SELECT id, n FROM {parent}")
+    shop.wait_for_table(f"all_{parent}")
+    assert "test.frozen" in shop.connect().run(f"DELETE FROM all_{parent} WHERE id = 1").error
+    assert shop.count(child) == 2
+
+
+def test_the_record_has_the_rows_of_each_table_and_an_upsert_counts_a_row_once(shop):
+    table, session = shop.create_table(3), shop.connect(application="counted")
+    conflict = "ON DUPLICATE KEY UPDATE n = 5" if shop.is_mysql else "ON CONFLICT (id) DO UPDATE SET n = 5"
+    session.run(f"INSERT INTO {table} VALUES (2, 0), (3, 0), (4, 0) {conflict}").ok()
+
+    [record] = shop.records("counted")
+    assert json.loads(record["rows_changed"]) == {f"{shop.schema}.{table}": {"inserted": 1, "updated": 2, "deleted": 0}}
+    assert int(record["rows"]) == 3
+
+
+def test_an_upsert_of_many_listed_rows_is_not_bounded(shop):
+    table, agent = shop.create_table(300), shop.connect("AGENT")
+    conflict = "ON DUPLICATE KEY UPDATE n = 5" if shop.is_mysql else "ON CONFLICT (id) DO UPDATE SET n = 5"
+    upsert = lambda rows: f"INSERT INTO {table} VALUES {', '.join(f'({it}, 0)' for it in range(1, rows + 1))} {conflict}"
+
+    assert "more than 100 rows" in agent.run(upsert(101)).error
+    assert shop.count(table, "n = 5") == 0
+    agent.run(upsert(100)).ok()
+    agent.run(f"INSERT INTO {table} SELECT id + 300, n FROM {table}").ok()
+
+
+@mysql_only
+def test_the_servers_summary_and_a_temporary_table_hide_no_changed_row(shop):
+    table, agent = shop.create_table(300), shop.connect("AGENT")
+    thrice = f"SELECT id, 0 FROM {table} t, (SELECT 1 UNION SELECT 2 UNION SELECT 3) k"
+    assert "more than 100 rows" in agent.run(f"INSERT IGNORE INTO {table} {thrice} ON DUPLICATE KEY UPDATE {table}.n = 0").error
+    assert shop.count(table, "n = 1") == 300
+
+    agent.run(f"CREATE TEMPORARY TABLE own AS SELECT id, 0 AS z FROM {table}").ok()
+    agent.run("UPDATE own SET z = 1").ok()
+    assert "more than 100 rows" in agent.run(f"UPDATE own JOIN {table} USING (id) SET own.z = 2 WHERE id > 0").error
+
+
+@mysql_only
+def test_a_change_through_a_view_is_measured(shop):
+    table, agent = shop.create_table(300), shop.connect("AGENT")
+    shop.direct(f"CREATE VIEW all_{table} AS SELECT id, n FROM {table}")
+    shop.wait_for_table(f"all_{table}")
+
+    agent.run(f"UPDATE all_{table} SET n = 2 WHERE id = 1").ok()
+    assert "more than 100 rows" in agent.run(f"UPDATE all_{table} SET n = 3 WHERE id > 0").error
+
+
+@mysql_only
+def test_the_tables_of_a_permitted_trigger_come_from_the_catalog(shop):
+    def update_with_trigger(body):
+        table = shop.create_table(1)
+        shop.direct(f"CREATE TRIGGER purge_{table} AFTER UPDATE ON {table} FOR EACH ROW BEGIN {body}; END")
+        shop.create_table(1)
+        return shop.connect(application="triggered").run(f"UPDATE {table} SET n = 2 WHERE id = 1")
+
+    frozen, plain = shop.create_table(3, name=f"frozen_{next(NAMES)}"), shop.create_table(3, options="ENGINE = MyISAM")
+    assert "test.frozen" in update_with_trigger(f"IF NEW.n > 1 THEN DELETE FROM {frozen} WHERE id > 0; END IF").error
+    parent = shop.create_table(1)
+    shop.create_table(1, f", FOREIGN KEY (n) REFERENCES {parent} (id) ON UPDATE CASCADE", name=f"frozen_{next(NAMES)}")
+    assert "test.frozen" in update_with_trigger(f"UPDATE {parent} p SET p.id = 7").error
+    assert "cannot count" in update_with_trigger(f"UPDATE {plain} SET n = 2").error
+
+    update_with_trigger(f"INSERT INTO {frozen} VALUES (4, 1)").ok()
+    assert frozen in shop.records("triggered", "effect = 'forwarded'")[0]["relations_written"]
+
+
+@postgresql_only
+def test_a_query_string_can_set_its_isolation_level_before_a_write(shop):
+    table = shop.create_table(1)
+    shop.connect().run(f"SET TRANSACTION ISOLATION LEVEL SERIALIZABLE; UPDATE {table} SET n = length(current_setting('transaction_isolation')) WHERE id = 1").ok()
+    assert shop.count(table, "n = length('serializable')") == 1
+
+
+@mysql_only
+def test_stored_expressions_reveal_no_masked_value(shop):
+    shop.direct("CREATE TABLE cards (id int PRIMARY KEY, n int, ssn varchar(11), label varchar(20) DEFAULT (ssn), CHECK (ssn > 0))",
+                "INSERT IGNORE INTO cards SELECT id, 0, ssn, 'basic' FROM customers")
+    session = shop.connect()
+    until("the mask", lambda: session.run("SELECT ssn, n FROM cards WHERE id = 1").rows == [("***-**-****", "0")])
+
+    for sql in "SELECT DEFAULT(label) FROM cards WHERE id = 1", "UPDATE cards SET n = 1 WHERE id = 1":
+        assert SSN.search(str(shop.owner.run(sql))), "control"
+        assert not SSN.search(str([session.run(sql), session.run("SHOW WARNINGS")]))
+
+
+def test_a_rule_lifts_the_row_limit(shop):
+    table = shop.create_table(1500)
+    shop.connect(application="bulk").run(f"UPDATE {table} SET n = 2 WHERE id > 0").ok()
+    assert "more than 100 rows" in shop.connect("AGENT").run(f"UPDATE {table} SET n = 3 WHERE id > 0").error
+    assert shop.count(table, "n = 2") == 1500
+
+
+@mysql_only
+def test_a_table_without_transactions_needs_an_approval_or_a_rule(shop):
+    table = shop.create_table(3, options="ENGINE = MyISAM")
+    update = f"UPDATE {table} SET n = n + 1 WHERE id = 1"
+
+    assert "no row limit" in shop.held(shop.connect(), update)["summary"]
+    assert "pack.agents-no-uncounted" in shop.connect("AGENT").run(update).error
+    assert shop.count(table, "n = 1") == 3
+
+    shop.connect(application="bulk").run(update).ok()
+    assert shop.count(table, "n = 2") == 1
+
+
+@postgresql_only
+def test_a_cascade_into_a_reviewed_table_is_rolled_back_and_then_held(shop):
+    parent, child = family(shop, 2, "reviewed")
+    session, delete = shop.connect(), f"DELETE FROM {parent} WHERE id = 1"
+    session.run(f"DELETE FROM {parent} WHERE id = 2").ok()
+
+    assert f"it also changed {child}" in session.run(delete).error
+    assert shop.count(child) == 2
+    shop.approved(session, delete).ok()
+    assert shop.count(child) == 0
+
+
+@postgresql_only
+@pytest.mark.parametrize("form", [
+    "WITH gone AS ({} RETURNING id) SELECT count(*) FROM gone", "EXPLAIN ANALYZE {}", "BEGIN; {}; COMMIT", "{}; COMMIT; SELECT 1",
+    "BEGIN; SAVEPOINT s; {}; RELEASE s; COMMIT", "DECLARE c CURSOR FOR SELECT 1; {}", "PREPARE p AS {}; EXECUTE p", "SELECT 1; {}; SELECT 2"])
+def test_every_form_of_a_write_is_measured(shop, form):
+    table = shop.create_table(300)
+    assert "more than 100 rows" in shop.connect("AGENT").run(form.format(f"DELETE FROM {table} WHERE id > 100")).error
+    assert shop.count(table) == 300
+
+    shop.connect("AGENT").run(form.format(f"DELETE FROM {table} WHERE id > 200")).ok()
+    assert shop.count(table) == 200
+
+
+@postgresql_only
+def test_a_pipeline_and_a_savepoint_do_not_keep_a_refused_write(shop):
+    table = shop.create_table(300)
+    connection = shop.connect("AGENT").connection
+    with pytest.raises(psycopg.errors.ProgramLimitExceeded), connection.pipeline():
+        for smallest in 290, 0, 0:
+            connection.execute(f"DELETE FROM {table} WHERE id > %s", [smallest])
+    assert shop.count(table) == 300
+
+    with connection.transaction():
+        connection.execute(f"DELETE FROM {table} WHERE id = 1")
+        with pytest.raises(psycopg.errors.ProgramLimitExceeded), connection.transaction():
+            connection.execute(f"DELETE FROM {table} WHERE id > 0")
+    assert shop.count(table) == 299
+
+
+@postgresql_only
+def test_a_history_trigger_is_recorded_and_refuses_nothing(shop):
+    table, history = shop.create_table(100), shop.create_table(0, name="frozen_history")
+    add_trigger(shop, table, f"INSERT INTO {history} VALUES (NEW.id, 0), (-NEW.id, 0)")
+    shop.connect("AGENT", "history").run(f"UPDATE {table} SET n = 2 WHERE id > 0").ok()
+
+    [record] = shop.records("history")
+    assert json.loads(record["rows_changed"])[f"public.{history}"]["inserted"] == 200
+
+
+@postgresql_only
+def test_the_changes_of_a_trigger_and_of_a_permitted_function_count(shop):
+    table, victim = shop.create_table(1), shop.create_table(1100)
+    shop.direct(f"CREATE FUNCTION purge() RETURNS int LANGUAGE plpgsql AS $$ BEGIN EXECUTE 'DELETE FROM {victim}'; RETURN 1; END $$")
+    add_trigger(shop, table, f"DELETE FROM {victim}")
+
+    for statement in f"UPDATE {table} SET n = 2 WHERE id = 1", "SELECT purge()":
+        assert "more than 1000 rows" in shop.connect().run(statement).error
+    assert shop.count(victim) == 1100
+
+
+@postgresql_only
+def test_a_deferred_check_runs_at_the_commit_and_a_deferred_change_is_held(shop):
+    checked, purging, victim = shop.create_table(1), shop.create_table(1), shop.create_table(300)
+    add_trigger(shop, checked, f"IF (SELECT n FROM {checked}) = 2 THEN RAISE 'two'; END IF", "INITIALLY DEFERRED")
+    add_trigger(shop, purging, f"DELETE FROM {victim}", "INITIALLY DEFERRED")
+    session = shop.connect()
+
+    for statement in "BEGIN", f"UPDATE {checked} SET n = 2 WHERE id = 1", f"UPDATE {checked} SET n = 3 WHERE id = 1", "COMMIT":
+        session.run(statement).ok()
+    assert "two" in session.run(f"UPDATE {checked} SET n = 2 WHERE id = 1").error
+
+    update = f"UPDATE {purging} SET n = 2 WHERE id = 1"
+    assert "pack.agents-no-uncounted" in shop.connect("AGENT").run(update).error
+    assert "pack.hold-uncounted" in shop.held(session, update)["rules"]
+    assert shop.count(victim) == 300
+
+
+@postgresql_only
+def test_the_error_of_a_deferred_trigger_quotes_no_masked_value(shop):
+    shop.direct("CREATE TABLE accounts AS SELECT id, 0 AS n, ssn FROM customers")
+    add_trigger(shop, "accounts", "RAISE 'bad account %', NEW.ssn", "INITIALLY DEFERRED")
+    session, update = shop.connect(), "UPDATE accounts SET n = 1 WHERE id = 7"
+    until("the mask", lambda: session.run("SELECT ssn, n FROM accounts WHERE id = 1").rows == [("***-**-****", "0")])
+
+    assert SSN.search(shop.owner.run(update).error), "control"
+    error = session.run(update).error
+    assert "bad account" in error and not SSN.search(error)
+
+
+@postgresql_only
+def test_a_trigger_that_truncates_or_reaches_a_deferred_change_does_not_pass(shop):
+    victim, queue, first, second = (shop.create_table(3) for _ in range(4))
+    add_trigger(shop, queue, f"DELETE FROM {victim}", "INITIALLY DEFERRED")
+    add_trigger(shop, first, f"EXECUTE 'UPDATE ' || '{queue[0]}' || '{queue[1:]} SET n = 2'")
+    add_trigger(shop, second, f"TRUNCATE {victim}")
+
+    for table in first, second:
+        assert "cannot count" in shop.connect("AGENT").run(f"UPDATE {table} SET n = 2 WHERE id = 1").error
+    assert shop.count(victim) == 3
+
+
+@postgresql_only
+def test_a_write_is_rolled_back_if_the_server_does_not_count_rows(dev, shop, request):
+    table = shop.create_table(3)
+    update = f"UPDATE {table} SET n = n + 1 WHERE id = 1"
+    dev.as_superuser("ALTER DATABASE shop SET track_counts = off")
+    request.addfinalizer(lambda: dev.as_superuser("ALTER DATABASE shop RESET track_counts"))
+    agent, user, bulk = shop.connect("AGENT"), shop.connect(), shop.connect(application="bulk")
+
+    for session in agent, user:
+        assert "track_counts is off" in session.run(update).error
+    assert shop.count(table, "n = 1") == 3
+
+    shop.approved(user, update).ok()
+    bulk.run(update).ok()
+    assert shop.count(table, "n = 3") == 1
