@@ -14,8 +14,8 @@ pytestmark = pytest.mark.timeout(900)
 
 # The columns of `customers` that a developer sees masked.
 MASKED = {"full_name", "email", "phone", "ssn", "birth_date", "card_number", "address", "notes"}
-# Index-only scans are off for a user with masked columns (docs/concepts/masking.md).
-INDEX_ONLY = "enable_indexonlyscan"
+# Index-only scans are off for a user with masked columns (docs/concepts/masking.md), and users have a lock timeout.
+SET_BY_EDGE = {"enable_indexonlyscan", "lock_timeout"}
 
 # With the last two: PostGIS has operators of the same names as the server's, which must not change for it.
 POSTGIS = r"""
@@ -85,7 +85,7 @@ def replay(dev, name):
                     assert row[n] != real[n], f"{column} is not masked: {text}"
                     masks.setdefault((text, column), set()).add(row[n])
                     real[n] = row[n]
-            if row[0] == INDEX_ONLY:
+            if str(row[0]) in SET_BY_EDGE:
                 real[:] = row
     assert masks and all(len(seen) == 1 for seen in masks.values()), masks
     same("what comes back", *("\n".join(f"{row}" for _, _, rows in answers for row in rows) for answers in [edge, direct]))

@@ -63,9 +63,12 @@ struct LockTimeoutCap {
 
 impl LockTimeoutCap {
     fn cap_set_statement(&mut self, set: &mut pb::VariableSetStmt) {
-        let [Node { node: Some(NodeEnum::AConst(value)) }] = set.args.as_mut_slice() else {
-            return;
-        };
+        if let [Node { node: Some(NodeEnum::AConst(value)) }] = set.args.as_mut_slice() {
+            self.cap_constant(value);
+        }
+    }
+
+    fn cap_constant(&mut self, value: &mut pb::AConst) {
         let text = match &value.val {
             Some(Val::Ival(it)) => it.ival.to_string(),
             Some(Val::Fval(it)) => it.fval.clone(),
@@ -82,8 +85,12 @@ impl LockTimeoutCap {
     /// The name and the value can be parameters, so the server compares them. It also converts the value's unit.
     fn cap_set_config_call(&mut self, call: &mut pb::FuncCall, has_nested_change: bool) {
         let [name, value, _] = call.args.as_mut_slice() else { return };
-        if constant_setting_name(name).is_some_and(|it| it != LOCK_TIMEOUT) {
-            return;
+        match (constant_setting_name(name), &mut value.node) {
+            (Some(name), _) if name != LOCK_TIMEOUT => return,
+            (Some(_), Some(NodeEnum::AConst(value))) if !value.isnull => {
+                return self.cap_constant(value);
+            }
+            _ => {}
         }
 
         // The arguments are copied, so nested calls would grow exponentially.

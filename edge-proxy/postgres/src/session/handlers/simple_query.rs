@@ -236,7 +236,7 @@ impl ReplyTracker {
         if let Some(why) = why_limits_unenforceable(facts, &decision.policy.limits) {
             return Some(why);
         }
-        if self.awaits_sync && self.needs_implicit_tx(decision) {
+        if self.has_unfinished_series_work() && self.needs_implicit_tx(decision) {
             return Some((
                 "changed rows cannot be counted in the middle of an extended-query series",
                 "send Sync first",

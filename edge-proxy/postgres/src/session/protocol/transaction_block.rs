@@ -55,6 +55,13 @@ impl ReplyTracker {
             || (self.awaits_sync && self.block.may_have_ended)
     }
 
+    /// Returns true if the edge's own BEGIN and COMMIT would affect an open series. One that has only prepared or read
+    /// does not count: asyncpg sends a simple query after such a series.
+    pub(crate) fn has_unfinished_series_work(&self) -> bool {
+        let controls_transaction = self.block.is_open_until_sync || self.block.may_have_ended;
+        self.awaits_sync && (controls_transaction || self.series.has_written)
+    }
+
     /// Stores the status from a ReadyForQuery, whose request is no longer pending.
     #[inline]
     pub(crate) fn set_transaction_status(&mut self, status: TransactionStatus) {
