@@ -3,18 +3,17 @@
 
 use std::collections::BTreeSet;
 
-use writ_model::{ColumnMasks, OpaqueReason, StatementKind};
+use writ_model::{ColumnMasks, OpaqueReason, StatementFacts, StatementKind};
 
 use super::{StatementMasker, TableMasks, expressions, ignore_index_hint, refusal};
-use crate::analyzer::{StatementAnalyzer, UsedTable};
+use crate::analyzer::UsedTable;
 use crate::catalog::MysqlTable;
 use crate::column_uses::columns_named;
 use crate::syntax::scan::{ChangeVerb, Clause};
 
 /// Returns true if a statement changes existing rows that have masked columns. The server then evaluates their checks,
 /// generated columns and index expressions.
-pub(super) fn changes_masked_rows(analyzer: &StatementAnalyzer<'_>, masks: &ColumnMasks) -> bool {
-    let facts = &analyzer.facts;
+pub(super) fn changes_masked_rows(facts: &StatementFacts, masks: &ColumnMasks) -> bool {
     let changes_rows =
         [StatementKind::Update, StatementKind::Delete].iter().any(|it| facts.kinds.contains(it));
 

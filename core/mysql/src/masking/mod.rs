@@ -83,7 +83,7 @@ pub(crate) fn apply_masks(
         Some(sql) if !is_unmaskable => rewrite_check::check_rewrite(&analyzer, sql, masks),
         _ => Ok(false),
     };
-    let changes_masked_rows = changes::changes_masked_rows(&analyzer, masks);
+    let changes_masked_rows = changes::changes_masked_rows(&analyzer.facts, masks);
     let skipped_check = analyzer.find_skipped_constraint_check();
 
     let StatementAnalyzer { mut facts, session, discards, trigger_inserts, .. } = analyzer;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use writ_model::facts::{ValueRetention, WriteExtent};
 use writ_model::{RelationUse, StatementKind};
 
-use super::triggers::add_trigger_effects;
+use super::triggers::{TriggerChange, TriggerEffects};
 use crate::analyzer::{
     IndirectUse, ResolvedName, StatementAnalyzer, UsedTable, merge_use, relation_use,
 };
@@ -174,8 +174,13 @@ impl<'a> StatementAnalyzer<'a> {
 
         let is_view = table.definition.is_some();
         for table in written {
-            let kinds = self.facts.kinds.clone();
-            add_trigger_effects(self, table, &kinds, &mut BTreeSet::new());
+            let mut triggers = TriggerEffects::default();
+            triggers.collect(table, &self.facts.kinds, self.catalog);
+            triggers.add_to_facts(&mut self.facts);
+            self.trigger_inserts.extend(triggers.inserts);
+            for TriggerChange { table, deletes, assigned } in triggers.changes {
+                self.add_cascades(table, (deletes, &assigned), &mut BTreeSet::new(), 0);
+            }
 
             // A view can give any name to a column.
             let assigned =
@@ -193,7 +198,7 @@ impl<'a> StatementAnalyzer<'a> {
     }
 
     /// Adds the tables that foreign key actions change. Returns their estimated rows for each row of `parent`.
-    pub(super) fn add_cascades(
+    fn add_cascades(
         &mut self,
         parent: &'a MysqlTable,
         (deletes, assigned): (bool, &BTreeSet<String>),

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use writ_model::{OpaqueReason, RelationUse, StatementKind};
+use writ_model::{OpaqueReason, RelationUse, StatementFacts, StatementKind};
 
-use crate::analyzer::{StatementAnalyzer, merge_use, relation_use};
+use crate::analyzer::{merge_use, relation_use};
 use crate::catalog::{MysqlCatalog, MysqlTable};
 use crate::syntax::lexer::{Tokens, tokenize};
 use crate::syntax::tokens::before;
@@ -13,55 +13,76 @@ use crate::syntax::tokens::before;
 /// The kinds of change that a statement makes to a table.
 type ChangeKinds = BTreeSet<StatementKind>;
 
-/// Adds the triggers that these kinds of change fire on `table`, and the tables that they write.
-pub(super) fn add_trigger_effects<'a>(
-    analyzer: &mut StatementAnalyzer<'a>,
-    table: &'a MysqlTable,
-    kinds: &ChangeKinds,
-    seen: &mut BTreeSet<(&'a str, &'a str)>,
-) {
-    for [name, event, body] in &table.triggers {
-        let is_fired = kinds.iter().any(|it| it.as_str().eq_ignore_ascii_case(event));
-        if !is_fired || !seen.insert((&table.schema, name)) {
-            continue;
+/// A change that a trigger makes to existing rows.
+pub(super) struct TriggerChange<'a> {
+    pub(super) table: &'a MysqlTable,
+    pub(super) deletes: bool,
+    pub(super) assigned: BTreeSet<String>,
+}
+
+/// The effects of the triggers that a change fires, directly or through other triggers.
+#[derive(Default)]
+pub(super) struct TriggerEffects<'a> {
+    /// The schema and the name of each trigger.
+    fired: BTreeSet<(&'a str, &'a str)>,
+    /// The tables to which rows are only added.
+    pub(super) inserts: BTreeSet<RelationUse>,
+    pub(super) changes: Vec<TriggerChange<'a>>,
+    may_outlast_rollback: bool,
+}
+
+impl<'a> TriggerEffects<'a> {
+    /// Adds the triggers that these kinds of change fire on `table`.
+    pub(super) fn collect(
+        &mut self,
+        table: &'a MysqlTable,
+        kinds: &ChangeKinds,
+        catalog: &'a MysqlCatalog,
+    ) {
+        for [name, event, body] in &table.triggers {
+            let is_fired = kinds.iter().any(|it| it.as_str().eq_ignore_ascii_case(event));
+            if !is_fired || !self.fired.insert((&table.schema, name)) {
+                continue;
+            }
+
+            let tokens = tokenize(body.as_bytes(), catalog.version, false).ok();
+            let writes = tokens.as_ref().and_then(|it| find_writes(it, &table.schema, catalog));
+            let (Some(tokens), Some(writes)) = (tokens, writes) else {
+                self.may_outlast_rollback = true;
+                continue;
+            };
+
+            for (table, kinds) in writes {
+                self.may_outlast_rollback |= !table.is_transactional;
+                if kinds.iter().all(|it| *it == StatementKind::Insert) {
+                    self.inserts.insert(indirect_write(table));
+                } else {
+                    let deletes = kinds.contains(&StatementKind::Delete);
+                    self.changes.push(TriggerChange {
+                        table,
+                        deletes,
+                        assigned: assigned_names(&tokens),
+                    });
+                }
+                self.collect(table, &kinds, catalog);
+            }
         }
+    }
 
+    pub(super) fn add_to_facts(&self, facts: &mut StatementFacts) {
         // Policy can permit a trigger by its name, as it can a function.
-        let reason = OpaqueReason::UntrustedFunction(format!("{}.{name}", table.schema));
-        analyzer.facts.opaque.insert(reason);
+        let names = self.fired.iter().map(|(schema, name)| format!("{schema}.{name}"));
+        facts.opaque.extend(names.map(OpaqueReason::UntrustedFunction));
 
-        let tokens = tokenize(body.as_bytes(), analyzer.catalog.version, false).ok();
-        let writes =
-            tokens.as_ref().and_then(|it| find_writes(it, &table.schema, analyzer.catalog));
-        let (Some(tokens), Some(writes)) = (tokens, writes) else {
-            analyzer.facts.uncounted_changes = true;
-            continue;
-        };
-
-        let assigned = assigned_names(&tokens);
-        for (target, kinds) in writes {
-            add_write(analyzer, target, &kinds, &assigned);
-            add_trigger_effects(analyzer, target, &kinds, seen);
+        facts.uncounted_changes |= self.may_outlast_rollback;
+        for change in &self.changes {
+            merge_use(&mut facts.writes, indirect_write(change.table));
         }
     }
 }
 
-fn add_write<'a>(
-    analyzer: &mut StatementAnalyzer<'a>,
-    table: &'a MysqlTable,
-    kinds: &ChangeKinds,
-    assigned: &BTreeSet<String>,
-) {
-    let used = RelationUse { through_view: true, ..relation_use(table, BTreeSet::new()) };
-    analyzer.facts.uncounted_changes |= !table.is_transactional;
-    if kinds.iter().all(|it| *it == StatementKind::Insert) {
-        analyzer.trigger_inserts.insert(used);
-        return;
-    }
-
-    merge_use(&mut analyzer.facts.writes, used);
-    let deletes = kinds.contains(&StatementKind::Delete);
-    analyzer.add_cascades(table, (deletes, assigned), &mut BTreeSet::new(), 0);
+fn indirect_write(table: &MysqlTable) -> RelationUse {
+    RelationUse { through_view: true, ..relation_use(table, BTreeSet::new()) }
 }
 
 /// Returns the names that a body may assign to.

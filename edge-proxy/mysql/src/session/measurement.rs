@@ -21,10 +21,12 @@ pub(super) fn may_need_undo(decision: &MysqlDecision) -> bool {
     // A plain INSERT changes no existing row. Without the edge's own commit, it keeps its warnings.
     let first_word = decision.sql.trim_ascii_start().get(..6).unwrap_or_default();
     let only_inserts = first_word.eq_ignore_ascii_case(b"insert") && !decision.facts.rows.upserts;
+    // An approval has no row limit on this engine.
+    let is_approved = matches!(decision.policy.verdict, Verdict::Hold(_));
 
     decision.facts.changes_rows()
         && !decision.facts.rows.is_unmeasurable
-        && (is_limited || !only_inserts)
+        && (is_limited || !(only_inserts || is_approved))
 }
 
 /// Divides the affected rows by the way in which they changed. `summary` is the last packet of the reply.
