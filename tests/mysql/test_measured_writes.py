@@ -91,17 +91,6 @@ def test_the_record_has_the_rows_of_each_table_and_an_upsert_counts_a_row_once(s
     assert int(record["rows"]) == 3
 
 
-def test_an_upsert_of_many_listed_rows_is_not_bounded(shop):
-    table, agent = shop.create_table(300), shop.connect("AGENT")
-    conflict = "ON DUPLICATE KEY UPDATE n = 5" if shop.is_mysql else "ON CONFLICT (id) DO UPDATE SET n = 5"
-    upsert = lambda rows: f"INSERT INTO {table} VALUES {', '.join(f'({it}, 0)' for it in range(1, rows + 1))} {conflict}"
-
-    assert "more than 100 rows" in agent.run(upsert(101)).error
-    assert shop.count(table, "n = 5") == 0
-    agent.run(upsert(100)).ok()
-    agent.run(f"INSERT INTO {table} SELECT id + 300, n FROM {table}").ok()
-
-
 @mysql_only
 def test_the_servers_summary_and_a_temporary_table_hide_no_changed_row(shop):
     table, agent = shop.create_table(300), shop.connect("AGENT")

@@ -452,3 +452,16 @@ def test_a_server_connection_that_dies_in_a_result_gives_an_error_and_a_record(d
     rows, end = dana.read_list()
     assert 0 < len(rows) < 2000 and ServerError(end).number in (1158, 1927)
     recorded(dev, "statement_text LIKE '%AS dying%' AND sqlstate <> ''")
+
+
+def test_a_change_by_key_is_measured_and_a_lock_timeout_applies(shop):
+    table, agent = shop.create_table(101), shop.connect("AGENT")
+    conflict = "ON DUPLICATE KEY UPDATE n = 5" if shop.is_mysql else "ON CONFLICT (id) DO UPDATE SET n = 5"
+    upsert = lambda rows: f"INSERT INTO {table} VALUES {', '.join(f'({it}, 0)' for it in range(1, rows + 1))} {conflict}"
+
+    assert "more than 100 rows" in agent.run(upsert(101)).error
+    assert shop.count(table, "n = 5") == 0
+    agent.run(upsert(100)).ok()
+    agent.run(f"INSERT INTO {table} SELECT id + 300, n FROM {table}").ok()
+
+    assert agent.run("SELECT concat(@@lock_wait_timeout, 's')" if shop.is_mysql else "SHOW lock_timeout").ok() == [("10s",)]

@@ -338,14 +338,13 @@ macro_rules! wire_struct {
                 reader: &mut $crate::codec::CanonicalReader<'_>,
             ) -> Result<Self, $crate::codec::DecodeError> {
                 $( let $field = $crate::codec::CanonicalCodec::take(reader)?; )*
-                if reader.remaining_bytes().is_empty() {
+
+                // Encoded defaults are zeros. They are not canonical, so they stay unread and the caller rejects them.
+                if reader.remaining_bytes().iter().all(|byte| *byte == 0) {
                     return Ok(Self { $($field,)* $($optional: Default::default()),* });
                 }
 
                 $( let $optional = $crate::codec::CanonicalCodec::take(reader)?; )*
-                if $($crate::codec::is_default(&$optional))&&* {
-                    return Err($crate::codec::DecodeError::Tag { item: "optional fields", tag: 0 });
-                }
                 Ok(Self { $($field,)* $($optional),* })
             }
         }

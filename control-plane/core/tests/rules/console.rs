@@ -55,7 +55,7 @@ fn a_summary_names_the_database_of_a_table_with_a_schema_and_omits_an_unnamed_in
     change.columns[0].schema = "sales".into();
     assert_eq!(
         summary::describe_request(&change),
-        "dana wants to run TRUNCATE on sales.a, in prod/shop"
+        "dana wants to run TRUNCATE on sales.a, in prod/shop, with no row limit"
     );
     let index =
         ApprovalRequest { objects: vec![String::new()], ..write_request(&["create"], &["a"]) };
