@@ -78,9 +78,11 @@ def test_a_write_over_max_rows_affected_is_rolled_back(dev):
     assert dev.direct(total) == before
     cursor.execute("UPDATE products SET stock = stock WHERE id <= 5")
     assert cursor.rowcount == 5 and connection.info.transaction_status == 0
-    fails(cursor, "WITH w AS (UPDATE products SET stock = 0 WHERE id <= 20 RETURNING 1) SELECT 1", "42501")
-    fails(cursor, "EXPLAIN ANALYZE UPDATE products SET stock = 0 WHERE id <= 20", "42501")
-    fails(cursor, "BEGIN; UPDATE products SET stock = 0 WHERE id <= 20; COMMIT", "42501", "by themselves")
+    fails(cursor, "WITH w AS (UPDATE products SET stock = 0 WHERE id <= 20 RETURNING 1) SELECT 1", "54000")
+    fails(cursor, "EXPLAIN ANALYZE UPDATE products SET stock = 0 WHERE id <= 20", "54000")
+    fails(cursor, "BEGIN; UPDATE products SET stock = 0 WHERE id <= 20; COMMIT", "54000")
+    cursor.execute("ROLLBACK")
+    assert dev.direct(total) == before
     cursor.execute("PREPARE p AS UPDATE products SET stock = stock + $1 WHERE id <= $2")
     fails(cursor, "EXECUTE p (1, 20)", "54000")
     rows = "".join(f"{n}\tSKU-{n}\t{n:013}\ttitle\t1\t1\n" for n in range(70_000, 70_006))
@@ -139,7 +141,7 @@ def test_cascaded_deletes_count_towards_the_row_limit(dev):
              "INSERT INTO smoke_files (tenant) SELECT 1 FROM generate_series(1, 4000)", "ANALYZE smoke_files")
     delete = "DELETE FROM smoke_tenants WHERE id = 1"
     tried = lambda: dev.psql("DEVELOPER", "BEGIN", delete, "ROLLBACK", check=False).stderr
-    until("the size of the tables", lambda: "foreign keys can cascade to 4000 more rows" in tried())
+    until("the tables", lambda: "more than 1000 rows" in tried())
     connection, cursor = dev.connect("AGENT")
     fails(cursor, delete, "54000", "more than 100 rows")
     connection.close()
