@@ -67,20 +67,59 @@ pub(crate) fn build_finding(
     }
 }
 
-/// Returns the tags besides `tag` of the data inside a column of free text or of documents.
+/// Returns the tags besides `tag` of the data in a column of text or documents.
 pub(crate) fn find_other_tags(sample: &ColumnSample, tag: &Tag) -> BTreeSet<Tag> {
-    let is_free_text =
-        [DataCategory::FreeText, DataCategory::Key].iter().any(|it| it.as_str() == tag.as_str());
-    if !is_free_text && !matches!(classify_column_type(sample), TypeClass::Document) {
+    if !is_text_or_document(sample) {
         return BTreeSet::new();
     }
 
-    let mut found = BTreeSet::new();
-    for value in non_empty_values(sample).into_iter().filter(|it| may_embed_values(it)) {
-        found.extend(embedded::categories_in(value));
-        found.extend(documents::categories_of_keys(value));
+    let values = non_empty_values(sample);
+    let mut found: BTreeSet<_> = values.iter().filter_map(|it| distinctive_category(it)).collect();
+    if has_card_numbers(&values) {
+        found.insert(DataCategory::Card);
+    }
+
+    // In a column of codes or addresses, the scanner would mistake parts of values for other data.
+    let is_free_text =
+        [DataCategory::FreeText, DataCategory::Key].iter().any(|it| it.as_str() == tag.as_str());
+    let is_document = matches!(classify_column_type(sample), TypeClass::Document);
+    let is_prose = |value: &str| {
+        value.split_whitespace().filter(|it| it.chars().all(char::is_alphabetic)).count() >= 2
+    };
+    for value in values.into_iter().filter(|it| may_embed_values(it)) {
+        if is_free_text
+            || is_document
+            || is_prose(value)
+            || documents::is_structured_document(value)
+        {
+            found.extend(embedded::categories_in(value));
+            found.extend(documents::categories_of_keys(value));
+        }
     }
     found.into_iter().filter_map(|kind| kind.as_str().parse().ok()).filter(|it| it != tag).collect()
+}
+
+/// Returns the category of a whole value whose format no other data has.
+fn distinctive_category(value: &str) -> Option<DataCategory> {
+    if formats::is_email(value) {
+        Some(DataCategory::Email)
+    } else if formats::is_ssn(value) {
+        Some(DataCategory::NationalId)
+    } else {
+        checksums::is_iban(value).then_some(DataCategory::Iban)
+    }
+}
+
+/// Returns true if the long numbers in `values` are card numbers. Without a keyword, one such number proves nothing,
+/// because a tenth of all numbers pass the checksum.
+fn has_card_numbers(values: &[&str]) -> bool {
+    let words = values.iter().flat_map(|it| it.split(|it: char| !it.is_ascii_alphanumeric()));
+    let candidates =
+        words.chain(values.iter().copied()).filter(|it| checksums::has_card_format(it));
+    let (valid, other): (BTreeSet<_>, BTreeSet<_>) =
+        candidates.partition(|it| checksums::is_card_number(it));
+
+    valid.len() >= CHECKSUM_VALUES_MIN && valid.len() >= other.len()
 }
 
 /// Returns true if `value` is more than a single word or number.
@@ -337,7 +376,9 @@ fn detect_embedded_sensitive_data(values: &[&str]) -> Option<ColumnAssessment> {
     }
     // A single match could be a part number.
     let called = values.iter().filter(|v| formats::contains_national_phone(v)).count();
+    let phrases: Vec<_> = values.iter().copied().filter(|it| may_embed_values(it)).collect();
     let is_personal = found.contains(&DataCategory::FreeText)
+        || has_card_numbers(&phrases)
         || called >= WORD_HEURISTIC_VALUES_MIN && called * 20 >= values.len();
     is_personal.then(|| {
         assessed_as(

@@ -2,11 +2,13 @@
 
 use std::collections::{HashMap, HashSet};
 
-use writ_model::{Catalog, ColumnMasks, ColumnRef, Denial, StatementFacts, Tag};
+use writ_model::{Catalog, Column, ColumnMasks, ColumnRef, Denial, Relation, StatementFacts, Tag};
 use writ_policy::{ColumnSensitivity, Policies, PolicySubject, RequestContext};
 
 use crate::recent_renames::RecentRenames;
-use crate::sensitivity::{KnownColumns, server_activity_columns};
+use crate::sensitivity::{KnownColumns, needs_result_screening, server_activity_columns};
+
+const FREE_TEXT_TAG: &str = "pii.free_text";
 
 /// The committed state of a database, which all sessions share.
 #[derive(Debug, Clone, Copy)]
@@ -123,4 +125,29 @@ pub fn masks_for_principal(
         writ_sql::mask_server_activity(catalog, &mut masks);
     }
     Ok(masks)
+}
+
+/// Returns true if a column's values must be screened in the results of a principal with these masks. Visible free text
+/// can gain other data after it was classified.
+#[must_use]
+pub fn is_screened(
+    relation: &Relation,
+    column: &Column,
+    sensitive: &SensitiveColumns,
+    known: &KnownColumns,
+    masks: &ColumnMasks,
+) -> bool {
+    let name = ColumnRef {
+        schema: relation.schema.clone(),
+        relation: relation.name.clone(),
+        column: column.name.clone(),
+    };
+    let Some(tag) = sensitive.tag(&name) else {
+        return needs_result_screening(relation, column, known);
+    };
+
+    let is_masked = masks
+        .masks_of_relation(&name.schema, &name.relation)
+        .is_some_and(|it| it.contains_key(&name.column));
+    tag.as_str() == FREE_TEXT_TAG && !is_masked
 }

@@ -27,7 +27,9 @@ mod unverified_calls;
 mod visible_columns;
 mod wrong_analysis;
 
-pub use classified_catalog::{ClassifiedCatalog, SensitiveColumns, masks_for_principal};
+pub use classified_catalog::{
+    ClassifiedCatalog, SensitiveColumns, is_screened, masks_for_principal,
+};
 pub use labels::needs_only_label_rewrite;
 pub use rare_sql::{RARE_SQL_RULE, REWRITE_CHECK_RULE, SEPARATE_STATEMENTS_RULE};
 pub use recent_renames::{OLD_NAME_RETENTION, RecentRenames};

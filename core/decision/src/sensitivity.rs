@@ -300,8 +300,11 @@ pub(crate) fn add_derived_columns(
 }
 
 /// Returns true if the values of a non-sensitive column must be screened in results.
-#[must_use]
-pub fn needs_result_screening(relation: &Relation, column: &Column, known: &KnownColumns) -> bool {
+pub(crate) fn needs_result_screening(
+    relation: &Relation,
+    column: &Column,
+    known: &KnownColumns,
+) -> bool {
     let of_relation = known.column_tags_of_relation(&relation.schema, &relation.name);
     // A table that the session created holds only the session's own data.
     let Some(columns) = of_relation.filter(|_| has_own_rows(relation.kind)) else { return false };

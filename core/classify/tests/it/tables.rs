@@ -270,4 +270,14 @@ fn text_and_documents_keep_the_tag_of_everything_that_was_found() {
     assert_eq!(other_tags("text", &tickets), ["payment.card", "pii.email"]);
     assert_eq!(other_tags("jsonb", &[r#"{"card_number": "4111111111111111"}"#]), ["payment.card"]);
     assert!(other_tags("text", &["no parcel yet"]).is_empty());
+
+    let cards = ["4111111111111111", "5555555555554444", "378282246310005", "4012888888881881"];
+    let notes = cards.map(|it| format!("paid with {it}"));
+    assert_eq!(other_tags("text", &notes.each_ref().map(String::as_str)), ["payment.card"]);
+    let emails = ["ann@example.org", "bo@example.org", "cy@example.org", "di@example.org"];
+    let mixed = [&emails[..], &emails, &emails, &cards, &["123-45-6789"]].concat();
+    assert_eq!(other_tags("text", &mixed), ["payment.card", "pii.national_id"]);
+
+    let orders = ["4111111111111111", "4111111111111112", "4111111111111113", "4111111111111114"];
+    assert!(other_tags("text", &[&emails[..], &emails, &emails, &orders].concat()).is_empty());
 }

@@ -6,8 +6,8 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use writ_audit::{EncodedInputs, EncodedStatement};
+use writ_decision::is_screened;
 use writ_decision::mysql::{MysqlOutcome, MysqlRequest};
-use writ_decision::sensitivity::needs_result_screening;
 use writ_enforcement::disclosure::DisclosureScope;
 use writ_enforcement::profile::{
     may_copy_sensitive, may_involve_sensitive_columns, new_statement_profile,
@@ -98,8 +98,13 @@ pub(super) fn screening_of(
             };
             let is_json = column.type_name == "json";
             if (is_json || column.type_category == 'S')
-                && database.sensitive.tag(&name).is_none()
-                && needs_result_screening(relation, column, &database.known)
+                && is_screened(
+                    relation,
+                    column,
+                    &database.sensitive,
+                    &database.known,
+                    request.masks,
+                )
             {
                 rules.json.extend(is_json.then(|| column.name.clone()));
                 screened.push(name);

@@ -4,14 +4,27 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use writ_decision::is_screened;
 use writ_enforcement::screening::masked_detector_tags;
-use writ_model::{ColumnRef, Relation, StatementFacts, StatementKind, Timestamp};
+use writ_model::{Column, ColumnRef, Relation, StatementFacts, StatementKind, Timestamp};
 
-use super::sensitivity::needs_result_screening;
 use crate::policy_gate::StatementEvaluator;
 use crate::screen::{ScreeningRules, ValueDetector};
 
 impl StatementEvaluator {
+    fn screens_column(&self, relation: &Relation, column: &Column) -> bool {
+        // Without masks, every statement is refused.
+        self.scope.masks.as_deref().is_ok_and(|masks| {
+            is_screened(
+                relation,
+                column,
+                self.sensitive_columns(),
+                &self.state.known_columns,
+                masks,
+            )
+        })
+    }
+
     /// Returns the screening for the results of a statement with these facts, if any is needed.
     pub(super) fn screening_rules(
         &self,
@@ -31,12 +44,9 @@ impl StatementEvaluator {
             }
             let screened = tables.entry(relation.oid).or_default();
             for column in relation.columns.iter().filter(|c| read.columns.contains(&c.name)) {
-                let name = column_ref(relation, &column.name);
-                if self.sensitive_columns().tag(&name).is_none()
-                    && needs_result_screening(relation, column, &self.state.known_columns)
-                {
+                if self.screens_column(relation, column) {
                     screened.insert(column.number);
-                    columns.push(name);
+                    columns.push(column_ref(relation, &column.name));
                 }
             }
         }
@@ -86,13 +96,8 @@ pub(super) fn screened_columns_updated_by(
             continue;
         };
         let written = relation.columns.iter().filter(|it| write.columns.contains(&it.name));
-        let screened = written
-            .filter(|it| needs_result_screening(relation, it, &evaluator.state.known_columns));
-        columns.extend(
-            screened
-                .map(|it| column_ref(relation, &it.name))
-                .filter(|it| evaluator.sensitive_columns().tag(it).is_none()),
-        );
+        let screened = written.filter(|it| evaluator.screens_column(relation, it));
+        columns.extend(screened.map(|it| column_ref(relation, &it.name)));
     }
     (!columns.is_empty() && !evaluator.masked_tags(&columns, detect, now).is_empty())
         .then(|| Arc::new(columns))
