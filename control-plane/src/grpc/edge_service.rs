@@ -348,7 +348,8 @@ impl EdgeService for EdgeHandler {
         let approval = state.approvals.get(&id);
         let approvers = approval.map(|a| state.valid_approvers(a, self.leader.log_time()));
         let approvers = approvers.into_iter().flatten().map(ToString::to_string);
-        Ok(Response::new(v1::UseGrantReply { approvers: approvers.collect() }))
+        let rows_max = approval.and_then(|it| it.request.impact.as_ref()?.estimated_rows_max());
+        Ok(Response::new(v1::UseGrantReply { approvers: approvers.collect(), rows_max }))
     }
 
     async fn cancel_approval(

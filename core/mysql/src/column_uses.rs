@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use writ_model::facts::MYSQL_BUILT_IN_SCHEMA;
-use writ_model::{OpaqueReason, StatementKind};
+use writ_model::{OpaqueReason, StatementFacts, StatementKind};
 
 use crate::analyzer::{
     IndirectUse, ResolvedName, StatementAnalyzer, UsedTable, merge_use, relation_use,
@@ -37,7 +37,11 @@ pub(crate) fn columns_named<'t>(
     let is_alike = move |known: &&String| {
         is_any
             || known.eq_ignore_ascii_case(name)
-            || (!known.is_ascii() && known.chars().count() == name.len())
+            || (known.chars().count() == name.len()
+                && known
+                    .chars()
+                    .zip(name.chars())
+                    .all(|(a, b)| !a.is_ascii() || a.eq_ignore_ascii_case(&b)))
     };
     table.columns.iter().map(|it| &it.name).filter(is_alike)
 }
@@ -81,29 +85,72 @@ fn starts_table_reference(tokens: &Tokens, at: usize) -> bool {
     }
 }
 
-/// Returns the built-in functions in the generated columns, defaults, checks and index expressions in `range`.
-/// The server accepts no stored function there.
-pub(crate) fn calls_in_definition(tokens: &Tokens, range: Range<usize>) -> Vec<String> {
-    let mut calls = Vec::new();
+/// Returns the positions after a comma or a parenthesis at which a list of tables may go on. Only reserved words that
+/// cannot be part of such a list end it.
+fn positions_in_table_lists(tokens: &Tokens) -> BTreeSet<usize> {
+    let mut positions = BTreeSet::new();
+    let mut is_in_list = false;
+    let mut outer_lists = Vec::new();
+
+    for at in 0..tokens.len() {
+        match (tokens.kind(at), tokens.keyword(at)) {
+            _ if tokens.is_symbol(before(at), b'.') => {}
+            (TokenKind::Symbol(b'('), _) => {
+                outer_lists.push(is_in_list);
+                is_in_list &= positions.contains(&at)
+                    || matches!(
+                        tokens.keyword(before(at)),
+                        "from" | "join" | "straight_join" | "update" | "ignore"
+                    );
+            }
+            (TokenKind::Symbol(b')'), _) => is_in_list = outer_lists.pop().unwrap_or_default(),
+            (_, "from" | "join") => is_in_list = true,
+            (_, "update") => is_in_list = !matches!(tokens.keyword(before(at)), "key" | "for"),
+            (_, "select" | "where" | "having") => is_in_list = false,
+            // After FOR, these are part of an index hint.
+            (_, "order" | "group") if tokens.keyword(at + 1) == "by" => {
+                is_in_list &= tokens.keyword(before(at)) == "for";
+            }
+            _ => {}
+        }
+
+        let is_assigned = tokens.is_symbol(at + 2, b'=');
+        if is_in_list && !is_assigned && matches!(tokens.kind(at), TokenKind::Symbol(b',' | b'(')) {
+            positions.insert(at + 1);
+        }
+    }
+    positions
+}
+
+/// Records the calls in the generated columns, defaults, checks and index expressions in `range`, as harmless or as
+/// untrusted. The server accepts no stored function there.
+pub(crate) fn collect_calls_in_definition(
+    tokens: &Tokens,
+    range: Range<usize>,
+    facts: &mut StatementFacts,
+) {
     let mut expression_end = 0;
 
-    for at in range {
+    for at in range.filter(|at| tokens.is_symbol(at + 1, b'(')) {
+        let is_default = tokens.keyword(before(at)) == "default";
+        // MariaDB accepts some defaults without parentheses, such as CASE. Only SETVAL has an effect there.
+        let is_call = at < expression_end || is_default || tokens.identifier(at) == Some("setval");
+
         let starts_expression =
             matches!(tokens.keyword(at), "as" | "default" | "check") || tokens.is_symbol(at, b'(');
-        if starts_expression && tokens.is_symbol(at + 1, b'(') {
+        if starts_expression || is_default {
             expression_end = expression_end.max(tokens.skip_group(at + 1));
         }
 
-        let is_call = tokens.is_symbol(at + 1, b'(')
-            && (at < expression_end || tokens.keyword(before(at)) == "default");
-        if let Some(name) = tokens.identifier(at)
-            && is_call
-            && is_harmless_function(name)
-        {
-            calls.push(format!("{MYSQL_BUILT_IN_SCHEMA}.{name}"));
+        let Some(name) = tokens.identifier(at).filter(|_| is_call) else { continue };
+        let function = format!("{MYSQL_BUILT_IN_SCHEMA}.{name}");
+        if is_harmless_function(name) {
+            facts.functions.insert(function);
+        } else if !can_precede_parenthesis(tokens.keyword(at)) {
+            facts.functions.insert(function.clone());
+            facts.opaque.insert(OpaqueReason::UntrustedFunction(function));
         }
     }
-    calls
 }
 
 /// Returns the name before the dot that precedes `at`.
@@ -205,6 +252,8 @@ impl<'a> StatementAnalyzer<'a> {
     /// Counts each name that could be a table as a read of all its columns, so that a fault of the finder is no leak.
     pub(crate) fn collect_missed_tables(&mut self) {
         let tokens = self.tokens;
+        let in_table_lists = positions_in_table_lists(tokens);
+
         for at in self.scan.start..tokens.len() {
             let Some(word) = tokens.identifier(at).filter(|_| !tokens.is_symbol(before(at), b'.'))
             else {
@@ -218,6 +267,7 @@ impl<'a> StatementAnalyzer<'a> {
             let Some(name) = tokens.object_name(at) else { continue };
             let is_column = name.schema.is_none()
                 && !starts_table_reference(tokens, before(at))
+                && !in_table_lists.contains(&at)
                 && self.tables.iter().any(|it| it.table.column(word).is_some());
             if is_column || matches!(tokens.kind(name.tokens.end), TokenKind::Symbol(b'(' | b'.')) {
                 continue;

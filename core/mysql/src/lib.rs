@@ -9,6 +9,7 @@ mod column_flows;
 mod column_uses;
 mod extent;
 mod masking;
+mod row_count;
 mod statements;
 mod syntax;
 
@@ -24,6 +25,7 @@ pub use crate::column_flows::ColumnFlows;
 pub use crate::masking::{
     SERVER_COUNTERS_COLUMN, SERVER_DATA_COLUMN, SERVER_STATISTICS_COLUMN, masks_user_data,
 };
+pub use crate::row_count::replace_row_count;
 pub use crate::statements::{BEHAVIOR_VARIABLES, SUPPORTED_SQL_MODES, UTF8_CHARACTER_SETS};
 pub use crate::syntax::lexer::{ServerVersion, Token, TokenKind, Tokens, tokenize};
 pub use crate::syntax::tokens::quote_name;
@@ -224,13 +226,19 @@ pub fn analyze(
 /// Returns the SQL with `max` in each `WAIT n` that is longer, or `None` if it has no such clause. Nowhere else can a
 /// number follow that word.
 fn cap_lock_waits(tokens: &syntax::lexer::Tokens, max: u64) -> Option<Vec<u8>> {
+    // The server reads only the digits before a point or an exponent.
+    let is_within = |number: &str| {
+        let whole = number.split('.').next().unwrap_or_default();
+        whole.parse::<u64>().is_ok_and(|seconds| seconds <= max)
+    };
     let is_too_long = |at: &usize| {
         // `wait + 5` can also be a sum.
         let is_signed = tokens.is_symbol(at - 1, b'+')
-            && matches!(tokens.keyword(at.saturating_sub(3)), "update" | "mode" | "read" | "write");
+            && (tokens.keyword(0) == "lock"
+                || matches!(tokens.keyword(at.saturating_sub(3)), "update" | "mode"));
         tokens.keyword(at.saturating_sub(1 + usize::from(is_signed))) == "wait"
             && tokens.kind(*at) == TokenKind::Number
-            && !tokens.text(*at..at + 1).parse::<f64>().is_ok_and(|seconds| seconds <= max as f64)
+            && !is_within(&tokens.text(*at..at + 1))
     };
 
     let numbers = (1..tokens.len()).filter(is_too_long);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use writ_model::approval::impact::Impact;
+use writ_model::approval::impact::{DryRunResult, Impact};
 use writ_model::approval::template::Template;
 use writ_model::approval::{GrantBinding, SHOWN_TEXT_BYTES_MAX};
 use writ_model::pre_approval::PreApproval;
@@ -116,6 +116,23 @@ pub struct ApprovalSubmission {
     pub impact: Option<Impact>,
 }
 
+impl ApprovalSubmission {
+    /// Sets the row limit of a request whose engine has answered its dry run with [`DryRunResult::Estimated`].
+    pub fn limit_to_estimate(&mut self, rows: Option<f64>) {
+        let Some(Impact { dry_run: Some(result @ DryRunResult::Estimated { .. }), .. }) =
+            &mut self.impact
+        else {
+            return;
+        };
+
+        let margin = self.terms.row_margin.unwrap_or_default();
+        *result = match rows {
+            Some(rows) => DryRunResult::Estimated { rows_max: margin.add_to(rows.round() as u64) },
+            None => DryRunResult::not_measured("there is no row estimate"),
+        };
+    }
+}
+
 /// A change in the state of an approval request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ApprovalUpdate {
@@ -131,7 +148,10 @@ pub enum ApprovalUpdate {
     /// There are enough votes: the grant may be used.
     Granted,
     /// The grant was consumed for exactly this statement, which may now be forwarded.
-    Used,
+    Used {
+        /// The row limit that the approvers saw, if it comes from an estimate.
+        rows_max: Option<u64>,
+    },
     /// The request ended without a grant, or the grant does not cover the statement.
     Ended(String),
 }

@@ -11,12 +11,17 @@ use crate::wire::reply::parse_text_row;
 const HIDDEN_MESSAGE: &str =
     "the details are hidden because they can contain data that you may not read";
 
+/// The note of every `OPTIMIZE TABLE` on InnoDB.
+const REBUILD_NOTE: &str = "Table does not support optimize, doing recreate + analyze instead";
+
 /// The messages that name only objects, or quote only the client's SQL.
 #[rustfmt::skip]
 const NUMBERS_WITHOUT_VALUES: &[u16] = &[
     // Names and syntax.
     1046, 1051, 1052, 1054, 1056, 1060, 1064, 1066, 1109, 1110, 1111, 1136, 1146, 1222, 1241, 1242, 1247, 1248,
     1305, 1582,
+    // Definitions.
+    1050, 1061, 1067, 1068, 1071, 1072, 1075, 1091, 1170, 1553, 1828, 1829, 1845, 1846, 3730,
     // Grouping.
     1055, 1140, 3065,
     // Privileges and read-only sessions.
@@ -47,9 +52,25 @@ pub(crate) fn hide_warning_text(payload: &[u8]) -> Option<Vec<u8>> {
         return Some(payload.to_vec());
     }
 
+    Some(encode_text_row(&[&level, &number, HIDDEN_MESSAGE]))
+}
+
+/// Returns a text row of `OPTIMIZE TABLE` or a similar command with Writ's own message, unless it reports a status.
+/// Returns `None` if the row does not have a table, a command, a level and a message.
+pub(crate) fn hide_maintenance_text(payload: &[u8]) -> Option<Vec<u8>> {
+    let [table, command, level, message] =
+        <[String; 4]>::try_from(parse_text_row(payload)?).ok()?;
+    if level == "status" || message == REBUILD_NOTE {
+        return Some(payload.to_vec());
+    }
+
+    Some(encode_text_row(&[&table, &command, &level, HIDDEN_MESSAGE]))
+}
+
+fn encode_text_row(values: &[&str]) -> Vec<u8> {
     let mut row = Vec::new();
-    for value in [&level, &number, HIDDEN_MESSAGE] {
+    for value in values {
         put_counted(&mut row, value.as_bytes());
     }
-    Some(row)
+    row
 }

@@ -92,7 +92,7 @@ fn has_no_row_limit(request: &ApprovalRequest) -> bool {
         )
     };
     request.kinds.iter().any(changes_rows)
-        && measured_row_counts(request).is_none()
+        && !request.impact.as_ref().is_some_and(|it| it.has_row_limit())
         && request.template.is_none()
 }
 
@@ -121,11 +121,27 @@ pub fn describe_danger(request: &ApprovalRequest) -> Option<String> {
         has(&["grant", "role"])
             .then(|| "It changes who can use the database without Writ.".to_owned()),
         (deleted > 0).then(|| format!("It deletes {}.", pluralize(deleted, "row"))),
+        describe_estimated_danger(request),
         (updated >= MANY_ROWS || overwrites_most)
             .then(|| format!("It overwrites {}.", pluralize(updated, "row"))),
         has_no_row_limit(request).then(|| "An approval has no row limit.".to_owned()),
     ];
     sentences.into_iter().flatten().reduce(|all, one| format!("{all} {one}"))
+}
+
+/// Describes the danger of a change whose approval is limited by an estimate.
+fn describe_estimated_danger(request: &ApprovalRequest) -> Option<String> {
+    let rows_max = request.impact.as_ref()?.estimated_rows_max()?;
+    let rows = pluralize(rows_max, "row");
+
+    if request.kinds.iter().any(|it| it == "delete") {
+        return Some(format!("It deletes up to {rows}."));
+    }
+    let overwrites_most = request
+        .rows_estimate
+        .zip(request.table_rows)
+        .is_some_and(|(some, all)| some > 1 && some.saturating_mul(2) > all);
+    (rows_max >= MANY_ROWS || overwrites_most).then(|| format!("It overwrites up to {rows}."))
 }
 
 /// Returns the effect of granting the request, such as "delete about 12 rows".

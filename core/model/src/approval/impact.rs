@@ -155,14 +155,19 @@ impl Default for RowMargin {
 }
 
 impl RowMargin {
+    /// Returns `rows` plus the margin.
+    #[must_use]
+    pub fn add_to(self, rows: u64) -> u64 {
+        let share = rows.saturating_mul(self.percent.into()) / 100;
+        rows.saturating_add(share.max(self.rows_min.into()))
+    }
+
     /// Returns the limit for `measured`. A count of 0 gets a margin only where `own` is not 0.
     #[must_use]
     pub fn row_limits_with_margin(self, measured: &RowCounts, own: &RowCounts) -> RowCounts {
         let widened = |rows: u64, own: u64| match (rows, own) {
             (0, 0) => 0,
-            _ => rows.saturating_add(
-                (rows.saturating_mul(self.percent.into()) / 100).max(self.rows_min.into()),
-            ),
+            _ => self.add_to(rows),
         };
         let tables = measured.0.keys().chain(own.0.keys());
         let limits = tables.map(|table| {
@@ -180,6 +185,11 @@ pub enum DryRunResult {
     Measured {
         /// The rows that it changed.
         tables: RowCounts,
+    },
+    /// The engine has no dry runs. The request's row estimate takes the place of the counts.
+    Estimated {
+        /// The most rows that an approval lets the statement change in the tables that it names.
+        rows_max: u64,
     },
     /// There are no counts, so an approval has no row limit.
     NotMeasured {
@@ -199,7 +209,7 @@ impl DryRunResult {
     pub fn counts(&self) -> Option<&RowCounts> {
         match self {
             Self::Measured { tables } => Some(tables),
-            Self::NotMeasured { .. } => None,
+            Self::Estimated { .. } | Self::NotMeasured { .. } => None,
         }
     }
 }
@@ -254,6 +264,21 @@ impl Impact {
         self.dry_run.as_ref()?.counts()
     }
 
+    /// Returns the row limit of an approval, if it comes from an estimate.
+    #[must_use]
+    pub fn estimated_rows_max(&self) -> Option<u64> {
+        match self.dry_run.as_ref()? {
+            DryRunResult::Estimated { rows_max } => Some(*rows_max),
+            DryRunResult::Measured { .. } | DryRunResult::NotMeasured { .. } => None,
+        }
+    }
+
+    /// Returns true if an approval limits the rows that the statement changes.
+    #[must_use]
+    pub fn has_row_limit(&self) -> bool {
+        self.measured().is_some() || self.estimated_rows_max().is_some()
+    }
+
     /// Returns the report as titled lists of sentences. Empty lists are omitted.
     #[must_use]
     pub fn sections(&self) -> Vec<(&'static str, Vec<String>)> {
@@ -284,10 +309,7 @@ impl Impact {
         let cut = self.truncated.then(|| format!("lists are cut off after {ENTRIES_MAX} entries"));
         let all = [
             ("Dry run", self.describe_dry_run()),
-            (
-                "Limit",
-                self.limit.as_ref().map(|it| self.describe_row_counts(it)).unwrap_or_default(),
-            ),
+            ("Limit", self.describe_limit()),
             ("Writes", self.writes.iter().map(write).collect()),
             ("Dependent views", self.views.iter().map(view).collect()),
             ("Sensitive data", self.flows.iter().map(flow).collect()),
@@ -297,9 +319,18 @@ impl Impact {
         all.into_iter().filter(|(_, lines)| !lines.is_empty()).collect()
     }
 
+    fn describe_limit(&self) -> Vec<String> {
+        match self.estimated_rows_max() {
+            Some(rows) => {
+                vec![format!("{}, not counting cascades and triggers", pluralize(rows, "row"))]
+            }
+            None => self.limit.as_ref().map(|it| self.describe_row_counts(it)).unwrap_or_default(),
+        }
+    }
+
     fn describe_dry_run(&self) -> Vec<String> {
         match &self.dry_run {
-            None => Vec::new(),
+            None | Some(DryRunResult::Estimated { .. }) => Vec::new(),
             Some(DryRunResult::NotMeasured { reason }) => {
                 vec![format!("not measured, so an approval has no row limit: {reason}")]
             }

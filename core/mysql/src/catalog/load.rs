@@ -245,6 +245,7 @@ impl MysqlTable {
                 parent: (schema.clone(), parent.clone()),
                 parent_columns: Vec::new(),
                 acts_on_delete: true,
+                deletes_rows: true,
                 acts_on_update: true,
             });
         }
@@ -258,7 +259,9 @@ impl MysqlTable {
         let [name, on_delete, on_update] = row else { return };
         let acts = |rule: &String| !matches!(rule.as_str(), "RESTRICT" | "NO ACTION");
         for key in self.foreign_keys.iter_mut().filter(|it| it.name == *name) {
-            (key.acts_on_delete, key.acts_on_update) = (acts(on_delete), acts(on_update));
+            key.acts_on_delete = acts(on_delete);
+            key.deletes_rows = on_delete == "CASCADE";
+            key.acts_on_update = acts(on_update);
         }
     }
 
@@ -380,7 +383,7 @@ impl MysqlCatalog {
             schema: schema.clone(),
             name: name.clone(),
             definition: (kind == "VIEW").then(String::new),
-            is_transactional: engine == "InnoDB",
+            is_transactional: engine == "InnoDB" && kind != "SEQUENCE",
             last_column_number: known.map_or(0, |it| it.last_column_number),
             ..MysqlTable::default()
         };

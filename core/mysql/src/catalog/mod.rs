@@ -70,6 +70,8 @@ pub(crate) struct ForeignKey {
     pub(crate) parent_columns: Vec<String>,
     /// True if deleting a referenced row changes this table.
     pub(crate) acts_on_delete: bool,
+    /// True if that deletes rows, instead of changing their keys.
+    pub(crate) deletes_rows: bool,
     /// True if changing a referenced key changes this table.
     pub(crate) acts_on_update: bool,
 }

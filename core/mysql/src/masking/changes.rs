@@ -11,11 +11,12 @@ use crate::catalog::MysqlTable;
 use crate::column_uses::columns_named;
 use crate::syntax::scan::{ChangeVerb, Clause};
 
-/// Returns true if a statement changes existing rows that have masked columns. The server then evaluates their checks,
-/// generated columns and index expressions.
+/// Returns true if a statement changes or copies existing rows that have masked columns. The server then converts their
+/// values, and evaluates their checks, generated columns and index expressions.
 pub(super) fn changes_masked_rows(facts: &StatementFacts, masks: &ColumnMasks) -> bool {
-    let changes_rows =
-        [StatementKind::Update, StatementKind::Delete].iter().any(|it| facts.kinds.contains(it));
+    use StatementKind as K;
+    let changes_rows = !facts.ddl.kinds.is_empty()
+        || [K::Update, K::Delete, K::Maintenance].iter().any(|it| facts.kinds.contains(it));
 
     // A trigger can do so for an INSERT too.
     let mut changed = facts.writes.iter().filter(|it| changes_rows || it.through_view);

@@ -16,7 +16,7 @@ use crate::syntax::lexer::syntax_error;
 use crate::syntax::scan::{CHANGE_QUERY, ChangeParts, ChangeVerb, TableReference};
 
 /// The deepest chain of foreign key actions that InnoDB follows.
-const CASCADE_DEPTH_MAX: u32 = 15;
+const CASCADE_DEPTH_MAX: usize = 15;
 
 impl<'a> StatementAnalyzer<'a> {
     pub(super) fn read_change(&mut self, change: &ChangeParts) {
@@ -34,6 +34,9 @@ impl<'a> StatementAnalyzer<'a> {
         self.facts.rows.upserts = change.is_upsert || change.verb == ChangeVerb::Replace;
         self.facts.rows.has_returning =
             tokens.top_level(0..tokens.len()).any(|at| tokens.keyword(at) == "returning");
+        // The server then reports neither the replaced rows nor their number.
+        self.facts.uncounted_changes |=
+            change.verb == ChangeVerb::Replace && self.facts.rows.has_returning;
         if self.session.reads_earlier_values {
             self.facts.rows.retention = ValueRetention::Kept;
         }
@@ -179,14 +182,14 @@ impl<'a> StatementAnalyzer<'a> {
             triggers.add_to_facts(&mut self.facts);
             self.trigger_inserts.extend(triggers.inserts);
             for TriggerChange { table, deletes, assigned } in triggers.changes {
-                self.add_cascades(table, (deletes, &assigned), &mut BTreeSet::new(), 0);
+                self.add_cascades(table, (deletes, &assigned), &mut BTreeSet::new(), &[]);
             }
 
             // A view can give any name to a column.
             let assigned =
                 if is_view && !assigned.is_empty() { &table.column_names() } else { &assigned };
             let deletes = self.facts.kinds.contains(&StatementKind::Delete);
-            let rows = self.add_cascades(table, (deletes, assigned), &mut BTreeSet::new(), 0);
+            let rows = self.add_cascades(table, (deletes, assigned), &mut BTreeSet::new(), &[]);
             self.facts.cascade_rows = self.facts.cascade_rows.max(rows);
         }
     }
@@ -198,19 +201,18 @@ impl<'a> StatementAnalyzer<'a> {
     }
 
     /// Adds the tables that foreign key actions change. Returns their estimated rows for each row of `parent`.
+    /// `ancestors` has the tables through which the change has reached `parent`.
     fn add_cascades(
         &mut self,
         parent: &'a MysqlTable,
         (deletes, assigned): (bool, &BTreeSet<String>),
-        seen: &mut BTreeSet<u32>,
-        depth: u32,
+        seen: &mut BTreeSet<(u32, &'a str, bool)>,
+        ancestors: &[u32],
     ) -> u32 {
+        let path = [ancestors, &[parent.oid]].concat();
         let mut rows = 0_u32;
         for (child, key) in self.catalog.references_to(parent) {
-            let is_assigned = key
-                .parent_columns
-                .iter()
-                .any(|it| assigned.iter().any(|name| name.eq_ignore_ascii_case(it)));
+            let is_assigned = key.parent_columns.iter().any(|it| may_change(parent, it, assigned));
             if !((deletes && key.acts_on_delete) || (is_assigned && key.acts_on_update)) {
                 continue;
             }
@@ -220,9 +222,19 @@ impl<'a> StatementAnalyzer<'a> {
                 &mut self.facts.writes,
                 RelationUse { through_view: true, ..relation_use(child, changed) },
             );
-            let is_new = depth < CASCADE_DEPTH_MAX && seen.insert(child.oid);
+
+            // In a tree, the average is one child for each row, but one row can have all others below it.
+            if deletes && key.deletes_rows && path.contains(&child.oid) {
+                rows = rows
+                    .saturating_add(u32::try_from(child.row_estimate).unwrap_or(u32::MAX).max(1));
+                continue;
+            }
+
+            let deletes_children = deletes && key.deletes_rows;
+            let is_new = path.len() <= CASCADE_DEPTH_MAX
+                && seen.insert((child.oid, &key.name, deletes_children));
             let further = if is_new {
-                self.add_cascades(child, (deletes, &columns), seen, depth + 1)
+                self.add_cascades(child, (deletes_children, &columns), seen, &path)
             } else {
                 0
             };
@@ -296,4 +308,10 @@ impl<'a> StatementAnalyzer<'a> {
         use crate::syntax::scan::Clause;
         self.tokens.top_level(0..end).any(|at| self.scan.place(at).clause == Clause::TableList)
     }
+}
+
+/// Returns true if `column` is among the assigned ones, or is generated and could therefore follow them.
+fn may_change(table: &MysqlTable, column: &str, assigned: &BTreeSet<String>) -> bool {
+    let is_generated = table.column(column).is_some_and(|it| !it.sources.is_empty());
+    assigned.iter().any(|name| is_generated || name.eq_ignore_ascii_case(column))
 }

@@ -11,8 +11,8 @@ use crate::analyzer::{
     IndirectUse, ResolvedName, StatementAnalyzer, merge_use, relation_use, system_schema,
 };
 use crate::catalog::MysqlTable;
-use crate::column_uses::{calls_in_definition, columns_named, is_wildcard};
-use crate::syntax::lexer::{TokenKind, syntax_error};
+use crate::column_uses::{collect_calls_in_definition, columns_named, is_wildcard};
+use crate::syntax::lexer::{TokenKind, Tokens, syntax_error};
 use crate::syntax::tokens::{ObjectName, before};
 
 /// The storage engines that keep a table's own rows. Others can show the rows of another table, or a file.
@@ -143,7 +143,8 @@ impl<'a> StatementAnalyzer<'a> {
             }
             // A table that the catalog lacks could have masked columns.
             ResolvedName::Unknown
-                if kind == StatementKind::Alter && self.facts.ddl.moves.is_empty() =>
+                if matches!(kind, StatementKind::Alter | StatementKind::Maintenance)
+                    && self.facts.ddl.moves.is_empty() =>
             {
                 self.define(kind, self.full_name(name));
                 self.add_unknown_table(name);
@@ -155,26 +156,34 @@ impl<'a> StatementAnalyzer<'a> {
         Ok(None)
     }
 
-    fn named_columns(&self, table: &MysqlTable, range: Range<usize>) -> BTreeSet<String> {
-        let names = range.filter_map(|at| self.tokens.identifier(at));
-        names.flat_map(|name| columns_named(table, name)).cloned().collect()
-    }
-
     /// Records that DDL looks at the columns of `table` that these tokens name.
     fn use_named_columns(&mut self, table: &'a MysqlTable, range: Range<usize>) {
-        self.indirect.push(IndirectUse::Columns(table, self.named_columns(table, range)));
+        self.indirect.push(IndirectUse::Columns(table, named_columns(self.tokens, table, range)));
     }
 
-    /// Records the columns that `ALTER TABLE` can copy or test: in a generated column, a default, a check or a partition.
+    fn read_named_columns(&mut self, table: &MysqlTable, range: Range<usize>) {
+        let columns = named_columns(self.tokens, table, range);
+        if !columns.is_empty() {
+            merge_use(&mut self.facts.reads, relation_use(table, columns));
+        }
+    }
+
+    /// Records the columns that `ALTER TABLE` can copy, test or sort by: in a generated column, a default, a check, a
+    /// partition or a key.
     fn read_expressions_of_alter(&mut self, table: &MysqlTable, body: Range<usize>) {
         let tokens = self.tokens;
         let starts_expression =
             |at: &usize| matches!(tokens.keyword(*at), "as" | "default" | "check" | "partition");
+        let is_key = |at: usize| {
+            matches!(tokens.keyword(at), "index" | "key" | "unique" | "fulltext" | "spatial")
+        };
+
         for item in tokens.split_at_commas(body) {
-            let Some(start) = item.clone().find(starts_expression) else { continue };
-            let columns = self.named_columns(table, start..item.end);
-            if !columns.is_empty() {
-                merge_use(&mut self.facts.reads, relation_use(table, columns));
+            let adds_key = tokens.keyword(item.start) != "drop" && item.clone().any(is_key);
+            let start =
+                if adds_key { Some(item.start) } else { item.clone().find(starts_expression) };
+            if let Some(start) = start {
+                self.read_named_columns(table, start..item.end);
             }
         }
     }
@@ -182,7 +191,7 @@ impl<'a> StatementAnalyzer<'a> {
     /// Checks the column definitions and options of `table`, which are in `range`.
     fn read_table_body(&mut self, table: &ObjectName, range: Range<usize>) -> ReadResult {
         let tokens = self.tokens;
-        self.facts.functions.extend(calls_in_definition(tokens, range.clone()));
+        collect_calls_in_definition(tokens, range.clone(), &mut self.facts);
 
         // A column can be named `engine`, but its definition is in parentheses or follows one of these words.
         let is_column = |at: usize| match tokens.keyword(before(at)) {
@@ -267,6 +276,10 @@ impl<'a> StatementAnalyzer<'a> {
             ));
         } else {
             self.define_temporary(StatementKind::Create, &name);
+            // OR REPLACE drops the old table even if the statement then fails.
+            if tokens.keyword(1) == "or" {
+                self.session.drops.push(full.clone());
+            }
             self.session.creates = Some(full);
             self.facts.rows.retention = ValueRetention::Kept;
         }
@@ -417,11 +430,12 @@ impl<'a> StatementAnalyzer<'a> {
             .find(|at| tokens.keyword(*at) == "on")
             .ok_or_else(|| syntax_error("ON was expected"))?;
         let name = self.name_at(on + 1)?;
-        self.facts.functions.extend(calls_in_definition(tokens, name.tokens.end..tokens.len()));
+        collect_calls_in_definition(tokens, name.tokens.end..tokens.len(), &mut self.facts);
 
         match (self.resolve(&name), self.define_table(verb, &name)?) {
             (_, Some(table)) if verb == StatementKind::Create => {
-                self.use_named_columns(table, name.tokens.end..tokens.len())
+                self.use_named_columns(table, name.tokens.end..tokens.len());
+                self.read_named_columns(table, name.tokens.end..tokens.len());
             }
             (_, Some(table)) if tokens.identifier(at) == Some("primary") => {
                 self.indirect.push(IndirectUse::Whole(REDEFINED, table))
@@ -492,7 +506,7 @@ impl<'a> StatementAnalyzer<'a> {
         for table in viewed.into_values() {
             let columns = match selects_all {
                 true => table.column_names(),
-                false => self.named_columns(table, name.tokens.end..tokens.len()),
+                false => named_columns(tokens, table, name.tokens.end..tokens.len()),
             };
             merge_use(&mut self.facts.reads, relation_use(table, columns));
         }
@@ -517,4 +531,9 @@ impl<'a> StatementAnalyzer<'a> {
         }
         Ok(())
     }
+}
+
+fn named_columns(tokens: &Tokens, table: &MysqlTable, range: Range<usize>) -> BTreeSet<String> {
+    let names = range.filter_map(|at| tokens.identifier(at));
+    names.flat_map(|name| columns_named(table, name)).cloned().collect()
 }

@@ -23,6 +23,9 @@ pub(crate) fn analyze_statement(analyzer: &mut StatementAnalyzer<'_>) {
     if let Err(reason) = analyzer.read_statement() {
         mark_unknown(&mut analyzer.facts, reason);
     }
+    if tokens.limits_examined_rows() {
+        mark_unknown(&mut analyzer.facts, OpaqueReason::UnknownNode("LIMIT ROWS EXAMINED".into()));
+    }
     analyzer.check_server_files();
     let count = |kind| (0..tokens.len()).filter(|at| tokens.kind(*at) == kind).count();
     analyzer.facts.parameters = u32::try_from(count(TokenKind::Symbol(b'?'))).unwrap_or(u32::MAX);

@@ -275,6 +275,13 @@ impl StatementAnalyzer<'_> {
         if !is_count && (at..filter).any(|at| tokens.is_symbol(at, b'(')) {
             return Err(self.unsupported(at + 1));
         }
+        // Some of these crash MariaDB.
+        if (filter..tokens.len())
+            .any(|at| matches!(tokens.keyword(at), "select" | "with" | "table" | "values"))
+        {
+            return Err(OpaqueReason::UnknownNode("a subquery in SHOW".into()));
+        }
+
         let pattern = tokens.text(at + 1..tokens.len()).to_ascii_lowercase();
         match tokens.keyword(at) {
             word @ ("warnings" | "errors" | "count") => {

@@ -7,7 +7,7 @@ use writ_model::{OpaqueReason, RelationUse, StatementFacts, StatementKind};
 
 use crate::analyzer::{merge_use, relation_use};
 use crate::catalog::{MysqlCatalog, MysqlTable};
-use crate::syntax::lexer::{Tokens, tokenize};
+use crate::syntax::lexer::{TokenKind, Tokens, tokenize};
 use crate::syntax::tokens::before;
 
 /// The kinds of change that a statement makes to a table.
@@ -96,14 +96,36 @@ fn assigned_names(tokens: &Tokens) -> BTreeSet<String> {
     assigned.filter_map(|at| tokens.exact_identifier(at)).collect()
 }
 
+/// Returns true if a string could be code. The server lists a body without the escapes of its literals, so a quote
+/// in one literal can seem to start another.
+fn may_hide_change_in_string(tokens: &Tokens) -> bool {
+    let mut strings = (0..tokens.len()).filter(|at| tokens.kind(*at) == TokenKind::String);
+
+    strings.any(|at| {
+        let text = tokens.text(at..at + 1).to_ascii_lowercase();
+        let words: Vec<_> =
+            text.split(|it: char| !it.is_alphanumeric()).filter(|it| !it.is_empty()).collect();
+        let is_verb =
+            |word: &str| matches!(word, "insert" | "replace" | "update" | "delete" | "call");
+        let starts_block =
+            |word: &str| matches!(word, "then" | "do" | "begin" | "loop" | "repeat" | "atomic");
+
+        (text.contains(';') && words.iter().any(|it| is_verb(it)))
+            || words.windows(2).any(|it| matches!(it, [a, b] if starts_block(a) && is_verb(b)))
+    })
+}
+
 /// Returns each table that a body may write. Returns `None` if it calls a procedure, or if a target is not known.
 fn find_writes<'a>(
     tokens: &Tokens,
     schema: &str,
     catalog: &'a MysqlCatalog,
 ) -> Option<Vec<(&'a MysqlTable, ChangeKinds)>> {
-    let mut writes = Vec::new();
+    if tokens.limits_examined_rows() || may_hide_change_in_string(tokens) {
+        return None;
+    }
 
+    let mut writes = Vec::new();
     for at in 0..tokens.len() {
         if tokens.keyword(at) == "call" {
             return None;

@@ -8,11 +8,12 @@ use std::ops::Range;
 use writ_model::OpaqueReason;
 
 use super::lexer::{ServerVersion, TokenKind, Tokens, syntax_error};
+use super::phrases::{check_unread_word, read_delete_targets};
 use super::scan::{
     CHANGE_QUERY, ChangeParts, ChangeVerb, Clause, CteScope, QueryOutput, QueryScan, RowLock,
     TableReference, TokenPlace,
 };
-use super::tokens::{ObjectName, before};
+use super::tokens::before;
 use super::words::{is_never_a_name, starts_select_list};
 
 /// The reserved words that can follow a table. Any other word there is its alias.
@@ -164,7 +165,8 @@ impl TableFinder<'_> {
             }
             (_, "with")
                 if !matches!(tokens.keyword(at + 1), "rollup" | "cube" | "ties" | "query")
-                    || tokens.keyword(at + 2) == "as" =>
+                    || tokens.keyword(at + 2) == "as"
+                    || tokens.is_symbol(at + 2, b'(') =>
             {
                 self.frame.is_recursive = tokens.keyword(at + 1) == "recursive";
                 self.read_cte_name(tokens.skip_phrase(at + 1, &["recursive"]))?;
@@ -263,8 +265,10 @@ impl TableFinder<'_> {
                 let period = if tokens.keyword(at + 1) == "portion" { at + 4 } else { at + 2 };
                 self.advance_to(tokens.skip_phrase(period, &["from"]), Clause::TableName);
             }
-            "procedure" => return Err(OpaqueReason::UnknownNode("the PROCEDURE clause".into())),
-            _ => self.advance(),
+            _ => {
+                check_unread_word(tokens, at)?;
+                self.advance();
+            }
         }
         Ok(())
     }
@@ -557,30 +561,5 @@ impl TableFinder<'_> {
         }
         self.scan.change = Some(change);
         Ok(())
-    }
-}
-
-/// Reads the head of a `DELETE`. Returns the targets of its multiple-table form, and the start of its table list.
-fn read_delete_targets(
-    tokens: &Tokens,
-    start: usize,
-) -> Result<(Vec<ObjectName>, usize), OpaqueReason> {
-    let first = tokens.skip_phrase(start, &["from"]);
-    let (mut targets, mut at) = (Vec::new(), first);
-    while let Some(name) = tokens.object_name(at) {
-        at = name.tokens.end;
-        targets.push(name);
-        if tokens.is_symbol(at, b'.') && tokens.is_symbol(at + 1, b'*') {
-            at += 2;
-        }
-        if !tokens.is_symbol(at, b',') {
-            break;
-        }
-        at += 1;
-    }
-    match (first > start, tokens.keyword(at)) {
-        (true, "using") | (false, "from") => Ok((targets, at + 1)),
-        (true, _) => Ok((Vec::new(), first)),
-        (false, _) => Err(syntax_error("DELETE needs FROM")),
     }
 }

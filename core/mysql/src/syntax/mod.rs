@@ -2,6 +2,7 @@
 
 pub(crate) mod finder;
 pub(crate) mod lexer;
+mod phrases;
 pub(crate) mod scan;
 pub(crate) mod tokens;
 pub(crate) mod words;

@@ -57,6 +57,11 @@ impl Tokens {
         words.iter().zip(at..).all(|(word, at)| self.keyword(at) == *word)
     }
 
+    /// Returns true for MariaDB's `LIMIT ROWS EXAMINED`. It can end a change halfway, which then reports no rows.
+    pub(crate) fn limits_examined_rows(&self) -> bool {
+        (0..self.len()).any(|at| self.has_keywords(at, &["rows", "examined"]))
+    }
+
     /// Returns the position after any number of these keywords.
     pub(crate) fn skip_keywords(&self, at: usize, words: &[&str]) -> usize {
         (at..self.len()).find(|at| !words.contains(&self.keyword(*at))).unwrap_or(self.len())

@@ -49,7 +49,7 @@ fn statements_list_the_columns_that_they_read_and_write() {
         ("TRUNCATE orders", "", "orders(code,id,total)"),
         (
             "ALTER TABLE orders ADD twice int AS (2 * total), ADD KEY (code)",
-            "orders(total)",
+            "orders(code,total)",
             "orders()",
         ),
         ("select $$", "", ""),
@@ -175,4 +175,30 @@ fn definitions_and_assignments_have_the_facts_that_rules_need() {
         facts("SET @a = (SELECT max(total) FROM orders)").kinds.contains(&StatementKind::Select)
     );
     assert!(!facts("SET @a = 1").kinds.contains(&StatementKind::Select));
+}
+
+#[test]
+fn a_change_cannot_end_itself_halfway() {
+    let update = "UPDATE orders JOIN (SELECT 1 LIMIT 1) d SET total = 0 WHERE id > 0";
+    assert!(facts(update).opaque.is_empty());
+    assert!(!facts(&update.replace("LIMIT 1", "LIMIT ROWS EXAMINED 900")).opaque.is_empty());
+}
+
+#[test]
+fn a_new_index_reads_its_columns() {
+    for sql in ["CREATE INDEX i ON orders (total)", "ALTER TABLE orders ADD UNIQUE (total)"] {
+        assert_eq!(describe(&facts(sql).reads), "orders(total)", "{sql}");
+    }
+}
+
+#[test]
+fn a_stored_expression_calls_only_harmless_functions() {
+    let is_opaque = |column: &str| {
+        !facts(&format!("CREATE TEMPORARY TABLE t (n bigint {column})")).opaque.is_empty()
+    };
+
+    for call in ["setval(s, 9)", "(udf(1))", "abs(udf(1))", "CASE WHEN 1 THEN setval(s, 9) END"] {
+        assert!(is_opaque(&format!("DEFAULT {call}")), "{call}");
+    }
+    assert!(!is_opaque("DEFAULT (abs(-1)) CHECK (n IN (1, 2)), a char(9), KEY k ((n + 1), a(3))"));
 }

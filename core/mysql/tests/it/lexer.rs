@@ -1,7 +1,7 @@
 //! Tests of the lexer.
 
 use proptest::prelude::*;
-use writ_mysql::{ServerVersion, TokenKind, Tokens, tokenize};
+use writ_mysql::{ServerVersion, TokenKind, Tokens, replace_row_count, tokenize};
 
 const MYSQL: ServerVersion = ServerVersion { number: 80_402, is_mariadb: false };
 const MARIADB: ServerVersion = ServerVersion { number: 101_119, is_mariadb: true };
@@ -17,6 +17,22 @@ fn sent(text: &str, version: ServerVersion) -> String {
 fn comments_and_hints_become_one_space() {
     assert_eq!(sent("a/*+ INDEX(t i) */b # c\nd -- e\rf\ng", MYSQL), "a b  \nd  \ng");
     assert_eq!(sent("'/* a */' `-- b` \"#\"", MYSQL), "'/* a */' `-- b` \"#\"");
+}
+
+#[test]
+fn a_replaced_row_count_keeps_the_name_of_its_column() {
+    for (sql, expected) in [
+        ("SELECT 1, Row_Count() FROM t", "SELECT 1, CAST(7 AS SIGNED) AS `Row_Count()` FROM t"),
+        ("SELECT row_count() n, 'row_count()'", "SELECT CAST(7 AS SIGNED) n, 'row_count()'"),
+        (
+            "SELECT a FROM t ORDER BY a, row_count()",
+            "SELECT a FROM t ORDER BY a, CAST(7 AS SIGNED)",
+        ),
+        ("SET @n = row_count() + app.row_count()", "SET @n = CAST(7 AS SIGNED) + app.row_count()"),
+    ] {
+        let replaced = replace_row_count(sql.as_bytes(), MYSQL, false, 7).expect("valid SQL");
+        assert_eq!(String::from_utf8_lossy(&replaced), expected);
+    }
 }
 
 #[test]

@@ -22,6 +22,24 @@ fn a_masked_table_becomes_a_derived_table_with_its_lock_and_without_its_masked_i
 }
 
 #[test]
+fn text_that_the_finder_has_not_read_as_a_unit_is_refused() {
+    for sql in [
+        "SELECT ssn FROM orders FOR SYSTEM_TIME ALL o USE INDEX FOR ORDER BY (), people",
+        "UPDATE orders FOR SYSTEM_TIME ALL o IGNORE KEY FOR GROUP BY (), log SET n = 1",
+        "SELECT 1 DELETE FROM people",
+    ] {
+        assert!(analyze_in_shop(sql.as_bytes(), true).is_unmaskable, "{sql}");
+    }
+
+    let facts = analyze_in_shop(b"WITH ties (a) AS (SELECT 1) DELETE FROM orders", true).facts;
+    assert!(facts.changes_rows());
+    assert!(
+        !masked_sql("SELECT replace(tier, 'a', 'b'), insert(tier, 1, 1, 'c') FROM people")
+            .is_empty()
+    );
+}
+
+#[test]
 fn statements_that_cannot_be_masked_are_refused_only_with_masks() {
     for sql in [
         "SELECT * FROM codes",

@@ -134,7 +134,7 @@ impl<D: EngineDecision> HeldStatement<D> {
     pub(super) fn template(&self) -> Option<&ApprovedTemplate> {
         match self.limit.as_ref()? {
             RowLimit::Template(template) => Some(template),
-            RowLimit::Measured(..) => None,
+            RowLimit::Measured(..) | RowLimit::Estimated(_) => None,
         }
     }
 
@@ -168,7 +168,10 @@ impl<D: EngineDecision> HeldStatement<D> {
                 self.stage = HoldStage::Waiting;
             }
             (HoldStage::Waiting, ApprovalUpdate::Granted) => self.stage = HoldStage::Granted,
-            (HoldStage::Using, ApprovalUpdate::Used) => self.stage = HoldStage::Used,
+            (HoldStage::Using, ApprovalUpdate::Used { rows_max }) => {
+                self.stage = HoldStage::Used;
+                self.limit = rows_max.map(RowLimit::Estimated).or(self.limit.take());
+            }
             (HoldStage::Ended(_), _) => {}
             (_, ApprovalUpdate::Ended(reason)) => self.stage = HoldStage::Ended(reason),
             // Ignore late and duplicate updates (C4: they never lead to an allow).

@@ -15,6 +15,8 @@ use crate::diagnostic::DiagnosticMessage;
 pub enum RowLimit {
     /// The counts that the approvers saw, and the digest of everything that they were measured for.
     Measured(RowCounts, JointDigest),
+    /// The estimate that the approvers saw, plus the margin. It covers only the tables that the statement names.
+    Estimated(u64),
     /// The row limit of a template.
     Template(Arc<ApprovedTemplate>),
 }
@@ -24,6 +26,7 @@ impl RowLimit {
     fn allows(&self, changed: Option<&RowCounts>, tagged: u64) -> bool {
         match self {
             Self::Measured(approved, _) => changed.is_some_and(|it| it.is_within(approved)),
+            Self::Estimated(rows_max) => tagged <= *rows_max,
             Self::Template(template) => {
                 let tables = changed.into_iter().flat_map(|it| it.0.values());
                 tables
@@ -38,7 +41,9 @@ impl RowLimit {
     /// template they may depend on masked values.
     pub(super) fn error(&self, decision: &StatementDecision) -> DiagnosticMessage {
         let (code, what) = match self {
-            Self::Measured(..) => (sqlstate::APPROVAL_ENDED, "were approved".to_owned()),
+            Self::Measured(..) | Self::Estimated(_) => {
+                (sqlstate::APPROVAL_ENDED, "were approved".to_owned())
+            }
             Self::Template(it) => (
                 sqlstate::LIMIT_REACHED,
                 format!(

@@ -144,7 +144,7 @@ impl ToySession<'_, Records> {
                 admission.on_approval(request.number, ApprovalUpdate::Granted);
             }
             Some(AdmissionEvent::UseGrant { number, .. }) => {
-                drop(admission.on_approval(number, ApprovalUpdate::Used))
+                drop(admission.on_approval(number, ApprovalUpdate::Used { rows_max: None }))
             }
             Some(AdmissionEvent::Sync(seq)) => self.enforcer.recorder.on_durable(seq),
             other => panic!("the session waits after {other:?}"),

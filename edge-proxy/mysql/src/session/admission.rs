@@ -15,7 +15,6 @@ use writ_enforcement::{
     try_admit_statement,
 };
 use writ_model::approval::impact::{DryRunResult, Impact, WriteCause, WrittenTable};
-use writ_model::facts::MYSQL_BUILT_IN_SCHEMA;
 use writ_model::pre_approval::{DigestList, PreApproval};
 use writ_model::{
     BasisDigest, DurationMs, JointDigest, OpaqueReason, StatementKind, Timestamp, sqlstate,
@@ -104,7 +103,7 @@ impl MysqlSession {
                 "the statement can no longer run",
             );
             let run = record_unrunnable_statement(&mut self.engine(&request, cx), &decision, error);
-            return self.refuse(run, cx);
+            return self.refuse(run, Some(&request), cx);
         }
         if let (RequestForm::Prepare, Some(permit)) = (&request.form, PreparePermit::new(&decision))
         {
@@ -136,7 +135,7 @@ impl MysqlSession {
                 request.wait.deadline.get_or_insert(cx.now.plus(APPROVAL_DELIVERY_WAIT));
                 self.keep_admitting(request)
             }
-            AdmissionOutcome::Refuse(run) => self.refuse(run, cx),
+            AdmissionOutcome::Refuse(run) => self.refuse(run, Some(&request), cx),
             AdmissionOutcome::Go(permit, run) => {
                 self.enforcer.throttle.end_request();
                 match decision
@@ -204,7 +203,7 @@ impl MysqlSession {
         if let Some(error) = self.server.find_masking_obstacle(request, decision) {
             return Some(error);
         }
-        if let Some(error) = self.find_overwritten_count(decision) {
+        if let Some(error) = self.server.find_overwritten_count(request, decision) {
             return Some(error);
         }
 
@@ -226,26 +225,6 @@ impl MysqlSession {
                 self.find_routing_obstacle(request, decision)
             }
         }
-    }
-
-    /// Refuses a function that would report the rows of the edge's own statement (E10).
-    fn find_overwritten_count(&self, decision: &MysqlDecision) -> Option<DiagnosticMessage> {
-        let calls =
-            |name| decision.facts.functions.contains(&format!("{MYSQL_BUILT_IN_SCHEMA}.{name}"));
-        let (reason, hint) = if self.server.has_own_commit && calls("row_count") {
-            (
-                "ROW_COUNT() is not known, because Writ counted the rows of the last change before it committed them",
-                "use the row count that the driver reports, or run the change in a transaction",
-            )
-        } else if self.server.has_own_query && calls("found_rows") {
-            (
-                "FOUND_ROWS() is not known, because Writ read the session's settings after the last query",
-                "call it directly after the query",
-            )
-        } else {
-            return None;
-        };
-        Some(DiagnosticMessage::error(sqlstate::NOT_SUPPORTED, reason, hint))
     }
 
     /// Does the same for the statements that the edge answers itself, or runs on the main login.
@@ -293,10 +272,20 @@ impl MysqlSession {
         }
     }
 
-    pub(super) fn refuse(&mut self, mut run: Run, cx: &mut MysqlStep<'_>) -> bool {
+    pub(super) fn refuse(
+        &mut self,
+        mut run: Run,
+        request: Option<&StatementRequest>,
+        cx: &mut MysqlStep<'_>,
+    ) -> bool {
         self.enforcer.throttle.end_request();
         if let Some(error) = run.refusal.as_deref_mut() {
-            super::retry::explain_retry(self.latest_request.as_deref(), error, &run.decision);
+            super::retry::explain_retry(
+                self.latest_request.as_deref(),
+                request,
+                error,
+                &run.decision,
+            );
             self.send_error(error, cx);
         }
         self.record_outcome(&run, false, cx);
@@ -315,8 +304,8 @@ impl MysqlSession {
         else {
             return None;
         };
-        if let Some(undone) = &request.undone {
-            return Some(RowEstimate::Counted(undone.rows));
+        if request.undone.is_some() {
+            return Some(RowEstimate::Counted(request.own_rows_undone));
         }
         let (_, decision) = request.decided.as_ref()?;
         let facts = &decision.facts;
@@ -543,8 +532,17 @@ impl<'s> Engine for CurrentStatement<'s, '_> {
         self.session.gate.basis(decision)
     }
 
-    fn dry_run(&mut self, _: &MysqlDecision, _: JointDigest, _: bool) -> Option<DryRunResult> {
-        Some(DryRunResult::not_measured("Writ has no dry runs for MySQL"))
+    fn dry_run(
+        &mut self,
+        decision: &MysqlDecision,
+        _: JointDigest,
+        _: bool,
+    ) -> Option<DryRunResult> {
+        Some(match self.session.can_undo(decision) {
+            // The limit is set once the estimate has arrived.
+            true => DryRunResult::Estimated { rows_max: 0 },
+            false => DryRunResult::not_measured("the statement may be impossible to roll back"),
+        })
     }
 
     fn recheck(

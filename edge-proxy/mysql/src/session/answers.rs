@@ -48,6 +48,6 @@ impl MysqlSession {
             Ok(packets) => packets.iter().for_each(|it| self.send_to_client(it, cx)),
             Err(error) => run.refusal = Some(Box::new(error)),
         }
-        self.refuse(*run, cx);
+        self.refuse(*run, None, cx);
     }
 }

@@ -158,11 +158,15 @@ impl MysqlSession {
                 .extend((!decision.session.shows_triggers).then_some(ExchangeStep::Commit));
             exchange.steps.push_back(ExchangeStep::UseMainLogin);
         }
+        let has_approved_limit = self.enforcer.has_approved_row_limit(&decision);
         if decision.is_measured
+            || has_approved_limit
             || self.enforcer.usage.needs_meter(facts, &decision.policy.limits, None)
         {
             self.enforcer.start_meter(&run, None, self.gate.authorization().accounts(), cx.now);
-            if measurement::may_need_undo(&decision) && !moves {
+            if self.can_undo(&decision)
+                && (has_approved_limit || measurement::may_need_undo(&decision))
+            {
                 exchange.steps.push_back(ExchangeStep::Savepoint);
             }
         }
@@ -373,10 +377,17 @@ impl MysqlSession {
         if decision.facts.session.contains(&SessionEffect::Definitions) {
             cx.out.effects.push(MysqlEffect::RunningDdl(true));
         }
-        self.server.has_own_commit = false;
+        let row_count = self.server.replaced_row_count.take();
         self.server.has_own_query &= !decision.facts.kinds.iter().eq([&StatementKind::Select]);
         match &exchange.request.as_ref()?.form {
-            RequestForm::Query => Some([&[command::QUERY], decision.forwarded_text()].concat()),
+            RequestForm::Query => {
+                let version = self.gate.state().tables.catalog.version;
+                let is_latin1 = self.server.names.is_latin1;
+                let sql = super::own_statements::restore_row_count(
+                    decision, row_count, version, is_latin1,
+                )?;
+                Some([&[command::QUERY], &*sql].concat())
+            }
             RequestForm::Execute(id, values) => {
                 Some(values.execute_packet(self.prepared.get(id)?.server_id))
             }

@@ -4,11 +4,11 @@ use std::borrow::Cow;
 
 use writ_enforcement::DiagnosticMessage;
 use writ_enforcement::screening::{VERBATIM_COMMENT, redacted_write_back_denial};
-use writ_model::sqlstate;
+use writ_model::{StatementKind, sqlstate};
 
 use super::{RequestForm, ServerSideState, StatementRequest};
 use crate::gate::decision::MysqlDecision;
-use crate::server_messages::{hide_error_text, hide_warning_text};
+use crate::server_messages::{hide_error_text, hide_maintenance_text, hide_warning_text};
 use crate::wire::reply::ReplyPart;
 
 impl ServerSideState {
@@ -37,8 +37,9 @@ impl ServerSideState {
         }
 
         let is_prepared = !matches!(request.form, RequestForm::Query);
-        (is_prepared && self.hides_warnings(decision)).then(|| {
-            let reason = "SHOW WARNINGS cannot be prepared once a warning could quote data that you may not read";
+        let hides_rows = self.hides_warnings(decision) || maintains_masked_table(decision);
+        (is_prepared && hides_rows).then(|| {
+            let reason = "this statement cannot be prepared, because its messages could quote data that you may not read";
             DiagnosticMessage::error(sqlstate::NOT_SUPPORTED, reason, "send it as a plain query")
         })
     }
@@ -67,8 +68,15 @@ impl ServerSideState {
             ReplyPart::Row if self.hides_warnings(decision) => {
                 *payload = Cow::Owned(hide_warning_text(payload)?)
             }
+            ReplyPart::Row if maintains_masked_table(decision) => {
+                *payload = Cow::Owned(hide_maintenance_text(payload)?)
+            }
             _ => {}
         }
         Some(())
     }
+}
+
+fn maintains_masked_table(decision: &MysqlDecision) -> bool {
+    decision.reads_real_values && decision.facts.kinds.contains(&StatementKind::Maintenance)
 }

@@ -3,30 +3,30 @@
 //! The server does not say which rows cascades and triggers have changed. The statement's facts have those tables, and
 //! an estimate of their rows.
 
+use std::sync::Arc;
+
 use writ_enforcement::CutoffReason;
 use writ_model::approval::impact::{RowChanges, RowCounts};
 use writ_model::facts::measurement::WriteMeasurement;
 use writ_model::{StatementFacts, StatementKind, Verdict};
 
 use super::MysqlSession;
+use super::admission::ApprovalWait;
 use super::exchange::{Exchange, UndoScope};
 use crate::gate::decision::MysqlDecision;
 use crate::outbox::MysqlStep;
 use crate::wire::reply::duplicate_count;
 
-/// Returns true if a metered statement can be rolled back, and its affected rows could be a reason for that.
+/// Returns true if policy could refuse a statement for its affected rows.
 pub(super) fn may_need_undo(decision: &MysqlDecision) -> bool {
     let limits = &decision.policy.limits;
     let is_limited = limits.rows_affected_max.is_some() || limits.needs_output_counting();
     // A plain INSERT changes no existing row. Without the edge's own commit, it keeps its warnings.
     let first_word = decision.sql.trim_ascii_start().get(..6).unwrap_or_default();
     let only_inserts = first_word.eq_ignore_ascii_case(b"insert") && !decision.facts.rows.upserts;
-    // An approval has no row limit on this engine.
     let is_approved = matches!(decision.policy.verdict, Verdict::Hold(_));
 
-    decision.facts.changes_rows()
-        && !decision.facts.rows.is_unmeasurable
-        && (is_limited || !(only_inserts || is_approved))
+    is_limited || !(only_inserts || is_approved)
 }
 
 /// Divides the affected rows by the way in which they changed. `summary` is the last packet of the reply.
@@ -80,6 +80,13 @@ fn count_by_table(facts: &StatementFacts, changes: RowChanges) -> RowCounts {
 }
 
 impl MysqlSession {
+    /// Returns true if a statement changes rows, and the edge can roll that back.
+    pub(super) fn can_undo(&self, decision: &MysqlDecision) -> bool {
+        decision.facts.changes_rows()
+            && !decision.facts.rows.is_unmeasurable
+            && !self.gate.moves_to_main_login(decision)
+    }
+
     /// Applies policy and its limits to the changed rows. If policy holds a statement for them, it is admitted again at
     /// once, because its client may be unable to repeat it in the same session.
     pub(super) fn check_changed_rows(&mut self, exchange: &mut Exchange, cx: &mut MysqlStep<'_>) {
@@ -89,13 +96,17 @@ impl MysqlSession {
             return;
         };
         let facts = &run.decision.facts;
-        if run.error_code().is_some() || !run.decision.is_measured {
+        if run.error_code().is_some() || !(run.decision.is_measured || meter.check.is_some()) {
             return;
         }
 
         let summary = exchange.last_packet.as_deref().unwrap_or_default();
         let changes = classify_rows(&run.decision, run.rows, summary);
         run.rows = changes.inserted.saturating_add(changes.updated).max(changes.deleted);
+        if let Some(check) = &mut meter.check {
+            self.enforcer.admission.approved.complete_row_limit_check(check, None, run.rows);
+        }
+
         // A session's temporary tables are its own. A table that is joined to them could be the real target.
         let existing_rows = if facts.writes.is_empty() && facts.reads.is_empty() {
             0
@@ -117,13 +128,22 @@ impl MysqlSession {
         };
         run.refusal = Some(Box::new(cutoff.message(&run.decision)));
 
-        let may_be_held =
-            matches!(cutoff, CutoffReason::Affected { .. } | CutoffReason::NeedsApproval(_));
-        if may_be_held && request.undone.is_none() && !exchange.has_sent_packets {
-            request.undone = Some(meter.measurement());
+        let has_exceeded_approval = matches!(cutoff, CutoffReason::Approved(_));
+        let is_first_refusal = request.undone.is_none()
+            && matches!(cutoff, CutoffReason::Affected { .. } | CutoffReason::NeedsApproval(_));
+        if (is_first_refusal || has_exceeded_approval) && !exchange.has_sent_packets {
+            request.has_exceeded_approval = has_exceeded_approval;
+            request.wait = ApprovalWait::default();
+            let undone = meter.measurement();
+            let rows = undone.rows;
+            request.undone = Some(undone);
+            request.own_rows_undone = run.rows;
             request.decided = None;
-            exchange.runs_again =
-                matches!(self.decide(request, cx.now).policy.verdict, Verdict::Hold(_));
+
+            // An approval under the same row limit would end in the same way.
+            let policy = Arc::clone(&self.decide(request, cx.now).policy);
+            exchange.runs_again = matches!(policy.verdict, Verdict::Hold(_))
+                && policy.limits.rows_affected_max.is_none_or(|max| rows <= max);
         }
     }
 }

@@ -8,6 +8,7 @@ mod commands;
 mod exchange;
 mod masked_values;
 mod measurement;
+mod own_statements;
 mod replies;
 mod retry;
 
@@ -55,6 +56,10 @@ struct StatementRequest {
     decided: Option<VersionedDecision>,
     /// What it changed in a run that was rolled back for that reason.
     undone: Option<WriteMeasurement>,
+    /// The rows of that run, without the estimated rows of cascades.
+    own_rows_undone: u64,
+    /// True if that run had an approval for fewer rows.
+    has_exceeded_approval: bool,
     /// True once the catalog was read again for its sake.
     has_reloaded: bool,
     /// The data check that has run for it, and whether it found no data.
@@ -69,6 +74,8 @@ impl StatementRequest {
             form,
             decided: None,
             undone: None,
+            own_rows_undone: 0,
+            has_exceeded_approval: false,
             has_reloaded: false,
             data_check: None,
             wait: admission::ApprovalWait::default(),
@@ -118,8 +125,8 @@ struct ServerSideState {
     allows_latin1: bool,
     /// The status flags of the last reply.
     status: u16,
-    /// True if the edge's own COMMIT came after the client's last statement.
-    has_own_commit: bool,
+    /// The value of `ROW_COUNT()` after the client's last statement, if the edge's own COMMIT has replaced it.
+    replaced_row_count: Option<i64>,
     /// True if the edge's own query came after the client's last one.
     has_own_query: bool,
     /// True from `LOCK TABLES` until `UNLOCK TABLES`.

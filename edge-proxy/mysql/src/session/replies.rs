@@ -189,7 +189,6 @@ impl MysqlSession {
             }
             ExchangeStep::Savepoint => exchange.undo = UndoScope::Savepoint,
             ExchangeStep::DisableAutocommit => exchange.undo = UndoScope::OwnTransaction,
-            ExchangeStep::EnableAutocommit => self.server.has_own_commit = true,
             ExchangeStep::CheckData => {
                 let is_empty = exchange.own_row.take().is_some_and(|row| row == ["0"]);
                 exchange
@@ -287,9 +286,16 @@ impl MysqlSession {
     }
 
     fn plan_steps_after_statement(&mut self, exchange: &mut Exchange, cx: &mut MysqlStep<'_>) {
+        let affected_rows = exchange.run.as_ref().map_or(0, |run| run.rows);
         self.check_changed_rows(exchange, cx);
         let Some(run) = &exchange.run else { return };
         let (decision, has_failed) = (&run.decision, run.error_code().is_some());
+        if exchange.undo == UndoScope::OwnTransaction {
+            let has_count = !has_failed && !decision.facts.rows.has_returning;
+            self.server.replaced_row_count =
+                Some(if has_count { affected_rows.cast_signed() } else { -1 });
+        }
+
         exchange.steps.extend(exchange.own_status.map(|_| ExchangeStep::LeaveMainLogin));
         if let Some(has_locks) = decision.session.has_table_locks.filter(|_| !has_failed) {
             self.server.has_table_locks = has_locks;

@@ -46,6 +46,7 @@ pub(super) fn find_changed_parser_settings(
 /// Rewords the error of a statement whose request stays open.
 pub(super) fn explain_retry(
     latest_request: Option<&RequestDetails>,
+    request: Option<&StatementRequest>,
     error: &mut DiagnosticMessage,
     decision: &MysqlDecision,
 ) {
@@ -62,7 +63,12 @@ pub(super) fn explain_retry(
         (true, _) => "a confirmation by the responsible user".to_owned(),
         (false, approvers) => format!("an approval by {approvers}"),
     };
-    error.message = format!("the statement did not run, because it needs {needed}: {link}");
+    error.message = match request.is_some_and(|it| it.has_exceeded_approval) {
+        true => format!(
+            "the statement was rolled back, because it changed more rows than were approved. It needs {needed} again: {link}"
+        ),
+        false => format!("the statement did not run, because it needs {needed}: {link}"),
+    };
     error.hint = match details.and_then(|it| it.earlier_denial.as_ref()) {
         Some(denial) => format!("this is a new request, because {denial}"),
         None => {

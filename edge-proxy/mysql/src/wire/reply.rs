@@ -55,10 +55,11 @@ fn read_summary(payload: &[u8]) -> Option<(u64, usize)> {
 
 /// Returns the number of duplicate keys that the OK packet of an INSERT or REPLACE reports. A statement with one row
 /// reports none.
-pub(crate) fn duplicate_count(payload: &[u8]) -> Option<u64> {
+#[must_use]
+pub fn duplicate_count(payload: &[u8]) -> Option<u64> {
     // The text is "Records: 3  Duplicates: 1  Warnings: 0", in the server's language.
     let (_, status_at) = read_summary(payload)?;
-    let text = payload.get(status_at + 4..)?;
+    let text = FieldReader(payload.get(status_at + 4..)?).counted()?;
     let field = text.split(|it| *it == b':').nth(2)?;
     let digits = field.trim_ascii_start().split(|it| !it.is_ascii_digit()).next()?;
     std::str::from_utf8(digits).ok()?.parse().ok()

@@ -4,6 +4,7 @@ use bytes::BytesMut;
 use writ_edge_mysql::wire::packet::{
     FRAME_BYTES_MAX, FieldReader, Packet, PacketError, put_counted, put_packet, read_packet,
 };
+use writ_edge_mysql::wire::reply::duplicate_count;
 
 #[test]
 fn large_packets_are_split_and_joined() {
@@ -35,4 +36,13 @@ fn counted_strings_of_every_length_form_are_read_back() {
         put_counted(&mut bytes, &vec![1; size]);
         assert_eq!(FieldReader(&bytes).counted().map(<[u8]>::len), Some(size));
     }
+}
+
+#[test]
+fn the_length_of_a_summary_is_not_read_as_its_text() {
+    let text = b"Records: 2100000000  Duplicates: 3000  Warnings: 105000000";
+    assert_eq!(text.len(), usize::from(b':'));
+
+    let packet = [&[0, 0, 0, 0, 0, 0, 0, b':'][..], text].concat();
+    assert_eq!(duplicate_count(&packet), Some(3000));
 }

@@ -207,7 +207,7 @@ impl ApprovalClient {
     /// Submits an approval request, and reports its status to the session until the request ends.
     pub fn request_approval(
         &self,
-        ask: ApprovalSubmission,
+        mut ask: ApprovalSubmission,
         requester: ApprovalRequester,
         rows_estimate: impl Future<Output = Option<f64>> + Send + 'static,
         news: ApprovalNotifier,
@@ -226,6 +226,7 @@ impl ApprovalClient {
             if *wishes.borrow() != WatchInstruction::Follow {
                 return;
             }
+            ask.limit_to_estimate(estimate);
             let request = request::build_approval_request(&ask, &requester, estimate);
             let ended = approvals.submit_and_watch(request, wishes, &news).await;
             if let Err(reason) = ended {
@@ -445,13 +446,11 @@ impl ApprovalClient {
                 end_is_told: true,
             };
             let used = match approvals.client() {
-                Ok(mut client) => {
-                    call_rpc_with_text_error(client.use_grant(request)).await.map(|_approvers| ())
-                }
+                Ok(mut client) => call_rpc_with_text_error(client.use_grant(request)).await,
                 Err(reason) => Err(reason),
             };
             news.notify(match used {
-                Ok(()) => ApprovalUpdate::Used,
+                Ok(reply) => ApprovalUpdate::Used { rows_max: reply.rows_max },
                 // The outcome is unknown. The statement does not run, and the grant cannot be used
                 // again.
                 Err(reason) => ApprovalUpdate::Ended(reason),

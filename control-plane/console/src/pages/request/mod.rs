@@ -243,7 +243,7 @@ fn vote_form(
             @else if request.quorum > 1 { "The statement runs once " (request.quorum) " people have approved it." }
             @else if request.joint_digest.is_empty() { "The requester can run the change after your approval." }
             @else { "The statement runs as soon as you approve it." }
-            @if request.impact().is_some_and(|it| it.measured().is_some()) { " It is rolled back if it changes more rows than the limit." }
+            @if request.impact().is_some_and(|it| it.has_row_limit()) { " It is rolled back if it changes more rows than the limit." }
             @else if let Some(rows) = request.rows_estimate {
                 " The database expects about " (pluralize(rows as u64, "row")) ". Row counts are estimates, not limits."
             }

@@ -44,7 +44,7 @@ fn advance_epoch(rig: &mut Rig, basis: BasisDigest) {
 fn locked_session() -> Rig {
     let mut rig = held_session(&query("hold delete"));
     send_update(&mut rig, ApprovalUpdate::Granted);
-    send_update(&mut rig, ApprovalUpdate::Used);
+    send_update(&mut rig, ApprovalUpdate::Used { rows_max: None });
     assert_eq!(tags(&rig.to_server()), "PCH", "a Sync would let the locks go");
     let _ = rig.effects();
     rig.server(&[PARSED, CLOSED].concat());
@@ -118,7 +118,7 @@ fn approved_statement_is_refused_if_locking_fails() {
     for cancels in [false, true] {
         let mut rig = held_session(&query("hold delete"));
         send_update(&mut rig, ApprovalUpdate::Granted);
-        send_update(&mut rig, ApprovalUpdate::Used);
+        send_update(&mut rig, ApprovalUpdate::Used { rows_max: None });
         let _ = rig.to_server();
         if cancels {
             rig.with(|session, cx| assert!(session.on_cancel(cx), "the server waits for others"));
@@ -141,7 +141,7 @@ fn approved_portal_refreshes_the_catalog_before_execute() {
     let sent = [parse("", "hold delete"), bind("", ""), execute(""), sync()].concat();
     let mut rig = held_session(&sent);
     send_update(&mut rig, ApprovalUpdate::Granted);
-    send_update(&mut rig, ApprovalUpdate::Used);
+    send_update(&mut rig, ApprovalUpdate::Used { rows_max: None });
     let _ = (rig.effects(), rig.to_server());
     rig.server(&[PARSED, BOUND].concat());
     assert_eq!(rig.effects(), [Effect::RefreshDatabase]);
@@ -195,7 +195,7 @@ fn approved_ddl_is_locked_explicitly_in_the_extended_protocol() {
     for (text, locks) in [("DROP t", "PCH"), ("hold delete", "")] {
         let mut rig = held_session(&[parse("", text), bind("", ""), execute(""), sync()].concat());
         send_update(&mut rig, ApprovalUpdate::Granted);
-        send_update(&mut rig, ApprovalUpdate::Used);
+        send_update(&mut rig, ApprovalUpdate::Used { rows_max: None });
         let _ = rig.to_server();
         rig.server(&[PARSED, BOUND].concat());
         assert_eq!(tags(&rig.to_server()), locks, "{text}");

@@ -111,7 +111,7 @@ fn held_statement_releases_its_connection_until_approved() {
     });
     assert!(matches!(rig.effects()[..], [Effect::UseGrant { .. }]));
     assert!(!rig.session.can_detach());
-    rig.with(|session, cx| session.on_approval(1, ApprovalUpdate::Used, cx));
+    rig.with(|session, cx| session.on_approval(1, ApprovalUpdate::Used { rows_max: None }, cx));
     rig.mark_durable();
     assert_eq!(rig.to_server(), query("hold delete"));
 }

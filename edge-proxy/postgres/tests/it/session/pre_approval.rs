@@ -82,7 +82,7 @@ fn transaction_holding_locks_fails_instead_of_waiting_for_approval() {
     send_update(&mut rig, ask.number, ApprovalUpdate::Granted);
     assert!(matches!(rig.effects().as_slice(), [Effect::UseGrant { .. }]));
     send_update(&mut rig, ask.number, ApprovalUpdate::NotAtOnce);
-    send_update(&mut rig, ask.number, ApprovalUpdate::Used);
+    send_update(&mut rig, ask.number, ApprovalUpdate::Used { rows_max: None });
     rig.mark_durable();
     assert_eq!(rig.to_server(), query("DROP TABLE a"));
     // Control: where nobody would wait for it, it waits itself.

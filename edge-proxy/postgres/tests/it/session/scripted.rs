@@ -152,7 +152,7 @@ fn held_query_is_forwarded_after_its_grant_is_used() {
     rig.with(|s, cx| s.on_approval(1, ApprovalUpdate::Granted, cx));
     assert!(matches!(rig.effects().as_slice(), [Effect::UseGrant { .. }]));
     assert_eq!(rig.to_server(), b"");
-    rig.with(|s, cx| s.on_approval(1, ApprovalUpdate::Used, cx)).mark_durable();
+    rig.with(|s, cx| s.on_approval(1, ApprovalUpdate::Used { rows_max: None }, cx)).mark_durable();
     assert_eq!(rig.to_server(), query("hold delete"));
     rig.server(&[complete("DELETE 3"), ready(b'I')].concat());
     assert_eq!(rig.journal.lines, ["intent s-1 forwarded", "outcome s-1 ok 3"]);
@@ -162,7 +162,7 @@ fn held_query_is_forwarded_after_its_grant_is_used() {
 fn out_of_order_approval_updates_do_not_release_a_held_statement() {
     let mut rig = Rig::new();
     send_held_query(&mut rig);
-    rig.with(|s, cx| s.on_approval(1, ApprovalUpdate::Used, cx)).mark_durable();
+    rig.with(|s, cx| s.on_approval(1, ApprovalUpdate::Used { rows_max: None }, cx)).mark_durable();
     assert_eq!(rig.to_server(), b"", "a grant that was not asked for");
     rig.with(|s, cx| s.on_approval(1, ApprovalUpdate::Ended("denied by user:ada".into()), cx));
     rig.with(|s, cx| s.on_approval(1, ApprovalUpdate::Granted, cx));
@@ -190,7 +190,7 @@ fn statement_denied_while_held_is_refused_despite_approval() {
         let _ = (rig.effects(), rig.to_client());
         rig.with(|s, _| s.gate_mut().refuses_all = true);
         if stage > 1 {
-            rig.with(|s, cx| s.on_approval(1, ApprovalUpdate::Used, cx));
+            rig.with(|s, cx| s.on_approval(1, ApprovalUpdate::Used { rows_max: None }, cx));
         }
         assert!(matches!(rig.effects().as_slice(), [Effect::CancelApproval { .. }]), "{stage}");
         assert_eq!(rig.to_server(), query("writ_refused"), "{stage}");
@@ -243,7 +243,7 @@ fn new_epoch_requests_approval_again_up_to_a_limit() {
         rig.with(|s, cx| s.on_approval(new, pending("apr-new"), cx));
         for late in [
             ApprovalUpdate::Granted,
-            ApprovalUpdate::Used,
+            ApprovalUpdate::Used { rows_max: None },
             ApprovalUpdate::Ended("cancelled".into()),
         ] {
             rig.with(|s, cx| s.on_approval(old, late, cx));

@@ -327,7 +327,9 @@ impl World {
             2 if !self.todo.uses.is_empty() => {
                 let number = self.todo.uses.remove(0);
                 self.checks.mark_grant_used(number);
-                self.with(|s, cx| s.on_approval(number, ApprovalUpdate::Used, cx));
+                self.with(|s, cx| {
+                    s.on_approval(number, ApprovalUpdate::Used { rows_max: None }, cx)
+                });
             }
             3 if !self.todo.estimates.is_empty() => {
                 let text = self.todo.estimates.remove(0);
@@ -359,7 +361,7 @@ impl World {
                 expires: DurationMs(1),
             },
             // A grant counts as used only where the session asked for that.
-            _ if !self.todo.uses.contains(&number) => ApprovalUpdate::Used,
+            _ if !self.todo.uses.contains(&number) => ApprovalUpdate::Used { rows_max: None },
             _ => return,
         };
         self.with(|s, cx| s.on_approval(number, news, cx));
