@@ -136,10 +136,12 @@ impl DecisionRequest<'_> {
         };
 
         // E11: each write must be measured before a later statement of the query string commits it.
-        if decision.verdict == Verdict::Allow
+        let may_commit_unmeasured = decision.verdict == Verdict::Allow
             && facts.mixes_transaction_control()
-            && self.policy.measures_changes(facts, &decision.limits)
-        {
+            && self.policy.measures_changes(facts, &decision.limits);
+        let may_change_meaning =
+            facts.mixes_execute_with_session_change() && self.policy.context.deployment().is_none();
+        if may_commit_unmeasured || may_change_meaning {
             let denial = rare_sql::separate_statements_denial();
             decision = builtin_denial(SEPARATE_STATEMENTS_RULE, denial, decision.epoch);
         }
@@ -238,6 +240,7 @@ impl DecisionRequest<'_> {
 
     /// Analyzes the SQL that the server would get, and refuses the statement if that is not what was decided (E11).
     fn check_sql_to_send(&self, text: &str, analysis: &Analysis, outcome: &mut DecisionOutcome) {
+        crate::wrong_analysis::drop_rewrite_in_test_build(text, &mut outcome.rewritten);
         let sql = match outcome.rewritten.as_deref().or(outcome.qualified.as_deref()) {
             Some(changed) => changed,
             None if analysis.names_masked_relation(self.catalog, self.masks) => text,
@@ -269,7 +272,8 @@ impl DecisionRequest<'_> {
         let (catalog, masks) = (self.catalog, self.masks);
         let mut facts = analysis.facts().clone();
         crate::wrong_analysis::falsify_in_test_build(&mut facts);
-        facts.rows.probes_index_order = writ_sql::probes_index_order(catalog, masks, &facts);
+        facts.rows.probes_index_order =
+            writ_sql::probes_index_order(catalog, self.names, masks, &facts);
         facts.opaque.extend(analysis.stored_code_reasons());
         facts.opaque.extend(analysis.mask_oracle_reasons(catalog, masks));
         facts.opaque.extend(self.unmasking_rename_reason(&facts));
@@ -379,6 +383,15 @@ impl DecisionOutcome {
                 self.sqlstate = sqlstate::UNDEFINED_TABLE;
             }
         } else if let Some(denial) = analysis.rare_sql().find_map(RareSql::denial) {
+            // The general refusal of opaque statements has no useful hint for these.
+            if self
+                .decision
+                .rules
+                .iter()
+                .any(|it| it.as_str() == undefined_objects::OPAQUE_DENIAL_RULE)
+            {
+                self.decision = builtin_denial(RARE_SQL_RULE, denial.clone(), self.decision.epoch);
+            }
             self.refuse(RARE_SQL_RULE, denial);
         }
     }

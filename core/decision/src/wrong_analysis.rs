@@ -1,4 +1,4 @@
-//! A planted fault. A test uses it to show that the measurement stops what the analysis misses (E11).
+//! Planted faults. Tests use them to show that independent checks stop what the analysis gets wrong (E11).
 
 use writ_model::facts::WriteExtent;
 use writ_model::{RelationUse, StatementFacts, StatementKind};
@@ -23,4 +23,11 @@ pub(crate) fn falsify_in_test_build(facts: &mut StatementFacts) {
         extent: WriteExtent::Bounded,
         ..StatementFacts::default()
     };
+}
+
+/// Drops the masks of a statement that asks for it. Does nothing outside that test's build.
+pub(crate) fn drop_rewrite_in_test_build(text: &str, rewritten: &mut Option<String>) {
+    if cfg!(feature = "test-wrong-analysis") && text.contains("/* drop the rewrite */") {
+        *rewritten = None;
+    }
 }

@@ -23,6 +23,8 @@ const USER_MAX_SESSION: DurationMs = DurationMs::from_seconds(12 * 60 * 60);
 const LOCK_TIMEOUT: DurationMs = DurationMs::from_seconds(10);
 const STATEMENT_TIMEOUT: DurationMs = DurationMs::from_seconds(5 * 60);
 const IDLE_TRANSACTION_TIMEOUT: DurationMs = DurationMs::from_seconds(5 * 60);
+/// The least lock timeout of a deployment in a protected environment. Building an index waits for older transactions.
+const DEPLOYMENT_LOCK_TIMEOUT: DurationMs = DurationMs::from_seconds(5 * 60);
 /// The value `"never"`, which replaces a default and loses to any other value.
 const NO_TIME_LIMIT: DurationMs = DurationMs(u64::MAX);
 /// libpq accepts about 30 kB in a message during login.
@@ -67,7 +69,8 @@ pub(crate) fn parse_session_terms(policy: &Policy) -> Result<SessionTerms, Strin
 }
 
 impl Policies {
-    /// Returns the terms of a new session. If several rules set a limit, the smallest applies. A deployment has its own end.
+    /// Returns the terms of a new session. If several rules set a limit, the smallest applies. A deployment has only a lock
+    /// timeout, because its own end limits everything else.
     #[must_use]
     pub fn session_terms(
         &self,
@@ -90,12 +93,20 @@ impl Policies {
             smallest.or(default).filter(|it| *it != NO_TIME_LIMIT && context.deployment().is_none())
         };
 
+        let lock_timeout = if context.deployment().is_some() && subject.is_protected {
+            let of_rules = rules.iter().filter_map(|it| it.session.lock_timeout).min();
+            Some(of_rules.unwrap_or_default().max(DEPLOYMENT_LOCK_TIMEOUT))
+                .filter(|it| *it != NO_TIME_LIMIT)
+        } else {
+            limit(|it| it.lock_timeout, is_guarded.then_some(LOCK_TIMEOUT))
+        };
+
         let mut notices: Vec<_> = rules.iter().flat_map(|it| it.session.notices.clone()).collect();
         notices.dedup();
         SessionTerms {
             idle_timeout: limit(|it| it.idle_timeout, is_user.then_some(USER_IDLE_TIMEOUT)),
             max_session: limit(|it| it.max_session, is_user.then_some(USER_MAX_SESSION)),
-            lock_timeout: limit(|it| it.lock_timeout, is_guarded.then_some(LOCK_TIMEOUT)),
+            lock_timeout,
             statement_timeout: limit(
                 |it| it.statement_timeout,
                 is_guarded.then_some(STATEMENT_TIMEOUT),

@@ -17,6 +17,7 @@ mod compiled_functions;
 mod ddl;
 mod hints;
 mod impact;
+mod index_order;
 mod lineage;
 mod mask_sql;
 mod masking;
@@ -41,13 +42,13 @@ pub use hints::{ParameterValues, StatementHints, UNBOUND_SETTING, setting_name_f
 pub use impact::{
     DryRunObstacle, DryRunScope, ImpactContext, assess_impact, dry_run_scope, is_undone_by_rollback,
 };
+pub use index_order::{indexes_ordered_by_masks, probes_index_order};
 pub use lineage::assignments::column_assignments;
 pub use lineage::{MaskComputation, unmasked_view_columns};
 pub use mask_sql::hmac_masks::MASK_KEY_SETTINGS;
 pub use mask_sql::write_back::MaskWriteBack;
 pub use mask_sql::write_back::OmissionRule;
 pub use masking::mask_write_back::{MASK_INSERT_ERROR, MASK_OVERWRITE_ERROR};
-pub use masking::ordering_leaks::{indexes_ordered_by_masks, probes_index_order};
 pub use names::search_path::{DefaultSearchPath, NameContext, parse_search_path};
 use pg_query::protobuf as pb;
 pub use rare_sql::RareSql;
@@ -79,6 +80,7 @@ pub use sql_text::template::{
 };
 pub use sql_text::transaction_history::{RecordedQuery, annotate_uncommitted_queries};
 pub use statements::lock_timeout::{LOCK_TIMEOUT, cap_lock_timeout, is_timeout_within};
+pub use statements::setting_names::has_installed_extension_prefix;
 pub use statements::settings::is_startup_setting_allowed;
 pub use syntax_tree::limits::{NESTING_MAX, STATEMENTS_MAX, TEXT_BYTES_MAX};
 pub use system_catalogs::{SystemColumn, sensitive_system_columns};

@@ -11,6 +11,8 @@ pub enum RareSql {
     ExecuteArgument,
     /// The name that `set_config` gets is neither a constant nor a parameter.
     ComputedSettingName,
+    /// A cursor calls `set_config`, which would take effect at a later FETCH.
+    SettingInCursor,
     /// This setting is not on the allow-list, and has no application's prefix.
     UnlistedSetting(String),
     /// A temporary relation gets the name of this type.
@@ -40,6 +42,10 @@ impl RareSql {
             Self::ComputedSettingName => (
                 "the name of a setting must be a constant or a parameter".to_owned(),
                 "write the name into the statement",
+            ),
+            Self::SettingInCursor => (
+                "a cursor cannot call set_config".to_owned(),
+                "change the setting in a separate statement",
             ),
             Self::UnlistedSetting(name) => (
                 format!("the setting {name} cannot be changed through Writ"),

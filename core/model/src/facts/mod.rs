@@ -491,6 +491,16 @@ impl StatementFacts {
         !only_prepares && changes.iter().any(|kind| self.kinds.contains(kind))
     }
 
+    /// Returns true if a query string has an EXECUTE that may change what its other statements mean. The facts must
+    /// include those of the prepared statements.
+    #[must_use]
+    pub fn mixes_execute_with_session_change(&self) -> bool {
+        let changes_session = self.session.iter().any(|it| *it != SessionEffect::RowLocks);
+        self.statements > 1
+            && !self.executes.is_empty()
+            && (changes_session || !self.opaque.is_empty())
+    }
+
     /// Returns true if one of several statements may begin, configure or end a transaction.
     #[must_use]
     pub fn mixes_transaction_control(&self) -> bool {

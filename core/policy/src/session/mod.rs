@@ -59,12 +59,19 @@ impl PolicyContext<'_> {
             return false;
         }
 
+        // Some commands cannot run in a transaction. The server puts several statements into one anyway.
+        let is_utility =
+            |kind: &K| kind.is_modifying() && !matches!(kind, K::Create | K::Alter | K::AlterNew);
+        let is_command = facts.statements == 1
+            && (facts.has_permanent_ddl() || facts.kinds.iter().any(is_utility));
+
         // A function that policy has permitted can change anything.
-        let is_query = facts
-            .kinds
+        let has_expressions = [K::Select, K::CopyOut, K::Explain, K::Create, K::Alter, K::AlterNew]
             .iter()
-            .all(|it| matches!(it, K::Select | K::CopyOut | K::Explain | K::Prepare));
-        let runs_unknown_code = is_query && facts.prepares.is_empty() && !facts.opaque.is_empty();
+            .any(|it| facts.kinds.contains(it));
+        let runs_unknown_code =
+            !facts.opaque.is_empty() && has_expressions && facts.prepares.is_empty() && !is_command;
+
         // A procedure can commit, which it may not do in the edge's transaction.
         let may_commit = [K::Do, K::Call].iter().any(|it| facts.kinds.contains(it));
         (facts.changes_rows() || runs_unknown_code) && !may_commit

@@ -45,6 +45,32 @@ fn reads_no_row_values(command: pb::AlterTableType) -> bool {
     )
 }
 
+/// Returns true if a subcommand could reveal nothing about a table that is newer than the catalog.
+fn is_independent_of_rows(command: &Node) -> bool {
+    let Some(NodeEnum::AlterTableCmd(command)) = &command.node else { return false };
+    let is_plain_column = |it: &Node| {
+        let Some(NodeEnum::ColumnDef(column)) = &it.node else { return false };
+        column.constraints.iter().all(|it| {
+            matches!(&it.node, Some(NodeEnum::Constraint(it)) if matches!(
+                it.contype(),
+                pb::ConstrType::ConstrNull | pb::ConstrType::ConstrNotnull | pb::ConstrType::ConstrDefault
+            ))
+        })
+    };
+
+    match command.subtype() {
+        T::AtAddColumn => command.def.as_deref().is_some_and(is_plain_column),
+        other => matches!(
+            other,
+            T::AtDropColumn
+                | T::AtDropConstraint
+                | T::AtColumnDefault
+                | T::AtDropNotNull
+                | T::AtChangeOwner
+        ),
+    }
+}
+
 fn has_cascade(command: &Node) -> bool {
     match &command.node {
         Some(NodeEnum::AlterTableCmd(c)) => c.behavior() == pb::DropBehavior::DropCascade,
@@ -109,6 +135,19 @@ impl DdlAnalyzer<'_, '_> {
             }
             self.record_subcommand_change(command);
         }
+
+        if let Some(relation) =
+            relation.filter(|_| alter.missing_ok && alter.cmds.iter().all(is_independent_of_rows))
+        {
+            self.accept_missing_table(&relation);
+        }
+    }
+
+    /// Lets the server report that a table does not exist.
+    fn accept_missing_table(&mut self, table: &pb::RangeVar) {
+        let dot = if table.schemaname.is_empty() { "" } else { "." };
+        let name = format!("{}{dot}{}", table.schemaname, table.relname);
+        self.analyzer.collector.facts.opaque.remove(&OpaqueReason::UnknownRelation(name));
     }
 
     fn record_subcommand_change(&mut self, command: &pb::AlterTableCmd) {

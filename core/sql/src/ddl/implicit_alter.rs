@@ -8,6 +8,7 @@ use writ_model::facts::SessionEffect;
 use writ_model::{Relation, StatementKind as Kind};
 
 use crate::analyzer::{ClauseContext, FactCollector, NameResolver, ScriptEffects};
+use crate::ddl::temporary_relations::{check_temporary_name, is_temporary};
 use crate::names::search_path::ResolvedRelation;
 use crate::syntax_tree::parse;
 
@@ -196,6 +197,10 @@ impl ScriptEffects {
             ResolvedRelation::Relation(found) => found.schema.clone(),
             _ => resolver.names.schema_of_new_relation(table).to_owned(),
         };
+        if schema == "pg_temp" || is_temporary(&table.schemaname, &table.relname, resolver) {
+            check_temporary_name(name, resolver, collector);
+        }
+
         self.changed_names.insert(name.to_owned());
         collector.record_relation_shadowing(&schema, name, resolver, clause);
     }

@@ -40,6 +40,10 @@ impl DdlAnalyzer<'_, '_> {
             O::ObjectTabconstraint | O::ObjectTrigger | O::ObjectPolicy => {
                 self.record_altered_relation(rename.relation.as_ref(), false);
                 self.analyzer.collector.record_additive_ddl(&self.analyzer.clause);
+                // The index of a key is renamed with it.
+                if rename.rename_type() == O::ObjectTabconstraint {
+                    check_new_temporary_name(rename, self.analyzer);
+                }
             }
             kind => {
                 let Analyzer { resolver, script, collector, .. } = self.analyzer;
@@ -75,13 +79,7 @@ impl DdlAnalyzer<'_, '_> {
             script.record_relation_move(&found, &found.schema, &rename.newname, collector);
             collector.record_relation_shadowing(&found.schema, &rename.newname, resolver, clause);
         }
-        if rename
-            .relation
-            .as_ref()
-            .is_some_and(|it| is_temporary(&it.schemaname, &it.relname, resolver))
-        {
-            check_temporary_name(&rename.newname, resolver, collector);
-        }
+        check_new_temporary_name(rename, self.analyzer);
     }
 
     fn analyze_column_rename(&mut self, rename: &pb::RenameStmt) {
@@ -102,6 +100,14 @@ impl DdlAnalyzer<'_, '_> {
         for member in members {
             collector.record_column_rename(member, &rename.subname, &rename.newname);
         }
+    }
+}
+
+fn check_new_temporary_name(rename: &pb::RenameStmt, analyzer: &mut Analyzer<'_>) {
+    let Analyzer { resolver, collector, .. } = analyzer;
+    let relation = rename.relation.as_ref();
+    if relation.is_some_and(|it| is_temporary(&it.schemaname, &it.relname, resolver)) {
+        check_temporary_name(&rename.newname, resolver, collector);
     }
 }
 

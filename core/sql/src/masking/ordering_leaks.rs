@@ -10,17 +10,15 @@ use std::collections::BTreeSet;
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::implicit_code::{HookEvent, RelationConstraintKind};
 use writ_model::lineage::IndirectUse;
-use writ_model::mask::UNCLASSIFIED;
 use writ_model::{
-    Catalog, Column, ColumnMasks, OpaqueReason, Relation, RelationUse, StatementFacts,
-    StatementKind,
+    Catalog, ColumnMasks, OpaqueReason, Relation, RelationUse, StatementFacts, StatementKind,
 };
 
 use crate::analyzer::{ClauseContext, FactCollector, NameResolver, ScriptEffects};
 use crate::builtin_functions::is_system_schema;
 use crate::lineage;
 use crate::mask_sql::mask;
-use crate::names::scope::{all_columns, relatives_sharing_rows};
+use crate::names::scope::all_columns;
 use crate::syntax_tree::parse;
 
 /// The built-in trigger function that skips updates which do not change the row.
@@ -167,96 +165,6 @@ pub(crate) fn find_leaks(
         _ => OpaqueReason::Comparison(format!("{}.{}", told.schema, told.name)),
     };
     facts.compares.iter().filter(masked).map(named).collect()
-}
-
-/// Returns the name of each partial or multicolumn index of a table that orders rows by a masked column, with that column.
-/// A column that is masked only until it is classified does not count.
-#[must_use]
-pub fn indexes_ordered_by_masks<'c>(
-    catalog: &'c Catalog,
-    masks: &ColumnMasks,
-    table: &'c Relation,
-) -> Vec<(&'c str, &'c Column)> {
-    let all = catalog.implicit_code().ordering_indexes.iter();
-    let mut indexes = all.filter(|index| index.relation == table.oid).peekable();
-    if indexes.peek().is_none() {
-        return Vec::new();
-    }
-
-    let masked = mask::effective_column_masks(catalog, masks, table, false);
-    let is_masked = |column: &&Column| {
-        masked.get(&column.name).is_some_and(|it| it.tag.as_str() != UNCLASSIFIED)
-    };
-    let is_or_has_masked_source = |column: &&Column| {
-        is_masked(column) || generation_sources(catalog, table, column).any(|it| is_masked(&it))
-    };
-
-    let mut found = Vec::new();
-    for index in indexes {
-        let columns = table.columns.iter().filter(|it| index.columns.contains(&it.number));
-        found.extend(
-            columns.filter(is_or_has_masked_source).map(|column| (index.name.as_str(), column)),
-        );
-    }
-    found
-}
-
-/// Returns true if a statement stores a value in a column of [`indexes_ordered_by_masks`]. The position of its row in
-/// that index then shows how other rows' values compare with the stored one.
-#[must_use]
-pub fn probes_index_order(catalog: &Catalog, masks: &ColumnMasks, facts: &StatementFacts) -> bool {
-    use StatementKind as K;
-    if ![K::Insert, K::Update, K::Merge, K::CopyIn].iter().any(|it| facts.kinds.contains(it)) {
-        return false;
-    }
-
-    facts.writes.iter().any(|write| {
-        let Some(target) = catalog.relation_by_oid(write.oid) else { return false };
-        relatives_sharing_rows(catalog, target, false).into_iter().any(|table| {
-            let ordered = indexes_ordered_by_masks(catalog, masks, table);
-            let assigns_masked_column = || {
-                let masked = mask::effective_column_masks(catalog, masks, table, false);
-                write.columns.iter().any(|it| masked.contains_key(it))
-            };
-
-            ordered.iter().any(|(_, column)| {
-                is_determined_by_write(catalog, table, column, write)
-                    || (is_named_by_trigger(catalog, table, column) && assigns_masked_column())
-            })
-        })
-    })
-}
-
-/// Returns true if a write assigns `column`, or a column from which it is generated.
-fn is_determined_by_write(
-    catalog: &Catalog,
-    table: &Relation,
-    column: &Column,
-    write: &RelationUse,
-) -> bool {
-    write.columns.contains(&column.name)
-        || generation_sources(catalog, table, column).any(|it| write.columns.contains(&it.name))
-}
-
-/// Returns true if a trigger of the table may fill `column` from another one.
-fn is_named_by_trigger(catalog: &Catalog, table: &Relation, column: &Column) -> bool {
-    let name = column.name.to_lowercase();
-    let mut bodies = catalog
-        .relation_hooks(table.oid)
-        .filter_map(|hook| catalog.function_body(hook.function)?.body.as_deref());
-    bodies.any(|body| body.to_lowercase().contains(&name))
-}
-
-/// Returns the columns from which a generated column is computed.
-fn generation_sources<'c>(
-    catalog: &'c Catalog,
-    table: &'c Relation,
-    column: &Column,
-) -> impl Iterator<Item = &'c Column> + use<'c> {
-    let (key, is_generated) = ((table.oid, column.number), column.generated);
-    let all = catalog.implicit_code().dependencies.iter();
-    let own = all.filter(move |it| is_generated && (it.relation, it.column) == key);
-    own.filter_map(|it| table.columns.iter().find(|source| source.number == it.source_column))
 }
 
 /// Returns the triggers that reveal whether a masked column already had the assigned value. They

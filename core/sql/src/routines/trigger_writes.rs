@@ -5,9 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use writ_model::catalog::FIRST_USER_OID;
+use writ_model::catalog::{FIRST_USER_OID, Volatility};
+use writ_model::facts::CursorUse;
 use writ_model::implicit_code::HookEvent;
-use writ_model::{Catalog, Function, Relation, RelationUse, StatementFacts, StatementKind};
+use writ_model::{
+    Catalog, Function, OpaqueReason, Relation, RelationKind, RelationUse, StatementFacts,
+    StatementKind,
+};
 
 use crate::analyzer::Analyzer;
 use crate::names::scope::relation_and_descendants;
@@ -24,7 +28,7 @@ const BODIES_MAX: usize = 64;
 struct TriggerEffects {
     /// The written columns, by relation oid.
     writes: BTreeMap<u32, BTreeSet<String>>,
-    /// True if a trigger may truncate a table, or may update or delete rows as late as the commit.
+    /// True if a trigger may truncate a table, or may update or delete rows in a foreign table or as late as the commit.
     is_unmeasurable: bool,
 }
 
@@ -51,13 +55,43 @@ pub(crate) fn mark_if_unmeasurable(
     catalog: &Catalog,
     names: &NameContext,
 ) -> StatementFacts {
+    use StatementKind as K;
     let has = |kind| facts.kinds.contains(&kind);
-    let may_commit = has(StatementKind::Do) || has(StatementKind::Call);
+    let may_commit = has(K::Do) || has(K::Call);
     let has_such_trigger = !catalog.implicit_code().triggers.is_empty()
         && find_effects(&facts, catalog, names).is_none_or(|it| it.is_unmeasurable);
 
-    facts.rows.is_unmeasurable |= truncates_table(&facts) || may_commit || has_such_trigger;
+    let changes_foreign_rows =
+        [K::Insert, K::Update, K::Delete, K::Merge, K::CopyIn].into_iter().any(has)
+            && facts.writes.iter().any(|write| has_foreign_rows(catalog, write.oid));
+
+    facts.rows.is_unmeasurable |= truncates_table(&facts)
+        || may_commit
+        || has_such_trigger
+        || changes_foreign_rows
+        || may_write_in_cursor(&facts, catalog);
     facts
+}
+
+/// Returns true if a new cursor calls an unverified function that may write. It runs at a later FETCH or at the commit.
+fn may_write_in_cursor(facts: &StatementFacts, catalog: &Catalog) -> bool {
+    let is_volatile = |name: &str| {
+        user_functions_named(catalog, name).iter().any(|it| it.volatility == Volatility::Volatile)
+    };
+
+    facts.cursors.iter().any(|it| matches!(it, CursorUse::Declare { .. }))
+        && facts
+            .opaque
+            .iter()
+            .any(|it| matches!(it, OpaqueReason::UntrustedFunction(name) if is_volatile(name)))
+}
+
+/// Returns true if a relation is a foreign table or has one as a partition. The server counts no rows for those.
+fn has_foreign_rows(catalog: &Catalog, oid: u32) -> bool {
+    let mut members = relation_and_descendants(catalog, oid)
+        .into_iter()
+        .filter_map(|it| catalog.relation_by_oid(it));
+    members.any(|it| it.kind == RelationKind::ForeignTable)
 }
 
 /// Returns true if a change to this table can fire a trigger whose own changes cannot be measured.
@@ -189,8 +223,9 @@ fn collect_effects<'c>(
         }
 
         let facts = analyze_body(function, text, catalog, names);
-        effects.is_unmeasurable |= facts.as_ref().is_some_and(truncates_table)
-            || (is_deferrable && facts.as_ref().is_none_or(changes_existing_rows));
+        let may_change_rows = facts.as_ref().is_none_or(changes_existing_rows);
+        effects.is_unmeasurable |=
+            facts.as_ref().is_some_and(truncates_table) || (is_deferrable && may_change_rows);
         let found: Vec<(u32, BTreeSet<String>)> = match facts {
             Some(facts) => {
                 let called =
@@ -202,7 +237,17 @@ fn collect_effects<'c>(
         };
 
         for (oid, columns) in found {
-            let reached = add_fk_cascade_targets(catalog, BTreeSet::from([oid]));
+            effects.is_unmeasurable |= may_change_rows && has_foreign_rows(catalog, oid);
+            if is_deferrable {
+                effects.is_unmeasurable |=
+                    catalog.relation_hooks(oid).any(|it| it.event == HookEvent::Rule);
+                calls.extend(
+                    functions_of_expressions(catalog, oid)
+                        .map(|function| TriggerCall { function, ..call }),
+                );
+            }
+
+            let reached = add_fk_cascade_targets(catalog, relation_and_descendants(catalog, oid));
             let fired =
                 reached.into_iter().flat_map(|oid| fired_triggers(catalog, oid, WriteEvents::ANY));
             calls.extend(fired.map(|next| TriggerCall {
@@ -213,6 +258,14 @@ fn collect_effects<'c>(
         }
     }
     Some(effects)
+}
+
+/// Returns the functions in SQL or a procedural language that a table's defaults, checks and policies call.
+fn functions_of_expressions(catalog: &Catalog, oid: u32) -> impl Iterator<Item = &Function> {
+    let hooks = catalog.relation_hooks(oid).filter(|hook| hook.event != HookEvent::Trigger);
+    let functions = hooks.filter_map(|hook| catalog.function_by_oid(hook.function));
+    functions
+        .filter(|it| it.oid >= FIRST_USER_OID && !matches!(it.language.as_str(), "c" | "internal"))
 }
 
 fn truncates_table(facts: &StatementFacts) -> bool {

@@ -81,8 +81,9 @@ fn blocks_writes_to_table(statement: &NodeEnum) -> bool {
     }
 }
 
+/// Returns the last option of this name, as the server does.
 fn find_option<'n>(options: &'n [Node], name: &str) -> Option<&'n pb::DefElem> {
-    options.iter().find_map(|option| match &option.node {
+    options.iter().rev().find_map(|option| match &option.node {
         Some(NodeEnum::DefElem(option)) if option.defname == name => Some(&**option),
         _ => None,
     })

@@ -122,7 +122,10 @@ impl Visitor for LockTimeoutCap {
             NodeEnum::ExplainStmt(explain) => explain.query.children(self),
             NodeEnum::PrepareStmt(prepare) => prepare.query.children(self),
             NodeEnum::DeclareCursorStmt(cursor) => cursor.query.children(self),
-            NodeEnum::CopyStmt(copy) => copy.query.children(self),
+            NodeEnum::CopyStmt(copy) => {
+                copy.query.children(self);
+                copy.where_clause.children(self);
+            }
             NodeEnum::InsertStmt(insert) => insert.children(self),
             NodeEnum::UpdateStmt(update) => update.children(self),
             NodeEnum::DeleteStmt(delete) => delete.children(self),

@@ -6,7 +6,7 @@ pub(crate) mod lock_timeout;
 pub(crate) mod on_conflict;
 pub(crate) mod persisted_reads;
 pub(crate) mod query;
-mod setting_names;
+pub(crate) mod setting_names;
 pub(crate) mod settings;
 mod single_values;
 pub(crate) mod small_limit;

@@ -58,7 +58,8 @@ pub(super) fn is_known_setting(name: &str) -> bool {
 }
 
 /// Returns true if `name` belongs to one of the database's extensions, and is not on the allow-list.
-pub(super) fn has_installed_extension_prefix(name: &str, catalog: &Catalog) -> bool {
+#[must_use]
+pub fn has_installed_extension_prefix(name: &str, catalog: &Catalog) -> bool {
     let Some((prefix, _)) = name.split_once('.') else { return false };
     let functions = catalog.implicit_code().functions.iter();
     let mut extensions = functions.filter_map(|function| function.extension.as_deref());

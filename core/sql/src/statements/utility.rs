@@ -36,11 +36,32 @@ fn analyze_execute(walk: &mut Analyzer<'_>, execute: &mut pb::ExecuteStmt) {
     walk.clause.is_plan_only = is_plan_only;
 }
 
+fn analyze_declare(walk: &mut Analyzer<'_>, cursor: &mut pb::DeclareCursorStmt) {
+    const SET_CONFIG: &str = "pg_catalog.set_config";
+    walk.collector.add_kind(Kind::Cursor, &walk.clause);
+    walk.collector.record_persisted_rows(true, &walk.clause);
+
+    let earlier_calls = std::mem::take(&mut walk.collector.facts.functions);
+    walk.analyze_nested_statement(cursor.query.as_deref_mut());
+    if walk.collector.facts.functions.contains(SET_CONFIG) {
+        walk.collector.rare_sql.insert(RareSql::SettingInCursor);
+        // For a principal who may use rare SQL, the edge would not notice the change either.
+        walk.collector.mark_opaque(OpaqueReason::Session("a cursor calls set_config".to_owned()));
+    }
+    walk.collector.facts.functions.extend(earlier_calls);
+}
+
 /// Returns true for a constant, a parameter, or an array of those, as drivers write them.
 fn is_plain_argument(argument: &Node) -> bool {
     match &argument.node {
         Some(NodeEnum::AConst(_) | NodeEnum::ParamRef(_)) => true,
         Some(NodeEnum::TypeCast(cast)) => cast.arg.as_deref().is_some_and(is_plain_argument),
+        // The parser folds a sign into a number, but not if the number has a cast.
+        Some(NodeEnum::AExpr(sign))
+            if sign.lexpr.is_none() && parse::strings(&sign.name) == ["-"] =>
+        {
+            sign.rexpr.as_deref().is_some_and(is_plain_argument)
+        }
         Some(NodeEnum::AArrayExpr(array)) => array.elements.iter().all(is_plain_argument),
         _ => false,
     }
@@ -72,11 +93,7 @@ impl Analyzer<'_> {
             NodeEnum::DeallocateStmt(deallocate) => {
                 collector.analyze_deallocate(deallocate, clause)
             }
-            NodeEnum::DeclareCursorStmt(cursor) => {
-                collector.add_kind(Kind::Cursor, clause);
-                collector.record_persisted_rows(true, clause);
-                self.analyze_nested_statement(cursor.query.as_deref_mut());
-            }
+            NodeEnum::DeclareCursorStmt(cursor) => analyze_declare(self, cursor),
             NodeEnum::ClosePortalStmt(_) | NodeEnum::FetchStmt(_) => {
                 collector.add_kind(Kind::Cursor, clause)
             }

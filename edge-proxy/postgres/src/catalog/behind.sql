@@ -219,6 +219,11 @@
           SELECT d.refobjsubid FROM pg_catalog.pg_depend AS d
           WHERE i.indexprs IS NOT NULL AND d.classid OPERATOR(pg_catalog.=) 1259::pg_catalog.oid
             AND d.objid OPERATOR(pg_catalog.=) i.indexrelid AND d.refobjid OPERATOR(pg_catalog.=) i.indrelid
+          UNION
+          -- An expression on the whole row has no dependencies on columns.
+          SELECT a.attnum::pg_catalog.int4 FROM pg_catalog.pg_attribute AS a
+          WHERE i.indexprs::pg_catalog.text OPERATOR(pg_catalog.~~) '%:varattno 0 %'
+            AND a.attrelid OPERATOR(pg_catalog.=) i.indrelid AND a.attnum OPERATOR(pg_catalog.>) 0::pg_catalog.int2
           ORDER BY 1)) ORDER BY i.indexrelid), '[]'::pg_catalog.json)
       FROM pg_catalog.pg_index AS i
       JOIN pg_catalog.pg_class AS c ON c.oid OPERATOR(pg_catalog.=) i.indexrelid

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use writ_model::facts::{DdlFacts, RowsUse};
-use writ_model::{OpaqueReason, StatementFacts};
+use writ_model::{OpaqueReason, StatementFacts, StatementKind};
 
 use crate::approver_view::PREPARED_SQL_SEPARATOR;
 use crate::gate::PostgresDecision;
@@ -47,6 +47,12 @@ pub(super) fn merge_facts(facts: &mut StatementFacts, other: &StatementFacts) {
             "EXECUTE of set_config with a parameter as the name".into(),
         ));
     }
+    if !is_query_or_change(other) {
+        facts.opaque.insert(OpaqueReason::UnknownNode(
+            "EXECUTE of a statement that PREPARE would not accept".into(),
+        ));
+    }
+
     facts.kinds.extend(kinds.iter().copied());
     facts.reads.extend(reads.iter().cloned());
     facts.writes.extend(writes.iter().cloned());
@@ -69,6 +75,16 @@ pub(super) fn merge_facts(facts: &mut StatementFacts, other: &StatementFacts) {
     facts.ddl.replaces.extend(replaces.iter().cloned());
     facts.ddl.code.extend(code.iter().cloned());
     facts.ddl.moves.extend(moves.iter().cloned());
+}
+
+/// Returns true if a prepared statement has a form that SQL's PREPARE accepts. A Parse message can prepare any statement.
+fn is_query_or_change(prepared: &StatementFacts) -> bool {
+    use StatementKind as K;
+    let is_accepted = |kind: &K| {
+        matches!(kind, K::Select | K::Insert | K::Update | K::Delete | K::Merge | K::Empty)
+    };
+    !prepared.prepares.is_empty()
+        || (prepared.ddl.kinds.is_empty() && prepared.kinds.iter().any(is_accepted))
 }
 
 /// Gives the EXECUTE the highest leak potential of any statement that it runs (E3).

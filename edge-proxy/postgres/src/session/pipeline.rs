@@ -211,7 +211,11 @@ impl<G: Gate> RequestHandler<'_, G> {
                 cx,
             ),
             AdmissionOutcome::Go(permit, run) => {
-                self.session.freshness.note_statement_sent(cx.now, &self.session.protocol.replies);
+                let Session { protocol, freshness, .. } = self.session;
+                freshness.note_statement_sent(cx.now, &protocol.replies);
+                if matches!(R::PROTOCOL, ProtocolKind::Simple | ProtocolKind::FunctionCall) {
+                    freshness.note_end_of_series(&protocol.replies);
+                }
                 request.send(self.session, permit, (ruled, run), whole, cx);
             }
         }
@@ -274,6 +278,10 @@ pub(crate) fn send_failing_substitute(
     cx: &mut StepContext<'_>,
 ) {
     freshness.note_statement_sent(cx.now, &protocol.replies);
+    if matches!(tag, b'Q' | b'F') {
+        freshness.note_end_of_series(&protocol.replies);
+    }
+
     match tag {
         b'Q' => protocol.send_failing_query(run, lease, cx),
         b'F' => protocol.replies.send_failing_function_call(run, cx),

@@ -289,6 +289,7 @@ impl ClientAcceptor {
         let mut gate = PolicyGate::connect(current, client, SessionNames::default(), now).map_err(
             |denial| ClientRefusal::new(sqlstate::REFUSED, denial.reason, denial.next_step),
         )?;
+        asked.refuse_extension_settings(gate.catalog())?;
         let session = origin.session.clone();
         let deployment = self.login.begin_deployment(proven, served).await?;
         let is_pooled = deployment.is_none() && served.pool().is_some();

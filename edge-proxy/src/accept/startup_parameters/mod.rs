@@ -4,7 +4,7 @@
 use writ_edge_postgres::can_change_sql_meaning;
 use writ_edge_postgres::wire::startup::StartupMessage;
 use writ_model::label::{APPLICATION_NAME, LabelText, sanitize_client_name};
-use writ_model::{DurationMs, PrincipalId, SessionId, sqlstate};
+use writ_model::{Catalog, DurationMs, PrincipalId, SessionId, sqlstate};
 use writ_sql::{LOCK_TIMEOUT, is_timeout_within};
 
 use crate::refusal::ClientRefusal;
@@ -83,6 +83,18 @@ impl ClientParameters {
     pub(crate) fn settings_affecting_sql_meaning(&self) -> impl Iterator<Item = &(String, String)> {
         let all = self.0.iter();
         all.filter(|(name, _)| can_change_sql_meaning(name))
+    }
+
+    /// Fails on a setting of one of the database's extensions.
+    pub(crate) fn refuse_extension_settings(&self, catalog: &Catalog) -> Result<(), ClientRefusal> {
+        match self
+            .0
+            .iter()
+            .find(|(name, _)| writ_sql::has_installed_extension_prefix(name, catalog))
+        {
+            Some((name, _)) => Err(disallowed_parameter_refusal(name)),
+            None => Ok(()),
+        }
     }
 
     /// Sets `lock_timeout` to `max`, unless the client has asked for a shorter one.

@@ -11,7 +11,7 @@ fn rare_sql(text: &str) -> Vec<RareSql> {
 #[test]
 fn execute_takes_only_constants_and_parameters_wherever_it_appears() {
     for start in ["", "EXPLAIN ", "EXPLAIN ANALYZE ", "CREATE TEMP TABLE t AS "] {
-        for argument in ["1", "-1.5", "'a'::text", "NULL", "$1", "DATE '2020-01-01'"] {
+        for argument in ["1", "-1.5", "-1::int", "'a'::text", "NULL", "$1", "DATE '2020-01-01'"] {
             let text = format!("{start}EXECUTE p ({argument})");
             assert_eq!(rare_sql(&text), [], "{text}");
         }
@@ -20,6 +20,36 @@ fn execute_takes_only_constants_and_parameters_wherever_it_appears() {
             assert!(rare_sql(&text).contains(&RareSql::ExecuteArgument), "{text}");
         }
     }
+}
+
+#[test]
+fn a_cursor_cannot_change_a_setting() {
+    let change = "SELECT set_config('search_path', 'app', false)";
+    assert_eq!(rare_sql(&format!("DECLARE c CURSOR FOR {change}")), [RareSql::SettingInCursor]);
+    assert_eq!(rare_sql(&format!("{change}; DECLARE c CURSOR FOR SELECT 1")), []);
+}
+
+#[test]
+fn a_key_or_a_sequence_of_a_temporary_table_hides_no_relation() {
+    for column in
+        ["CONSTRAINT orders PRIMARY KEY", "GENERATED ALWAYS AS IDENTITY (SEQUENCE NAME orders)"]
+    {
+        let text = format!("CREATE TEMP TABLE t (n int {column})");
+        assert_eq!(rare_sql(&text), [RareSql::HiddenRelation("orders".to_owned())], "{text}");
+    }
+
+    let names = NameContext { temp_relations: vec!["t".to_owned()], ..NameContext::default() };
+    let renamed = analyze("ALTER TABLE t RENAME CONSTRAINT k TO orders", &catalog(), &names);
+    assert!(renamed.rare_sql().eq([&RareSql::HiddenRelation("orders".to_owned())]));
+}
+
+#[test]
+fn alter_table_if_exists_is_forwarded_unless_it_could_read_rows() {
+    let is_opaque = |text: &str| !analysis(text).facts().opaque.is_empty();
+
+    assert!(!is_opaque("ALTER TABLE IF EXISTS nowhere ADD n int NOT NULL, DROP CONSTRAINT c"));
+    assert!(is_opaque("ALTER TABLE IF EXISTS nowhere ADD CHECK (ssn::int > 0)"));
+    assert!(is_opaque("ALTER TABLE nowhere ADD n int"));
 }
 
 #[test]

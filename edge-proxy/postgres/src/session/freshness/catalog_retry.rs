@@ -6,7 +6,6 @@ use writ_model::{OpaqueReason, Verdict};
 
 use crate::gate::{Gate, PostgresDecision};
 use crate::outbox::Effect;
-use crate::session::protocol::replies::TransactionStatus;
 use crate::session::{Session, StatementDecider, StepContext};
 
 /// The maximum number of statements to retry per message. An EXECUTE may stand for several.
@@ -48,7 +47,7 @@ impl<G: Gate> StatementDecider<'_, G> {
     ) -> bool {
         let Session { protocol, freshness, .. } = self.session;
         if !may_change_with_newer_catalog(decision)
-            || protocol.replies.transaction == TransactionStatus::Failed
+            || protocol.replies.stays_in_failed_block()
             || protocol.replies.skipping_to_sync
         {
             return false;

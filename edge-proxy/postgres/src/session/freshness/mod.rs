@@ -15,6 +15,7 @@ use super::compact_timestamp::CompactTimestamp;
 use crate::session::freshness::ddl_race::DdlRaceDetector;
 use crate::session::freshness::row_descriptions::CheckedDescriptions;
 use crate::session::freshness::row_estimate::PlannerEstimate;
+use crate::session::protocol::replies::ReplyTracker;
 
 /// The maximum number of repeated probes per client message that other sessions' changes can cause.
 const REPEATED_PROBES_MAX: u8 = 3;
@@ -105,6 +106,14 @@ pub(crate) struct FreshnessTracker {
 }
 
 impl FreshnessTracker {
+    /// Records that the next message ends an extended-query series. Outside a block, that ends the transaction too.
+    #[inline]
+    pub(crate) fn note_end_of_series(&mut self, replies: &ReplyTracker) {
+        if self.stale.is_any_set() && replies.awaits_sync && !replies.stays_in_reported_block() {
+            self.stale.note_possible_rollback();
+        }
+    }
+
     /// Resets the per-message state after a client message is consumed.
     #[inline]
     pub(crate) fn reset_per_message_state(&mut self) {

@@ -298,7 +298,7 @@ impl<G: Gate> StatementDecider<'_, G> {
         }
         let Session { gate, enforcer, protocol, freshness, masking, .. } = self.session;
         if !(freshness.stale.names || freshness.stale.catalog)
-            || protocol.replies.transaction == TransactionStatus::Failed
+            || protocol.replies.stays_in_failed_block()
         {
             // In a failed transaction the server rejects probes, and runs only statements that end
             // it.
@@ -449,7 +449,7 @@ impl FreshnessTracker {
         match what {
             ProbeKind::Names => {
                 let names = parse_name_resolution_row(columns).map_err(|e| e.to_string())?;
-                protocol.set_client_encoding(&names.client_encoding);
+                protocol.set_probed_encoding(&names.client_encoding);
                 gate.set_names(names.into());
                 self.stale.names = false;
                 self.names_version = gate.version();

@@ -239,12 +239,15 @@ impl<G: Gate> RequestHandler<'_, G> {
 
     /// Handles a complete message of a known type.
     fn on_message(&mut self, tag: u8, whole: &[u8], cx: &mut StepContext<'_>) -> MessageOutcome {
-        let Session { gate, enforcer, protocol, login, .. } = self.session;
+        let Session { gate, enforcer, protocol, freshness, login, .. } = self.session;
         match tag {
             b'Q' | b'P' | b'B' | b'E' | b'F' => self.on_statement_message(tag, whole, cx),
             b'D' => self.on_describe(whole, cx),
             b'C' => self.on_close(whole, cx),
-            b'S' => protocol.on_client_sync(gate, login, enforcer, cx),
+            b'S' => {
+                freshness.note_end_of_series(&protocol.replies);
+                protocol.on_client_sync(gate, login, enforcer, cx)
+            }
             b'H' => protocol.replies.on_client_flush(cx),
             b'c' | b'f' => protocol.replies.on_client_copy_end(whole, gate, cx),
             // Statements sent before Terminate still run, and their outcomes are recorded.

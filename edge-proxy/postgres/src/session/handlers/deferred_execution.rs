@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use writ_model::facts::{CursorUse, SessionEffect};
-use writ_model::{StatementFacts, Verdict, sqlstate};
+use writ_model::{StatementFacts, StatementKind, Verdict, sqlstate};
 
 use crate::gate::{Gate, PostgresDecision};
 use crate::omitted_masks;
@@ -37,7 +37,7 @@ impl<G: Gate> StatementDecider<'_, G> {
         }
 
         let same_names = portal.names == *self.session.gate.names();
-        if same_names || !before.facts.executes.is_empty() {
+        if same_names || !before.facts.executes.is_empty() || is_utility(&before.facts) {
             let fresh = self.decide_again(&before.text, cx)?;
             let Session { gate, .. } = self.session;
             let fresh = bound_settings::decide_at_parse(gate, fresh, cx.now);
@@ -66,6 +66,17 @@ impl<G: Gate> StatementDecider<'_, G> {
     }
 }
 
+/// Returns true for a statement such as COPY or DDL, whose names the server resolves at Execute and not at Bind.
+fn is_utility(facts: &StatementFacts) -> bool {
+    use StatementKind as K;
+    let is_planned =
+        |kind: &K| matches!(kind, K::Select | K::Insert | K::Update | K::Delete | K::Merge);
+    let has_no_names =
+        |kind: &K| matches!(kind, K::Transaction | K::Set | K::SetRole | K::Notify | K::Empty);
+
+    !facts.kinds.iter().all(|kind| is_planned(kind) || has_no_names(kind))
+}
+
 /// Returns true if a portal resolves some names only when it runs.
 pub(crate) fn portal_resolves_names_at_run_time(
     prepared: &PreparedNames,
@@ -75,6 +86,7 @@ pub(crate) fn portal_resolves_names_at_run_time(
     let Some(portal) = prepared.portals.get(portal) else { return false };
     let facts = &portal.decision.facts;
     facts.may_run_user_code()
+        || is_utility(facts)
         || !facts.cursors.is_empty()
         || !facts.executes.is_empty()
         || (facts.session.contains(&SessionEffect::TransactionEnd)

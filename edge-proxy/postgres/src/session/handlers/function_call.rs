@@ -129,15 +129,28 @@ impl ReplyTracker {
         if matches!(policy.verdict, Verdict::Deny(_)) {
             return decision;
         }
+
+        let may_change_tables = decision.is_measured
+            && !decision.facts.opaque.is_empty()
+            && !calls_only_large_object_functions(&decision);
         let what = if decision.rewritten.is_some() || decision.screening.is_some() {
             "the result of a fast-path function call cannot be masked"
-        } else if self.needs_meter(&decision.facts, &policy.limits, None, gate, freshness, usage) {
+        } else if may_change_tables
+            || self.needs_meter(&decision.facts, &policy.limits, None, gate, freshness, usage)
+        {
             "the result of a fast-path function call cannot be counted against limits"
         } else {
             return decision;
         };
         refuse_with_select_hint(gate, what)
     }
+}
+
+/// Returns true for the calls of a driver's large-object API. They change no table.
+fn calls_only_large_object_functions(decision: &PostgresDecision) -> bool {
+    decision.facts.functions.iter().all(|it| {
+        it.starts_with("pg_catalog.lo_") || it == "pg_catalog.loread" || it == "pg_catalog.lowrite"
+    })
 }
 
 fn refuse_with_select_hint(gate: &mut impl Gate, what: &str) -> Arc<PostgresDecision> {

@@ -410,10 +410,10 @@ impl<G: Gate> ReplyHandler<'_, G> {
         // The transaction's DDL is now either committed or gone.
         self.session.freshness.ddl_race.on_transaction_status(false, cx);
         self.session.masking.screening.drop_non_holdable_cursors(&mut self.session.enforcer.usage);
+        self.session.freshness.stale.note_possible_rollback();
         self.session.freshness.stale.names_in_transaction = false;
         if self.session.freshness.stale.catalog_in_transaction {
             self.session.freshness.stale.catalog_in_transaction = false;
-            self.session.freshness.stale.catalog = true;
             // Dropping the session's own catalog cannot fail.
             let _ = self.session.gate.set_local_catalog(None);
         }

@@ -15,7 +15,7 @@ use crate::gate::{Gate, PostgresDecision, RetainedColumn};
 use crate::session::freshness::FreshnessTracker;
 use crate::session::freshness::probe::has_temporary_relations;
 use crate::session::masking::screening::ScreeningState;
-use crate::session::protocol::replies::{ReplyTracker, TransactionStatus};
+use crate::session::protocol::replies::ReplyTracker;
 use crate::session::{
     PREPARES_PER_NAME_MAX, PostgresUsage, Session, StatementDecider, StepContext,
 };
@@ -211,7 +211,7 @@ impl ScreeningState {
         let ends = decision.facts.session.contains(&SessionEffect::TransactionEnd)
             && !(decision.facts.statements == 1
                 && decision.facts.session.contains(&SessionEffect::Undo))
-            && replies.transaction != TransactionStatus::Failed;
+            && !replies.stays_in_failed_block();
         let run = self.retained_data().map(|taken| taken.cursors_run_by(&decision.facts, ends));
         for name in run.unwrap_or_default() {
             let known = self.retained_data().and_then(|taken| taken.cursors.get_mut(&name));

@@ -35,7 +35,12 @@ impl ValueDetector for NoopDetector {
 /// own COPY or Bind data also have a context, but do not count.
 fn is_raised_by_user_code(body: &[u8]) -> bool {
     let field = |name| frame::error_field(body, name).unwrap_or_default();
-    let context = field(b'W');
+    let mut context = field(b'W');
+    if context.starts_with(b"JSON data, line ") {
+        // The JSON parser adds one line, whoever has called it.
+        context = context.splitn(2, |it| *it == b'\n').nth(1).unwrap_or_default();
+    }
+
     let of_client = [&b"COPY "[..], b"unnamed portal parameter $", b"portal \""];
     // Code adds its own context line before these.
     let is_clients = of_client.iter().any(|begins| context.starts_with(begins));
@@ -80,6 +85,16 @@ fn may_quote_masked_value(
     let is_in = |list: &[&[u8]]| list.iter().any(|code| sqlstate.starts_with(code));
     if may_reveal_masked_values(gate, replies, ddl_race) {
         return !is_in(&SQLSTATES_WITHOUT_ROW_DATA);
+    }
+
+    // Stored code works on real values, and a data error quotes them in several ways.
+    let is_raise_statement = frame::error_field(body, b'R') == Some(b"exec_stmt_raise");
+    if sqlstate.starts_with(b"22")
+        && !is_raise_statement
+        && is_raised_by_user_code(body)
+        && gate.redaction_rules().is_some()
+    {
+        return !is_in(&SQLSTATES_WITHOUT_VALUES);
     }
 
     // Only the parser reports a position, and it runs before any row is read.
@@ -190,11 +205,6 @@ pub(crate) fn redact_diagnostic_fields(
     while let Some([code]) = frame::take_array(&mut rest) {
         let Some(value) = frame::take_cstr(&mut rest).filter(|_| code != 0) else { break };
         let seen = match code {
-            // PostgreSQL quotes the offending value, as in `invalid input syntax for type
-            // integer: "Ann"`.
-            b'M' if of_code && of_value => {
-                rewrite_in_client_encoding(protocol, value, |text| redact_quoted(text, '"'))
-            }
             // Code can also put arbitrary text in the name fields.
             b'M' | b'D' | b'H' | b's' | b't' | b'c' | b'd' | b'n' => {
                 redact_bytes(gate, value, &hidden, protocol)

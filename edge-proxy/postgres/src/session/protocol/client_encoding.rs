@@ -20,10 +20,17 @@ use crate::wire::write;
 const UNTRANSLATABLE_SQLSTATE: SqlState = SqlState("22P05");
 
 impl ProtocolState {
-    /// Records the server's `client_encoding`. An unknown name is an encoding that PostgreSQL
-    /// supports and the edge does not.
+    /// Records the `client_encoding` that the server has reported.
     #[inline]
     pub(crate) fn set_client_encoding(&mut self, name: &str) {
+        self.set_probed_encoding(name);
+        self.has_reported_utf8 = self.charset.is_utf8();
+    }
+
+    /// Records the `client_encoding` that a probe has read. The server can return to the reported one without a new
+    /// report. An unknown name is an encoding that PostgreSQL supports and the edge does not.
+    #[inline]
+    pub(crate) fn set_probed_encoding(&mut self, name: &str) {
         // This runs whenever a pooled connection is attached, so skip the lookup in the common
         // case.
         self.charset = match name {
@@ -55,7 +62,8 @@ impl ProtocolState {
     /// Returns true if the server is certain to read UTF-8, because nothing in flight could change
     /// its encoding.
     pub(crate) fn server_reads_utf8(&self) -> bool {
-        self.charset.is_utf8() && self.replies.pending.is_empty() && !self.replies.awaits_sync
+        let is_idle = self.replies.pending.is_empty() && !self.replies.awaits_sync;
+        is_idle && self.has_reported_utf8 && self.charset.is_utf8()
     }
 
     /// Refuses a statement if it has no form that the server is certain to read as it was decided.

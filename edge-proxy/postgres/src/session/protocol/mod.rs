@@ -27,8 +27,10 @@ pub(crate) struct ProtocolState {
     pub(crate) recorded_binds: RecordedBinds,
     /// The query string that is being run in parts, if any.
     pub(crate) split_query: Option<Box<SplitQuery>>,
-    /// The client encoding, as last reported by the server.
+    /// The client encoding, as last reported by the server or read by a probe.
     pub(crate) charset: Charset,
+    /// True if the server's last report said UTF-8. Unlike a probe's result, this is certain whenever the server is idle.
+    has_reported_utf8: bool,
 }
 
 impl Default for ProtocolState {
@@ -40,6 +42,7 @@ impl Default for ProtocolState {
             recorded_binds: RecordedBinds::default(),
             split_query: None,
             charset: Charset::UTF8,
+            has_reported_utf8: true,
         }
     }
 }

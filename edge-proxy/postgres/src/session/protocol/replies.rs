@@ -128,7 +128,7 @@ impl ReplyTracker {
 
     /// Returns true if the transaction is known to have failed.
     pub(crate) fn is_transaction_failed(&self) -> bool {
-        self.transaction == TransactionStatus::Failed && !self.is_transaction_status_pending()
+        self.stays_in_failed_block() && !self.is_transaction_status_pending()
     }
 
     /// Returns true if a message in flight may end the transaction or make it fail.

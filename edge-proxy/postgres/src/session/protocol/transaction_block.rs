@@ -44,8 +44,17 @@ impl BlockChanges {
 impl ReplyTracker {
     /// Returns true if a statement that is forwarded now either runs inside a block or does not run.
     pub(crate) fn is_inside_transaction_block(&self) -> bool {
-        (self.transaction != TransactionStatus::Idle && !self.block.may_have_ended)
-            || self.block.is_open_until_sync
+        self.stays_in_reported_block() || self.block.is_open_until_sync
+    }
+
+    /// Returns true if the server has reported a block, and nothing that was forwarded since can end it.
+    pub(crate) fn stays_in_reported_block(&self) -> bool {
+        self.transaction != TransactionStatus::Idle && !self.block.may_have_ended
+    }
+
+    /// Returns true if a statement that is forwarded now reaches a failed transaction.
+    pub(crate) fn stays_in_failed_block(&self) -> bool {
+        self.transaction == TransactionStatus::Failed && !self.block.may_have_ended
     }
 
     /// Returns true if a simple query that is forwarded now could commit by itself. The last status misses a COMMIT

@@ -70,12 +70,14 @@ fn notices_and_errors_raised_by_functions_are_masked() {
         "SERROR\0C22P02\0Minvalid input syntax for type integer: \"Bo\"\0Wfunction f()\0\0";
     rig.client(&query("select")).server(&[frame(b'E', failed.as_bytes()), ready(b'I')].concat());
     let seen = field(&rig.to_client(), b'M').expect("an error");
-    assert_eq!(seen, "invalid input syntax for type integer: \"***\"");
+    assert!(seen.starts_with("the statement failed; the details are hidden"), "{seen}");
     // The server's own words, and what the application says without a value, stay.
     for own in [
         frame(b'N', b"SNOTICE\0C42P07\0Mrelation \"SECRETS\" exists\0\0"),
         // What the client itself has sent as a parameter.
         frame(b'N', b"SNOTICE\0C22P02\0Mno point: \"(Bo\"\0Wunnamed portal parameter $1\0\0"),
+        frame(b'N', b"SNOTICE\0C22P02\0Minvalid json\0WJSON data, line 1: {Bo\0\0"),
+        frame(b'N', b"SNOTICE\0C22023\0MToo late\0Wfunction f()\0Rexec_stmt_raise\0\0"),
         diagnostic(b'N', "Not enough in stock: 3 left", "PL/pgSQL function f()"),
     ] {
         rig.server(&own);

@@ -88,7 +88,9 @@ fn approval_of_a_call_is_bound_to_its_arguments() {
         rig.with(|session, cx| session.on_approval(number, news, cx));
     }
     assert_eq!(rig.to_server(), b"", "granted is not used");
-    rig.with(|session, cx| session.on_approval(number, ApprovalUpdate::Used, cx));
+    rig.with(|session, cx| {
+        session.on_approval(number, ApprovalUpdate::Used { rows_max: None }, cx)
+    });
     rig.mark_durable();
     assert_eq!(rig.to_server(), call(HOLD, b"7"));
 }

@@ -1,0 +1,156 @@
+//! Finds writes that would show a masked principal how a value compares with the masked values of other rows (E3).
+
+use writ_model::mask::UNCLASSIFIED;
+use writ_model::{
+    Catalog, Column, ColumnMasks, Relation, RelationUse, StatementFacts, StatementKind,
+};
+
+use crate::mask_sql::mask;
+use crate::names::scope::relatives_sharing_rows;
+use crate::names::search_path::NameContext;
+use crate::routines::trigger_writes::trigger_writes;
+
+/// Returns the name of each partial or multicolumn index of a table that orders rows by a masked column, with that column.
+/// A column that is masked only until it is classified does not count.
+#[must_use]
+pub fn indexes_ordered_by_masks<'c>(
+    catalog: &'c Catalog,
+    masks: &ColumnMasks,
+    table: &'c Relation,
+) -> Vec<(&'c str, &'c Column)> {
+    let all = catalog.implicit_code().ordering_indexes.iter();
+    let mut indexes = all.filter(|index| index.relation == table.oid).peekable();
+    if indexes.peek().is_none() {
+        return Vec::new();
+    }
+
+    let masked = mask::effective_column_masks(catalog, masks, table, false);
+    let is_masked = |column: &&Column| {
+        masked.get(&column.name).is_some_and(|it| it.tag.as_str() != UNCLASSIFIED)
+    };
+    let is_or_has_masked_source = |column: &&Column| {
+        is_masked(column) || generation_sources(catalog, table, column).any(|it| is_masked(&it))
+    };
+
+    let mut found = Vec::new();
+    for index in indexes {
+        let columns = table.columns.iter().filter(|it| index.columns.contains(&it.number));
+        found.extend(
+            columns.filter(is_or_has_masked_source).map(|column| (index.name.as_str(), column)),
+        );
+    }
+    found
+}
+
+/// Returns true if a statement stores a value in a column of [`indexes_ordered_by_masks`]. The position of its row in
+/// that index then shows how other rows' values compare with the stored one.
+#[must_use]
+pub fn probes_index_order(
+    catalog: &Catalog,
+    names: &NameContext,
+    masks: &ColumnMasks,
+    facts: &StatementFacts,
+) -> bool {
+    use StatementKind as K;
+    let stores_values =
+        [K::Insert, K::Update, K::Merge, K::CopyIn].iter().any(|it| facts.kinds.contains(it));
+    if !stores_values || masks.is_empty() || catalog.implicit_code().ordering_indexes.is_empty() {
+        return false;
+    }
+
+    let mut writes: Vec<_> = facts.writes.iter().cloned().collect();
+    let assigns_masked_column = writes.iter().any(|it| names_masked_column(catalog, masks, it));
+    // A trigger can copy the assigned value into another table.
+    if assigns_masked_column {
+        writes.extend(trigger_writes(facts, catalog, names));
+    }
+    if facts.kinds.iter().any(|it| matches!(it, K::Update | K::Merge)) || facts.rows.upserts {
+        add_cascaded_updates(catalog, &mut writes);
+    }
+
+    writes.iter().any(|write| {
+        let Some(target) = catalog.relation_by_oid(write.oid) else { return false };
+        relatives_sharing_rows(catalog, target, false).into_iter().any(|table| {
+            indexes_ordered_by_masks(catalog, masks, table).iter().any(|(_, column)| {
+                is_determined_by_write(catalog, table, column, write)
+                    || (assigns_masked_column && is_named_by_trigger(catalog, table, column))
+            })
+        })
+    })
+}
+
+fn names_masked_column(catalog: &Catalog, masks: &ColumnMasks, write: &RelationUse) -> bool {
+    catalog.relation_by_oid(write.oid).is_some_and(|table| {
+        let masked = mask::effective_column_masks(catalog, masks, table, false);
+        write.columns.iter().any(|it| masked.contains_key(it))
+    })
+}
+
+/// Adds the columns into which foreign keys can copy the assigned values.
+fn add_cascaded_updates(catalog: &Catalog, writes: &mut Vec<RelationUse>) {
+    let mut next = 0;
+    while let Some(write) = writes.get(next).cloned() {
+        next += 1;
+        let Some(parent) = catalog.relation_by_oid(write.oid) else { continue };
+
+        let keys = catalog
+            .constraints(parent.oid)
+            .filter(|it| it.has_action && it.referenced == parent.oid);
+        for key in keys {
+            let Some(child) = catalog.relation_by_oid(key.relation) else { continue };
+            let is_assigned = |number: &i16| {
+                parent
+                    .columns
+                    .iter()
+                    .any(|it| it.number == *number && write.columns.contains(&it.name))
+            };
+            if !key.referenced_columns.iter().any(is_assigned) {
+                continue;
+            }
+
+            let columns = child.columns.iter().filter(|it| key.columns.contains(&it.number));
+            let cascaded = RelationUse {
+                oid: child.oid,
+                schema: child.schema.clone(),
+                name: child.name.clone(),
+                columns: columns.map(|it| it.name.clone()).collect(),
+                through_view: true,
+            };
+            if !writes.contains(&cascaded) {
+                writes.push(cascaded);
+            }
+        }
+    }
+}
+
+/// Returns true if a write assigns `column`, or a column from which it is generated.
+fn is_determined_by_write(
+    catalog: &Catalog,
+    table: &Relation,
+    column: &Column,
+    write: &RelationUse,
+) -> bool {
+    write.columns.contains(&column.name)
+        || generation_sources(catalog, table, column).any(|it| write.columns.contains(&it.name))
+}
+
+/// Returns true if a trigger of the table may fill `column` from another one.
+fn is_named_by_trigger(catalog: &Catalog, table: &Relation, column: &Column) -> bool {
+    let name = column.name.to_lowercase();
+    let mut bodies = catalog
+        .relation_hooks(table.oid)
+        .filter_map(|hook| catalog.function_body(hook.function)?.body.as_deref());
+    bodies.any(|body| body.to_lowercase().contains(&name))
+}
+
+/// Returns the columns from which a generated column is computed.
+fn generation_sources<'c>(
+    catalog: &'c Catalog,
+    table: &'c Relation,
+    column: &Column,
+) -> impl Iterator<Item = &'c Column> + use<'c> {
+    let (key, is_generated) = ((table.oid, column.number), column.generated);
+    let all = catalog.implicit_code().dependencies.iter();
+    let own = all.filter(move |it| is_generated && (it.relation, it.column) == key);
+    own.filter_map(|it| table.columns.iter().find(|source| source.number == it.source_column))
+}
