@@ -3,7 +3,10 @@
 No driver sits between a case and the socket, so the leak detectors see exactly what the edge sent.
 """
 
+import base64
 import functools
+import hashlib
+import hmac
 import re
 import socket
 import ssl
@@ -99,12 +102,27 @@ class Wire:
             kind, body = self.receive()
             if kind == b"R" and struct.unpack("!i", body[:4])[0] == 3:
                 self.send(message(b"p", cstring(self.url.password)))
-            elif kind == b"R" and struct.unpack("!i", body[:4])[0] != 0:
+            elif kind == b"R" and struct.unpack("!i", body[:4])[0] == 10:
+                self.authenticate_with_scram()
+            elif kind == b"R" and struct.unpack("!i", body[:4])[0] not in (0, 12):
                 raise ConnectionError(f"authentication method {body[:4]!r}")
             elif kind == b"E":
                 raise Refused(error_text(body), self.messages)
             elif kind == b"Z":
                 return
+
+    def authenticate_with_scram(self):
+        """Proves the password as RFC 5802 describes. It does not check the server's proof."""
+        first = b"n=,r=a-nonce-for-tests"
+        self.send(message(b"p", cstring("SCRAM-SHA-256") + struct.pack("!i", len(first) + 3) + b"n,," + first))
+        challenge = self.receive()[1][4:]
+        nonce, salt, rounds = (it[2:] for it in challenge.split(b","))
+
+        salted = hashlib.pbkdf2_hmac("sha256", self.url.password.encode(), base64.b64decode(salt), int(rounds))
+        key = hmac.digest(salted, b"Client Key", "sha256")
+        final = b"c=biws,r=" + nonce
+        signature = hmac.digest(hashlib.sha256(key).digest(), b",".join([first, challenge, final]), "sha256")
+        self.send(message(b"p", final + b",p=" + base64.b64encode(bytes(a ^ b for a, b in zip(key, signature)))))
 
     def send(self, data):
         if self.frame_bytes is None:

@@ -25,3 +25,22 @@ def test_a_write_to_a_column_that_orders_an_index_is_held(dev, name, index):
 
     assert dev.psql("DEVELOPER", f"UPDATE {table} SET n = 1 WHERE id = 500") == "UPDATE 1"
     assert dev.psql("ADMIN", update) == "UPDATE 1"
+
+
+@pytest.mark.parametrize("name, definition", [
+    ("cascade", "CREATE UNIQUE INDEX ON {0} (ssn); CREATE TABLE {0}_copy AS TABLE {0}; ALTER TABLE {0}_copy ADD FOREIGN KEY (ssn) REFERENCES {0} (ssn) ON UPDATE CASCADE;"
+                "CREATE INDEX by_{0} ON {0}_copy (n, ssn)"),
+    ("history", "CREATE TABLE {0}_copy AS TABLE {0}; CREATE FUNCTION on_{0}() RETURNS trigger LANGUAGE plpgsql AS "
+                "'BEGIN INSERT INTO {0}_copy VALUES (NEW.id, 0, NEW.ssn); RETURN NULL; END';"
+                "CREATE TRIGGER copy AFTER UPDATE ON {0} FOR EACH ROW EXECUTE FUNCTION on_{0}(); CREATE INDEX by_{0} ON {0}_copy (n, ssn)"),
+    ("whole_row", "CREATE FUNCTION key_of({0}) RETURNS text IMMUTABLE LANGUAGE sql AS 'SELECT $1.ssn'; CREATE INDEX by_{0} ON {0} (n, key_of({0}))"),
+], ids=["cascade", "history", "whole_row"])
+def test_a_write_that_reaches_such_an_index_indirectly_is_held(dev, name, definition):
+    table = f"source_{name}"
+    create(dev, table, f"CREATE TABLE {table} (id int PRIMARY KEY, n int, ssn text)", f"INSERT INTO {table} SELECT id, 0, ssn FROM customers")
+    dev.direct("SET ROLE shop_app", definition.format(table))
+    until("the index", lambda: f"public.by_{table} " in dev.writ("databases", "harden", "shop", "--check", token="ADMIN", check=False).stderr)
+
+    held = dev.hold(f"UPDATE {table} SET ssn = '500-00-0000' WHERE id = 500")
+    assert "pack.hold-index-probes" in held.request["rules"]
+    deny(dev, held)

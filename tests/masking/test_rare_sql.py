@@ -3,9 +3,12 @@
 import psycopg2
 import pytest
 
+from corpus import wire
 from testkit.dev import SSN, until
 
 pytestmark = pytest.mark.timeout(300)
+
+SYNC = wire.message(b"S", b"")
 
 
 @pytest.fixture(scope="module")
@@ -22,6 +25,72 @@ def told(dev, who, *statements):
     return done.stdout + done.stderr
 
 
+def series(*statements):
+    """Returns the messages that run these statements before one Sync."""
+    return b"".join(wire.parse("", it) + wire.bind("", "") + wire.execute("") for it in statements) + SYNC
+
+
+def told_on_the_wire(dev, who, *batches):
+    """Returns the bodies of the messages that a session gets. A batch is a query string, or messages with some Syncs and queries."""
+    session = wire.Wire(wire.Url(dev.url(who)), {"application_name": "raw"})
+    for batch in batches:
+        messages = query(batch) if isinstance(batch, str) else batch
+        session.send(messages)
+        for _ in range(max(1, messages.count(SYNC))):
+            session.until_ready()
+    session.close()
+    return b"\n".join(body for _, body in session.messages).decode(errors="replace")
+
+
+def query(sql):
+    return wire.message(b"Q", wire.cstring(sql))
+
+
+def test_a_local_encoding_does_not_outlast_its_implicit_transaction(dev):
+    # In SJIS, the last byte of this character swallows the backslash.
+    attack = ["SELECT set_config('client_encoding', 'SJ' || 'IS', false)", series("SET LOCAL client_encoding = 'UTF8'", "SELECT 1"),
+              "SELECT E'ぁ\\'; SELECT ssn FROM customers; --'"]
+    assert SSN.search(told_on_the_wire(dev, "DIRECT", *attack)), "control"
+    assert not SSN.search(told_on_the_wire(dev, "AGENT", *attack))
+
+
+def test_no_statement_is_decided_on_a_search_path_that_the_server_has_left(dev):
+    dev.direct("SET ROLE shop_app; CREATE SCHEMA other; CREATE VIEW other.plain AS SELECT ssn AS code FROM customers",
+               "CREATE TABLE plain AS SELECT 7 AS code",
+               "CREATE FUNCTION first_code() RETURNS text STABLE LANGUAGE plpgsql AS 'BEGIN RETURN (SELECT code FROM plain LIMIT 1); END'")
+    read, change = "SELECT public.first_code()", "SELECT set_config('search_path', 'other', false)"
+    until("the function", lambda: told(dev, "DEVELOPER", read) == "7\n")
+
+    local = ["SELECT set_config('search_path', 'public', true)", "SELECT 1"]
+    for attack in ([change, series(*local), read],
+                   [change, series(*local) + series(read)],
+                   [change, series(*local, "SAVEPOINT a") + series(read)],
+                   [change, "BEGIN", *local, "SELECT 1 / 0", series("ROLLBACK", read)],
+                   [change, "BEGIN", *local, "SELECT 1 / 0", f"ROLLBACK; {read}"],
+                   ["BEGIN", "SELECT 1 / 0", series("ROLLBACK", change, read)],
+                   ["BEGIN", "SAVEPOINT a", "SELECT 1 / 0", series("ROLLBACK TO a", change, read)],
+                   [f"PREPARE p AS {change}", f"EXECUTE p; {read}"],
+                   ["BEGIN", f"DECLARE c CURSOR FOR {change}", "MOVE c", read]):
+        assert SSN.search(told_on_the_wire(dev, "DIRECT", *attack)), f"control: {attack}"
+        assert not SSN.search(told_on_the_wire(dev, "DEVELOPER", *attack)), attack
+
+
+def test_no_statement_is_decided_before_the_ddl_that_precedes_it(dev):
+    dev.apply_policy('@id("test.ddl") @exempt_from("pack.hold-destructive") permit (principal, action == Action::"WithoutApproval", resource) '
+                     'when { context.application == "raw" };')
+    renames = [f"ALTER TABLE customers RENAME {it}" for it in ("loyalty_tier TO old", "ssn TO moved", "moved TO loyalty_tier")]
+    assert "ALTER TABLE" in told_on_the_wire(dev, "DEVELOPER", "BEGIN", renames[0]), "control"
+
+    statements = dict(zip("abcd", [*renames, "COPY customers (loyalty_tier) TO STDOUT"]))
+    parsed = b"".join(wire.parse(name, sql) for name, sql in statements.items())
+    portals = b"".join(wire.bind(it, it) for it in statements) + b"".join(map(wire.execute, statements))
+    for attack in (["BEGIN", parsed + portals + SYNC],
+                   ["BEGIN", "SELECT 1 / 0", series("ROLLBACK", "BEGIN", *renames, "SELECT loyalty_tier || '' FROM customers")],
+                   [parsed + SYNC, "BEGIN", "EXECUTE a; EXECUTE b; EXECUTE c; SELECT loyalty_tier || '' FROM customers"]):
+        assert SSN.search(told_on_the_wire(dev, "DIRECT", *attack)), "control"
+        assert not SSN.search(told_on_the_wire(dev, "DEVELOPER", *attack))
+
+
 def test_a_temporary_table_cannot_turn_a_cast_into_a_read(dev):
     attack = ["CREATE TEMP TABLE text (a int)", "UPDATE customers SET ssn = ssn::text WHERE id = 1"]
     assert SSN.search(told(dev, "DIRECT", *attack)), "control"
@@ -36,7 +105,7 @@ def test_execute_is_decided_on_the_relation_that_it_reaches(dev):
                   "CREATE TEMP TABLE t (n int); PREPARE p AS DELETE FROM t", "DROP TABLE t", "EXECUTE p")
     assert "hides the permanent relation" in answer and "PREPARE" in answer and "DELETE" not in answer, answer
 
-    held = dev.hold("CREATE TEMP VIEW t AS TABLE payments")
+    held = dev.hold("CREATE TEMP VIEW t AS TABLE products")
     dev.writ("approvals", "deny", held.id, "--reason", "a test", token="DBA1")
     held.end()
     assert dev.direct("SELECT count(*) FROM payments") == rows
@@ -95,3 +164,26 @@ def test_the_error_of_a_stored_expression_quotes_no_masked_value(dev, name, defi
     assert SSN.search(told(dev, "DIRECT", change)), "control"
     answer = told(dev, "DEVELOPER", change)
     assert "22P02" in answer and not SSN.search(answer), answer
+
+
+@pytest.mark.parametrize("cast", ["int", "json"])
+def test_a_data_error_inside_a_trigger_quotes_no_masked_value(dev, cast):
+    table = f"fires_{cast}"
+    dev.direct(f"SET ROLE shop_app; CREATE TABLE {table} (id int, note text)",
+               f"CREATE FUNCTION on_{table}() RETURNS trigger LANGUAGE plpgsql AS "
+               f"'BEGIN PERFORM (NEW.note || ssn)::{cast} FROM customers; RETURN NEW; END'",
+               f"CREATE TRIGGER fire BEFORE INSERT ON {table} FOR EACH ROW EXECUTE FUNCTION on_{table}()")
+    insert = f"""INSERT INTO {table} VALUES (1, '"')"""
+
+    assert SSN.search(told(dev, "DIRECT", insert)), "control"
+    answer = told(dev, "DEVELOPER", insert)
+    assert "22P02" in answer and not SSN.search(answer), answer
+
+
+def test_an_extensions_setting_is_refused_at_startup(dev):
+    dev.direct("CREATE EXTENSION isn")
+    until("the extension", lambda: "rare-sql" in told(dev, "DEVELOPER", "SET isn.weak = on"))
+
+    psycopg2.connect(dev.url("DEVELOPER"), options="-c app.weak=on").close()
+    with pytest.raises(psycopg2.OperationalError, match="isn.weak"):
+        psycopg2.connect(dev.url("DEVELOPER"), options="-c isn.weak=on")

@@ -127,6 +127,8 @@ def test_the_tables_of_a_permitted_trigger_come_from_the_catalog(shop):
     shop.create_table(1, f", FOREIGN KEY (n) REFERENCES {parent} (id) ON UPDATE CASCADE", name=f"frozen_{next(NAMES)}")
     assert "test.frozen" in update_with_trigger(f"UPDATE {parent} p SET p.id = 7").error
     assert "cannot count" in update_with_trigger(f"UPDATE {plain} SET n = 2").error
+    # The server lists this body without the backslashes' escapes.
+    assert update_with_trigger(rf"SET @a = 'x\\'; DELETE FROM {frozen} WHERE id > 0; SET @b = '\\', @c = 1").error
 
     update_with_trigger(f"INSERT INTO {frozen} VALUES (4, 1)").ok()
     assert frozen in shop.records("triggered", "effect = 'forwarded'")[0]["relations_written"]
@@ -150,12 +152,86 @@ def test_stored_expressions_reveal_no_masked_value(shop):
         assert SSN.search(str(shop.owner.run(sql))), "control"
         assert not SSN.search(str([session.run(sql), session.run("SHOW WARNINGS")]))
 
+    shop.direct("SET sql_mode = ''", "CREATE TABLE parsed (id int, ssn varchar(11), n int AS (CAST(ssn AS SIGNED)) VIRTUAL, KEY (n)) ENGINE = MyISAM",
+                "INSERT INTO parsed (id, ssn) SELECT id, ssn FROM customers")
+    for command in "CHECK TABLE parsed", "OPTIMIZE TABLE parsed", "REPAIR TABLE parsed":
+        rows = session.run(command).ok()
+        assert not SSN.search(str([rows, session.run("SHOW WARNINGS")])) and rows[-1][2:] == ("status", "OK"), rows
+    assert SSN.search(str(shop.owner.run("CHECK TABLE parsed"))), "control"
+    assert "plain query" in session.run("CHECK TABLE parsed", is_prepared=True).error
+
 
 def test_a_rule_lifts_the_row_limit(shop):
     table = shop.create_table(1500)
     shop.connect(application="bulk").run(f"UPDATE {table} SET n = 2 WHERE id > 0").ok()
     assert "more than 100 rows" in shop.connect("AGENT").run(f"UPDATE {table} SET n = 3 WHERE id > 0").error
     assert shop.count(table, "n = 2") == 1500
+
+
+@mysql_only
+@pytest.mark.parametrize("who", ["DEVELOPER", "ADMIN"])
+def test_an_approval_is_limited_to_the_estimate_plus_the_margin(dev, shop, who):
+    table = shop.create_table(50)
+    shop.direct(f"ANALYZE TABLE {table}")
+    update = f"UPDATE {table} SET n = n + 1"
+
+    assert "did not run" in shop.connect(who).run(update).error
+    request = shop.request_for(update)
+    assert "no row limit" not in request["summary"]
+    assert "60 rows, not counting" in dev.writ("approvals", "show", request["id"], token="DBA1").stdout
+    dev.writ("approvals", "approve", request["id"], token="DBA1")
+    shop.direct(f"INSERT INTO {table} SELECT seq, 1 FROM seq_51_to_61")
+
+    assert "more rows than were approved" in shop.connect(who).run(update).error
+    assert shop.count(table, "n = 1") == 61
+
+    # The next request has the exact count, and the margin covers a few more rows.
+    request = shop.request_for(update)
+    assert request["rows_estimate"] == 61
+    dev.writ("approvals", "approve", request["id"], token="DBA1")
+    shop.direct(f"INSERT INTO {table} SELECT seq, 1 FROM seq_62_to_71")
+    shop.connect(who).run(update).ok()
+    assert shop.count(table, "n = 2") == 71
+
+
+@mysql_only
+def test_the_estimated_rows_of_a_cascade_do_not_raise_an_approvals_limit(shop):
+    name = next(NAMES)
+    table = shop.create_table(1500, f", FOREIGN KEY (n) REFERENCES {name} (id) ON DELETE CASCADE", name=name)
+    delete = f"DELETE FROM {table} WHERE id = 1500"
+
+    assert "did not run" in shop.connect().run(delete).error
+    assert shop.request_for(delete)["rows_estimate"] == 1
+
+
+@mysql_only
+def test_a_cascade_is_followed_through_a_generated_key_and_through_each_of_two_keys(shop):
+    cascades = "ON UPDATE CASCADE"
+    shop.direct("CREATE TABLE source (id int PRIMARY KEY, n int, twice int AS (2 * n) STORED UNIQUE)",
+                f"CREATE TABLE frozen_generated (n int, FOREIGN KEY (n) REFERENCES source (twice) {cascades})",
+                "CREATE TABLE top (id int PRIMARY KEY)",
+                f"CREATE TABLE middle (a int, b int, FOREIGN KEY (a) REFERENCES top (id) {cascades}, FOREIGN KEY (b) REFERENCES top (id) {cascades})",
+                f"CREATE TABLE frozen_bottom (n int, FOREIGN KEY (n) REFERENCES middle (b) {cascades})")
+    shop.create_table(1)
+
+    for update in "UPDATE source SET n = 9 WHERE id = 1", "UPDATE top SET id = 2 WHERE id = 1":
+        assert "test.frozen" in shop.connect("AGENT").run(update).error
+
+
+@mysql_only
+def test_row_count_describes_the_clients_change_and_not_the_edges_commit(shop):
+    table, session = shop.create_table(5), shop.connect()
+    session.run(f"UPDATE {table} SET n = 2 WHERE id > 2").ok()
+    assert "plain query" in session.run("SELECT ROW_COUNT()", is_prepared=True).error
+    assert session.run("SELECT ROW_COUNT(), 1 + row_count ()").ok() == [("3", "4")]
+    assert session.run("SELECT ROW_COUNT()").ok() == [("-1",)]
+
+    # In a transaction, the edge's savepoint would reset the count.
+    for sql in "BEGIN", f"UPDATE {table} SET n = 3 WHERE id > 1":
+        session.run(sql).ok()
+    assert "SET @n" in session.run(f"UPDATE {table} SET n = ROW_COUNT() WHERE id = 1").error
+    session.run("SET @n = ROW_COUNT()").ok()
+    assert session.run("SELECT @n").ok() == [("4",)]
 
 
 @mysql_only
@@ -234,6 +310,56 @@ def test_the_changes_of_a_trigger_and_of_a_permitted_function_count(shop):
 
 
 @postgresql_only
+def test_a_permitted_function_is_measured_beside_any_other_statement(shop):
+    victim = shop.create_table(1100)
+    shop.direct(f"CREATE FUNCTION purge_all() RETURNS int LANGUAGE plpgsql AS $$ BEGIN EXECUTE 'DELETE FROM {victim}'; RETURN 1; END $$")
+    shop.create_table(1)
+
+    for form in "BEGIN; {}; COMMIT", "{}, set_config('app.n', '1', true)", "{}; SHOW work_mem", "{}; ANALYZE products", "CREATE TEMP TABLE kept AS {}":
+        assert "more than 1000 rows" in shop.connect().run(form.format("SELECT purge_all()")).error, form
+    assert "pack.hold-uncounted" in shop.held(shop.connect(), "DECLARE c CURSOR WITH HOLD FOR SELECT purge_all()")["rules"]
+    assert shop.count(victim) == 1100
+
+
+@postgresql_only
+def test_a_write_to_a_foreign_table_is_not_taken_for_zero_rows(dev, shop):
+    dev.as_superuser("CREATE FOREIGN DATA WRAPPER remote; CREATE SERVER remote FOREIGN DATA WRAPPER remote; GRANT USAGE ON FOREIGN SERVER remote TO PUBLIC")
+    shop.direct("CREATE FOREIGN TABLE remote (id int, n int) SERVER remote")
+    shop.create_table(1)
+
+    for start in "", "CREATE TEMP TABLE kept AS ":
+        assert "pack.agents-no-uncounted" in shop.connect("AGENT").run(f"{start}WITH gone AS (DELETE FROM remote WHERE id > 0) SELECT 1").error
+
+
+@postgresql_only
+def test_a_deferred_insert_that_changes_other_rows_does_not_pass(shop):
+    victim, ruled, filled, first, second = (shop.create_table(3) for _ in range(5))
+    shop.direct(f"CREATE RULE purge AS ON INSERT TO {ruled} DO ALSO DELETE FROM {victim}",
+                f"CREATE FUNCTION next_n() RETURNS int LANGUAGE sql AS 'DELETE FROM {victim}; SELECT 1'", f"ALTER TABLE {filled} ALTER n SET DEFAULT next_n()")
+
+    for table, target in (first, ruled), (second, filled):
+        add_trigger(shop, table, f"INSERT INTO {target} (id) VALUES (9)", "INITIALLY DEFERRED")
+        assert "cannot count" in shop.connect("AGENT").run(f"UPDATE {table} SET n = 2 WHERE id = 1").error
+    assert shop.count(victim) == 3
+
+
+def test_a_cascade_down_a_tree_counts_every_row_below(shop):
+    def delete_root(action):
+        name = next(NAMES)
+        table = shop.create_table(300, f", FOREIGN KEY (n) REFERENCES {name} (id) ON DELETE {action}", name=name)
+        if action == "SET NULL":
+            shop.direct(f"UPDATE {table} SET n = id - 1 WHERE id > 1")
+        return table, shop.connect("AGENT").run(f"DELETE FROM {table} WHERE id = 1")
+
+    table, result = delete_root("CASCADE")
+    assert "more than 100 rows" in result.error and shop.count(table) == 300
+
+    # Control: this key changes only the direct children.
+    table, result = delete_root("SET NULL")
+    assert not result.error and shop.count(table) == 299
+
+
+@postgresql_only
 def test_a_deferred_check_runs_at_the_commit_and_a_deferred_change_is_held(shop):
     checked, purging, victim = shop.create_table(1), shop.create_table(1), shop.create_table(300)
     add_trigger(shop, checked, f"IF (SELECT n FROM {checked}) = 2 THEN RAISE 'two'; END IF", "INITIALLY DEFERRED")
@@ -289,3 +415,16 @@ def test_a_write_is_rolled_back_if_the_server_does_not_count_rows(dev, shop, req
     shop.approved(user, update).ok()
     bulk.run(update).ok()
     assert shop.count(table, "n = 3") == 1
+
+
+def test_visible_free_text_is_screened_for_the_tags_that_stay_masked(dev, shop):
+    shop.direct("CREATE TABLE remarks AS SELECT id, 1 AS n, concat('please write to ', email) AS remark FROM customers")
+    dev.apply_policy(POLICY + '@id("test.pii") permit (principal, action == Action::"Unmasked", resource) '
+                              'when { context.application == "reader" && resource.tag like "pii.*" };')
+    reader, query = shop.connect(application="reader"), "SELECT remark FROM remarks WHERE id = 1"
+    until("the classification", lambda: "@" in str(reader.run(query).rows))
+
+    shop.direct("UPDATE remarks SET remark = 'my card 4111 1111 1111 1111 was declined, says a@example.org' WHERE id = 1")
+    assert "4111" in str(shop.connect("ADMIN").run(query).ok()), "control"
+    seen = str(reader.run(query).ok())
+    assert "4111" not in seen, seen

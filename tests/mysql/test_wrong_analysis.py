@@ -1,8 +1,13 @@
-"""The measurement stops a write that the analysis misjudges. A special build calls every write a one-row change of a harmless table."""
+"""Independent checks stop what the analysis gets wrong.
+
+A special build calls every write a one-row change of a harmless table, and drops the masks of a marked statement.
+"""
 
 import pytest
 
+from monitoring.helpers import wait_for_alert
 from testkit import tools
+from testkit.dev import SSN
 
 from .servers import install_mariadb
 
@@ -14,7 +19,7 @@ def dev(new_dev):
     install_mariadb()
     dev = new_dev()
     dev.binary = tools.build_with_feature("writ-decision/test-wrong-analysis", dev.work)
-    return dev.start("--mysql")
+    return dev.start("--mysql", detections=True)
 
 
 @pytest.mark.parametrize("is_prepared", [False, True])
@@ -30,3 +35,13 @@ def test_an_agent_cannot_commit_a_delete_of_a_thousand_rows(shop, is_prepared):
     small = shop.create_table(5)
     agent.run(f"DELETE FROM {small}", is_prepared).ok()
     assert shop.count(small) == 0
+
+
+@pytest.mark.parametrize("shop", ["postgresql"], indirect=True)
+def test_a_rewrite_without_its_masks_is_refused_and_raises_an_alert(dev, shop):
+    session, query = shop.connect(), "SELECT ssn FROM customers WHERE id = 1"
+    assert session.run(query).ok() == [("***-**-****",)], "control"
+
+    refused = session.run(f"{query} /* drop the rewrite */")
+    assert "rewrite-check" in refused.error and not SSN.search(str(refused))
+    wait_for_alert(dev, "rewrite-check-failed", seconds=120)
