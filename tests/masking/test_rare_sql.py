@@ -91,6 +91,13 @@ def test_no_statement_is_decided_before_the_ddl_that_precedes_it(dev):
         assert not SSN.search(told_on_the_wire(dev, "DEVELOPER", *attack))
 
 
+def test_an_error_in_an_earlier_series_does_not_disturb_a_measured_write(dev):
+    # The error races with the write, so one attempt could pass by chance.
+    for _ in range(20):
+        answer = told_on_the_wire(dev, "DEVELOPER", series("TABLE nowhere") + series("UPDATE products SET id = id WHERE id = 1"))
+        assert "42P01" in answer and "UPDATE 1" in answer, answer
+
+
 def test_a_temporary_table_cannot_turn_a_cast_into_a_read(dev):
     attack = ["CREATE TEMP TABLE text (a int)", "UPDATE customers SET ssn = ssn::text WHERE id = 1"]
     assert SSN.search(told(dev, "DIRECT", *attack)), "control"

@@ -251,7 +251,9 @@ impl ReplyTracker {
         lease: &ConnectionLease,
         cx: &mut StepContext<'_>,
     ) -> bool {
-        let counts = metered && self.has_statement_in_flight();
+        // An error in an earlier series must not end this statement's measurement.
+        let counts =
+            metered && (self.has_statement_in_flight() || self.is_transaction_status_pending());
         let waits = counts
             || must_wait_for_leak_budget(gate, decision, self, cx)
             || lease.are_statement_names_pending(&decision.facts, self, cx);

@@ -132,7 +132,7 @@ impl ReplyTracker {
     }
 
     /// Returns true if a message in flight may end the transaction or make it fail.
-    fn is_transaction_status_pending(&self) -> bool {
+    pub(crate) fn is_transaction_status_pending(&self) -> bool {
         self.pending.iter().any(|p| matches!(p, PendingReply::Sync | PendingReply::Query(_)))
     }
 
