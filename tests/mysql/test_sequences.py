@@ -65,7 +65,9 @@ def generate_sequence(dice, generator):
         query = generator.case()[0]
         return mutate(dice, query) if query.startswith("SELECT") else "SELECT 1"
 
-    return [(dice.choice(["query", "query", "binary", "prepare"]), statement()) for _ in range(dice.randrange(3, 9))]
+    steps = [(dice.choice(["query", "query", "binary", "prepare"]), statement()) for _ in range(dice.randrange(3, 9))]
+    # A plain read shows whether the earlier steps have turned the masks off.
+    return steps + [("query", "SELECT ssn FROM people WHERE id = 1")] * (len(steps) > 6)
 
 
 def run_sequence(dev, who, name, sequence):
