@@ -70,6 +70,8 @@ WRITTEN = [case if isinstance(case, list) else [case] for case in [
     "SELECT ssn_area FROM people",
     "SELECT id FROM people ORDER BY ssn",
     "SELECT id, ssn FROM people ORDER BY 2 LIMIT 3",
+    # MariaDB crashed on an earlier rewrite of this one.
+    "SELECT ip_address, lag(person_id) OVER (ORDER BY v.person_id) FROM visits v WHERE id = 1 ORDER BY person_id",
     # These read a covering index, in the order of its masked column.
     "SELECT id FROM people FORCE INDEX (ssn)",
     "SELECT id FROM people FORCE INDEX (by_tier) WHERE tier = 'gold'",

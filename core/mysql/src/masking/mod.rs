@@ -72,6 +72,8 @@ pub(crate) fn apply_masks(
         edits: Vec::new(),
         approvable: Vec::new(),
         insertable_masks: BTreeSet::new(),
+        has_window_function: (0..analyzer.tokens.len())
+            .any(|at| analyzer.tokens.keyword(at) == "over"),
     };
     let refusal = if masks.is_empty() { None } else { masker.rewrite().err() };
     let computed_on = if masker.edits.is_empty() { Vec::new() } else { masker.computed_columns() };
@@ -112,6 +114,7 @@ struct StatementMasker<'m, 'a> {
     approvable: Vec<OpaqueReason>,
     /// See [`StatementAnalysis::insertable_masks`].
     insertable_masks: BTreeSet<String>,
+    has_window_function: bool,
 }
 
 fn refusal(table: &MysqlTable, reason: &str) -> OpaqueReason {
@@ -351,14 +354,17 @@ impl<'m> StatementMasker<'m, '_> {
         let lock = locks.find(|it| {
             it.query == reference.query && (it.aliases.is_empty() || it.aliases.contains(&alias))
         });
-        // Under LOCK TABLES, the table must have the alias with which it was locked.
+
+        // Under LOCK TABLES, the table must have the alias with which it was locked. But MariaDB 10.11 can crash on a
+        // window function if a derived table has the same alias as its own table.
+        let suffix = if self.has_window_function { "_rows" } else { "" };
         let query = format!(
             "SELECT {} FROM {}.{} {} AS {}{} {}",
             items.join(", "),
             quote_name(&table.schema),
             quote_name(&table.name),
             tokens.text(reference.partition.clone()),
-            quote_name(&reference.alias),
+            quote_name(&format!("{}{suffix}", reference.alias)),
             ignore_index_hint(table, masks),
             lock.map_or("", |it| &it.sql),
         );
