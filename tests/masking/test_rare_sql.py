@@ -173,18 +173,18 @@ def test_the_error_of_a_stored_expression_quotes_no_masked_value(dev, name, defi
     assert "22P02" in answer and not SSN.search(answer), answer
 
 
-@pytest.mark.parametrize("cast", ["int", "json"])
-def test_a_data_error_inside_a_trigger_quotes_no_masked_value(dev, cast):
+@pytest.mark.parametrize("cast, note, code", [("int", '"', "22P02"), ("json", '"', "22P02"), ("regclass", "x", "42P01")], ids=["int", "json", "regclass"])
+def test_an_error_inside_a_trigger_quotes_no_masked_value(dev, cast, note, code):
     table = f"fires_{cast}"
     dev.direct(f"SET ROLE shop_app; CREATE TABLE {table} (id int, note text)",
                f"CREATE FUNCTION on_{table}() RETURNS trigger LANGUAGE plpgsql AS "
                f"'BEGIN PERFORM (NEW.note || ssn)::{cast} FROM customers; RETURN NEW; END'",
                f"CREATE TRIGGER fire BEFORE INSERT ON {table} FOR EACH ROW EXECUTE FUNCTION on_{table}()")
-    insert = f"""INSERT INTO {table} VALUES (1, '"')"""
+    insert = f"INSERT INTO {table} VALUES (1, '{note}')"
 
-    assert SSN.search(told(dev, "DIRECT", insert)), "control"
-    answer = told(dev, "DEVELOPER", insert)
-    assert "22P02" in answer and not SSN.search(answer), answer
+    assert SSN.search(told(dev, "DIRECT", insert).replace(note, " ")), "control"
+    answer = told(dev, "DEVELOPER", insert).replace(note, " ")
+    assert code in answer and not SSN.search(answer), answer
 
 
 def test_an_extensions_setting_is_refused_at_startup(dev):

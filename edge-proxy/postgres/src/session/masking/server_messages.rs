@@ -87,11 +87,11 @@ fn may_quote_masked_value(
         return !is_in(&SQLSTATES_WITHOUT_ROW_DATA);
     }
 
-    // Stored code works on real values, and a data error quotes them in several ways.
+    // Stored code works on real values, and the server's errors quote them in many ways.
     let is_raise_statement = frame::error_field(body, b'R') == Some(b"exec_stmt_raise");
-    if sqlstate.starts_with(b"22")
-        && !is_raise_statement
+    if !is_raise_statement
         && is_raised_by_user_code(body)
+        && (sqlstate.starts_with(b"22") || !is_about_submitted_code(body, replies))
         && gate.redaction_rules().is_some()
     {
         return !is_in(&SQLSTATES_WITHOUT_VALUES);
@@ -100,6 +100,20 @@ fn may_quote_masked_value(
     // Only the parser reports a position, and it runs before any row is read.
     let is_about_sql = frame::error_field(body, b'P').is_some();
     !is_in(&SQLSTATES_WITHOUT_VALUES) && !is_about_sql && reads_real_values(gate, replies)
+}
+
+/// Returns true if a message is about code that the client has sent: an approved DO block, or a new function's body.
+fn is_about_submitted_code(body: &[u8], replies: &ReplyTracker) -> bool {
+    let Some(run) = replies.pending.front().and_then(PendingReply::running_statement) else {
+        return false;
+    };
+
+    let kinds = &run.decision.facts.kinds;
+    let has_position = frame::error_field(body, b'P').is_some();
+    kinds.contains(&StatementKind::Do)
+        || (has_position
+            && kinds.contains(&StatementKind::Create)
+            && run.decision.facts.reads.is_empty())
 }
 
 /// Returns true if the running statement may have used real values of masked columns. REFRESH and ANALYZE evaluate
