@@ -33,8 +33,11 @@ def test_a_write_to_a_column_that_orders_an_index_is_held(dev, name, index):
     ("history", "CREATE TABLE {0}_copy AS TABLE {0}; CREATE FUNCTION on_{0}() RETURNS trigger LANGUAGE plpgsql AS "
                 "'BEGIN INSERT INTO {0}_copy VALUES (NEW.id, 0, NEW.ssn); RETURN NULL; END';"
                 "CREATE TRIGGER copy AFTER UPDATE ON {0} FOR EACH ROW EXECUTE FUNCTION on_{0}(); CREATE INDEX by_{0} ON {0}_copy (n, ssn)"),
+    ("later", "CREATE TABLE {0}_copy AS TABLE {0}; CREATE FUNCTION on_{0}() RETURNS trigger LANGUAGE plpgsql AS "
+              "'BEGIN INSERT INTO {0}_copy VALUES (NEW.id, 0, NEW.ssn); RETURN NULL; END';"
+              "CREATE TRIGGER copy AFTER UPDATE OF n ON {0} FOR EACH ROW EXECUTE FUNCTION on_{0}(); CREATE INDEX by_{0} ON {0}_copy (n, ssn)"),
     ("whole_row", "CREATE FUNCTION key_of({0}) RETURNS text IMMUTABLE LANGUAGE sql AS 'SELECT $1.ssn'; CREATE INDEX by_{0} ON {0} (n, key_of({0}))"),
-], ids=["cascade", "history", "whole_row"])
+], ids=["cascade", "history", "later", "whole_row"])
 def test_a_write_that_reaches_such_an_index_indirectly_is_held(dev, name, definition):
     table = f"source_{name}"
     create(dev, table, f"CREATE TABLE {table} (id int PRIMARY KEY, n int, ssn text)", f"INSERT INTO {table} SELECT id, 0, ssn FROM customers")

@@ -330,6 +330,13 @@ def test_a_write_to_a_foreign_table_is_not_taken_for_zero_rows(dev, shop):
     for start in "", "CREATE TEMP TABLE kept AS ":
         assert "pack.agents-no-uncounted" in shop.connect("AGENT").run(f"{start}WITH gone AS (DELETE FROM remote WHERE id > 0) SELECT 1").error
 
+    bodies = {"static": "DELETE FROM remote", "dynamic": "EXECUTE ''DELETE FROM remote''", "local": "EXECUTE ''SELECT 1''"}
+    shop.direct(*(f"CREATE FUNCTION purge_{name}() RETURNS void LANGUAGE plpgsql AS 'BEGIN {body}; END'" for name, body in bodies.items()))
+    shop.create_table(1)
+    for name in "static", "dynamic":
+        assert "pack.hold-uncounted" in shop.held(shop.connect(), f"SELECT purge_{name}()")["rules"]
+    shop.connect().run("SELECT purge_local()").ok()
+
 
 @postgresql_only
 def test_a_deferred_insert_that_changes_other_rows_does_not_pass(shop):
@@ -374,6 +381,33 @@ def test_a_deferred_check_runs_at_the_commit_and_a_deferred_change_is_held(shop)
     assert "pack.agents-no-uncounted" in shop.connect("AGENT").run(update).error
     assert "pack.hold-uncounted" in shop.held(session, update)["rules"]
     assert shop.count(victim) == 300
+
+
+@postgresql_only
+def test_a_deferred_trigger_does_not_follow_a_later_search_path(shop):
+    table, log = shop.create_table(1), shop.create_table(1)
+    shop.direct("CREATE SCHEMA other", f"CREATE TABLE other.{log} (LIKE {log})")
+    add_trigger(shop, table, f"INSERT INTO {log} VALUES (NEW.n, 0)", "INITIALLY DEFERRED")
+    update = f"UPDATE {table} SET n = n + 1 WHERE id = 1"
+    set_config = "SELECT set_config('search_path', 'other', true)"
+
+    def error_of(session, *statements):
+        errors = [session.run(it).error for it in ("BEGIN", *statements, "COMMIT")]
+        return "".join(errors)
+
+    session = shop.connect()
+    for change in "SET LOCAL search_path = other", set_config, "RESET ALL":
+        assert "deferrable trigger" in error_of(session, update, change)
+    assert error_of(session, f"{update}; {set_config}")
+    assert error_of(session, f"DECLARE c CURSOR FOR {set_config}", update, "FETCH c")
+    assert shop.count(f"other.{log}") == 0
+
+    # Other changes pass, and so does this one in the next transaction.
+    assert not error_of(session, update, "SET LOCAL work_mem = '8MB'", "CREATE TEMP TABLE scratch (n int)")
+    assert not error_of(session, set_config)
+
+    assert not error_of(shop.owner, update, set_config)
+    assert shop.count(f"other.{log}") == 1, "control"
 
 
 @postgresql_only

@@ -8,7 +8,7 @@ use writ_model::{
 use crate::mask_sql::mask;
 use crate::names::scope::relatives_sharing_rows;
 use crate::names::search_path::NameContext;
-use crate::routines::trigger_writes::trigger_writes;
+use crate::routines::trigger_writes::writes_of_all_triggers;
 
 /// Returns the name of each partial or multicolumn index of a table that orders rows by a masked column, with that column.
 /// A column that is masked only until it is classified does not count.
@@ -60,9 +60,10 @@ pub fn probes_index_order(
 
     let mut writes: Vec<_> = facts.writes.iter().cloned().collect();
     let assigns_masked_column = writes.iter().any(|it| names_masked_column(catalog, masks, it));
-    // A trigger can copy the assigned value into another table.
+    // A trigger can copy the assigned value into another table, now or at a later change of the row.
     if assigns_masked_column {
-        writes.extend(trigger_writes(facts, catalog, names));
+        let copies = facts.writes.iter().map(|it| writes_of_all_triggers(it.oid, catalog, names));
+        writes.extend(copies.flatten());
     }
     if facts.kinds.iter().any(|it| matches!(it, K::Update | K::Merge)) || facts.rows.upserts {
         add_cascaded_updates(catalog, &mut writes);
@@ -149,7 +150,9 @@ fn generation_sources<'c>(
     table: &'c Relation,
     column: &Column,
 ) -> impl Iterator<Item = &'c Column> + use<'c> {
-    let (key, is_generated) = ((table.oid, column.number), column.generated);
+    let key = (table.oid, column.number);
+    let is_generated = column.generated;
+
     let all = catalog.implicit_code().dependencies.iter();
     let own = all.filter(move |it| is_generated && (it.relation, it.column) == key);
     own.filter_map(|it| table.columns.iter().find(|source| source.number == it.source_column))

@@ -31,7 +31,8 @@ pub(super) fn read_delete_targets(
     start: usize,
 ) -> Result<(Vec<ObjectName>, usize), OpaqueReason> {
     let first = tokens.skip_phrase(start, &["from"]);
-    let (mut targets, mut at) = (Vec::new(), first);
+    let mut targets = Vec::new();
+    let mut at = first;
     while let Some(name) = tokens.object_name(at) {
         at = name.tokens.end;
         targets.push(name);

@@ -236,7 +236,8 @@ pub(crate) fn has_no_relatives(catalog: &Catalog, relation: &Relation) -> bool {
 
 /// Returns a relation and all of its partitions and inheritance children.
 pub(crate) fn relation_and_descendants(catalog: &Catalog, oid: u32) -> BTreeSet<u32> {
-    let (mut found, mut next) = (BTreeSet::new(), vec![oid]);
+    let mut found = BTreeSet::new();
+    let mut next = vec![oid];
     while let Some(oid) = next.pop() {
         if found.insert(oid) {
             next.extend(catalog.child_relation_oids(oid));

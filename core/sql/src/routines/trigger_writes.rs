@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use writ_model::catalog::{FIRST_USER_OID, Volatility};
-use writ_model::facts::CursorUse;
+use writ_model::facts::{CursorUse, SessionEffect};
 use writ_model::implicit_code::HookEvent;
 use writ_model::{
     Catalog, Function, OpaqueReason, Relation, RelationKind, RelationUse, StatementFacts,
@@ -30,6 +30,20 @@ struct TriggerEffects {
     writes: BTreeMap<u32, BTreeSet<String>>,
     /// True if a trigger may truncate a table, or may update or delete rows in a foreign table or as late as the commit.
     is_unmeasurable: bool,
+    /// True if a deferrable trigger has no search path of its own.
+    defers_name_resolution: bool,
+}
+
+impl TriggerEffects {
+    fn into_relation_uses(self, catalog: &Catalog) -> Vec<RelationUse> {
+        let uses = self.writes.into_iter().filter_map(|(oid, columns)| {
+            let relation = catalog.relation_by_oid(oid)?;
+            let schema = relation.schema.clone();
+            let name = relation.name.clone();
+            Some(RelationUse { oid, schema, name, columns, through_view: false })
+        });
+        uses.collect()
+    }
 }
 
 /// Returns what the triggers of the relations in `facts.writes` write, including the functions that they call and the triggers
@@ -40,16 +54,25 @@ pub fn trigger_writes(
     catalog: &Catalog,
     names: &NameContext,
 ) -> Vec<RelationUse> {
-    let writes = find_effects(facts, catalog, names).unwrap_or_default().writes;
-    let used = |(oid, columns)| {
-        let Relation { schema, name, .. } = catalog.relation_by_oid(oid)?;
-        let (schema, name) = (schema.clone(), name.clone());
-        Some(RelationUse { oid, schema, name, columns, through_view: false })
-    };
-    writes.into_iter().filter_map(used).collect()
+    find_effects(facts, catalog, names).unwrap_or_default().into_relation_uses(catalog)
 }
 
-/// Marks a statement whose changes the server's row counts would miss before the commit (E11).
+/// Returns what the triggers of a table may write after any kind of change, including those that a cascade fires.
+pub(crate) fn writes_of_all_triggers(
+    oid: u32,
+    catalog: &Catalog,
+    names: &NameContext,
+) -> Vec<RelationUse> {
+    let tables = add_fk_cascade_targets(catalog, relation_and_descendants(catalog, oid));
+    let triggers =
+        tables.into_iter().flat_map(|oid| fired_triggers(catalog, oid, WriteEvents::ANY));
+    effects_of(&triggers.collect::<Vec<_>>(), catalog, names)
+        .unwrap_or_default()
+        .into_relation_uses(catalog)
+}
+
+/// Marks a statement whose changes the server's row counts would miss before the commit (E11), and one that
+/// may queue a deferred trigger.
 pub(crate) fn mark_if_unmeasurable(
     mut facts: StatementFacts,
     catalog: &Catalog,
@@ -58,8 +81,12 @@ pub(crate) fn mark_if_unmeasurable(
     use StatementKind as K;
     let has = |kind| facts.kinds.contains(&kind);
     let may_commit = has(K::Do) || has(K::Call);
-    let has_such_trigger = !catalog.implicit_code().triggers.is_empty()
-        && find_effects(&facts, catalog, names).is_none_or(|it| it.is_unmeasurable);
+
+    let mut calls = unverified_calls(&facts, catalog);
+    if !catalog.implicit_code().triggers.is_empty() {
+        calls.extend(triggers_fired_by(&facts, catalog));
+    }
+    let effects = effects_of(&calls, catalog, names);
 
     let changes_foreign_rows =
         [K::Insert, K::Update, K::Delete, K::Merge, K::CopyIn].into_iter().any(has)
@@ -67,10 +94,29 @@ pub(crate) fn mark_if_unmeasurable(
 
     facts.rows.is_unmeasurable |= truncates_table(&facts)
         || may_commit
-        || has_such_trigger
+        || effects.as_ref().is_none_or(|it| it.is_unmeasurable)
         || changes_foreign_rows
         || may_write_in_cursor(&facts, catalog);
+    if effects.is_none_or(|it| it.defers_name_resolution) {
+        facts.session.insert(SessionEffect::DeferredTrigger);
+    }
     facts
+}
+
+/// Returns the calls of functions that run only if policy permits them by name, or after an approval.
+fn unverified_calls<'c>(facts: &StatementFacts, catalog: &'c Catalog) -> Vec<CodeCall<'c>> {
+    let mut calls = Vec::new();
+    for reason in &facts.opaque {
+        let OpaqueReason::UntrustedFunction(name) = reason else { continue };
+        calls.extend(user_functions_named(catalog, name).into_iter().map(|function| CodeCall {
+            function,
+            relation: None,
+            arguments: &[],
+            is_deferrable: false,
+            defers_name_resolution: false,
+        }));
+    }
+    calls
 }
 
 /// Returns true if a new cursor calls an unverified function that may write. It runs at a later FETCH or at the commit.
@@ -101,9 +147,7 @@ pub fn has_unmeasurable_trigger(oid: u32, catalog: &Catalog, names: &NameContext
     let triggers: Vec<_> =
         tables.flat_map(|oid| fired_triggers(catalog, oid, WriteEvents::ANY)).collect();
 
-    let find = || Ok(collect_effects(triggers.clone(), catalog, names));
-    !triggers.is_empty()
-        && parse::with_enough_stack("", 0, find).ok().is_none_or(|it| it.is_unmeasurable)
+    effects_of(&triggers, catalog, names).is_none_or(|it| it.is_unmeasurable)
 }
 
 /// Returns the effects of the triggers that a statement fires, or `None` if they are too complex.
@@ -112,11 +156,15 @@ fn find_effects(
     catalog: &Catalog,
     names: &NameContext,
 ) -> Option<TriggerEffects> {
+    effects_of(&triggers_fired_by(facts, catalog), catalog, names)
+}
+
+fn triggers_fired_by<'c>(facts: &StatementFacts, catalog: &'c Catalog) -> Vec<CodeCall<'c>> {
     use StatementKind as K;
     let has = |kinds: &[K]| kinds.iter().any(|kind| facts.kinds.contains(kind));
     let can_cascade = facts.rows.upserts || has(&[K::Update, K::Delete, K::Merge, K::Truncate]);
     if !can_cascade && !has(&[K::Insert, K::CopyIn]) {
-        return Some(TriggerEffects::default());
+        return Vec::new();
     }
 
     let targets =
@@ -128,13 +176,20 @@ fn find_effects(
     let events =
         |oid| WriteEvents::from_facts(facts, catalog).events_reaching_table(oid, catalog, &written);
     let hooked = written.iter().filter(|oid| catalog.relation_hooks(**oid).next().is_some());
-    let triggers: Vec<_> =
-        hooked.flat_map(|oid| fired_triggers(catalog, *oid, events(*oid))).collect();
-    if triggers.is_empty() {
+    hooked.flat_map(|oid| fired_triggers(catalog, *oid, events(*oid))).collect()
+}
+
+/// Returns the effects of some calls, or `None` if they are too complex.
+fn effects_of(
+    calls: &[CodeCall<'_>],
+    catalog: &Catalog,
+    names: &NameContext,
+) -> Option<TriggerEffects> {
+    if calls.is_empty() {
         return Some(TriggerEffects::default());
     }
 
-    let find = || Ok(collect_effects(triggers.clone(), catalog, names));
+    let find = || Ok(collect_effects(calls.to_vec(), catalog, names));
     parse::with_enough_stack("", 0, find).ok()
 }
 
@@ -146,11 +201,7 @@ pub(crate) fn relations_written_by_triggers(
     names: &NameContext,
 ) -> Vec<u32> {
     let triggers: Vec<_> = fired_triggers(catalog, oid, events).collect();
-    if triggers.is_empty() {
-        return Vec::new();
-    }
-    let find = || Ok(collect_effects(triggers.clone(), catalog, names));
-    parse::with_enough_stack("", 0, find).unwrap_or_default().writes.into_keys().collect()
+    effects_of(&triggers, catalog, names).unwrap_or_default().writes.into_keys().collect()
 }
 
 /// Adds the relations whose rows follow a change by a foreign key's action. Their triggers fire too.
@@ -163,39 +214,48 @@ fn add_fk_cascade_targets(catalog: &Catalog, mut relations: BTreeSet<u32>) -> BT
     relations
 }
 
-/// A function that a trigger runs, directly or through other functions.
+/// A function that a statement or a trigger runs, directly or through other functions.
 #[derive(Clone, Copy)]
-struct TriggerCall<'c> {
+struct CodeCall<'c> {
     function: &'c Function,
-    /// The relation that has the trigger.
-    relation: &'c Relation,
+    /// The relation that has the trigger, or `None` if the statement itself makes the call.
+    relation: Option<&'c Relation>,
     arguments: &'c [String],
     /// True if the call can happen as late as the commit.
     is_deferrable: bool,
+    /// True if the call belongs to a deferrable trigger whose function has no search path of its own.
+    defers_name_resolution: bool,
 }
 
 fn fired_triggers(
     catalog: &Catalog,
     oid: u32,
     events: WriteEvents,
-) -> impl Iterator<Item = TriggerCall<'_>> {
+) -> impl Iterator<Item = CodeCall<'_>> {
     let triggers = catalog
         .relation_hooks(oid)
         .filter(move |hook| hook.event == HookEvent::Trigger && events.can_fire(hook, catalog));
     triggers.filter_map(move |hook| {
         let mut listed = catalog.implicit_code().triggers.get(&oid).into_iter().flatten();
-        Some(TriggerCall {
+        let is_deferrable = listed.any(|it| it.function == hook.function && it.is_deferrable);
+        Some(CodeCall {
             function: catalog.function_by_oid(hook.function)?,
-            relation: catalog.relation_by_oid(oid)?,
+            relation: Some(catalog.relation_by_oid(oid)?),
             arguments: &hook.arguments,
-            is_deferrable: listed.any(|it| it.function == hook.function && it.is_deferrable),
+            is_deferrable,
+            defers_name_resolution: is_deferrable && !has_own_search_path(catalog, hook.function),
         })
     })
 }
 
+fn has_own_search_path(catalog: &Catalog, function: u32) -> bool {
+    let mut settings = catalog.function_body(function).into_iter().flat_map(|it| &it.settings);
+    settings.any(|it| it.to_ascii_lowercase().starts_with("search_path="))
+}
+
 /// Returns `None` if a body does not fit on this stack.
 fn collect_effects<'c>(
-    mut calls: Vec<TriggerCall<'c>>,
+    mut calls: Vec<CodeCall<'c>>,
     catalog: &'c Catalog,
     names: &NameContext,
 ) -> Option<TriggerEffects> {
@@ -204,10 +264,11 @@ fn collect_effects<'c>(
     let mut body_count = 0;
 
     while let Some(call) = calls.pop() {
-        let TriggerCall { function, relation, is_deferrable, .. } = call;
+        let CodeCall { function, relation, is_deferrable, .. } = call;
         // The partitions of a table share its triggers.
-        let table = relation.parents.first().unwrap_or(&relation.oid);
-        if !seen.insert((function.oid, *table, call.arguments, is_deferrable)) {
+        let table = relation.map(|it| *it.parents.first().unwrap_or(&it.oid));
+        effects.defers_name_resolution |= call.defers_name_resolution;
+        if !seen.insert((function.oid, table, call.arguments, is_deferrable)) {
             continue;
         }
 
@@ -230,27 +291,32 @@ fn collect_effects<'c>(
             Some(facts) => {
                 let called =
                     facts.functions.iter().flat_map(|name| user_functions_named(catalog, name));
-                calls.extend(called.map(|function| TriggerCall { function, ..call }));
+                calls.extend(called.map(|function| CodeCall { function, ..call }));
                 facts.writes.into_iter().map(|write| (write.oid, write.columns)).collect()
             }
-            None => guess_writes_from_words(call, text, catalog),
+            None => {
+                effects.is_unmeasurable |= names_foreign_table(text, catalog);
+                guess_writes_from_words(call, text, catalog)
+            }
         };
 
         for (oid, columns) in found {
-            effects.is_unmeasurable |= may_change_rows && has_foreign_rows(catalog, oid);
+            // Rows that a trigger only adds count against nothing.
+            effects.is_unmeasurable |=
+                (may_change_rows || relation.is_none()) && has_foreign_rows(catalog, oid);
             if is_deferrable {
                 effects.is_unmeasurable |=
                     catalog.relation_hooks(oid).any(|it| it.event == HookEvent::Rule);
                 calls.extend(
                     functions_of_expressions(catalog, oid)
-                        .map(|function| TriggerCall { function, ..call }),
+                        .map(|function| CodeCall { function, ..call }),
                 );
             }
 
             let reached = add_fk_cascade_targets(catalog, relation_and_descendants(catalog, oid));
             let fired =
                 reached.into_iter().flat_map(|oid| fired_triggers(catalog, oid, WriteEvents::ANY));
-            calls.extend(fired.map(|next| TriggerCall {
+            calls.extend(fired.map(|next| CodeCall {
                 is_deferrable: is_deferrable || next.is_deferrable,
                 ..next
             }));
@@ -307,12 +373,23 @@ pub(crate) fn analyze_body(
     is_known.then(|| walk.into_facts())
 }
 
+/// Returns true if the name of a foreign table occurs in a body that cannot be analyzed.
+fn names_foreign_table(text: &str, catalog: &Catalog) -> bool {
+    let text = text.to_lowercase();
+    let words: BTreeSet<&str> = text.split(|it: char| !it.is_alphanumeric() && it != '_').collect();
+
+    let relations = catalog.relations().iter();
+    let mut named = relations.filter(|it| words.contains(it.name.to_lowercase().as_str()));
+    named.any(|it| has_foreign_rows(catalog, it.oid))
+}
+
 /// Guesses the writes of a body from its words.
 fn guess_writes_from_words(
-    TriggerCall { relation: trigger_table, arguments, .. }: TriggerCall<'_>,
+    CodeCall { relation: trigger_table, arguments, .. }: CodeCall<'_>,
     text: &str,
     catalog: &Catalog,
 ) -> Vec<(u32, BTreeSet<String>)> {
+    let Some(trigger_table) = trigger_table else { return Vec::new() };
     let tokens = derived_columns::tokenize(text);
     let followed = audit_triggers::FunctionWriteCache::default();
     let code = audit_triggers::TriggerBodyScan {

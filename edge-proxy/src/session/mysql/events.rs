@@ -145,10 +145,8 @@ impl MysqlTask {
     }
 
     fn request_approval(&mut self, mut request: ApprovalSubmission) {
-        let (database, estimate) = (
-            Arc::clone(&self.database),
-            self.session.row_estimate(&request, self.supervisor.now()),
-        );
+        let database = Arc::clone(&self.database);
+        let estimate = self.session.row_estimate(&request, self.supervisor.now());
         let requester = ApprovalRequester::for_request(
             &mut request,
             self.session.profile(),
