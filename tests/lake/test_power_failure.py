@@ -22,7 +22,7 @@ from testkit.paths import ROOT
 POWER_FAILURES = 4
 POLICY = '''@id("test.opaque") permit (principal, action == Action::"RunOpaque", resource);
 @id("test.setval") @exempt_from("pack.hold-destructive") permit (principal, action == Action::"WithoutApproval", resource);
-@id("test.code") @exempt_from("pack.hold-code") permit (principal, action == Action::"WithoutApproval", resource);
+@id("test.code") @exempt_from("pack.hold-code, pack.hold-uncounted") permit (principal, action == Action::"WithoutApproval", resource);
 @id("test.strict") @audit("strict") permit (principal, action == Action::"Write", resource == Table::"shop/public/watched");
 '''
 SCHEMA = """
