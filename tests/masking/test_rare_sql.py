@@ -187,6 +187,23 @@ def test_an_error_inside_a_trigger_quotes_no_masked_value(dev, cast, note, code)
     assert code in answer and not SSN.search(answer), answer
 
 
+@pytest.mark.parametrize("name, action", [
+    ("check", "INSERT INTO checked_{0} VALUES (value)"), ("notice", "EXECUTE format(''DROP TABLE IF EXISTS %I'', value)"),
+    ("context", "EXECUTE format(''SELECT 1 / 0 AS %I'', value)")], ids=["check", "notice", "context"])
+def test_a_message_with_a_harmless_code_quotes_no_masked_value_from_a_trigger(dev, name, action):
+    table = f"fires_{name}"
+    dev.direct(f"SET ROLE shop_app; CREATE TABLE checked_{table} (v text CHECK (v = '')); CREATE TABLE {table} (note text)",
+               f"CREATE FUNCTION on_{table}() RETURNS trigger LANGUAGE plpgsql AS 'DECLARE value text := NEW.note || (SELECT min(ssn) FROM customers); "
+               f"BEGIN {action.format(table)}; RETURN NEW; END'",
+               f"CREATE TRIGGER fire BEFORE INSERT ON {table} FOR EACH ROW EXECUTE FUNCTION on_{table}()")
+    insert = f"INSERT INTO {table} VALUES ('x')"
+    ssn = dev.direct("SELECT min(ssn) FROM customers")
+
+    assert ssn in told(dev, "DIRECT", insert), "control"
+    answer = told(dev, "DEVELOPER", insert)
+    assert ssn not in answer and "42501" not in answer, answer
+
+
 def test_an_extensions_setting_is_refused_at_startup(dev):
     dev.direct("CREATE EXTENSION isn")
     until("the extension", lambda: "rare-sql" in told(dev, "DEVELOPER", "SET isn.weak = on"))

@@ -49,6 +49,9 @@ fn is_raised_by_user_code(body: &[u8]) -> bool {
 
 /// The message that replaces an error which may quote masked values.
 const DETAILS_HIDDEN_MESSAGE: &[u8] = b"the statement failed; the details are hidden because they can contain data that is masked for you";
+/// The same for a notice or a warning.
+const HIDDEN_NOTICE_MESSAGE: &[u8] =
+    b"this message is hidden because it can contain data that is masked for you";
 /// The SQLSTATEs, or their classes, whose messages are about the session or an object and quote no row.
 const SQLSTATES_WITHOUT_ROW_DATA: [&[u8]; 9] =
     [b"00", b"01", b"25", b"40", b"42501", b"42809", b"53", b"55", b"57"];
@@ -59,6 +62,14 @@ const SQLSTATES_WITHOUT_VALUES: [&[u8]; 24] = [
     b"40", b"42501", b"42701", b"42803", b"428C9", b"42P10", b"42P18", b"44", b"53", b"55", b"57",
     b"P0",
 ];
+
+/// The SQLSTATEs of that list whose messages quote a name. Stored code can compute a name from a value.
+const SQLSTATES_WITH_NAMES: [&[u8]; 6] = [b"00", b"01", b"24", b"26", b"34", b"42701"];
+
+/// Returns true if the server itself raised a message inside stored code, which works on real values.
+fn is_server_message_of_stored_code(body: &[u8]) -> bool {
+    frame::error_field(body, b'R') != Some(b"exec_stmt_raise") && is_raised_by_user_code(body)
+}
 
 /// Returns true if the running statement reads a masked column, or may continue one that does.
 fn reads_real_values(gate: &impl Gate, replies: &ReplyTracker) -> bool {
@@ -87,14 +98,11 @@ fn may_quote_masked_value(
         return !is_in(&SQLSTATES_WITHOUT_ROW_DATA);
     }
 
-    // Stored code works on real values, and the server's errors quote them in many ways.
-    let is_raise_statement = frame::error_field(body, b'R') == Some(b"exec_stmt_raise");
-    if !is_raise_statement
-        && is_raised_by_user_code(body)
-        && (sqlstate.starts_with(b"22") || !is_about_submitted_code(body, replies))
+    if is_server_message_of_stored_code(body)
+        && (sqlstate.starts_with(b"22") || !is_about_submitted_code(replies))
         && gate.redaction_rules().is_some()
     {
-        return !is_in(&SQLSTATES_WITHOUT_VALUES);
+        return !is_in(&SQLSTATES_WITHOUT_VALUES) || is_in(&SQLSTATES_WITH_NAMES);
     }
 
     // Only the parser reports a position, and it runs before any row is read.
@@ -103,17 +111,16 @@ fn may_quote_masked_value(
 }
 
 /// Returns true if a message is about code that the client has sent: an approved DO block, or a new function's body.
-fn is_about_submitted_code(body: &[u8], replies: &ReplyTracker) -> bool {
+fn is_about_submitted_code(replies: &ReplyTracker) -> bool {
     let Some(run) = replies.pending.front().and_then(PendingReply::running_statement) else {
         return false;
     };
 
-    let kinds = &run.decision.facts.kinds;
-    let has_position = frame::error_field(body, b'P').is_some();
-    kinds.contains(&StatementKind::Do)
-        || (has_position
-            && kinds.contains(&StatementKind::Create)
-            && run.decision.facts.reads.is_empty())
+    let facts = &run.decision.facts;
+    let only_creates_routine = facts.kinds.iter().eq([&StatementKind::Create])
+        && !facts.ddl.kinds.is_empty()
+        && facts.ddl.kinds.iter().all(|it| it == "function" || it == "procedure");
+    facts.kinds.contains(&StatementKind::Do) || only_creates_routine
 }
 
 /// Returns true if the running statement may have used real values of masked columns. REFRESH and ANALYZE evaluate
@@ -193,19 +200,11 @@ pub(crate) fn redact_diagnostic_fields(
 ) -> Option<Vec<u8>> {
     let field = |name| frame::error_field(body, name).unwrap_or_default();
     if may_quote_masked_value(gate, body, &protocol.replies, ddl_race) {
+        let is_notice = matches!(field(b'V'), b"NOTICE" | b"WARNING");
+        let message = if is_notice { HIDDEN_NOTICE_MESSAGE } else { DETAILS_HIDDEN_MESSAGE };
         return Some(
-            [
-                b"S",
-                field(b'S'),
-                b"\0V",
-                field(b'V'),
-                b"\0C",
-                field(b'C'),
-                b"\0M",
-                DETAILS_HIDDEN_MESSAGE,
-                b"\0\0",
-            ]
-            .concat(),
+            [b"S", field(b'S'), b"\0V", field(b'V'), b"\0C", field(b'C'), b"\0M", message, b"\0\0"]
+                .concat(),
         );
     }
     let of_value = frame::error_field(body, b'C').is_some_and(|code| code.starts_with(b"22"));
@@ -219,6 +218,14 @@ pub(crate) fn redact_diagnostic_fields(
     while let Some([code]) = frame::take_array(&mut rest) {
         let Some(value) = frame::take_cstr(&mut rest).filter(|_| code != 0) else { break };
         let seen = match code {
+            // The detail of a violated constraint has the row that the code built.
+            b'D' if is_server_message_of_stored_code(body) && field(b'C').starts_with(b"23") => {
+                Some(REDACTION_MARKER.as_bytes().to_vec())
+            }
+            // Dynamic SQL can also have a value in a name.
+            b'W' | b'q' if has_dynamic_sql(field(b'W')) => {
+                rewrite_in_client_encoding(protocol, value, |text| Some(keep_function_lines(text)))
+            }
             // Code can also put arbitrary text in the name fields.
             b'M' | b'D' | b'H' | b's' | b't' | b'c' | b'd' | b'n' => {
                 redact_bytes(gate, value, &hidden, protocol)
@@ -236,6 +243,18 @@ pub(crate) fn redact_diagnostic_fields(
     }
     out.push(0);
     changed.then_some(out)
+}
+
+fn has_dynamic_sql(context: &[u8]) -> bool {
+    let endings = [&b"at EXECUTE"[..], b"over EXECUTE statement", b"at OPEN", b"at RETURN QUERY"];
+    context.split(|it| *it == b'\n').any(|line| endings.iter().any(|it| line.ends_with(it)))
+}
+
+/// Returns the lines of a context that name a function and a line number.
+fn keep_function_lines(context: &str) -> String {
+    let lines: Vec<&str> =
+        context.lines().filter(|it| it.starts_with("PL/pgSQL function ")).collect();
+    lines.join("\n")
 }
 
 fn is_running_statement_screened(replies: &ReplyTracker) -> bool {
