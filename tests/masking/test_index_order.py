@@ -47,3 +47,19 @@ def test_a_write_that_reaches_such_an_index_indirectly_is_held(dev, name, defini
     held = dev.hold(f"UPDATE {table} SET ssn = '500-00-0000' WHERE id = 500")
     assert "pack.hold-index-probes" in held.request["rules"]
     deny(dev, held)
+
+
+@pytest.mark.parametrize("name, query", [("plain", "SELECT * FROM {}"), ("sorted", "SELECT id FROM {} ORDER BY ssn")], ids=["plain", "sorted"])
+def test_a_write_to_a_column_that_a_materialized_view_reads_is_held(dev, name, query):
+    table = f"viewed_{name}"
+    create(dev, table, f"CREATE TABLE {table} (id int PRIMARY KEY, n int, ssn text)", f"INSERT INTO {table} SELECT id, 0, ssn FROM customers")
+    until("the mask", lambda: dev.psql("DEVELOPER", f"SELECT n, ssn FROM {table} LIMIT 1") == "0|***-**-****")
+    update = f"UPDATE {table} SET ssn = '500-00-0000' WHERE id = 500"
+    create(dev, f"{table}_ids", f"CREATE MATERIALIZED VIEW {table}_ids AS SELECT id FROM {table}")
+    assert dev.psql("DEVELOPER", update) == "UPDATE 1", "control: this view does not read the column"
+
+    create(dev, f"{table}_later", f"CREATE MATERIALIZED VIEW {table}_view AS {query.format(table)}", f"CREATE TABLE {table}_later ()")
+    held = dev.hold(update)
+    assert "pack.hold-index-probes" in held.request["rules"]
+    deny(dev, held)
+    assert dev.psql("DEVELOPER", f"UPDATE {table} SET n = 1 WHERE id = 500") == "UPDATE 1"

@@ -330,12 +330,27 @@ def test_a_write_to_a_foreign_table_is_not_taken_for_zero_rows(dev, shop):
     for start in "", "CREATE TEMP TABLE kept AS ":
         assert "pack.agents-no-uncounted" in shop.connect("AGENT").run(f"{start}WITH gone AS (DELETE FROM remote WHERE id > 0) SELECT 1").error
 
-    bodies = {"static": "DELETE FROM remote", "dynamic": "EXECUTE ''DELETE FROM remote''", "local": "EXECUTE ''SELECT 1''"}
-    shop.direct(*(f"CREATE FUNCTION purge_{name}() RETURNS void LANGUAGE plpgsql AS 'BEGIN {body}; END'" for name, body in bodies.items()))
-    shop.create_table(1)
-    for name in "static", "dynamic":
-        assert "pack.hold-uncounted" in shop.held(shop.connect(), f"SELECT purge_{name}()")["rules"]
-    shop.connect().run("SELECT purge_local()").ok()
+
+
+@postgresql_only
+def test_stored_code_cannot_change_a_foreign_table_unmeasured(dev, shop):
+    victim, table = shop.create_table(300), shop.create_table(1)
+    port = dev.direct("SHOW port")
+    dev.as_superuser(f"CREATE EXTENSION postgres_fdw; CREATE SERVER own FOREIGN DATA WRAPPER postgres_fdw OPTIONS (host '127.0.0.1', port '{port}', dbname 'shop');"
+                     f"CREATE USER MAPPING FOR PUBLIC SERVER own OPTIONS (user 'postgres', password '{dev.superuser_password()}'); GRANT USAGE ON FOREIGN SERVER own TO PUBLIC")
+    shop.direct(f"CREATE FOREIGN TABLE far (id int, n int) SERVER own OPTIONS (table_name '{victim}')",
+                "CREATE FUNCTION purge_far() RETURNS int SECURITY DEFINER LANGUAGE plpgsql AS $$ BEGIN EXECUTE 'DELETE FROM f' || 'ar'; RETURN 1; END $$",
+                "CREATE FUNCTION purge_nothing() RETURNS int SECURITY DEFINER LANGUAGE plpgsql AS $$ BEGIN EXECUTE 'SELECT count(*) FROM far'; RETURN 1; END $$")
+    add_trigger(shop, table, "PERFORM purge_far()")
+    session = shop.connect()
+
+    for statement in "SELECT purge_far()", f"UPDATE {table} SET n = 2 WHERE id = 1":
+        assert "foreign table" in session.run(statement).error
+    session.run("SELECT purge_nothing()").ok()
+    assert shop.count(victim) == 300
+
+    shop.connect(application="bulk").run("SELECT purge_far()").ok()
+    assert shop.count(victim) == 0, "control"
 
 
 @postgresql_only
@@ -384,30 +399,26 @@ def test_a_deferred_check_runs_at_the_commit_and_a_deferred_change_is_held(shop)
 
 
 @postgresql_only
-def test_a_deferred_trigger_does_not_follow_a_later_search_path(shop):
+def test_a_deferred_trigger_that_a_later_search_path_could_redirect_is_not_taken_as_measured(shop):
     table, log = shop.create_table(1), shop.create_table(1)
-    shop.direct("CREATE SCHEMA other", f"CREATE TABLE other.{log} (LIKE {log})")
     add_trigger(shop, table, f"INSERT INTO {log} VALUES (NEW.n, 0)", "INITIALLY DEFERRED")
+    shop.direct(f"CREATE FUNCTION purge_indirectly() RETURNS void LANGUAGE sql BEGIN ATOMIC UPDATE {table} SET n = n + 1; END")
     update = f"UPDATE {table} SET n = n + 1 WHERE id = 1"
-    set_config = "SELECT set_config('search_path', 'other', true)"
+    agent = shop.connect("AGENT")
+    agent.run(update).ok()
 
-    def error_of(session, *statements):
-        errors = [session.run(it).error for it in ("BEGIN", *statements, "COMMIT")]
-        return "".join(errors)
+    shop.direct("CREATE SCHEMA other", f"CREATE TABLE other.{log} (LIKE {log})")
+    shop.create_table(1)
+    assert "cannot count" in agent.run(update).error
+    assert "cannot be counted" in shop.connect().run("SELECT purge_indirectly()").error
 
-    session = shop.connect()
-    for change in "SET LOCAL search_path = other", set_config, "RESET ALL":
-        assert "deferrable trigger" in error_of(session, update, change)
-    assert error_of(session, f"{update}; {set_config}")
-    assert error_of(session, f"DECLARE c CURSOR FOR {set_config}", update, "FETCH c")
-    assert shop.count(f"other.{log}") == 0
-
-    # Other changes pass, and so does this one in the next transaction.
-    assert not error_of(session, update, "SET LOCAL work_mem = '8MB'", "CREATE TEMP TABLE scratch (n int)")
-    assert not error_of(session, set_config)
-
-    assert not error_of(shop.owner, update, set_config)
+    for statement in "BEGIN", update, "SET LOCAL search_path = other", "COMMIT":
+        shop.owner.run(statement).ok()
     assert shop.count(f"other.{log}") == 1, "control"
+
+    shop.direct(f"ALTER FUNCTION on_{table} SET search_path = public")
+    shop.create_table(1)
+    agent.run(update).ok()
 
 
 @postgresql_only

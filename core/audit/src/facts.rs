@@ -104,7 +104,7 @@ pub struct DecisionInputs {
 wire_enum!(WriteExtent "extent" { Everything = 1, Filtered = 2, Bounded = 3 });
 wire_enum!(SessionEffect "session effect" {
     Names = 1, Definitions = 2, TransactionEnd = 3, ReadWrite = 4, RowLocks = 5, Undo = 6,
-    TableLocks = 7, DeferredTrigger = 8,
+    TableLocks = 7,
 });
 wire_struct!(ColumnFacts { name, tags });
 wire_struct!(RelationFacts { schema, relation, columns, through_view });

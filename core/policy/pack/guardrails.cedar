@@ -156,7 +156,7 @@ when { context.opaque.contains("comparison") };
 @approvers("dba")
 @quorum("1")
 @expires("5m")
-@reason("an index orders rows by a masked column that the statement writes, which can reveal other rows' values; leave that column out, or wait for a DBA")
+@reason("an index or a materialized view can order rows by a masked column that the statement writes, which can reveal other rows' values; leave that column out, or wait for a DBA")
 forbid (principal, action == Action::"WithoutApproval", resource)
 when { context.probes_index_order };
 

@@ -1,13 +1,16 @@
 //! Finds writes that would show a masked principal how a value compares with the masked values of other rows (E3).
 
+use writ_model::catalog::FIRST_USER_OID;
 use writ_model::mask::UNCLASSIFIED;
 use writ_model::{
-    Catalog, Column, ColumnMasks, Relation, RelationUse, StatementFacts, StatementKind,
+    Catalog, Column, ColumnMasks, Relation, RelationKind, RelationUse, StatementFacts,
+    StatementKind,
 };
 
 use crate::mask_sql::mask;
 use crate::names::scope::relatives_sharing_rows;
 use crate::names::search_path::NameContext;
+use crate::resolve::dependencies::find_dependencies;
 use crate::routines::trigger_writes::writes_of_all_triggers;
 
 /// Returns the name of each partial or multicolumn index of a table that orders rows by a masked column, with that column.
@@ -43,7 +46,7 @@ pub fn indexes_ordered_by_masks<'c>(
 }
 
 /// Returns true if a statement stores a value in a column of [`indexes_ordered_by_masks`]. The position of its row in
-/// that index then shows how other rows' values compare with the stored one.
+/// that index then shows how other rows' values compare with the stored one. So can its position in a materialized view.
 #[must_use]
 pub fn probes_index_order(
     catalog: &Catalog,
@@ -54,7 +57,12 @@ pub fn probes_index_order(
     use StatementKind as K;
     let stores_values =
         [K::Insert, K::Update, K::Merge, K::CopyIn].iter().any(|it| facts.kinds.contains(it));
-    if !stores_values || masks.is_empty() || catalog.implicit_code().ordering_indexes.is_empty() {
+    if !stores_values || masks.is_empty() {
+        return false;
+    }
+    if catalog.implicit_code().ordering_indexes.is_empty()
+        && materialized_views(catalog).next().is_none()
+    {
         return false;
     }
 
@@ -72,11 +80,52 @@ pub fn probes_index_order(
     writes.iter().any(|write| {
         let Some(target) = catalog.relation_by_oid(write.oid) else { return false };
         relatives_sharing_rows(catalog, target, false).into_iter().any(|table| {
-            indexes_ordered_by_masks(catalog, masks, table).iter().any(|(_, column)| {
-                is_determined_by_write(catalog, table, column, write)
-                    || (assigns_masked_column && is_named_by_trigger(catalog, table, column))
-            })
+            reaches_materialized_view(catalog, names, masks, table, write)
+                || indexes_ordered_by_masks(catalog, masks, table).iter().any(|(_, column)| {
+                    is_determined_by_write(catalog, table, column, write)
+                        || (assigns_masked_column && is_named_by_trigger(catalog, table, column))
+                })
         })
+    })
+}
+
+fn materialized_views(catalog: &Catalog) -> impl Iterator<Item = &Relation> {
+    catalog.relations().iter().filter(|it| it.kind == RelationKind::MaterializedView)
+}
+
+/// Returns true if a write determines a masked column that a materialized view may read. The view's query and its
+/// indexes work on the real values.
+fn reaches_materialized_view(
+    catalog: &Catalog,
+    names: &NameContext,
+    masks: &ColumnMasks,
+    table: &Relation,
+    write: &RelationUse,
+) -> bool {
+    let masked = mask::effective_column_masks(catalog, masks, table, false);
+    let is_masked = |column: &Column| {
+        masked.get(&column.name).is_some_and(|it| it.tag.as_str() != UNCLASSIFIED)
+    };
+    let written: Vec<&Column> = table
+        .columns
+        .iter()
+        .filter(|it| is_masked(it) && is_determined_by_write(catalog, table, it, write))
+        .collect();
+    if written.is_empty() {
+        return false;
+    }
+
+    materialized_views(catalog).any(|view| {
+        let Some(definition) = view.definition.as_deref() else { return true };
+        let reached = find_dependencies(&[definition], &StatementFacts::default(), catalog, names);
+        let inner = reached.relations.values().filter_map(|it| it.definition.as_deref());
+
+        // A whole row is printed as `table.*`, and a function can read any column.
+        let reads_written =
+            |text: &str| text.contains(".*") || written.iter().any(|it| text.contains(&it.name));
+        reached.relations.contains_key(&table.oid)
+            && (reached.functions.keys().any(|oid| *oid >= FIRST_USER_OID)
+                || inner.chain([definition]).any(reads_written))
     })
 }
 

@@ -157,7 +157,9 @@ async fn measure_impact(
         return Ok(DryRunResult::not_measured(reason));
     }
     let Some(before) = read_row_counts(upstream, catalog).await? else {
-        return Ok(DryRunResult::not_measured("track_counts is off in the database"));
+        return Ok(DryRunResult::not_measured(
+            "track_counts is off in the database, or it writes to a foreign table",
+        ));
     };
     // EXPLAIN ANALYZE executes the statement, and discards the rows of RETURNING in the server.
     upstream

@@ -256,8 +256,6 @@ pub enum SessionEffect {
     RowLocks,
     /// A statement locks a whole table against other sessions' writes, as `LOCK TABLE` and `VACUUM FULL` do.
     TableLocks,
-    /// A write may queue a deferred trigger that resolves its names with the session's search path at the commit.
-    DeferredTrigger,
 }
 
 /// An operation on one SQL cursor.

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use writ_model::catalog::{FIRST_USER_OID, Volatility};
-use writ_model::facts::{CursorUse, SessionEffect};
+use writ_model::facts::CursorUse;
 use writ_model::implicit_code::HookEvent;
 use writ_model::{
     Catalog, Function, OpaqueReason, Relation, RelationKind, RelationUse, StatementFacts,
@@ -28,10 +28,8 @@ const BODIES_MAX: usize = 64;
 struct TriggerEffects {
     /// The written columns, by relation oid.
     writes: BTreeMap<u32, BTreeSet<String>>,
-    /// True if a trigger may truncate a table, or may update or delete rows in a foreign table or as late as the commit.
+    /// True if a trigger may truncate a table, write to a foreign table, or update or delete rows as late as the commit.
     is_unmeasurable: bool,
-    /// True if a deferrable trigger has no search path of its own.
-    defers_name_resolution: bool,
 }
 
 impl TriggerEffects {
@@ -71,8 +69,7 @@ pub(crate) fn writes_of_all_triggers(
         .into_relation_uses(catalog)
 }
 
-/// Marks a statement whose changes the server's row counts would miss before the commit (E11), and one that
-/// may queue a deferred trigger.
+/// Marks a statement whose changes the server's row counts would miss before the commit (E11).
 pub(crate) fn mark_if_unmeasurable(
     mut facts: StatementFacts,
     catalog: &Catalog,
@@ -94,12 +91,9 @@ pub(crate) fn mark_if_unmeasurable(
 
     facts.rows.is_unmeasurable |= truncates_table(&facts)
         || may_commit
-        || effects.as_ref().is_none_or(|it| it.is_unmeasurable)
+        || effects.is_none_or(|it| it.is_unmeasurable)
         || changes_foreign_rows
         || may_write_in_cursor(&facts, catalog);
-    if effects.is_none_or(|it| it.defers_name_resolution) {
-        facts.session.insert(SessionEffect::DeferredTrigger);
-    }
     facts
 }
 
@@ -113,7 +107,6 @@ fn unverified_calls<'c>(facts: &StatementFacts, catalog: &'c Catalog) -> Vec<Cod
             relation: None,
             arguments: &[],
             is_deferrable: false,
-            defers_name_resolution: false,
         }));
     }
     calls
@@ -223,8 +216,6 @@ struct CodeCall<'c> {
     arguments: &'c [String],
     /// True if the call can happen as late as the commit.
     is_deferrable: bool,
-    /// True if the call belongs to a deferrable trigger whose function has no search path of its own.
-    defers_name_resolution: bool,
 }
 
 fn fired_triggers(
@@ -243,7 +234,6 @@ fn fired_triggers(
             relation: Some(catalog.relation_by_oid(oid)?),
             arguments: &hook.arguments,
             is_deferrable,
-            defers_name_resolution: is_deferrable && !has_own_search_path(catalog, hook.function),
         })
     })
 }
@@ -267,7 +257,6 @@ fn collect_effects<'c>(
         let CodeCall { function, relation, is_deferrable, .. } = call;
         // The partitions of a table share its triggers.
         let table = relation.map(|it| *it.parents.first().unwrap_or(&it.oid));
-        effects.defers_name_resolution |= call.defers_name_resolution;
         if !seen.insert((function.oid, table, call.arguments, is_deferrable)) {
             continue;
         }
@@ -283,6 +272,11 @@ fn collect_effects<'c>(
             return None;
         }
 
+        // The client can change the search path before the commit.
+        effects.is_unmeasurable |= is_deferrable
+            && !has_own_search_path(catalog, function.oid)
+            && depends_on_search_path(text, catalog, names);
+
         let facts = analyze_body(function, text, catalog, names);
         let may_change_rows = facts.as_ref().is_none_or(changes_existing_rows);
         effects.is_unmeasurable |=
@@ -294,16 +288,11 @@ fn collect_effects<'c>(
                 calls.extend(called.map(|function| CodeCall { function, ..call }));
                 facts.writes.into_iter().map(|write| (write.oid, write.columns)).collect()
             }
-            None => {
-                effects.is_unmeasurable |= names_foreign_table(text, catalog);
-                guess_writes_from_words(call, text, catalog)
-            }
+            None => guess_writes_from_words(call, text, catalog),
         };
 
         for (oid, columns) in found {
-            // Rows that a trigger only adds count against nothing.
-            effects.is_unmeasurable |=
-                (may_change_rows || relation.is_none()) && has_foreign_rows(catalog, oid);
+            effects.is_unmeasurable |= has_foreign_rows(catalog, oid);
             if is_deferrable {
                 effects.is_unmeasurable |=
                     catalog.relation_hooks(oid).any(|it| it.event == HookEvent::Rule);
@@ -373,14 +362,22 @@ pub(crate) fn analyze_body(
     is_known.then(|| walk.into_facts())
 }
 
-/// Returns true if the name of a foreign table occurs in a body that cannot be analyzed.
-fn names_foreign_table(text: &str, catalog: &Catalog) -> bool {
-    let text = text.to_lowercase();
-    let words: BTreeSet<&str> = text.split(|it: char| !it.is_alphanumeric() && it != '_').collect();
+/// Returns true if an unqualified word of a body could name another table or function under another search path.
+fn depends_on_search_path(text: &str, catalog: &Catalog, names: &NameContext) -> bool {
+    let path: BTreeSet<&str> = names.effective_path().collect();
+    let is_ambiguous = |schemas: BTreeSet<&str>| schemas.len() > 1 || !schemas.is_subset(&path);
+    let is_ambiguous_name = |name: &str| {
+        let relations =
+            catalog.relations_named(name).filter(|it| it.schema != "information_schema");
+        let functions =
+            catalog.functions_named(name).filter(|it| it.schema != "information_schema");
+        is_ambiguous(relations.map(|it| it.schema.as_str()).collect())
+            || is_ambiguous(functions.map(|it| it.schema.as_str()).collect())
+    };
 
-    let relations = catalog.relations().iter();
-    let mut named = relations.filter(|it| words.contains(it.name.to_lowercase().as_str()));
-    named.any(|it| has_foreign_rows(catalog, it.oid))
+    let chains = text.split(|it: char| !it.is_alphanumeric() && !"_$.\"".contains(it));
+    let mut words = chains.filter(|it| !it.contains('.')).map(|it| it.trim_matches('"'));
+    words.any(|word| is_ambiguous_name(word) || is_ambiguous_name(&word.to_lowercase()))
 }
 
 /// Guesses the writes of a body from its words.

@@ -68,7 +68,7 @@ impl WriteReview {
             tables.map(|it| display_name(&format!("{}.{}", it.schema, it.name))).collect();
 
         if self.measurement.is_unavailable {
-            "the database does not count changed rows (track_counts is off)".to_owned()
+            "the database does not count changed rows (track_counts is off, or the transaction has written to a foreign table)".to_owned()
         } else if self.measurement.is_incomplete {
             "it fired a trigger whose changes cannot be counted".to_owned()
         } else if names.is_empty() {

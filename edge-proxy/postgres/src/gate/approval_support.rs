@@ -13,7 +13,13 @@ use crate::gate::PostgresDecision;
 /// A query for the rows of permanent tables that this connection has changed, for [`parse_row_counts`]. The counts can
 /// include earlier transactions, so only the difference between two readings in one transaction has a
 /// meaning. Every name is qualified, because the query runs in clients' sessions.
-pub const ROW_COUNTS_QUERY: &str = "SELECT pg_catalog.current_setting('track_counts'), \
+///
+/// The server counts no rows of foreign tables. The first column is therefore NULL once the transaction has the
+/// lock for writing to one.
+pub const ROW_COUNTS_QUERY: &str = "SELECT CASE WHEN EXISTS (SELECT FROM pg_catalog.pg_foreign_table) \
+    AND EXISTS (SELECT FROM pg_catalog.pg_locks l, pg_catalog.pg_foreign_table f \
+    WHERE l.relation OPERATOR(pg_catalog.=) f.ftrelid AND l.pid OPERATOR(pg_catalog.=) pg_catalog.pg_backend_pid() \
+    AND l.mode OPERATOR(pg_catalog.=) 'RowExclusiveLock') THEN NULL ELSE pg_catalog.current_setting('track_counts') END, \
     pg_catalog.array_agg(ARRAY[o, i, u, d])::pg_catalog.text \
     FROM (SELECT c.oid::pg_catalog.int8, pg_catalog.pg_stat_get_xact_tuples_inserted(c.oid), \
     pg_catalog.pg_stat_get_xact_tuples_updated(c.oid), pg_catalog.pg_stat_get_xact_tuples_deleted(c.oid) \

@@ -13,7 +13,7 @@ use crate::gate::{Gate, PostgresDecision};
 use crate::session::admission::AdmissionOutcome;
 use crate::session::freshness::FreshnessTracker;
 use crate::session::freshness::probe::has_temporary_relations;
-use crate::session::handlers::deferred_execution::refuse_change_before_deferred_code;
+use crate::session::handlers::deferred_execution::refuse_redefinition_under_cursor;
 use crate::session::limits::indirect_data::finish_or_fail_copy_in;
 use crate::session::login_change::{self, LoginState};
 use crate::session::pipeline::send_failing_substitute;
@@ -367,7 +367,7 @@ impl<G: Gate> StatementDecider<'_, G> {
                 "send the COMMIT or ROLLBACK by itself, then the rest",
             ));
         }
-        if let Some(refused) = refuse_change_before_deferred_code(
+        if let Some(refused) = refuse_redefinition_under_cursor(
             gate,
             &decision.facts,
             &protocol.replies,

@@ -93,10 +93,10 @@ pub(crate) fn portal_resolves_names_at_run_time(
             && screening.retained_data().is_some_and(|taken| taken.runs_code_at_commit()))
 }
 
-/// Refuses SQL that changes names or definitions if a cursor or a deferred trigger could then run functions
-/// before the edge can decide again.
+/// Refuses SQL that changes names or definitions if a cursor could then run functions before
+/// the edge can decide again.
 #[inline]
-pub(crate) fn refuse_change_before_deferred_code(
+pub(crate) fn refuse_redefinition_under_cursor(
     gate: &mut impl Gate,
     facts: &StatementFacts,
     replies: &ReplyTracker,
@@ -107,17 +107,6 @@ pub(crate) fn refuse_change_before_deferred_code(
     if !changes {
         return None;
     }
-
-    let has_deferred_trigger = facts.session.contains(&SessionEffect::DeferredTrigger)
-        || screening.retained_data().is_some_and(|taken| taken.has_deferred_trigger);
-    if has_deferred_trigger && may_change_search_path(facts) {
-        return Some(gate.refuse(
-            sqlstate::REFUSED,
-            "cannot change the search path or the role after a write that has a deferrable trigger",
-            "change it before the write or after the commit, or give the trigger's function its own SET search_path",
-        ));
-    }
-
     let in_text = facts.statements > 1 && runs_user_code_through_cursor(screening, facts);
     // Sync commits an implicit transaction, but is not a statement that could be refused.
     let at_sync = replies.awaits_sync
@@ -130,16 +119,6 @@ pub(crate) fn refuse_change_before_deferred_code(
             "send the statements one at a time, and Sync after each",
         )
     })
-}
-
-/// Returns true if a statement changes name resolution in another way than by DDL.
-fn may_change_search_path(facts: &StatementFacts) -> bool {
-    use StatementKind as K;
-    let is_ddl =
-        |kind: &K| matches!(kind, K::Create | K::Alter | K::AlterNew | K::Drop | K::Maintenance);
-
-    facts.session.contains(&SessionEffect::Names)
-        && (!facts.settings.is_empty() || !facts.kinds.iter().any(is_ddl))
 }
 
 /// Returns true if a statement runs user-defined functions through a cursor.

@@ -11,7 +11,7 @@ use crate::session::admission::AdmissionOutcome;
 use crate::session::freshness::probe::DecisionReadiness;
 use crate::session::handlers::bound_settings;
 use crate::session::handlers::deferred_execution::{
-    portal_resolves_names_at_run_time, refuse_change_before_deferred_code,
+    portal_resolves_names_at_run_time, refuse_redefinition_under_cursor,
 };
 use crate::session::limits::metering::{is_exposed_to_ddl_race, why_limits_unenforceable};
 use crate::session::limits::row_counts;
@@ -88,7 +88,7 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
             let what = "names, definitions or rules changed between Bind and Execute";
             return Some(Err(session.gate.refuse(sqlstate::REFUSED, what, "bind again")));
         };
-        if let Some(refused) = refuse_change_before_deferred_code(
+        if let Some(refused) = refuse_redefinition_under_cursor(
             &mut session.gate,
             &decision.facts,
             &session.protocol.replies,

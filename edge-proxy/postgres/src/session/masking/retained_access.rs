@@ -29,8 +29,6 @@ pub(crate) struct RetainedData {
     stored: BTreeMap<(u32, i16), RetainedColumn>,
     /// The stamp at which `stored` was last checked.
     checked_version: DecisionVersion,
-    /// True if the transaction may have queued a deferred trigger that uses the session's search path.
-    pub(crate) has_deferred_trigger: bool,
 }
 
 #[derive(Debug)]
@@ -110,7 +108,6 @@ impl RetainedData {
 
     /// Drops all cursors except those WITH HOLD at the end of a transaction.
     pub(crate) fn end_transaction(&mut self) {
-        self.has_deferred_trigger = false;
         if !self.cursors.is_empty() {
             self.cursors.retain(|_, opened| {
                 opened.retain(|cursor| cursor.with_hold);
@@ -170,10 +167,6 @@ impl ScreeningState {
         freshness: &FreshnessTracker,
     ) {
         let facts = &decision.facts;
-        if facts.session.contains(&SessionEffect::DeferredTrigger) {
-            self.ensure_retained_data().has_deferred_trigger = true;
-        }
-
         for cursor in &facts.cursors {
             let CursorUse::Declare { name, hold } = cursor else { continue };
             let opened = OpenCursor {
