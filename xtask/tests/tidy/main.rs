@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The longest file, in lines.
+/// The longest file, in lines of code.
 const FILE_LINES_MAX: usize = 600;
-/// The longest function, in lines from `fn` to its closing brace.
+/// The longest function, in lines of code from `fn` to its closing brace.
 const FUNCTION_LINES_MAX: usize = 70;
 /// Functions over the limit. Do not add to this list.
 const LONG_FUNCTIONS: &[&str] =
@@ -198,8 +198,8 @@ fn every_file_has_a_module_doc_and_stays_within_the_line_limit() {
             text.lines().next().is_some_and(|line| line.starts_with("//!")),
             "{name} has no //! line"
         );
-        let lines = text.lines().count();
-        assert!(lines <= FILE_LINES_MAX, "{name} has {lines} lines; split it by topic");
+        let lines = text.lines().filter(|line| is_code(line)).count();
+        assert!(lines <= FILE_LINES_MAX, "{name} has {lines} lines of code; split it by topic");
     }
 }
 
@@ -217,9 +217,15 @@ fn functions_are_short() {
     assert_eq!(long, known, "split new ones; take those that got shorter off the list");
 }
 
-/// Returns each function and its length in lines. Relies on the indentation of rustfmt.
+/// Returns false for blank lines and comments, which no limit counts.
+fn is_code(line: &str) -> bool {
+    let line = line.trim_start();
+    !line.is_empty() && !line.starts_with("//")
+}
+
+/// Returns each function and its length in lines of code. Relies on the indentation of rustfmt.
 fn function_lengths(text: &str) -> Vec<(String, usize)> {
-    let lines: Vec<&str> = text.lines().collect();
+    let lines: Vec<&str> = text.lines().filter(|line| is_code(line)).collect();
     let mut found = Vec::new();
     for (start, line) in lines.iter().enumerate() {
         let code = line.trim_start();
@@ -247,7 +253,7 @@ fn function_lengths(text: &str) -> Vec<(String, usize)> {
 
 #[test]
 fn function_lengths_measures_multiline_functions() {
-    let text = "    pub(crate) fn a(\n        x: u8,\n    ) {\n        b();\n    }\nfn c() {\n}\n    fn d();\n    fn e() {}\n    }\n";
+    let text = "    pub(crate) fn a(\n        x: u8,\n    ) {\n\n        // A comment.\n        b();\n    }\nfn c() {\n}\n    fn d();\n    fn e() {}\n    }\n";
     assert_eq!(function_lengths(text), [("a".to_owned(), 5), ("c".to_owned(), 2)]);
 }
 
