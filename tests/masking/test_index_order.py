@@ -49,7 +49,7 @@ def test_a_write_that_reaches_such_an_index_indirectly_is_held(dev, name, defini
     deny(dev, held)
 
 
-@pytest.mark.parametrize("name, query", [("plain", "SELECT * FROM {}"), ("sorted", "SELECT id FROM {} ORDER BY ssn")], ids=["plain", "sorted"])
+@pytest.mark.parametrize("name, query", [("plain", "SELECT * FROM {}"), ("sorted", "SELECT a FROM {} t (a, b, c) ORDER BY c")], ids=["plain", "sorted"])
 def test_a_write_to_a_column_that_a_materialized_view_reads_is_held(dev, name, query):
     table = f"viewed_{name}"
     create(dev, table, f"CREATE TABLE {table} (id int PRIMARY KEY, n int, ssn text)", f"INSERT INTO {table} SELECT id, 0, ssn FROM customers")

@@ -422,6 +422,18 @@ def test_a_deferred_trigger_that_a_later_search_path_could_redirect_is_not_taken
 
 
 @postgresql_only
+def test_a_trigger_with_a_quoted_ambiguous_name_or_with_dblink_is_not_taken_as_measured(shop):
+    shop.direct('CREATE SCHEMA elsewhere; CREATE TABLE "Change Log" (n int); CREATE TABLE elsewhere."Change Log" (n int)')
+    bodies = {'INSERT INTO"Change Log" VALUES (1)': True, 'INSERT INTO public."Change Log" VALUES (1)': False,
+              "IF false THEN PERFORM dblink_exec('far', 'DELETE FROM orders'); END IF": True}
+
+    for body, is_refused in bodies.items():
+        table = shop.create_table(1)
+        add_trigger(shop, table, body, "INITIALLY DEFERRED" if "Log" in body else "")
+        assert ("cannot count" in shop.connect("AGENT").run(f"UPDATE {table} SET n = 2 WHERE id = 1").error) == is_refused, body
+
+
+@postgresql_only
 def test_the_error_of_a_deferred_trigger_quotes_no_masked_value(shop):
     shop.direct("CREATE TABLE accounts AS SELECT id, 0 AS n, ssn FROM customers")
     add_trigger(shop, "accounts", "RAISE 'bad account %', NEW.ssn", "INITIALLY DEFERRED")

@@ -1,6 +1,5 @@
 //! Finds writes that would show a masked principal how a value compares with the masked values of other rows (E3).
 
-use writ_model::catalog::FIRST_USER_OID;
 use writ_model::mask::UNCLASSIFIED;
 use writ_model::{
     Catalog, Column, ColumnMasks, Relation, RelationKind, RelationUse, StatementFacts,
@@ -118,14 +117,16 @@ fn reaches_materialized_view(
     materialized_views(catalog).any(|view| {
         let Some(definition) = view.definition.as_deref() else { return true };
         let reached = find_dependencies(&[definition], &StatementFacts::default(), catalog, names);
-        let inner = reached.relations.values().filter_map(|it| it.definition.as_deref());
+        if !reached.relations.contains_key(&table.oid) {
+            return false;
+        }
 
-        // A whole row is printed as `table.*`, and a function can read any column.
-        let reads_written =
-            |text: &str| text.contains(".*") || written.iter().any(|it| text.contains(&it.name));
-        reached.relations.contains_key(&table.oid)
-            && (reached.functions.keys().any(|oid| *oid >= FIRST_USER_OID)
-                || inner.chain([definition]).any(reads_written))
+        let analysis = crate::analyze(definition, catalog, names);
+        let facts = analysis.facts();
+        let mut reads = facts.reads.iter().filter(|it| it.oid == table.oid);
+        // A function can read any column.
+        facts.may_run_user_code()
+            || reads.any(|read| written.iter().any(|it| read.columns.contains(&it.name)))
     })
 }
 

@@ -272,6 +272,8 @@ fn collect_effects<'c>(
             return None;
         }
 
+        // dblink writes on a connection of its own, which commits by itself.
+        effects.is_unmeasurable |= text.to_lowercase().contains("dblink");
         // The client can change the search path before the commit.
         effects.is_unmeasurable |= is_deferrable
             && !has_own_search_path(catalog, function.oid)
@@ -362,22 +364,41 @@ pub(crate) fn analyze_body(
     is_known.then(|| walk.into_facts())
 }
 
-/// Returns true if an unqualified word of a body could name another table or function under another search path.
+/// Returns true if an unqualified name in a body could mean another table, function or operator under another search path.
 fn depends_on_search_path(text: &str, catalog: &Catalog, names: &NameContext) -> bool {
-    let path: BTreeSet<&str> = names.effective_path().collect();
-    let is_ambiguous = |schemas: BTreeSet<&str>| schemas.len() > 1 || !schemas.is_subset(&path);
-    let is_ambiguous_name = |name: &str| {
-        let relations =
-            catalog.relations_named(name).filter(|it| it.schema != "information_schema");
-        let functions =
-            catalog.functions_named(name).filter(|it| it.schema != "information_schema");
-        is_ambiguous(relations.map(|it| it.schema.as_str()).collect())
-            || is_ambiguous(functions.map(|it| it.schema.as_str()).collect())
-    };
+    let is_volatile =
+        |oid| catalog.function_by_oid(oid).is_none_or(|it| it.volatility == Volatility::Volatile);
+    let relations = catalog.relations().iter().map(|it| (&it.name, &it.schema));
+    let functions = catalog.functions().iter().map(|it| (&it.name, &it.schema));
+    let operators = catalog.implicit_code().operators.iter().filter(|it| is_volatile(it.function));
 
-    let chains = text.split(|it: char| !it.is_alphanumeric() && !"_$.\"".contains(it));
-    let mut words = chains.filter(|it| !it.contains('.')).map(|it| it.trim_matches('"'));
-    words.any(|word| is_ambiguous_name(word) || is_ambiguous_name(&word.to_lowercase()))
+    let mut schemas_by_name: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for (name, schema) in
+        relations.chain(functions).chain(operators.map(|it| (&it.name, &it.schema)))
+    {
+        if schema != "information_schema" {
+            schemas_by_name.entry(name).or_default().insert(schema);
+        }
+    }
+
+    let path: BTreeSet<&str> = names.effective_path().collect();
+    let text = text.to_lowercase().replace("\"\"", "\"");
+    let mut ambiguous =
+        schemas_by_name.iter().filter(|(_, it)| it.len() > 1 || !it.is_subset(&path));
+    text.contains("u&\"")
+        || ambiguous.any(|(name, _)| has_unqualified_name(&text, &name.to_lowercase()))
+}
+
+/// Returns true if `name` occurs in `text` as a whole, and not after a dot.
+fn has_unqualified_name(text: &str, name: &str) -> bool {
+    let is_letter = |it: char| it.is_alphanumeric() || it == '_';
+    text.match_indices(name).any(|(at, _)| {
+        let before = text.get(..at).unwrap_or_default();
+        let after = text.get(at + name.len()..).unwrap_or_default();
+        let is_part_of_word = (name.starts_with(is_letter) && before.ends_with(is_letter))
+            || (name.ends_with(is_letter) && after.starts_with(is_letter));
+        !is_part_of_word && !before.trim_end_matches('"').ends_with('.')
+    })
 }
 
 /// Guesses the writes of a body from its words.

@@ -64,7 +64,7 @@ const SQLSTATES_WITHOUT_VALUES: [&[u8]; 24] = [
 ];
 
 /// The SQLSTATEs of that list whose messages quote a name. Stored code can compute a name from a value.
-const SQLSTATES_WITH_NAMES: [&[u8]; 6] = [b"00", b"01", b"24", b"26", b"34", b"42701"];
+const SQLSTATES_WITH_NAMES: [&[u8]; 7] = [b"00", b"01", b"08", b"24", b"26", b"34", b"42701"];
 
 /// Returns true if the server itself raised a message inside stored code, which works on real values.
 fn is_server_message_of_stored_code(body: &[u8]) -> bool {
@@ -214,16 +214,17 @@ pub(crate) fn redact_diagnostic_fields(
         return None;
     }
     let hidden = gate.redaction_rules()?;
+    let is_of_server = is_server_message_of_stored_code(body) && !field(b'C').starts_with(b"P0");
     let (mut rest, mut out, mut changed) = (body, Vec::with_capacity(body.len()), false);
     while let Some([code]) = frame::take_array(&mut rest) {
         let Some(value) = frame::take_cstr(&mut rest).filter(|_| code != 0) else { break };
         let seen = match code {
             // The detail of a violated constraint has the row that the code built.
-            b'D' if is_server_message_of_stored_code(body) && field(b'C').starts_with(b"23") => {
+            b'D' if is_of_server && field(b'C').starts_with(b"23") => {
                 Some(REDACTION_MARKER.as_bytes().to_vec())
             }
             // Dynamic SQL can also have a value in a name.
-            b'W' | b'q' if has_dynamic_sql(field(b'W')) => {
+            b'W' | b'q' if has_dynamic_sql(field(b'W')) || is_of_server => {
                 rewrite_in_client_encoding(protocol, value, |text| Some(keep_function_lines(text)))
             }
             // Code can also put arbitrary text in the name fields.
