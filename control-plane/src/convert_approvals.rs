@@ -3,11 +3,10 @@
 use tonic::Status;
 use writ_control_core::{
     Approval, ApprovalRequest, ApprovalStatus, ConfigChange, ControlState, RequestDelegation,
-    TouchedColumn, Vote, Waiter,
+    RequestSubject, TouchedColumn, Vote, Waiter,
 };
 use writ_model::approval::deployment::{DeploymentRun, RequestedDeployment};
 use writ_model::approval::template::Template;
-use writ_model::pre_approval::{DigestList, PreApproval};
 use writ_model::{DurationMs, EnvironmentName, Epoch, JointDigest};
 use writ_proto::v1;
 
@@ -20,22 +19,19 @@ const LISTED_TEXT_BYTES_MAX: usize = 1_024;
 /// Maximum number of touched columns per approval in a listing.
 const LISTED_COLUMNS_MAX: usize = 20;
 
-/// Parses the digests of a pre-approval. Returns `None` for an ordinary request, whose statement is
-/// held until it is approved.
-fn parse_pre_approval(
-    statements: &[u8],
-    dependencies: &[u8],
-) -> Result<Option<Box<PreApproval>>, Status> {
-    let digests = |name: &str, bytes: &[u8]| {
-        DigestList::from_bytes(bytes)
-            .ok_or_else(|| invalid_argument(format!("{name} must consist of 32-byte digests")))
-    };
-    if statements.is_empty() {
-        return Ok(None);
+/// Returns the subject of an edge's request.
+fn parse_subject(wire: &v1::ApprovalRequest) -> Result<RequestSubject, Status> {
+    if let Some(access) = wire.access.clone() {
+        return to_model(access).map(RequestSubject::Access);
     }
-    let (statements, dependencies) =
-        (digests("statements", statements)?, digests("footing", dependencies)?);
-    Ok(Some(Box::new(PreApproval { statements, dependencies })))
+    if let Some(template) = wire.template.clone() {
+        return to_model(template).map(|it| RequestSubject::Template(Box::new(it)));
+    }
+    if !wire.script_json.is_empty() {
+        let script = wire.script().ok_or_else(|| invalid_argument("script_json is not valid"))?;
+        return Ok(RequestSubject::Script(script));
+    }
+    Ok(RequestSubject::Statement { cannot_wait: wire.cannot_wait })
 }
 
 // The value is between 0 and 2^53, so no bit is lost.
@@ -56,6 +52,7 @@ fn parse_touched_column(wire: v1::TouchedColumn) -> TouchedColumn {
 
 /// Converts a request from an edge.
 pub(crate) fn parse_approval_request(wire: v1::ApprovalRequest) -> Result<ApprovalRequest, Status> {
+    let subject = parse_subject(&wire)?;
     let impact = wire.impact().map(Box::new);
     let delegation = (!wire.delegation.is_empty())
         .then(|| parse_id("delegation", &wire.delegation))
@@ -83,7 +80,7 @@ pub(crate) fn parse_approval_request(wire: v1::ApprovalRequest) -> Result<Approv
         epoch: Epoch(wire.epoch),
         binding_digest: parse_digest(&wire.binding_digest)?,
         merge_digest: parse_joint_digest(&wire.joint_digest)?,
-        pre_approval: parse_pre_approval(&wire.statement_digests, &wire.dependency_digests)?,
+        subject,
         step_up: wire.step_up,
         table_rows: wire.table_rows,
         objects: wire.objects,
@@ -91,10 +88,6 @@ pub(crate) fn parse_approval_request(wire: v1::ApprovalRequest) -> Result<Approv
         delegation: delegation.map(|id| RequestDelegation { id, purpose: wire.purpose }),
         earlier_steps: wire.earlier_steps.into_iter().map(to_model).collect::<Result<_, _>>()?,
         impact,
-        template: wire.template.map(to_model).transpose()?.map(Box::new),
-        access: wire.access.map(to_model).transpose()?,
-        config: None,
-        deployment: None,
         ticket_patterns: wire.ticket_patterns,
         ticket: None,
         approve_in_slack: wire.approve_in_slack,
@@ -138,12 +131,9 @@ fn request_to_proto(request: &ApprovalRequest) -> v1::ApprovalRequest {
         epoch: request.epoch.0,
         binding_digest: request.binding_digest.0.to_vec(),
         joint_digest: request.merge_digest.map(|digest| digest.0.to_vec()).unwrap_or_default(),
-        // Approvers read the SQL. Edges receive the digests separately.
-        statement_digests: Vec::new(),
-        dependency_digests: Vec::new(),
-        change_id: String::new(),
-        position: 0,
-        following_statements: 0,
+        cannot_wait: request.subject == RequestSubject::RETRIED_STATEMENT,
+        script_json: json_or_empty(request.script()),
+        claimed_approval: String::new(),
         step_up: request.step_up,
         table_rows: request.table_rows,
         objects: request.objects.clone(),
@@ -155,26 +145,24 @@ fn request_to_proto(request: &ApprovalRequest) -> v1::ApprovalRequest {
         ticket_patterns: request.ticket_patterns.clone(),
         ticket: request.ticket.clone().unwrap_or_default(),
         approve_in_slack: request.approve_in_slack,
-        template: request.template.as_deref().map(Into::into),
-        access: request.access.as_ref().map(Into::into),
+        template: request.template().map(Into::into),
+        access: request.access().map(Into::into),
         deployment_json: json_or_empty(
             request
-                .deployment
-                .as_deref()
+                .deployment()
                 .map(|it| RequestedDeployment { plan: String::new(), ..it.clone() }),
         ),
         config: request
-            .config
-            .as_ref()
+            .config()
             .map(|it| v1::ConfigChange { actions: it.actions.clone(), ..Default::default() }),
     }
 }
 
-/// Returns the approved changes and templates of one environment, as its edges receive them.
-pub(crate) fn approved_changes_to_proto(
+/// Returns the approved templates of one environment, as its edges receive them.
+pub(crate) fn approved_templates_to_proto(
     state: &ControlState,
     environment: &EnvironmentName,
-) -> v1::ApprovedChanges {
+) -> v1::ApprovedTemplates {
     let template = |(approval, template): (&Approval, &Template)| v1::ApprovedTemplate {
         id: approval.id.to_string(),
         database: approval.request.database.to_string(),
@@ -182,21 +170,8 @@ pub(crate) fn approved_changes_to_proto(
         template: Some(template.into()),
         usable_until_micros: approval.expires_at.0,
     };
-    v1::ApprovedChanges {
-        changes: state.approved_changes(environment).map(approved_change_to_proto).collect(),
+    v1::ApprovedTemplates {
         templates: state.approved_templates(environment).map(template).collect(),
-    }
-}
-
-fn approved_change_to_proto((approval, ahead): (&Approval, &PreApproval)) -> v1::ApprovedChange {
-    v1::ApprovedChange {
-        id: approval.id.to_string(),
-        principal: approval.request.principal.to_string(),
-        database: approval.request.database.to_string(),
-        statements: ahead.statements.to_bytes(),
-        footing: ahead.dependencies.to_bytes(),
-        used: approval.used_statement_positions().into_iter().collect(),
-        usable_until_micros: approval.expires_at.0,
     }
 }
 
@@ -252,6 +227,7 @@ pub(crate) fn approval_to_proto(approval: &Approval) -> v1::Approval {
         run_json: json_or_empty(
             approval.run.as_deref().map(|it| DeploymentRun { report: None, ..*it }),
         ),
+        script_run_json: json_or_empty(approval.script_run.as_ref()),
         ..v1::Approval::default()
     }
 }
@@ -303,10 +279,10 @@ pub(crate) fn approval_with_sessions_to_proto(approval: &Approval) -> v1::Approv
         requested_at_micros: seat.requested_at.0,
     });
     let wire = approval_to_proto(approval);
-    let config = approval.request.config.as_deref().map(|it| config_change_to_proto(approval, it));
+    let config = approval.request.config().map(|it| config_change_to_proto(approval, it));
     let request = wire.request.map(|it| v1::ApprovalRequest {
         config,
-        deployment_json: json_or_empty(approval.request.deployment.as_ref()),
+        deployment_json: json_or_empty(approval.request.deployment()),
         ..it.with_impact(approval.request.impact.as_deref())
     });
     v1::Approval {

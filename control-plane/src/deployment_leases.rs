@@ -59,7 +59,7 @@ impl DeploymentLeases {
         now: Timestamp,
     ) -> Vec<(ApprovalId, &'static str)> {
         let is_open = |it: &Approval| {
-            it.is_deploying() || (it.request.deployment.is_some() && it.status.can_expire())
+            it.is_deploying() || (it.request.deployment().is_some() && it.status.can_expire())
         };
         let mut heard = self.0.lock();
         heard.retain(|id, _| state.approvals.get(id).is_some_and(is_open));

@@ -17,6 +17,7 @@ pub mod mask_key;
 pub mod mcp;
 pub mod open_sessions;
 pub mod refusal;
+mod scripts;
 pub mod session;
 pub mod spool;
 mod start_error;

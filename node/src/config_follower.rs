@@ -61,7 +61,7 @@ pub enum NodeCommand {
     /// The budget usage that other edges counted.
     Usage(v1::UsageReport),
     /// The complete set of approved changes that may run now.
-    Changes(v1::ApprovedChanges),
+    Templates(v1::ApprovedTemplates),
     /// Claim a query from the console, and run it.
     OfferQuery(v1::QueryOffer),
 }
@@ -392,7 +392,7 @@ impl ConfigFollower {
             }
             Some(FromControl::EndSession(it)) => self.forward(NodeCommand::EndSession(it)).await,
             Some(FromControl::Drain(it)) => self.forward(NodeCommand::Drain(it)).await,
-            Some(FromControl::Changes(it)) => self.forward(NodeCommand::Changes(it)).await,
+            Some(FromControl::Templates(it)) => self.forward(NodeCommand::Templates(it)).await,
             Some(FromControl::Usage(it)) => self.forward(NodeCommand::Usage(it)).await,
             Some(FromControl::QueryOffer(it)) => self.forward(NodeCommand::OfferQuery(it)).await,
             Some(FromControl::Part(_)) | None => {

@@ -4,11 +4,12 @@ use writ_model::approval::access::{OBSERVE_GROUP, RequestedAccess, TemporaryMemb
 use writ_model::approval::deployment::{
     COMMAND_FAILED, COMMAND_SUCCEEDED, DeploymentRun, RequestedDeployment,
 };
+use writ_model::approval::digest_list::DigestList;
 use writ_model::approval::impact::Impact;
+use writ_model::approval::script::{Script, ScriptRun};
 use writ_model::approval::template::Template;
 use writ_model::facts::MYSQL_BUILT_IN_SCHEMA;
 use writ_model::ids::IdError;
-use writ_model::pre_approval::DigestList;
 use writ_model::{ApprovalStep, DurationMs, Timestamp};
 
 use crate::convert::{ConvertError, parse_id};
@@ -160,6 +161,18 @@ impl v1::ApprovalRequest {
         serde_json::from_str(&self.deployment_json).ok()
     }
 
+    /// Returns the terms of the script that the request is for, if any.
+    #[must_use]
+    pub fn script(&self) -> Option<Script> {
+        serde_json::from_str(&self.script_json).ok()
+    }
+
+    /// Returns true if no session waits for the request's approval.
+    #[must_use]
+    pub fn runs_later(&self) -> bool {
+        self.cannot_wait || self.template.is_some() || !self.script_json.is_empty()
+    }
+
     /// Returns the impact report, or `None` if there is none that this version can read.
     #[must_use]
     pub fn impact(&self) -> Option<Impact> {
@@ -236,6 +249,18 @@ impl v1::ApprovalRequest {
 }
 
 impl v1::Approval {
+    /// Returns the run of a script that has started.
+    #[must_use]
+    pub fn script_run(&self) -> Option<ScriptRun> {
+        serde_json::from_str(&self.script_run_json).ok()
+    }
+
+    /// Says what a script that has started has committed.
+    #[must_use]
+    pub fn script_outcome(&self) -> Option<String> {
+        Some(self.request.as_ref()?.script()?.describe_progress(self.script_run()?.progress))
+    }
+
     /// Returns the run of a deployment that has started.
     #[must_use]
     pub fn deployment_run(&self) -> Option<DeploymentRun> {

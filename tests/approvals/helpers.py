@@ -56,6 +56,30 @@ def create(dev, table, *statements):
     until("the edge to see the table", lambda: dev.psql("DEVELOPER", f"SELECT count(*) FROM {table}", check=False).returncode == 0, 60, 0.2)
 
 
+def script_command(dev, statements, *options, database="shop"):
+    """Returns the arguments with which `writ` requests these statements as a script."""
+    path = dev.work / f"script-{time.monotonic_ns()}.sql"
+    path.write_text("-- a change\n" + ";\n".join(statements) + ";\n", encoding="utf-8")
+    return "approvals", "request", "--file", path, "--database", database, *options
+
+
+def approved_script(dev, statements, *options, database="shop", approvers=("DBA1",)):
+    """Has the developer's script approved, and returns the id of its request."""
+    request = writ_json(dev, *script_command(dev, statements, *options, database=database), token="DEVELOPER")["id"]
+    for approver in approvers:
+        approve(dev, request, approver)
+    return request
+
+
+def run_script(dev, request, who="DEVELOPER"):
+    """Starts a script, and returns the command's JSON."""
+    done = dev.writ("approvals", "run", request, "--json", token=who, check=False)
+    assert done.stdout, done.stderr
+    result = json.loads(done.stdout)
+    assert (done.returncode == 0) == (result["status"] == "succeeded"), done
+    return result
+
+
 class Deployment:
     """A `writ migrate` process. `id` identifies its request, which an administrator approves unless `approver` is None."""
 

@@ -9,7 +9,7 @@ import pytest
 
 from testkit.dev import until
 
-from .helpers import approve, create, deny, psql, show, wait_for_edge, writ_json
+from .helpers import approve, approved_script, create, deny, psql, run_script, show, wait_for_edge
 
 STARTUP = [
     "SET DateStyle=ISO; SET client_min_messages=notice; "
@@ -24,18 +24,6 @@ def dev(new_dev):
     return new_dev().start()
 
 
-def delivered(dev, request, approver="DBA1"):
-    """Approves a request, and waits until the edge has it. The edge gets approvals and configurations in order."""
-    approve(dev, request, approver)
-    dev.writ("identities", "add", f"service:after-{request}", token="ADMIN")
-    wait_for_edge(dev)
-
-
-def approve_file(dev, statements):
-    (path := dev.work / "up.sql").write_text(";\n".join(statements), encoding="utf-8")
-    delivered(dev, writ_json(dev, "approvals", "request", "--file", path, "--database", "shop", token="DEVELOPER")["id"])
-
-
 def run_unheld(dev, *statements):
     """Runs the statements in one session, and fails at once if one is held."""
     with psycopg.connect(dev.url("DEVELOPER"), autocommit=True) as connection:
@@ -47,65 +35,49 @@ def run_unheld(dev, *statements):
 
 @pytest.mark.parametrize("settings", [STARTUP, ["SET DateStyle = 'ISO, DMY'", "SET app.tenant = 7"]], ids=["drivers", "own"])
 def test_a_held_transaction_runs_under_the_settings_that_were_approved(dev, settings):
-    work = "BEGIN", "UPDATE products SET stock = 1 WHERE id = 1", f"ALTER TABLE products ADD c{len(settings)} date", "COMMIT"
+    work = "BEGIN", "UPDATE products SET stock = 1 WHERE id = 1", f"UPDATE products SET stock = {len(settings)}", "COMMIT"
     attempt = lambda *more: re.search(r"once (apr-\w+) is approved", dev.psql("DEVELOPER", *settings, *more, *work, check=False).stderr)[1]
     request = attempt()
     assert attempt() == request
     assert re.search(f"{request}.* UPDATE products", dev.writ("approvals", "list", token="DBA1").stdout)
-    delivered(dev, request)
+    approve(dev, request)
     assert attempt("SET transform_null_equals = on") != request
     if settings != STARTUP:
         assert attempt("BEGIN", settings[-1], "ROLLBACK") != request
     run_unheld(dev, *settings, *work)
 
 
-def test_the_order_of_day_and_month_matters_only_for_an_ambiguous_date(dev):
-    file = ["ALTER TABLE products ADD made timestamptz DEFAULT now()", "ALTER TABLE products ADD due date DEFAULT '01/02/2027'"]
-    approve_file(dev, file)
-    with pytest.raises(psycopg.Error, match="not approved"):
-        run_unheld(dev, "SET DateStyle = 'ISO, DMY'", *file)
-    assert dev.direct("SELECT attname FROM pg_attribute WHERE attname IN ('made', 'due')") == "made"
-
-
-def approve_query_string(dev, text):
-    """Sends a query string that is split, and approves the request that it makes."""
-    delivered(dev, re.search(r"apr-\w+", dev.psql("DEVELOPER", text, check=False).stderr)[0])
-
-
-def test_concurrent_ddl_reveals_nothing_to_an_approved_ddl_batch(dev):
+def test_concurrent_ddl_reveals_nothing_to_an_approved_script(dev):
     create(dev, "raced", "CREATE TABLE raced AS SELECT ssn, 'x' AS kind FROM customers LIMIT 5")
     until("the classification", lambda: dev.psql("DEVELOPER", "SELECT kind FROM raced LIMIT 1") == "x")
-    text = "CREATE TABLE public.excuse (); SELECT pg_sleep(4); SELECT kind || '' FROM public.raced"
-    approve_query_string(dev, text)
+    request = approved_script(dev, ["CREATE TABLE public.excuse ()", "SELECT pg_sleep(4)", "SELECT kind || '' FROM public.raced"])
 
     with ThreadPoolExecutor(1) as threads:
-        run = threads.submit(dev.psql, "DEVELOPER", text, check=False)
+        run = threads.submit(run_script, dev, request)
         until("the statement", lambda: dev.direct("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'") == "1")
         dev.direct("ALTER TABLE raced RENAME kind TO was; ALTER TABLE raced RENAME ssn TO kind")
-        output = run.result().stdout + run.result().stderr
+        output = json.dumps(run.result())
     assert "CREATE TABLE" in output and dev.direct("SELECT kind FROM raced LIMIT 1") not in output, output
 
 
-@pytest.mark.parametrize("way", ["each", "transaction", "one_string"])
-def test_an_approved_file_runs_without_holds_however_it_is_batched(dev, way):
+@pytest.mark.parametrize("way", ["each", "transaction"])
+def test_a_long_migration_needs_one_approval_with_or_without_a_transaction(dev, way):
     create(dev, f"t_{way}", f"CREATE TABLE t_{way} AS SELECT n AS id, now() AS at FROM generate_series(1, 300000) n",
            f"CREATE UNIQUE INDEX key_{way} ON t_{way} (id)")
-    file = ["SET LOCAL lock_timeout = '30s'", f"DROP INDEX key_{way}", f"ALTER TABLE t_{way} ADD currency text", f"UPDATE t_{way} SET currency = 'EUR'",
+    file = ["SET lock_timeout = '30s'", f"DROP INDEX key_{way}", f"ALTER TABLE t_{way} ADD currency text", f"UPDATE t_{way} SET currency = 'EUR'",
             f"UPDATE t_{way} SET at = now() WHERE id < 5", f"ALTER TABLE t_{way} ADD CHECK (id > 0)", f"ALTER TABLE t_{way} ALTER currency SET NOT NULL",
             f"CREATE TABLE new_{way} (id serial)", f"ALTER TABLE new_{way} ADD PRIMARY KEY (id)", f"ALTER TABLE t_{way} RENAME TO old_{way}",
             f"ALTER TABLE old_{way} ADD last int"]
-    approve_file(dev, file)
-    framed = ["BEGIN", *file, "COMMIT"]
-    run_unheld(dev, *STARTUP, *{"each": file, "transaction": framed, "one_string": [";".join(framed)]}[way])
+    result = run_script(dev, approved_script(dev, file, *(["--no-transaction"] if way == "each" else [])))
+    assert result["status"] == "succeeded", result["outcome"]
     assert dev.direct(f"SELECT count(currency), count(last) FROM old_{way}") == "300000|0"
 
 
 def test_approved_ddl_with_a_trigger_and_a_query_is_not_reported_as_an_error(dev):
     create(dev, "stamped", "CREATE TABLE stamped AS SELECT 1 AS a, 2 AS b; CREATE FUNCTION stamp() RETURNS trigger LANGUAGE plpgsql AS "
            "$$ BEGIN PERFORM pg_sleep(1); RETURN NEW; END $$; CREATE TRIGGER stamp BEFORE UPDATE ON stamped FOR EACH ROW EXECUTE FUNCTION stamp()")
-    text = "UPDATE stamped SET a = b; SELECT b FROM stamped; ALTER TABLE stamped DROP b"
-    approve_query_string(dev, text)
-    assert dev.psql("DEVELOPER", text) == "UPDATE 1\n2\nALTER TABLE"
+    result = run_script(dev, approved_script(dev, ["UPDATE stamped SET a = b", "SELECT b FROM stamped", "ALTER TABLE stamped DROP b"]))
+    assert [it["command"] for it in result["statements"]] == ["UPDATE 1", "SELECT 1", "ALTER TABLE"] and result["status"] == "succeeded", result
 
 
 def test_a_slow_change_that_needs_no_approval_is_not_reported_as_an_error(dev):
@@ -163,11 +135,8 @@ def test_an_unverified_function_can_be_approved(dev):
     held = dev.hold(asking)
     approve(dev, held.id, "ADMIN")
     assert "3" in held.end()[0]
-    (path := dev.work / "call.sql").write_text(f"{query.replace('*', '/* writ:request-approval */ *')}; UPDATE products SET stock = 2 WHERE id = 2")
-    delivered(dev, writ_json(dev, "approvals", "request", "--file", path, "--database", "shop", token="DEVELOPER")["id"], "ADMIN")
-    with pytest.raises(psycopg.Error, match="not approved"):
-        run_unheld(dev, f"{asking}; {path.read_text()}")
-    run_unheld(dev, asking)
+    request = approved_script(dev, [query.replace("*", "/* writ:request-approval */ *"), "SELECT 1"], approvers=["ADMIN"])
+    assert run_script(dev, request)["statements"][0]["rows"] == [["1", "3"]]
 
     dev.as_superuser("CREATE FUNCTION on_ddl() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN EXECUTE 'SELECT 1'; END $$;"
                      "CREATE EVENT TRIGGER on_ddl ON ddl_command_end EXECUTE FUNCTION on_ddl()")

@@ -99,6 +99,24 @@ def test_a_held_delete_is_approved_and_finishes_in_place(dev, sign_in, database)
     assert dana.locator("#result td").inner_text() == "0"
 
 
+@pytest.mark.parametrize("database", ["shop", "shop-mysql"])
+def test_several_statements_are_one_request_that_its_requester_starts(dev, sign_in, database):
+    dana, dba = sign_in("DEVELOPER", f"/query?database=prod/{database}"), sign_in("DBA1", "/inbox")
+    assert "waiting for approval" in query(dana, f"UPDATE products SET stock = stock + 1 WHERE id > 1;\n{CUSTOMER}")
+    dana.get_by_role("link", name="Open the request").click()
+
+    dba.get_by_role("link", name="dana wants to run a script").click()
+    dba.get_by_role("button", name="Approve").click()
+    shows(dba, "The requester can now start the script")
+    assert dba.get_by_role("button", name="Run the script").count() == 0
+
+    dana.get_by_role("button", name="Run the script").click()
+    result = query_result(dana)
+    assert "The whole script was committed" in result and "UPDATE 119" in result and "***-**-****" in result
+    dana.get_by_role("link", name="Approval request").click()
+    shows(dana, "The whole script was committed")
+
+
 def test_policy_sees_the_channel_and_decides_an_export_as_one(dev, sign_in):
     dev.apply_policy('@id("test.no-export") @reason("no exports of orders")\n'
                      'forbid (principal, action == Action::"Export", resource == Table::"shop/public/orders");\n'
@@ -140,7 +158,7 @@ def test_an_export_has_no_formulas(sign_in):
 def test_statements_that_need_a_session_are_refused(sign_in):
     dana = sign_in("DEVELOPER", "/query")
     for sql, rule in [("BEGIN", "console.no-session-state"), ("SET timezone = 'UTC'", "console.no-session-state"),
-                      ("SELECT 1; SELECT 2", "console.one-statement"), ("COPY orders TO STDOUT", "console.no-copy")]:
+                      ("SELECT 1; SELECT 2", "needs an approval"), ("COPY orders TO STDOUT", "console.no-copy")]:
         assert rule in query(dana, sql), sql
     assert "1 row" in query(dana, "SHOW timezone")
 

@@ -1,10 +1,10 @@
 """An approval covers exactly what the approver saw.
 
-The tests change views, functions and policies while a statement waits, and approve migrations as a whole.
+The tests change views, functions and policies while a statement waits.
 """
 
-import json
 import os
+import re
 import threading
 import time
 
@@ -12,7 +12,6 @@ import psycopg
 import psycopg2
 import pytest
 
-from approvals.helpers import wait_for_edge
 from testkit.dev import SSN, until
 
 SMALL, BIG = "smoke_small", "smoke_big"
@@ -202,79 +201,24 @@ def test_approvers_see_the_values_of_a_bound_setting(dev):
     assert "TimeZone" in shown and "Asia/Kathmandu" in shown, shown
 
 
-def change_file(dev, *statements):
-    path = os.path.join(dev.dir, "change.sql")
-    with open(path, "w", encoding="utf-8") as file:
-        file.write("-- a migration\n" + ";\n".join(statements) + ";\n")
-    return path
-
-
-def approved_change(dev, *statements):
-    path = change_file(dev, *statements)
-    asked = dev.writ("approvals", "request", "--file", path, "--database", "shop", "--json", token="DEVELOPER")
-    request = json.loads(asked.stdout)["id"]
-    assert approve(dev, request).returncode == 0
-    wait_for_edge(dev)
-    return path, request
-
-
-def runs(dev, path, **more):
-    return dev.psql("DEVELOPER", check=False, args=("-f", path), **more)
-
-
-def test_a_migration_is_approved_as_a_whole(dev):
+def test_a_statement_that_cannot_wait_fails_with_its_request_and_then_passes_once(dev):
     tables(dev)
-    statements = ["CREATE TABLE smoke_new (id int PRIMARY KEY)", "ALTER TABLE smoke_new ADD COLUMN label text",
-                  f"ALTER TABLE {BIG} ADD COLUMN new_id int REFERENCES smoke_new (id)", f"UPDATE {BIG} SET new_id = NULL",
-                  f"ALTER TABLE {BIG} DROP COLUMN new_id", "DROP TABLE smoke_new"]
-    path, request = approved_change(dev, *statements)
-    done = runs(dev, path)
-    assert done.returncode == 0 and "NOTICE" not in done.stderr, done.stderr
-    shown = dev.writ("approvals", "show", request, token="DBA1").stdout
-    assert shown.count("used") == len(statements), f"one for each statement: {shown}"
-    asked = "SELECT DISTINCT decision FROM statements WHERE statement_text LIKE 'CALL writ.request_approval%DROP COLUMN new_id%'"
-    assert until("the record", lambda: dev.lake(asked)) == [{"decision": "hold"}], "who asks is refused nothing"
-    # Once: the next time it takes another approval, which is as good.
-    path, request = approved_change(dev, *statements)
-    done = runs(dev, path)
-    assert done.returncode == 0 and "NOTICE" not in done.stderr, done.stderr
-    held = dev.hold(f"UPDATE {BIG} SET id = id")
-    ends_unapproved_update(dev, held)
+    work = "BEGIN", f"UPDATE {SMALL} SET id = id WHERE id = 1", "DELETE FROM smoke_view", "COMMIT"
 
+    def attempt():
+        done = dev.psql("DEVELOPER", *work, check=False)
+        return done.returncode and re.search(r"42501.*request=(apr-\w+)", done.stderr, re.DOTALL)[1]
 
-def ends_unapproved_update(dev, held):
-    dev.writ("approvals", "deny", held.id, "--reason", "no", token="DBA2")
-    out, err = held.end()
-    assert "57014" in err and not out, (out, err)
-
-
-def test_a_migration_that_would_store_masks_is_refused(dev):
-    path = change_file(dev, "CREATE TABLE smoke_contacts (id bigint, phone text)",
-                       "INSERT INTO smoke_contacts SELECT id, phone FROM customers", "ALTER TABLE customers DROP COLUMN phone")
-    asked = dev.writ("approvals", "request", "--file", path, "--database", "shop", token="DEVELOPER", check=False)
-    assert asked.returncode == 1 and "statement 2" in asked.stderr and "masked" in asked.stderr, asked.stderr
-
-
-def test_an_approved_migration_is_held_again_after_its_view_is_replaced(dev):
-    tables(dev)
-    path, _ = approved_change(dev, "DELETE FROM smoke_view")
+    first = attempt()
+    assert approve(dev, first).returncode == 0
     dev.direct(view_over(BIG))
-    # The edge looks again before it refuses a name, and so knows the view.
+    # The edge reads the catalog before it refuses a name, and so knows the view.
     dev.psql("DEVELOPER", "SELECT FROM nothing_of_this_name", check=False)
-    held = dev.hold("DELETE FROM smoke_view")
-    ends_unapproved(dev, held)
-    assert rows(dev) == "1000", "what nobody approved was deleted"
+    second = attempt()
+    assert second != first and rows(dev) == "1000", "the first approval was for another view"
 
-
-def test_a_transaction_with_writes_is_refused_not_held_and_reruns_after_approval(dev):
-    tables(dev)
-    path = change_file(dev, "BEGIN", f"UPDATE {BIG} SET id = id WHERE id = 1", f"ALTER TABLE {BIG} ADD COLUMN later int", "COMMIT")
-    refused = runs(dev, path)
-    assert "42501" in refused.stderr and "request=apr-" in refused.stderr, refused.stderr
-    [waiting] = dev.pending()
-    assert f"ALTER TABLE {BIG}" in waiting["statement"]
-    assert approve(dev, waiting["id"]).returncode == 0
-    done = runs(dev, path)
-    assert done.returncode == 0, done.stderr
-    assert dev.direct(f"SELECT count(later) FROM {BIG}") == "0"
-    dev.direct(f"DROP TABLE {SMALL}, {BIG} CASCADE")
+    assert approve(dev, second).returncode == 0
+    assert attempt() == 0 and rows(dev) == "0"
+    third = attempt()
+    assert third not in (first, second)
+    dev.writ("approvals", "deny", third, "--reason", "no", token="DBA1")

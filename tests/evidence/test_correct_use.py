@@ -66,7 +66,7 @@ def run_statements_with_approvals(dev):
     (dev.work / "ahead.sql").write_text("UPDATE products SET note = 'new';")
     ahead = writ_json(dev, "approvals", "request", "--database", "shop", "--file", dev.work / "ahead.sql", token="DEVELOPER")
     approve(dev, ahead["id"])
-    dev.psql("DEVELOPER", "UPDATE products SET note = 'new'")
+    dev.writ("approvals", "run", ahead["id"], token="DEVELOPER")
 
     run = Deployment(dev, *psql("CREATE TABLE spare (id int)", "DROP TABLE spare", "ALTER TABLE orders ADD note text", "ALTER TABLE products DROP note"))
     approve(dev, run.request(1), "ADMIN")

@@ -89,26 +89,6 @@ def test_a_row_estimate_does_not_depend_on_masked_values(dev, computes_on_masks)
     assert estimates[0] is not None and estimates[0] == estimates[1], estimates
 
 
-def test_an_approved_statement_runs_once_however_the_file_is_split(dev):
-    # A write to a table with one row would need no approval.
-    define(dev, "once", "CREATE TABLE once AS SELECT 0 AS n FROM generate_series(1, 5)", "CREATE TABLE once_log (step int)")
-    first, second = "INSERT INTO once_log VALUES (1)", "UPDATE once SET n = n + 1"
-    path = os.path.join(dev.dir, "once.sql")
-    with open(path, "w", encoding="utf-8") as file:
-        file.write(f"{first};\n{second};\n")
-    request = as_json(dev, "approvals", "request", "--file", path, "--database", "shop", token="DEVELOPER")["id"]
-    dev.writ("approvals", "approve", request, token="DBA1")
-    ahead = connect(dev, "DEVELOPER")
-    assert rows(ahead, first) == []
-    dev.psql("DEVELOPER", f"{first}; {second}")
-    again = threading.Thread(target=rows, args=(ahead, second), daemon=True)
-    again.start()
-    until("the second run to wait", lambda: dev.pending() or not again.is_alive())
-    ahead.cancel()
-    again.join()
-    assert dev.psql("DIRECT", "SELECT DISTINCT n FROM once") == "1"
-
-
 def test_a_column_swap_during_a_result_is_detected_despite_a_slow_catalog_read(dev):
     define(dev, "swapped", "CREATE TABLE swapped AS SELECT loyalty_tier AS label, ssn FROM customers")
     session = connect(dev, "DEVELOPER")

@@ -8,7 +8,7 @@ import psycopg
 import psycopg2
 import pytest
 
-from approvals.helpers import approve, wait_for_edge
+from approvals.helpers import approve, approved_script, run_script, wait_for_edge
 from drivers.helpers import PROGRAMS
 from testkit import tools
 from testkit.dev import ON_MAIN_LOGIN, SSN, until
@@ -44,14 +44,6 @@ def approved(dev, work):
         running = pool.submit(work)
         approve(dev, until("a request", lambda: running.done() and running.result() or dev.pending())[0]["id"])
         return running.result(60)
-
-
-def approve_file(dev, text):
-    path = dev.work / "change.sql"
-    path.write_text(text, encoding="utf-8")
-    done = dev.writ("approvals", "request", "--database", "shop", "--file", path, token="DEVELOPER")
-    approve(dev, re.search(r"apr-\w+", done.stdout + done.stderr)[0])
-    return path
 
 
 def test_each_principal_gets_the_login_with_the_fewest_rights(dev):
@@ -203,37 +195,42 @@ def test_an_approved_statement_runs_on_the_main_login_and_the_session_keeps_its_
     assert dev.psql_lake(recorded.format("CREATE TABLE made")) == "shop_app"
 
 
-def test_a_transaction_moved_to_the_main_login_runs_only_the_approved_statement(dev):
-    dev.direct("CREATE TABLE moved (a int)")
-    with psycopg.connect(dev.url("DEVELOPER"), prepare_threshold=0) as connection:
-        until("the table", lambda: connection.rollback() or connection.execute("SELECT a FROM moved"), ignore=psycopg.Error)
-        connection.execute("SAVEPOINT before")
-        approved(dev, lambda: connection.execute("ALTER TABLE moved ADD b int"))
-        with pytest.raises(psycopg.errors.InsufficientPrivilege, match="is not part of it"):
-            connection.execute(WHO)
-        connection.execute("ROLLBACK TO before")
-        connection.commit()
+@pytest.mark.parametrize("way", ["transaction", "pipeline", "query_string"])
+def test_a_statement_that_needs_the_main_login_is_refused_inside_a_transaction(dev, way):
+    create, before = f"CREATE TABLE by_{way} (a int)", dev.pending()
+    with psycopg.connect(dev.url("DEVELOPER"), autocommit=way != "transaction") as connection:
+        with pytest.raises(psycopg.errors.InsufficientPrivilege, match="(?s)inside a transaction.*autocommit.*script.*writ migrate"):
+            if way == "pipeline":
+                with connection.pipeline():
+                    connection.execute("SELECT count(*) FROM orders")
+                    connection.execute(create)
+            else:
+                connection.execute(f"{create}; INSERT INTO by_{way} VALUES (1)" if way == "query_string" else create)
+        assert dev.pending() == before
+
+        connection.rollback()
+        connection.autocommit = True
+        approved(dev, lambda: connection.execute(create))
         assert connection.execute(WHO).fetchone() == ("shop_writer",)
-        assert [column.name for column in connection.execute("SELECT * FROM moved").description] == ["a"]
-        assert connection.execute("SELECT a FROM moved").fetchall() == []
 
 
-@pytest.mark.parametrize("end, after", [("COMMIT", "2s|0"), ("ROLLBACK", "1s|0")])
-def test_settings_follow_savepoints_and_transaction_end_across_a_login_switch(dev, end, after):
-    show = "SELECT current_setting('lock_timeout'), current_setting('vacuum_cost_delay')"
-    held = dev.hold("SET lock_timeout = '1s'", "PREPARE p AS SELECT 1", "BEGIN", "SELECT set_config('lock_timeout', '2s', false)",
-                    "SAVEPOINT s", "SET LOCAL vacuum_cost_delay = 7", "CREATE TABLE undone (a int)", "SHOW vacuum_cost_delay",
-                    "ROLLBACK TO s", "SHOW vacuum_cost_delay", "DEALLOCATE ALL", end, show, "PREPARE p AS SELECT 2")
-    approve(dev, held.id)
-    out, err = held.end()
-    assert out.splitlines()[-8:] == ["CREATE TABLE", "7ms", "ROLLBACK", "0", "DEALLOCATE ALL", end, after, "PREPARE"], (out, err)
+def test_the_main_login_runs_nothing_else_in_the_pipeline_of_an_approved_statement(dev):
+    with psycopg.connect(dev.url("DEVELOPER"), autocommit=True) as connection:
+        def work():
+            with connection.pipeline():
+                connection.execute("CREATE TABLE piped (a int)")
+                connection.execute(WHO)
+
+        with pytest.raises(psycopg.errors.InsufficientPrivilege, match="is not part of it"):
+            approved(dev, work)
+        assert connection.execute(WHO).fetchone() == ("shop_writer",)
 
 
-def test_an_unreplayable_transaction_cannot_switch_login_and_the_session_survives(dev):
-    done = dev.psql("DEVELOPER", "BEGIN", "SAVEPOINT s", "RELEASE other", "ROLLBACK TO s", "CREATE TABLE never (a int)", "ROLLBACK", WHO,
-                    check=False, stop=False)
-    assert "outside this transaction" in done.stderr and done.stdout.endswith("shop_writer\n"), done
-    assert "outside this transaction" in error(dev, "BEGIN", "SELECT set_config('my.role', current_user, true)", "CREATE TABLE never (a int)")
+def test_a_script_keeps_its_temporary_tables_on_the_main_login(dev):
+    request = approved_script(dev, ["CREATE TEMP TABLE staged AS SELECT current_user::text AS who", "CREATE TABLE filed (who text)",
+                                    "INSERT INTO filed (who) SELECT who FROM staged"])
+    assert run_script(dev, request)["status"] == "succeeded"
+    assert dev.direct("TABLE filed") == "shop_app"
 
 
 def test_an_index_of_a_temporary_table_needs_no_approval_and_hides_no_permanent_index(dev):
@@ -242,38 +239,10 @@ def test_an_index_of_a_temporary_table_needs_no_approval_and_hides_no_permanent_
     assert dev.psql("DEVELOPER", *temporary, "ALTER INDEX by_status RENAME TO by_a", "DROP INDEX by_a").endswith("DROP INDEX")
     # The second statement means the permanent index, which the administrator's login could drop.
     for drops in ("DROP INDEX by_status; DROP INDEX by_status", "DROP TABLE scratch; DROP INDEX by_status"):
-        request = re.search(r"apr-\w+", error(dev, *temporary, drops, who="ADMIN"))[0]
-        dev.writ("approvals", "deny", request, "--reason", "a test", token="DBA1")
+        held = dev.hold(*temporary, drops, who="ADMIN")
+        dev.writ("approvals", "deny", held.id, "--reason", "a test", token="DBA1")
+        assert "denied" in held.end()[1]
     dev.direct("DROP INDEX by_status")
-
-
-def test_a_transaction_with_earlier_work_is_approved_and_run_again_as_a_whole(dev):
-    dev.direct("CREATE TABLE steps (who name DEFAULT current_user, n int)")
-    until("the grants", lambda: can_read(dev, "steps", "n"))
-    transaction = ["BEGIN", "INSERT INTO steps (n) VALUES (1)", "SELECT count(*) FROM steps", "ALTER TABLE steps ADD m int", "COMMIT"]
-    refused = error(dev, *transaction)
-    request = re.search(r"apr-\w+", refused)[0]
-    assert "INSERT INTO steps" in dev.writ("approvals", "show", request, token="DBA1").stdout
-    approve(dev, request)
-    wait_for_edge(dev)
-    assert dev.psql("DEVELOPER", *transaction, WHO).endswith("COMMIT\nshop_writer")
-    assert dev.direct("TABLE steps") == "shop_app|1|"
-
-
-@pytest.mark.parametrize("options", [[], ["--single-transaction"]])
-def test_an_approved_file_runs_wholly_on_the_main_login(dev, options):
-    table = f"filed_{len(options)}"
-    path = approve_file(dev, f"""
-        SET lock_timeout = '7s';
-        CREATE TEMP TABLE staged AS SELECT current_user::text AS who;
-        CREATE TABLE {table} (who text);
-        SELECT 'checked by ' || current_user;
-        INSERT INTO {table} (who) SELECT who FROM staged;
-    """)
-    wait_for_edge(dev)
-    out = dev.psql("DEVELOPER", args=[*options, "-f", path, "-c", "SHOW lock_timeout"])
-    assert "checked by shop_app" in out and out.endswith("7s"), out
-    assert dev.direct(f"SELECT who FROM {table}") == "shop_app"
 
 
 def test_a_temporary_table_is_never_taken_for_the_permanent_one_on_the_other_login(dev):

@@ -122,9 +122,8 @@ def connecting(page, site):
     page.run(dana, "cp ")
     assert "***@" in dana.output(page.take("PGPASSWORD")[0] + "\n" + page.take("sslrootcert", {"7401": site.block + 1})[0], query)
     dana.write("migration.sql", "ALTER TABLE products ADD COLUMN weight int;\n")
-    with held(dana, *page.take("approvals request")) as request:
+    with held(dana, *page.take("approvals request"), ["ALTER TABLE"]) as request:
         site("dora").output(f"writ approvals approve {request}")
-    assert "ALTER TABLE" in dana.output("writ connect shop -- -f migration.sql")
 
 
 def database_roles(page, site):

@@ -20,7 +20,7 @@ pub(crate) enum ApprovalsCommand {
         #[arg(long, env = "WRIT_LAKE", value_name = "HOST:PORT")]
         lake: Option<String>,
     },
-    /// Request approval for a SQL script, such as a migration, before running it
+    /// Request one approval for a SQL script, which Writ then runs for you
     Request {
         /// File with the SQL, exactly as it will run
         #[arg(long, value_name = "FILE")]
@@ -31,9 +31,20 @@ pub(crate) enum ApprovalsCommand {
         /// Address of an edge that serves the database [default: ask the control plane]
         #[arg(long, env = "WRIT_EDGE", value_name = "HOST:PORT")]
         edge: Option<String>,
-        /// Wait for the decision; exit with 0 if approved, 1 if not
+        /// Commit each statement by itself, as CONCURRENTLY and MySQL's DDL require
+        #[arg(long)]
+        no_transaction: bool,
+        /// Wait for the decision, and run the script once it is approved
         #[arg(long)]
         wait: bool,
+    },
+    /// Run a script that you requested, and that is now approved
+    Run {
+        /// Request ID, as shown by `writ approvals request`
+        id: String,
+        /// Address of an edge that serves the database [default: ask the control plane]
+        #[arg(long, env = "WRIT_EDGE", value_name = "HOST:PORT")]
+        edge: Option<String>,
     },
     /// Approve a request, so that each waiting session runs its statement once
     Approve {

@@ -237,20 +237,32 @@ pub(crate) async fn connect_to_edge(
     edge: &str,
     database: &str,
 ) -> Result<tokio_postgres::Client> {
-    let (host, port) = split_edge_address(edge)?;
     let password = crate::token_exchange::for_database(settings, database).await?;
     if password.engine.is_some_and(|it| !it.is_postgresql()) {
         return Err(postgres_only_error(database));
     }
-    let target = crate::pg_client::PgTarget {
+    crate::pg_client::connect(
+        &edge_target(settings, edge, &password)?,
+        writ_node::peer::PeerRole::Edge,
+    )
+    .await
+}
+
+/// Returns the settings with which `login` connects to the PostgreSQL port of `edge`.
+pub(crate) fn edge_target(
+    settings: &ClientSettings,
+    edge: &str,
+    login: &crate::token_exchange::ServiceCredentials,
+) -> Result<crate::pg_client::PgTarget> {
+    let (host, port) = split_edge_address(edge)?;
+    Ok(crate::pg_client::PgTarget {
         host: host.to_owned(),
         port,
-        user: name_without_kind(&password.principal).to_owned(),
-        password: password.token.clone(),
-        dbname: password.database,
+        user: name_without_kind(&login.principal).to_owned(),
+        password: login.token.clone(),
+        dbname: login.database.clone(),
         ca: Some(settings.ca_path()?.into()),
-    };
-    crate::pg_client::connect(&target, writ_node::peer::PeerRole::Edge).await
+    })
 }
 
 /// Returns the error for a command that was given a MySQL database.

@@ -39,6 +39,8 @@ const SCHEMA_TIMEOUT: Duration = Duration::from_secs(12);
 pub(crate) enum ResultData {
     Rows(Arc<Vec<v1::QueryRow>>),
     Csv(Bytes),
+    /// The statements of a script that have run.
+    Steps(Arc<Vec<v1::ScriptStep>>),
 }
 
 /// The state of a run.
@@ -48,6 +50,8 @@ pub(crate) struct RunState {
     pub(crate) session: String,
     /// The id of its approval request, if it was held.
     pub(crate) request: Option<String>,
+    /// True if the run has only made that request, because it has several statements.
+    pub(crate) is_script_request: bool,
     /// The end time in microseconds, and the result without its rows.
     pub(crate) outcome: Option<(i64, Result<v1::QueryResult, v1::QueryError>)>,
     pub(crate) row_count: usize,
@@ -62,6 +66,8 @@ pub(crate) struct QueryRun {
     pub(crate) id: String,
     pub(crate) database: DatabaseRef,
     pub(crate) statement: v1::QueryStatement,
+    /// The approval under which the SQL runs as a script.
+    pub(crate) script: Option<String>,
     pub(crate) started_at: i64,
     /// The user's groups at the start.
     groups: BTreeSet<String>,
@@ -189,6 +195,30 @@ pub(crate) fn start_run(
     (database, address): (DatabaseRef, SocketAddr),
     statement: v1::QueryStatement,
 ) -> PageResult<String> {
+    start_work(user, nonce, database, address, statement.clone(), Work::Statement(statement))
+}
+
+/// Like [`start_run`], for an approved script.
+pub(crate) fn start_script(
+    user: &SignedInUser,
+    nonce: &str,
+    database: DatabaseRef,
+    address: SocketAddr,
+    script: v1::QueryScript,
+) -> PageResult<String> {
+    let statement = v1::QueryStatement { sql: script.sql.clone(), is_export: false };
+    start_work(user, nonce, database, address, statement, Work::Script(script))
+}
+
+/// `statement` is the form in which the history shows `work`.
+fn start_work(
+    user: &SignedInUser,
+    nonce: &str,
+    database: DatabaseRef,
+    address: SocketAddr,
+    statement: v1::QueryStatement,
+    work: Work,
+) -> PageResult<String> {
     if statement.sql.trim().is_empty() || statement.sql.contains('\0') {
         return Err(PageError::invalid("Enter a statement. It must not contain a NUL character."));
     }
@@ -204,8 +234,11 @@ pub(crate) fn start_run(
         return Ok(hex::encode(key));
     }
     let (state, cancelled) = (watch::Sender::default(), CancellationToken::new());
-    let request =
-        query_request(&user.console, (&database, address), Work::Statement(statement.clone()));
+    let script = match &work {
+        Work::Script(script) => Some(script.approval.clone()),
+        Work::Statement(_) | Work::Schema(_) => None,
+    };
+    let request = query_request(&user.console, (&database, address), work);
     let (mut client, clock) = (user.console_client(), Arc::clone(&user.console.ports.clock));
     let (memory, is_export) = (Arc::clone(&user.console.result_memory), statement.is_export);
     let (own_state, requests) = (state.clone(), request_stream(request, cancelled.clone()));
@@ -213,8 +246,10 @@ pub(crate) fn start_run(
     // The task has no reference to the session, so that it ends with the session.
     let task = tokio::spawn(async move {
         let _end_call = ended.drop_guard();
-        let outcome = follow_updates(client.run_query(requests).await, &own_state).await;
-        store_outcome(&own_state, (clock().0, outcome), is_export, (&memory, &principal));
+        let mut steps = Vec::new();
+        let outcome =
+            follow_updates(client.run_query(requests).await, &own_state, &mut steps).await;
+        store_outcome(&own_state, (clock().0, outcome), is_export, steps, (&memory, &principal));
         tokio::time::sleep(RESULT_RETENTION).await;
         own_state.send_modify(|it| it.data = None);
     });
@@ -222,6 +257,7 @@ pub(crate) fn start_run(
         id: hex::encode(key),
         database,
         statement,
+        script,
         started_at: user.now(),
         groups: user.current_groups(),
         state,
@@ -234,6 +270,7 @@ pub(crate) fn start_run(
 async fn follow_updates(
     call: Result<tonic::Response<tonic::Streaming<v1::QueryUpdate>>, tonic::Status>,
     state: &watch::Sender<RunState>,
+    steps: &mut Vec<v1::ScriptStep>,
 ) -> Result<v1::QueryResult, v1::QueryError> {
     let failure = |message: &str, is_outcome_unknown| v1::QueryError {
         message: message.to_owned(),
@@ -257,6 +294,17 @@ async fn follow_updates(
         match updates.message().await.ok().flatten().and_then(|it| it.update) {
             Some(Update::Session(id)) => state.send_modify(|it| it.session = id),
             Some(Update::Held(id)) => state.send_modify(|it| it.request = Some(id)),
+            Some(Update::Step(step)) => steps.push(step),
+            Some(Update::Requested(id)) => {
+                state.send_modify(|it| {
+                    it.request = Some(id);
+                    it.is_script_request = true;
+                });
+                return Ok(v1::QueryResult {
+                    command: "Requested".to_owned(),
+                    ..Default::default()
+                });
+            }
             Some(Update::Result(result)) => return Ok(result),
             Some(Update::Error(error)) => return Err(error),
             Some(Update::Claim(_) | Update::Schema(_)) | None => {
@@ -270,33 +318,50 @@ fn store_outcome(
     state: &watch::Sender<RunState>,
     (now, mut outcome): (i64, Result<v1::QueryResult, v1::QueryError>),
     is_export: bool,
+    steps: Vec<v1::ScriptStep>,
     (memory, principal): (&ResultMemory, &str),
 ) {
-    let (mut row_count, mut data, mut unkept_reason) = (0, None, None);
-    if let Ok(result) = &mut outcome {
-        let rows = std::mem::take(&mut result.rows);
-        row_count = rows.len();
-        let (kept, bytes) = if is_export {
-            let mut file = CsvFile::new(result.columns.iter().map(|it| it.name.as_str()));
-            rows.iter()
-                .for_each(|row| file.add_row(row.values.iter().map(|it| it.text.as_deref())));
-            let file = file.into_bytes();
-            (ResultData::Csv(file.clone()), file.len())
-        } else {
-            let bytes = rows
-                .iter()
-                .flat_map(|it| &it.values)
-                .map(|it| it.text().len() + size_of_val(it))
-                .sum();
-            (ResultData::Rows(Arc::new(rows)), bytes)
-        };
+    let (row_count, kept) = match &mut outcome {
+        _ if !steps.is_empty() => {
+            let results = steps.iter().filter_map(|it| it.result.as_ref());
+            let bytes = results.map(|it| size_of_rows(&it.rows)).sum();
+            (steps.len(), Some((ResultData::Steps(Arc::new(steps)), bytes)))
+        }
+        Ok(result) => (result.rows.len(), Some(take_rows(result, is_export))),
+        Err(_) => (0, None),
+    };
+
+    let mut data = None;
+    let mut unkept_reason = None;
+    if let Some((kept, bytes)) = kept {
         match memory.reserve(principal, bytes) {
             Ok(reservation) => data = Some((kept, Arc::new(reservation))),
             Err(reason) => unkept_reason = Some(reason),
         }
     }
+
     state.send_modify(|it| {
         (it.outcome, it.row_count, it.data) = (Some((now, outcome)), row_count, data);
         it.unkept_reason = unkept_reason;
     });
+}
+
+/// Takes the rows out of a result. Returns them in the form in which they are kept, and their size in bytes.
+fn take_rows(result: &mut v1::QueryResult, is_export: bool) -> (ResultData, usize) {
+    let rows = std::mem::take(&mut result.rows);
+    if !is_export {
+        let bytes = size_of_rows(&rows);
+        return (ResultData::Rows(Arc::new(rows)), bytes);
+    }
+
+    let mut file = CsvFile::new(result.columns.iter().map(|it| it.name.as_str()));
+    for row in &rows {
+        file.add_row(row.values.iter().map(|it| it.text.as_deref()));
+    }
+    let file = file.into_bytes();
+    (ResultData::Csv(file.clone()), file.len())
+}
+
+fn size_of_rows(rows: &[v1::QueryRow]) -> usize {
+    rows.iter().flat_map(|it| &it.values).map(|it| it.text().len() + size_of_val(it)).sum()
 }

@@ -167,7 +167,7 @@ pub fn chain_events(
     for event in events {
         // The vote is the approver's, but the change that follows it is its author's.
         if let Event::ApprovalUsed { id, .. } = &event
-            && let Some(change) = state.approvals.get(id).filter(|it| it.request.config.is_some())
+            && let Some(change) = state.approvals.get(id).filter(|it| it.request.config().is_some())
         {
             actor = ActorName::Principal(change.request.principal.clone());
         }

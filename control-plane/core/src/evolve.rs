@@ -123,6 +123,9 @@ fn evolve_approval(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::ApprovalFinished { id, key } => {
             approvals::apply_statement_finished(state, by, id, key)
         }
+        Event::ScriptReported { id, progress } => {
+            crate::approvals::scripts::apply_reported(state, id, *progress)
+        }
         Event::ApprovalRevoked { id, reason } => approvals::apply_ended(state, id, Revoked, reason),
         Event::ApprovalConfirmed { id, expires_at } => {
             confirmation::apply_confirmed(state, at, id, *expires_at);

@@ -31,7 +31,8 @@ pub mod scim;
 pub mod state;
 
 pub use approvals::approval::{
-    Approval, ApprovalRequest, ApprovalStatus, RequestDelegation, TouchedColumn, Vote,
+    Approval, ApprovalRequest, ApprovalStatus, RequestDelegation, RequestSubject, TouchedColumn,
+    Vote,
 };
 pub use approvals::config_changes::ConfigChange;
 pub use approvals::join::{JOIN_TIME_LEFT_PERCENT_MIN, SESSIONS_JOINED_MAX};

@@ -82,7 +82,7 @@ struct SubscriptionProgress {
     /// The number of the last budget usage change sent.
     sent_usage: u64,
     /// The last approved changes sent, or `None` if nothing has been sent yet.
-    sent_changes: Option<Arc<v1::ApprovedChanges>>,
+    sent_changes: Option<Arc<v1::ApprovedTemplates>>,
 }
 
 /// One node's subscription. Each report from the node is recorded before the node is sent the
@@ -465,7 +465,7 @@ impl Subscription {
         let Some(set) = set.filter(|set| set.version().epoch >= self.progress.min_epoch) else {
             return Some(());
         };
-        self.push_approved_changes(changes).await?;
+        self.push_approved_templates(changes).await?;
         let is_told =
             self.progress.config_sent && self.progress.held_version == Some(set.version());
         if is_told || !self.progress.hello_received || self.progress.ahead_version.is_some() {
@@ -506,14 +506,14 @@ impl Subscription {
         self.send_message(ToEdge::Drain(message)).await
     }
 
-    /// Sends an edge the pre-approved changes, unless they are unchanged since they were last sent.
-    async fn push_approved_changes(&mut self, changes: Arc<v1::ApprovedChanges>) -> Option<()> {
+    /// Sends an edge the approved templates, unless they are unchanged since they were last sent.
+    async fn push_approved_templates(&mut self, changes: Arc<v1::ApprovedTemplates>) -> Option<()> {
         let is_told =
             self.progress.sent_changes.as_ref().is_some_and(|told| Arc::ptr_eq(told, &changes));
         if self.subscriber.kind != NodeKind::Edge || is_told {
             return Some(());
         }
-        let message = ToEdge::Changes((*changes).clone());
+        let message = ToEdge::Templates((*changes).clone());
         self.progress.sent_changes = Some(changes);
         self.send_message(message).await
     }

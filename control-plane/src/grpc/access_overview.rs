@@ -73,7 +73,7 @@ impl AdminHandler {
         state: &ControlState,
         request: &ApprovalRequest,
     ) -> Option<Vec<String>> {
-        let access = request.access.as_ref().filter(|_| !request.is_for_observe_mode())?;
+        let access = request.access().filter(|_| !request.is_for_observe_mode())?;
         let evaluator = AccessEvaluator {
             policies: self.visibility.compiled_policies(state).ok()?,
             actor: state.resolve_actor_chain(&request.principal).ok()?,

@@ -26,12 +26,12 @@ pub(crate) fn can_view_approval(state: &ControlState, actor: &Actor, approval: &
     let request = &approval.request;
 
     // A DBA may read neither the policy nor the statements in a plan.
-    let readers: &[&str] = if request.config.is_some() { &READERS } else { &APPROVAL_READERS };
+    let readers: &[&str] = if request.config().is_some() { &READERS } else { &APPROVAL_READERS };
     state.is_member(id, readers)
         || request.principal == *id
         || approval.excluded_voters.contains(id)
         || state.is_member(id, &request.approver_groups())
-        || request.template.as_ref().is_some_and(|template| template.is_usable_by(actor))
+        || request.template().is_some_and(|template| template.is_usable_by(actor))
 }
 
 /// Returns true if `approval` belongs in the lists of `actor`. Until its person has confirmed a

@@ -46,7 +46,7 @@ fn request_status_error(
 ) -> Status {
     let Approval { id, request, .. } = approval;
     let who = if request.quorum == 1 { "another administrator" } else { "two administrators" };
-    let next = match request.config.iter().any(|it| it.applies_on_approval()) {
+    let next = match request.config().is_some_and(|it| it.applies_on_approval()) {
         true => "the change then takes effect",
         false => "then run this command again to get the secret",
     };
@@ -95,7 +95,7 @@ impl AdminHandler {
             let state = self.leader.state();
             let pending = state
                 .find_pending_config_change(needed.digest, self.leader.log_time())
-                .and_then(|it| it.request.config.as_ref());
+                .and_then(|it| it.request.config());
             let plan = pending.map_or(plan, |it| it.plan.clone());
             if plan.is_empty() {
                 return Err(pending_approval_error(
@@ -133,7 +133,7 @@ impl AdminHandler {
                 Err(request_status_error(&state, self.leader.log_time(), approval))
             }
             ApprovalStatus::Used
-                if approval.request.config.iter().any(|it| it.applies_on_approval()) =>
+                if approval.request.config().is_some_and(|it| it.applies_on_approval()) =>
             {
                 Ok(Some(CommandOutcome {
                     events: Vec::new(),
@@ -215,7 +215,7 @@ impl AdminHandler {
 
     /// Decrypts the command of a request, if it has one that this version can read.
     pub(super) fn decrypt_proposed_command(&self, approval: &Approval) -> Option<ProposedCommand> {
-        let proposal = approval.request.config.as_ref()?.proposal.as_ref()?;
+        let proposal = approval.request.config()?.proposal.as_ref()?;
         self.keys
             .current_key_set()
             .stored_values
@@ -229,7 +229,7 @@ impl AdminHandler {
             return Ok(command);
         };
         let state = self.leader.state();
-        let Some(approval) = state.approvals.get(id).filter(|it| it.request.config.is_some())
+        let Some(approval) = state.approvals.get(id).filter(|it| it.request.config().is_some())
         else {
             return Ok(command);
         };

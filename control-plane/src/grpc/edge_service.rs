@@ -267,29 +267,23 @@ impl EdgeService for EdgeHandler {
     ) -> Result<Response<v1::ApprovalTicket>, Status> {
         let name = auth::calling_node(&request)?.name;
         let wire = request.into_inner();
-        let (change, position, following_count) =
-            (wire.change_id.clone(), wire.position, wire.following_statements);
+        let claimed = wire.claimed_approval.clone();
         let request = Box::new(convert_approvals::parse_approval_request(wire)?);
-        let command = if change.is_empty() {
+
+        let command = if claimed.is_empty() {
             let id = convert::parse_id("id", &self.ids.new_id("apr", self.leader.now()))?;
-            Command::Approvals(approvals::ApprovalCommand::RequestApproval {
-                id,
-                request: request.clone(),
-            })
+            approvals::ApprovalCommand::RequestApproval { id, request: request.clone() }
         } else {
-            let change = convert::parse_id("change", &change)?;
-            Command::Approvals(approvals::ApprovalCommand::RunOfChange {
-                change,
-                position,
-                following_count,
-                request: request.clone(),
-            })
+            let id = convert::parse_id("claimed_approval", &claimed)?;
+            approvals::ApprovalCommand::ClaimGrant { id, request: request.clone() }
         };
-        self.submit(name.clone(), command).await?;
+        self.submit(name.clone(), command.into()).await?;
+
         let state = self.leader.state();
-        let seated = state.find_waiter(&name, &request.idempotency_key, None).map(|(of, _)| of);
+        let seated = state.find_waiter(&name, &request.idempotency_key, None);
         let approval = seated
-            .or_else(|| state.find_duplicate_change(self.leader.log_time(), &request))
+            .map(|(approval, _)| approval)
+            .or_else(|| state.find_duplicate_request(self.leader.log_time(), &request))
             .ok_or_else(|| {
                 Status::internal("the approval request was not found after it was submitted")
             })?;
@@ -297,6 +291,7 @@ impl EdgeService for EdgeHandler {
             id: approval.id.to_string(),
             expires_at_micros: approval.expires_at.0,
             knows_steps: true,
+            is_granted: seated.is_some_and(|(_, waiter)| waiter.session.is_claim),
             link: convert_approvals::approval_link(self.console_url.as_deref(), approval),
             denied_before: state
                 .find_preceding_denial(approval)
@@ -393,6 +388,19 @@ impl EdgeService for EdgeHandler {
         let command = approvals::deployments::DeploymentCommand::Report(report);
         self.submit(name, approvals::ApprovalCommand::Deployment { id, command }.into()).await?;
         Ok(Response::new(v1::ReportDeploymentReply {}))
+    }
+
+    async fn report_script(
+        &self,
+        request: Request<v1::ReportScriptRequest>,
+    ) -> Result<Response<v1::ReportScriptReply>, Status> {
+        let name = auth::calling_node(&request)?.name;
+        let v1::ReportScriptRequest { id, progress_json } = request.into_inner();
+        let id = parse_id("id", &id)?;
+        let progress = serde_json::from_str(&progress_json).map_err(convert::invalid_argument)?;
+
+        self.submit(name, approvals::ApprovalCommand::ReportScript { id, progress }.into()).await?;
+        Ok(Response::new(v1::ReportScriptReply {}))
     }
 
     async fn suspend_template(

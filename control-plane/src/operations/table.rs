@@ -351,6 +351,7 @@ pub static OPERATIONS: &[Operation] = &[
     edge_rpc("FindApprovals", Edge),
     edge_rpc("SuspendTemplate", Edge),
     edge_rpc("ReportDeployment", Edge).with_size_limit(Large),
+    edge_rpc("ReportScript", Edge),
     edge_rpc("ServeQuery", Edge).with_size_limit(Large).with_routing(LeaderStream),
     replication_rpc("Append").with_size_limit(Large),
     replication_rpc("Elect"),

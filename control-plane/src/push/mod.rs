@@ -36,7 +36,7 @@ pub(crate) struct ConfigFeed {
     /// The configuration set, or `None` while the first one is being built.
     pub(crate) set: Option<Arc<ConfigSet>>,
     /// The pre-approved changes.
-    pub(crate) changes: Arc<v1::ApprovedChanges>,
+    pub(crate) changes: Arc<v1::ApprovedTemplates>,
     /// The state at the last update, for detecting changes.
     nodes: PersistentMap<EdgeId, FleetNode>,
     approvals: PersistentMap<ApprovalId, Approval>,
@@ -81,7 +81,7 @@ impl ConfigFeed {
         }
         if !self.approvals.ptr_eq(&state.approvals) {
             if let Some(environment) = environment {
-                let changes = convert_approvals::approved_changes_to_proto(state, environment);
+                let changes = convert_approvals::approved_templates_to_proto(state, environment);
                 if *self.changes != changes {
                     self.changes = Arc::new(changes);
                     is_news = true;

@@ -107,17 +107,17 @@ impl LogActivity {
     fn add_request(&mut self, id: &ApprovalId, request: &ApprovalRequest, at: Timestamp) {
         let approvers = request.approver_groups().into_iter().map(str::to_owned).collect();
         self.approvers.insert(id.clone(), approvers);
-        if let Some(template) = &request.template {
+        if let Some(template) = request.template() {
             let groups = self.template_groups.entry(template.name.clone()).or_default();
             groups.extend(template.groups.iter().cloned());
         }
-        let access = request.access.clone().filter(|_| !request.is_for_observe_mode());
+        let access = request.access().cloned().filter(|_| !request.is_for_observe_mode());
         let access = access.map(|it| PolicyRequest::Access {
             group: it.group,
             duration: it.duration,
             emergency: it.emergency,
         });
-        let deployment = request.deployment.as_ref().map(|it| PolicyRequest::Deployment {
+        let deployment = request.deployment().map(|it| PolicyRequest::Deployment {
             environment: request.environment.clone(),
             database: request.database.clone(),
             duration: it.duration,
@@ -142,7 +142,7 @@ impl LogActivity {
                 (&[self.review_settings.reviewer_of(group), GROUP_ADMINS], "reviewed access")
             }
             Event::ApprovalRequested { request, .. }
-                if request.config.is_none() && !request.is_for_observe_mode() =>
+                if request.config().is_none() && !request.is_for_observe_mode() =>
             {
                 return None;
             }

@@ -126,7 +126,7 @@ async fn disabling_a_user_tells_edges_to_end_their_sessions() {
         loop {
             let command = edge.follower.commands.recv().await;
             // Whether it is drained is said first, and what was approved ahead.
-            if !matches!(command, Some(NodeCommand::Drain(_) | NodeCommand::Changes(_))) {
+            if !matches!(command, Some(NodeCommand::Drain(_) | NodeCommand::Templates(_))) {
                 return command;
             }
         }

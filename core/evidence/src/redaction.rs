@@ -22,11 +22,8 @@ const CONNECTION_FIELDS: &[&str] = &[
 const ALWAYS_REDACTED_FIELDS: &[(&str, &str, &[&str])] =
     &[("password_set", "", &["salt", "keys"]), ("database_set", "/database", CONNECTION_FIELDS)];
 /// Event fields that contain SQL text or values.
-const SQL_TEXT_FIELDS: &[(&str, &str, &[&str])] = &[(
-    "approval_requested",
-    "/request",
-    &["statement_text", "bind_summary", "ahead", "deployment"],
-)];
+const SQL_TEXT_FIELDS: &[(&str, &str, &[&str])] =
+    &[("approval_requested", "/request", &["statement_text", "bind_summary", "deployment"])];
 
 /// The source name prefix of control plane nodes.
 const CONTROL_PLANE_PREFIX: &str = "control-plane:";

@@ -17,6 +17,13 @@ pub enum SessionChannel {
     Console,
     /// A CSV export from that page. Its statement is decided as `COPY TO` is.
     ConsoleExport,
+    /// A script that the edge plans or runs.
+    Script {
+        /// True if it was sent from the console.
+        is_from_console: bool,
+        /// True if its approval lets it use the main login.
+        uses_main_login: bool,
+    },
 }
 
 impl SessionChannel {
@@ -24,10 +31,12 @@ impl SessionChannel {
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
-            Self::Postgres => "postgresql",
+            Self::Postgres | Self::Script { is_from_console: false, .. } => "postgresql",
             Self::Query => "query",
             Self::ProposeChange => "propose_change",
-            Self::Console | Self::ConsoleExport => "console",
+            Self::Console | Self::ConsoleExport | Self::Script { is_from_console: true, .. } => {
+                "console"
+            }
         }
     }
 
@@ -36,14 +45,28 @@ impl SessionChannel {
     pub fn is_read_only(self) -> bool {
         match self {
             Self::Query | Self::ConsoleExport => true,
-            Self::Postgres | Self::ProposeChange | Self::Console => false,
+            Self::Postgres | Self::ProposeChange | Self::Console | Self::Script { .. } => false,
         }
+    }
+
+    /// Returns true if an approval gives the whole session the main login (E9).
+    #[must_use]
+    pub fn grants_main_login(self) -> bool {
+        matches!(self, Self::Script { uses_main_login: true, .. })
     }
 
     /// Adds the facts that follow from the channel.
     pub fn amend_facts(self, facts: &mut crate::StatementFacts) {
-        if self == Self::ConsoleExport {
-            facts.kinds.insert(crate::StatementKind::CopyOut);
+        use crate::StatementKind as K;
+        match self {
+            Self::ConsoleExport => drop(facts.kinds.insert(K::CopyOut)),
+            // A script cannot ask for another approval if a write changes more rows than expected.
+            Self::Script { .. } => {
+                let changes_rows =
+                    [K::Update, K::Delete, K::Merge].iter().any(|it| facts.kinds.contains(it));
+                facts.rows.is_unmeasurable |= changes_rows || facts.rows.upserts;
+            }
+            Self::Postgres | Self::Query | Self::ProposeChange | Self::Console => {}
         }
     }
 }

@@ -23,7 +23,6 @@ pub mod login;
 pub mod mask;
 mod mask_kind;
 pub mod password;
-pub mod pre_approval;
 pub mod principal;
 pub mod role;
 pub mod secret;

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use writ_model::approval::impact::{DryRunResult, Impact};
+use writ_model::approval::script::Script;
 use writ_model::approval::template::Template;
-use writ_model::approval::{GrantBinding, SHOWN_TEXT_BYTES_MAX};
-use writ_model::pre_approval::PreApproval;
+use writ_model::approval::{GrantBinding, SHOWN_TEXT_BYTES_MAX, digest_parts};
 use writ_model::{
-    ApprovalId, BindingDigest, DatabaseName, DurationMs, Epoch, HoldTerms, Timestamp, sqlstate,
+    ApprovalId, BindingDigest, DatabaseName, DurationMs, Epoch, HoldTerms, JointDigest, Timestamp,
+    sqlstate,
 };
 
 use crate::decision::TouchedColumn;
@@ -62,26 +63,21 @@ pub struct ApprovedTemplate {
 pub enum ApprovalPurpose {
     /// The statement is held until the request is decided.
     Waits,
-    /// The statement is part of a pre-approved change.
-    Approved {
-        /// The id of the change's approval request.
-        change: ApprovalId,
-        /// The index of the statement in the change.
-        position: u32,
-        /// The number of following statements in the same query string. All of them are consumed
-        /// together.
-        following_count: u32,
-    },
-    /// Requests pre-approval. No session waits, and the statements can be run once the request is
-    /// approved.
-    Ahead(Box<PreApproval>),
+    /// The statement cannot wait, and fails with its request. The identical statement can run once after the approval.
+    Retry,
     /// The statement is a run of an approved template.
     Template(Arc<ApprovedTemplate>),
+    /// The statement belongs to the approved script that its session runs.
+    InScript(ApprovalId),
     /// Proposes a template. No session waits.
-    Proposal(Box<PreApproval>, Box<Template>),
+    ProposeTemplate(Box<Template>),
+    /// Proposes a script. No session waits.
+    ProposeScript(Script),
+    /// Starts an approved script.
+    StartScript(ApprovalId, Script),
 }
 
-/// A request for approval of a statement or a change.
+/// A request for approval of a statement, a script or a template.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ApprovalSubmission {
     /// The statement's number in the session. Updates carry it, so that an update for an older
@@ -92,10 +88,12 @@ pub struct ApprovalSubmission {
     /// Everything that the grant is bound to (C4).
     pub binding: GrantBinding,
     /// The SQL that would be forwarded, with masks applied. Row estimates use this and never the
-    /// client's SQL (E3). Empty for a change that runs later.
+    /// client's SQL (E3). Empty for a script or a proposed template.
     pub forwarded_text: Vec<u8>,
     /// The binding's digest.
     pub digest: BindingDigest,
+    /// A digest that is equal for the identical statement in any session of the principal.
+    pub joint_digest: JointDigest,
     /// The terms that policy set.
     pub terms: HoldTerms,
     /// The determining rules.
@@ -117,6 +115,51 @@ pub struct ApprovalSubmission {
 }
 
 impl ApprovalSubmission {
+    /// Creates the request of statement `number`, which has nothing to forward yet.
+    #[must_use]
+    pub fn new(
+        number: u64,
+        statement_id: String,
+        binding: GrantBinding,
+        epoch: Epoch,
+        content: RequestContent,
+    ) -> Self {
+        let RequestContent {
+            purpose,
+            terms,
+            rules,
+            kinds,
+            columns,
+            objects,
+            approver_view,
+            impact,
+        } = content;
+        Self {
+            number,
+            statement_id,
+            digest: binding.digest(),
+            joint_digest: binding.digest_without_session(),
+            forwarded_text: Vec::new(),
+            epoch,
+            binding,
+            terms,
+            rules,
+            kinds,
+            columns,
+            objects,
+            approver_view,
+            purpose,
+            impact,
+        }
+    }
+
+    /// Adds the SQL that would be forwarded, and [`crate::HoldPlan::context`].
+    pub(crate) fn set_forwarded_text(&mut self, text: &[u8], context: &str) {
+        self.forwarded_text = text.to_vec();
+        self.joint_digest =
+            JointDigest(digest_parts([&self.joint_digest.0, text, context.as_bytes()]));
+    }
+
     /// Sets the row limit of a request whose engine has answered its dry run with [`DryRunResult::Estimated`].
     pub fn limit_to_estimate(&mut self, rows: Option<f64>) {
         let Some(Impact { dry_run: Some(result @ DryRunResult::Estimated { .. }), .. }) =
@@ -143,6 +186,8 @@ pub enum ApprovalUpdate {
         /// The time until the request expires.
         expires: DurationMs,
     },
+    /// This earlier approval covers the statement, so the grant may be used.
+    Covered(ApprovalId),
     /// The request was not decided immediately. A session that blocks other sessions stops waiting.
     NotAtOnce,
     /// There are enough votes: the grant may be used.
@@ -156,10 +201,10 @@ pub enum ApprovalUpdate {
     Ended(String),
 }
 
-/// The content of a pre-approval request for a whole change, or of a proposed template.
+/// The part of a request that does not depend on its session.
 #[derive(Debug)]
-pub struct ChangeSubmission {
-    /// The change or the template.
+pub struct RequestContent {
+    /// The purpose of the request.
     pub purpose: ApprovalPurpose,
     /// The impact report.
     pub impact: Option<Impact>,

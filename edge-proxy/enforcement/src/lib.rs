@@ -18,6 +18,7 @@ mod metering;
 pub mod profile;
 mod recording;
 pub mod screening;
+pub mod script;
 pub mod secrets;
 mod session_control;
 pub mod throttle;
@@ -36,7 +37,7 @@ pub use admission::permit::{Permit, PreparePermit, UsedGrant};
 pub use admission::{Admission, AdmissionOutcome};
 pub use approval::{
     ApprovalPurpose, ApprovalSubmission, ApprovalUpdate, ApprovedTemplate, ApproverView,
-    ChangeSubmission,
+    RequestContent,
 };
 pub use authorization::connect_cache::ConnectCache;
 pub use authorization::{Authorization, ConnectingClient, PolicyInputs, STALE_CONFIGURATION_RULE};

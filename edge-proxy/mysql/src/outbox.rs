@@ -2,7 +2,7 @@
 
 use bytes::BytesMut;
 use writ_enforcement::{AdmissionEvent, DiagnosticMessage, EndReason, Journal};
-use writ_model::{DurationMs, Timestamp};
+use writ_model::Timestamp;
 use writ_mysql::{EdgeCall, KillStatement};
 
 use crate::settings::ReaderSettings;
@@ -19,8 +19,6 @@ pub enum MysqlEffect {
         /// True if the statement will then be refused.
         refused: bool,
     },
-    /// Call `on_wake` after this delay.
-    WakeAfter(DurationMs),
     /// Read the catalog again, and then call `on_catalog_reloaded`.
     ReloadCatalog,
     /// The session has sent DDL, or has received its result if the value is false.

@@ -13,7 +13,6 @@ pub mod message_redaction;
 mod omitted_masks;
 pub mod outbox;
 pub mod policy_gate;
-pub mod pre_approval;
 pub mod screen;
 pub mod session;
 mod stop_session;

@@ -6,6 +6,7 @@ pub mod handshake;
 pub(crate) mod listener;
 pub(crate) mod mysql;
 pub mod proxy_protocol;
+pub(crate) mod script_client;
 pub(crate) mod startup_parameters;
 pub mod tls;
 

@@ -28,6 +28,7 @@ use crate::limits::LimitsConfig;
 use crate::local_client::LocalConnector;
 use crate::mask_key::MaskKey;
 use crate::mcp::McpConfig;
+use crate::scripts::serve_session_or_script;
 use crate::spool::{Spool, backlog};
 pub use crate::start_error::StartError;
 use crate::supervision::workers::SessionWorkers;
@@ -231,19 +232,21 @@ async fn start_accepting_clients(
     }
     if let Some(listener) = sockets.mcp {
         let edge = (config.name.to_string(), &*config.data_dir);
-        tasks.spawn(listener.serve(
-            edge,
-            LocalConnector::new(&acceptor, &workers),
-            stopped.clone(),
-        ));
+        let connector = LocalConnector::new(&acceptor, &workers);
+        tasks.spawn(listener.serve(edge, connector, stopped.clone()));
     }
     for (database, listener, _) in sockets.mysql {
         let mysql = Arc::new(MysqlAcceptor::new(Arc::clone(&acceptor), database));
         let (serve, workers) = (MysqlAcceptor::serve_connection, Arc::clone(&workers));
         tasks.spawn(listener.run(mysql, serve, workers, stopped.clone()));
     }
-    let (postgres, serve) = (Arc::clone(&acceptor), ClientAcceptor::serve_connection);
-    tasks.spawn(sockets.clients.run(postgres, serve, Arc::clone(&workers), stopped));
+    let connector = Arc::new(LocalConnector::new(&acceptor, &workers));
+    tasks.spawn(sockets.clients.run(
+        connector,
+        serve_session_or_script,
+        Arc::clone(&workers),
+        stopped,
+    ));
     let (retired, retired_seen) = watch::channel(false);
     let retiring = RetirementTask {
         server: Arc::new(TakeoverServer::new(

@@ -86,7 +86,7 @@ pub(crate) async fn run_command_loop(
                 }
                 Some(NodeCommand::Drain(said)) => drain.apply_drain_or_resume(said),
                 Some(NodeCommand::Usage(report)) => usage.merge_report(&report),
-                Some(NodeCommand::Changes(changes)) => databases.set_approved_changes(changes),
+                Some(NodeCommand::Templates(changes)) => databases.set_approved_templates(changes),
                 Some(NodeCommand::EndSession(order)) => {
                     followed.replies.send_session_ended(listing::end_session(&sessions, order));
                 }

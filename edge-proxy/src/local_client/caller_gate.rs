@@ -5,12 +5,14 @@ use std::sync::Arc;
 use writ_edge_mysql::MysqlGate;
 use writ_edge_postgres::SessionNames;
 use writ_edge_postgres::policy_gate::{PolicyGate, VisibleColumn};
+use writ_enforcement::script::{ScriptPlan, ScriptPlanner, plan_script};
 use writ_enforcement::{ApprovedTemplate, ConnectingClient};
 use writ_model::config::DatabaseEngine;
 use writ_model::{Catalog, Relation, RelationKind, Timestamp, sqlstate};
 
 use super::results::StatementError;
 use crate::database::registry::DatabaseHandle;
+use crate::database::session_connection::{ROLE_PARAMETER, connect};
 
 /// The maximum number of tables on which one search evaluates policy.
 const TABLES_EXAMINED_MAX: usize = 2_000;
@@ -58,6 +60,66 @@ impl CallerGate {
         match self {
             Self::Postgresql(gate) => gate.usable_templates(),
             Self::Mysql(..) => Vec::new(),
+        }
+    }
+
+    /// Makes the gate resolve names as a new session would.
+    pub(crate) async fn read_session_names(
+        &mut self,
+        database: &DatabaseHandle,
+    ) -> Result<(), StatementError> {
+        let Self::Postgresql(gate) = self else { return Ok(()) };
+        let role = gate.role().map(|it| (ROLE_PARAMETER.to_owned(), it.to_owned()));
+
+        let (connection, names) = Box::pin(connect(database, role.as_slice())).await?;
+        connection.close().await;
+        gate.set_initial_name_resolution(&names, false);
+        Ok(())
+    }
+
+    /// See [`ScriptPlanner::refresh_definitions`].
+    pub(crate) fn refresh_definitions(&mut self, now: Timestamp) -> Result<(), StatementError> {
+        let refreshed = match self {
+            Self::Postgresql(gate) => gate.refresh_definitions(now),
+            Self::Mysql(gate, _) => gate.refresh_definitions(now),
+        };
+        refreshed
+            .map_err(|reason| StatementError::rejected(sqlstate::REFUSED.0, reason, String::new()))
+    }
+
+    /// Returns true if SQL has several statements, and so can only run as a script.
+    pub(crate) fn is_script(&mut self, sql: &str, now: Timestamp) -> bool {
+        fn check(gate: &mut impl ScriptPlanner, sql: &str, now: Timestamp) -> bool {
+            // The body of a stored routine can also have semicolons.
+            gate.split_script(sql).is_ok_and(|it| it.len() > 1)
+                && gate.preview(sql, now).decision.is_denied()
+        }
+
+        match self {
+            Self::Postgresql(gate) => check(&mut **gate, sql, now),
+            Self::Mysql(gate, _) => check(&mut **gate, sql, now),
+        }
+    }
+
+    /// See [`plan_script`]. It decides every statement, so it blocks.
+    pub(crate) fn plan_script(
+        &mut self,
+        sql: &str,
+        is_transaction: bool,
+        now: Timestamp,
+    ) -> Result<ScriptPlan, StatementError> {
+        let plan = match self {
+            Self::Postgresql(gate) => plan_script(&mut **gate, sql, is_transaction, now),
+            Self::Mysql(gate, _) => plan_script(&mut **gate, sql, is_transaction, now),
+        };
+        Ok(plan?)
+    }
+
+    /// See [`ScriptPlanner::digest_definitions`].
+    pub(crate) fn digest_definitions(&mut self, sql: &str, now: Timestamp) -> [u8; 32] {
+        match self {
+            Self::Postgresql(gate) => gate.digest_definitions(sql, now),
+            Self::Mysql(gate, _) => gate.digest_definitions(sql, now),
         }
     }
 

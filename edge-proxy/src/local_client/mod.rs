@@ -1,7 +1,8 @@
-//! Database clients inside the edge, for the MCP server and the console. Each has an ordinary session, over a stream inside
+//! Database clients inside the edge, for the MCP server, the console and scripts. Each has an ordinary session, over a stream inside
 //! this process, so it decides nothing about statements.
 
 pub(crate) mod caller_gate;
+pub(crate) mod collector;
 mod mysql;
 mod postgres;
 pub(crate) mod results;

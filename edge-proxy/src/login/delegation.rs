@@ -30,6 +30,8 @@ pub(crate) struct ClientOrigin {
     pub(crate) channel: SessionChannel,
     /// The id that the session gets.
     pub(crate) session: SessionId,
+    /// The approval of the script that the session runs. The edge has already used it.
+    pub(crate) script: Option<writ_model::ApprovalId>,
 }
 
 /// Describes an authenticated client to the gate.

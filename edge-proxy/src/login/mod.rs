@@ -286,10 +286,13 @@ impl LoginService {
         let RegisteredSession { registration, opened_at, events, .. } = registered;
         // A client can claim the console's application name, but not this.
         let method = match channel {
-            SessionChannel::Console | SessionChannel::ConsoleExport => "console",
-            SessionChannel::Postgres | SessionChannel::Query | SessionChannel::ProposeChange => {
-                identity.method().as_str()
-            }
+            SessionChannel::Console
+            | SessionChannel::ConsoleExport
+            | SessionChannel::Script { is_from_console: true, .. } => "console",
+            SessionChannel::Postgres
+            | SessionChannel::Query
+            | SessionChannel::ProposeChange
+            | SessionChannel::Script { is_from_console: false, .. } => identity.method().as_str(),
         };
         let (authentication, controls) =
             (method.to_owned(), session_controls_for_audit(terms, &identity));

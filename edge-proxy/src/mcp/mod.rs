@@ -249,7 +249,8 @@ impl Gateway for EdgeGateway {
     ) -> Result<Box<dyn GatewaySession>, Refusal> {
         let SessionRequest { database, channel, session } = request;
         let is_tls = self.is_tls || caller.is_behind_tls_proxy;
-        let origin = ClientOrigin { address: caller.address, is_tls, channel, session };
+        let origin =
+            ClientOrigin { address: caller.address, is_tls, channel, session, script: None };
         let is_query = channel == SessionChannel::Query;
         let login = LocalLogin {
             masked_columns: None,

@@ -14,18 +14,12 @@ macro_rules! gate_stubs {
         ) -> Arc<PostgresDecision> {
             self.decide(text, now)
         }
-        fn reads_masked(&self, _facts: &StatementFacts) -> bool {
-            false
-        }
         fn submission_decision(
             &mut self,
             decision: &Arc<PostgresDecision>,
             _policy: Decision,
         ) -> Arc<PostgresDecision> {
             Arc::clone(decision)
-        }
-        fn decide_as_if_defined(&self, decision: &PostgresDecision) -> Decision {
-            Decision::clone(&decision.policy)
         }
         fn decide_with_names(
             &mut self,
@@ -129,9 +123,6 @@ fn catalog_freshness(&self, _own: bool) -> writ_edge_postgres::gate::CatalogFres
     }
 fn catalog_check_time(&self) -> writ_model::DurationMs {
         writ_model::DurationMs(0)
-    }
-fn pre_approved_changes(&self) -> Arc<Vec<Arc<writ_edge_postgres::pre_approval::ApprovedChange>>> {
-        Arc::default()
     }
 fn approved_templates(&self) -> Arc<Vec<Arc<writ_enforcement::ApprovedTemplate>>> {
         Arc::default()

@@ -4,6 +4,7 @@ pub(crate) mod access;
 pub(crate) mod announce;
 pub(crate) mod deployment;
 mod impact;
+mod row;
 mod script;
 pub(crate) mod templates;
 
@@ -15,14 +16,14 @@ use writ_model::approval::settings_last;
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
+use self::row::approval_row;
 use self::script::ScriptRequest;
 pub(crate) use self::script::wait_for_decision;
 use crate::args::ApprovalsCommand;
 use crate::client::{self, AdminClient};
 use crate::failure::{CommandOutcome, Result};
 use crate::output::{
-    CELL_CHARS_MAX, OutputFormat, format_relative, format_time, now_micros, print_object,
-    print_result, print_rows,
+    CELL_CHARS_MAX, OutputFormat, now_micros, print_object, print_result, print_rows,
 };
 use crate::settings::ClientSettings;
 
@@ -38,14 +39,12 @@ pub(crate) async fn run(
 ) -> Result<CommandOutcome> {
     let mut admin = client::connect(settings).await?;
     match command {
-        ApprovalsCommand::Request { file, database, edge, wait } => {
-            script::request_approval(
-                settings,
-                &mut admin,
-                &ScriptRequest { file, database, edge },
-                wait,
-            )
-            .await
+        ApprovalsCommand::Request { file, database, edge, no_transaction, wait } => {
+            let request = ScriptRequest { file, database, edge, is_transaction: !no_transaction };
+            script::request_approval(settings, &mut admin, request, wait).await
+        }
+        ApprovalsCommand::Run { id, edge } => {
+            script::run_approved(settings, &mut admin, id, edge.as_deref()).await
         }
         ApprovalsCommand::List { all } => list(settings, &mut admin, all).await,
         ApprovalsCommand::Show { id, lake } => show(settings, &mut admin, id, lake).await,
@@ -162,9 +161,7 @@ async fn show(
         let hidden: &[&str] = match request.access {
             _ if request.config.is_some() => &["database", "environment", "waiting", "reason"],
             Some(_) => &["database", "environment", "waiting"],
-            None if !request.statement_digests.is_empty() || !request.has_statement() => {
-                &["waiting"]
-            }
+            None if request.runs_later() || !request.has_statement() => &["waiting"],
             None if is_measured => &["rows_estimate"],
             None => &[],
         };
@@ -220,17 +217,13 @@ fn format_settings_diff(values: &[v1::ChangedValue]) -> String {
         .join("\n")
 }
 
-fn config_change_json(change: &v1::ConfigChange) -> Value {
-    let value = |it: &v1::ChangedValue| json!({ "object": it.object, "setting": it.setting, "old": it.old, "new": it.new });
-    json!({ "actions": change.actions, "values": change.values.iter().map(value).collect::<Value>(), "diff": change.diff, "plan": change.plan })
-}
-
 /// The fields of a request that precede its impact report, as titles and keys.
-const FIELDS_BEFORE_IMPACT: [(&str, &str); 16] = [
+const FIELDS_BEFORE_IMPACT: [(&str, &str); 18] = [
     ("Request", "id"),
     ("Summary", "summary"),
     ("Status", "status"),
     ("Why it ended", "ended_reason"),
+    ("Outcome", "outcome"),
     ("Who", "who"),
     ("Credentials", "credential_holders"),
     ("Purpose", "purpose"),
@@ -238,6 +231,7 @@ const FIELDS_BEFORE_IMPACT: [(&str, &str); 16] = [
     ("Database", "database"),
     ("Environment", "environment"),
     ("Owner", "owner"),
+    ("Script", "script"),
     ("Statement", "statement"),
     ("Bind values", "bind"),
     ("Does", "kinds"),
@@ -368,6 +362,12 @@ fn describe_status(approval: &v1::Approval) -> String {
         v1::ApprovalStatus::Granted if approval.config_change().is_some() => {
             text.push_str("; its author can now run the command again to get the secret")
         }
+        v1::ApprovalStatus::Granted if approval.request.iter().any(|it| it.script().is_some()) => {
+            text.push_str(&format!(
+                "; its requester can now start it: writ approvals run {}",
+                approval.id
+            ));
+        }
         v1::ApprovalStatus::Granted if covered > 1 => {
             text.push_str(&format!(" for {covered} sessions, once each"));
         }
@@ -444,112 +444,6 @@ pub(super) fn status_word(status: v1::ApprovalStatus) -> &'static str {
         v1::ApprovalStatus::Used => "used",
         v1::ApprovalStatus::Revoked => "revoked",
     }
-}
-
-fn describe_confirmation(approval: &v1::Approval) -> String {
-    match (approval.confirmer.as_str(), approval.confirmed_at_micros) {
-        (person, 0) if approval.awaits_confirmation() => {
-            format!("waiting for {person}: writ approvals confirm {}", approval.id)
-        }
-        (_, 0) => String::new(),
-        (person, at) => format!("confirmed by {person} at {}", format_time(at)),
-    }
-}
-
-fn approval_row(approval: v1::Approval, now: i64) -> Value {
-    let (status, is_unconfirmed) = (approval.status(), approval.awaits_confirmation());
-    let confirmation = describe_confirmation(&approval);
-    let (awaits_review, deployment) =
-        (approval.awaits_review(), deployment::deployment_json(&approval));
-    let word = approval.deployment_status().unwrap_or(status_word(approval.status()));
-    let request = approval.request.unwrap_or_default();
-    let chain = [request.principal.clone(), request.on_behalf_of.join(", for ")];
-    let who = chain.iter().filter(|it| !it.is_empty()).cloned().collect::<Vec<_>>();
-    let deadline = match status {
-        _ if awaits_review => "needs review".to_owned(),
-        v1::ApprovalStatus::Pending => format_relative(approval.expires_at_micros, now),
-        _ => String::new(),
-    };
-    let details = json!({
-        "steps": request.steps(),
-        "waits_for": approval.waits_for,
-        "link": approval.link,
-        "ticket": request.ticket,
-        "deployment": deployment,
-        "template": request.template.as_ref().map(templates::template_terms_json),
-        "access": request.access.as_ref().map(access::access_terms_json),
-        "access_ends_at": format_time(approval.access_ends_at_micros),
-        "change": request.config.as_ref().map(config_change_json),
-        "credential_holders": approval.credential_holders,
-    });
-    let mut value = json!({
-        "id": approval.id,
-        "summary": approval.summary,
-        "step_up": request.step_up,
-        "status": word,
-        "ended_reason": approval.ended_reason,
-        "who": who.join(" on behalf of "),
-        "principal": request.principal,
-        "on_behalf_of": request.on_behalf_of,
-        "delegation": request.delegation,
-        "purpose": request.purpose,
-        "confirmer": approval.confirmer,
-        "awaits_confirmation": is_unconfirmed,
-        "confirmation": confirmation,
-        "session": request.session,
-        "from": describe_client(&request.client_address, &request.application_name),
-        "environment": request.environment,
-        "database": request.database,
-        "owner": request.database_owner,
-        "statement": request.statement_text,
-        "bind": request.bind_summary,
-        "kinds": request.kinds,
-        "columns": request.columns.into_iter().map(touched_column_json).collect::<Vec<_>>(),
-        "rows_estimate": request.rows_estimate,
-        "reason": request.reason,
-        "rules": request.rules,
-        "approvers": request.approvers,
-        "quorum": request.quorum,
-        "epoch": request.epoch,
-        "binding_digest": hex::encode(request.binding_digest),
-        "votes": approval.votes.iter().map(vote_json).collect::<Vec<_>>(),
-        "requested_at": format_time(approval.requested_at_micros),
-        "expires_at": format_time(approval.expires_at_micros),
-        "deadline": deadline,
-        "waiting": approval.sessions_waiting,
-        "joined": approval.sessions_joined,
-        "used": approval.sessions_executed,
-        "follow_up": approval.follow_up,
-        "sessions": approval.sessions.iter().map(waiting_session_json).collect::<Vec<_>>(),
-    });
-    details.as_object().into_iter().flatten().for_each(|(key, detail)| value[key] = detail.clone());
-    value
-}
-
-fn touched_column_json(c: v1::TouchedColumn) -> Value {
-    let holds = if c.tag.is_empty() { "harmless".to_owned() } else { c.tag };
-    let name = format!("{}.{}.{}", c.schema, c.relation, c.column);
-    json!({ "column": name, "holds": holds, "written": c.written })
-}
-
-fn vote_json(v: &v1::Vote) -> Value {
-    let word = if v.approve { "approved" } else { "denied" };
-    json!({ "approver": v.approver, "vote": word, "reason": v.reason, "sessions": v.sessions, "slack_user": v.slack_user, "at": format_time(v.at_micros) })
-}
-
-fn describe_client(address: &str, application: &str) -> String {
-    let known = [address, application].into_iter().filter(|text| !text.is_empty());
-    known.collect::<Vec<_>>().join(", ")
-}
-
-fn waiting_session_json(session: &v1::WaitingSession) -> Value {
-    json!({
-        "session": session.session,
-        "edge": session.edge,
-        "from": describe_client(&session.client_address, &session.application_name),
-        "status": status_word(session.status()),
-        "requested_at": format_time(session.requested_at_micros),
-    })
 }
 
 #[cfg(test)]

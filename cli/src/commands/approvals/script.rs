@@ -1,23 +1,32 @@
-//! `writ approvals request`: requests approval for a whole SQL script before it runs.
+//! `writ approvals request` and `run`: one approval for a whole SQL script, which an edge then runs.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-use serde_json::json;
-use writ_model::pre_approval::{REQUEST_SQL_PREFIX, REQUEST_SQL_SUFFIX};
+use prost::Message;
+use serde_json::{Value, json};
+use tokio_postgres::SimpleQueryMessage;
+use tokio_stream::StreamExt;
+use writ_model::approval::script::SCRIPT_APPLICATION_NAME;
 use writ_model::sqlstate;
-use writ_proto::v1;
+use writ_node::peer::PeerRole;
+use writ_proto::v1::{self, query_update::Update};
 
 use super::status_word;
 use crate::client::AdminClient;
-use crate::commands::auth::connect_to_edge;
+use crate::commands::auth::edge_target;
+use crate::commands::connect::find_fastest_edge;
 use crate::failure::{CommandOutcome, Failure, Result, file_error};
-use crate::output::print_result;
+use crate::output::{
+    OutputFormat, escape_unprintable, format_inline, print_json, print_result, render_grid, say,
+};
 use crate::pg_client;
 use crate::settings::ClientSettings;
 
 /// Interval at which `--wait` polls for the decision.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The part of a statement that is printed beside its result, in characters.
+const SHOWN_SQL_CHARS_MAX: usize = 70;
 
 /// A script to request approval for.
 pub(super) struct ScriptRequest {
@@ -27,73 +36,194 @@ pub(super) struct ScriptRequest {
     pub(super) database: String,
     /// The edge's address, as `HOST:PORT`.
     pub(super) edge: Option<String>,
+    /// True if all statements commit together.
+    pub(super) is_transaction: bool,
 }
 
-/// Submits the request through the edge. If `wait` is set, waits for the decision.
+/// Submits the request through an edge. If `wait` is set, waits for the decision and then runs the script.
 pub(super) async fn request_approval(
     settings: &ClientSettings,
     admin: &mut AdminClient,
-    change: &ScriptRequest,
+    request: ScriptRequest,
     wait: bool,
 ) -> Result<CommandOutcome> {
-    let text =
-        std::fs::read_to_string(&change.file).map_err(|error| file_error(&change.file, error))?;
-    let path = change.file.display();
-    let edge = match &change.edge {
-        Some(edge) => edge.clone(),
-        None => crate::commands::connect::find_fastest_edge(settings, &change.database).await?,
-    };
-    let Some(id) =
-        &submit_through_edge(settings, (&edge, &change.database), REQUEST_SQL_PREFIX, &text)
-            .await?
-    else {
-        let what = format!("nothing in {path} needs approval; you can run it now");
-        print_result(settings.format, &what, &json!({ "id": null, "status": "not needed" }));
-        return Ok(CommandOutcome::Done);
+    let ScriptRequest { file, database, edge, is_transaction } = request;
+    let sql = std::fs::read_to_string(&file).map_err(|error| file_error(&file, error))?;
+    let script = v1::QueryScript { sql, is_transaction, approval: String::new() };
+
+    let id = match send_script(settings, edge.as_deref(), &database, &script, &mut |_| {}).await? {
+        Some(Update::Requested(id)) => id,
+        Some(Update::Error(error)) if error.sqlstate == sqlstate::NO_DATA.0 => {
+            let text = format!("nothing in {} needs approval; you can run it now", file.display());
+            print_result(settings.format, &text, &json!({ "id": null, "status": "not needed" }));
+            return Ok(CommandOutcome::Done);
+        }
+        Some(Update::Error(error)) => return Err(Failure::other(describe_error(&error))),
+        _ => return Err(Failure::other("the edge did not answer; try again")),
     };
     if !wait {
-        let what = format!(
-            "{id} is requested. Once it is approved, run {path} unchanged within 8 hours: writ approvals show {id}"
+        let text = format!(
+            "{id} is requested. Once it is approved, start it within 8 hours: writ approvals run {id}"
         );
-        print_result(settings.format, &what, &json!({ "id": id, "status": "pending" }));
+        print_result(settings.format, &text, &json!({ "id": id, "status": "pending" }));
         return Ok(CommandOutcome::Done);
     }
-    let approval = wait_for_decision(admin, id).await?;
-    let word = status_word(approval.status());
-    let approved = approval.status() == v1::ApprovalStatus::Granted;
-    let next = match approval.ended_reason.as_str() {
-        _ if approved => format!(": run {path} within 8 hours"),
-        "" => String::new(),
-        reason => format!(": {reason}"),
-    };
-    print_result(
-        settings.format,
-        &format!("{id} is {word}{next}"),
-        &json!({ "id": id, "status": word }),
-    );
-    Ok(if approved { CommandOutcome::Done } else { CommandOutcome::No })
+
+    let approval = wait_for_decision(admin, &id).await?;
+    run_if_granted(settings, &approval, edge.as_deref(), &database).await
 }
 
-/// Sends an edge the call that begins with `start`. Returns the id of the resulting request, or `None` if
-/// no approval is needed.
-pub(super) async fn submit_through_edge(
+/// Runs the approved script `id`.
+pub(super) async fn run_approved(
     settings: &ClientSettings,
-    (edge, database): (&str, &str),
-    start: &str,
-    argument: &str,
-) -> Result<Option<String>> {
-    let session = connect_to_edge(settings, edge, database).await?;
-    let call = format!("{start}{}{REQUEST_SQL_SUFFIX}", argument.replace('\'', "''"));
-    let Err(answer) = session.simple_query(&call).await else {
-        return Err(Failure::other("the edge does not support this kind of request; upgrade it"));
-    };
-    let said = answer.as_db_error();
-    if said.is_some_and(|said| said.code().code() == sqlstate::NO_DATA.0) {
-        return Ok(None);
+    admin: &mut AdminClient,
+    id: String,
+    edge: Option<&str>,
+) -> Result<CommandOutcome> {
+    let approval = admin.show_approval(v1::ShowApprovalRequest { id }).await?.into_inner();
+    let database =
+        approval.request.as_ref().map(|it| format!("{}/{}", it.environment, it.database));
+    run_if_granted(settings, &approval, edge, &database.unwrap_or_default()).await
+}
+
+async fn run_if_granted(
+    settings: &ClientSettings,
+    approval: &v1::Approval,
+    edge: Option<&str>,
+    database: &str,
+) -> Result<CommandOutcome> {
+    let id = &approval.id;
+    let request = approval.request.clone().unwrap_or_default();
+    let terms = request
+        .script()
+        .ok_or_else(|| Failure::usage(format!("{id} is not a request for a script")))?;
+    if approval.status() != v1::ApprovalStatus::Granted {
+        let status = status_word(approval.status());
+        let text = match (approval.script_outcome(), approval.ended_reason.as_str()) {
+            (Some(outcome), _) => {
+                format!("{id} was already started, and runs only once. {outcome}")
+            }
+            (None, "") => format!("{id} is {status}"),
+            (None, reason) => format!("{id} is {status}: {reason}"),
+        };
+        print_result(settings.format, &text, &json!({ "id": id, "status": status }));
+        return Ok(CommandOutcome::No);
     }
-    let mut words = said.and_then(|said| said.detail()).unwrap_or_default().split_whitespace();
-    let id = words.find_map(|word| word.strip_prefix("request="));
-    id.map(|id| Some(id.to_owned())).ok_or_else(|| Failure::other(pg_client::format_error(&answer)))
+
+    let script = v1::QueryScript {
+        sql: request.statement_text,
+        is_transaction: terms.is_transaction,
+        approval: id.clone(),
+    };
+    let mut steps = Vec::new();
+    let mut on_step = |step: v1::ScriptStep| match settings.format {
+        OutputFormat::Table => print_step(&step, terms.statements),
+        OutputFormat::Json => steps.push(step_json(step)),
+    };
+    let (status, text) = match send_script(settings, edge, database, &script, &mut on_step).await? {
+        Some(Update::Result(result)) => ("succeeded", result.command),
+        Some(Update::Error(error)) if error.is_outcome_unknown => {
+            ("interrupted", describe_error(&error))
+        }
+        Some(Update::Error(error)) => ("failed", describe_error(&error)),
+        _ => (
+            "interrupted",
+            format!(
+                "the connection to the edge was lost; for the outcome: writ approvals show {id}"
+            ),
+        ),
+    };
+
+    if settings.format == OutputFormat::Json {
+        print_json(&json!({ "id": id, "status": status, "outcome": text, "statements": steps }));
+    } else if status == "succeeded" {
+        say!("{text}");
+    }
+    if status == "succeeded" { Ok(CommandOutcome::Done) } else { Err(Failure::other(text)) }
+}
+
+/// Sends a script to an edge. Returns the last update, or `None` if the connection ended before it.
+async fn send_script(
+    settings: &ClientSettings,
+    edge: Option<&str>,
+    database: &str,
+    script: &v1::QueryScript,
+    on_step: &mut (dyn FnMut(v1::ScriptStep) + Send),
+) -> Result<Option<Update>> {
+    let edge = match edge {
+        Some(edge) => edge.to_owned(),
+        None => find_fastest_edge(settings, database).await?,
+    };
+    let login = crate::token_exchange::for_database(settings, database).await?;
+    let target = edge_target(settings, &edge, &login)?;
+    let client =
+        pg_client::connect_with_app_name(&target, PeerRole::Edge, SCRIPT_APPLICATION_NAME).await?;
+
+    let failed = |error| Failure::other(pg_client::format_error(&error));
+    let messages =
+        client.simple_query_raw(&hex::encode(script.encode_to_vec())).await.map_err(failed)?;
+    let mut messages = std::pin::pin!(messages);
+
+    while let Some(message) = messages.next().await {
+        let row = match message {
+            Ok(SimpleQueryMessage::Row(row)) => row,
+            Ok(_) => continue,
+            Err(error) if error.as_db_error().is_some() => return Err(failed(error)),
+            Err(_) => break,
+        };
+        let encoded =
+            hex::decode(row.try_get(0).map_err(failed)?.unwrap_or_default()).unwrap_or_default();
+        match v1::QueryUpdate::decode(encoded.as_slice()).ok().and_then(|it| it.update) {
+            Some(Update::Step(step)) => on_step(step),
+            Some(Update::Session(_)) => {}
+            last => return Ok(last),
+        }
+    }
+    Ok(None)
+}
+
+fn describe_error(error: &v1::QueryError) -> String {
+    match error.hint.as_str() {
+        "" => error.message.clone(),
+        hint => format!("{}\n{hint}", error.message),
+    }
+}
+
+fn print_step(step: &v1::ScriptStep, statements: u32) {
+    let result = step.result.clone().unwrap_or_default();
+    let lines = step.sql.lines().filter(|it| !it.trim_start().starts_with("--"));
+    let sql = lines.flat_map(str::split_whitespace).collect::<Vec<_>>().join(" ");
+    let shown: String = sql.chars().take(SHOWN_SQL_CHARS_MAX).collect();
+    let ellipsis = if shown.len() < sql.len() { "…" } else { "" };
+    say!("[{}/{statements}] {shown}{ellipsis}  →  {}", step.number, result.command);
+
+    for notice in &result.notices {
+        say!("notice: {notice}");
+    }
+    if !result.rows.is_empty() {
+        let titles: Vec<String> =
+            result.columns.iter().map(|it| format_inline(Some(&json!(it.name)))).collect();
+        let cell = |it: &v1::QueryValue| escape_unprintable(it.text.as_deref().unwrap_or("NULL"));
+        let cells = result.rows.iter().map(|row| row.values.iter().map(cell).collect()).collect();
+        say!("{}", render_grid(&titles.iter().map(String::as_str).collect::<Vec<_>>(), cells));
+    }
+    if result.has_more_rows {
+        say!("the statement returned more rows than a script shows");
+    }
+}
+
+fn step_json(step: v1::ScriptStep) -> Value {
+    let result = step.result.unwrap_or_default();
+    let rows =
+        result.rows.iter().map(|row| row.values.iter().map(|it| json!(it.text)).collect::<Value>());
+    json!({
+        "sql": step.sql,
+        "command": result.command,
+        "columns": result.columns.iter().map(|it| json!(it.name)).collect::<Value>(),
+        "rows": rows.collect::<Value>(),
+        "has_more_rows": result.has_more_rows,
+        "notices": result.notices,
+    })
 }
 
 /// Waits until a request is no longer pending.

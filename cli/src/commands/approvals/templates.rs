@@ -5,9 +5,11 @@ use std::path::Path;
 
 use serde::Deserialize;
 use serde_json::{Value, json};
+use writ_model::approval::digest_list::DigestList;
 use writ_model::approval::template::SUSPENDED_REASON;
-use writ_model::approval::template::{PROPOSAL_SQL_PREFIX, Template, TemplateProposal};
-use writ_model::pre_approval::DigestList;
+use writ_model::approval::template::{
+    PROPOSAL_SQL_PREFIX, PROPOSAL_SQL_SUFFIX, Template, TemplateProposal,
+};
 use writ_model::{DurationMs, GroupName, PrincipalId};
 use writ_proto::v1::command::Command;
 use writ_proto::v1::{self, ApprovalStatus};
@@ -150,14 +152,7 @@ pub(crate) async fn submit_proposal(
         Some(edge) => edge,
         None => crate::commands::connect::find_fastest_edge(settings, database).await?,
     };
-    let id = script::submit_through_edge(
-        settings,
-        (&edge, database),
-        PROPOSAL_SQL_PREFIX,
-        &json!(proposal).to_string(),
-    )
-    .await?;
-    id.ok_or_else(|| Failure::other("the edge does not support templates; upgrade it"))
+    propose_through_edge(settings, &edge, database, &json!(proposal).to_string()).await
 }
 
 async fn propose(
@@ -229,4 +224,23 @@ fn template_row(approval: &v1::Approval) -> Option<Value> {
         json!(is_active.then(|| format_relative(approval.expires_at_micros, now_micros())));
     value["expires_at"] = json!(is_active.then(|| format_time(approval.expires_at_micros)));
     Some(value)
+}
+
+/// Sends an edge a proposed template. Returns the id of its request.
+async fn propose_through_edge(
+    settings: &ClientSettings,
+    edge: &str,
+    database: &str,
+    proposal: &str,
+) -> Result<String> {
+    let session = crate::commands::auth::connect_to_edge(settings, edge, database).await?;
+    let call =
+        format!("{PROPOSAL_SQL_PREFIX}{}{PROPOSAL_SQL_SUFFIX}", proposal.replace('\'', "''"));
+    let Err(answer) = session.simple_query(&call).await else {
+        return Err(Failure::other("the edge does not support templates; upgrade it"));
+    };
+
+    let detail = answer.as_db_error().and_then(|it| it.detail()).unwrap_or_default();
+    let id = detail.split_whitespace().find_map(|it| it.strip_prefix("request="));
+    id.map(str::to_owned).ok_or_else(|| Failure::other(crate::pg_client::format_error(&answer)))
 }

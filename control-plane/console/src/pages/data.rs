@@ -267,7 +267,7 @@ pub(crate) async fn tag_columns(
     let result = submit_tag_changes(&user, changes).await;
     match result.as_ref().err().and_then(|it| it.suggested_tag.as_deref()) {
         Some(suggestion) => Ok(render_tag_suggestion(&fields, tag, suggestion).into_response()),
-        None => redirect_after_change(&user, result, field_value(&fields, "next")),
+        None => redirect_after_change(&user.console, result, field_value(&fields, "next")),
     }
 }
 

@@ -25,7 +25,6 @@ use axum::routing::{get, post};
 use crate::Console;
 use crate::error::PageResult;
 use crate::login::redirect;
-use crate::user::SignedInUser;
 
 /// Returns the routes that need a signed-in user.
 pub(crate) fn routes() -> Router<Arc<Console>> {
@@ -50,6 +49,7 @@ pub(crate) fn routes() -> Router<Arc<Console>> {
         .route(reviews::PATH, get(reviews::show_reviews).post(reviews::submit_decisions))
         .route("/inbox/reviews/start", post(reviews::start_review))
         .route("/approvals/{id}", get(request::show_request).post(request::submit_vote))
+        .route("/approvals/{id}/run", post(query::run_script))
         .route("/approvals/{id}/end", post(request::end_request))
         .route("/dashboard", get(dashboard::show_dashboard))
         .route("/audit", get(audit::show_statements))
@@ -92,14 +92,14 @@ pub(crate) fn routes() -> Router<Arc<Console>> {
 
 /// Goes to `next` after a change, or to the change's request if a second administrator must approve it.
 fn redirect_after_change<T>(
-    user: &SignedInUser,
+    console: &Console,
     result: PageResult<T>,
     next: &str,
 ) -> PageResult<Response> {
     match result {
-        Ok(_) => Ok(redirect(&user.console, next)),
+        Ok(_) => Ok(redirect(console, next)),
         Err(error) => match &error.request {
-            Some(id) => Ok(redirect(&user.console, &format!("/approvals/{id}"))),
+            Some(id) => Ok(redirect(console, &format!("/approvals/{id}"))),
             None => Err(error),
         },
     }

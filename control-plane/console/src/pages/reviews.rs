@@ -226,7 +226,7 @@ pub(crate) async fn submit_decisions(
             result => outcome = result,
         }
     }
-    redirect_after_change(&user, outcome, PATH)
+    redirect_after_change(&user.console, outcome, PATH)
 }
 
 pub(crate) async fn start_review(Extension(user): CurrentUser) -> PageResult<Response> {

@@ -6,7 +6,7 @@ use writ_model::{
     ApprovalId, BindingDigest, DurationMs, HoldTerms, PrincipalId, PrincipalKind, RuleId, Timestamp,
 };
 
-use super::approval::{Approval, ApprovalRequest, ApprovalStatus};
+use super::approval::{Approval, ApprovalRequest, ApprovalStatus, RequestSubject};
 use super::decide::{APPROVAL_TIMEOUT_MAX, check_pending_limits};
 use super::validation::accept_request;
 use crate::decide::CommandContext;
@@ -59,11 +59,8 @@ impl ControlState {
         approval: &Approval,
         at: Timestamp,
     ) -> Option<&TemporaryMembership> {
-        let user = approval
-            .request
-            .access
-            .as_ref()
-            .and(self.principals.get(&approval.request.principal))?;
+        let user =
+            approval.request.access().and(self.principals.get(&approval.request.principal))?;
         user.temporary.iter().find(|it| it.request == approval.id && at < it.until)
     }
 }
@@ -73,7 +70,7 @@ impl Approval {
     #[must_use]
     pub fn awaits_review(&self) -> bool {
         self.status == ApprovalStatus::Pending
-            && self.request.access.as_ref().is_some_and(|access| access.emergency)
+            && self.request.access().is_some_and(|access| access.emergency)
     }
 }
 
@@ -104,8 +101,7 @@ pub(super) fn build_access_request(
     let PermittedAccess { access, reason, rule, terms, basis } = permitted.clone();
     Ok(ApprovalRequest {
         reason,
-        access: Some(access),
-        ..base_request_without_sql(state, by, (rule, terms), basis)?
+        ..base_request_without_sql(state, by, (rule, terms), basis, RequestSubject::Access(access))?
     })
 }
 
@@ -115,6 +111,7 @@ pub(super) fn base_request_without_sql(
     (id, user): (&ApprovalId, &PrincipalId),
     (rule, terms): (RuleId, HoldTerms),
     binding_digest: BindingDigest,
+    subject: RequestSubject,
 ) -> Result<ApprovalRequest, Refusal> {
     Ok(ApprovalRequest {
         idempotency_key: id.to_string(),
@@ -139,7 +136,7 @@ pub(super) fn base_request_without_sql(
         epoch: state.epoch,
         binding_digest,
         merge_digest: None,
-        pre_approval: None,
+        subject,
         step_up: terms.step_up,
         table_rows: None,
         objects: Vec::new(),
@@ -147,10 +144,6 @@ pub(super) fn base_request_without_sql(
         delegation: None,
         earlier_steps: terms.earlier_steps,
         impact: None,
-        template: None,
-        access: None,
-        config: None,
-        deployment: None,
         ticket_patterns: terms.ticket_patterns,
         ticket: None,
         approve_in_slack: false,
@@ -189,11 +182,7 @@ pub(super) fn decide_request(
         let is_same = |it: &&Approval| {
             it.status == ApprovalStatus::Pending
                 && it.request.binding_digest == request.binding_digest
-                && it
-                    .request
-                    .access
-                    .as_ref()
-                    .is_some_and(|it| it.group == access.group && !it.emergency)
+                && it.request.access().is_some_and(|it| it.group == access.group && !it.emergency)
         };
         if let Some(Approval { id, .. }) = own().find(is_same) {
             return Err(Refusal::Conflict(format!(
@@ -239,7 +228,7 @@ pub(super) fn grant_event(
     request: &ApprovalRequest,
     at: Timestamp,
 ) -> Option<Event> {
-    let RequestedAccess { group, duration, emergency } = request.access.clone()?;
+    let RequestedAccess { group, duration, emergency } = request.access()?.clone();
     let (id, request) = (request.principal.clone(), id.clone());
     Some(Event::AccessGranted { id, request, group, until: at.plus(duration), emergency })
 }

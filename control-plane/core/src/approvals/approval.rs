@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 use writ_model::approval::access::RequestedAccess;
 use writ_model::approval::deployment::{DeploymentRun, RequestedDeployment};
 use writ_model::approval::impact::Impact;
+use writ_model::approval::script::{Script, ScriptRun};
 use writ_model::approval::template::Template;
-use writ_model::pre_approval::PreApproval;
 use writ_model::{
     ApprovalId, ApprovalStep, BindingDigest, DatabaseName, DelegationId, DurationMs,
     EnvironmentName, Epoch, GroupName, JointDigest, PrincipalId, RuleId, SessionId, Timestamp,
@@ -30,7 +30,35 @@ pub struct TouchedColumn {
     pub written: bool,
 }
 
-/// An edge's request for approval of a held statement.
+/// What an approval request is for.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RequestSubject {
+    /// One run of a statement.
+    Statement {
+        /// True if the statement has failed instead of waiting. The identical statement can then run once.
+        cannot_wait: bool,
+    },
+    /// One run of several statements.
+    Script(Script),
+    /// Many runs of a parameterized statement.
+    Template(Box<Template>),
+    /// One run of a migration tool.
+    Deployment(Box<RequestedDeployment>),
+    /// Temporary membership in a group.
+    Access(RequestedAccess),
+    /// A change to the configuration.
+    Config(Box<ConfigChange>),
+}
+
+impl RequestSubject {
+    /// A statement whose session waits for the decision.
+    pub const HELD_STATEMENT: Self = Self::Statement { cannot_wait: false };
+    /// A statement that its client sends again after the approval.
+    pub const RETRIED_STATEMENT: Self = Self::Statement { cannot_wait: true };
+}
+
+/// A request for an approval.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApprovalRequest {
     /// The statement id. Repeating a request with the same key creates no duplicate. For a deployment, it is the
@@ -76,14 +104,13 @@ pub struct ApprovalRequest {
     pub epoch: Epoch,
     /// The digest that the grant is bound to.
     pub binding_digest: BindingDigest,
-    /// Like `binding_digest`, but without the session. Requests with equal digests may be merged. A
-    /// request with `None` is never merged.
+    /// Like `binding_digest`, but without the session. Statements with equal digests are identical, so they
+    /// may share a request.
     #[serde(rename = "joint_digest", default, skip_serializing_if = "Option::is_none")]
     pub merge_digest: Option<JointDigest>,
-    /// For a pre-approval, the statements that may run once it is granted. No session waits for
-    /// such a request.
-    #[serde(rename = "ahead", default, skip_serializing_if = "Option::is_none")]
-    pub pre_approval: Option<Box<PreApproval>>,
+    /// What the request is for.
+    #[serde(flatten)]
+    pub subject: RequestSubject,
     /// True if each approver must log in at the identity provider after the request was made.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub step_up: bool,
@@ -106,18 +133,6 @@ pub struct ApprovalRequest {
     /// The impact report.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub impact: Option<Box<Impact>>,
-    /// The terms, if the request proposes its statement as a template.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub template: Option<Box<Template>>,
-    /// The access, if the request is for temporary access. It then has no statement.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub access: Option<RequestedAccess>,
-    /// The change, if the request is for one to the configuration. It then has no statement.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub config: Option<Box<ConfigChange>>,
-    /// The deployment, if the request is for one. It then has no statement.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub deployment: Option<Box<RequestedDeployment>>,
     /// The patterns of the ticket references that the rules require.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ticket_patterns: Vec<String>,
@@ -133,7 +148,52 @@ impl ApprovalRequest {
     /// Returns true if the request is for SQL on one database, and so comes from an edge.
     #[must_use]
     pub fn has_statement(&self) -> bool {
-        self.access.is_none() && self.config.is_none() && self.deployment.is_none()
+        use RequestSubject as S;
+        match self.subject {
+            S::Statement { .. } | S::Script(_) | S::Template(_) => true,
+            S::Deployment(_) | S::Access(_) | S::Config(_) => false,
+        }
+    }
+
+    /// Returns true if the request is for SQL that no session waits to run.
+    #[must_use]
+    pub fn runs_later(&self) -> bool {
+        self.has_statement() && self.subject != RequestSubject::HELD_STATEMENT
+    }
+
+    /// Returns the script, if that is the subject.
+    #[must_use]
+    pub fn script(&self) -> Option<&Script> {
+        let RequestSubject::Script(script) = &self.subject else { return None };
+        Some(script)
+    }
+
+    /// Returns the template, if that is the subject.
+    #[must_use]
+    pub fn template(&self) -> Option<&Template> {
+        let RequestSubject::Template(template) = &self.subject else { return None };
+        Some(template)
+    }
+
+    /// Returns the deployment, if that is the subject.
+    #[must_use]
+    pub fn deployment(&self) -> Option<&RequestedDeployment> {
+        let RequestSubject::Deployment(deployment) = &self.subject else { return None };
+        Some(deployment)
+    }
+
+    /// Returns the temporary access, if that is the subject.
+    #[must_use]
+    pub fn access(&self) -> Option<&RequestedAccess> {
+        let RequestSubject::Access(access) = &self.subject else { return None };
+        Some(access)
+    }
+
+    /// Returns the configuration change, if that is the subject.
+    #[must_use]
+    pub fn config(&self) -> Option<&ConfigChange> {
+        let RequestSubject::Config(config) = &self.subject else { return None };
+        Some(config)
     }
 
     /// Returns all steps in order. There are none if a confirmation is enough.
@@ -270,6 +330,9 @@ pub struct Approval {
     /// The run of a deployment that has started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run: Option<Box<DeploymentRun>>,
+    /// The run of a script that has started.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub script_run: Option<Box<ScriptRun>>,
     /// The first event and the epoch of a configuration change that was made.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub applied: Option<(writ_model::EventSeq, Epoch)>,

@@ -10,7 +10,7 @@ use writ_model::{ApprovalId, BindingDigest, Timestamp};
 use super::access::{
     PLACEHOLDER_EDGE_NAME, admin_approval_terms, base_request_without_sql, parse_name,
 };
-use super::approval::{Approval, ApprovalRequest, ApprovalStatus};
+use super::approval::{Approval, ApprovalRequest, ApprovalStatus, RequestSubject};
 use super::decide::check_pending_limits;
 use super::summary::format_truncated_name_list;
 use super::validation::check_request;
@@ -78,13 +78,13 @@ impl ControlState {
     /// Iterates over the encrypted settings of all open requests.
     pub fn proposed_secrets(&self) -> impl Iterator<Item = &String> {
         let changes =
-            self.open_config_change_requests(self.log.at).flat_map(|it| &it.request.config);
+            self.open_config_change_requests(self.log.at).filter_map(|it| it.request.config());
         changes.flat_map(|it| &it.proposal).flat_map(|it| &it.sealed_settings)
     }
 
     fn open_config_change_requests(&self, at: Timestamp) -> impl Iterator<Item = &Approval> {
         self.approvals.values().filter(move |it| {
-            it.request.config.is_some() && it.status.can_expire() && at < it.expires_at
+            it.request.config().is_some() && it.status.can_expire() && at < it.expires_at
         })
     }
 }
@@ -97,7 +97,7 @@ pub(crate) fn decide_approved_change(
     command: &Command,
 ) -> Result<Vec<Event>, Refusal> {
     let approval = voted.iter().find_map(|it| state.approvals.get(it.approval_id()?));
-    let found = approval.and_then(|it| Some((it, it.request.config.as_ref()?)));
+    let found = approval.and_then(|it| Some((it, it.request.config()?)));
     let (Approval { id, request, requested_at, .. }, change) = found
         .ok_or_else(|| Refusal::Invalid("the vote is not on a configuration change".to_owned()))?;
     let outdated = |why: String| {
@@ -164,7 +164,7 @@ fn prepend_grant_use_events(
     let is_outdated = |it: &&Approval| {
         it.id != *id
             && needed.change.policies.is_some()
-            && it.request.config.iter().any(|it| it.policies.is_some())
+            && it.request.config().is_some_and(|it| it.policies.is_some())
     };
     let cancelled = state.open_config_change_requests(at).filter(is_outdated).map(|it| {
         Event::ApprovalCancelled {
@@ -197,12 +197,12 @@ pub(super) fn decide_request(
             .chars()
             .take(REASON_CHARS_MAX)
             .collect(),
-        config: Some(Box::new(change.clone())),
         ..base_request_without_sql(
             state,
             (id, author),
             (parse_name(TWO_ADMIN_RULE_ID)?, terms),
             *digest,
+            RequestSubject::Config(Box::new(change.clone())),
         )?
     });
     check_request(&request)?;

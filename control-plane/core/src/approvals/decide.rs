@@ -3,19 +3,18 @@
 
 use std::collections::BTreeSet;
 
-use writ_model::config::DatabaseEngine;
+use writ_model::approval::LATER_RUN_PERIOD;
 use writ_model::{
     Actor, ApprovalId, BindingDigest, DurationMs, EdgeId, EnvironmentName, PrincipalId, Timestamp,
 };
 
-use super::approval::{Approval, ApprovalRequest, ApprovalStatus};
-use super::pre_approval::{AHEAD_USABLE, ChangePosition, PRE_APPROVAL_TIMEOUT};
+use super::approval::{Approval, ApprovalRequest, ApprovalStatus, RequestSubject};
 use super::validation::{accept_request, check_request};
 use super::votes::{ApprovingVote, decide_approve_vote, decide_deny_vote};
 use super::waiters::{Waiter, WaitingSession};
 use super::{
-    ApprovalCommand, access, config_changes, confirmation, deployments, join, observe,
-    pre_approval, slack_votes, templates,
+    ApprovalCommand, access, config_changes, confirmation, deployments, join, later_runs, observe,
+    scripts, slack_votes, templates,
 };
 use crate::decide::{
     CommandContext, check_length, require_edge_caller, require_group_member, require_system_caller,
@@ -58,12 +57,13 @@ pub(crate) fn decide(
         ApprovalCommand::RequestApproval { id, request } => {
             request_approval(state, actor, at, id, request)
         }
-        ApprovalCommand::RunOfChange { change, position: place, following_count, request } => {
+        ApprovalCommand::ClaimGrant { id, request } => {
             let (edge, _) = require_environment_edge(state, actor, request)?;
             check_request(request)?;
-            let position =
-                ChangePosition { change, number: *place, following_count: *following_count };
-            pre_approval::claim_pre_approved_statement(state, at, edge, &position, request)
+            later_runs::claim_grant(state, at, edge, id, request)
+        }
+        ApprovalCommand::ReportScript { id, progress } => {
+            scripts::decide_report(state, actor, id, *progress)
         }
         ApprovalCommand::Vote {
             id,
@@ -146,7 +146,9 @@ fn request_approval(
     let mut request = accept_request(request.clone())?;
     let who = WaitingSession::from_request(edge, &request);
     if let Some((known, seat)) = state.find_waiter(edge, &request.idempotency_key, None) {
-        if join::is_same_request(&known.request, &seat.session, &request) {
+        let is_same_claim =
+            seat.session.is_claim && seat.session.binding_digest == request.binding_digest;
+        if is_same_claim || join::is_same_request(&known.request, &seat.session, &request) {
             return Ok(Vec::new());
         }
         return Err(Refusal::Conflict(format!(
@@ -154,21 +156,22 @@ fn request_approval(
             known.id
         )));
     }
-    let Some((_, database)) =
-        state.database_in_environment(&request.environment, &request.database)
-    else {
+    if state.database_in_environment(&request.environment, &request.database).is_none() {
         let (_, database) = state.find_database(&request.database)?;
         return Err(Refusal::Conflict(format!(
             "database {} is in environment {}",
             database.name, database.environment
         )));
-    };
+    }
     let requester = state.resolve_requester(&request, at)?;
     confirmation::check_has_human_confirmer(&request, &requester)?;
+    if let Some(claim) = later_runs::claim_approved_retry(state, at, edge, &request) {
+        return Ok(vec![claim]);
+    }
     if let Some(open) = join::find_joinable_request(state, at, &who, &request) {
         return Ok(vec![Event::ApprovalJoined { id: open.id.clone(), session: Box::new(who) }]);
     }
-    if state.find_duplicate_change(at, &request).is_some() {
+    if state.find_duplicate_request(at, &request).is_some() {
         return Ok(Vec::new());
     }
     check_pending_limits(state, (edge, &request.environment), &requester)?;
@@ -177,10 +180,10 @@ fn request_approval(
     }
     let mut involved: BTreeSet<PrincipalId> = request.on_behalf_of.iter().cloned().collect();
     involved.extend(requester.chain_ids().cloned());
-    // On MySQL no statement can wait, so its request has this form too.
-    let expires = match &request.pre_approval {
-        Some(_) if database.engine == DatabaseEngine::Postgresql => PRE_APPROVAL_TIMEOUT,
-        Some(_) | None => DurationMs(request.expires.0.min(APPROVAL_TIMEOUT_MAX.0)),
+    // Nobody waits for a script or a template.
+    let expires = match request.subject {
+        RequestSubject::Statement { .. } => request.expires.min(APPROVAL_TIMEOUT_MAX),
+        _ => APPROVAL_TIMEOUT_MAX,
     };
     // C8: an optional detail must not make a request fail during a rolling upgrade.
     if state.log.level < CONSOLE_LEVEL && !state.log.nodes.is_untouched() {
@@ -244,19 +247,22 @@ pub(super) fn grant_events(
     at: Timestamp,
 ) -> Result<Vec<Event>, Refusal> {
     let (id, request) = (&approval.id, &approval.request);
-    let usable = match (&request.template, &request.access, &request.pre_approval) {
-        (Some(template), ..) => template.lifetime,
-        (_, Some(access), _) => access.duration,
-        (.., Some(_)) => AHEAD_USABLE,
-        _ if request.config.is_some() => APPROVAL_TIMEOUT_MAX,
+    let usable = match &request.subject {
+        RequestSubject::Statement { cannot_wait: false } => GRANT_LIFETIME,
+        RequestSubject::Statement { cannot_wait: true } | RequestSubject::Script(_) => {
+            LATER_RUN_PERIOD
+        }
+        RequestSubject::Template(template) => template.lifetime,
         // It may have to wait for another deployment.
-        _ if request.deployment.is_some() => writ_model::approval::deployment::DURATION_MAX,
-        _ => GRANT_LIFETIME,
+        RequestSubject::Deployment(_) => writ_model::approval::deployment::DURATION_MAX,
+        RequestSubject::Access(access) => access.duration,
+        RequestSubject::Config(_) => APPROVAL_TIMEOUT_MAX,
     };
+
     let mut events = templates::end_replaced_versions(state, approval);
     events.push(Event::ApprovalGranted { id: id.clone(), usable_until: at.plus(usable) });
     // Emergency access has already started.
-    if request.access.is_some() && !approval.awaits_review() {
+    if request.access().is_some() && !approval.awaits_review() {
         access::check_policy_and_groups_unchanged(state, request)?;
         observe::check_requester_still_admin(state, request)?;
         events.extend(access::grant_event(id, request, at));
@@ -296,18 +302,17 @@ fn use_grant(
     if seat.status != ApprovalStatus::Granted {
         return Err(wrong_status_refusal(approval, seat.status));
     }
-    if approval.expires_at <= at {
+    if approval.expires_at <= at && approval.script_run.is_none() {
         return Err(wrong_status_refusal(approval, ApprovalStatus::Expired));
     }
     if seat.session.binding_digest != *used.binding_digest {
         let why = "the statement, its session or the basis of the decision has changed";
         return Err(Refusal::NotCovered(approval.id.to_string(), why));
     }
-    if approval.request.pre_approval.is_some()
-        && seat.session.position.is_none()
-        && (approval.request.template.is_some() || !approval.used_statement_positions().is_empty())
+    if !seat.session.is_claim
+        && !matches!(approval.request.subject, RequestSubject::Statement { .. })
     {
-        let why = "the change is already running in another session";
+        let why = "a template or a script runs only under a claim";
         return Err(Refusal::NotCovered(approval.id.to_string(), why));
     }
     state.resolve_requester(&approval.request, at)?;
@@ -383,13 +388,13 @@ fn revoke(
     check_length("the reason", reason)?;
     let approval = find_approval(state, id)?;
     let mut groups = approval.request.approver_groups();
-    let is_change = approval.request.config.is_some();
+    let is_change = approval.request.config().is_some();
     groups.push(GROUP_ADMINS);
     groups.extend((!is_change).then_some(GROUP_DBA));
     groups.sort_unstable();
     groups.dedup();
-    // A requester may revoke their own pre-approval, access or change, because there is no session to cancel it.
-    let own = (approval.request.pre_approval.is_some() || !approval.request.has_statement())
+    // A requester may revoke their own request if there is no session to cancel it.
+    let own = approval.request.subject != RequestSubject::HELD_STATEMENT
         && matches!(actor, ActorName::Principal(id) if *id == approval.request.principal);
     if !own {
         require_group_member(state, actor, &groups)?;
@@ -449,9 +454,11 @@ fn require_waiter_of_calling_edge<'s>(
 
 fn wrong_status_refusal(approval: &Approval, status: ApprovalStatus) -> Refusal {
     let next = match status {
-        _ if approval.request.deployment.is_some() => "`writ approvals show` has the details",
-        ApprovalStatus::Used if approval.request.config.is_some() => "the change was made",
-        _ if approval.request.config.is_some() => "its author must run the command again",
+        _ if approval.request.deployment().is_some() || approval.request.script().is_some() => {
+            "`writ approvals show` has the details"
+        }
+        ApprovalStatus::Used if approval.request.config().is_some() => "the change was made",
+        _ if approval.request.config().is_some() => "its author must run the command again",
         ApprovalStatus::Pending => "it needs more votes first",
         ApprovalStatus::Granted => {
             "the edge is about to use it; revoke it with `writ approvals revoke`"

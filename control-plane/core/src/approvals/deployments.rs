@@ -19,7 +19,7 @@ use writ_model::{
 use super::access::{
     PLACEHOLDER_EDGE_NAME, base_request_without_sql, check_policy_and_groups_unchanged, parse_name,
 };
-use super::approval::{Approval, ApprovalRequest, ApprovalStatus};
+use super::approval::{Approval, ApprovalRequest, ApprovalStatus, RequestSubject};
 use super::decide::{check_pending_limits, find_approval};
 use super::validation::accept_request;
 use crate::IssuedToken;
@@ -78,8 +78,8 @@ impl Approval {
         actor: &ActorName,
         run_key: &str,
     ) -> Result<(), Refusal> {
-        let ApprovalRequest { deployment, principal, idempotency_key, .. } = &self.request;
-        if deployment.is_some()
+        let ApprovalRequest { principal, idempotency_key, .. } = &self.request;
+        if self.request.deployment().is_some()
             && *actor == ActorName::Principal(principal.clone())
             && idempotency_key == run_key
         {
@@ -206,11 +206,11 @@ fn decide_request(
         (id, &requester.principal.id),
         (rule.clone(), terms),
         basis,
+        RequestSubject::Deployment(Box::new(deployment)),
     )?;
     let request = accept_request(ApprovalRequest {
         idempotency_key: run_key,
         database_owner: target.owner.clone(),
-        deployment: Some(Box::new(deployment)),
         environment,
         database,
         reason,
@@ -239,7 +239,7 @@ fn decide_start(
     let is_due = approval.status == ApprovalStatus::Granted
         && at < approval.expires_at
         && state.blocking_deployment(approval).is_none();
-    let Some(deployment) = request.deployment.as_deref().filter(|_| is_due) else {
+    let Some(deployment) = request.deployment().filter(|_| is_due) else {
         return Ok(Vec::new());
     };
     let approvers = state.valid_approvers(approval, at);

@@ -129,7 +129,7 @@ fn check_approver_eligible(
         PrincipalKind::Service => return no("services cannot approve"),
     }
     // Two approvers are two people, whoever is behind a service or agent that changes the configuration.
-    if request.config.is_none() || request.quorum < 2 {
+    if request.config().is_none() || request.quorum < 2 {
         check_not_requester(state, &approver, at, approval)?;
     }
     if groups.is_empty() {
@@ -151,10 +151,10 @@ fn check_not_requester(
     let (id, request) = (&approver.principal.id, &approval.request);
     let no = |why| Err(Refusal::NotAnApprover(id.to_string(), why));
     if approver.is_or_acts_for(&request.principal) {
-        return no(match (&request.access, &request.config) {
+        return no(match (request.access(), request.config()) {
             (Some(_), _) => "they cannot approve their own access",
             (_, Some(_)) => "they cannot approve their own change",
-            _ if request.deployment.is_some() => "they cannot approve their own deployment",
+            _ if request.deployment().is_some() => "they cannot approve their own deployment",
             _ => "they cannot approve their own statement",
         });
     }
@@ -162,7 +162,7 @@ fn check_not_requester(
     let mut behind = approval.excluded_voters.iter().chain(requester_chain.iter().map(|p| &p.id));
     if behind.any(|involved| approver.is_or_acts_for(involved)) {
         return no(match approval.is_unconfirmed() {
-            _ if request.config.is_some() => "it is about their own access",
+            _ if request.config().is_some() => "it is about their own access",
             _ if request.is_for_observe_mode() => {
                 "they requested it; another administrator must approve"
             }

@@ -3,9 +3,9 @@
 
 use writ_model::{ApprovalId, Timestamp};
 
-use super::approval::{Approval, ApprovalStatus, Vote};
-use super::templates;
+use super::approval::{Approval, ApprovalStatus, RequestSubject, Vote};
 use super::waiters::{Waiter, WaiterList, WaitingSession};
+use super::{scripts, templates};
 use crate::envelope::EventEnvelope;
 use crate::event::{ActorName, Event};
 use crate::state::ControlState;
@@ -36,6 +36,7 @@ pub(crate) fn apply_requested(state: &mut ControlState, envelope: &EventEnvelope
         ended_reason: String::new(),
         confirmed_at: None,
         run: None,
+        script_run: None,
         applied: None,
         slack_messages: Vec::new(),
     };
@@ -79,13 +80,13 @@ pub(crate) fn apply_session_joined(
 ) {
     let Some(approval) = approval_mut(state, id) else { return };
     let mut seat = Waiter::new(session.clone(), at);
-    if session.position.is_some() && approval.status == ApprovalStatus::Granted {
+    if session.is_claim {
         seat.status = ApprovalStatus::Granted;
     }
-    if approval.request.template.is_some() {
-        approval.waiters.retain(|old| {
-            old.session.position.is_none() || templates::is_recent_or_unfinished_run(old, at)
-        });
+    if approval.request.template().is_some() {
+        approval
+            .waiters
+            .retain(|old| !old.session.is_claim || templates::is_recent_or_unfinished_run(old, at));
     }
     approval.waiters.push(seat);
 }
@@ -106,7 +107,7 @@ pub(crate) fn apply_voted(state: &mut ControlState, id: &ApprovalId, vote: &Vote
 pub(crate) fn apply_granted(state: &mut ControlState, id: &ApprovalId, usable_until: Timestamp) {
     let Some(approval) = approval_mut(state, id) else { return };
     // Access has no session that would use its grant.
-    let is_access = approval.request.access.is_some();
+    let is_access = approval.request.access().is_some();
     approval.status = if is_access { ApprovalStatus::Used } else { ApprovalStatus::Granted };
     approval.expires_at = usable_until;
     approval.waiters.grant_all();
@@ -128,11 +129,22 @@ pub(crate) fn apply_grant_used(state: &mut ControlState, envelope: &EventEnvelop
     if let ActorName::Node(edge) = &envelope.actor
         && let Some(seat) = approval.waiters.find(edge, key)
     {
-        let key = seat.session.idempotency_key.clone();
-        approval.waiters.mark_used(edge, &key, *reports_finish);
+        let seat = seat.clone();
+        approval.waiters.mark_used(edge, &seat.session.idempotency_key, *reports_finish);
+
+        let starts_script = approval.request.script().is_some() && approval.script_run.is_none();
+        if starts_script {
+            scripts::apply_started(approval, &seat);
+        }
+        // C4: these approvals are for one run, however many sessions have a grant.
+        if starts_script || approval.request.subject == RequestSubject::RETRIED_STATEMENT {
+            approval
+                .waiters
+                .end_all(ApprovalStatus::Cancelled, "another session has used the approval");
+        }
     }
-    approval.applied = approval.request.config.as_ref().map(|_| (envelope.seq, envelope.epoch));
-    if approval.request.config.is_some() || approval.request.deployment.is_some() {
+    approval.applied = approval.request.config().map(|_| (envelope.seq, envelope.epoch));
+    if approval.request.config().is_some() || approval.request.deployment().is_some() {
         approval.status = ApprovalStatus::Used;
     }
     mark_used_if_done(approval);
@@ -148,11 +160,12 @@ pub(crate) fn apply_statement_finished(
         && let Some(approval) = approval_mut(state, id)
     {
         approval.waiters.mark_finished(edge, key);
+        scripts::apply_finished(approval);
     }
 }
 
 pub(crate) fn apply_expired(state: &mut ControlState, id: &ApprovalId) {
-    let is_template = approval_mut(state, id).is_some_and(|it| it.request.template.is_some());
+    let is_template = approval_mut(state, id).is_some_and(|it| it.request.template().is_some());
     let reason = match approval_mut(state, id).map(|approval| approval.status) {
         Some(ApprovalStatus::Granted) if is_template => "the template has expired",
         Some(ApprovalStatus::Granted) => "the grant was not used in time",
@@ -179,7 +192,7 @@ pub(crate) fn apply_ended(
 fn mark_used_if_done(approval: &mut Approval) {
     // A template ends as expired, cancelled or revoked, whether or not it was used.
     let is_used = approval.waiters.count_with_status(ApprovalStatus::Used) > 0
-        && approval.request.template.is_none();
+        && approval.request.template().is_none();
     if approval.waiters.pending_or_granted_count() == 0 && is_used {
         approval.status = ApprovalStatus::Used;
     }

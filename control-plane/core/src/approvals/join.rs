@@ -27,7 +27,10 @@ pub(crate) fn find_joinable_request<'s>(
     request: &ApprovalRequest,
 ) -> Option<&'s Approval> {
     // A confirmation is for one run of a statement.
-    request.merge_digest.filter(|_| !request.confirm)?;
+    if request.merge_digest.is_none() || request.confirm || request.runs_later() {
+        return None;
+    }
+
     let expires = request.expires.0.min(APPROVAL_TIMEOUT_MAX.0);
     let time_left_min = expires.saturating_mul(JOIN_TIME_LEFT_PERCENT_MIN) / 100;
     state

@@ -11,8 +11,9 @@ pub mod deployments;
 pub(crate) mod eligibility;
 pub mod evolve;
 pub mod join;
+pub mod later_runs;
 mod observe;
-pub mod pre_approval;
+pub mod scripts;
 pub mod slack_votes;
 pub mod step_up;
 pub mod summary;
@@ -34,15 +35,15 @@ pub enum ApprovalCommand {
         id: ApprovalId,
         request: Box<ApprovalRequest>,
     },
-    /// Claims a grant for a statement of a pre-approved change.
-    RunOfChange {
-        change: ApprovalId,
-        #[serde(rename = "place")]
-        position: u32,
-        /// The number of following statements that are in the same query string.
-        #[serde(rename = "places_after")]
-        following_count: u32,
+    /// Claims a grant under the approved template or script `id`.
+    ClaimGrant {
+        id: ApprovalId,
         request: Box<ApprovalRequest>,
+    },
+    /// Records how far the script `id` has got at the calling edge.
+    ReportScript {
+        id: ApprovalId,
+        progress: writ_model::approval::script::ScriptProgress,
     },
     /// Casts a vote. `sessions` is the number of waiting sessions that the voter saw. Later
     /// sessions move to a new request with the fresh id `follow_up`.

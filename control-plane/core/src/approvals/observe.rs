@@ -22,7 +22,7 @@ impl ApprovalRequest {
     #[must_use]
     pub fn is_for_observe_mode(&self) -> bool {
         self.principal.kind() == PrincipalKind::Service
-            && self.access.as_ref().is_some_and(|it| it.group.as_str() == OBSERVE_GROUP)
+            && self.access().is_some_and(|it| it.group.as_str() == OBSERVE_GROUP)
     }
 }
 

@@ -38,13 +38,13 @@ impl ApprovalRequest {
     /// A message has the request's SQL only if this is `None`.
     #[must_use]
     pub fn slack_approval_obstacle(&self) -> Option<&'static str> {
-        match &self.access {
+        match self.access() {
             _ if self.step_up => Some("its rule requires a fresh login"),
-            _ if self.config.is_some() || self.is_for_observe_mode() => {
+            _ if self.config().is_some() || self.is_for_observe_mode() => {
                 Some("it changes the configuration")
             }
-            _ if self.deployment.is_some() => Some("it gives a migration the owner's access"),
-            _ if self.template.is_some() => Some("it adds a template"),
+            _ if self.deployment().is_some() => Some("it gives a migration the owner's access"),
+            _ if self.template().is_some() => Some("it adds a template"),
             Some(access) if access.emergency => Some("a review needs the requester's activity"),
             Some(_) => None,
             None if !self.approve_in_slack => Some("its rules do not allow its SQL in Slack"),

@@ -9,7 +9,7 @@ use writ_model::approval::impact::{RowCounts, display_name};
 use writ_model::text::{display_identifier, format_thousands, pluralize};
 use writ_model::{PrincipalId, PrincipalKind};
 
-use super::approval::ApprovalRequest;
+use super::approval::{ApprovalRequest, RequestSubject};
 
 /// The maximum number of tables or actions that a sentence names.
 const LISTED_NAMES_MAX: usize = 3;
@@ -29,20 +29,20 @@ fn describe_with_verbs(request: &ApprovalRequest, (wants_to, wants): (&str, &str
     let behalf =
         request.on_behalf_of.last().map(|id| format!(", acting for {},", principal_label(id)));
     let (who, behalf) = (principal_label(&request.principal), behalf.unwrap_or_default());
-    if let Some(change) = &request.config {
+    if let Some(change) = request.config() {
         return format!(
             "{who} {wants_to} {}",
             format_truncated_name_list(change.actions.clone(), LISTED_NAMES_MAX)
         );
     }
-    if let Some(deployment) = &request.deployment {
+    if let Some(deployment) = request.deployment() {
         let (database, duration) = (&request.database, deployment.duration.describe());
         return format!(
             "{who} {wants} the owner's access to {database} for a migration of up to {duration}, in {}",
             request.environment
         );
     }
-    match &request.access {
+    match request.access() {
         Some(access) if request.is_for_observe_mode() => {
             let requester = request.on_behalf_of.last().map(principal_label).unwrap_or_default();
             format!(
@@ -93,7 +93,7 @@ fn has_no_row_limit(request: &ApprovalRequest) -> bool {
     };
     request.kinds.iter().any(changes_rows)
         && !request.impact.as_ref().is_some_and(|it| it.has_row_limit())
-        && request.template.is_none()
+        && request.template().is_none()
 }
 
 /// The number of changed rows from which a request is shown as dangerous.
@@ -112,7 +112,7 @@ pub fn describe_danger(request: &ApprovalRequest) -> Option<String> {
         updated > 1 && request.table_rows.is_some_and(|all| updated.saturating_mul(2) > all);
     let sentences = [
         request
-            .deployment
+            .deployment()
             .is_some()
             .then(|| "The command can read and change all data.".to_owned()),
         has(&["drop"]).then(|| "It drops objects, with any data in them.".to_owned()),
@@ -147,20 +147,20 @@ fn describe_estimated_danger(request: &ApprovalRequest) -> Option<String> {
 /// Returns the effect of granting the request, such as "delete about 12 rows".
 #[must_use]
 pub fn describe_effect(request: &ApprovalRequest) -> String {
-    if let Some(deployment) = &request.deployment {
+    if let Some(deployment) = request.deployment() {
         return format!("give the owner's access for up to {}", deployment.duration.describe());
     }
-    if request.config.is_some() {
+    if request.config().is_some() {
         return "allow this change".to_owned();
     }
-    if let Some(access) = request.access.as_ref().filter(|_| request.is_for_observe_mode()) {
+    if let Some(access) = request.access().filter(|_| request.is_for_observe_mode()) {
         return format!("hold none of its statements for {}", access.duration.describe());
     }
-    if let Some(access) = &request.access {
+    if let Some(access) = request.access() {
         let grant = format!("grant {} for {}", access.group, access.duration.describe());
         return if access.emergency { "the emergency was justified".to_owned() } else { grant };
     }
-    if let Some(template) = &request.template {
+    if let Some(template) = request.template() {
         return format!(
             "allow up to {} per hour for {}",
             pluralize(template.runs_per_hour.into(), "run"),
@@ -172,9 +172,10 @@ pub fn describe_effect(request: &ApprovalRequest) -> String {
     if let Some((kind, rows, others)) = dry_run_row_change(request, limit) {
         return format!("{kind} up to {}{others}", pluralize(rows, "row"));
     }
-    match (&request.pre_approval, estimated_row_change(request)) {
-        (Some(_), None) => "allow this change".to_owned(),
-        (_, Some((kind, rows))) => {
+    match estimated_row_change(request) {
+        _ if request.script().is_some() => "allow one run of this script".to_owned(),
+        None if request.runs_later() => "allow this change".to_owned(),
+        Some((kind, rows)) => {
             format!(
                 "{kind} about {} {}{}",
                 format_thousands(rows),
@@ -182,7 +183,7 @@ pub fn describe_effect(request: &ApprovalRequest) -> String {
                 describe_cascaded_changes(request)
             )
         }
-        (None, None) => describe_action(request),
+        None => describe_action(request),
     }
 }
 
@@ -227,10 +228,12 @@ fn describe_action(request: &ApprovalRequest) -> String {
         }
         false => format!("on {}", format_tables(&tables)),
     };
-    match (&request.template, &request.pre_approval) {
-        (Some(template), _) => format!("add the template {} for {keywords} {place}", template.name),
-        (None, Some(_)) => format!("run a change with {keywords} {place}"),
-        (None, None) => format!("run {keywords} {place}"),
+    match &request.subject {
+        RequestSubject::Template(template) => {
+            format!("add the template {} for {keywords} {place}", template.name)
+        }
+        RequestSubject::Script(_) => format!("run a script with {keywords} {place}"),
+        _ => format!("run {keywords} {place}"),
     }
 }
 
@@ -267,7 +270,7 @@ fn dry_run_row_change<'r>(
 fn estimated_row_change(request: &ApprovalRequest) -> Option<(&str, u64)> {
     let [kind] = request.kinds.as_slice() else { return None };
     let is_simple = matches!(kind.as_str(), "insert" | "update" | "delete")
-        && request.pre_approval.as_ref().is_none_or(|it| it.statements.0.len() == 1)
+        && request.script().is_none()
         && table_names(request, true).len() == 1;
     Some((kind.as_str(), request.rows_estimate.filter(|_| is_simple)?))
 }

@@ -17,7 +17,7 @@ const HOUR: DurationMs = DurationMs::from_seconds(60 * 60);
 impl ControlState {
     /// Returns the active templates that have the name which `new` proposes.
     pub fn templates_replaced_by(&self, new: &Approval) -> impl Iterator<Item = &Approval> {
-        let name = new.request.template.as_ref().map(|template| &template.name);
+        let name = new.request.template().map(|template| &template.name);
         let active = self.approved_templates(&new.request.environment);
         active.filter(move |(_, it)| Some(&it.name) == name).map(|(old, _)| old)
     }
@@ -30,10 +30,7 @@ impl ControlState {
         let may_run = move |it: &&Approval| {
             it.status == ApprovalStatus::Granted && it.request.environment == *environment
         };
-        self.approvals
-            .values()
-            .filter(may_run)
-            .filter_map(|it| Some((it, it.request.template.as_deref()?)))
+        self.approvals.values().filter(may_run).filter_map(|it| Some((it, it.request.template()?)))
     }
 }
 
@@ -52,7 +49,7 @@ pub(super) fn template_run_refusal_reason(
     let runs = approval
         .waiters
         .iter()
-        .filter(|seat| seat.session.position.is_some() && is_recent_or_unfinished_run(seat, at));
+        .filter(|seat| seat.session.is_claim && is_recent_or_unfinished_run(seat, at));
     Ok(if !template.is_usable_by(&state.resolve_requester(request, at)?) {
         Some("the template is for other principals")
     } else if runs.count() >= template.runs_per_hour as usize {

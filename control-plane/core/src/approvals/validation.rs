@@ -1,12 +1,11 @@
 //! Checks the sizes and the terms of an approval request.
 
 use writ_model::ApprovalStep;
-use writ_model::approval::template::Template;
+use writ_model::approval::script::STATEMENTS_MAX;
 use writ_model::approval::{SHOWN_TEXT_BYTES_MAX, ticket};
 
-use super::approval::ApprovalRequest;
+use super::approval::{ApprovalRequest, RequestSubject};
 use super::decide::{CLIENT_TEXT_BYTES_MAX, NAME_LIST_BYTES_MAX, QUORUM_MAX, TOUCHED_COLUMNS_MAX};
-use super::pre_approval;
 use crate::decide::check_length;
 use crate::refusal::Refusal;
 
@@ -36,7 +35,7 @@ pub(super) fn check_text_sizes(request: &ApprovalRequest) -> Result<(), Refusal>
         epoch: _,
         binding_digest: _,
         merge_digest: _,
-        pre_approval: change,
+        subject: _,
         step_up: _,
         table_rows: _,
         objects,
@@ -44,20 +43,14 @@ pub(super) fn check_text_sizes(request: &ApprovalRequest) -> Result<(), Refusal>
         delegation,
         earlier_steps: _,
         impact: _,
-        template: _,
-        access: _,
-        config,
-        deployment,
         // `find_ticket` bounds these two.
         ticket_patterns: _,
         ticket: _,
         approve_in_slack: _,
     } = request;
-    deployment.as_deref().map_or(Ok(()), |it| super::deployments::validate_request(it, reason))?;
-    check_steps_impact_and_template(request)?;
-    check_size(SHOWN_TEXT_BYTES_MAX, "its plan", config.as_ref().map_or(0, |it| it.plan.len()))?;
+    check_subject(request)?;
+    check_steps_and_details(request)?;
     delegation.as_ref().map_or(Ok(()), |it| check_length("the purpose", &it.purpose))?;
-    change.as_deref().map_or(Ok(()), pre_approval::check_size_limits)?;
     check_length("the reason", reason)?;
     check_length("the idempotency key", idempotency_key)?;
     check_length("the database's owner", database_owner)?;
@@ -81,19 +74,37 @@ pub(super) fn check_text_sizes(request: &ApprovalRequest) -> Result<(), Refusal>
     check_size(NAME_LIST_BYTES_MAX, "the names of its rules and groups", others.sum())
 }
 
-/// Checks the steps, the impact report and the template.
-fn check_steps_impact_and_template(request: &ApprovalRequest) -> Result<(), Refusal> {
-    let ApprovalRequest { earlier_steps, impact, template, pre_approval, .. } = request;
+fn check_subject(request: &ApprovalRequest) -> Result<(), Refusal> {
+    match &request.subject {
+        RequestSubject::Statement { .. } | RequestSubject::Access(_) => Ok(()),
+        RequestSubject::Script(script) if (1..=STATEMENTS_MAX).contains(&script.statements) => {
+            Ok(())
+        }
+        RequestSubject::Script(_) => {
+            Err(Refusal::Invalid(format!("a script must have 1 to {STATEMENTS_MAX} statements")))
+        }
+        RequestSubject::Template(template) => template.validate().map_err(Refusal::Invalid),
+        RequestSubject::Deployment(deployment) => {
+            super::deployments::validate_request(deployment, &request.reason)
+        }
+        RequestSubject::Config(change) => {
+            check_size(SHOWN_TEXT_BYTES_MAX, "its plan", change.plan.len())
+        }
+    }
+}
+
+/// Checks the steps, and the size of the impact report and the template.
+fn check_steps_and_details(request: &ApprovalRequest) -> Result<(), Refusal> {
+    let ApprovalRequest { earlier_steps, impact, .. } = request;
+    let template = request.template();
     let is_valid =
         |step: &ApprovalStep| !step.approvers.is_empty() && (1..=QUORUM_MAX).contains(&step.quorum);
-    if !earlier_steps.iter().all(is_valid)
-        || (template.is_some() && (pre_approval.is_none() || request.quorum == 0))
-    {
+    if !earlier_steps.iter().all(is_valid) || (template.is_some() && request.quorum == 0) {
         return Err(Refusal::Invalid(
             "each step of an approval needs approvers and a quorum of 1 to 16".to_owned(),
         ));
     }
-    template.as_deref().map_or(Ok(()), Template::validate).map_err(Refusal::Invalid)?;
+
     let details = serde_json::to_vec(&(earlier_steps, impact, template)).unwrap_or_default();
     check_size(NAME_LIST_BYTES_MAX, "its impact report", details.len())
 }

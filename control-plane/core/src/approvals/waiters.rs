@@ -25,17 +25,9 @@ pub struct WaitingSession {
     pub application_name: String,
     /// The planner's estimate at the time of the request, in whole rows.
     pub rows_estimate: Option<u64>,
-    /// The statement's position in a pre-approved change.
-    #[serde(rename = "place", default, skip_serializing_if = "Option::is_none")]
-    pub position: Option<u32>,
-    /// The number of following statements that run with it in the same query string.
-    #[serde(rename = "places_after", default, skip_serializing_if = "is_zero")]
-    pub following_count: u32,
-}
-
-#[allow(clippy::trivially_copy_pass_by_ref)] // serde passes references
-fn is_zero(count: &u32) -> bool {
-    *count == 0
+    /// True if the session runs under an approval that was granted before it asked.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_claim: bool,
 }
 
 impl WaitingSession {
@@ -50,16 +42,8 @@ impl WaitingSession {
             client_address: request.client_address.clone(),
             application_name: request.application_name.clone(),
             rows_estimate: request.rows_estimate,
-            position: None,
-            following_count: 0,
+            is_claim: false,
         }
-    }
-
-    /// Returns the places of all statements of a change that this session runs with its grant.
-    pub fn pre_approved_positions(&self) -> impl Iterator<Item = u32> {
-        self.position
-            .into_iter()
-            .flat_map(|first| first..=first.saturating_add(self.following_count))
     }
 
     /// Returns `request` with its per-session fields replaced by this session's.

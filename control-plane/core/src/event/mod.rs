@@ -326,6 +326,11 @@ pub enum Event {
         id: ApprovalId,
         key: String,
     },
+    /// The acting edge reported how far the script `id` has got.
+    ScriptReported {
+        id: ApprovalId,
+        progress: writ_model::approval::script::ScriptProgress,
+    },
     ApprovalRevoked {
         id: ApprovalId,
         reason: String,

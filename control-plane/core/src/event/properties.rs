@@ -93,6 +93,7 @@ macro_rules! approval_events {
             | Event::ApprovalCancelled { .. }
             | Event::ApprovalUsed { .. }
             | Event::ApprovalFinished { .. }
+            | Event::ScriptReported { .. }
             | Event::ApprovalRevoked { .. }
     };
 }
@@ -231,12 +232,11 @@ impl Event {
             {
                 CONSOLE_LEVEL
             }
-            // The restricted role, and several statements of a change in one query string.
+            // The restricted role.
             Self::DatabaseSet { database, .. } => 5 * u32::from(database.restricted.is_some()),
-            Self::ApprovalJoined { session, .. } if session.following_count > 0 => 5,
             Self::ApprovalRequested { request, .. } => format_level_of_request(request),
-            // Pre-approved changes.
-            Self::ApprovalJoined { session, .. } => u32::from(session.position.is_some()),
+            // SQL that runs after its approval.
+            Self::ApprovalJoined { session, .. } => u32::from(session.is_claim),
             // Tracking of statements that still run under an approval.
             Self::ApprovalUsed { reports_finish, .. } => 2 * u32::from(*reports_finish),
             // Restore from an older backup.
@@ -311,7 +311,7 @@ impl Event {
             | Self::EpochPassed { .. }
             | Self::LevelRaised { .. } => 0,
             Self::TokenRevoked { .. } => 1,
-            Self::ApprovalFinished { .. } => 2,
+            Self::ApprovalFinished { .. } | Self::ScriptReported { .. } => 2,
             Self::LogRestored {} | Self::InvitationWithdrawn { .. } => 3,
             Self::ControlNodeInvited { .. }
             | Self::ControlNodeJoined { .. }
@@ -351,6 +351,7 @@ impl Event {
             | Self::ApprovalCancelled { id, .. }
             | Self::ApprovalUsed { id, .. }
             | Self::ApprovalFinished { id, .. }
+            | Self::ScriptReported { id, .. }
             | Self::DeploymentStarted { id, .. }
             | Self::DeploymentEnded { id, .. }
             | Self::DeploymentReported { id, .. }
@@ -372,20 +373,21 @@ impl Event {
 /// Returns the level of the newest optional field that a request uses.
 fn format_level_of_request(request: &crate::ApprovalRequest) -> u32 {
     let has_limit = request.impact.as_ref().is_some_and(|it| it.limit.is_some());
-    let has_terms =
-        request.template.is_some() || request.access.is_some() || !request.earlier_steps.is_empty();
+    let has_terms = request.template().is_some()
+        || request.access().is_some()
+        || !request.earlier_steps.is_empty();
     let levels = [
-        (request.deployment.as_ref().is_some_and(|it| !it.engine.is_postgresql()), WORKPLACE_LEVEL),
-        (request.config.as_ref().is_some_and(|it| it.proposal.is_some()), OPEN_GROUPS_LEVEL),
-        (request.deployment.is_some() || has_limit, MIGRATION_LEVEL),
-        (request.config.is_some(), CONFIG_CHANGE_LEVEL),
+        (request.deployment().is_some_and(|it| !it.engine.is_postgresql()), WORKPLACE_LEVEL),
+        (request.config().is_some_and(|it| it.proposal.is_some()), OPEN_GROUPS_LEVEL),
+        (request.deployment().is_some() || has_limit, MIGRATION_LEVEL),
+        (request.config().is_some(), CONFIG_CHANGE_LEVEL),
         (request.impact.is_some() || has_terms, IMPACT_LEVEL),
         (request.confirm || request.delegation.is_some(), AGENT_LEVEL),
         (
             request.step_up || request.table_rows.is_some() || !request.objects.is_empty(),
             CONSOLE_LEVEL,
         ),
-        (request.pre_approval.is_some(), 1),
+        (request.runs_later(), 1),
     ];
     levels.into_iter().find_map(|(is_used, level)| is_used.then_some(level)).unwrap_or(0)
 }

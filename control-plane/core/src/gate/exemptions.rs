@@ -92,7 +92,8 @@ fn is_approval_command_exempt(command: &ApprovalCommand, event: &Event) -> bool 
         // These cause no guarded event.
         ApprovalCommand::Deployment { command: DeploymentCommand::End { .. }, .. }
         | ApprovalCommand::RequestApproval { .. }
-        | ApprovalCommand::RunOfChange { .. }
+        | ApprovalCommand::ClaimGrant { .. }
+        | ApprovalCommand::ReportScript { .. }
         | ApprovalCommand::UseGrant { .. }
         | ApprovalCommand::FinishApproval { .. }
         | ApprovalCommand::CancelApproval { .. }

@@ -283,7 +283,7 @@ impl Notification {
             Event::ApprovalRequested { request: logged, expires_at, .. } => {
                 (request, expiry) = (Some(&**logged), Some(*expires_at));
                 match logged.confirm {
-                    _ if logged.access.as_ref().is_some_and(|it| it.emergency) => {
+                    _ if logged.access().is_some_and(|it| it.emergency) => {
                         expiry = None;
                         (Kind::EmergencyAccess, "Emergency access needs review", None)
                     }
@@ -315,7 +315,7 @@ impl Notification {
         let is_unconfirmed = kind == Kind::ConfirmationRequested
             || state.approvals.get(id).is_some_and(Approval::is_unconfirmed);
         let asked = request.filter(|_| !is_unconfirmed);
-        let place = request.filter(|it| it.has_statement() || it.deployment.is_some());
+        let place = request.filter(|it| it.has_statement() || it.deployment().is_some());
         let facts = NotificationFacts {
             confirmer: request.and_then(|it| it.confirmer()).map(ToString::to_string),
             environment: place.map(|it| it.environment.clone()),

@@ -1,7 +1,6 @@
 //! Tests of the control plane's rules. Each submits commands and checks the resulting events or
 //! refusals.
 
-mod ahead;
 mod alone;
 mod any_order;
 mod approvals;
@@ -14,6 +13,7 @@ mod identities;
 mod invitations;
 mod joining;
 mod key_rotation;
+mod later_runs;
 mod leaving;
 mod log;
 mod operations;

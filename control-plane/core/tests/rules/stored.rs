@@ -55,9 +55,9 @@ fn replayed_fixture_logs_match_the_pinned_state_digests() {
         (
             6,
             [
-                "de854389c82afb95b60c9d434f4cbe7cd5b30b2713e23f666ee016d074241634",
-                "049378719f2f57b8d2c2cd55f54f904a586193dab481fb78c922d2af2233c527",
-                "6502966565b2edfab18d2361ec3087ce1a09292e98e743d8fe3950dde6c4ae79",
+                "ce8bd6ac6f3445e6bf4a7f3499b20327d10102b0366203276c4e4f615c2921fe",
+                "b5343178a9ff3cddd2567f546b2b50e16c3f8c7d016acba3fe9a2eb658ff5a76",
+                "8957cdab6150979d880741478699c3623ec79ded14772992f1b089ec22a668f2",
             ],
         )
     "#]]

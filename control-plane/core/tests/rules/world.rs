@@ -291,19 +291,41 @@ pub(crate) fn request(principal: &str, behind: &[&str]) -> ApprovalRequest {
         epoch: Epoch(5),
         binding_digest: BindingDigest([3; 32]),
         merge_digest: None,
-        pre_approval: None,
+        subject: writ_control_core::RequestSubject::HELD_STATEMENT,
         confirm: false,
         delegation: None,
         earlier_steps: Vec::new(),
         impact: None,
-        template: None,
-        access: None,
-        config: None,
-        deployment: None,
         ticket_patterns: Vec::new(),
         ticket: None,
         approve_in_slack: false,
     }
+}
+
+/// Returns `request` as that of a statement which could not wait.
+pub(crate) fn retried(request: ApprovalRequest) -> ApprovalRequest {
+    ApprovalRequest {
+        subject: writ_control_core::RequestSubject::RETRIED_STATEMENT,
+        merge_digest: Some(writ_model::JointDigest([9; 32])),
+        ..request
+    }
+}
+
+/// Returns `request` as that of a script.
+pub(crate) fn script(request: ApprovalRequest) -> ApprovalRequest {
+    let script = writ_model::approval::script::Script {
+        statements: 2,
+        is_transaction: false,
+        uses_main_login: true,
+        definitions: BindingDigest([1; 32]),
+    };
+    ApprovalRequest { subject: writ_control_core::RequestSubject::Script(script), ..request }
+}
+
+/// Returns the command with which statement `key` claims a grant under the template or script `id`.
+pub(crate) fn claim(id: &ApprovalId, key: &str, request: ApprovalRequest) -> Command {
+    let request = Box::new(ApprovalRequest { idempotency_key: key.into(), ..request });
+    writ_control_core::approvals::ApprovalCommand::ClaimGrant { id: id.clone(), request }.into()
 }
 
 pub(crate) fn vote(id: &ApprovalId, approve: bool) -> Command {

@@ -58,7 +58,7 @@ pub(super) fn render_request(
         )
     });
     let facts = [
-        (request.access.is_some()).then(|| format!("Reason: {}", request.reason)),
+        (request.access().is_some()).then(|| format!("Reason: {}", request.reason)),
         (request.has_statement()).then(|| format!("Why it is held: {}", request.reason)),
         request.ticket.as_ref().map(|it| format!("Ticket: {it}")),
     ];
@@ -67,7 +67,7 @@ pub(super) fn render_request(
     if is_pending {
         parts.extend(render_decision(state, approval, at));
     }
-    let has_database = request.has_statement() || request.deployment.is_some();
+    let has_database = request.has_statement() || request.deployment().is_some();
     let database = has_database.then(|| format!("Database: {}", request.database));
     parts.extend(blocks::footnote(
         &database.into_iter().chain([format!("Request: {}", approval.id)]).collect::<Vec<_>>(),

@@ -2,7 +2,9 @@
 
 pub mod access;
 pub mod deployment;
+pub mod digest_list;
 pub mod impact;
+pub mod script;
 pub mod template;
 pub mod ticket;
 
@@ -124,6 +126,19 @@ impl GrantBinding {
         field(&self.basis.0);
         hash.finalize().into()
     }
+}
+
+/// The time after the last vote in which a script can start, or a statement that could not wait can be sent again.
+pub const LATER_RUN_PERIOD: crate::DurationMs = crate::DurationMs::from_seconds(8 * 60 * 60);
+
+/// Returns a digest of several strings. Each has its length before it, so that no two lists share an encoding.
+pub fn digest_parts<'p>(parts: impl IntoIterator<Item = &'p [u8]>) -> [u8; 32] {
+    let mut hash = Sha256::new();
+    for part in parts {
+        hash.update((part.len() as u64).to_be_bytes());
+        hash.update(part);
+    }
+    hash.finalize().into()
 }
 
 /// The line above the session's settings in the SQL of a request. An empty line follows the settings.

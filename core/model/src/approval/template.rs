@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::pre_approval::DigestList;
+use super::digest_list::DigestList;
 use crate::{Actor, DurationMs, GroupName, Principal, PrincipalId};
 
 /// The start of the Query that proposes a template to an edge. The template follows as JSON with its
-/// quotes doubled, and then [`crate::pre_approval::REQUEST_SQL_SUFFIX`].
+/// quotes doubled, and then [`PROPOSAL_SQL_SUFFIX`].
 pub const PROPOSAL_SQL_PREFIX: &str = "CALL writ.propose_template('";
+/// See [`PROPOSAL_SQL_PREFIX`].
+pub const PROPOSAL_SQL_SUFFIX: &str = "')";
 
 /// The prefix of the rule id with which an audit record names a template.
 pub const RULE_PREFIX: &str = "template.";

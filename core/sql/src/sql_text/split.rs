@@ -11,8 +11,6 @@ pub struct QueryPart {
     pub offset: usize,
     /// The statement's effect on the transaction.
     pub transaction: TransactionCommand,
-    /// True unless the statement only begins or ends a transaction, or changes a setting.
-    pub does_work: bool,
     /// True for a command on savepoints, and for `AND CHAIN`. The server accepts these only after the client's own BEGIN.
     pub needs_block: bool,
 }
@@ -46,20 +44,12 @@ pub fn split_query_string(text: &str) -> Option<Vec<QueryPart>> {
             _ => TransactionCommand::None,
         };
 
-        let does_work =
-            transaction == TransactionCommand::None && !matches!(first_word, "set" | "reset");
         let stays_in_block = words.contains("\0to\0") || words.contains("\0and\0chain");
         let needs_block = matches!(first_word, "savepoint" | "release")
             || (transaction == TransactionCommand::End && stays_in_block);
 
         offset += with_separator.len() - part.len();
-        parts.push(QueryPart {
-            text: part.to_owned(),
-            offset,
-            transaction,
-            does_work,
-            needs_block,
-        });
+        parts.push(QueryPart { text: part.to_owned(), offset, transaction, needs_block });
         offset += part.chars().count();
         position = statement.range.end;
     }

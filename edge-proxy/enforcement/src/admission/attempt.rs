@@ -42,7 +42,7 @@ pub fn admit_fetch_under_used_grant<E: Engine>(
     }
     let number = attempt.next_statement_number();
     match &decision.policy.verdict {
-        Verdict::Deny(denial) => attempt.deny_or_request_pre_approval(number, denial),
+        Verdict::Deny(denial) => attempt.deny_or_propose_template(number, denial),
         Verdict::Allow | Verdict::Hold(_) => {
             attempt.record_intent_and_admit(number, decision, None, AdmissionKind::Covered)
         }
@@ -141,7 +141,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
             check_budgets(decision, cx.budgets, cx.now)
         });
         match (&decision.policy.verdict, exhausted) {
-            (Verdict::Deny(denial), _) => self.deny_or_request_pre_approval(number, denial),
+            (Verdict::Deny(denial), _) => self.deny_or_propose_template(number, denial),
             (Verdict::Allow | Verdict::Hold(_), Some(error)) => self.deny_by_budget(number, error),
             (Verdict::Allow, None) => {
                 self.record_intent_and_admit(number, decision, None, AdmissionKind::Allowed)
@@ -166,7 +166,9 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
             self.engine.context();
         budgets.charge_statement(&decision.facts, now);
         let is_approved = approval.is_some();
-        let approval = approval.or(enforcer.admission.deployment.as_deref());
+        let of_session =
+            enforcer.admission.deployment.as_deref().or(enforcer.admission.script.as_deref());
+        let approval = approval.or(of_session);
         let parts = IntentParts {
             number,
             protocol,
@@ -223,14 +225,10 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
     }
 
     #[cold]
-    pub(super) fn deny_or_request_pre_approval(
-        &mut self,
-        number: u64,
-        denial: &Denial,
-    ) -> Outcome<E> {
-        let error = match self.engine.submitted_change(self.decision) {
+    pub(super) fn deny_or_propose_template(&mut self, number: u64, denial: &Denial) -> Outcome<E> {
+        let error = match self.engine.proposed_template(self.decision) {
             Some(Ok((change, recorded))) => {
-                return self.request_pre_approval(number, change, recorded);
+                return self.propose_template(number, change, recorded);
             }
             Some(Err(error)) => error,
             None => {

@@ -45,7 +45,12 @@ impl<D: EngineDecision, S: Default> Enforcer<D, S> {
             && DUMP_TOOLS.contains(&profile.application_name.as_str());
 
         Self {
-            admission: Admission { pending: None, approved: Box::default(), deployment },
+            admission: Admission {
+                pending: None,
+                approved: Box::default(),
+                deployment,
+                script: None,
+            },
             recorder: StatementRecorder::new(profile),
             usage,
             throttle: StatementThrottle::default(),

@@ -10,7 +10,7 @@ use writ_model::{
 
 use crate::admission::enforcer::Enforcer;
 use crate::admission::hold::HeldStatement;
-use crate::approval::{ApprovalPurpose, ApprovalSubmission, ApproverView, ChangeSubmission};
+use crate::approval::{ApprovalPurpose, ApprovalSubmission, ApproverView, RequestContent};
 use crate::decision::{DecisionVersion, EngineDecision};
 use crate::diagnostic::DiagnosticMessage;
 use crate::recording::{BindValues, Journal};
@@ -34,9 +34,9 @@ pub trait Engine {
     /// Returns an error if the statement could reveal more about masked values than its budget has left (E3).
     fn check_leak_budget(&self, decision: &Self::Decision) -> Option<DiagnosticMessage>;
 
-    /// Evaluates a refused statement that is the engine's call to submit a change or a template. Returns the request and
+    /// Evaluates a refused statement that is the engine's call to propose a template. Returns the request and
     /// the decision to record, or `None` for any other statement.
-    fn submitted_change(
+    fn proposed_template(
         &mut self,
         decision: &Arc<Self::Decision>,
     ) -> Option<SubmissionResult<Self::Decision>>;
@@ -44,7 +44,7 @@ pub trait Engine {
     /// Says whether a statement that policy holds can wait for an approval now.
     fn can_hold(&mut self, decision: &Self::Decision) -> HoldCheck;
 
-    /// Describes the request for a held statement. It may use an approved change or template only if `may_reuse`.
+    /// Describes the request for a held statement. It may use an approved template only if `may_reuse`.
     fn plan_hold(&mut self, decision: &Self::Decision, may_reuse: bool) -> HoldPlan;
 
     /// Returns the digest of everything that the decision depends on. A grant is void once it changes (C4).
@@ -76,8 +76,8 @@ pub trait Engine {
     fn on_admitted(&mut self, decision: &Self::Decision, kind: AdmissionKind);
 }
 
-/// The request for a change with the decision to record, or the reason why there is none.
-pub type SubmissionResult<D> = Result<(ChangeSubmission, Arc<D>), DiagnosticMessage>;
+/// The request for a template with the decision to record, or the reason why there is none.
+pub type SubmissionResult<D> = Result<(RequestContent, Arc<D>), DiagnosticMessage>;
 
 /// The parts of a session that admission uses.
 pub struct EngineContext<'a, E: Engine + ?Sized, B> {
@@ -152,6 +152,8 @@ pub struct HoldPlan {
     pub purpose: ApprovalPurpose,
     /// The content shown to approvers.
     pub approver_view: ApproverView,
+    /// Anything else that must be equal for a statement to count as identical, such as settings that the view omits.
+    pub context: String,
     /// The time for which the statement can wait, if that differs from policy's.
     pub expires_after: Option<DurationMs>,
 }

@@ -1,5 +1,4 @@
-//! The state machine of a statement's approval request (C4), whether the statement is held or
-//! requests pre-approval.
+//! The state machine of a statement's approval request (C4).
 
 use std::sync::Arc;
 
@@ -30,21 +29,22 @@ pub(super) enum HoldStage {
 pub(super) enum HoldKind {
     /// Approval of this statement, which is held.
     Waiting,
-    /// Use of this statement's position in a pre-approved change, or of a template.
-    Approved,
-    /// Pre-approval of this statement, because holding its transaction would block other sessions.
-    Later,
-    /// Pre-approval of a change that this statement only submits.
-    Change,
+    /// A grant under an approved template or script.
+    Claim,
+    /// Approval of a later run of this statement, which cannot wait.
+    Retry,
+    /// Approval of something that this statement only proposes.
+    Proposal,
 }
 
 impl From<&ApprovalPurpose> for HoldKind {
     fn from(purpose: &ApprovalPurpose) -> Self {
+        use ApprovalPurpose as P;
         match purpose {
-            ApprovalPurpose::Waits => Self::Waiting,
-            ApprovalPurpose::Approved { .. } | ApprovalPurpose::Template(_) => Self::Approved,
-            ApprovalPurpose::Ahead(_) => Self::Later,
-            ApprovalPurpose::Proposal(..) => Self::Change,
+            P::Waits => Self::Waiting,
+            P::Template(_) | P::InScript(_) | P::StartScript(..) => Self::Claim,
+            P::Retry => Self::Retry,
+            P::ProposeTemplate(_) | P::ProposeScript(_) => Self::Proposal,
         }
     }
 }
@@ -124,12 +124,6 @@ impl<D: EngineDecision> HeldStatement<D> {
         &self.decision
     }
 
-    /// Returns true if the statement claims a position in a pre-approved change.
-    #[must_use]
-    pub fn is_in_pre_approved_change(&self) -> bool {
-        self.kind == HoldKind::Approved && self.template().is_none()
-    }
-
     /// Returns the template under which the statement is to run.
     pub(super) fn template(&self) -> Option<&ApprovedTemplate> {
         match self.limit.as_ref()? {
@@ -141,6 +135,10 @@ impl<D: EngineDecision> HeldStatement<D> {
     pub(super) fn apply_update(&mut self, update: ApprovalUpdate) -> Option<DiagnosticMessage> {
         let mut notice = None;
         match (&self.stage, update) {
+            (HoldStage::Asked, ApprovalUpdate::Covered(id)) => {
+                self.id = Some(id);
+                self.stage = HoldStage::Granted;
+            }
             // `Pending` can arrive again: if a voter saw fewer sessions than are waiting, this
             // session moves to another request.
             (HoldStage::Asked | HoldStage::Waiting, ApprovalUpdate::Pending { id, .. })
@@ -148,11 +146,11 @@ impl<D: EngineDecision> HeldStatement<D> {
             {
                 self.id = Some(id);
                 self.stage = match self.kind {
-                    HoldKind::Change => HoldStage::Left,
-                    HoldKind::Later | HoldKind::Approved | HoldKind::Waiting => HoldStage::Waiting,
+                    HoldKind::Proposal => HoldStage::Left,
+                    HoldKind::Retry | HoldKind::Claim | HoldKind::Waiting => HoldStage::Waiting,
                 };
             }
-            (HoldStage::Waiting, ApprovalUpdate::NotAtOnce) if self.kind == HoldKind::Later => {
+            (HoldStage::Waiting, ApprovalUpdate::NotAtOnce) if self.kind == HoldKind::Retry => {
                 self.stage = HoldStage::Left;
             }
             (HoldStage::Asked | HoldStage::Waiting, ApprovalUpdate::Pending { id, expires }) => {
@@ -185,12 +183,9 @@ impl<D: EngineDecision> HeldStatement<D> {
         matches!(self.stage, HoldStage::Asked | HoldStage::Waiting)
     }
 
-    /// Returns true if the statement was assumed to be part of a pre-approved change, but that
-    /// claim was rejected.
-    pub(super) fn is_pre_approval_claim_rejected(&self) -> bool {
-        self.kind == HoldKind::Approved
-            && self.id.is_none()
-            && matches!(self.stage, HoldStage::Ended(_))
+    /// Returns true if the control plane has found that the statement's template does not cover it.
+    pub(super) fn is_template_claim_rejected(&self) -> bool {
+        self.template().is_some() && self.id.is_none() && matches!(self.stage, HoldStage::Ended(_))
     }
 
     /// Returns the error for the client if the statement does not run.
@@ -199,7 +194,7 @@ impl<D: EngineDecision> HeldStatement<D> {
             (HoldStage::Ended(reason), id, _) => {
                 approval_ended_error(decision, id.as_ref(), reason)
             }
-            (_, Some(id), HoldKind::Change) => messages::change_requested_error(decision, id),
+            (_, Some(id), HoldKind::Proposal) => messages::proposal_sent_error(decision, id),
             (_, Some(id), _) => messages::rerun_after_approval_error(decision, id),
             (_, None, _) => approval_ended_error(decision, None, BASIS_CHANGED_MESSAGE),
         }

@@ -56,22 +56,22 @@ pub(super) fn rerun_after_approval_error(
         sqlstate::REFUSED,
         "the statement did not run: it needs an approval, and waiting in this transaction would block other sessions",
         format!(
-            "ROLLBACK, and run the whole transaction again once {id} is approved: writ approvals show {id}{}",
+            "ROLLBACK, and run the transaction again once {id} is approved: writ approvals show {id}{}",
             migration_hint(decision)
         ),
     );
     message.with_decision(decision, Some(id))
 }
 
-/// Returns the response to a pre-approval request.
-pub(super) fn change_requested_error(
+/// Returns the response to a proposed template.
+pub(super) fn proposal_sent_error(
     decision: &StatementDecision,
     id: &ApprovalId,
 ) -> DiagnosticMessage {
     let message = DiagnosticMessage::error(
         sqlstate::REFUSED,
         format!("approval {id} was requested; nothing has run yet"),
-        format!("run the change once it is approved: writ approvals show {id}"),
+        format!("the template applies once it is approved: writ approvals show {id}"),
     );
     message.with_decision(decision, Some(id))
 }

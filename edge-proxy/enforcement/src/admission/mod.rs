@@ -67,9 +67,22 @@ pub struct Admission<D> {
     pub approved: Box<ApprovedLimits>,
     /// The approval that covers all statements of a deployment's session.
     deployment: Option<Box<ApprovalId>>,
+    /// The approval of the script that the session runs.
+    script: Option<Box<ApprovalId>>,
 }
 
 impl<D: EngineDecision> Admission<D> {
+    /// Makes the session's held statements claim their grants under the script `id`.
+    pub fn start_script(&mut self, id: ApprovalId) {
+        self.script = Some(Box::new(id));
+    }
+
+    /// Returns true if the session runs an approved script.
+    #[must_use]
+    pub fn runs_script(&self) -> bool {
+        self.script.is_some()
+    }
+
     /// Returns true if a statement waits for an approval or for its record.
     #[must_use]
     pub fn is_pending(&self) -> bool {

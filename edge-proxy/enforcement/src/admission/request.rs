@@ -5,7 +5,9 @@ use std::sync::Arc;
 use writ_model::approval::impact::{DryRunResult, Impact, RowChanges, RowCounts};
 use writ_model::approval::template::RULE_PREFIX;
 use writ_model::approval::{BASIS_CHANGED_REASON, GrantBinding, MORE_ROWS_REASON, ticket};
-use writ_model::{BasisDigest, HoldTerms, StatementFacts, StatementKind, Verdict, sqlstate};
+use writ_model::{
+    ApprovalId, BasisDigest, HoldTerms, StatementFacts, StatementKind, Verdict, sqlstate,
+};
 use writ_policy::session::deployment::APPROVED_RULE;
 
 use super::{PendingAdmission, messages};
@@ -13,7 +15,7 @@ use crate::admission::AdmissionOutcome;
 use crate::admission::attempt::{AdmissionAttempt, Outcome};
 use crate::admission::engine::{AdmissionEvent, AdmissionKind, Engine, HoldCheck, HoldPlan};
 use crate::admission::hold::{HeldStatement, HoldKind, HoldStage, RecheckState};
-use crate::approval::{ApprovalPurpose, ApprovalSubmission, ChangeSubmission};
+use crate::approval::{ApprovalPurpose, ApprovalSubmission, RequestContent};
 use crate::decision::EngineDecision;
 use crate::diagnostic::DiagnosticMessage;
 use crate::metering::row_limit::RowLimit;
@@ -46,13 +48,13 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
             }
             HoldCheck::Hold => {}
         }
-        let plan = self.engine.plan_hold(decision, true);
+        let plan = self.plan_hold(true);
         if let Some(mut error) = plan.approver_view.too_long_refusal() {
             error.hint = messages::deployment_hint(decision).unwrap_or(error.hint);
             return self.record_and_refuse(number, None, error.with_decision(decision, None));
         }
-        // A statement of an approved change or template has that approval's ticket. The control plane checks all requests.
-        if matches!(plan.purpose, ApprovalPurpose::Waits | ApprovalPurpose::Ahead(_))
+        // A statement of an approved script or template has that approval's ticket. The control plane checks all requests.
+        if matches!(plan.purpose, ApprovalPurpose::Waits | ApprovalPurpose::Retry)
             && let Err(problem) = ticket::find_references_in_sql(
                 &terms.ticket_patterns,
                 &plan.approver_view.statement,
@@ -65,6 +67,14 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         self.request_approval(number, terms, plan, 0, None)
     }
 
+    fn plan_hold(&mut self, may_reuse: bool) -> HoldPlan {
+        let mut plan = self.engine.plan_hold(self.decision, may_reuse);
+        if let Some(id) = &self.engine.context().enforcer.admission.script {
+            plan.purpose = ApprovalPurpose::InScript(ApprovalId::clone(id));
+        }
+        plan
+    }
+
     /// Holds the statement, and requests its approval as soon as its dry run is over. `measured` replaces the dry run.
     fn request_approval(
         &mut self,
@@ -75,7 +85,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         measured: Option<DryRunResult>,
     ) -> Outcome<E> {
         let decision = self.decision;
-        let content = ChangeSubmission {
+        let content = RequestContent {
             purpose: plan.purpose,
             impact: None,
             terms: HoldTerms {
@@ -88,7 +98,9 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
             objects: decision.facts.changed_objects().collect(),
             approver_view: plan.approver_view,
         };
-        let request = self.build_submission(number, content, decision.forwarded_text());
+        let mut request = self.build_submission(number, content);
+        request.set_forwarded_text(decision.forwarded_text(), &plan.context);
+
         let mut held =
             HeldStatement::new(&request, Arc::clone(decision), self.engine.context().version);
         (held.voided_requests, held.unsent_request) = (repeats, Some(request));
@@ -106,57 +118,38 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         let Verdict::Hold(terms) = &self.decision.policy.verdict else {
             return AdmissionOutcome::Wait;
         };
-        let (number, plan) =
-            (self.next_statement_number(), self.engine.plan_hold(self.decision, may_reuse));
+        let number = self.next_statement_number();
+        let plan = self.plan_hold(may_reuse);
         self.request_approval(number, terms, plan, repeats, measured)
     }
 
-    /// Requests the approval of a change or a template that the statement only submits.
-    pub(super) fn request_pre_approval(
+    /// Requests the approval of a template that the statement only proposes.
+    pub(super) fn propose_template(
         &mut self,
         number: u64,
-        change: ChangeSubmission,
+        content: RequestContent,
         recorded: Arc<E::Decision>,
     ) -> Outcome<E> {
-        let request = self.build_submission(number, change, &[]);
+        let request = self.build_submission(number, content);
         let held = HeldStatement::new(&request, recorded, self.engine.context().version);
         self.engine.emit(AdmissionEvent::RequestApproval(request));
-        self.keep_waiting(Box::new(HeldStatement { kind: HoldKind::Change, ..held }))
+        self.keep_waiting(Box::new(held))
     }
 
     fn build_submission(
         &mut self,
         number: u64,
-        content: ChangeSubmission,
-        sent: &[u8],
+        content: RequestContent,
     ) -> Box<ApprovalSubmission> {
-        let ChangeSubmission {
-            purpose,
-            terms,
-            rules,
-            kinds,
-            columns,
-            objects,
-            approver_view,
-            impact,
-        } = content;
         let binding = self.grant_binding(self.engine.basis(self.decision));
-        Box::new(ApprovalSubmission {
+        let statement_id = self.engine.context().enforcer.recorder.statement_id(number);
+        Box::new(ApprovalSubmission::new(
             number,
-            statement_id: self.engine.context().enforcer.recorder.statement_id(number),
-            digest: binding.digest(),
-            forwarded_text: sent.to_vec(),
-            epoch: self.decision.policy.epoch,
+            statement_id,
             binding,
-            terms,
-            rules,
-            kinds,
-            columns,
-            objects,
-            approver_view,
-            purpose,
-            impact,
-        })
+            self.decision.policy.epoch,
+            content,
+        ))
     }
 
     fn grant_binding(&mut self, basis: BasisDigest) -> GrantBinding {
@@ -182,7 +175,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
     /// Advances the dry run of a request that has not been sent, and then sends it with its impact.
     fn send_request_after_dry_run(&mut self, held: &mut Held<E>, measured: Option<DryRunResult>) {
         let Some(mut request) = held.unsent_request.take() else { return };
-        if held.kind != HoldKind::Approved {
+        if held.kind != HoldKind::Claim {
             let (mut dry_run, mut limit) = (None, None);
             let digest = request.binding.digest_without_session();
             if request.terms.dry_run {
@@ -219,8 +212,8 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         if let Some(outcome) = self.cancel_if_basis_changed(&mut held) {
             return outcome;
         }
-        if held.is_pre_approval_claim_rejected() {
-            // No pre-approved change or template covers the statement, so it needs its own approval.
+        if held.is_template_claim_rejected() {
+            // The statement needs its own approval.
             if let (Some(template), HoldStage::Ended(reason)) = (held.template(), &held.stage) {
                 let text = format!("template {} does not apply: {reason}", template.terms.name);
                 self.send_client_notice(
@@ -230,12 +223,12 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
             return self.replace_approval_request(false, 0, None);
         }
         if let Verdict::Deny(denial) = &decision.policy.verdict
-            && held.kind != HoldKind::Change
+            && held.kind != HoldKind::Proposal
             && !matches!(held.stage, HoldStage::Ended(_))
         {
             // E1: a catalog change or the time can turn a hold into a denial within one epoch. No approval overrides that.
             self.cancel_request(&held, "policy now refuses the statement");
-            return self.deny_or_request_pre_approval(held.number, denial);
+            return self.deny_or_propose_template(held.number, denial);
         }
         match &held.stage {
             HoldStage::Asked => self.send_request_after_dry_run(&mut held, None),
@@ -257,9 +250,9 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
                 }
             },
             HoldStage::Left | HoldStage::Ended(_) => {
-                // The submission of a change is recorded as held, not as denied.
+                // A proposal is recorded as held, not as denied.
                 let decision =
-                    if held.kind == HoldKind::Change { &held.decision } else { decision };
+                    if held.kind == HoldKind::Proposal { &held.decision } else { decision };
                 let mut attempt = AdmissionAttempt { engine: &mut *self.engine, decision };
                 return attempt.record_and_refuse(
                     held.number,

@@ -153,7 +153,7 @@ impl<J: Journal> Engine for ToySession<'_, J> {
     fn check_leak_budget(&self, _: &ToyDecision) -> Option<DiagnosticMessage> {
         None
     }
-    fn submitted_change(&mut self, _: &Arc<ToyDecision>) -> Option<SubmissionResult<ToyDecision>> {
+    fn proposed_template(&mut self, _: &Arc<ToyDecision>) -> Option<SubmissionResult<ToyDecision>> {
         None
     }
     fn can_hold(&mut self, _: &ToyDecision) -> HoldCheck {
@@ -162,7 +162,12 @@ impl<J: Journal> Engine for ToySession<'_, J> {
     fn plan_hold(&mut self, decision: &ToyDecision, _: bool) -> HoldPlan {
         let statement = String::from_utf8_lossy(&decision.text).into_owned();
         let approver_view = ApproverView { statement, values: String::new() };
-        HoldPlan { purpose: ApprovalPurpose::Waits, approver_view, expires_after: None }
+        HoldPlan {
+            purpose: ApprovalPurpose::Waits,
+            approver_view,
+            context: String::new(),
+            expires_after: None,
+        }
     }
     fn basis(&self, decision: &ToyDecision) -> BasisDigest {
         BasisDigest([decision.policy.epoch.0.to_le_bytes()[0]; 32])

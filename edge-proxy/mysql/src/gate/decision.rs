@@ -17,6 +17,7 @@ use writ_enforcement::screening::{
     VERBATIM_COMMENT, ValueDetector, looks_redacted, masked_detector_tags,
 };
 use writ_enforcement::{EngineDecision, StatementDecision};
+use writ_model::approval::impact::{WriteCause, WrittenTable};
 use writ_model::{ColumnRef, RelationUse, StatementKind};
 use writ_mysql::SessionEffects;
 use writ_policy::session::PolicyContext;
@@ -146,6 +147,24 @@ fn has_row_count(facts: &writ_model::StatementFacts) -> bool {
 }
 
 impl MysqlDecision {
+    /// Returns the tables that the statement changes, for an impact report.
+    pub(crate) fn written_tables(&self) -> Vec<WrittenTable> {
+        let name = |it: &writ_model::RelationUse| format!("{}.{}", it.schema, it.name);
+        let direct = self.facts.writes.iter().find(|it| !it.through_view).map(name);
+
+        let written = self.facts.writes.iter().map(|it| {
+            match it.through_view && self.facts.cascade_rows > 0 {
+                true => WrittenTable {
+                    cause: WriteCause::ForeignKey,
+                    table: name(it),
+                    via: direct.clone(),
+                },
+                false => WrittenTable { cause: WriteCause::Direct, table: name(it), via: None },
+            }
+        });
+        written.collect()
+    }
+
     pub(super) fn new(
         text: &[u8],
         outcome: MysqlOutcome,

@@ -39,7 +39,7 @@ impl MysqlGate {
     /// Returns the account with the fewest privileges that suffice for what the principal may do without an approval.
     pub(super) fn least_privileged_login(&self, now: Timestamp) -> LoginKind {
         let database = &self.state.database;
-        if !self.has_masked_data() {
+        if !self.has_masked_data() || self.authorization.client().channel.grants_main_login() {
             LoginKind::Main
         } else if database.restricted.is_some() && self.authorization.is_read_only() {
             LoginKind::Restricted

@@ -2,12 +2,12 @@
 
 pub mod decision;
 mod login_choice;
+mod script;
 pub mod state;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, OnceLock};
 
-use sha2::{Digest, Sha256};
 use writ_decision::mysql::{MISSING_FEATURE_HINT, MysqlOutcome, MysqlRequest, reads_masked_column};
 use writ_decision::{
     OLD_NAME_RETENTION, VisibleColumn, builtin_denial, tags_read_by_statement, visible_columns,
@@ -17,6 +17,7 @@ use writ_enforcement::profile::encode_decision_inputs;
 use writ_enforcement::{
     Authorization, ConnectingClient, DecisionVersion, EngineDecision, WriteReview,
 };
+use writ_model::approval::digest_parts;
 use writ_model::config::{LoginKind, StaleConfigAction, policy_digest};
 use writ_model::facts::WriteExtent;
 use writ_model::facts::measurement::WriteMeasurement;
@@ -426,14 +427,4 @@ impl MysqlGate {
             parts.iter().map(String::as_bytes).chain([decision.forwarded_text()]),
         ))
     }
-}
-
-/// Returns a digest of several strings. Each has its length before it, so that no two lists share an encoding.
-pub(crate) fn digest_parts<'p>(parts: impl IntoIterator<Item = &'p [u8]>) -> [u8; 32] {
-    let mut hash = Sha256::new();
-    for part in parts {
-        hash.update((part.len() as u64).to_be_bytes());
-        hash.update(part);
-    }
-    hash.finalize().into()
 }

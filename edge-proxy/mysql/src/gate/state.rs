@@ -7,8 +7,8 @@ use writ_decision::sensitivity::KnownColumns;
 use writ_enforcement::screening::ValueDetector;
 use writ_enforcement::usage::ledger::UsageLedger;
 use writ_enforcement::{ConnectCache, PolicyInputs};
+use writ_model::Timestamp;
 use writ_model::config::{Database, EdgeConfig};
-use writ_model::{ApprovalId, PrincipalId, Timestamp};
 use writ_mysql::catalog::MysqlCatalog;
 use writ_policy::Policies;
 
@@ -86,13 +86,6 @@ pub trait MysqlStateSource: Send + Sync {
     fn catalog_confirmed_at(&self) -> Timestamp;
     /// Returns the relation of the catalog to this edge's DDL.
     fn ddl_progress(&self) -> DdlProgress;
-    /// Returns the unused approval that `principal` has for the statement with this digest.
-    fn find_approval(
-        &self,
-        principal: &PrincipalId,
-        digest: &[u8; 32],
-        now: Timestamp,
-    ) -> Option<ApprovalId>;
     /// Returns the usage ledger.
     fn usage_ledger(&self) -> Arc<UsageLedger>;
     /// Returns the detector for sensitive values in results.

@@ -7,15 +7,15 @@ use std::sync::Arc;
 
 use writ_audit::ProtocolKind;
 use writ_decision::simulation::{may_read_account_report, may_read_catalog};
+use writ_enforcement::script::ScriptPlanner;
 use writ_enforcement::{
     AdmissionEvent, AdmissionKind, AdmissionOutcome, ApprovalPurpose, ApprovalSubmission,
-    ApprovalUpdate, ApproverView, BindValues, Budgets, DiagnosticMessage, EndReason, Engine,
-    EngineContext, EngineDecision, HeldStatement, HoldCheck, HoldPlan, PreparePermit, RequestKind,
+    ApprovalUpdate, ApproverView, Budgets, DiagnosticMessage, EndReason, Engine, EngineContext,
+    EngineDecision, HeldStatement, HoldCheck, HoldPlan, PreparePermit, RequestKind,
     SubmissionResult, ThrottleOutcome, abandon_pending_admission, record_unrunnable_statement,
     try_admit_statement,
 };
-use writ_model::approval::impact::{DryRunResult, Impact, WriteCause, WrittenTable};
-use writ_model::pre_approval::{DigestList, PreApproval};
+use writ_model::approval::impact::{DryRunResult, Impact};
 use writ_model::{
     BasisDigest, DurationMs, JointDigest, OpaqueReason, StatementKind, Timestamp, sqlstate,
 };
@@ -25,30 +25,14 @@ use super::exchange::Exchange;
 use super::{MysqlSession, RequestForm, Run, SessionPhase, StatementRequest};
 use crate::estimate::{RowEstimate, RowEstimateQuery};
 use crate::gate::decision::MysqlDecision;
-use crate::gate::digest_parts;
 use crate::gate::state::DdlProgress;
 use crate::outbox::{MysqlEffect, MysqlStep};
 use crate::wire::error::NEEDS_PREPARE;
 use crate::wire::parameters::BoundValues;
 use crate::wire::reply::IN_TRANSACTION;
 
-/// The time for which a repeated statement waits for its approval to reach this edge.
-const APPROVAL_DELIVERY_WAIT: DurationMs = DurationMs(1_500);
-/// The interval at which it looks for that approval.
-const APPROVAL_POLL_INTERVAL: DurationMs = DurationMs(50);
-
 /// The time for which a held statement waits while its session may have locks.
 const HOLD_TIMEOUT_WITH_LOCKS: DurationMs = DurationMs::from_seconds(30);
-
-/// The state of a statement whose request an earlier run has already made.
-#[derive(Debug, Default)]
-pub(super) struct ApprovalWait {
-    /// The end of the wait, from the time of the first hold.
-    deadline: Option<Timestamp>,
-    /// The statement's number, once the control plane has said that nobody waits on its request.
-    deferred: Option<u64>,
-    pub(super) has_timer: bool,
-}
 
 /// A session while it handles one statement.
 pub(super) struct CurrentStatement<'s, 'c> {
@@ -125,16 +109,12 @@ impl MysqlSession {
     /// Starts a statement once it has its approval and its record. Returns false while it waits for them.
     fn try_start(
         &mut self,
-        mut request: Box<StatementRequest>,
+        request: Box<StatementRequest>,
         decision: &Arc<MysqlDecision>,
         cx: &mut MysqlStep<'_>,
     ) -> bool {
-        self.continue_deferred_wait(&mut request, decision, cx);
         match try_admit_statement(&mut self.engine(&request, cx), decision) {
-            AdmissionOutcome::Wait => {
-                request.wait.deadline.get_or_insert(cx.now.plus(APPROVAL_DELIVERY_WAIT));
-                self.keep_admitting(request)
-            }
+            AdmissionOutcome::Wait => self.keep_admitting(request),
             AdmissionOutcome::Refuse(run) => self.refuse(run, Some(&request), cx),
             AdmissionOutcome::Go(permit, run) => {
                 self.enforcer.throttle.end_request();
@@ -299,7 +279,7 @@ impl MysqlSession {
         submission: &ApprovalSubmission,
         now: Timestamp,
     ) -> Option<RowEstimate> {
-        let (SessionPhase::Admitting(request), ApprovalPurpose::Ahead(_) | ApprovalPurpose::Waits) =
+        let (SessionPhase::Admitting(request), ApprovalPurpose::Retry | ApprovalPurpose::Waits) =
             (&self.phase, &submission.purpose)
         else {
             return None;
@@ -342,74 +322,8 @@ impl MysqlSession {
 
     /// Delivers an update on the approval request of statement `number`.
     pub fn on_approval(&mut self, number: u64, update: ApprovalUpdate, cx: &mut MysqlStep<'_>) {
-        match (&mut self.phase, update) {
-            // The request is an earlier run's. If that was just approved, the approval is still on its way to this edge.
-            (SessionPhase::Admitting(request), ApprovalUpdate::NotAtOnce)
-                if request.wait.deadline.is_some_and(|it| cx.now < it) =>
-            {
-                request.wait.deferred = Some(number);
-            }
-            (_, update) => {
-                let notice = self.enforcer.admission.on_approval(number, update);
-                cx.out.effects.extend(notice.map(|it| MysqlEffect::Report(Box::new(it))));
-            }
-        }
-    }
-
-    fn continue_deferred_wait(
-        &mut self,
-        request: &mut StatementRequest,
-        decision: &MysqlDecision,
-        cx: &mut MysqlStep<'_>,
-    ) {
-        let Some(number) = request.wait.deferred else { return };
-        if request.wait.deadline.is_none_or(|it| it <= cx.now) {
-            self.enforcer.admission.on_approval(number, ApprovalUpdate::NotAtOnce);
-        } else if self.engine(request, cx).find_approval(decision).is_some() {
-            abandon_pending_admission(
-                &mut self.engine(request, cx),
-                "its earlier request was approved",
-            );
-        } else {
-            if !std::mem::replace(&mut request.wait.has_timer, true) {
-                cx.out.effects.push(MysqlEffect::WakeAfter(APPROVAL_POLL_INTERVAL));
-            }
-            return;
-        }
-        request.wait.deferred = None;
-    }
-}
-
-impl CurrentStatement<'_, '_> {
-    /// Returns the digest that an approval is for. A run in any session of the principal has the same one.
-    fn approval_digest(&self, decision: &MysqlDecision) -> [u8; 32] {
-        let (values, basis) = (self.request.values(), self.basis(decision));
-        let encoding: &[u8] = if self.session.server.names.is_latin1 && !decision.text.is_ascii() {
-            b"latin1"
-        } else {
-            b""
-        };
-        let database =
-            self.session.default_database(self.request).map_or("", String::as_str).as_bytes();
-        let settings =
-            self.session.server.settings.behavior_assignments().collect::<Vec<_>>().join(";");
-        digest_parts([
-            &b"writ mysql statement v1"[..],
-            &*decision.text,
-            values.as_ref().map_or(&[][..], BindValues::as_bytes),
-            database,
-            encoding,
-            settings.as_bytes(),
-            &basis.0,
-        ])
-    }
-
-    fn find_approval(&self, decision: &MysqlDecision) -> Option<writ_model::ApprovalId> {
-        self.session.gate.source.find_approval(
-            &self.session.profile().principal,
-            &self.approval_digest(decision),
-            self.cx.now,
-        )
+        let notice = self.enforcer.admission.on_approval(number, update);
+        cx.out.effects.extend(notice.map(|it| MysqlEffect::Report(Box::new(it))));
     }
 }
 
@@ -449,7 +363,7 @@ impl<'s> Engine for CurrentStatement<'s, '_> {
         None
     }
 
-    fn submitted_change(
+    fn proposed_template(
         &mut self,
         _: &Arc<MysqlDecision>,
     ) -> Option<SubmissionResult<MysqlDecision>> {
@@ -468,8 +382,10 @@ impl<'s> Engine for CurrentStatement<'s, '_> {
         }
 
         let effects = &decision.session;
-        if !(effects.uses_variables || effects.reads_earlier_values || effects.reads_session_values)
-        {
+        let uses_session_state =
+            effects.uses_variables || effects.reads_earlier_values || effects.reads_session_values;
+        // A script's approvers see everything that its session runs.
+        if !uses_session_state || self.session.enforcer.admission.runs_script() {
             return HoldCheck::Hold;
         }
         let reason = "the statement needs an approval, but an approver cannot see the variables, temporary tables or earlier results that it uses";
@@ -483,21 +399,15 @@ impl<'s> Engine for CurrentStatement<'s, '_> {
         )
     }
 
-    fn plan_hold(&mut self, decision: &MysqlDecision, may_reuse: bool) -> HoldPlan {
+    fn plan_hold(&mut self, decision: &MysqlDecision, _: bool) -> HoldPlan {
         // `writ migrate` and the MCP server tell their users about the request, so their statements can wait.
         let gate = &self.session.gate;
         let waits = gate.authorization().deployment().is_some() || gate.has_local_client();
         let server = &self.session.server;
         let blocks_others =
             waits && (server.has_table_locks || server.status & IN_TRANSACTION != 0);
-        let purpose = match self.find_approval(decision).filter(|_| may_reuse) {
-            _ if waits => ApprovalPurpose::Waits,
-            Some(change) => ApprovalPurpose::Approved { change, position: 0, following_count: 0 },
-            None => ApprovalPurpose::Ahead(Box::new(PreApproval {
-                statements: DigestList(vec![self.approval_digest(decision)]),
-                ..PreApproval::default()
-            })),
-        };
+        let purpose = if waits { ApprovalPurpose::Waits } else { ApprovalPurpose::Retry };
+
         // An executable comment looks like an ordinary one, so approvers see the SQL without any.
         let sql = String::from_utf8_lossy(&decision.sql).trim().to_owned();
         let sql = match server.settings.differences_from(&server.first_settings).join(", ") {
@@ -524,6 +434,7 @@ impl<'s> Engine for CurrentStatement<'s, '_> {
         HoldPlan {
             purpose,
             approver_view: ApproverView { statement, values },
+            context: server.settings.behavior_assignments().collect::<Vec<_>>().join(";"),
             expires_after: blocks_others.then_some(HOLD_TIMEOUT_WITH_LOCKS),
         }
     }
@@ -554,21 +465,7 @@ impl<'s> Engine for CurrentStatement<'s, '_> {
     }
 
     fn impact(&self, decision: &MysqlDecision) -> Option<Impact> {
-        let name = |it: &writ_model::RelationUse| format!("{}.{}", it.schema, it.name);
-        let direct = decision.facts.writes.iter().find(|it| !it.through_view).map(name);
-        let written = decision.facts.writes.iter().map(|it| {
-            match it.through_view && decision.facts.cascade_rows > 0 {
-                true => WrittenTable {
-                    cause: WriteCause::ForeignKey,
-                    table: name(it),
-                    via: direct.clone(),
-                },
-                false => WrittenTable { cause: WriteCause::Direct, table: name(it), via: None },
-            }
-        });
-        let mut impact = Impact { writes: written.collect(), ..Impact::default() };
-        impact.truncate();
-        Some(impact)
+        self.session.gate.script_impact(&[decision])
     }
 
     /// Many statements commit implicitly, and some tables have no transactions.

@@ -72,8 +72,7 @@ impl MysqlSession {
                 }
                 self.cancel_on_server(cx);
             }
-            SessionPhase::Admitting(request) => {
-                request.wait = Default::default();
+            SessionPhase::Admitting(_) => {
                 self.enforcer.admission.cancel_wait_for_record();
                 cx.out
                     .effects

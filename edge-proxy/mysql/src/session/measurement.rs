@@ -11,7 +11,6 @@ use writ_model::facts::measurement::WriteMeasurement;
 use writ_model::{StatementFacts, StatementKind, Verdict};
 
 use super::MysqlSession;
-use super::admission::ApprovalWait;
 use super::exchange::{Exchange, UndoScope};
 use crate::gate::decision::MysqlDecision;
 use crate::outbox::MysqlStep;
@@ -133,7 +132,6 @@ impl MysqlSession {
             && matches!(cutoff, CutoffReason::Affected { .. } | CutoffReason::NeedsApproval(_));
         if (is_first_refusal || has_exceeded_approval) && !exchange.has_sent_packets {
             request.has_exceeded_approval = has_exceeded_approval;
-            request.wait = ApprovalWait::default();
             let undone = meter.measurement();
             let rows = undone.rows;
             request.undone = Some(undone);

@@ -64,7 +64,6 @@ struct StatementRequest {
     has_reloaded: bool,
     /// The data check that has run for it, and whether it found no data.
     data_check: Option<(String, bool)>,
-    wait: admission::ApprovalWait,
 }
 
 impl StatementRequest {
@@ -78,7 +77,6 @@ impl StatementRequest {
             has_exceeded_approval: false,
             has_reloaded: false,
             data_check: None,
-            wait: admission::ApprovalWait::default(),
         }
     }
 
@@ -253,6 +251,11 @@ impl MysqlSession {
         self.enforcer.throttle.set_rate(rate);
     }
 
+    /// Makes this the session of the approved script `id`.
+    pub fn start_script(&mut self, id: writ_model::ApprovalId) {
+        self.enforcer.admission.start_script(id);
+    }
+
     /// Lowers the size limit of the client's packets, while the edge is short of memory.
     pub fn set_packet_size_limit(&mut self, bytes: usize) {
         self.packet_bytes_max = bytes.min(PACKET_BYTES_MAX);
@@ -315,9 +318,6 @@ impl MysqlSession {
     /// Reports that a timer has elapsed.
     pub fn on_wake(&mut self) {
         self.enforcer.throttle.on_wake();
-        if let SessionPhase::Admitting(request) = &mut self.phase {
-            request.wait.has_timer = false;
-        }
     }
 
     fn send_to_client(&mut self, payload: &[u8], cx: &mut MysqlStep<'_>) {

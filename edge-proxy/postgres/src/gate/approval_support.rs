@@ -104,6 +104,9 @@ pub trait ApprovalSupport {
     /// Returns the template that covers a held statement of this session, if there is one.
     fn matching_template(&self, decision: &PostgresDecision) -> Option<Arc<ApprovedTemplate>>;
 
+    /// Returns true if the session's open transaction has changed an object that the statement uses.
+    fn uses_uncommitted_definitions(&self, decision: &PostgresDecision) -> bool;
+
     /// Returns true if the time zone or the date style could change the statement's meaning.
     fn may_use_time_settings(&self, decision: &PostgresDecision) -> bool;
 

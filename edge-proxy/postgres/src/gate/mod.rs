@@ -21,7 +21,6 @@ use writ_sql::{MaskWriteBack, ParameterValues, StatementHints, original_error_po
 
 use crate::catalog::NameResolutionRow;
 use crate::gate::approval_support::ApprovalSupport;
-use crate::pre_approval::{ApprovedChange, DependencyDigests};
 use crate::screen::{ScreeningRules, ValueDetector};
 use crate::wire::frame;
 use crate::wire::write::ErrorPositions;
@@ -294,18 +293,6 @@ impl From<NameResolutionRow> for SessionNames {
     }
 }
 
-/// The view of the catalog in which names are resolved.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum CatalogView {
-    /// This session's view, including its uncommitted DDL.
-    Here,
-    /// The shared view of committed definitions.
-    Everywhere,
-    /// The shared view, except for relations that this session has replaced. The session uses its
-    /// own version of those, whatever happened to the shared one.
-    Elsewhere,
-}
-
 /// A column whose values a session has retained, with the masking that applied when they were read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RetainedColumn {
@@ -389,26 +376,15 @@ pub trait Gate: DdlWatch + ApprovalSupport {
     ///
     /// The decision stays valid while the basis is unchanged (E5).
     fn basis(&self, decision: &PostgresDecision, executes: &[&[u8]]) -> BasisDigest;
-    /// Returns the pre-approved changes that this principal may run in this database now.
-    fn pre_approved_changes(&self) -> Vec<Arc<ApprovedChange>>;
-    /// Returns digests of the definitions that these statements depend on.
-    fn dependency_digests(
-        &self,
-        decisions: &[&PostgresDecision],
-        seen: CatalogView,
-    ) -> DependencyDigests;
-    /// Returns true if a statement with these facts reads columns that are masked for this
-    /// principal.
-    fn reads_masked(&self, facts: &StatementFacts) -> bool;
-    /// Returns the decision to record for a statement that requests pre-approval of other
-    /// statements. It is recorded as held, not as denied.
+    /// Returns a digest of the committed definitions that these statements depend on. It omits the relations that this
+    /// session has replaced, because the session uses its own version of those.
+    fn dependency_digest(&self, decisions: &[&PostgresDecision]) -> BasisDigest;
+    /// Returns the decision to record for a statement that proposes a template. It is recorded as held, not as denied.
     fn submission_decision(
         &mut self,
         decision: &Arc<PostgresDecision>,
         policy: Decision,
     ) -> Arc<PostgresDecision>;
-    /// Returns the decision that a refused statement would get if its unresolved names existed.
-    fn decide_as_if_defined(&self, decision: &PostgresDecision) -> Decision;
     /// Returns statements that, when prepared, make the server lock the objects that an approved
     /// statement references. They execute nothing. Returns `None` if the statement references
     /// nothing that could change.

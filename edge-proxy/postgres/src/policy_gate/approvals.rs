@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use writ_enforcement::ApprovedTemplate;
+use writ_model::approval::digest_list::DigestList;
 use writ_model::approval::impact::{Impact, RowCounts};
 use writ_model::approval::template::Template;
 use writ_model::facts::WriteExtent;
-use writ_model::pre_approval::DigestList;
 use writ_model::{Catalog, ColumnRef, StatementFacts, StatementKind, Verdict};
 use writ_sql::{DryRunObstacle, ImpactContext};
 
+use super::basis::BasisInputs;
 use super::{PolicyGate, definitions_digest};
 use crate::gate::PostgresDecision;
 use crate::gate::approval_support::{ApprovalSupport, parse_row_counts};
@@ -139,6 +140,16 @@ impl ApprovalSupport for PolicyGate {
                 && are_template_objects_unchanged(it, self.evaluator.catalog())
         };
         self.usable_templates().into_iter().find(covers)
+    }
+
+    fn uses_uncommitted_definitions(&self, decision: &PostgresDecision) -> bool {
+        let own = self.evaluator.basis_inputs();
+        let committed = BasisInputs { catalog: &self.evaluator.state.catalog, ..own };
+        let digest = |inputs: &BasisInputs<'_>| {
+            inputs.digest_dependencies(&[&decision.text], &decision.facts, &|_| false)
+        };
+
+        self.evaluator.local_catalog.is_some() && digest(&own) != digest(&committed)
     }
 
     fn may_use_time_settings(&self, decision: &PostgresDecision) -> bool {

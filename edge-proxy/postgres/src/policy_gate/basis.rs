@@ -6,19 +6,16 @@
 
 use std::collections::HashSet;
 use std::fmt::Debug;
-use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
 use writ_model::config::PolicyFile;
-use writ_model::{Actor, BasisDigest, Catalog, Decision, Principal, Relation, StatementFacts};
+use writ_model::{Actor, BasisDigest, Catalog, Principal, Relation, StatementFacts};
 use writ_policy::ColumnSensitivity;
 use writ_sql::{CatalogDependencies, NameContext, find_dependencies, named_relations};
 
-use super::PolicyGate;
-use crate::gate::{CatalogView, PostgresDecision};
+use crate::gate::PostgresDecision;
 use crate::policy_gate::evaluation::can_planner_estimate_rows;
 use crate::policy_gate::{StatementEvaluator, stored_form};
-use crate::pre_approval::{self, ApprovedChange, DependencyAspect, DependencyDigests};
 
 /// The maximum number of relations that one locking statement names. A longer list is split.
 const RELATIONS_PER_LOCK_QUERY_MAX: usize = 100;
@@ -30,23 +27,6 @@ pub(super) struct BasisInputs<'a> {
     pub(super) catalog: &'a Catalog,
     pub(super) names: &'a NameContext,
     pub(super) sensitive: &'a [ColumnSensitivity],
-}
-
-impl PolicyGate {
-    /// See [`crate::Gate::pre_approved_changes`].
-    pub(super) fn usable_pre_approved_changes(&self) -> Vec<Arc<ApprovedChange>> {
-        let all = self.source.pre_approved_changes();
-        if all.is_empty() {
-            return Vec::new();
-        }
-        let (database, mut all) = (&self.evaluator.state.database.name, Vec::clone(&all));
-        all.retain(|change| {
-            change.principal == self.evaluator.authorization.actor().principal.id
-                && change.database == *database
-                && change.usable_until > self.evaluator.now
-        });
-        all
-    }
 }
 
 impl StatementEvaluator {
@@ -61,12 +41,8 @@ impl StatementEvaluator {
         }
     }
 
-    /// See [`crate::Gate::dependency_digests`].
-    pub(super) fn dependency_digests(
-        &self,
-        decisions: &[&PostgresDecision],
-        seen: CatalogView,
-    ) -> DependencyDigests {
+    /// See [`crate::Gate::dependency_digest`].
+    pub(super) fn dependency_digest(&self, decisions: &[&PostgresDecision]) -> BasisDigest {
         let mut facts = StatementFacts::default();
         for of_one in decisions.iter().map(|decision| &decision.facts) {
             facts.reads.extend(of_one.reads.iter().cloned());
@@ -75,61 +51,15 @@ impl StatementEvaluator {
         }
         let texts: Vec<&[u8]> = decisions.iter().map(|decision| &*decision.text).collect();
         let basis = self.basis_inputs();
-        let (own, shared) = (basis.catalog, &*self.state.catalog);
+
         // Names are unique within a schema, so a different OID here means that this session
         // replaced the relation.
         let replaced = |relation: &Relation| {
-            let here = own.relation(&relation.schema, &relation.name);
+            let here = basis.catalog.relation(&relation.schema, &relation.name);
             here.is_some_and(|here| here.oid != relation.oid)
         };
-        let (catalog, without): (_, &dyn Fn(&Relation) -> bool) = match seen {
-            CatalogView::Here => (own, &|_| false),
-            CatalogView::Everywhere => (shared, &|_| false),
-            CatalogView::Elsewhere => (shared, &replaced),
-        };
-        // On the main login, only approved statements can have created or filled a temporary table.
-        let permanent = self
-            .connection
-            .is_on_main_login
-            .then(|| NameContext { temp_relations: Vec::new(), ..basis.names.clone() });
-        let names = permanent.as_ref().unwrap_or(basis.names);
-        let digests =
-            BasisInputs { catalog, names, ..basis }.digest_dependencies(&texts, &facts, without);
-        DependencyDigests { replaced: self.created_names_of_older_relations(decisions), ..digests }
-    }
-
-    /// See [`crate::Gate::reads_masked`].
-    pub(super) fn reads_masked_columns(&self, facts: &StatementFacts) -> bool {
-        let Ok(masks) = &self.scope.masks else { return true };
-        facts.reads.iter().any(|read| {
-            let relation = self.catalog().relation_by_oid(read.oid);
-            relation.is_some_and(|relation| {
-                let masked = writ_sql::relation_masks(self.catalog(), masks, relation);
-                masked.keys().any(|column| read.columns.contains(column))
-            })
-        })
-    }
-
-    /// See [`crate::Gate::decide_as_if_defined`].
-    pub(super) fn decide_assuming_objects_exist(&self, decision: &PostgresDecision) -> Decision {
-        use writ_model::OpaqueReason as R;
-        let mut facts = StatementFacts::clone(&decision.facts);
-        let is_new = |function: &String| {
-            let name = function.rsplit('.').next().unwrap_or(function);
-            self.catalog().functions_named(name).next().is_none()
-        };
-        facts.opaque.retain(|why| match why {
-            R::UnknownRelation(_) | R::UnknownColumn(_) => false,
-            R::UntrustedFunction(function) => !is_new(function),
-            _ => true,
-        });
-        if facts.opaque.len() == decision.facts.opaque.len() {
-            return Decision::clone(&decision.policy);
-        }
-        let context = self.authorization.request_context(self.now);
-        let subject = self.state.policy_inputs().subject(self.authorization.actor());
-        let used = self.sensitive_columns().used_by_statement(&facts);
-        self.state.policies.decide(&subject, &context, &facts, &used)
+        BasisInputs { catalog: &self.state.catalog, ..basis }
+            .digest_dependencies(&texts, &facts, &replaced)
     }
 }
 
@@ -139,10 +69,6 @@ pub(super) fn delegation_chain_digest(actor: &Actor) -> BasisDigest {
     parts.add_delegation_chain(actor);
     parts.digest()
 }
-
-/// A callback for each part of a dependency's definition. Its arguments are the aspect, the object,
-/// the object's name and the part.
-type DependencyVisitor<'t> = &'t mut dyn FnMut(DependencyAspect, &dyn Debug, &str, &dyn Debug);
 
 /// The parts of a basis. They are sorted before hashing, because the server may return them in any
 /// order.
@@ -205,44 +131,26 @@ impl BasisInputs<'_> {
         }
         parts.add_delegation_chain(self.actor);
         let reached = find_dependencies(&texts, facts, self.catalog, self.names);
-        visit_dependencies(self.catalog, &reached, &mut |_, _, _, part| parts.add(part));
+        add_dependencies(self.catalog, &reached, &mut parts);
         self.add_classifications(&reached, &mut parts);
         parts.digest()
     }
 
-    /// Returns a digest of each object that `texts` depend on, except for relations that match
-    /// `without`.
-    ///
-    /// Classifications are excluded. Masks follow them regardless of any approval, and a new table
-    /// is classified while a change is running.
+    /// Returns a digest of the definitions that `texts` depend on, except for relations that match `without`.
     pub(super) fn digest_dependencies(
         &self,
         texts: &[&[u8]],
         facts: &StatementFacts,
         without: &dyn Fn(&Relation) -> bool,
-    ) -> DependencyDigests {
+    ) -> BasisDigest {
         let texts: Vec<_> = texts.iter().map(|text| String::from_utf8_lossy(text)).collect();
         let texts: Vec<&str> = texts.iter().map(|text| &**text).collect();
-        let mut parts = pre_approval::DependencyDigestBuilder::default();
+        let mut parts = BasisDigestBuilder::default();
         let mut reached = find_dependencies(&texts, facts, self.catalog, self.names);
         reached.relations.retain(|_, relation| !without(relation));
-        visit_dependencies(self.catalog, &reached, &mut |sort, thing, name, part| {
-            parts.add(sort, thing, name, part)
-        });
-        let NameContext { search_path, role, temp_relations, missing, .. } = self.names;
-        let path = search_path.iter().filter(|schema| !schema.starts_with("pg_"));
-        parts.add(
-            DependencyAspect::Lookup,
-            &"path",
-            "",
-            &(role, path.collect::<Vec<_>>(), missing),
-        );
-        // A temporary relation shadows all others with its name.
-        let is_named = |name: &&String| texts.iter().any(|text| text.contains(name.as_str()));
-        for name in temp_relations.iter().filter(is_named) {
-            parts.add(DependencyAspect::Lookup, &("temporary", name), "", &"");
-        }
-        parts.build()
+
+        add_dependencies(self.catalog, &reached, &mut parts);
+        parts.digest()
     }
 
     fn add_classifications(
@@ -273,45 +181,41 @@ impl BasisInputs<'_> {
     }
 }
 
-/// Calls `tell` with each part of each dependency.
-fn visit_dependencies(
+/// Adds each part of each dependency.
+fn add_dependencies(
     catalog: &Catalog,
     reached: &CatalogDependencies<'_>,
-    tell: DependencyVisitor<'_>,
+    parts: &mut BasisDigestBuilder,
 ) {
     let CatalogDependencies { relations, functions, operators, casts, domains } = reached;
     let behind = catalog.implicit_code();
     for (oid, relation) in relations {
-        let (thing, name) = ((&relation.schema, &relation.name), relation.name.as_str());
-        visit_relation_definition(relation, &thing, tell);
+        add_relation_definition(relation, parts);
         let version = behind.versions.relations.get(oid).map_or("", String::as_str);
         let (code, defaults) = version.split_once('|').unwrap_or((version, ""));
         if !code.is_empty() {
-            tell(DependencyAspect::Code, &thing, name, &("code", oid, code));
+            parts.add(&("code", oid, code));
         }
         if !defaults.is_empty() {
-            tell(DependencyAspect::Shape, &thing, name, &("defaults", oid, defaults));
+            parts.add(&("defaults", oid, defaults));
         }
-        catalog
-            .relation_hooks(*oid)
-            .for_each(|hook| tell(DependencyAspect::Code, &thing, name, hook));
+        catalog.relation_hooks(*oid).for_each(|hook| parts.add(hook));
         let own = catalog.constraints(*oid).filter(|key| key.relation == *oid || key.has_action);
         for key in own {
-            tell(DependencyAspect::Shape, &thing, name, &stored_form::of_constraint(key));
+            parts.add(&stored_form::of_constraint(key));
         }
     }
     for (oid, function) in functions {
         let version = behind.versions.functions.get(oid);
-        tell(
-            DependencyAspect::Code,
-            &oid,
-            &function.name,
-            &(function, catalog.function_body(*oid).map(stored_form::of_function_body), version),
-        );
+        parts.add(&(
+            function,
+            catalog.function_body(*oid).map(stored_form::of_function_body),
+            version,
+        ));
     }
-    operators.iter().for_each(|one| tell(DependencyAspect::Code, one, &one.name, one));
-    casts.iter().for_each(|cast| tell(DependencyAspect::Code, cast, "", cast));
-    domains.iter().for_each(|domain| tell(DependencyAspect::Code, domain, &domain.name, domain));
+    operators.iter().for_each(|one| parts.add(one));
+    casts.iter().for_each(|cast| parts.add(cast));
+    domains.iter().for_each(|domain| parts.add(domain));
 }
 
 /// Returns one digest of the definitions that `sql` may use under `search_path`.
@@ -320,12 +224,12 @@ pub fn definitions_digest(sql: &str, search_path: &[String], catalog: &Catalog) 
     let names = NameContext { search_path: search_path.to_vec(), ..NameContext::default() };
     let mut parts = BasisDigestBuilder::default();
     let reached = find_dependencies(&[sql], &StatementFacts::default(), catalog, &names);
-    visit_dependencies(catalog, &reached, &mut |_, _, _, part| parts.add(part));
+    add_dependencies(catalog, &reached, &mut parts);
     parts.digest().0
 }
 
-/// Reports a relation's definition, excluding the planner's row estimate.
-fn visit_relation_definition(relation: &Relation, thing: &dyn Debug, tell: DependencyVisitor<'_>) {
+/// Adds a relation's definition, excluding the planner's row estimate.
+fn add_relation_definition(relation: &Relation, parts: &mut BasisDigestBuilder) {
     let Relation {
         oid,
         schema,
@@ -339,15 +243,10 @@ fn visit_relation_definition(relation: &Relation, thing: &dyn Debug, tell: Depen
         row_security,
         row_estimate: _,
     } = relation;
-    tell(DependencyAspect::Identity, thing, name, &(oid, schema, name, kind, owner));
-    tell(
-        DependencyAspect::Shape,
-        thing,
-        name,
-        &(oid, columns, parents, has_triggers, row_security),
-    );
+    parts.add(&(oid, schema, name, kind, owner));
+    parts.add(&(oid, columns, parents, has_triggers, row_security));
     if definition.is_some() {
-        tell(DependencyAspect::Code, thing, name, &(oid, definition));
+        parts.add(&(oid, definition));
     }
 }
 

@@ -30,6 +30,7 @@ impl StatementEvaluator {
         let is_restricted = database.restricted.is_some() && self.authorization.is_read_only();
         if !(is_restricted || database.writer.is_some())
             || self.authorization.deployment().is_some()
+            || self.authorization.client().channel.grants_main_login()
         {
             return LoginKind::Main;
         }
@@ -51,9 +52,8 @@ impl StatementEvaluator {
     }
 
     /// Keeps the writer role's name while the session is on the main login, so that an approval means the same on both.
-    pub(super) fn keep_writer_role_name(&mut self, names: &mut SessionNames) {
+    pub(super) fn keep_writer_role_name(&self, names: &mut SessionNames) {
         if self.login == LoginKind::Writer && !self.names.role.is_empty() {
-            self.connection.is_on_main_login = names.role != self.names.role;
             names.role.clone_from(&self.names.role);
         }
     }

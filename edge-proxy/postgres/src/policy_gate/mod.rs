@@ -6,7 +6,6 @@ mod basis;
 mod cache_budget;
 mod catalog_export;
 mod connection;
-mod created_relations;
 mod ddl_watch;
 mod delegation;
 mod evaluation;
@@ -21,6 +20,7 @@ mod retained_access;
 mod role_calls;
 mod rolled_back;
 mod screening;
+mod script;
 mod staleness;
 pub mod state;
 mod state_source;
@@ -32,7 +32,6 @@ use std::sync::Arc;
 pub use approvals::are_template_objects_unchanged;
 pub use basis::definitions_digest;
 use connection::database_removed_denial;
-use created_relations::CreatedName;
 use local_catalog::SessionLocalCatalog;
 use refresh::decision_cache_period_number;
 use rolled_back::RolledBackStatements;
@@ -59,12 +58,9 @@ use writ_model::{
 };
 use writ_sql::{DefaultSearchPath, NameContext, ParameterValues, StatementHints, StatementShape};
 
-use crate::gate::{
-    CatalogView, Gate, LocalCatalogResult, PostgresDecision, RetainedColumn, SessionNames,
-};
+use crate::gate::{Gate, LocalCatalogResult, PostgresDecision, RetainedColumn, SessionNames};
 use crate::message_redaction::RedactionRules;
 use crate::policy_gate::evaluation::can_planner_estimate_rows;
-use crate::pre_approval::{ApprovedChange, DependencyDigests};
 use crate::screen::ValueDetector;
 
 /// Details of the session's connection, supplied by the edge.
@@ -72,15 +68,12 @@ use crate::screen::ValueDetector;
 struct ConnectionDetails {
     label: Option<LabelText>,
     own_sessions: Option<OwnSessionPredicate>,
-    /// True while a session of the writer role runs approved work on the main login.
-    is_on_main_login: bool,
 }
 
 /// What the gate remembers of the session's earlier statements.
 #[derive(Default)]
 struct EarlierStatements {
     rolled_back: RolledBackStatements,
-    created: Vec<CreatedName>,
     used_columns: Option<Arc<crate::used_columns::UsedColumns>>,
     /// The size of `has_read` in the decision on the last forwarded statement.
     tags_when_forwarded: usize,
@@ -306,20 +299,8 @@ impl Gate for PolicyGate {
         self.evaluator.basis_inputs().digest(&decision.text, executes, &decision.facts)
     }
 
-    fn pre_approved_changes(&self) -> Vec<Arc<ApprovedChange>> {
-        self.usable_pre_approved_changes()
-    }
-
-    fn dependency_digests(
-        &self,
-        decisions: &[&PostgresDecision],
-        seen: CatalogView,
-    ) -> DependencyDigests {
-        self.evaluator.dependency_digests(decisions, seen)
-    }
-
-    fn reads_masked(&self, facts: &StatementFacts) -> bool {
-        self.evaluator.reads_masked_columns(facts)
+    fn dependency_digest(&self, decisions: &[&PostgresDecision]) -> BasisDigest {
+        self.evaluator.dependency_digest(decisions)
     }
 
     fn submission_decision(
@@ -336,10 +317,6 @@ impl Gate for PolicyGate {
             &decision.text,
             DecisionOutcome::new(facts, policy, decision.sqlstate),
         ))
-    }
-
-    fn decide_as_if_defined(&self, decision: &PostgresDecision) -> Decision {
-        self.evaluator.decide_assuming_objects_exist(decision)
     }
 
     fn locking_statements(&self, decision: &PostgresDecision) -> Option<Vec<String>> {
@@ -408,7 +385,6 @@ impl Gate for PolicyGate {
         now: Timestamp,
     ) -> Arc<PostgresDecision> {
         let (here, stamp) = (Arc::clone(&self.evaluator.names), self.changes.version);
-        let is_on_main_login = self.evaluator.connection.is_on_main_login;
         self.set_names(SessionNames::clone(names));
         let decision = match (before.parameters.clone(), before.row_estimate) {
             (parameters @ ParameterValues::Bound(_), _) => {
@@ -421,8 +397,7 @@ impl Gate for PolicyGate {
         let decision =
             crate::omitted_masks::rewrite_for_bind_values(self, decision, &before.parameters, now);
         self.set_names(SessionNames::clone(&here));
-        (self.changes.version, self.evaluator.connection.is_on_main_login) =
-            (stamp, is_on_main_login);
+        self.changes.version = stamp;
         decision
     }
 
@@ -531,9 +506,6 @@ impl Gate for PolicyGate {
     #[inline]
     fn note_forwarded(&mut self, decision: &PostgresDecision, now: Timestamp) {
         let facts = &*decision.facts;
-        if !facts.ddl.creates.is_empty() {
-            self.evaluator.note_created_relations(facts);
-        }
         if let Some(delegated) = &self.evaluator.authorization.client().delegated {
             let earlier = self.evaluator.earlier_statements.get_or_insert_default();
             earlier.tags_when_forwarded = delegated.has_read.len();

@@ -9,7 +9,6 @@ use writ_model::{DurationMs, Timestamp};
 
 use super::state::DatabaseState;
 use crate::gate::CatalogFreshness;
-use crate::pre_approval::ApprovedChange;
 use crate::screen::ValueDetector;
 
 /// A source of the latest state of one database.
@@ -28,8 +27,6 @@ pub trait DatabaseStateSource: Send + Sync {
     fn catalog_check_time(&self) -> DurationMs;
     /// Returns the usage ledger.
     fn ledger(&self) -> Arc<UsageLedger>;
-    /// Returns the pre-approved changes in this edge's environment.
-    fn pre_approved_changes(&self) -> Arc<Vec<Arc<ApprovedChange>>>;
     /// Returns the approved templates in this edge's environment.
     fn approved_templates(&self) -> Arc<Vec<Arc<ApprovedTemplate>>>;
 

@@ -4,19 +4,17 @@ use std::sync::Arc;
 
 use writ_audit::ProtocolKind;
 use writ_enforcement::{
-    AdmissionEvent, AdmissionKind, Budgets, DiagnosticMessage, Engine, EngineContext,
-    HeldStatement, HoldCheck, HoldPlan, Permit, SubmissionResult,
+    AdmissionEvent, AdmissionKind, ApprovalPurpose, Budgets, DiagnosticMessage, Engine,
+    EngineContext, HeldStatement, HoldCheck, HoldPlan, Permit, SubmissionResult,
 };
 use writ_model::approval::impact::{DryRunResult, Impact};
-use writ_model::approval::template::PROPOSAL_SQL_PREFIX;
+use writ_model::approval::template::{PROPOSAL_SQL_PREFIX, PROPOSAL_SQL_SUFFIX};
 use writ_model::facts::SessionEffect;
-use writ_model::pre_approval::{REQUEST_SQL_PREFIX, REQUEST_SQL_SUFFIX};
 use writ_model::{BasisDigest, Decision, JointDigest, Verdict, sqlstate};
 
 use crate::approver_view::approver_view;
 use crate::gate::{Gate, PostgresDecision};
 use crate::outbox::Effect;
-use crate::session::approval::change_proposal::evaluate_proposed_change;
 use crate::session::approval::{deployment, dry_run, template};
 use crate::session::limits::metering::MeteredReply;
 use crate::session::login_change::routing;
@@ -127,27 +125,19 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
         session.masking.guesses.check_leak_budget(decision, &session.gate, cx)
     }
 
-    fn submitted_change(
+    fn proposed_template(
         &mut self,
         decision: &Arc<PostgresDecision>,
     ) -> Option<SubmissionResult<PostgresDecision>> {
         let Self { session, cx, .. } = self;
-        let Session { gate, enforcer, login, .. } = session;
+        let Session { gate, enforcer, .. } = session;
         let call = std::str::from_utf8(&decision.text)
             .ok()?
             .trim_end_matches(';')
-            .strip_suffix(REQUEST_SQL_SUFFIX)?;
-        let argument =
-            |start: &str| call.strip_prefix(start).map(|quoted| quoted.replace("''", "'"));
-        let change = match argument(REQUEST_SQL_PREFIX) {
-            Some(file) => evaluate_proposed_change(gate, &file, cx.now, login.limited.is_some()),
-            None => template::evaluate_proposed_template(
-                gate,
-                &argument(PROPOSAL_SQL_PREFIX)?,
-                cx.now,
-                enforcer,
-            ),
-        };
+            .strip_suffix(PROPOSAL_SQL_SUFFIX)?;
+        let json = call.strip_prefix(PROPOSAL_SQL_PREFIX)?.replace("''", "'");
+
+        let change = template::evaluate_proposed_template(gate, &json, cx.now, enforcer);
         Some(change.map(|change| {
             let policy = Decision {
                 verdict: Verdict::Hold(change.terms.clone()),
@@ -159,7 +149,7 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
     }
 
     fn can_hold(&mut self, decision: &PostgresDecision) -> HoldCheck {
-        let Self { session, cx, .. } = self;
+        let Self { session, cx, bind, .. } = self;
         if session.protocol.replies.is_transaction_failed()
             && !decision.facts.session.contains(&SessionEffect::TransactionEnd)
         {
@@ -170,16 +160,19 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
                 NO_HINT,
             ));
         }
+
+        let Session { gate, enforcer, changes, protocol, .. } = &**session;
+        if changes.cannot_wait(decision, gate, &protocol.replies)
+            && !enforcer.admission.runs_script()
+            && template::find_matching_template(changes, decision, *bind, gate, enforcer).is_none()
+            && let Some(error) = changes.refuse_unrepeatable(decision, *bind, gate)
+        {
+            return HoldCheck::Refuse(error);
+        }
+
         match deployment::poll_destroys_no_data(session, decision, cx) {
             None => HoldCheck::Wait,
             Some(true) => HoldCheck::DropsNoData,
-            // The statement's position in a change depends on whether the earlier statements have run.
-            Some(false)
-                if !session.gate.pre_approved_changes().is_empty()
-                    && !session.protocol.replies.check_all_answered_or_flush(cx) =>
-            {
-                HoldCheck::Wait
-            }
             Some(false) => HoldCheck::Hold,
         }
     }
@@ -198,24 +191,21 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
             shown.statement.insert(0, ' ');
         }
         shown.statement.insert_str(0, &session.changes.settings.approver_preamble());
-        let Session { gate, enforcer, changes, protocol, login, .. } = session;
-        let existing =
-            may_reuse.then(|| changes.find_existing_approval(decision, bind, gate, enforcer));
-        let purpose = existing.flatten().unwrap_or_else(|| {
-            let rerun = routing::tx_statements_to_approve(login, decision);
-            changes.choose_new_approval_kind(
-                decision,
-                bind,
-                &mut shown,
-                gate,
-                &protocol.replies,
-                rerun,
-            )
-        });
+
+        let Session { gate, enforcer, changes, protocol, .. } = &*session;
+        let purpose =
+            match template::find_matching_template(changes, decision, bind, gate, enforcer) {
+                Some(template) if may_reuse => ApprovalPurpose::Template(template),
+                _ if changes.cannot_wait(decision, gate, &protocol.replies) => {
+                    ApprovalPurpose::Retry
+                }
+                _ => ApprovalPurpose::Waits,
+            };
         let blocks_others = session.gate.deployment().is_some() && session.changes.may_hold_locks;
         HoldPlan {
             purpose,
             approver_view: shown,
+            context: decision.joined_rule_ids(),
             expires_after: blocks_others.then_some(deployment::HOLD_TIMEOUT_WITH_LOCKS),
         }
     }

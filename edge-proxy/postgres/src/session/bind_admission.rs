@@ -17,7 +17,6 @@ use super::running::RunningStatement;
 use super::{Session, StepContext};
 use crate::gate::{Gate, PostgresDecision};
 use crate::session::PostgresEnforcer;
-use crate::session::login_change::LoginState;
 use crate::session::protocol::ProtocolState;
 use crate::session::running::record_statement_outcome;
 use crate::wire::frame::BindParameters;
@@ -41,7 +40,7 @@ impl<G: Gate> Session<G> {
         let runs = !facts.functions.is_empty()
             && facts.may_run_user_code()
             && !matches!(decision.policy.verdict, Verdict::Deny(_));
-        if !runs && !routing::needs_approval_before_bind(&self.login, decision, &self.gate) {
+        if !runs && !routing::needs_approval_before_bind(&self.login, decision) {
             return match self.admit_for_prepare(decision, cx) {
                 AdmissionOutcome::Go(permit, ()) => AdmissionOutcome::Go(permit, None),
                 AdmissionOutcome::Refuse(run) => AdmissionOutcome::Refuse(run),
@@ -102,12 +101,11 @@ impl ProtocolState {
     pub(crate) fn finish_unexecuted_binds(
         &mut self,
         gate: &impl Gate,
-        login: &mut LoginState,
         enforcer: &mut PostgresEnforcer,
         cx: &mut StepContext<'_>,
     ) {
         if self.has_recorded_binds() {
-            self.finish_binds_as_cancelled(gate, login, enforcer, cx);
+            self.finish_binds_as_cancelled(gate, enforcer, cx);
         }
     }
 
@@ -115,12 +113,11 @@ impl ProtocolState {
     fn finish_binds_as_cancelled(
         &mut self,
         gate: &impl Gate,
-        login: &mut LoginState,
         enforcer: &mut PostgresEnforcer,
         cx: &mut StepContext<'_>,
     ) {
         while let Some((_, (_, run))) = self.recorded_binds.pop_front() {
-            record_statement_outcome(gate, &run, true, &mut self.prepared, login, enforcer, cx);
+            record_statement_outcome(gate, &run, true, &mut self.prepared, enforcer, cx);
         }
     }
 }

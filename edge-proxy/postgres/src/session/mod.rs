@@ -17,7 +17,7 @@ mod pooling;
 mod protocol;
 mod running;
 
-use approval::pre_approval::ChangeTracker;
+use approval::change_tracker::ChangeTracker;
 pub use approval::settings::can_change_sql_meaning;
 use freshness::{CatalogReloadState, FreshnessTracker};
 pub use handlers::client::client_message_bytes_max;

@@ -8,7 +8,6 @@ use super::{Session, StepContext};
 use crate::gate::{Gate, PostgresDecision};
 use crate::outbox::Effect;
 use crate::session::PostgresEnforcer;
-use crate::session::login_change::LoginState;
 use crate::session::protocol::prepared_names::PreparedNames;
 
 /// A recorded statement with its decision.
@@ -22,7 +21,7 @@ impl<G: Gate> Session<G> {
             self.end_reason,
             Some(EndReason::Killed | EndReason::Revoked | EndReason::Drained)
         );
-        self.protocol.finish_unexecuted_binds(&self.gate, &mut self.login, &mut self.enforcer, cx);
+        self.protocol.finish_unexecuted_binds(&self.gate, &mut self.enforcer, cx);
         while let Some(pending) = self.protocol.replies.pending.pop_front() {
             if let Some(mut run) = pending.into_running() {
                 if put_out {
@@ -33,7 +32,6 @@ impl<G: Gate> Session<G> {
                     &run,
                     true,
                     &mut self.protocol.prepared,
-                    &mut self.login,
                     &mut self.enforcer,
                     cx,
                 );
@@ -49,13 +47,12 @@ pub(crate) fn record_statement_outcome(
     run: &RunningStatement,
     cancelled: bool,
     prepared: &mut PreparedNames,
-    login: &mut LoginState,
     enforcer: &mut PostgresEnforcer,
     cx: &mut StepContext<'_>,
 ) {
     enforcer.record_outcome_and_charge(run, cancelled, gate.budgets(), cx.journal, cx.now);
     if !cancelled && run.error_code().is_none() {
-        prepared.note_deallocated(&run.decision.facts, login);
+        prepared.note_deallocated(&run.decision.facts);
         cx.out.effects.extend(run.decision.stop_request.map(Effect::Stop));
     } else if run.is_refused_for_audit
         && run.decision.facts.session.contains(&SessionEffect::TransactionEnd)
@@ -69,19 +66,12 @@ impl PreparedNames {
     /// Removes the session's statements after a successful DEALLOCATE, on whichever connection they
     /// were prepared.
     #[inline]
-    pub(crate) fn note_deallocated(
-        &mut self,
-        facts: &StatementFacts,
-        login_state: &mut LoginState,
-    ) {
+    pub(crate) fn note_deallocated(&mut self, facts: &StatementFacts) {
         for name in &facts.deallocates {
             match name {
                 Some(name) => drop(self.statements.remove(name.as_bytes())),
                 // DEALLOCATE ALL does not affect the unnamed statement.
-                None => {
-                    self.statements.retain(<[u8]>::is_empty);
-                    login_state.limited.iter_mut().for_each(|login| login.note_deallocate_all());
-                }
+                None => self.statements.retain(<[u8]>::is_empty),
             }
         }
     }

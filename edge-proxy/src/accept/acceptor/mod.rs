@@ -14,6 +14,7 @@ use writ_edge_postgres::wire::startup::StartupMessage;
 use writ_edge_postgres::{Session, SessionNames};
 use writ_enforcement::{CancelRequest, DiagnosticMessage};
 use writ_model::SessionChannel;
+use writ_model::approval::script::SCRIPT_APPLICATION_NAME;
 use writ_model::config::{DatabaseEngine, LoginKind};
 use writ_model::limits::SessionTerms;
 use writ_model::sqlstate;
@@ -58,6 +59,13 @@ pub struct ClientAcceptor {
 /// A session's origin, and the channel binding data of its connection.
 pub(crate) type BoundOrigin = (ClientOrigin, scram::ChannelBindingData);
 
+/// A client that has asked for a script connection, and is not authenticated yet.
+pub(crate) struct ScriptHandshake {
+    pub(super) stream: ClientStream,
+    pub(super) startup: StartupMessage,
+    pub(super) address: SocketAddr,
+}
+
 /// A client that is authenticated and allowed to use its database.
 struct AdmittedClient {
     gate: PolicyGate,
@@ -71,14 +79,19 @@ struct AdmittedClient {
 }
 
 impl ClientAcceptor {
-    /// Serves one connection until it closes.
-    pub async fn serve_connection(self: Arc<Self>, mut tcp: TcpStream, address: SocketAddr) {
+    /// Serves one connection until it closes. Returns the client instead if it wants to send a script.
+    pub(crate) async fn serve_connection(
+        self: Arc<Self>,
+        mut tcp: TcpStream,
+        address: SocketAddr,
+    ) -> Option<Box<ScriptHandshake>> {
         let mut login = LoginTrace::begin(self.login.services.journal.telemetry(), address);
         let Ok(opens) = Arc::clone(&self.login.handshake_permits).try_acquire_owned() else {
-            return self.note_non_postgres_client(
+            self.note_non_postgres_client(
                 address,
                 "too many connections have not sent a startup message",
             );
+            return None;
         };
         let ((acceptor, bound_to), proxies) = (self.tls_acceptor(), &self.transport.proxies);
         let opening = Box::pin(async move {
@@ -93,10 +106,21 @@ impl ClientAcceptor {
             Ok(Ok((HandshakeOutcome::Session(mut stream, startup), Err(refusal)))) => {
                 Box::pin(self.refuse_client(&mut stream, &startup, address, *refusal)).await;
             }
+            Ok(Ok((HandshakeOutcome::Session(stream, startup), Ok(address))))
+                if startup.get("application_name") == Some(SCRIPT_APPLICATION_NAME) =>
+            {
+                return Some(Box::new(ScriptHandshake { stream, startup, address }));
+            }
             Ok(Ok((HandshakeOutcome::Session(stream, startup), Ok(address)))) => {
                 login.finish_step(LoginTraceStep::Tls);
                 let (channel, session) = (SessionChannel::Postgres, (self.login.new_session_id)());
-                let origin = ClientOrigin { address, is_tls: stream.is_tls(), channel, session };
+                let origin = ClientOrigin {
+                    address,
+                    is_tls: stream.is_tls(),
+                    channel,
+                    session,
+                    script: None,
+                };
                 self.run_session(stream, startup, Box::new((origin, bound_to)), login).await;
             }
             Ok(Ok((HandshakeOutcome::Cancel(stream, request), client))) => {
@@ -111,6 +135,7 @@ impl ClientAcceptor {
                 self.note_non_postgres_client(address, "timed out waiting for the startup message")
             }
         }
+        None
     }
 
     /// Returns the TLS acceptor for the next client, and the matching SCRAM channel binding data.
@@ -206,6 +231,9 @@ impl ClientAcceptor {
         };
         writ_edge_postgres::login_change::set_initial_login(&mut core, login_kind);
         core.set_rate(rate);
+        if let Some(id) = origin.0.script {
+            core.start_script(id);
+        }
         if let Ok(asked) = ClientParameters::read(&startup) {
             asked
                 .settings_affecting_sql_meaning()
@@ -239,7 +267,7 @@ impl ClientAcceptor {
         }
     }
 
-    async fn refuse_client(
+    pub(super) async fn refuse_client(
         &self,
         stream: &mut ClientStream,
         startup: &StartupMessage,
@@ -292,7 +320,7 @@ impl ClientAcceptor {
         asked.refuse_extension_settings(gate.catalog())?;
         let session = origin.session.clone();
         let deployment = self.login.begin_deployment(proven, served).await?;
-        let is_pooled = deployment.is_none() && served.pool().is_some();
+        let is_pooled = deployment.is_none() && origin.script.is_none() && served.pool().is_some();
         // A pooled connection belongs to no single session, so it carries no session id.
         let own = (!is_pooled).then_some(&session);
         let label = served.database().label.label_for(&principal, own);
@@ -326,7 +354,7 @@ impl ClientAcceptor {
     }
 }
 
-fn tls_required_refusal() -> ClientRefusal {
+pub(super) fn tls_required_refusal() -> ClientRefusal {
     ClientRefusal::new(
         sqlstate::AUTHENTICATION,
         "this edge requires TLS",

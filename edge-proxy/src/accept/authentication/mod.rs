@@ -121,6 +121,30 @@ impl Authenticator {
         TokenVerifier::from(config).verify_cached(token, &asked, (self.clock)(), &self.signatures)
     }
 
+    /// Asks for a token and verifies it. Returns the token too, so that the edge can open a session with it.
+    pub(super) async fn authenticate_with_token(
+        &self,
+        stream: &mut ClientStream,
+        user: &str,
+        current_config: CurrentConfigFn<'_>,
+        address: IpAddr,
+    ) -> Result<(Secret<String>, VerifiedToken), ClientRefusal> {
+        let attempt = LoginAttempt { authenticator: self, user, current_config, address };
+        let mut login =
+            AuthExchange { attempt, stream, channel_binding: &ChannelBindingData::Unbound };
+        let refusal =
+            |reason: String| ClientRefusal::new(sqlstate::BAD_PASSWORD, reason, "run `writ login`");
+
+        login.send(&AuthenticationRequest::Token.encode()).await?;
+        let token = login
+            .read_password()
+            .await?
+            .ok_or_else(|| refusal("no token was supplied".to_owned()))?;
+        let verified =
+            login.attempt.verify_token(&token).await?.map_err(|it| refusal(it.to_string()))?;
+        Ok((token, verified))
+    }
+
     /// Runs the authentication exchange. `link` is the channel binding data, which is used only
     /// over TLS.
     pub(crate) async fn authenticate(

@@ -135,6 +135,7 @@ impl MysqlAcceptor {
             is_tls: packets.stream.is_tls(),
             channel: SessionChannel::Postgres,
             session: (login.new_session_id)(),
+            script: None,
         };
         Ok(Some(GreetedClient { packets, greeting, request, origin }))
     }

@@ -172,6 +172,9 @@ impl MysqlAcceptor {
         );
         let mut session = MysqlSession::new(gate, profile, (settings, status));
         session.set_rate(rate);
+        if let Some(id) = &origin.script {
+            session.start_script(id.clone());
+        }
         let build_task = Box::new(move |client| {
             MysqlTask::new(session, (client, server), (database, ids), supervisor)
         });

@@ -24,6 +24,7 @@ use crate::open_sessions::registry::SessionEvent;
 pub(crate) mod deployments;
 mod mysql_deployments;
 mod request;
+pub(crate) mod scripts;
 pub(crate) mod templates;
 
 /// Time after a request's deadline at which the edge expires the request itself, if the control
@@ -193,6 +194,7 @@ impl ApprovalClient {
         databases: Arc<crate::database::registry::DatabaseRegistry>,
     ) {
         tokio::join!(
+            self.clone().report_restart(),
             self.clone().resume_unreported_deployments(Arc::clone(&databases)),
             self.suspend_changed_templates(databases)
         );
@@ -255,17 +257,22 @@ impl ApprovalClient {
         news: &ApprovalNotifier,
     ) -> Result<(), String> {
         let key = request.idempotency_key.clone();
-        let for_later = !request.statement_digests.is_empty();
+        let for_later = request.runs_later();
         let mut blocks = Box::pin(self.wait_until_deployment_blocks(request.delegation.clone()));
         let ticket = self.submit(request).await?;
         let id = parse_approval_id(&ticket.id)?;
         let expires = self.time_until(ticket.expires_at_micros);
-        news.announce(id.clone(), expires, for_later.then_some(ticket));
+        let granted = ticket.is_granted;
+        match granted {
+            true => news.notify(ApprovalUpdate::Covered(id.clone())),
+            false => news.announce(id.clone(), expires, for_later.then_some(ticket)),
+        }
+
         let deadline = tokio::time::sleep(Duration::from_millis(expires.0) + DEADLINE_GRACE);
         let at_once = tokio::time::sleep(BLOCKING_HOLD_TIME_MAX);
         tokio::pin!(deadline, at_once);
         let mut patient = !for_later;
-        let mut followed = WatchedApproval { id, key, granted: false, states: None };
+        let mut followed = WatchedApproval { id, key, granted, states: None };
         loop {
             tokio::select! {
                 wish = wait_for_stop_instruction(&mut wishes) => {
@@ -280,7 +287,7 @@ impl ApprovalClient {
                 state = self.receive_next_approval_state(&mut followed) => {
                     let Some(state) = state else {
                         if for_later && !followed.granted {
-                            // An earlier session has requested the same change.
+                            // An earlier session has made the same request.
                             news.notify(ApprovalUpdate::NotAtOnce);
                             return Ok(());
                         }
@@ -292,12 +299,7 @@ impl ApprovalClient {
                         deadline.as_mut().reset(tokio::time::Instant::now() + left + DEADLINE_GRACE);
                     }
                     if self.forward_status_to_session(&mut followed, &state, news)? {
-                        if followed.granted {
-                            // C4: the grant was revoked. Report it as finished only after the
-                            // session has ended the statement.
-                            wait_for_stop_instruction(&mut wishes).await;
-                            self.report_grant_use_finished(&followed).await;
-                        }
+                        self.finish_ended_request(&followed, &mut wishes).await;
                         return Ok(());
                     }
                 }
@@ -316,6 +318,18 @@ impl ApprovalClient {
                     return Err("it expired".into());
                 }
             }
+        }
+    }
+
+    /// Reports a revoked grant as finished, but only after the session has ended its statement (C4).
+    async fn finish_ended_request(
+        &self,
+        followed: &WatchedApproval,
+        wishes: &mut watch::Receiver<WatchInstruction>,
+    ) {
+        if followed.granted {
+            wait_for_stop_instruction(wishes).await;
+            self.report_grant_use_finished(followed).await;
         }
     }
 

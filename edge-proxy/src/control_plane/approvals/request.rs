@@ -47,22 +47,7 @@ pub(super) fn build_approval_request(
     rows_estimate: Option<f64>,
 ) -> v1::ApprovalRequest {
     let profile = &requester.profile;
-    let (ahead, approved) = match &ask.purpose {
-        ApprovalPurpose::Waits => (None, None),
-        ApprovalPurpose::Approved { change, position, following_count } => {
-            (None, Some((change.to_string(), *position, *following_count)))
-        }
-        ApprovalPurpose::Template(template) => (None, Some((template.id.to_string(), 0, 0))),
-        ApprovalPurpose::Ahead(ahead) | ApprovalPurpose::Proposal(ahead, _) => (Some(ahead), None),
-    };
-    let template = match &ask.purpose {
-        ApprovalPurpose::Proposal(_, template) => Some((&**template).into()),
-        _ => None,
-    };
-    // A request for approval in advance has no waiting session, so other sessions cannot join it.
-    let joint = ahead.is_none().then(|| ask.binding.digest_without_session().0.to_vec());
-    let (change, position, following_count) = approved.unwrap_or_default();
-    v1::ApprovalRequest {
+    let request = v1::ApprovalRequest {
         idempotency_key: ask.statement_id.clone(),
         principal: profile.principal.to_string(),
         on_behalf_of: profile.on_behalf_of.iter().map(ToString::to_string).collect(),
@@ -84,12 +69,6 @@ pub(super) fn build_approval_request(
         rules: ask.rules.clone(),
         epoch: ask.epoch.0,
         binding_digest: ask.digest.0.to_vec(),
-        joint_digest: joint.unwrap_or_default(),
-        statement_digests: ahead.map(|ahead| ahead.statements.to_bytes()).unwrap_or_default(),
-        dependency_digests: ahead.map(|ahead| ahead.dependencies.to_bytes()).unwrap_or_default(),
-        change_id: change,
-        position,
-        following_statements: following_count,
         step_up: ask.terms.step_up,
         table_rows: requester.table_rows,
         objects: ask.objects.clone(),
@@ -97,16 +76,33 @@ pub(super) fn build_approval_request(
         delegation: profile.delegation.as_ref().map(|it| it.id.to_string()).unwrap_or_default(),
         purpose: profile.delegation.as_ref().map(|it| it.purpose.clone()).unwrap_or_default(),
         earlier_steps: ask.terms.earlier_steps.iter().map(Into::into).collect(),
-        template,
-        impact_json: String::new(),
-        access: None,
-        config: None,
-        deployment_json: String::new(),
         ticket_patterns: ask.terms.ticket_patterns.clone(),
-        ticket: String::new(),
         approve_in_slack: ask.terms.approve_in_slack,
+        ..subject_fields(ask)
+    };
+    request.with_impact(ask.impact.as_ref())
+}
+
+/// Returns a request that has only the fields which say what it is for.
+fn subject_fields(ask: &ApprovalSubmission) -> v1::ApprovalRequest {
+    let script_json = |script| serde_json::to_string(script).unwrap_or_default();
+    let mut request = v1::ApprovalRequest::default();
+
+    match &ask.purpose {
+        ApprovalPurpose::Waits | ApprovalPurpose::Retry => {
+            request.joint_digest = ask.joint_digest.0.to_vec();
+            request.cannot_wait = ask.purpose == ApprovalPurpose::Retry;
+        }
+        ApprovalPurpose::Template(template) => request.claimed_approval = template.id.to_string(),
+        ApprovalPurpose::InScript(id) => request.claimed_approval = id.to_string(),
+        ApprovalPurpose::ProposeTemplate(template) => request.template = Some((&**template).into()),
+        ApprovalPurpose::ProposeScript(script) => request.script_json = script_json(script),
+        ApprovalPurpose::StartScript(id, script) => {
+            request.claimed_approval = id.to_string();
+            request.script_json = script_json(script);
+        }
     }
-    .with_impact(ask.impact.as_ref())
+    request
 }
 
 fn column_to_proto(

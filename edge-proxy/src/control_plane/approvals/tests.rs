@@ -110,6 +110,13 @@ impl EdgeService for Fake {
         Ok(Response::new(v1::CancelApprovalReply {}))
     }
 
+    async fn report_script(
+        &self,
+        _: Request<v1::ReportScriptRequest>,
+    ) -> Result<Response<v1::ReportScriptReply>, Status> {
+        unimplemented_rpc()
+    }
+
     async fn report_deployment(
         &self,
         _: Request<v1::ReportDeploymentRequest>,

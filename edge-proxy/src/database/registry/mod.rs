@@ -3,8 +3,8 @@
 
 mod limited_logins;
 mod mysql;
-mod pre_approvals;
 mod reports;
+mod templates;
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -22,7 +22,6 @@ use writ_edge_postgres::policy_gate::DatabaseStateSource;
 use writ_edge_postgres::policy_gate::hardening::LimitedRoles;
 use writ_edge_postgres::policy_gate::sensitivity::KnownColumns;
 use writ_edge_postgres::policy_gate::state::DatabaseState;
-use writ_edge_postgres::pre_approval::ApprovedChange;
 use writ_edge_postgres::screen::ValueDetector;
 use writ_enforcement::ApprovedTemplate;
 use writ_enforcement::usage::ledger::UsageLedger;
@@ -35,7 +34,7 @@ use writ_policy::Policies;
 use writ_proto::v1;
 
 use self::limited_logins::LimitedLogins;
-use self::pre_approvals::{change_from_proto, template_from_proto};
+use self::templates::template_from_proto;
 use crate::database::ddl_tracker::DdlTracker;
 use crate::database::dry_run::DryRuns;
 use crate::database::override_bindings::OverrideBindingStore;
@@ -74,7 +73,6 @@ pub struct DatabaseRegistry {
     databases: Mutex<HashMap<DatabaseName, Arc<DatabaseHandle>>>,
     applied: Arc<Mutex<Option<AppliedConfig>>>,
     last_contact: Arc<ArcSwap<LastContact>>,
-    changes: Arc<ArcSwap<Vec<Arc<ApprovedChange>>>>,
     /// The approved templates.
     templates: Arc<ArcSwap<Vec<Arc<ApprovedTemplate>>>>,
     ledger: Arc<UsageLedger>,
@@ -100,7 +98,6 @@ pub struct DatabaseHandle {
     watch: DatabaseWatch,
     applied: Arc<Mutex<Option<AppliedConfig>>>,
     last_contact: Arc<ArcSwap<LastContact>>,
-    changes: Arc<ArcSwap<Vec<Arc<ApprovedChange>>>>,
     /// The approved templates.
     templates: Arc<ArcSwap<Vec<Arc<ApprovedTemplate>>>>,
     ledger: Arc<UsageLedger>,
@@ -145,7 +142,6 @@ impl DatabaseRegistry {
             databases: Mutex::default(),
             applied: Arc::default(),
             last_contact: Arc::new(ArcSwap::from_pointee(LastContact::never())),
-            changes: Arc::default(),
             templates: Arc::default(),
             ledger: Arc::default(),
             classify,
@@ -255,7 +251,6 @@ impl DatabaseRegistry {
             mysql_state: ArcSwapOption::empty(),
             applied: Arc::clone(&self.applied),
             last_contact: Arc::clone(&self.last_contact),
-            changes: Arc::clone(&self.changes),
             templates: Arc::clone(&self.templates),
             dry_runs: DryRuns::default(),
             ledger: Arc::clone(&self.ledger),
@@ -299,14 +294,11 @@ impl DatabaseRegistry {
         self.last_contact.store(Arc::new(heard));
     }
 
-    /// Replaces the approved changes and templates that may run.
-    pub fn set_approved_changes(
+    /// Replaces the approved templates that may run.
+    pub fn set_approved_templates(
         &self,
-        v1::ApprovedChanges { changes, templates }: v1::ApprovedChanges,
+        v1::ApprovedTemplates { templates }: v1::ApprovedTemplates,
     ) {
-        self.changes.store(Arc::new(
-            changes.into_iter().filter_map(change_from_proto).map(Arc::new).collect(),
-        ));
         self.templates.store(Arc::new(
             templates.into_iter().filter_map(template_from_proto).map(Arc::new).collect(),
         ));
@@ -547,10 +539,6 @@ impl DatabaseStateSource for DatabaseHandle {
 
     fn catalog_check_time(&self) -> DurationMs {
         self.watch.last_catalog_check_duration()
-    }
-
-    fn pre_approved_changes(&self) -> Arc<Vec<Arc<ApprovedChange>>> {
-        self.changes.load_full()
     }
 
     fn approved_templates(&self) -> Arc<Vec<Arc<ApprovedTemplate>>> {

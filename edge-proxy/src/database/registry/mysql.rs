@@ -7,7 +7,7 @@ use writ_edge_mysql::{MysqlDatabaseState, MysqlStateSource};
 use writ_edge_postgres::gate::CatalogFreshness;
 use writ_enforcement::screening::ValueDetector;
 use writ_enforcement::usage::ledger::UsageLedger;
-use writ_model::{ApprovalId, PrincipalId, Timestamp};
+use writ_model::Timestamp;
 
 use super::DatabaseHandle;
 
@@ -30,23 +30,6 @@ impl MysqlStateSource for DatabaseHandle {
             CatalogFreshness::Changing => DdlProgress::Running,
             CatalogFreshness::Changed | CatalogFreshness::Replaced => DdlProgress::Unread,
         }
-    }
-
-    fn find_approval(
-        &self,
-        principal: &PrincipalId,
-        digest: &[u8; 32],
-        now: Timestamp,
-    ) -> Option<ApprovalId> {
-        let changes = self.changes.load();
-        let mut unused =
-            changes.iter().filter(|it| it.used_positions.is_empty() && now < it.usable_until);
-        let found = unused.find(|it| {
-            it.principal == *principal
-                && it.database == self.database.name
-                && it.statements == [*digest]
-        });
-        found.map(|it| it.id.clone())
     }
 
     fn usage_ledger(&self) -> Arc<UsageLedger> {

@@ -1,7 +1,6 @@
 //! Handles a MySQL session's mailbox events, and executes the effects that its core requests.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use writ_edge_mysql::estimate::RowEstimate;
 use writ_edge_mysql::{CancelCause, MysqlEffect};
@@ -108,9 +107,6 @@ impl MysqlTask {
             MysqlEffect::Throttle { at, refused } => {
                 self.supervisor.schedule_rate_limit_wakeup(at, refused)
             }
-            MysqlEffect::WakeAfter(delay) => self
-                .supervisor
-                .send_event_after_delay(Duration::from_millis(delay.0), SessionEvent::Wake),
             MysqlEffect::ReloadCatalog => self.supervisor.reload_catalog(&self.database),
             MysqlEffect::RunningDdl(is_running) => {
                 self.ddl_guard =

@@ -8,11 +8,10 @@ use writ_audit::{EncodedStatement, StatementProfile};
 use writ_edge_postgres::Gate;
 use writ_edge_postgres::gate::approval_support::{ApprovalSupport, parse_row_counts};
 use writ_edge_postgres::gate::{
-    CatalogFreshness, CatalogView, DdlWatch, LazyAsciiSql, LocalCatalogResult, PostgresDecision,
-    RetainedColumn, SessionNames,
+    CatalogFreshness, DdlWatch, LazyAsciiSql, LocalCatalogResult, PostgresDecision, RetainedColumn,
+    SessionNames,
 };
 use writ_edge_postgres::message_redaction::RedactionRules;
-use writ_edge_postgres::pre_approval::{ApprovedChange, DependencyDigests};
 use writ_edge_postgres::screen::{ScreeningRules, ValueDetector};
 use writ_enforcement::{
     ApprovedTemplate, BudgetBalance, Budgets, DecisionVersion, LeakBudgetBalance, RemainingBudgets,
@@ -50,10 +49,8 @@ pub struct WordGate {
     /// The statements that take locks before an approved statement runs.
     pub locks: Option<Vec<String>>,
     pub hidden_in_messages: Option<Arc<RedactionRules>>,
-    /// The pre-approved changes.
-    pub approved: Vec<Arc<ApprovedChange>>,
     /// The digests of the objects that every statement's names resolve to.
-    pub dependencies: DependencyDigests,
+    pub dependencies: Option<BasisDigest>,
     pub behavior: Watched,
 }
 
@@ -65,7 +62,7 @@ pub struct Watched {
     /// True if row descriptions refer to masked columns.
     pub described: bool,
     /// The dependency digests that apply after the next catalog read.
-    pub next_dependencies: Option<DependencyDigests>,
+    pub next_dependencies: Option<BasisDigest>,
     /// The columns that statements use.
     pub touched_columns: Arc<[TouchedColumn]>,
     /// The ID of the deciding rule.
@@ -123,8 +120,7 @@ impl Default for WordGate {
             basis: None,
             locks: None,
             hidden_in_messages: None,
-            approved: vec![],
-            dependencies: DependencyDigests::default(),
+            dependencies: None,
             behavior: Watched {
                 definitions: CatalogFreshness::Known,
                 has_masked_data: false,
@@ -318,6 +314,9 @@ impl WordGate {
 }
 
 impl ApprovalSupport for WordGate {
+    fn uses_uncommitted_definitions(&self, _: &PostgresDecision) -> bool {
+        false
+    }
     crate::stubs::approval_stubs!();
 }
 
@@ -342,8 +341,7 @@ impl DdlWatch for WordGate {
 impl Gate for WordGate {
     fn refresh(&mut self, _now: Timestamp) -> Result<(), String> {
         self.stamp = self.epoch;
-        self.dependencies =
-            self.behavior.next_dependencies.take().unwrap_or_else(|| self.dependencies.clone());
+        self.dependencies = self.behavior.next_dependencies.take().or(self.dependencies);
         Ok(())
     }
     fn version(&self) -> DecisionVersion {
@@ -358,15 +356,8 @@ impl Gate for WordGate {
         let epoch = u8::try_from(decision.policy.epoch.0).expect("few epochs");
         self.basis.unwrap_or(BasisDigest([epoch; 32]))
     }
-    fn pre_approved_changes(&self) -> Vec<Arc<ApprovedChange>> {
-        self.approved.clone()
-    }
-    fn dependency_digests(
-        &self,
-        _decisions: &[&PostgresDecision],
-        _seen: CatalogView,
-    ) -> DependencyDigests {
-        self.dependencies.clone()
+    fn dependency_digest(&self, _decisions: &[&PostgresDecision]) -> BasisDigest {
+        self.dependencies.unwrap_or(BasisDigest([0; 32]))
     }
     fn locking_statements(&self, _decision: &PostgresDecision) -> Option<Vec<String>> {
         self.locks.clone()

@@ -188,7 +188,7 @@ pub(crate) async fn set_groups(
         id: id.to_owned(),
         groups: chosen_groups(&fields).into_iter().collect(),
     });
-    redirect_after_change(&user, user.submit_command(command).await, &url(id))
+    redirect_after_change(&user.console, user.submit_command(command).await, &url(id))
 }
 
 pub(crate) async fn enable_principal(
@@ -196,5 +196,5 @@ pub(crate) async fn enable_principal(
     Form(PrincipalQuery { id, .. }): Form<PrincipalQuery>,
 ) -> PageResult<Response> {
     let command = Command::EnablePrincipal(v1::EnablePrincipal { id: id.clone() });
-    redirect_after_change(&user, user.submit_command(command).await, &url(&id))
+    redirect_after_change(&user.console, user.submit_command(command).await, &url(&id))
 }

@@ -13,6 +13,7 @@ use writ_audit::{Record, RecordBody, TextValue};
 use writ_lake_client::{LakeError, RecordProof};
 use writ_model::text::format_thousands;
 
+use crate::Console;
 use crate::error::{PageError, PageResult};
 use crate::lake::{LakeRow, LakeSession, sql_literal, sql_timestamp};
 use crate::pages::audit::{render_voters, require_full_audit_access};
@@ -155,11 +156,11 @@ fn column_table(columns: &[LakeRow]) -> Markup {
 }
 
 async fn load_record_proof(
-    user: &SignedInUser,
+    console: &Arc<Console>,
     lake: &mut LakeSession,
     index: u64,
 ) -> PageResult<Option<RecordProof>> {
-    let console = Arc::clone(&user.console);
+    let console = Arc::clone(console);
     lake.with_reader(|reader| {
         Box::pin(async move { reader.build_inclusion_proof(index, &console.subtrees).await })
     })
@@ -230,7 +231,12 @@ async fn render_proof_section(
             true,
         );
     }
-    let proof = match tokio::time::timeout(PROOF_WAIT, load_record_proof(user, lake, index)).await {
+    let proof = match tokio::time::timeout(
+        PROOF_WAIT,
+        load_record_proof(&user.console, lake, index),
+    )
+    .await
+    {
         Ok(Ok(Some(proof))) => proof,
         Ok(Ok(None)) => {
             return (
@@ -274,7 +280,7 @@ pub(crate) async fn download_proof(
 ) -> PageResult<Response> {
     let mut lake = user.lake_session().await?;
     require_full_audit_access(&lake)?;
-    let proof = load_record_proof(&user, &mut lake, index).await?;
+    let proof = load_record_proof(&user.console, &mut lake, index).await?;
     let proof =
         proof.ok_or_else(|| PageError::not_found("No checkpoint covers this record yet."))?;
     let document = json!({

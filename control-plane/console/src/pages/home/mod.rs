@@ -181,10 +181,10 @@ fn permission_badge(answer: Permission) -> Markup {
 }
 
 /// Renders a button that posts a form and returns to the start page.
-fn render_end_button(user: &SignedInUser, (url, id): (&str, &str), label: &str) -> Markup {
+fn render_end_button(csrf_field: &Markup, url: &str, id: &str, label: &str) -> Markup {
     html! {
         form method="post" action=(url) {
-            (user.csrf_field())
+            (csrf_field)
             input type="hidden" name="next" value="/";
             button.small name="id" value=(id) { (label) }
         }
@@ -200,8 +200,9 @@ fn render_temporary_access(
     let requested = pending
         .iter()
         .filter(|it| is_own_request(it, user) && !it.awaits_review() && !it.is_for_observe_mode());
-    let end =
-        |id: &str, label| render_end_button(user, (&format!("/approvals/{id}/end"), id), label);
+    let end = |id: &str, label| {
+        render_end_button(&user.csrf_field(), &format!("/approvals/{id}/end"), id, label)
+    };
     let rows = html! {
         @for it in active {
             li {
@@ -240,7 +241,7 @@ async fn render_agents(user: &SignedInUser) -> PageResult<Markup> {
                             (PrincipalName(&it.agent)) " " a href=(query_url("/agents", &[("delegation", &it.id)])) { (Excerpt(&it.purpose, 80)) }
                             small { "In " (Untrusted(&it.environment)) ". Ends " (time::render_time(it.expires_at_micros)) }
                         }
-                        (render_end_button(user, ("/agents/stop", &it.id), "Stop"))
+                        (render_end_button(&user.csrf_field(), "/agents/stop", &it.id, "Stop"))
                     }
                 } }
             }

@@ -133,6 +133,49 @@ pub(crate) async fn run_template(
     Ok(redirect_to_run(&user.console, &id, field_value(&fields, "part")))
 }
 
+/// Starts the approved script `id`.
+pub(crate) async fn run_script(
+    Extension(user): CurrentUser,
+    ConnectInfo(address): ConnectInfo<SocketAddr>,
+    Path(id): Path<String>,
+    Form(form): Form<RunForm>,
+) -> PageResult<Response> {
+    let shown = user
+        .control_plane_client()
+        .show_approval(v1::ShowApprovalRequest { id: id.clone() })
+        .await?;
+    let request = shown.into_inner().request.unwrap_or_default();
+    let terms =
+        request.script().ok_or_else(|| PageError::invalid("This request is not for a script."))?;
+
+    let database = DatabaseRef { environment: request.environment, name: request.database };
+    let script = v1::QueryScript {
+        sql: request.statement_text,
+        is_transaction: terms.is_transaction,
+        approval: id,
+    };
+    let run = query_runs::start_script(&user, &form.nonce, database, address, script)?;
+    Ok(redirect_to_run(&user.console, &run, &form.part))
+}
+
+/// Renders the button with which a requester starts an approved script.
+pub(super) fn render_script_button(user: &SignedInUser, approval: &v1::Approval) -> Markup {
+    let is_own_script = approval
+        .request
+        .iter()
+        .any(|it| it.script().is_some() && it.principal == user.principal.id);
+    html! {
+        @if is_own_script && approval.status() == v1::ApprovalStatus::Granted {
+            form method="post" action={ "/approvals/" (approval.id) "/run" } {
+                (user.csrf_field())
+                input type="hidden" name="nonce" value=(user.console.random_secret());
+                button.primary { "Run the script" }
+            }
+            p.hint { "Or in a terminal: " code { "writ approvals run " (approval.id) } }
+        }
+    }
+}
+
 pub(crate) async fn cancel_run(
     Extension(user): CurrentUser,
     Path(id): Path<String>,
@@ -253,7 +296,7 @@ fn render_editor(user: &SignedInUser, database: &DatabaseRef, sql: &str) -> Mark
             }
             .buttons {
                 button.primary { "Run" }
-                span.hint { kbd { "Ctrl" } "+" kbd { "Enter" } " runs the selection, or all of the text. Each statement commits at once." }
+                span.hint { kbd { "Ctrl" } "+" kbd { "Enter" } " runs the selection, or all of the text. One statement commits at once. Several are a script, which needs an approval." }
             }
         }
     }

@@ -41,6 +41,10 @@ async fn render_run(user: &SignedInUser, run: &QueryRun) -> Markup {
     let (state, url) = (run.state(), format!("/query/runs/{}", run.id));
     let body = match &state.outcome {
         None => render_progress(user, run, &state).await,
+        Some(_) if state.is_script_request => {
+            render_script_request(state.request.as_deref().unwrap_or_default())
+        }
+        Some((_, outcome)) if run.script.is_some() => render_script(user, run, outcome),
         Some((_, Err(error))) => {
             render_error(error, run.cancelled.is_cancelled() && state.request.is_none())
         }
@@ -52,7 +56,7 @@ async fn render_run(user: &SignedInUser, run: &QueryRun) -> Markup {
             @if state.outcome.is_some() && !state.session.is_empty() {
                 p.hint {
                     a href={ "/audit/sessions/" (state.session) } { "Audit record" }
-                    @if let Some(id) = &state.request { " · " a href={ "/approvals/" (id) } { "Approval request" } }
+                    @if let Some(id) = state.request.as_ref().or(run.script.as_ref()) { " · " a href={ "/approvals/" (id) } { "Approval request" } }
                 }
             }
         }
@@ -86,6 +90,37 @@ async fn render_progress(user: &SignedInUser, run: &QueryRun, state: &RunState) 
                     "Nothing has changed yet. The statement runs as soon as " (Untrusted(&approval.waits_for.join(" or "))) " approves it, even if you close this tab. "
                     a href={ "/approvals/" (approval.id) } { "Open the request" } " · " (time::countdown(approval.expires_at_micros, user.now()))
                 }
+            }
+        }
+    }
+}
+
+fn render_script_request(id: &str) -> Markup {
+    html! {
+        .notice.warning.stack {
+            p.state { strong { "The script is waiting for approval." } " Nothing has run." }
+            p { "Once it is approved, start it on the request's page. " a href={ "/approvals/" (id) } { "Open the request" } }
+        }
+    }
+}
+
+fn render_script(
+    user: &SignedInUser,
+    run: &QueryRun,
+    outcome: &Result<v1::QueryResult, v1::QueryError>,
+) -> Markup {
+    html! {
+        @match outcome {
+            Ok(result) => .result-head { p.state { (badge(Tone::Good, "Committed")) " " strong { (Untrusted(&result.command)) } } },
+            Err(error) => (render_error(error, false)),
+        }
+        @if let Some(ResultData::Steps(steps)) = run.data_for(user) {
+            @for step in steps.iter() {
+                @let result = step.result.clone().unwrap_or_default();
+                p { span.muted { (step.number) ". " } code { (Excerpt(&step.sql, 100)) } " " (badge(Tone::Neutral, &result.command)) }
+                @for notice in &result.notices { p.notice.info { (Message(notice)) } }
+                @if !result.rows.is_empty() { (render_grid(&result.columns, &result.rows)) }
+                @if result.has_more_rows { p.hint { "The statement returned more rows than a script shows." } }
             }
         }
     }
@@ -173,7 +208,7 @@ fn render_success(
             Some(ResultData::Rows(rows)) if !result.columns.is_empty() => (render_grid(&result.columns, rows)),
             Some(ResultData::Csv(_)) => p.muted { "The file is ready. It has the same masks as this page." },
             None if state.row_count > 0 => p.muted { (state.unkept_reason.unwrap_or("The rows are no longer kept, because they are old or your access has changed.")) },
-            Some(ResultData::Rows(_)) | None => {}
+            Some(ResultData::Rows(_) | ResultData::Steps(_)) | None => {}
         }
         @if result.has_more_rows {
             p.hint { "The statement has more rows than these " (format_thousands(state.row_count as u64)) "." @if is_read(result) { " Add a condition, or export them." } }

@@ -157,6 +157,7 @@ async fn render_page(
                 @if !can_vote { (outcome::render_outcome(user, &approval, own_runs)) }
             }))
             @if request.has_statement() { (sql_block(&request.statement_text)) }
+            @if let Some(script) = request.script() { p.hint { "Writ runs this script itself: " (script.describe()) "." } }
             @if !request.bind_summary.is_empty() { h3 { "Parameter values" } (sql_block(&request.bind_summary)) }
             @if let Some(deployment) = request.deployment() { (deployment::render_request(&deployment)) }
             @if let Some(change) = &request.config { (details::render_config_change(&approval.id, change)) }
@@ -167,7 +168,7 @@ async fn render_page(
             // A live update must not change what the button approves, so the form has one version.
             @if can_vote {
                 @let url = query.url(&format!("/approvals/{}", approval.id), view);
-                div.live #decision data-version="form" { (vote_form(user, &approval, &request, &url)) }
+                div.live #decision data-version="form" { (vote_form(&user.csrf_field(), &approval, &request, &url)) }
             } @else { (live_region("decision", &html! {})) }
         }
     };
@@ -197,7 +198,7 @@ fn render_head(approval: &v1::Approval, now: i64) -> Markup {
 }
 
 fn vote_form(
-    user: &SignedInUser,
+    csrf_field: &Markup,
     approval: &v1::Approval,
     request: &v1::ApprovalRequest,
     url: &str,
@@ -208,7 +209,7 @@ fn vote_form(
     html! {
         .decision {
             form method="post" action=(url) {
-                (user.csrf_field())
+                (csrf_field)
                 input type="hidden" name="vote" value=(vote);
                 input type="hidden" name="sessions" value=(approval.sessions_waiting.max(1));
                 button.primary[approval.danger.is_empty()].danger[!approval.danger.is_empty()] {
@@ -219,7 +220,7 @@ fn vote_form(
             details {
                 summary.button { "Deny…" }
                 form method="post" action=(url) {
-                    (user.csrf_field())
+                    (csrf_field)
                     input type="hidden" name="vote" value="deny";
                     .field { label for="reason" { "Reason, shown to the requester" } input #reason name="reason" required maxlength="1000"; }
                     button { "Deny the request" }
@@ -240,8 +241,9 @@ fn vote_form(
                 @if change.applies_on_approval { ", and then takes effect at once." } @else { ". Its author then has a day to get the secret." }
             }
             @else if request.template.is_some() { "Matching statements then run without a hold." }
+            @else if request.script().is_some() { "Once it is approved, the requester has 8 hours to start the script. It runs once." }
             @else if request.quorum > 1 { "The statement runs once " (request.quorum) " people have approved it." }
-            @else if request.joint_digest.is_empty() { "The requester can run the change after your approval." }
+            @else if request.cannot_wait { "The requester can send the statement again after your approval." }
             @else { "The statement runs as soon as you approve it." }
             @if request.impact().is_some_and(|it| it.has_row_limit()) { " It is rolled back if it changes more rows than the limit." }
             @else if let Some(rows) = request.rows_estimate {

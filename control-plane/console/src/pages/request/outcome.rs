@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use maud::{Markup, html};
+use writ_model::approval::script::ScriptStatus;
 use writ_proto::v1::{self, ApprovalStatus};
 
 use super::deployment;
@@ -54,14 +55,15 @@ fn status_summary<'a>(
     approval: &'a v1::Approval,
 ) -> (Tone, &'static str, &'a str) {
     let has_voted = approval.votes.iter().any(|vote| vote.approver == user.principal.id);
+    let is_own = is_own_request(approval, user);
     if let Some(verdict) = approval
         .config_change()
         .and_then(|_| config_status_summary(user, approval))
         .or(deployment::status_summary(user, approval))
+        .or(script_status_summary(approval, is_own))
     {
         return verdict;
     }
-    let is_own = is_own_request(approval, user);
     match approval.status() {
         ApprovalStatus::Pending if approval.awaits_review() && !has_voted => (
             Tone::Warning,
@@ -114,6 +116,31 @@ fn status_summary<'a>(
     }
 }
 
+/// Like [`status_summary`], for the states in which a script differs from a statement.
+fn script_status_summary(
+    approval: &v1::Approval,
+    is_own: bool,
+) -> Option<(Tone, &'static str, &'static str)> {
+    approval.request.as_ref()?.script()?;
+    let run_status = approval.script_run().map(|it| it.progress.status);
+
+    Some(match (run_status, approval.status()) {
+        (Some(ScriptStatus::Running), _) => (Tone::Info, "Started.", ""),
+        (Some(ScriptStatus::Succeeded), _) => (Tone::Good, "Succeeded.", ""),
+        (Some(ScriptStatus::Failed), _) => (Tone::Bad, "Failed.", ""),
+        (Some(ScriptStatus::Unknown), _) => (Tone::Warning, "Interrupted.", ""),
+        (None, ApprovalStatus::Granted) => {
+            (Tone::Good, "Approved.", "The requester can now start the script.")
+        }
+        (None, ApprovalStatus::Pending) if is_own => (
+            Tone::Warning,
+            "Waiting for approval.",
+            "Once it is approved, you can start the script here.",
+        ),
+        (None, _) => return None,
+    })
+}
+
 /// Like [`status_summary`], for the states in which a configuration change differs from a statement.
 fn config_status_summary(
     user: &SignedInUser,
@@ -142,7 +169,7 @@ pub(super) fn render_outcome(
     let (tone, title, detail) = status_summary(user, approval);
     html! {
         div class={ "notice outcome " (tone.css_class()) } {
-            p { strong { (title) } " " (Message(detail)) }
+            p { strong { (title) } " " (Message(detail)) (approval.script_outcome().unwrap_or_default()) }
             @for vote in approval.votes.iter().filter(|_| approval.status() != ApprovalStatus::Pending) {
                 p {
                     (PrincipalName(&vote.approver)) @if vote.approve { " approved it on " } @else { " denied it on " } (time::render_time(vote.at_micros))
@@ -157,7 +184,8 @@ pub(super) fn render_outcome(
                 Some(Err(_)) => p { "Its result is unknown, because the lake is not available." },
                 None => p { "Looking up its result…" },
             }
-            @if approval.sessions_executed > 1 { p { (pluralize(approval.sessions_executed.into(), "session")) " used this approval." } }
+            (crate::pages::query::render_script_button(user, approval))
+            @if approval.sessions_executed > 1 && approval.script_run().is_none() { p { (pluralize(approval.sessions_executed.into(), "session")) " used this approval." } }
             @if let Some(label) = end_action_label(user, approval) {
                 form method="post" action={ "/approvals/" (approval.id) "/end" } { (user.csrf_field()) button.small { (label) } }
             }
@@ -173,7 +201,7 @@ fn end_action_label(user: &SignedInUser, approval: &v1::Approval) -> Option<&'st
     let request = approval.request.as_ref()?;
     let is_own = request.principal == user.principal.id;
     let is_open = approval.status() == ApprovalStatus::Pending
-        && (request.access.is_some() || request.config.is_some());
+        && (request.access.is_some() || request.config.is_some() || request.runs_later());
     if approval.access_ends_at_micros != 0 && (is_own || user.is_in_any_group(&["admins", "dba"])) {
         return Some("End the access now");
     }

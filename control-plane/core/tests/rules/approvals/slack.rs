@@ -7,7 +7,6 @@ use writ_control_core::notifications::slack::{SlackAccount, SlackCommand};
 use writ_control_core::{
     ApprovalRequest, ApprovalStatus, Command, Event, Submission, chain_events,
 };
-use writ_model::pre_approval::{DigestList, PreApproval};
 use writ_model::{ApprovalId, PrincipalId};
 
 use crate::world::*;
@@ -138,25 +137,11 @@ fn a_link_expires_and_only_one_from_single_sign_on_is_renewed_by_a_login() {
 }
 
 #[test]
-fn a_change_approved_in_slack_does_not_cover_a_statement_whose_rule_excludes_slack() {
-    let ahead =
-        PreApproval { statements: DigestList(vec![[1; 32]]), dependencies: DigestList::default() };
-    let (mut world, change) =
-        linked_world(ApprovalRequest { pre_approval: Some(Box::new(ahead)), ..allowed_request() });
+fn a_script_approved_in_slack_does_not_cover_a_statement_whose_rule_excludes_slack() {
+    let (mut world, change) = linked_world(script(allowed_request()));
     world.ok(person(BEN), click(&change, true, account()));
     let run = |approve_in_slack| {
-        let request = Box::new(ApprovalRequest {
-            idempotency_key: "st-2".into(),
-            approve_in_slack,
-            ..allowed_request()
-        });
-        ApprovalCommand::RunOfChange {
-            change: change.clone(),
-            position: 0,
-            following_count: 0,
-            request,
-        }
-        .into()
+        claim(&change, "st-2", ApprovalRequest { approve_in_slack, ..script(allowed_request()) })
     };
     world.refused(node("edge-1"), run(false));
     world.ok(node("edge-1"), run(true));

@@ -2,8 +2,8 @@
 
 use writ_control_core::approvals::ApprovalCommand;
 use writ_control_core::{ApprovalRequest, Command};
+use writ_model::approval::digest_list::DigestList;
 use writ_model::approval::template::Template;
-use writ_model::pre_approval::{DigestList, PreApproval};
 use writ_model::{ApprovalId, DurationMs};
 
 use crate::world::*;
@@ -23,15 +23,11 @@ fn propose_template(world: &mut World, id: &str) -> ApprovalId {
         search_path: Vec::new(),
         definitions: DigestList(vec![[2; 32]]),
     };
-    let pre_approval =
-        PreApproval { statements: DigestList(vec![[1; 32]]), dependencies: DigestList::default() };
-    let (pre_approval, template) = (Some(Box::new(pre_approval)), Some(Box::new(template)));
     world.request(
         id,
         ApprovalRequest {
             idempotency_key: id.into(),
-            pre_approval,
-            template,
+            subject: writ_control_core::RequestSubject::Template(Box::new(template)),
             ..request("user:dana", &[])
         },
     )
@@ -46,17 +42,8 @@ fn approved_template() -> (World, ApprovalId) {
 }
 
 fn try_run_template(world: &mut World, template: &ApprovalId, who: &str) -> bool {
-    let request = Box::new(ApprovalRequest {
-        idempotency_key: format!("st-{}", world.log.len()),
-        ..request(who, &[])
-    });
-    let run = ApprovalCommand::RunOfChange {
-        change: template.clone(),
-        position: 0,
-        following_count: 0,
-        request,
-    };
-    world.try_run(node("edge-1"), Command::Approvals(run)).is_ok()
+    let run = claim(template, &format!("st-{}", world.log.len()), request(who, &[]));
+    world.try_run(node("edge-1"), run).is_ok()
 }
 
 #[test]

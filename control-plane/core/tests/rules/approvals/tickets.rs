@@ -1,8 +1,7 @@
 //! Tests of `@ticket`.
 
+use writ_control_core::ApprovalRequest;
 use writ_control_core::approvals::ApprovalCommand;
-use writ_control_core::{ApprovalRequest, Command};
-use writ_model::pre_approval::{DigestList, PreApproval};
 
 use crate::world::*;
 
@@ -33,27 +32,14 @@ fn the_control_plane_finds_the_reference_itself_and_refuses_a_request_without_on
 }
 
 #[test]
-fn a_statement_of_an_approved_change_uses_the_ticket_of_the_change() {
+fn a_statement_of_an_approved_script_uses_the_ticket_of_the_script() {
     let mut world = World::new();
-    let ahead =
-        PreApproval { statements: DigestList(vec![[1; 32]]), dependencies: DigestList::default() };
-    let file = request_with("CHG[0-9]+", "-- CHG7\nDELETE FROM t;");
-    let change =
-        world.request("apr-1", ApprovalRequest { pre_approval: Some(Box::new(ahead)), ..file });
-    world.ok(person("user:ben"), vote(&change, true));
-    let run = |pattern| -> Command {
-        let request = Box::new(ApprovalRequest {
-            idempotency_key: "st-2".into(),
-            ..request_with(pattern, "/* INC1 */ DELETE FROM t")
-        });
-        ApprovalCommand::RunOfChange {
-            change: change.clone(),
-            position: 0,
-            following_count: 0,
-            request,
-        }
-        .into()
-    };
+    let file = script(request_with("CHG[0-9]+", "-- CHG7\nDELETE FROM t;"));
+    let id = world.request("apr-1", file.clone());
+    world.ok(person("user:ben"), vote(&id, true));
+    crate::later_runs::start(&mut world, &id, file);
+
+    let run = |pattern| claim(&id, "st-2", request_with(pattern, "/* INC1 */ DELETE FROM t"));
     world.refused(node("edge-1"), run("INC[0-9]+"));
     world.ok(node("edge-1"), run("CHG[0-9]+"));
 }

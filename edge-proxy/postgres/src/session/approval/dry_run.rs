@@ -11,7 +11,7 @@ use writ_model::{JointDigest, Timestamp};
 use crate::gate::approval_support::DryRunRequest;
 use crate::gate::{Gate, PostgresDecision};
 use crate::outbox::Effect;
-use crate::session::approval::pre_approval::ChangeTracker;
+use crate::session::approval::change_tracker::ChangeTracker;
 use crate::session::protocol::ProtocolState;
 use crate::session::protocol::replies::TransactionStatus;
 use crate::session::{PostgresEnforcer, Session, StepContext};

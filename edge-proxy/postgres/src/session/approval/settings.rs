@@ -50,22 +50,7 @@ pub fn can_change_sql_meaning(setting: &str) -> bool {
             && !HARMLESS_PREFIXES.iter().any(|prefix| setting.starts_with(prefix))
 }
 
-/// Returns true if a setting is known to be readable by any role.
-pub(in crate::session) fn is_setting_readable_by_any_role(setting: &str) -> bool {
-    const PREFIXES: [&str; 7] = [
-        "datestyle",
-        "enable_",
-        "server_version",
-        "standard_conforming",
-        "time",
-        "transaction",
-        "vacuum_",
-    ];
-    HARMLESS_SETTINGS.contains(&setting)
-        || (!setting.contains('.') && PREFIXES.iter().any(|it| setting.starts_with(it)))
-}
-
-/// Functions that return session state. A pre-approved change must not depend on them.
+/// Functions that return session state. A template must not depend on them.
 const SESSION_STATE_FUNCTIONS: [&str; 7] = [
     "current_query",
     "current_setting",
@@ -340,15 +325,13 @@ impl MeaningfulSettings {
         }
     }
 
-    /// Returns a digest of the settings, unless approvers would not see all of them.
-    pub(crate) fn digest(&self) -> Option<[u8; 32]> {
+    /// Returns true if approvers see the values of all settings.
+    pub(crate) fn are_literal(&self) -> bool {
         // The value of any other statement may come from a table.
         let is_literal = |it: &SettingStatement| {
             writ_sql::parse_constant_settings(&it.text).is_some_and(|it| !it.is_empty())
         };
-        let is_complete = !self.is_truncated && self.statements.iter().all(is_literal);
-        is_complete
-            .then(|| crate::pre_approval::statement_digest(&self.approver_preamble(), &[], &[]))
+        !self.is_truncated && self.statements.iter().all(is_literal)
     }
 
     pub(crate) fn most_significant_change(&self) -> SettingChange {

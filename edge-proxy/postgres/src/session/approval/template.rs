@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use writ_enforcement::{ApprovalPurpose, ApprovedTemplate, ChangeSubmission, DiagnosticMessage};
+use writ_enforcement::{ApprovalPurpose, ApprovedTemplate, DiagnosticMessage, RequestContent};
+use writ_model::approval::LATER_RUN_PERIOD;
 use writ_model::approval::template::TemplateProposal;
 use writ_model::facts::SessionEffect;
-use writ_model::pre_approval::{DigestList, PreApproval, VALIDITY_PERIOD};
 use writ_model::{
     HoldTerms, PrincipalKind, StatementFacts, StatementKind as Kind, Timestamp, Verdict, sqlstate,
 };
@@ -14,7 +14,7 @@ use super::settings::reads_session_state;
 use crate::approver_view::approver_view;
 use crate::gate::{Gate, PostgresDecision};
 use crate::session::PostgresEnforcer;
-use crate::session::approval::pre_approval::ChangeTracker;
+use crate::session::approval::change_tracker::ChangeTracker;
 use crate::wire::frame::BindParameters;
 
 /// The group that approves a template whose statement no rule holds for its proposer.
@@ -61,7 +61,7 @@ pub(crate) fn evaluate_proposed_template(
     json: &str,
     now: Timestamp,
     enforcer: &PostgresEnforcer,
-) -> Result<ChangeSubmission, DiagnosticMessage> {
+) -> Result<RequestContent, DiagnosticMessage> {
     let refused =
         |what: String, next: &str| DiagnosticMessage::error(sqlstate::REFUSED, what, next);
     let invalid = |why: String| {
@@ -98,7 +98,7 @@ pub(crate) fn evaluate_proposed_template(
                 HoldTerms {
                     approvers,
                     quorum: 1,
-                    expires: VALIDITY_PERIOD,
+                    expires: LATER_RUN_PERIOD,
                     reason,
                     ..HoldTerms::default()
                 },
@@ -112,10 +112,9 @@ pub(crate) fn evaluate_proposed_template(
     }
     writ_sql::check_template(&sql, template.parameters.len()).map_err(invalid)?;
     gate.bind_template(&sql, &mut template);
-    let statements = DigestList(vec![crate::pre_approval::statement_digest(&sql, &[], &[])]);
-    let ahead = Box::new(PreApproval { statements, dependencies: DigestList::default() });
-    Ok(ChangeSubmission {
-        purpose: ApprovalPurpose::Proposal(ahead, Box::new(template)),
+
+    Ok(RequestContent {
+        purpose: ApprovalPurpose::ProposeTemplate(Box::new(template)),
         kinds: decision.facts.kinds.iter().map(|kind| kind.as_str()).collect(),
         columns: decision.touched_columns.to_vec(),
         objects: decision.facts.changed_objects().collect(),

@@ -11,9 +11,8 @@ use writ_enforcement::{CutoffReason, EndReason, StatementDecision};
 use writ_model::facts::ValueRetention;
 use writ_model::{DurationMs, StatementFacts, StatementKind, Timestamp, Verdict, sqlstate};
 
-use crate::gate::{CatalogFreshness, CatalogView, Gate, PostgresDecision};
+use crate::gate::{CatalogFreshness, Gate, PostgresDecision};
 use crate::outbox::Effect;
-use crate::pre_approval::DependencyDigests;
 use crate::session::compact_timestamp::CompactTimestamp;
 use crate::session::freshness::FreshnessTracker;
 use crate::session::freshness::race_error::{RESULT_WITHHELD_MESSAGE, ddl_race_error};
@@ -24,6 +23,7 @@ use crate::session::protocol::replies::{ReplyTracker, TransactionStatus};
 use crate::session::protocol::transaction_block::is_multi_statement_ending_tx;
 use crate::session::{PostgresEnforcer, ReplyHandler, Session, StepContext};
 use crate::wire::frame::{self, FrameScan};
+use writ_model::BasisDigest;
 
 /// A statement that takes longer than this to start answering may have waited for a DDL lock, or
 /// for earlier statements in its query string.
@@ -288,7 +288,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
         // other sessions' definitions in the shared catalog instead. Such a session runs one
         // statement at a time.
         let defines = freshness.stale.catalog_in_transaction;
-        let stood = defines.then(|| dependency_digests(gate, &running));
+        let stood = defines.then(|| dependency_digest(gate, &running));
         if gate.refresh(cx.now).is_err()
             && commits_without_returning_rows(protocol, &running, enforcer)
         {
@@ -314,7 +314,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
             {
                 true
             }
-            Some(before) => before == dependency_digests(gate, &running),
+            Some(before) => before == dependency_digest(gate, &running),
             None => running
                 .iter()
                 .all(|decision| is_decision_unchanged(gate, decision, &protocol.prepared, cx)),
@@ -462,9 +462,9 @@ impl FreshnessTracker {
     }
 }
 
-fn dependency_digests(gate: &impl Gate, running: &[Arc<PostgresDecision>]) -> DependencyDigests {
+fn dependency_digest(gate: &impl Gate, running: &[Arc<PostgresDecision>]) -> BasisDigest {
     let running: Vec<&PostgresDecision> = running.iter().map(|decision| &**decision).collect();
-    gate.dependency_digests(&running, CatalogView::Elsewhere)
+    gate.dependency_digest(&running)
 }
 
 /// Returns true if a statement in flight would now be sent with the same SQL and the same

@@ -10,7 +10,7 @@ use writ_sql::{ParameterValues, StatementHints, UNBOUND_SETTING};
 
 use crate::approver_view::approver_view;
 use crate::gate::{Gate, PostgresDecision};
-use crate::session::approval::pre_approval::ChangeTracker;
+use crate::session::approval::change_tracker::ChangeTracker;
 use crate::session::protocol::prepared_names::PreparedNames;
 use crate::wire::frame::{self, BindParameters};
 

@@ -15,7 +15,7 @@ use crate::session::freshness::FreshnessTracker;
 use crate::session::freshness::probe::has_temporary_relations;
 use crate::session::handlers::deferred_execution::refuse_redefinition_under_cursor;
 use crate::session::limits::indirect_data::finish_or_fail_copy_in;
-use crate::session::login_change::{self, LoginState};
+use crate::session::login_change;
 use crate::session::pipeline::send_failing_substitute;
 use crate::session::protocol::ProtocolState;
 use crate::session::protocol::pending::PendingReply;
@@ -123,7 +123,7 @@ impl<G: Gate> Session<G> {
         self.freshness.ddl_race.note_run_time_name_resolution(facts);
         self.protocol.replies.block.note_statement_forwarded(facts);
         self.lease.pin_if_stateful(facts);
-        self.changes.track_statement(decision, cx.now, &self.gate);
+        self.changes.track_statement(decision);
         // An opaque statement may change anything (E2).
         let unknown = !facts.opaque.is_empty();
         if unknown || facts.session.contains(&SessionEffect::Names) {
@@ -239,14 +239,14 @@ impl<G: Gate> RequestHandler<'_, G> {
 
     /// Handles a complete message of a known type.
     fn on_message(&mut self, tag: u8, whole: &[u8], cx: &mut StepContext<'_>) -> MessageOutcome {
-        let Session { gate, enforcer, protocol, freshness, login, .. } = self.session;
+        let Session { gate, enforcer, protocol, freshness, .. } = self.session;
         match tag {
             b'Q' | b'P' | b'B' | b'E' | b'F' => self.on_statement_message(tag, whole, cx),
             b'D' => self.on_describe(whole, cx),
             b'C' => self.on_close(whole, cx),
             b'S' => {
                 freshness.note_end_of_series(&protocol.replies);
-                protocol.on_client_sync(gate, login, enforcer, cx)
+                protocol.on_client_sync(gate, enforcer, cx)
             }
             b'H' => protocol.replies.on_client_flush(cx),
             b'c' | b'f' => protocol.replies.on_client_copy_end(whole, gate, cx),
@@ -502,7 +502,6 @@ impl ProtocolState {
     fn on_client_sync(
         &mut self,
         gate: &impl Gate,
-        login: &mut LoginState,
         enforcer: &mut PostgresEnforcer,
         cx: &mut StepContext<'_>,
     ) -> MessageOutcome {
@@ -511,7 +510,7 @@ impl ProtocolState {
             // because the edge could not tell whether to expect a reply.
             return MessageOutcome::Taken;
         }
-        self.finish_unexecuted_binds(gate, login, enforcer, cx);
+        self.finish_unexecuted_binds(gate, enforcer, cx);
         write::empty_frame(b'S', cx.out.control_buffer());
         self.replies.pending.push_back(PendingReply::Sync);
         self.replies.end_series();

@@ -35,7 +35,6 @@ impl<G: Gate> ReplyHandler<'_, G> {
             run.note_cancelled_by_server();
         }
         self.session.changes.note_rollback();
-        self.session.login.limited.iter_mut().for_each(|login| login.note_error());
         match self.session.protocol.replies.pending.front_mut() {
             None | Some(PendingReply::Sync | PendingReply::OwnSync) => {
                 self.forward_error(whole, body, None, ErrorPositions::Kept, cx);
@@ -72,7 +71,6 @@ impl<G: Gate> ReplyHandler<'_, G> {
                         &run,
                         false,
                         &mut self.session.protocol.prepared,
-                        &mut self.session.login,
                         &mut self.session.enforcer,
                         cx,
                     );

@@ -70,7 +70,7 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
     ) -> Option<Result<QueryDecision, Arc<PostgresDecision>>> {
         let decision = match self {
             Self::Whole(text) => session.decider().decide(text, cx)?,
-            Self::Part(text) => decide_part(session, text, cx)?,
+            Self::Part(text) => session.decider().decide_decoded_sql(text.as_bytes(), cx)?,
         };
 
         // Before a Sync, and while replies are due, the state of the transaction is not known.
@@ -188,33 +188,6 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
     }
 }
 
-/// Decides one statement of a split query string.
-///
-/// A held statement cannot wait between others: its locks would block other sessions, and its approval would not cover
-/// the statements that follow. It therefore asks for the approval of the whole query string, which the client then sends again.
-fn decide_part<G: Gate>(
-    session: &mut Session<G>,
-    text: &str,
-    cx: &mut StepContext<'_>,
-) -> Option<Arc<PostgresDecision>> {
-    let decision = session.decider().decide_decoded_sql(text.as_bytes(), cx)?;
-    let Session { gate, enforcer, protocol, changes, .. } = session;
-    let Some(split) = protocol.split_query.as_mut().filter(|it| it.is_script()) else {
-        return Some(decision);
-    };
-
-    let needs_new_approval = matches!(decision.policy.verdict, Verdict::Hold(_))
-        && !enforcer.admission.is_pending()
-        && !protocol.replies.is_transaction_failed()
-        && changes.find_existing_approval(&decision, None, gate, enforcer).is_none();
-    if !needs_new_approval {
-        return Some(decision);
-    }
-
-    let request = split.request_approval_of_script()?;
-    session.decider().decide_decoded_sql(request.as_bytes(), cx)
-}
-
 impl ReplyTracker {
     /// Refuses a query whose limits cannot be enforced in this form.
     fn refuse_if_limits_unenforceable(
@@ -258,7 +231,7 @@ impl ProtocolState {
         let Ok(text) = std::str::from_utf8(&decision.text) else { return false };
         match writ_sql::split_query_string(text) {
             Some(parts) if self.split_query.is_none() => {
-                self.split_query = Some(Box::new(SplitQuery::new(text, parts)));
+                self.split_query = Some(Box::new(SplitQuery::new(parts)));
                 true
             }
             _ => false,

@@ -340,7 +340,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
                 run.note_command_tag(command, frame::command_tag_row_count(command))
             }
             Some(PendingReply::Execute(_)) => {
-                let Session { gate, enforcer, protocol, masking, login, .. } = self.session;
+                let Session { gate, enforcer, protocol, masking, .. } = self.session;
                 if let Some(mut run) =
                     protocol.replies.pending.pop_front().and_then(PendingReply::into_running)
                 {
@@ -355,7 +355,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
                     protocol.drop_portals_if_tx_ended(&run);
                     protocol.replies.series.note_statement_completed(&run.decision.facts);
                     let prepared = &mut protocol.prepared;
-                    record_statement_outcome(gate, &run, false, prepared, login, enforcer, cx);
+                    record_statement_outcome(gate, &run, false, prepared, enforcer, cx);
                 }
             }
             _ => self.end_on_unexpected_reply("an unexpected command completion", cx),
@@ -420,7 +420,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
     }
 
     fn on_ready_for_query(&mut self, whole: &[u8], body: &[u8], cx: &mut StepContext<'_>) {
-        let Session { gate, enforcer, protocol, freshness, masking, login, .. } = self.session;
+        let Session { gate, enforcer, protocol, freshness, masking, .. } = self.session;
         if enforcer.usage.meter.is_some()
             && (row_counts::defer_ready_for_query(protocol, freshness, &mut enforcer.usage, cx)
                 || protocol.replies.meter_ready_for_query(
@@ -449,7 +449,6 @@ impl<G: Gate> ReplyHandler<'_, G> {
                         &run,
                         false,
                         &mut protocol.prepared,
-                        login,
                         enforcer,
                         cx,
                     );

@@ -138,9 +138,9 @@ impl<G: Gate> ReplyHandler<'_, G> {
             }
             (_, b'I') => {}
             _ => {
-                let Session { gate, enforcer, protocol, login, .. } = self.session;
+                let Session { gate, enforcer, protocol, .. } = self.session;
                 let prepared = &mut protocol.prepared;
-                record_statement_outcome(gate, &run, true, prepared, login, enforcer, cx);
+                record_statement_outcome(gate, &run, true, prepared, enforcer, cx);
                 self.end_on_unexpected_reply(
                     "an unexpected transaction status after BEGIN, COMMIT or ROLLBACK",
                     cx,
@@ -148,9 +148,9 @@ impl<G: Gate> ReplyHandler<'_, G> {
                 return;
             }
         }
-        let Session { gate, enforcer, protocol, masking, login, .. } = self.session;
+        let Session { gate, enforcer, protocol, masking, .. } = self.session;
         send_to_client(&mut enforcer.usage, whole, cx);
-        record_statement_outcome(gate, &run, false, &mut protocol.prepared, login, enforcer, cx);
+        record_statement_outcome(gate, &run, false, &mut protocol.prepared, enforcer, cx);
         masking.guesses.on_transaction_status(body, gate, cx);
         self.on_transaction_status(body, cx);
     }

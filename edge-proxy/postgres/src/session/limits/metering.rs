@@ -19,7 +19,7 @@ use super::implicit_transaction::ImplicitTransaction;
 use super::row_counts::PendingMeasurement;
 use crate::gate::{Gate, PostgresDecision};
 use crate::outbox::Effect;
-use crate::session::approval::pre_approval::ChangeTracker;
+use crate::session::approval::change_tracker::ChangeTracker;
 use crate::session::freshness::FreshnessTracker;
 use crate::session::masking::rollback_oracle::UncommittedGuesses;
 use crate::session::protocol::pending::{PendingReply, UndoRecord};

@@ -2,22 +2,19 @@
 //!
 //! The main login gets a connection of its own, which is closed afterwards. `SET ROLE` would be no
 //! barrier, because hidden SQL could run it too. [`routing`] decides where a statement runs, and
-//! [`transfer`] carries the session's settings and its empty transaction between the connections.
+//! [`transfer`] gives the main login the session's settings. A session moves only between transactions.
 
 pub(super) mod routing;
-mod transaction_log;
 pub(super) mod transfer;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use transaction_log::{TransactionLog, changes_settings};
 pub use transfer::{on_main_login_connect_result, on_returned_to_writer};
 use writ_enforcement::DiagnosticMessage;
 use writ_model::config::LoginKind;
 use writ_model::sqlstate::SqlState;
 
-use super::approval::change_statements::is_main_login_change_in_progress;
 use super::pooling::lease::ConnectionLease;
 use super::protocol::pending::PendingReply;
 use super::{Session, StepContext};
@@ -41,8 +38,8 @@ pub(crate) struct LimitedSession {
     kind: LoginKind,
     /// The hint for PostgreSQL's `permission denied`.
     hint: String,
-    /// The statements of the open transaction.
-    log: TransactionLog,
+    /// True if the open transaction, which may be an implicit one, has run a statement.
+    has_run_statement: bool,
     /// The names of the settings that the client has changed.
     settings: BTreeSet<String>,
     /// The move in progress.
@@ -62,10 +59,6 @@ pub(crate) struct LimitedSession {
 struct MainLoginVisit {
     lease: ConnectionLease,
     names: Arc<SessionNames>,
-    /// True if the client changed a setting on the main login.
-    has_changed_settings: bool,
-    /// True if the client ran `DEALLOCATE ALL` on the main login.
-    has_deallocated: bool,
 }
 
 impl LoginState {
@@ -76,23 +69,9 @@ impl LoginState {
 }
 
 impl LimitedSession {
-    /// Forgets the statements of a transaction that has ended. `pending` belongs to the next one.
+    /// Handles the end of a transaction. `pending` belongs to the next one.
     pub(crate) fn end_transaction(&mut self, pending: &VecDeque<PendingReply>) {
-        // A move ends the transaction on one connection, and continues it on the other.
-        if self.transfer.is_none() {
-            self.log
-                .keep_last(pending.iter().filter(|it| it.running_statement().is_some()).count());
-        }
-    }
-
-    /// Records that a statement of the open transaction failed.
-    pub(crate) fn note_error(&mut self) {
-        self.log.note_error();
-    }
-
-    /// Records a successful `DEALLOCATE ALL`.
-    pub(crate) fn note_deallocate_all(&mut self) {
-        self.main_login.iter_mut().for_each(|visit| visit.has_deallocated = true);
+        self.has_run_statement = pending.iter().any(|it| it.running_statement().is_some());
     }
 
     /// Returns the body of an error with a hint added, if the role's privileges caused it.
@@ -125,7 +104,7 @@ pub fn set_initial_login<G: Gate>(session: &mut Session<G>, kind: LoginKind) {
     session.login.limited = Some(Box::new(LimitedSession {
         kind,
         hint,
-        log: TransactionLog::default(),
+        has_run_statement: false,
         settings: BTreeSet::new(),
         transfer: None,
         main_login: None,
@@ -165,8 +144,8 @@ pub(super) fn note_statement_forwarded(
         return;
     }
     login.transfer_count = 0;
-    login.log.push(decision);
-    if changes_settings(facts) {
+    login.has_run_statement = true;
+    if login.main_login.is_none() {
         let room = (SETTINGS_MAX + 1).saturating_sub(login.settings.len());
         login.settings.extend(
             facts
@@ -176,7 +155,6 @@ pub(super) fn note_statement_forwarded(
                 .take(room)
                 .cloned(),
         );
-        login.main_login.iter_mut().for_each(|visit| visit.has_changed_settings = true);
     }
 }
 
@@ -186,12 +164,10 @@ pub fn leave_main_login_if_done<G: Gate>(session: &mut Session<G>, cx: &mut Step
     let Some(login) = session.login.limited.as_deref() else { return };
     let has_run =
         login.main_login.is_some() && login.transfer.is_none() && login.transfer_count == 0;
-    // The statements of a file share one connection, because they may share temporary tables.
     if has_run
         && session.is_idle()
         && session.end_reason.is_none()
         && !session.enforcer.usage.must_run_alone()
-        && !is_main_login_change_in_progress(&session.changes, &session.gate)
     {
         transfer::start_login_transfer(
             &mut session.login,

@@ -1,26 +1,20 @@
 //! Decides whether a statement of a writer session runs on the main login.
 //!
-//! Only these do: a statement that was approved and needs more rights, the statements of a change that was
-//! approved as a whole, a permitted call that stops another session, and permitted maintenance outside a transaction.
-
-use std::sync::Arc;
+//! Only these do, and only outside a transaction: an approved statement that needs more rights, a permitted call that
+//! stops another session, and permitted maintenance.
 
 use writ_audit::ProtocolKind;
 use writ_decision::hardening::{is_cancel_or_terminate_query, is_maintenance, needs_main_login};
 use writ_enforcement::{HeldStatement, RecheckState};
 use writ_model::config::LoginKind;
-use writ_model::{Verdict, sqlstate};
+use writ_model::facts::SessionEffect;
+use writ_model::{StatementKind, Verdict, sqlstate};
 
-use super::transaction_log::{is_session_control, leaves_nothing_to_commit};
 use super::{LimitedSession, transfer};
 use crate::gate::{Gate, PostgresDecision};
-use crate::session::approval::change_statements::{
-    is_main_login_change_in_progress, is_next_in_main_login_change, is_ordered_in_change,
-    statement_digests,
-};
-use crate::session::approval::settings::{SettingChange, is_setting_readable_by_any_role};
+use crate::session::approval::change_tracker::OUTSIDE_TRANSACTION_HINT;
+use crate::session::approval::settings::SettingChange;
 use crate::session::freshness::FreshnessTracker;
-use crate::session::freshness::probe::has_temporary_relations;
 use crate::session::login_change::LoginState;
 use crate::session::pipeline::LimitCheck;
 use crate::session::pooling::lease::ConnectionLease;
@@ -37,8 +31,7 @@ const TRUNCATED_NAME_BYTES_MIN: usize = 60;
 const NOT_APPROVED_MESSAGE: &str = "this transaction runs on the main login because of an approval, and the statement is not part of it";
 const MEANING_DIFFERS_MESSAGE: &str =
     "the statement means different things under the writer role and on the main login";
-const TRANSACTION_HAS_WORK_MESSAGE: &str = "the statement needs the main login, and this transaction has already worked under the writer role";
-const PRE_APPROVAL_HINT: &str = "send the statement outside this transaction, or have the whole transaction approved with `writ approvals request`";
+const IN_TRANSACTION_MESSAGE: &str = "the statement needs an approval and the main login, and a session cannot change its login inside a transaction";
 
 /// The point in the protocol at which a statement is routed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,23 +50,14 @@ fn writer_session(login_state: &LoginState) -> Option<&LimitedSession> {
 }
 
 fn can_change_login(replies: &ReplyTracker, login: &LimitedSession) -> bool {
-    login.log.can_replay() && replies.transaction != TransactionStatus::Failed
+    replies.transaction == TransactionStatus::Idle && !login.has_run_statement
 }
 
-/// Returns true for maintenance outside a transaction. A transaction that moved could do nothing else afterwards.
-fn is_maintenance_outside_tx(replies: &ReplyTracker, decision: &PostgresDecision) -> bool {
-    is_maintenance(&decision.facts) && replies.transaction == TransactionStatus::Idle
-}
-
-/// Returns true for SHOW, unless any role may read the setting. The main login may read more than the writer role.
-fn shows_privileged_setting(decision: &PostgresDecision) -> bool {
-    let shows = |words: String| {
-        words
-            .strip_prefix("show\0")
-            .is_some_and(|name| !is_setting_readable_by_any_role(name.trim_end_matches('\0')))
-    };
-    let statements = writ_sql::normalize_statements(&String::from_utf8_lossy(&decision.text));
-    statements.map_or(true, |all| all.iter().any(|it| shows(it.words.to_ascii_lowercase())))
+/// Returns true if policy alone lets a statement use the main login.
+fn is_permitted_on_main_login(decision: &PostgresDecision) -> bool {
+    let facts = &decision.facts;
+    is_maintenance(facts)
+        || (is_cancel_or_terminate_query(facts) && decision.stop_request.is_none())
 }
 
 fn mentions_temp_schema(decision: &PostgresDecision) -> bool {
@@ -158,18 +142,8 @@ fn route_from_writer_role<G: Gate>(
             &mut session.protocol.replies,
             cx,
         ),
+        Verdict::Allow if !is_permitted_on_main_login(decision) => Ok(false),
         Verdict::Allow => {
-            // A plain read may be in an approved file by coincidence, so it does not start a move.
-            let may_start_change = || {
-                let is_open = session.protocol.replies.transaction == TransactionStatus::Open
-                    || session.protocol.replies.awaits_sync;
-                (is_ordered_in_change(facts) || (is_open && !leaves_nothing_to_commit(facts)))
-                    && !session.gate.pre_approved_changes().is_empty()
-            };
-            let stops = is_cancel_or_terminate_query(facts) && decision.stop_request.is_none();
-            if !stops && !is_maintenance(facts) && !may_start_change() {
-                return Ok(false);
-            }
             if !session.protocol.replies.check_all_answered_or_flush(cx) {
                 return Ok(true);
             }
@@ -182,12 +156,7 @@ fn route_from_writer_role<G: Gate>(
             }
             let is_free = writer_session(&session.login)
                 .is_some_and(|login| can_change_login(&session.protocol.replies, login));
-            let moves = is_free
-                && !may_reference_temp_relation(&session.gate, decision)
-                && (stops
-                    || is_maintenance_outside_tx(&session.protocol.replies, decision)
-                    || is_next_in_main_login_change(&mut session.changes, decision, &session.gate));
-            if moves {
+            if is_free && !may_reference_temp_relation(&session.gate, decision) {
                 start_login_change(
                     &mut session.login,
                     &mut session.protocol,
@@ -217,10 +186,14 @@ fn refuse_if_approval_cannot_help(
     else {
         return Ok(false);
     };
+    if !can_change_login(replies, login) {
+        return Err((IN_TRANSACTION_MESSAGE.to_owned(), OUTSIDE_TRANSACTION_HINT));
+    }
+
     let elsewhere =
         "an approved statement that needs the main login runs on another connection, which has";
     if may_reference_temp_relation(gate, decision) {
-        let next_step = "run it in a new session; if it needs the temporary table, submit both in one file with `writ approvals request`";
+        let next_step = "run it in a new session; if it needs the temporary table, put both into one script for `writ approvals request --file`";
         return Err((format!("{elsewhere} none of this session's temporary tables"), next_step));
     }
     if !decision.facts.executes.is_empty() {
@@ -229,17 +202,7 @@ fn refuse_if_approval_cannot_help(
             "write out the SQL instead",
         ));
     }
-    let is_listable = |work: Vec<Arc<PostgresDecision>>| {
-        work.iter().all(|it| statement_digests(it, None).is_some())
-    };
-    let can_repeat = || {
-        login.log.statements_to_replay().is_some()
-            && login.log.non_control_statements().is_some_and(is_listable)
-    };
-    match login.log.can_replay() || can_repeat() {
-        true => Ok(false),
-        false => Err((TRANSACTION_HAS_WORK_MESSAGE.to_owned(), PRE_APPROVAL_HINT)),
-    }
+    Ok(false)
 }
 
 fn route_from_main_login<G: Gate>(
@@ -251,37 +214,21 @@ fn route_from_main_login<G: Gate>(
     let (facts, verdict) = (&decision.facts, &decision.policy.verdict);
     let is_held = matches!(verdict, Verdict::Hold(_));
     let is_allowed = *verdict == Verdict::Allow;
-    if (is_allowed
-        && ((is_session_control(facts) && !shows_privileged_setting(decision))
-            || is_cancel_or_terminate_query(facts)
-            || is_maintenance_outside_tx(&session.protocol.replies, decision)))
-        || (is_held && stage == RouteStage::Execute)
+    // An approved query string can leave its own transaction open.
+    let is_open = session.protocol.replies.transaction != TransactionStatus::Idle;
+    let ends_transaction = is_open
+        && facts.kinds.iter().eq([&StatementKind::Transaction])
+        && facts.session.contains(&SessionEffect::TransactionEnd);
+    if (is_allowed && (ends_transaction || (!is_open && is_permitted_on_main_login(decision))))
+        || (is_held && (stage == RouteStage::Execute || needs_main_login(facts)))
     {
         return Ok(false);
     }
-    // The position in a change depends on whether the earlier statements have run.
+
     if !session.protocol.replies.check_all_answered_or_flush(cx) {
         return Ok(true);
     }
-    if (is_held && needs_main_login(facts))
-        || ((is_held || is_allowed)
-            && is_next_in_main_login_change(&mut session.changes, decision, &session.gate))
-    {
-        return Ok(false);
-    }
-    // Leaving would close the connection, and the file's later statements would find permanent tables under those names.
-    let needs_temporary = has_temporary_relations(&session.gate)
-        && (is_main_login_change_in_progress(&session.changes, &session.gate)
-            || may_reference_temp_relation(&session.gate, decision));
-    if needs_temporary && !matches!(verdict, Verdict::Deny(_)) && stage != RouteStage::Parse {
-        let reason = "an approved file has temporary tables on the main login, and the statement does not come next in it";
-        return Err((
-            reason.to_owned(),
-            "run the file exactly as it was approved, or connect again",
-        ));
-    }
-    if !needs_temporary
-        && stage != RouteStage::Execute
+    if stage != RouteStage::Execute
         && writer_session(&session.login)
             .is_some_and(|login| can_change_login(&session.protocol.replies, login))
     {
@@ -294,7 +241,7 @@ fn route_from_main_login<G: Gate>(
         );
     }
     match is_allowed && stage != RouteStage::Parse {
-        true => Err((NOT_APPROVED_MESSAGE.to_owned(), PRE_APPROVAL_HINT)),
+        true => Err((NOT_APPROVED_MESSAGE.to_owned(), OUTSIDE_TRANSACTION_HINT)),
         // A held statement runs only after its own approval.
         false => Ok(false),
     }
@@ -310,7 +257,7 @@ fn start_login_change(
 ) -> Routed {
     let Some(login) = login_state.limited.as_deref_mut() else { return Ok(false) };
     if let Some(reason) = login.failure.take() {
-        return Err((reason, PRE_APPROVAL_HINT));
+        return Err((reason, "run it in a new session"));
     }
     login.transfer_count += 1;
     if login.transfer_count > LOGIN_CHANGES_MAX {
@@ -325,29 +272,10 @@ fn start_login_change(
 pub(crate) fn needs_approval_before_bind(
     login_state: &LoginState,
     decision: &PostgresDecision,
-    gate: &impl Gate,
 ) -> bool {
     matches!(decision.policy.verdict, Verdict::Hold(_))
-        && writer_session(login_state).is_some_and(|login| {
-            login.main_login.is_some()
-                || exceeds_writer_rights(decision)
-                || !gate.pre_approved_changes().is_empty()
-        })
-}
-
-/// Returns the transaction's statements if a request for `decision` has to cover all of them. The flag is true if
-/// the statement cannot run in this transaction even with an approval.
-pub(crate) fn tx_statements_to_approve(
-    login_state: &LoginState,
-    decision: &PostgresDecision,
-) -> (Option<Vec<Arc<PostgresDecision>>>, bool) {
-    match writer_session(login_state) {
-        Some(login) if login.main_login.is_some() => (login.log.non_control_statements(), false),
-        Some(login) if exceeds_writer_rights(decision) => {
-            (login.log.non_control_statements(), !login.log.can_replay())
-        }
-        Some(_) | None => (None, false),
-    }
+        && writer_session(login_state)
+            .is_some_and(|login| login.main_login.is_some() || exceeds_writer_rights(decision))
 }
 
 /// Moves the session to the main login if an approved statement belongs there, and then runs its final check.
@@ -370,9 +298,8 @@ pub(crate) fn route_and_recheck_approved<G: Gate>(
             && !may_reference_temp_relation(&session.gate, decision)
             && writer_session(&session.login)
                 .is_some_and(|login| can_change_login(&session.protocol.replies, login));
-        let is_of_change = held.is_in_pre_approved_change();
         let is_needed = exceeds_writer_rights(decision);
-        if is_free && (is_needed || (is_of_change && session.changes.is_granted_on_main_login())) {
+        if is_free && is_needed {
             let refused = start_login_change(
                 &mut session.login,
                 &mut session.protocol,
@@ -384,7 +311,7 @@ pub(crate) fn route_and_recheck_approved<G: Gate>(
             return Some(Err(refused.0));
         }
         if is_needed {
-            return Some(Err(TRANSACTION_HAS_WORK_MESSAGE.to_owned()));
+            return Some(Err(IN_TRANSACTION_MESSAGE.to_owned()));
         }
     }
     // C4: the names were resolved on another connection when the statement was approved.

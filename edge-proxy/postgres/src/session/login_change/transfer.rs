@@ -1,8 +1,6 @@
-//! Carries a session's settings and its empty transaction from one connection to another.
+//! Moves a session between its two connections while it has no transaction.
 //!
-//! The edge rolls the transaction back, and reads from the server the settings that the client changed before it.
-//! The other connection gets these values, and then repeats the transaction's SET and SAVEPOINT statements. A later
-//! COMMIT or ROLLBACK therefore has the same effect as on one connection.
+//! The edge reads the settings that the client has changed from the server, and gives them to the main login.
 
 use std::sync::Arc;
 
@@ -21,16 +19,9 @@ use crate::session::login_change::LoginState;
 use crate::session::pooling::lease::{BackendStatements, ConnectionLease};
 use crate::session::protocol::ProtocolState;
 use crate::session::protocol::pending::PendingReply;
-use crate::session::protocol::replies::{ReplyTracker, TransactionStatus};
+use crate::session::protocol::replies::ReplyTracker;
 use crate::session::{Session, StepContext};
 use crate::wire::{frame, write};
-
-/// Selects how to begin the same transaction again, and whether it has changed nothing.
-const TRANSACTION_MODE_QUERY: &str = "SELECT pg_catalog.current_setting('transaction_isolation'), \
-    pg_catalog.current_setting('transaction_read_only'), pg_catalog.current_setting('transaction_deferrable'), \
-    pg_catalog.txid_current_if_assigned() IS NULL";
-const ISOLATION_LEVELS: [&str; 4] =
-    ["read committed", "read uncommitted", "repeatable read", "serializable"];
 
 /// A move in progress.
 #[derive(Debug)]
@@ -44,10 +35,8 @@ pub(super) struct Transfer {
 
 #[derive(Debug)]
 enum TransferStep {
-    /// The state of the open transaction, if there is one, is being read.
+    /// The settings are being read.
     Reading,
-    /// The transaction is being rolled back, and the settings from before it are being read.
-    RollingBack { begin: String },
     /// The shell is changing the connection.
     Connecting,
     /// The state is being restored.
@@ -90,24 +79,6 @@ fn set_config_sql(name: &str, digits: &str) -> String {
     format!("SELECT pg_catalog.set_config({name}, {value}, false) IS NULL")
 }
 
-/// Parses the row of [`TRANSACTION_MODE_QUERY`] into a BEGIN statement. Fails if the transaction cannot move.
-fn begin_sql_for_same_tx_mode(row: &[u8], has_read: bool) -> Result<String, &'static str> {
-    let columns = frame::read_data_row(row).unwrap_or_default();
-    let [Some(level), Some(read_only), Some(deferrable), Some(b"t")] = columns.as_slice() else {
-        return Err("the transaction has already changed data, so it cannot move to another login");
-    };
-    let level =
-        ISOLATION_LEVELS.into_iter().find(|it| it.as_bytes() == *level).unwrap_or("serializable");
-    if has_read && !level.starts_with("read") {
-        return Err(
-            "the transaction has read from its snapshot, so it cannot move to another login",
-        );
-    }
-    let access = if *read_only == b"on" { "READ ONLY" } else { "READ WRITE" };
-    let deferrable = if *deferrable == b"on" { "DEFERRABLE" } else { "NOT DEFERRABLE" };
-    Ok(format!("BEGIN ISOLATION LEVEL {level}, {access}, {deferrable}"))
-}
-
 /// Sends statements of the edge's own. Their Sync also ends the client's series, which has changed nothing.
 fn send_internal_statements(
     tracker: &mut ReplyTracker,
@@ -136,16 +107,14 @@ pub(super) fn start_login_transfer(
     cx: &mut StepContext<'_>,
 ) {
     let Some(login) = login_state.limited.as_deref_mut() else { return };
-    let is_unchanged = login
-        .main_login
-        .as_ref()
-        .map_or(login.settings.is_empty(), |visit| !visit.has_changed_settings);
     let lease = lease_state.take_for_parked_connection(&protocol.prepared);
     login.transfer = Some(Transfer { step: TransferStep::Reading, lease, restore_sql: Vec::new() });
-    if is_unchanged && protocol.replies.is_idle() {
+
+    let carries_settings = login.main_login.is_none() && !login.settings.is_empty();
+    if !carries_settings && protocol.replies.is_idle() {
         return request_other_login_connection(login, Vec::new(), cx);
     }
-    let texts = [TRANSACTION_MODE_QUERY.to_owned(), settings_query(login)];
+    let texts = [settings_query(login)];
     send_internal_statements(&mut protocol.replies, &texts, freshness, cx);
 }
 
@@ -155,7 +124,8 @@ fn request_other_login_connection(
     cx: &mut StepContext<'_>,
 ) {
     let Some(transfer) = &mut login.transfer else { return };
-    (transfer.step, transfer.restore_sql) = (TransferStep::Connecting, restore);
+    transfer.step = TransferStep::Connecting;
+    transfer.restore_sql = restore;
     cx.out.effects.push(if login.main_login.is_some() {
         Effect::ReturnToWriter
     } else {
@@ -169,51 +139,26 @@ pub(crate) fn advance_transfer_with_rows<G: Gate>(
     rows: &[Vec<u8>],
     cx: &mut StepContext<'_>,
 ) {
-    let Session { login: state, protocol, freshness, lease, .. } = session;
+    let Session { login: state, freshness, lease, .. } = session;
     let Some(login) = state.limited.as_deref_mut() else { return };
     let Some(transfer) = &mut login.transfer else { return };
-    let settings = |rows: &[Vec<u8>]| -> Vec<String> {
-        let named = login.settings.iter().zip(parse_setting_values(rows));
-        named.filter_map(|(name, value)| Some(set_config_sql(name, &value?))).collect()
-    };
+
     match std::mem::replace(&mut transfer.step, TransferStep::Connecting) {
-        TransferStep::Reading => {
-            let Some((first, rest)) =
-                rows.split_first().filter(|_| login.settings.len() <= SETTINGS_MAX)
-            else {
-                login.failure =
-                    Some("the session has too many settings to move to another login".to_owned());
-                return finish_login_transfer(state, &protocol.replies, freshness, lease);
-            };
-            if protocol.replies.transaction == TransactionStatus::Idle {
-                let restore = settings(rest);
-                return request_other_login_connection(login, restore, cx);
-            }
-            match begin_sql_for_same_tx_mode(first, login.log.has_read_table()) {
-                Ok(begin) => transfer.step = TransferStep::RollingBack { begin },
-                Err(reason) => {
-                    login.failure = Some(reason.to_owned());
-                    return finish_login_transfer(state, &protocol.replies, freshness, lease);
-                }
-            }
-            // Its locks would block the other connection.
-            let texts = ["ROLLBACK".to_owned(), settings_query(login)];
-            send_internal_statements(&mut protocol.replies, &texts, freshness, cx);
+        TransferStep::Reading if login.main_login.is_some() => {
+            request_other_login_connection(login, Vec::new(), cx);
         }
-        TransferStep::RollingBack { begin } => {
-            let mut restore = settings(rows);
-            // Without a transaction of their own, the settings would take the snapshot of the client's.
-            if !restore.is_empty() {
-                restore.insert(0, "BEGIN".to_owned());
-                restore.push("COMMIT".to_owned());
-            }
-            restore.push(begin);
-            restore.extend(login.log.statements_to_replay().unwrap_or_default());
+        TransferStep::Reading if login.settings.len() > SETTINGS_MAX => {
+            login.failure =
+                Some("the session has too many settings to move to another login".to_owned());
+            finish_login_transfer(state, freshness, lease);
+        }
+        TransferStep::Reading => {
+            let named = login.settings.iter().zip(parse_setting_values(rows));
+            let restore =
+                named.filter_map(|(name, value)| Some(set_config_sql(name, &value?))).collect();
             request_other_login_connection(login, restore, cx);
         }
-        TransferStep::Restoring => {
-            finish_login_transfer(state, &protocol.replies, freshness, lease)
-        }
+        TransferStep::Restoring => finish_login_transfer(state, freshness, lease),
         TransferStep::Connecting => {
             session.end_with_error(
                 sqlstate::UNAVAILABLE,
@@ -240,12 +185,8 @@ pub fn on_main_login_connect_result<G: Gate>(
                 &mut transfer.lease,
                 ConnectionLease::unshared(BackendStatements::default()),
             );
-            login.main_login = Some(MainLoginVisit {
-                lease,
-                names: Arc::clone(session.gate.names()),
-                has_changed_settings: login.log.changes_settings(),
-                has_deallocated: false,
-            });
+            login.main_login =
+                Some(MainLoginVisit { lease, names: Arc::clone(session.gate.names()) });
             session.enforcer.recorder.set_role(Some(&names.role));
             session.gate.set_names(names.clone());
         }
@@ -267,16 +208,6 @@ pub fn on_returned_to_writer<G: Gate>(session: &mut Session<G>, cx: &mut StepCon
         return;
     };
     transfer.lease = visit.lease;
-    if let ConnectionLease::Shared { pin, backend } = &mut transfer.lease {
-        if visit.has_changed_settings && !login.settings.is_empty() {
-            pin.get_or_insert("SET");
-        }
-        // Only PREPARE leaves names that the lease does not track, and it has pinned the connection.
-        if visit.has_deallocated && !session.protocol.prepared.by_sql.is_empty() {
-            transfer.restore_sql.push("DEALLOCATE ALL".to_owned());
-            backend.mark_all_unknown();
-        }
-    }
     session.enforcer.recorder.set_role(None);
     session.gate.set_names(SessionNames::clone(&visit.names));
     restore_session_state(
@@ -302,7 +233,7 @@ fn restore_session_state(
     };
     let texts = std::mem::take(&mut transfer.restore_sql);
     if texts.is_empty() {
-        return finish_login_transfer(login_state, replies, freshness, lease);
+        return finish_login_transfer(login_state, freshness, lease);
     }
     transfer.step = TransferStep::Restoring;
     send_internal_statements(replies, &texts, freshness, cx);
@@ -311,16 +242,14 @@ fn restore_session_state(
 /// Ends the move, so that the client's messages are processed again.
 fn finish_login_transfer(
     login_state: &mut LoginState,
-    replies: &ReplyTracker,
     freshness: &mut FreshnessTracker,
     lease: &mut ConnectionLease,
 ) {
     let Some(login) = login_state.limited.as_deref_mut() else { return };
     let Some(transfer) = login.transfer.take() else { return };
     *lease = transfer.lease;
-    if replies.transaction == TransactionStatus::Idle {
-        login.log.keep_last(0);
-    }
+    login.has_run_statement = false;
+
     // The settings may have changed name resolution or the encoding.
     if !login.settings.is_empty() {
         freshness.stale.invalidate_name_resolution();

@@ -121,7 +121,6 @@ impl<G: Gate> Session<G> {
             &run,
             true,
             &mut self.protocol.prepared,
-            &mut self.login,
             &mut self.enforcer,
             cx,
         );

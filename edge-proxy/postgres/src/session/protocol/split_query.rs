@@ -6,7 +6,6 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use writ_model::pre_approval::{REQUEST_SQL_PREFIX, REQUEST_SQL_SUFFIX};
 use writ_model::sqlstate::{self, SqlState};
 use writ_sql::{QueryPart, TransactionCommand};
 
@@ -47,8 +46,6 @@ struct CurrentQuery {
 pub(crate) struct SplitQuery {
     remaining: VecDeque<QueryPart>,
     current: Option<CurrentQuery>,
-    /// The whole query string, if it does work in several statements. One approval must then cover all of them.
-    script: Option<String>,
     /// True while the open transaction is the edge's own.
     has_own_transaction: bool,
     has_failed: bool,
@@ -58,10 +55,8 @@ pub(crate) struct SplitQuery {
 }
 
 impl SplitQuery {
-    pub(crate) fn new(text: &str, parts: Vec<QueryPart>) -> Self {
-        let is_script = parts.iter().filter(|part| part.does_work).count() > 1;
+    pub(crate) fn new(parts: Vec<QueryPart>) -> Self {
         Self {
-            script: is_script.then(|| text.to_owned()),
             remaining: parts.into(),
             current: None,
             has_own_transaction: false,
@@ -94,25 +89,12 @@ impl SplitQuery {
                 own("BEGIN", QueryRole::OwnBegin)
             }
             Some(_) => {
-                let QueryPart { text, offset, transaction, needs_block, does_work: _ } =
+                let QueryPart { text, offset, transaction, needs_block } =
                     self.remaining.pop_front()?;
                 let role = QueryRole::Statement { transaction, offset };
                 Some(CurrentQuery { sql: text.into(), role, needs_block, is_sent: false })
             }
         }
-    }
-
-    /// Returns true if a held statement should ask for the approval of the whole query string.
-    pub(crate) fn is_script(&self) -> bool {
-        self.script.is_some()
-    }
-
-    /// Replaces the current statement with a request to approve the whole query string, and returns that request.
-    pub(crate) fn request_approval_of_script(&mut self) -> Option<Arc<str>> {
-        let quoted = self.script.take()?.replace('\'', "''");
-        let current = self.current.as_mut()?;
-        current.sql = format!("{REQUEST_SQL_PREFIX}{quoted}{REQUEST_SQL_SUFFIX}").into();
-        Some(Arc::clone(&current.sql))
     }
 
     fn role(&self) -> Option<QueryRole> {
@@ -198,11 +180,6 @@ impl SplitQuery {
                 // If even this fails, the client sees the failed transaction.
                 QueryRole::OwnRollback => false,
             };
-
-        // The client could not send the string again without repeating what has committed.
-        if !is_in_transaction {
-            self.script = None;
-        }
 
         if has_failed {
             self.has_failed = true;

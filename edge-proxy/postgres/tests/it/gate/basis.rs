@@ -1,8 +1,8 @@
 //! Tests that an approval's basis covers only the definitions and permissions relevant to the
 //! statement (C4, E5).
 
-use writ_edge_postgres::gate::{CatalogView, LocalCatalogResult};
-use writ_edge_postgres::{PostgresDecision, SessionNames};
+use writ_edge_postgres::PostgresDecision;
+use writ_edge_postgres::gate::LocalCatalogResult;
 use writ_edge_testkit::gates::*;
 use writ_model::implicit_code::{DefinitionVersions, FunctionBody, ImplicitCode};
 use writ_model::{BasisDigest, Function};
@@ -197,24 +197,16 @@ fn lock_statements_cover_the_referenced_relations() {
 fn dependency_digests_change_only_with_the_referenced_objects() {
     let digests_after = |change: fn(&mut Vec<Relation>, &mut ImplicitCode, &mut EdgeConfig)| {
         let (gate, decision) = decide_after("user:dana", change);
-        gate.dependency_digests(&[&decision], CatalogView::Everywhere)
+        gate.dependency_digest(&[&decision])
     };
     let before = digests_after(|_, _, _| {});
-    assert!(!before.definitions.is_empty());
     let found_out =
         digests_after(|_, _, config| classify_id_column(config, "orders", Some("pii.email")));
     let beside = digests_after(|relations, _, _| {
         relations.push(table(20_009, "scratch", &[("id", "integer", 'N')]));
     });
     assert_eq!((&found_out, &beside), (&before, &before));
-    let elsewhere = {
-        let (mut gate, decision) = decide_after("user:dana", |_, _, _| {});
-        let search_path = vec!["mine".into(), "public".into()];
-        gate.set_names(SessionNames { search_path, ..SessionNames::clone(gate.names()) });
-        gate.dependency_digests(&[&decision], CatalogView::Everywhere)
-    };
     let others = [
-        elsewhere,
         digests_after(|relations, _, _| {
             relations[2].definition = Some(" SELECT customers.id FROM public.customers;".into());
         }),
@@ -224,9 +216,7 @@ fn dependency_digests_change_only_with_the_referenced_objects() {
         }),
     ];
     for other in others {
-        let same =
-            other.definitions.iter().all(|(thing, is)| before.definitions.get(thing) == Some(is));
-        assert!(!same, "{other:?}");
+        assert_ne!(other, before);
     }
 }
 
@@ -240,16 +230,14 @@ fn shared_catalog_digests_omit_relations_that_the_session_replaced() {
             "relations":[[{oid},"public","orders","r","dana",{columns},null,[],false,false,0]]}}"#
         )
     };
+    let shared = gate.dependency_digest(&[&decision]);
     let mut sees = |oid: u32| {
         let json = own(oid);
         let read = LocalCatalogResult { json: json.as_bytes(), transaction_start: NOW };
         gate.set_local_catalog(Some(read)).expect("readable");
-        [CatalogView::Everywhere, CatalogView::Elsewhere]
-            .map(|seen| gate.dependency_digests(&[&decision], seen))
+        gate.dependency_digest(&[&decision])
     };
-    let [everywhere, elsewhere] = sees(20_001);
-    assert_eq!(elsewhere, everywhere, "control: it is the one that everybody sees");
-    let [everywhere, elsewhere] = sees(20_050);
-    assert!(elsewhere.definitions.len() < everywhere.definitions.len());
-    assert!(!elsewhere.definitions.is_empty(), "of other relations it is told");
+
+    assert_eq!(sees(20_001), shared, "control: it is the one that everybody sees");
+    assert_ne!(sees(20_050), shared);
 }

@@ -3,7 +3,6 @@
 
 use writ_edge_postgres::Effect;
 use writ_edge_postgres::gate::CatalogFreshness;
-use writ_edge_postgres::pre_approval::DependencyDigests;
 use writ_edge_testkit::rig::*;
 use writ_enforcement::TouchedColumn;
 use writ_model::DurationMs;
@@ -295,9 +294,8 @@ fn transaction_with_its_own_ddl_still_detects_concurrent_ddl() {
         assert_eq!(rig.effects(), [Effect::RefreshDatabase]);
         rig.with(|session, _| {
             if changed {
-                let definitions = [([1; 16], [2; 16])].into();
                 session.gate_mut().behavior.next_dependencies =
-                    Some(DependencyDigests { definitions, ..DependencyDigests::default() });
+                    Some(writ_model::BasisDigest([1; 32]));
             }
             session.on_catalog_reloaded();
         });
@@ -402,9 +400,7 @@ fn completed_ddl_is_not_failed_by_its_own_catalog_change() {
         rig.server_part(answer);
         assert_eq!(rig.effects(), [Effect::RefreshDatabase]);
         rig.with(|session, _| {
-            let definitions = [([1; 16], [2; 16])].into();
-            session.gate_mut().behavior.next_dependencies =
-                Some(DependencyDigests { definitions, ..DependencyDigests::default() });
+            session.gate_mut().behavior.next_dependencies = Some(writ_model::BasisDigest([1; 32]));
             session.on_catalog_reloaded();
         });
         rig.server_part(b"");

@@ -7,10 +7,8 @@ use std::sync::Arc;
 use writ_audit::EncodedStatement;
 use writ_edge_postgres::gate::approval_support::{ApprovalSupport, parse_row_counts};
 use writ_edge_postgres::gate::{
-    CatalogFreshness, CatalogView, DdlWatch, LocalCatalogResult, PostgresDecision, RetainedColumn,
-    SessionNames,
+    CatalogFreshness, DdlWatch, LocalCatalogResult, PostgresDecision, RetainedColumn, SessionNames,
 };
-use writ_edge_postgres::pre_approval::{ApprovedChange, DependencyDigests};
 use writ_edge_postgres::screen::ValueDetector;
 use writ_edge_postgres::{Gate, message_redaction};
 use writ_enforcement::{ApprovedTemplate, Budgets, DecisionVersion, StatementDecision};
@@ -149,6 +147,9 @@ impl FuzzGate {
 }
 
 impl ApprovalSupport for FuzzGate {
+    fn uses_uncommitted_definitions(&self, _: &PostgresDecision) -> bool {
+        false
+    }
     crate::stubs::approval_stubs!();
 }
 
@@ -256,15 +257,8 @@ impl Gate for FuzzGate {
         digest.iter_mut().zip(epoch).for_each(|(to, from)| *to = from);
         BasisDigest(digest)
     }
-    fn pre_approved_changes(&self) -> Vec<Arc<ApprovedChange>> {
-        Vec::new()
-    }
-    fn dependency_digests(
-        &self,
-        _decisions: &[&PostgresDecision],
-        _seen: CatalogView,
-    ) -> DependencyDigests {
-        DependencyDigests::default()
+    fn dependency_digest(&self, _decisions: &[&PostgresDecision]) -> BasisDigest {
+        BasisDigest([0; 32])
     }
     fn redaction_rules(&self) -> Option<Arc<message_redaction::RedactionRules>> {
         None

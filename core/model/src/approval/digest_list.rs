@@ -1,36 +1,9 @@
-//! Pre-approval of a change (C4): its statements in order, and the objects on which they depend.
+//! A list of digests, and its stored form.
 
 use std::fmt::Write;
 
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-use crate::DurationMs;
-
-/// The maximum number of statements in one request.
-pub const STATEMENTS_MAX: usize = 10_000;
-/// The maximum number of objects on which one request may depend.
-pub const DEPENDENCIES_MAX: usize = 20_000;
-
-/// The time after the last vote during which an approved change may run.
-pub const VALIDITY_PERIOD: DurationMs = DurationMs::from_seconds(8 * 60 * 60);
-
-/// The start of the Query that asks an edge for a pre-approval. The SQL to approve follows with its
-/// quotes doubled, and then [`REQUEST_SQL_SUFFIX`].
-pub const REQUEST_SQL_PREFIX: &str = "CALL writ.request_approval('";
-/// See [`REQUEST_SQL_PREFIX`].
-pub const REQUEST_SQL_SUFFIX: &str = "')";
-
-/// The subject of an approval request that is made before its statements run.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PreApproval {
-    /// The SHA-256 digest of each statement's normalized SQL.
-    pub statements: DigestList,
-    /// One digest for each object on which the statements depend: half of a SHA-256 of its name,
-    /// then half of a SHA-256 of its definition.
-    #[serde(rename = "footing")]
-    pub dependencies: DigestList,
-}
 
 /// An ordered list of digests. The event log stores it as one hexadecimal string.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -1,8 +1,5 @@
 //! Runs the queries of the console's query page. Each statement has an ordinary session of its own, with the user's token.
 
-mod collector;
-
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +7,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
 use tonic::Streaming;
 use writ_edge_postgres::policy_gate::VisibleColumn;
 use writ_model::channel::CONSOLE_APPLICATION_NAME;
@@ -17,18 +15,19 @@ use writ_model::text::format_thousands;
 use writ_model::{Relation, Secret, SessionChannel, sqlstate};
 use writ_node::NodeIdentity;
 use writ_node::peer::PeerRole;
-use writ_node::token::VerifiedToken;
 use writ_proto::v1::edge_service_client::EdgeServiceClient;
 use writ_proto::v1::query_update::Update;
 use writ_proto::v1::{self, query_work::Work};
 
-use self::collector::{Progress, ResultCollector, ResultLimits, to_text};
 use crate::accept::mysql::session_start::LocalLogin;
+use crate::accept::script_client::TokenCaller;
 use crate::local_client::caller_gate::CallerGate;
-use crate::local_client::results::{FailureKind, RawValue, StatementError};
+use crate::local_client::collector::{Progress, ResultCollector, ResultLimits, to_wire_error};
+use crate::local_client::results::{FailureKind, StatementError};
 use crate::local_client::{LocalClient, LocalConnector, first_keyword};
 use crate::login::delegation::{ClientOrigin, describe_client_for_policy};
 use crate::refusal::no_config_refusal;
+use crate::scripts::ScriptJob;
 
 /// The most queries at once. Further offers are left to other edges.
 const QUERIES_MAX: usize = 64;
@@ -42,8 +41,6 @@ const CANCEL_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 const RELAY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The most tables in the schema browser.
 const TABLES_MAX: usize = 100;
-/// The part of an error's text that is kept, in bytes. A database error can quote any value.
-const ERROR_BYTES_MAX: usize = 4_000;
 
 /// Claims and runs queries.
 #[derive(Clone)]
@@ -57,13 +54,6 @@ pub(crate) struct QueryRunner {
 struct RelayCall {
     updates: mpsc::Sender<v1::QueryUpdate>,
     jobs: Streaming<v1::QueryJob>,
-}
-
-/// The user of a query.
-struct QueryUser {
-    token: Secret<String>,
-    verified: VerifiedToken,
-    address: SocketAddr,
 }
 
 /// The reason why the edge cancelled a statement.
@@ -166,21 +156,95 @@ impl QueryRunner {
         let unknown =
             || StatementError::unavailable("this edge does not understand the query; upgrade it");
         let address = client_address.parse().map_err(|_| unknown())?;
-        let user = QueryUser { token: Secret::new(token), verified, address };
+        // The console uses TLS everywhere but on loopback, and so does the relay.
+        let user =
+            TokenCaller { token: Secret::new(token), verified, address, is_tls: true, database };
+
         match work.and_then(|it| it.work).ok_or_else(unknown)? {
-            Work::Statement(statement) => {
-                self.run_statement(call, (user, &database), statement).await.map(Update::Result)
+            Work::Statement(statement) if self.is_script(&user, &statement).await? => {
+                let script = v1::QueryScript {
+                    sql: statement.sql,
+                    is_transaction: true,
+                    approval: String::new(),
+                };
+                Ok(self.relay_script(call, user, script).await)
             }
+            Work::Statement(statement) => {
+                self.run_statement(call, user, statement).await.map(Update::Result)
+            }
+            Work::Script(script) => Ok(self.relay_script(call, user, script).await),
             Work::Schema(search) => {
-                self.describe_schema(&user, &database, search.text).await.map(Update::Schema)
+                self.describe_schema(&user, search.text).await.map(Update::Schema)
             }
         }
+    }
+
+    async fn caller_gate(&self, user: &TokenCaller) -> Result<CallerGate, StatementError> {
+        let facts = (user.verified.principal(), user.verified.authentication(), None);
+        let client = describe_client_for_policy(
+            facts,
+            (user.address, SessionChannel::Console),
+            CONSOLE_APPLICATION_NAME,
+        );
+        let now = (self.connector.acceptor.login.services.clock)();
+        CallerGate::connect(self.connector.ready_database(&user.database).await?, client, now)
+    }
+
+    async fn is_script(
+        &self,
+        user: &TokenCaller,
+        statement: &v1::QueryStatement,
+    ) -> Result<bool, StatementError> {
+        if statement.is_export || !statement.sql.trim_end().trim_end_matches(';').contains(';') {
+            return Ok(false);
+        }
+        let now = (self.connector.acceptor.login.services.clock)();
+        Ok(self.caller_gate(user).await?.is_script(&statement.sql, now))
+    }
+
+    /// Requests or runs a script, and relays its progress. Returns the last update.
+    async fn relay_script(
+        &self,
+        call: &mut RelayCall,
+        caller: TokenCaller,
+        script: v1::QueryScript,
+    ) -> Update {
+        let (updates, mut incoming) = mpsc::unbounded_channel();
+        let stop = CancellationToken::new();
+        let job = ScriptJob {
+            connector: self.connector.clone(),
+            caller,
+            is_from_console: true,
+            updates,
+            stop: stop.clone(),
+        };
+
+        let relay = async {
+            loop {
+                let update = tokio::select! {
+                    update = incoming.recv() => update,
+                    _ = call.jobs.message(), if !stop.is_cancelled() => {
+                        stop.cancel();
+                        continue;
+                    }
+                };
+                match update {
+                    Some(progress @ (Update::Session(_) | Update::Step(_))) => {
+                        call.send(progress).await
+                    }
+                    last => {
+                        return last.unwrap_or_else(|| Update::Error(v1::QueryError::default()));
+                    }
+                }
+            }
+        };
+        tokio::join!(Box::pin(job.serve(script)), relay).1
     }
 
     async fn run_statement(
         &self,
         call: &mut RelayCall,
-        (user, database): (QueryUser, &str),
+        user: TokenCaller,
         v1::QueryStatement { sql, is_export }: v1::QueryStatement,
     ) -> Result<v1::QueryResult, StatementError> {
         let (channel, limits) = match is_export {
@@ -194,13 +258,18 @@ impl QueryRunner {
             user: user.verified.principal().name().to_owned(),
             token: user.token,
             application: CONSOLE_APPLICATION_NAME,
-            // The console uses TLS everywhere but on loopback, and so does the relay.
-            origin: ClientOrigin { address: user.address, is_tls: true, channel, session },
+            origin: ClientOrigin {
+                address: user.address,
+                is_tls: user.is_tls,
+                channel,
+                session,
+                script: None,
+            },
             // The last row shows that there are more.
             rows_max: Some(limits.rows + 1),
             masked_columns: Some(report),
         };
-        let client = self.connector.connect(database, login, &[]).await;
+        let client = self.connector.connect(&user.database, login, &[]).await;
         let mut client =
             client.map_err(|error| StatementError { kind: FailureKind::Rejected, ..error })?;
         let result = run_until_stopped(&mut client, call, (&sql, is_export), limits).await?;
@@ -223,19 +292,10 @@ impl QueryRunner {
 
     async fn describe_schema(
         &self,
-        user: &QueryUser,
-        database: &str,
+        user: &TokenCaller,
         search: String,
     ) -> Result<v1::QuerySchema, StatementError> {
-        let facts = (user.verified.principal(), user.verified.authentication(), None);
-        let client = describe_client_for_policy(
-            facts,
-            (user.address, SessionChannel::Console),
-            CONSOLE_APPLICATION_NAME,
-        );
-        let now = (self.connector.acceptor.login.services.clock)();
-        let gate =
-            CallerGate::connect(self.connector.ready_database(database).await?, client, now)?;
+        let gate = self.caller_gate(user).await?;
         let described = tokio::task::spawn_blocking(move || {
             let (tables, has_more_tables) = gate.readable_tables(&search, TABLES_MAX);
             let templates = gate.usable_templates().into_iter().map(|it| v1::SchemaTemplate {
@@ -317,22 +377,5 @@ fn describe_table((relation, columns): (&Relation, Vec<VisibleColumn<'_>>)) -> v
         name: relation.name.clone(),
         is_view: relation.definition.is_some(),
         columns: columns.into_iter().map(column).collect(),
-    }
-}
-
-fn to_wire_error(
-    StatementError { kind, sqlstate, message, hint, rules }: StatementError,
-) -> v1::QueryError {
-    let [message, hint] = [message, hint].map(|it| {
-        to_text(RawValue { bytes: Some(it.as_bytes()), is_truncated: false }, ERROR_BYTES_MAX)
-            .text
-            .unwrap_or_default()
-    });
-    v1::QueryError {
-        sqlstate,
-        message,
-        hint,
-        rules: rules.unwrap_or_default(),
-        is_outcome_unknown: kind == FailureKind::Lost,
     }
 }

@@ -1,9 +1,9 @@
-//! Collects a statement's result, up to the limits of the query page.
+//! Collects a statement's result, up to the limits of the query page or a script.
 
 use tokio::sync::watch;
 use writ_proto::v1;
 
-use crate::local_client::results::{RawValue, ResultSink, ValueKind};
+use crate::local_client::results::{FailureKind, RawValue, ResultSink, StatementError, ValueKind};
 
 /// The memory that a value needs besides its text, in bytes.
 const VALUE_OVERHEAD_BYTES: usize = 48;
@@ -11,47 +11,52 @@ const VALUE_OVERHEAD_BYTES: usize = 48;
 const NOTICES_MAX: usize = 10;
 const NOTICE_BYTES_MAX: usize = 1_000;
 
+/// The part of an error's text that is kept, in bytes. A database error can quote any value.
+const ERROR_BYTES_MAX: usize = 4_000;
+
 /// The most that a result may hold.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct ResultLimits {
-    pub(super) rows: usize,
+pub(crate) struct ResultLimits {
+    pub(crate) rows: usize,
     bytes: usize,
     value_bytes: usize,
 }
 
 impl ResultLimits {
     /// The limits of the result grid.
-    pub(super) const GRID: Self = Self { rows: 1_000, bytes: 2 << 20, value_bytes: 4_096 };
+    pub(crate) const GRID: Self = Self { rows: 1_000, bytes: 2 << 20, value_bytes: 4_096 };
+    /// The limits for each statement of a script.
+    pub(crate) const SCRIPT: Self = Self { rows: 100, bytes: 256 << 10, value_bytes: 4_096 };
     /// The limits of a CSV file.
-    pub(super) const EXPORT: Self =
+    pub(crate) const EXPORT: Self =
         Self { rows: 100_000, bytes: 48 << 20, value_bytes: usize::MAX };
 }
 
 /// The state of a statement that has not finished.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Progress {
+pub(crate) struct Progress {
     /// The id of the latest approval request.
-    pub(super) request: Option<String>,
+    pub(crate) request: Option<String>,
     /// True once a row did not fit.
-    pub(super) is_full: bool,
+    pub(crate) is_full: bool,
 }
 
 /// A result that is being received.
-pub(super) struct ResultCollector {
-    pub(super) result: v1::QueryResult,
+pub(crate) struct ResultCollector {
+    pub(crate) result: v1::QueryResult,
     limits: ResultLimits,
     bytes: usize,
     progress: watch::Sender<Progress>,
 }
 
 impl ResultCollector {
-    pub(super) fn new(limits: ResultLimits, progress: watch::Sender<Progress>) -> Self {
+    pub(crate) fn new(limits: ResultLimits, progress: watch::Sender<Progress>) -> Self {
         Self { result: v1::QueryResult::default(), limits, bytes: 0, progress }
     }
 }
 
 /// Returns the start of a value as text. Binary data is written in hexadecimal.
-pub(super) fn to_text(value: RawValue<'_>, bytes_max: usize) -> v1::QueryValue {
+pub(crate) fn to_text(value: RawValue<'_>, bytes_max: usize) -> v1::QueryValue {
     let Some(whole) = value.bytes else { return v1::QueryValue::default() };
     let kept = whole.get(..bytes_max).unwrap_or(whole);
     let is_truncated = value.is_truncated || kept.len() < whole.len();
@@ -65,6 +70,24 @@ pub(super) fn to_text(value: RawValue<'_>, bytes_max: usize) -> v1::QueryValue {
         Err(_) => format!("0x{}", hex::encode_upper(kept)),
     };
     v1::QueryValue { text: Some(text), is_truncated }
+}
+
+/// Converts an error, and shortens its texts.
+pub(crate) fn to_wire_error(
+    StatementError { kind, sqlstate, message, hint, rules }: StatementError,
+) -> v1::QueryError {
+    let [message, hint] = [message, hint].map(|it| {
+        to_text(RawValue { bytes: Some(it.as_bytes()), is_truncated: false }, ERROR_BYTES_MAX)
+            .text
+            .unwrap_or_default()
+    });
+    v1::QueryError {
+        sqlstate,
+        message,
+        hint,
+        rules: rules.unwrap_or_default(),
+        is_outcome_unknown: kind == FailureKind::Lost,
+    }
 }
 
 impl ResultSink for ResultCollector {

@@ -1,0 +1,311 @@
+//! Checks a script without running it, and builds its approval request (C4).
+//!
+//! The plan only tells approvers what to expect. Each statement is decided again when its turn comes.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use writ_model::approval::digest_parts;
+use writ_model::approval::impact::Impact;
+use writ_model::approval::script::{STATEMENTS_MAX, Script};
+use writ_model::facts::{SessionEffect, ValueRetention};
+use writ_model::{
+    BindingDigest, Decision, Epoch, HoldTerms, StatementFacts, StatementKind, Timestamp, Verdict,
+    sqlstate,
+};
+
+use crate::approval::{ApprovalPurpose, ApproverView, RequestContent};
+use crate::decision::{EngineDecision, TouchedColumn};
+use crate::diagnostic::DiagnosticMessage;
+
+/// The statements that begin a transaction with no options.
+const PLAIN_BEGIN: [&str; 4] = ["BEGIN", "BEGIN TRANSACTION", "BEGIN WORK", "START TRANSACTION"];
+
+/// An engine's gate, while it checks a script. No method has a default (C9).
+pub trait ScriptPlanner {
+    /// The engine's decision on a statement.
+    type Decision: EngineDecision;
+
+    /// Switches to the latest catalog and policy. Fails if the requester may no longer connect.
+    fn refresh_definitions(&mut self, now: Timestamp) -> Result<(), String>;
+
+    /// Returns the statements of a script, or the reason why it cannot be parsed.
+    fn split_script(&self, sql: &str) -> Result<Vec<String>, String>;
+
+    /// Decides a statement as if it ran now, in a new session.
+    fn preview(&mut self, sql: &str, now: Timestamp) -> StatementPreview<Self::Decision>;
+
+    /// Returns the decision that a refused statement would get if its unknown tables and columns existed.
+    fn decide_as_if_defined(&self, decision: &Self::Decision, now: Timestamp) -> Decision;
+
+    /// Returns a digest of the committed definitions that a statement uses.
+    fn digest_definitions(&mut self, sql: &str, now: Timestamp) -> [u8; 32];
+
+    /// Returns the impact report of these statements.
+    fn script_impact(&self, decisions: &[&Self::Decision]) -> Option<Impact>;
+}
+
+/// The answer to [`ScriptPlanner::preview`].
+pub struct StatementPreview<D> {
+    /// The decision.
+    pub decision: Arc<D>,
+    /// True if no limited role can run the statement.
+    pub needs_main_login: bool,
+    /// True if a transaction cannot contain the statement, or cannot roll it back.
+    pub needs_autocommit: bool,
+    /// True if it reads columns that are masked for the requester.
+    pub reads_masked: bool,
+}
+
+/// One statement of a script.
+#[derive(Debug, Clone)]
+pub struct PlannedStatement {
+    /// Its SQL.
+    pub sql: String,
+    /// True if it may change definitions.
+    pub is_ddl: bool,
+    /// The result of [`ScriptPlanner::digest_definitions`].
+    pub definitions: [u8; 32],
+}
+
+/// A script that needs an approval, and that can run once it has one.
+#[derive(Debug)]
+pub struct ScriptPlan {
+    /// The terms that an approval is for.
+    pub script: Script,
+    /// The statements, without a BEGIN and a COMMIT around them.
+    pub statements: Vec<PlannedStatement>,
+    /// The request that proposes the script.
+    pub request: RequestContent,
+    /// The epoch under which the script was checked.
+    pub epoch: Epoch,
+}
+
+/// The holds of a script's statements.
+#[derive(Default)]
+struct MergedHolds {
+    terms: Option<HoldTerms>,
+    rules: BTreeSet<String>,
+    epoch: Epoch,
+}
+
+impl MergedHolds {
+    fn add(&mut self, terms: &HoldTerms, decision: &Decision) {
+        match &mut self.terms {
+            Some(all) => all.merge(terms),
+            None => self.terms = Some(terms.clone()),
+        }
+        self.rules.extend(decision.rules.iter().map(ToString::to_string));
+        self.epoch = decision.epoch;
+    }
+}
+
+/// Checks a script. The error has the SQLSTATE `02000` if nothing in it needs an approval.
+pub fn plan_script<P: ScriptPlanner>(
+    planner: &mut P,
+    sql: &str,
+    is_transaction: bool,
+    now: Timestamp,
+) -> Result<ScriptPlan, DiagnosticMessage> {
+    let approver_view = ApproverView { statement: sql.to_owned(), values: String::new() };
+    approver_view.too_long_refusal().map_or(Ok(()), Err)?;
+
+    let mut previews = preview_statements(planner, sql, now)?;
+    if is_transaction {
+        remove_begin_and_commit(&mut previews);
+    }
+    let holds = check_statements(planner, &previews, is_transaction, now)?;
+    let Some(terms) = holds.terms else {
+        let reason = "nothing in the script needs an approval";
+        return Err(DiagnosticMessage::error(
+            sqlstate::NO_DATA,
+            reason,
+            "run its statements directly",
+        ));
+    };
+
+    let mut statements = Vec::new();
+    for preview in &previews {
+        let sql = String::from_utf8_lossy(&preview.decision.text);
+        statements.push(PlannedStatement {
+            sql: sql.to_string(),
+            is_ddl: preview.decision.facts.session.contains(&SessionEffect::Definitions),
+            definitions: planner.digest_definitions(&sql, now),
+        });
+    }
+    let script = Script {
+        statements: u32::try_from(statements.len()).unwrap_or(u32::MAX),
+        is_transaction,
+        uses_main_login: previews.iter().any(|it| it.needs_main_login),
+        definitions: BindingDigest(digest_parts(statements.iter().map(|it| &it.definitions[..]))),
+    };
+
+    let decisions: Vec<&P::Decision> = previews.iter().map(|it| &*it.decision).collect();
+    let kinds: BTreeSet<_> =
+        decisions.iter().flat_map(|it| &it.facts.kinds).map(|it| it.as_str()).collect();
+    let request = RequestContent {
+        purpose: ApprovalPurpose::ProposeScript(script),
+        impact: planner.script_impact(&decisions),
+        terms,
+        rules: holds.rules.into_iter().collect(),
+        kinds: kinds.into_iter().collect(),
+        columns: distinct_columns(&decisions),
+        objects: decisions.iter().flat_map(|it| it.facts.changed_objects()).collect(),
+        approver_view,
+    };
+    Ok(ScriptPlan { script, statements, request, epoch: holds.epoch })
+}
+
+fn preview_statements<P: ScriptPlanner>(
+    planner: &mut P,
+    sql: &str,
+    now: Timestamp,
+) -> Result<Vec<StatementPreview<P::Decision>>, DiagnosticMessage> {
+    let texts = planner.split_script(sql).map_err(|reason| {
+        let hint = "send plain SQL, without the commands of a client such as psql";
+        DiagnosticMessage::error(
+            sqlstate::SYNTAX_ERROR,
+            format!("could not parse the script: {reason}"),
+            hint,
+        )
+    })?;
+    if texts.len() > STATEMENTS_MAX as usize {
+        let reason =
+            format!("the script has {} statements, and the limit is {STATEMENTS_MAX}", texts.len());
+        return Err(DiagnosticMessage::error(
+            sqlstate::TOO_LARGE,
+            reason,
+            "split it into several scripts",
+        ));
+    }
+
+    Ok(texts.iter().map(|text| planner.preview(text, now)).collect())
+}
+
+/// Removes a BEGIN and a COMMIT that enclose the whole script. The edge sends its own.
+fn remove_begin_and_commit<D: EngineDecision>(previews: &mut Vec<StatementPreview<D>>) {
+    let is_one_of = |preview: &StatementPreview<D>, commands: &[&str]| {
+        // Comments can come before the statement.
+        let sql = String::from_utf8_lossy(&preview.decision.text);
+        let last_line = sql.lines().last().unwrap_or_default().trim().to_ascii_uppercase();
+        preview.decision.facts.kinds.iter().eq([&StatementKind::Transaction])
+            && commands.contains(&last_line.as_str())
+    };
+
+    if let [first, .., last] = previews.as_slice()
+        && is_one_of(first, &PLAIN_BEGIN)
+        && is_one_of(last, &["COMMIT"])
+    {
+        previews.pop();
+        previews.remove(0);
+    }
+}
+
+fn check_statements<P: ScriptPlanner>(
+    planner: &P,
+    previews: &[StatementPreview<P::Decision>],
+    is_transaction: bool,
+    now: Timestamp,
+) -> Result<MergedHolds, DiagnosticMessage> {
+    let mut holds = MergedHolds::default();
+    let mut has_new_objects = false;
+
+    for (number, preview) in (1..).zip(previews) {
+        let refusal = |problem: &str, hint: &str| {
+            DiagnosticMessage::error(
+                sqlstate::REFUSED,
+                format!("statement {number} of the script {problem}"),
+                hint,
+            )
+        };
+        let decision = &preview.decision;
+        let policy = match has_new_objects && decision.is_denied() {
+            true => planner.decide_as_if_defined(decision, now),
+            false => Decision::clone(&decision.policy),
+        };
+
+        match &policy.verdict {
+            Verdict::Allow => {}
+            Verdict::Hold(terms) => holds.add(terms, &policy),
+            Verdict::Deny(denial) => {
+                return Err(refusal(
+                    &format!("would be refused: {}", denial.reason),
+                    &denial.next_step,
+                ));
+            }
+        }
+        if let Some((problem, hint)) = find_obstacle(preview, is_transaction) {
+            return Err(refusal(problem, hint));
+        }
+        has_new_objects |= is_ddl(&decision.facts);
+    }
+    Ok(holds)
+}
+
+fn is_ddl(facts: &StatementFacts) -> bool {
+    use StatementKind as K;
+    [K::Create, K::Alter, K::AlterNew, K::Drop].iter().any(|it| facts.kinds.contains(it))
+}
+
+/// Returns the problem and a hint if a script cannot contain a statement, although policy does not refuse it.
+fn find_obstacle<D: EngineDecision>(
+    preview: &StatementPreview<D>,
+    is_transaction: bool,
+) -> Option<(&'static str, &'static str)> {
+    use StatementKind as K;
+    let facts = &*preview.decision.facts;
+    let has = |kinds: &[K]| kinds.iter().any(|it| facts.kinds.contains(it));
+    let changes_names = facts.session.contains(&SessionEffect::Names)
+        && (!facts.settings.is_empty() || !(is_ddl(facts) || has(&[K::Maintenance])));
+
+    if has(&[K::Transaction]) || facts.settings.contains("autocommit") {
+        Some((
+            "controls the transaction",
+            "remove it; a script is one transaction, unless you request it with --no-transaction",
+        ))
+    } else if has(&[K::Cursor, K::Prepare, K::CopyIn, K::CopyOut]) {
+        Some((
+            "uses a cursor, a prepared statement or COPY",
+            "write it as plain SQL, or use `writ migrate`",
+        ))
+    } else if changes_names || has(&[K::SetRole, K::Discard]) {
+        Some((
+            "changes how later statements are read",
+            "remove it and qualify names with their schema, or use `writ migrate`",
+        ))
+    } else if facts.parameters > 0 && facts.ddl.code.is_empty() {
+        Some(("has parameters", "replace them with literal values"))
+    } else if preview.reads_masked && stores_what_it_reads(facts) {
+        Some((
+            "reads columns that are masked for you, and would change data based on the masked values",
+            "run it with `writ migrate`, whose sessions see the real values",
+        ))
+    } else if is_transaction && preview.needs_autocommit {
+        Some((
+            "cannot be part of a transaction",
+            "request the script with `writ approvals request --no-transaction`",
+        ))
+    } else {
+        None
+    }
+}
+
+/// Returns false for a view, which stores no data, and for ALTER, which works on the real values.
+fn stores_what_it_reads(facts: &StatementFacts) -> bool {
+    use StatementKind as K;
+    let only_alters = facts.kinds.iter().all(|it| matches!(it, K::Alter | K::AlterNew));
+    let writes = !facts.writes.is_empty() && !only_alters;
+
+    facts.kinds.iter().any(|it| it.is_modifying())
+        && (writes || facts.rows.retention != ValueRetention::No)
+}
+
+fn distinct_columns<D: EngineDecision>(decisions: &[&D]) -> Vec<TouchedColumn> {
+    let mut columns = Vec::new();
+    for column in decisions.iter().flat_map(|it| it.touched_columns.iter()) {
+        if !columns.contains(column) {
+            columns.push(column.clone());
+        }
+    }
+    columns
+}

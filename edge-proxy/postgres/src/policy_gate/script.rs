@@ -1,0 +1,91 @@
+//! Checks the statements of a script before it is approved.
+
+use writ_decision::hardening::needs_main_login;
+use writ_enforcement::script::{ScriptPlanner, StatementPreview};
+use writ_model::approval::impact::Impact;
+use writ_model::{Decision, OpaqueReason, StatementFacts, Timestamp};
+
+use super::{PolicyGate, StatementEvaluator};
+use crate::gate::approval_support::ApprovalSupport;
+use crate::gate::{Gate, PostgresDecision};
+
+/// Returns true for the statements that PostgreSQL refuses inside a transaction.
+fn needs_autocommit(sql: &str) -> bool {
+    let statements = writ_sql::normalize_statements(sql).unwrap_or_default();
+    let words = statements.first().map(|it| it.words.to_ascii_lowercase()).unwrap_or_default();
+    let words: Vec<&str> = words.split('\0').collect();
+
+    match words.as_slice() {
+        ["vacuum", ..]
+        | ["create" | "drop", "database" | "tablespace", ..]
+        | ["alter", "system", ..] => true,
+        ["refresh", ..] => false,
+        _ => words.contains(&"concurrently"),
+    }
+}
+
+impl StatementEvaluator {
+    fn reads_masked_columns(&self, facts: &StatementFacts) -> bool {
+        let Ok(masks) = &self.scope.masks else { return true };
+        facts.reads.iter().any(|read| {
+            let relation = self.catalog().relation_by_oid(read.oid);
+            relation.is_some_and(|relation| {
+                let masked = writ_sql::relation_masks(self.catalog(), masks, relation);
+                masked.keys().any(|column| read.columns.contains(column))
+            })
+        })
+    }
+}
+
+impl ScriptPlanner for PolicyGate {
+    type Decision = PostgresDecision;
+
+    fn refresh_definitions(&mut self, now: Timestamp) -> Result<(), String> {
+        self.refresh(now)
+    }
+
+    fn split_script(&self, sql: &str) -> Result<Vec<String>, String> {
+        let statements = writ_sql::normalize_statements(sql)?.into_iter();
+        Ok(statements.map(|it| sql.get(it.range).unwrap_or_default().trim().to_owned()).collect())
+    }
+
+    fn preview(&mut self, sql: &str, now: Timestamp) -> StatementPreview<PostgresDecision> {
+        let decision = self.decide(sql.as_bytes(), now);
+        StatementPreview {
+            needs_main_login: needs_main_login(&decision.facts),
+            needs_autocommit: needs_autocommit(sql),
+            reads_masked: self.evaluator.reads_masked_columns(&decision.facts),
+            decision,
+        }
+    }
+
+    fn decide_as_if_defined(&self, decision: &PostgresDecision, now: Timestamp) -> Decision {
+        let is_new = |function: &str| {
+            let name = function.rsplit('.').next().unwrap_or(function);
+            self.catalog().functions_named(name).next().is_none()
+        };
+        let mut facts = StatementFacts::clone(&decision.facts);
+        facts.opaque.retain(|reason| match reason {
+            OpaqueReason::UnknownRelation(_) | OpaqueReason::UnknownColumn(_) => false,
+            OpaqueReason::UntrustedFunction(function) => !is_new(function),
+            _ => true,
+        });
+        if facts.opaque.len() == decision.facts.opaque.len() {
+            return Decision::clone(&decision.policy);
+        }
+
+        let StatementEvaluator { state, authorization, .. } = &self.evaluator;
+        let subject = state.policy_inputs().subject(authorization.actor());
+        let used = self.evaluator.sensitive_columns().used_by_statement(&facts);
+        state.policies.decide(&subject, &authorization.request_context(now), &facts, &used)
+    }
+
+    fn digest_definitions(&mut self, sql: &str, now: Timestamp) -> [u8; 32] {
+        let decision = self.decide(sql.as_bytes(), now);
+        self.dependency_digest(&[&decision]).0
+    }
+
+    fn script_impact(&self, decisions: &[&PostgresDecision]) -> Option<Impact> {
+        self.impact(decisions)
+    }
+}

@@ -1,0 +1,222 @@
+//! Scripts: the edge checks several statements, requests one approval for them, and later runs them itself (C4).
+//!
+//! `writ approvals` sends a script on its own connection, and the console through the control plane. In both cases the
+//! caller sends the SQL again to start it, and the control plane compares that with the approved request.
+
+mod run;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use tokio::net::TcpStream;
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+use tokio_util::sync::CancellationToken;
+use writ_audit::{RecordedDelegation, SessionProfile};
+use writ_enforcement::script::ScriptPlan;
+use writ_enforcement::{ApprovalPurpose, ApprovalSubmission, RequestContent};
+use writ_model::approval::GrantBinding;
+use writ_model::approval::script::{SCRIPT_APPLICATION_NAME, Script};
+use writ_model::{BasisDigest, Epoch, SessionChannel, SessionId, sqlstate};
+use writ_proto::v1::{self, query_update::Update};
+
+use self::run::ScriptRunner;
+use crate::accept::script_client::TokenCaller;
+use crate::control_plane::approvals::ApprovalRequester;
+use crate::database::registry::DatabaseHandle;
+use crate::local_client::LocalConnector;
+use crate::local_client::caller_gate::CallerGate;
+use crate::local_client::collector::to_wire_error;
+use crate::local_client::results::StatementError;
+use crate::login::delegation::describe_client_for_policy;
+
+/// One request for a script, or one run of it.
+pub(crate) struct ScriptJob {
+    pub(crate) connector: LocalConnector,
+    pub(crate) caller: TokenCaller,
+    pub(crate) is_from_console: bool,
+    /// Receives the progress, and at last the outcome.
+    pub(crate) updates: UnboundedSender<Update>,
+    /// Cancelled when the caller no longer wants the script to run.
+    pub(crate) stop: CancellationToken,
+}
+
+/// Serves a connection to the PostgreSQL port until it closes.
+pub(crate) async fn serve_session_or_script(
+    connector: Arc<LocalConnector>,
+    tcp: TcpStream,
+    address: SocketAddr,
+) {
+    let Some(handshake) = Arc::clone(&connector.acceptor).serve_connection(tcp, address).await
+    else {
+        return;
+    };
+
+    // Boxed, so that ordinary sessions do not reserve the memory.
+    let serve = Box::pin(async move {
+        let Some((connection, caller, script)) = connector.acceptor.accept_script(*handshake).await
+        else {
+            return;
+        };
+        let (updates, outgoing) = unbounded_channel();
+        let stop = CancellationToken::new();
+        let connector = LocalConnector::clone(&connector);
+        let job =
+            ScriptJob { connector, caller, is_from_console: false, updates, stop: stop.clone() };
+
+        let send = async {
+            let _disconnected = connection.send_updates(outgoing).await;
+            stop.cancel();
+        };
+        tokio::join!(job.serve(script), send);
+    });
+    serve.await;
+}
+
+fn refusal(message: String, hint: &str) -> StatementError {
+    StatementError::rejected(sqlstate::REFUSED.0, message, hint.to_owned())
+}
+
+impl ScriptJob {
+    /// Requests the script's approval, or runs it if it names one.
+    pub(crate) async fn serve(self, script: v1::QueryScript) {
+        let last =
+            self.request_or_run(script).await.unwrap_or_else(|it| Update::Error(to_wire_error(it)));
+        self.send(last);
+    }
+
+    fn send(&self, update: Update) {
+        // Sending fails only if the caller has gone.
+        let _ = self.updates.send(update);
+    }
+
+    fn channel(&self, uses_main_login: bool) -> SessionChannel {
+        SessionChannel::Script { is_from_console: self.is_from_console, uses_main_login }
+    }
+
+    async fn request_or_run(&self, script: v1::QueryScript) -> Result<Update, StatementError> {
+        let v1::QueryScript { sql, is_transaction, approval } = script;
+        let login = &self.connector.acceptor.login;
+        let database = self.connector.ready_database(&self.caller.database).await?;
+        let (gate, plan) = self.plan(&database, sql, is_transaction).await?;
+
+        let ScriptPlan { script, statements, mut request, epoch } = plan;
+        if !approval.is_empty() {
+            let id = approval
+                .parse()
+                .map_err(|_| refusal("the approval's id is not valid".to_owned(), ""))?;
+            request.purpose = ApprovalPurpose::StartScript(id, script);
+        }
+        let session = (login.new_session_id)();
+        let profile = self.session_profile(&database, session.clone());
+        let mut submission = build_submission(&profile, script, epoch, request);
+        let requester = ApprovalRequester::for_request(
+            &mut submission,
+            &profile,
+            database.database(),
+            gate.catalog(),
+        );
+
+        let approvals = &login.services.approvals;
+        if approval.is_empty() {
+            let id = approvals
+                .propose_script(&submission, &requester)
+                .await
+                .map_err(|it| refusal(it, ""))?;
+            return Ok(Update::Requested(id.to_string()));
+        }
+
+        let grant = approvals.start_script(submission, requester).await.map_err(|reason| {
+            refusal(
+                format!("the script was not started: {reason}"),
+                "`writ approvals show` has its state",
+            )
+        })?;
+        let runner = ScriptRunner::new(self, database, gate, script, statements);
+        runner.run(grant, session).await.map(Update::Result)
+    }
+
+    /// Checks the script against the current definitions.
+    async fn plan(
+        &self,
+        database: &Arc<DatabaseHandle>,
+        sql: String,
+        is_transaction: bool,
+    ) -> Result<(CallerGate, ScriptPlan), StatementError> {
+        let TokenCaller { verified, address, .. } = &self.caller;
+        if verified.delegation().is_some_and(|it| it.deployment.is_some()) {
+            return Err(refusal(
+                "a deployment cannot request a script".to_owned(),
+                "send its statements directly",
+            ));
+        }
+
+        let identity = (verified.principal(), verified.authentication(), verified.delegation());
+        let client = describe_client_for_policy(
+            identity,
+            (*address, self.channel(false)),
+            SCRIPT_APPLICATION_NAME,
+        );
+        let now = (self.connector.acceptor.login.services.clock)();
+        let mut gate = CallerGate::connect(Arc::clone(database), client, now)?;
+
+        self.read_current_definitions(database, &mut gate).await?;
+        gate.read_session_names(database).await?;
+
+        let planned = tokio::task::spawn_blocking(move || {
+            let plan = gate.plan_script(&sql, is_transaction, now)?;
+            Ok((gate, plan))
+        });
+        planned.await.map_err(|_| StatementError::unavailable("the edge is shutting down"))?
+    }
+
+    async fn read_current_definitions(
+        &self,
+        database: &DatabaseHandle,
+        gate: &mut CallerGate,
+    ) -> Result<(), StatementError> {
+        if !database.refresh().await {
+            return Err(StatementError::unavailable("the database's catalog could not be read"));
+        }
+        gate.refresh_definitions((self.connector.acceptor.login.services.clock)())
+    }
+
+    fn session_profile(&self, database: &DatabaseHandle, session: SessionId) -> SessionProfile {
+        let verified = &self.caller.verified;
+        let delegation = verified.delegation().map(|it| RecordedDelegation {
+            id: it.id.clone(),
+            purpose: it.purpose.clone(),
+            channel: self.channel(false).as_str().to_owned(),
+        });
+
+        SessionProfile {
+            session,
+            principal: verified.principal().clone(),
+            on_behalf_of: verified.actor().chain_ids().cloned().collect(),
+            client_address: self.caller.address.to_string(),
+            application_name: SCRIPT_APPLICATION_NAME.to_owned(),
+            database: database.database().name.clone(),
+            environment: database.database().environment.clone(),
+            database_role: String::new(),
+            delegation,
+        }
+    }
+}
+
+fn build_submission(
+    profile: &SessionProfile,
+    script: Script,
+    epoch: Epoch,
+    content: RequestContent,
+) -> ApprovalSubmission {
+    let binding = GrantBinding {
+        principal: profile.principal.clone(),
+        session: profile.session.clone(),
+        database: profile.database.clone(),
+        role: String::new(),
+        search_path: Vec::new(),
+        statement: content.approver_view.statement.clone().into_bytes(),
+        bind: Vec::new(),
+        basis: BasisDigest(script.definitions.0),
+    };
+    ApprovalSubmission::new(0, format!("{}/script", profile.session), binding, epoch, content)
+}

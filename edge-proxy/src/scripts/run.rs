@@ -1,0 +1,268 @@
+//! Runs an approved script in a new session, one statement at a time.
+//!
+//! The session decides, masks and records each statement as any other session does.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use prost::Message;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use writ_enforcement::script::PlannedStatement;
+use writ_model::approval::script::{SCRIPT_APPLICATION_NAME, Script, ScriptProgress, ScriptStatus};
+use writ_model::{ApprovalId, SessionId, sqlstate};
+use writ_proto::v1::{self, query_update::Update};
+
+use super::{ScriptJob, refusal};
+use crate::accept::mysql::session_start::LocalLogin;
+use crate::control_plane::approvals::scripts::ScriptGrant;
+use crate::database::registry::DatabaseHandle;
+use crate::local_client::LocalClient;
+use crate::local_client::caller_gate::CallerGate;
+use crate::local_client::collector::{ResultCollector, ResultLimits};
+use crate::local_client::results::{FailureKind, StatementError};
+use crate::login::delegation::ClientOrigin;
+
+/// The interval at which a cancel request is repeated. One that arrives too early has no effect.
+const CANCEL_RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// The size of all results that a script shows, in bytes. Later statements show no rows.
+const RESULT_BYTES_MAX: usize = 2 << 20;
+
+/// The state of a script's run.
+pub(super) struct ScriptRunner<'a> {
+    job: &'a ScriptJob,
+    database: Arc<DatabaseHandle>,
+    gate: CallerGate,
+    script: Script,
+    statements: Vec<PlannedStatement>,
+    /// The number of statements that are known to have committed.
+    committed: u32,
+    /// True while the last SQL that was sent may have committed something.
+    may_have_committed: bool,
+    result_bytes: usize,
+}
+
+/// Runs one statement, and cancels it once `stop` is cancelled.
+async fn run_statement(
+    client: &mut LocalClient,
+    sql: &str,
+    stop: &CancellationToken,
+) -> Result<v1::QueryResult, StatementError> {
+    let mut collector = ResultCollector::new(ResultLimits::SCRIPT, watch::Sender::default());
+    let cancel = client.cancel_handle();
+    let cancelling = async {
+        stop.cancelled().await;
+        loop {
+            cancel();
+            tokio::time::sleep(CANCEL_RETRY_INTERVAL).await;
+        }
+    };
+
+    let command = tokio::select! {
+        outcome = client.run(sql, 0, &mut collector) => outcome?,
+        never = cancelling => never,
+    };
+    Ok(v1::QueryResult { command, ..collector.result })
+}
+
+fn check_not_stopped(stop: &CancellationToken) -> Result<(), StatementError> {
+    if !stop.is_cancelled() {
+        return Ok(());
+    }
+    Err(StatementError::rejected(
+        sqlstate::CANCELLED.0,
+        "the script was stopped".to_owned(),
+        String::new(),
+    ))
+}
+
+impl<'a> ScriptRunner<'a> {
+    pub(super) fn new(
+        job: &'a ScriptJob,
+        database: Arc<DatabaseHandle>,
+        gate: CallerGate,
+        script: Script,
+        statements: Vec<PlannedStatement>,
+    ) -> Self {
+        Self {
+            job,
+            database,
+            gate,
+            script,
+            statements,
+            committed: 0,
+            may_have_committed: false,
+            result_bytes: 0,
+        }
+    }
+
+    /// Runs the script, and reports its outcome to the control plane.
+    pub(super) async fn run(
+        mut self,
+        mut grant: ScriptGrant,
+        session: SessionId,
+    ) -> Result<v1::QueryResult, StatementError> {
+        let job = self.job;
+        let id = grant.id.clone();
+        let mut revocation = None;
+        let watch_approval = async {
+            revocation = Some(grant.wait_until_ended().await);
+            job.stop.cancel();
+            std::future::pending().await
+        };
+        let outcome = tokio::select! {
+            outcome = self.run_in_new_session(&id, session) => outcome,
+            never = watch_approval => never,
+        };
+
+        let is_lost = |it: &StatementError| {
+            it.kind == FailureKind::Lost || it.sqlstate == sqlstate::OUTCOME_UNKNOWN.0
+        };
+        let status = match &outcome {
+            Ok(()) => ScriptStatus::Succeeded,
+            Err(error) if self.may_have_committed && is_lost(error) => ScriptStatus::Unknown,
+            Err(_) => ScriptStatus::Failed,
+        };
+        let progress = ScriptProgress { status, committed: self.committed };
+        job.connector.acceptor.login.services.approvals.finish_script(grant, progress).await;
+
+        let summary = self.script.describe_progress(progress);
+        let Err(error) = outcome else {
+            return Ok(v1::QueryResult { command: summary, ..v1::QueryResult::default() });
+        };
+        Err(StatementError {
+            kind: if status == ScriptStatus::Unknown {
+                FailureKind::Lost
+            } else {
+                FailureKind::Rejected
+            },
+            message: revocation
+                .map_or(error.message, |it| format!("the script's approval has ended: {it}")),
+            hint: summary,
+            ..error
+        })
+    }
+
+    async fn run_in_new_session(
+        &mut self,
+        id: &ApprovalId,
+        session: SessionId,
+    ) -> Result<(), StatementError> {
+        let ScriptJob { connector, caller, stop, .. } = self.job;
+        self.job.send(Update::Session(session.to_string()));
+
+        let channel = self.job.channel(self.script.uses_main_login);
+        let login = LocalLogin {
+            user: caller.verified.principal().name().to_owned(),
+            token: caller.token.clone(),
+            application: SCRIPT_APPLICATION_NAME,
+            origin: ClientOrigin {
+                address: caller.address,
+                is_tls: caller.is_tls,
+                channel,
+                session,
+                script: Some(id.clone()),
+            },
+            rows_max: None,
+            masked_columns: None,
+        };
+        let mut client = connector.connect(&caller.database, login, &[]).await?;
+        if !self.script.is_transaction {
+            return self.run_without_transaction(&mut client, id).await;
+        }
+
+        run_statement(&mut client, "BEGIN", stop).await?;
+        let outcome = self.run_and_commit(&mut client).await;
+        if outcome.is_err() && client.is_usable() {
+            // If this fails, the end of the session rolls the transaction back.
+            let _failed = run_statement(&mut client, "ROLLBACK", &CancellationToken::new()).await;
+        }
+        outcome
+    }
+
+    async fn run_and_commit(&mut self, client: &mut LocalClient) -> Result<(), StatementError> {
+        let all = 0..self.statements.len();
+        for index in all.clone() {
+            self.run_step(client, index).await?;
+        }
+
+        // The edge's catalog lacks the script's own DDL, so it shows only what others have changed meanwhile.
+        self.check_definitions(all).await?;
+        check_not_stopped(&self.job.stop)?;
+
+        self.may_have_committed = true;
+        run_statement(client, "COMMIT", &CancellationToken::new()).await?;
+        self.committed = self.script.statements;
+        Ok(())
+    }
+
+    async fn run_without_transaction(
+        &mut self,
+        client: &mut LocalClient,
+        id: &ApprovalId,
+    ) -> Result<(), StatementError> {
+        let approvals = &self.job.connector.acceptor.login.services.approvals;
+        let first_ddl = self.statements.iter().position(|it| it.is_ddl).unwrap_or(usize::MAX);
+
+        for index in 0..self.statements.len() {
+            // If this edge stops, the request must say which statement was running.
+            let progress =
+                ScriptProgress { status: ScriptStatus::Running, committed: self.committed };
+            if index > 0 && !approvals.report_script_progress(id, progress).await {
+                return Err(StatementError::unavailable(
+                    "the control plane did not record the script's progress",
+                ));
+            }
+            if index > 0 && index <= first_ddl {
+                self.check_definitions(index..index + 1).await?;
+            }
+
+            self.may_have_committed = true;
+            self.run_step(client, index).await?;
+            self.may_have_committed = false;
+            self.committed += 1;
+        }
+        Ok(())
+    }
+
+    /// Runs one statement of the script, and sends its result.
+    async fn run_step(
+        &mut self,
+        client: &mut LocalClient,
+        index: usize,
+    ) -> Result<(), StatementError> {
+        check_not_stopped(&self.job.stop)?;
+        let sql = self.statements.get(index).map(|it| it.sql.clone()).unwrap_or_default();
+        let number = u32::try_from(index + 1).unwrap_or(u32::MAX);
+
+        let mut result = run_statement(client, &sql, &self.job.stop).await.map_err(|error| {
+            StatementError { message: format!("statement {number}: {}", error.message), ..error }
+        })?;
+
+        self.result_bytes += result.encoded_len();
+        if self.result_bytes > RESULT_BYTES_MAX {
+            result = v1::QueryResult {
+                command: result.command,
+                has_more_rows: !result.rows.is_empty(),
+                ..Default::default()
+            };
+        }
+        self.job.send(Update::Step(v1::ScriptStep { number, sql, result: Some(result) }));
+        Ok(())
+    }
+
+    /// Fails if the objects of these statements have changed since the script was started (C4).
+    async fn check_definitions(
+        &mut self,
+        indexes: std::ops::Range<usize>,
+    ) -> Result<(), StatementError> {
+        self.job.read_current_definitions(&self.database, &mut self.gate).await?;
+        let now = (self.job.connector.acceptor.login.services.clock)();
+
+        let mut statements = self.statements.get(indexes).unwrap_or_default().iter();
+        if statements.all(|it| self.gate.digest_definitions(&it.sql, now) == it.definitions) {
+            return Ok(());
+        }
+        Err(refusal("objects that the script uses were changed while it ran".to_owned(), ""))
+    }
+}
