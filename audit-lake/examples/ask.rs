@@ -2,7 +2,7 @@
 //! each. Records that are not yet in the derived tables are derived first.
 //!
 //! Usage: `ask DIR [--times N] [--sql FILE]`. With `--sql`, the file's statements replace the
-//! questions. `loadtest/lake` runs this after `generate`.
+//! questions. `loadtest/run lake` runs this after `generate`.
 //!
 //! For comparison with another engine, it writes the queries and table definitions (`asked.json`)
 //! and a copy of the small tables to `DIR`.

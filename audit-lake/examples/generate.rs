@@ -2,7 +2,7 @@
 //! ingest rate, the number of files and the time to reopen the lake.
 //!
 //! Usage: `generate DIR [--statements N] [--sources N] [--batch N] [--text BYTES] [--faster N]
-//! [--waiting N] [--derive 0] [--disclosed N]`. Run by `loadtest/lake` and `loadtest/disclosures`.
+//! [--waiting N] [--derive 0] [--disclosed N]`. Run by `loadtest/run lake` and `loadtest/run disclosures`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -22,7 +22,7 @@ pub(crate) enum StreamingMode {
     CopyIn,
 }
 
-/// The target table of `COPY FROM`, which `loadtest/run` creates.
+/// The target table of `COPY FROM`, which `loadtest/run throughput` creates.
 const COPY_TABLE: &str = "loadtest_rows";
 
 /// How many bytes are read from psql at a time.

@@ -1,6 +1,6 @@
 //! A fault injection test. Three control plane nodes run under load while they are killed, paused,
 //! copied and partitioned. Afterwards, the log must contain every acknowledged write. Run by
-//! `loadtest/faults`.
+//! `loadtest/run faults`.
 
 use std::collections::BTreeMap;
 use std::error::Error;

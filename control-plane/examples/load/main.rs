@@ -1,5 +1,5 @@
 //! Measures the command throughput, CPU cost and startup time of a control plane with a large
-//! state. Run by `loadtest/control-plane`.
+//! state. Run by `loadtest/run control-plane`.
 
 use std::error::Error;
 use std::io::{BufRead, BufReader};

@@ -1,4 +1,4 @@
-//! Measures the classifier on the labelled columns that `loadtest/classify` writes.
+//! Measures the classifier on the labelled columns that `loadtest/run classify` writes.
 //!
 //! Usage: `measure DIRECTORY [--misses]`. DIRECTORY contains `columns.jsonl` and `texts.jsonl`. The
 //! result is printed as Markdown.

@@ -3,7 +3,7 @@
 //! masking rewrite.
 //!
 //! The optional argument is the name of one statement to measure, or a directory such as
-//! `loadtest/analysis` creates. In a directory, each `*.sql` file is one input, and `columns.tsv`
+//! `loadtest/run analysis` creates. In a directory, each `*.sql` file is one input, and `columns.tsv`
 //! lists the catalog with one table and column per line.
 
 use std::collections::BTreeMap;

@@ -1,6 +1,6 @@
 //! Measures one control plane node with thousands of simulated edges and some real ones: memory
 //! use, the latency of changes and revocations, and the time to reconnect after a crash. Run by
-//! `loadtest/fleet`.
+//! `loadtest/run fleet`.
 
 mod admin;
 mod edge;

@@ -1,4 +1,4 @@
-"""Runs a few queries on a lake alone and on 1, 2 and 4 workers, and prints what each process has spent. See loadtest/lake-workers."""
+"""Runs a few queries on a lake alone and on 1, 2 and 4 workers, and prints what each process has spent. See loadtest/run lake-workers."""
 
 import contextlib
 import pathlib

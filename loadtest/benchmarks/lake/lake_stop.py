@@ -1,4 +1,4 @@
-"""The client of loadtest/lake-stop. Runs CPU-heavy queries, cancels them, and measures how long the lake's SQL processes stay busy."""
+"""The client of loadtest/run lake-stop. Runs CPU-heavy queries, cancels them, and measures how long the lake's SQL processes stay busy."""
 import argparse
 import contextlib
 import os

@@ -1,4 +1,4 @@
-"""The driver of loadtest/failover. Usage: failover.py WRIT-BINARY MEASURED-BINARY KILLS. The measured binary does not need the lake."""
+"""The driver of loadtest/run failover. Usage: failover.py WRIT-BINARY MEASURED-BINARY KILLS. The measured binary does not need the lake."""
 
 import glob
 import math

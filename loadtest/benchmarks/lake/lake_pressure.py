@@ -1,4 +1,4 @@
-"""The three clients of loadtest/lake-pressure: one sends long statements, one runs worst-case queries, and one measures ingest delay."""
+"""The three clients of loadtest/run lake-pressure: one sends long statements, one runs worst-case queries, and one measures ingest delay."""
 import collections
 import itertools
 import os

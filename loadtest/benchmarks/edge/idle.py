@@ -1,4 +1,4 @@
-"""The client of loadtest/idle. Connects many clients, runs one query on each, and reports the server's memory per client."""
+"""The client of loadtest/run idle. Connects many clients, runs one query on each, and reports the server's memory per client."""
 
 import sys
 import time

@@ -1,4 +1,4 @@
-"""The client of loadtest/connects. Opens one connection per query: without TLS, with a full handshake, and with session resumption.
+"""The client of loadtest/run connects. Opens one connection per query: without TLS, with a full handshake, and with session resumption.
 
 Arguments: DATABASE SECONDS ROUNDS, then NAME PID PORT USER PASSWORD for each server. The servers are measured in alternating rounds,
 and the last is compared with the first. Prints Markdown.
