@@ -121,7 +121,7 @@ def connecting(page, site):
         assert "***@" in dana.output(f"psql postgres://dana:{password}@127.0.0.1:{site.block + 10}/shop", query)
     page.run(dana, "cp ")
     assert "***@" in dana.output(page.take("PGPASSWORD")[0] + "\n" + page.take("sslrootcert", {"7401": site.block + 1})[0], query)
-    dana.write("migration.sql", "ALTER TABLE products ADD COLUMN weight int;\n")
+    dana.write("cleanup.sql", "ALTER TABLE products ADD COLUMN weight int;\n")
     with held(dana, *page.take("approvals request"), ["ALTER TABLE"]) as request:
         site("dora").output(f"writ approvals approve {request}")
 
