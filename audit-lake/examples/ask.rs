@@ -58,7 +58,8 @@ async fn time_query(
     sql: &str,
     times: u32,
 ) -> Result<(Duration, Vec<RecordBatch>), Error> {
-    let (mut best, mut rows) = (Duration::MAX, Vec::new());
+    let mut best = Duration::MAX;
+    let mut rows = Vec::new();
     reset_peak_memory();
     for _ in 0..times {
         let begin = Instant::now();
@@ -72,7 +73,8 @@ async fn time_query(
 async fn main() -> Result<(), Error> {
     let mut arguments = std::env::args().skip(1);
     let directory = std::path::PathBuf::from(arguments.next().ok_or("name a directory")?);
-    let (mut times, mut own) = (2, None);
+    let mut times = 2;
+    let mut own = None;
     while let Some(option) = arguments.next() {
         match (option.as_str(), arguments.next()) {
             ("--times", Some(said)) => times = said.parse()?,
@@ -103,7 +105,8 @@ async fn main() -> Result<(), Error> {
         begin.elapsed()
     );
     println!("{:>2}  {:<18} {:>10} {:>8} {:>12}", "", "question", "time", "rows", "memory");
-    let (mut logarithms, mut asked) = (0.0, Vec::new());
+    let mut logarithms = 0.0;
+    let mut asked = Vec::new();
     for (place, question) in QUESTIONS.iter().enumerate() {
         let said = |parameter: &QuestionParameter| {
             let known = SAID.iter().find(|(name, _)| *name == parameter.name);
@@ -114,7 +117,8 @@ async fn main() -> Result<(), Error> {
         let sql = question.render_sql(&values)?;
         let (best, rows) = time_query(&lake, &sql, times).await?;
         let rows: usize = rows.iter().map(RecordBatch::num_rows).sum();
-        let (name, seconds) = (question.name, best.as_secs_f64());
+        let name = question.name;
+        let seconds = best.as_secs_f64();
         asked.push(
             serde_json::json!({ "name": name, "sql": sql, "seconds": seconds, "rows": rows }),
         );

@@ -112,7 +112,8 @@ struct Source {
 impl Source {
     fn chain_record(&mut self, at: u64, body: RecordBody) -> Result<ChainedRecord, Error> {
         let at = Timestamp(i64::try_from(at)?);
-        let (source, seq) = (self.name.clone(), self.chain.seq + 1);
+        let source = self.name.clone();
+        let seq = self.chain.seq + 1;
         let bytes = Record { source, seq, at, body }.to_detachable_bytes(rand::random());
         let (seq, chain) = self.chain.append(&bytes);
         Ok(ChainedRecord { seq, bytes, chain })
@@ -173,8 +174,10 @@ fn control_events(control: &mut Source, end: u64) -> Result<Vec<ChainedRecord>, 
         events.push((BEGIN_US, "principal_added", payload));
     }
     for n in (0..end).step_by(usize::try_from(APPROVAL)?) {
-        let (at, any) = (BEGIN_US + n * STEP_US, pseudo_random(n));
-        let (asks, votes) = (any % PEOPLE, (any / PEOPLE) % PEOPLE);
+        let at = BEGIN_US + n * STEP_US;
+        let any = pseudo_random(n);
+        let asks = any % PEOPLE;
+        let votes = (any / PEOPLE) % PEOPLE;
         let request = format!(
             r#"{{"id":"apr-{n}","request":{{"principal":"user:u{asks}","database":"shop","environment":"prod",
             "statement_text":"DELETE FROM t{} WHERE id < {n}","reason":"many rows"}}}}"#,
@@ -187,7 +190,9 @@ fn control_events(control: &mut Source, end: u64) -> Result<Vec<ChainedRecord>, 
         events.push((at + 30_000_000, "approval_granted", format!(r#"{{"id":"apr-{n}"}}"#)));
     }
     let framed = (1..).zip(events).map(|(event_seq, (at, kind, payload))| {
-        let (kind, actor, hash) = (kind.to_owned(), "user:u0".to_owned(), [7; 32]);
+        let kind = kind.to_owned();
+        let actor = "user:u0".to_owned();
+        let hash = [7; 32];
         control.chain_record(
             at,
             RecordBody::ControlEvent(ControlEvent { event_seq, kind, actor, payload, hash }),
@@ -318,7 +323,8 @@ async fn fill_lake(ingest: &IngestHandle, wanted: &Wanted) -> Result<(), Error> 
     for framed in control_events(&mut control, wanted.statements)?.chunks(1_000) {
         ingest.append(&control.name, framed.to_vec()).await?;
     }
-    let (mut next, mut waiting) = (0, std::collections::VecDeque::new());
+    let mut next = 0;
+    let mut waiting = std::collections::VecDeque::new();
     while next < wanted.statements {
         for source in &mut sources {
             let mut framed = Vec::new();
@@ -345,7 +351,8 @@ async fn fill_lake(ingest: &IngestHandle, wanted: &Wanted) -> Result<(), Error> 
 
 /// Returns the number and total size of the files below `directory`.
 fn directory_usage(directory: &Path) -> std::io::Result<(u64, u64)> {
-    let (mut files, mut bytes) = (0, 0);
+    let mut files = 0;
+    let mut bytes = 0;
     for entry in std::fs::read_dir(directory)? {
         let entry = entry?;
         let (more, their_bytes) = if entry.path().is_dir() {
@@ -388,8 +395,8 @@ fn now() -> Timestamp {
 #[tokio::main]
 async fn main() -> Result<(), Error> {
     let wanted = Wanted::from_args(std::env::args().skip(1))?;
-    let (tables, key) =
-        (wanted.directory.join("tables"), wanted.directory.join("keys/checkpoint.key"));
+    let tables = wanted.directory.join("tables");
+    let key = wanted.directory.join("keys/checkpoint.key");
     let mut config = StorageConfig::new(tables, key);
     config.intervals.checkpoint /= wanted.speedup;
     config.replaced_file_ttl /= wanted.speedup;
@@ -400,7 +407,8 @@ async fn main() -> Result<(), Error> {
     let begin = Instant::now();
     let lake = Lake::open(&config, Arc::new(now)).await?;
     if wanted.statements == 0 {
-        let (took, status) = (begin.elapsed(), lake.status());
+        let took = begin.elapsed();
+        let status = lake.status();
         println!(
             "opened in {took:.1?} and {}: {} records in {} files, {} files in all",
             peak_memory(),
@@ -412,7 +420,8 @@ async fn main() -> Result<(), Error> {
     }
     fill_lake(&lake.ingest(), &wanted).await?;
     // This thread has made the records, which is the edges' work.
-    let (took, own) = (begin.elapsed(), cpu_seconds("self")? - cpu_seconds("thread-self")?);
+    let took = begin.elapsed();
+    let own = cpu_seconds("self")? - cpu_seconds("thread-self")?;
     let status = lake.status();
     lake.close().await?;
     let records = status.records as f64;

@@ -147,7 +147,8 @@ async fn start_services(config: LakeConfig, ports: LakePorts) -> Result<RunningL
         &config.data_dir,
         &tables,
     )?;
-    let (clock, rule) = (Arc::clone(&ports.clock), lake.retention().to_recorded_rule());
+    let clock = Arc::clone(&ports.clock);
+    let rule = lake.retention().to_recorded_rule();
     let chain_end_file = OwnChainEndFile::read(&config.data_dir.join(KEYS_DIRECTORY));
     let recorder = LakeRecorder::new(lake.ingest(), (&config.name, &chain_end_file), clock, rule);
     let begun = recorder.record_startup().await;
@@ -204,8 +205,10 @@ impl LakeConfig {
     pub fn storage_config(&self) -> StorageConfig {
         let directory = self.data_dir.join(TABLES_DIRECTORY);
         let key_file = self.data_dir.join(CHECKPOINT_KEY_FILE);
-        let (intervals, retention) = (self.intervals, self.retention.clone());
-        let (bucket, witnesses) = (self.bucket.clone(), self.witnesses.clone());
+        let intervals = self.intervals;
+        let retention = self.retention.clone();
+        let bucket = self.bucket.clone();
+        let witnesses = self.witnesses.clone();
         StorageConfig {
             name: self.name.clone(),
             derive_delay: self.derive_delay,
@@ -304,7 +307,9 @@ impl RunningLake {
             self.lake.as_ref().and_then(Lake::mirror),
         ));
         let connector = Arc::new(connector);
-        let (tls, stop, usage) = (sql_tls_seen, self.stop.clone(), Arc::clone(&self.usage));
+        let tls = sql_tls_seen;
+        let stop = self.stop.clone();
+        let usage = Arc::clone(&self.usage);
         let ports =
             PgPorts { connector, authenticator, recorder, clock, tls, revocations, stop, usage };
         self.tasks.spawn(writ_lake_pg_server::serve(sql_listener, ports));
@@ -317,8 +322,9 @@ impl RunningLake {
         lake: Arc<LakeState>,
         workers: watch::Receiver<WorkerPoolConfig>,
     ) {
-        let (config, counted, usage) =
-            (self.follower.config.clone(), Arc::clone(&lake), Arc::clone(&self.usage));
+        let config = self.follower.config.clone();
+        let counted = Arc::clone(&lake);
+        let usage = Arc::clone(&self.usage);
         let not_ready = move || {
             let unconfigured =
                 (config.borrow().epoch.0 == 0).then_some("no configuration yet: nobody can log in");

@@ -184,7 +184,8 @@ impl Eraser {
                     && detachable::strip_detachable_section(bytes).is_some()
                 {
                     self.counts.erasable += 1;
-                    (self.first_derived, self.first_received_at) = (Some(0), Some(0));
+                    self.first_derived = Some(0);
+                    self.first_received_at = Some(0);
                 }
             }
         }
@@ -203,7 +204,8 @@ impl Eraser {
             .map(|it| it.file.first)
             .filter(|it| Some(*it) != oldest)
             .unwrap_or(0);
-        let (bucket, indexes) = (self.bucket.clone(), self.indexes.clone());
+        let bucket = self.bucket.clone();
+        let indexes = self.indexes.clone();
         let since_ms = self
             .first_received_at
             .map(|at| u64::try_from(at / 1_000).unwrap_or(0).saturating_sub(CLOCK_SKEW_MS_MAX));
@@ -220,9 +222,11 @@ impl Eraser {
         let Self { storage, filter, now, files, first_derived, counts, .. } = self;
         let LockedStorage { directory, key, mirror, publisher, opened, checkpoint, lock: _lock } =
             storage;
-        let (mut table, position) = (opened.table, opened.position);
+        let mut table = opened.table;
+        let position = opened.position;
         let Some(first_derived) = first_derived else { return Ok(()) };
-        let (lake, records) = (table.id().to_owned(), position.frontier.size());
+        let lake = table.id().to_owned();
+        let records = position.frontier.size();
         let erasure = ErasureOrder {
             lake,
             records,

@@ -228,7 +228,8 @@ impl IngestService for IngestHandler {
         let shipper = IngestPeer::from_request(&request, &self.config)?;
         let (pending, waiting) = mpsc::channel(BATCHES_IN_FLIGHT_MAX);
         let (acks, replies) = mpsc::channel(BATCHES_IN_FLIGHT_MAX);
-        let (ingest, stop) = (self.ingest.clone(), self.stop.clone());
+        let ingest = self.ingest.clone();
+        let stop = self.stop.clone();
         self.tasks.spawn(receive_and_submit_batches(
             ingest,
             shipper,
@@ -303,7 +304,8 @@ async fn accept_connections(
         };
         let mut renewed = tls.clone();
         let acceptor = TlsAcceptor::from(Arc::clone(&renewed.borrow_and_update()));
-        let (accepted, stop) = (accepted.clone(), stop.clone());
+        let accepted = accepted.clone();
+        let stop = stop.clone();
         let goodbye = async move {
             stop.cancelled().await;
             tokio::time::sleep(SHUTDOWN_GRACE_MAX).await;

@@ -77,10 +77,8 @@ pub fn add_and_lift_holds(
     before: Option<&str>,
     options: &RetentionConfig,
 ) -> Result<String, StoreError> {
-    let (set, lifted) = (
-        split_holds(options.legal_hold.as_deref()),
-        split_holds(options.legal_hold_lifted.as_deref()),
-    );
+    let set = split_holds(options.legal_hold.as_deref());
+    let lifted = split_holds(options.legal_hold_lifted.as_deref());
     match set.intersection(&lifted).next() {
         Some(both) => Err(StoreError::HeldAndLifted((*both).to_owned())),
         None => Ok(Vec::from_iter(&(&split_holds(before) - &lifted) | &set).join("; ")),

@@ -174,7 +174,8 @@ fn read_source_records_after(
     let builder = open_data_file(directory, file)?;
     let mask =
         |names: &[&str]| ProjectionMask::columns(builder.parquet_schema(), names.iter().copied());
-    let (looked_at, given) = (mask(&["source", "seq"]), mask(&["seq", "chain", RECORD_COLUMN]));
+    let looked_at = mask(&["source", "seq"]);
+    let given = mask(&["seq", "chain", RECORD_COLUMN]);
     let source = source.to_owned();
     let is_wanted = move |batch: RecordBatch| {
         let rows = source_seqs_after(&batch, &source, after);
@@ -222,7 +223,8 @@ fn stream_source_records(
             break;
         }
     }
-    let (mut records, mut bytes) = (Vec::new(), 0);
+    let mut records = Vec::new();
+    let mut bytes = 0;
     for file in from {
         for batch in read_source_records_after(&directory, file, (source, after))? {
             for record in batch_to_framed_records(&batch?) {

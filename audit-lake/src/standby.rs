@@ -136,7 +136,9 @@ pub async fn follow_until_promoted(config: &LakeConfig, clock: &Clock) -> Result
         .clone()
         .ok_or_else(|| StoreError::State("a standby needs a `bucket`".to_owned()))?;
     let (directory, directory_lock, key) = storage::lock_and_claim(&config.storage_config())?;
-    let (name, records, copied_at) = (config.name.clone(), AtomicU64::new(0), Mutex::default());
+    let name = config.name.clone();
+    let records = AtomicU64::new(0);
+    let copied_at = Mutex::default();
     let copy = Arc::new(BucketCopy {
         bucket,
         directory,
@@ -156,8 +158,9 @@ pub async fn follow_until_promoted(config: &LakeConfig, clock: &Clock) -> Result
     let mut serving = None;
     if let Some(address) = config.metrics_listen {
         // Requests must not keep the directory locked.
-        let (counted, checked, started) =
-            (Arc::downgrade(&copy), Arc::downgrade(&copy), Instant::now());
+        let counted = Arc::downgrade(&copy);
+        let checked = Arc::downgrade(&copy);
+        let started = Instant::now();
         let render =
             move || counted.upgrade().map(|it| it.render_metrics(started)).unwrap_or_default();
         let server =
@@ -179,7 +182,8 @@ pub async fn follow_until_promoted(config: &LakeConfig, clock: &Clock) -> Result
 async fn copy_until_promoted(copy: &Arc<BucketCopy>, control: &StandbyControl) {
     let mut next_copy = Instant::now();
     loop {
-        let (copy, is_requested) = (Arc::clone(copy), control.is_promotion_pending());
+        let copy = Arc::clone(copy);
+        let is_requested = control.is_promotion_pending();
         if is_requested || Instant::now() >= next_copy {
             let step = move || {
                 if is_requested {

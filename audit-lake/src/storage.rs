@@ -73,7 +73,8 @@ impl StorageConfig {
     /// Creates the default configuration for a lake in `directory` with its key in `key_file`.
     #[must_use]
     pub fn new(directory: PathBuf, key_file: PathBuf) -> Self {
-        let (intervals, retention) = (CommitIntervals::default(), RetentionConfig::default());
+        let intervals = CommitIntervals::default();
+        let retention = RetentionConfig::default();
         let uptime = Uptime::system();
         let replaced_file_ttl = Duration::from_millis(REPLACED_FILE_TTL.0);
         Self {
@@ -264,7 +265,8 @@ impl Lake {
         let LockedStorage { directory, lock, key, mirror, publisher, opened, checkpoint } =
             LockedStorage::open(config, clock()).await?;
         let position = opened.position;
-        let (public_key, retired) = (key.public_key(), opened.table.retirement().cloned());
+        let public_key = key.public_key();
+        let retired = opened.table.retirement().cloned();
         let shared = LakeState::new(
             (directory, public_key),
             opened.files,
@@ -279,7 +281,8 @@ impl Lake {
             0 => None,
             _ => engine.last_receive_time(status.records).await?,
         };
-        let (now, uptime) = (clock(), config.uptime.clone());
+        let now = clock();
+        let uptime = config.uptime.clone();
         let sealed = shared.latest_checkpoint().map(|last| last.at);
         let private = config.key_file.parent().unwrap_or(&shared.directory);
         let calendar = RetentionClock::open(private, uptime.now(), now, sealed);

@@ -48,7 +48,8 @@ fn bearer_header(token: &str) -> Result<MetadataValue<Ascii>> {
 
 impl BearerInterceptor {
     async fn from_settings(settings: &ClientSettings) -> Result<Self> {
-        let (mut token, settings) = (settings.session_token().await?, settings.clone());
+        let mut token = settings.session_token().await?;
+        let settings = settings.clone();
         let (current, receiver) = watch::channel(bearer_header(&token)?);
         tokio::spawn(async move {
             let mut pause = RENEWAL_CHECK_INTERVAL;
@@ -60,8 +61,8 @@ impl BearerInterceptor {
                         return;
                     }
                     // If this fails until the token expires, the next call reports it.
-                    (token, pause) =
-                        (settings.session_token().await.unwrap_or(token), RENEWAL_PAUSE);
+                    token = settings.session_token().await.unwrap_or(token);
+                    pause = RENEWAL_PAUSE;
                     let _ = bearer_header(&token).map(|it| current.send(it));
                 }
             }

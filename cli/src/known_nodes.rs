@@ -26,7 +26,8 @@ fn read_saved_urls() -> String {
 
 /// Returns the configured URLs followed by the remembered ones, separated by commas.
 pub(crate) fn configured_and_saved_urls(settings: &ClientSettings) -> Result<String> {
-    let (configured, known) = (settings.control_plane_url()?, KnownEndpoints::default());
+    let configured = settings.control_plane_url()?;
+    let known = KnownEndpoints::default();
     if settings.is_saved_cluster()
         && let Some((_, nodes)) =
             read_saved_urls().split_once('\n').filter(|(key, _)| *key == configured)

@@ -286,7 +286,8 @@ pub(crate) fn format_time(micros: i64) -> String {
     let Ok(at) = OffsetDateTime::from_unix_timestamp_nanos(i128::from(micros) * 1_000) else {
         return micros.to_string();
     };
-    let (date, (hour, minute, second)) = (at.date(), at.to_hms());
+    let date = at.date();
+    let (hour, minute, second) = at.to_hms();
     format!("{date} {hour:02}:{minute:02}:{second:02}Z")
 }
 

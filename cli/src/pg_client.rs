@@ -68,8 +68,9 @@ impl PgTarget {
     /// The libpq URL of this target.
     pub(crate) fn url(&self) -> String {
         let Self { host, port, user, password, dbname, ca } = self;
-        let (user, password, dbname) =
-            (percent_encode(user), percent_encode(password), percent_encode(dbname));
+        let user = percent_encode(user);
+        let password = percent_encode(password);
+        let dbname = percent_encode(dbname);
         let tls = match ca {
             Some(ca) => {
                 format!(

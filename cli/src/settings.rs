@@ -173,7 +173,8 @@ impl ClientSettings {
 
     /// Creates settings from a login alone.
     pub(crate) fn from_login(saved_login: SavedLogin) -> Self {
-        let (control_plane, ca) = (saved_login.control_plane.clone(), saved_login.ca.clone());
+        let control_plane = saved_login.control_plane.clone();
+        let ca = saved_login.ca.clone();
         Self {
             control_plane,
             ca,

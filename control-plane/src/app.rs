@@ -158,8 +158,8 @@ async fn start_services(
     let listen = |source| StartError::Listen { address: config.listen, source };
     let listener = TcpListener::bind(config.listen).await.map_err(listen)?;
     let address = listener.local_addr().map_err(listen)?;
-    let ((http, console), metrics) =
-        (crate::http::bind_all(&config).await?, config.bind_metrics().await?);
+    let (http, console) = crate::http::bind_all(&config).await?;
+    let metrics = config.bind_metrics().await?;
     let admission = NodeAdmission::new(&config.enrollment, config.kubernetes.as_ref());
     let admission = admission.map_err(StartError::Enrollment)?;
 
@@ -175,7 +175,8 @@ async fn start_services(
     let log =
         raft::start(Arc::clone(&store), connector.clone(), advertised, config.election_timeout);
     let node = threads.run(log).await?;
-    let (raft, unchecked) = (node.raft.clone(), node.last_unverified);
+    let raft = node.raft.clone();
+    let unchecked = node.last_unverified;
     let leader = Arc::new(LeaderHandle::start(node, ports.clock.clone(), ports.check_policies));
     let (ca_file, admin_token_file) = bootstrap(&config, &keys, &ids, &leader).await?;
 
@@ -204,7 +205,8 @@ async fn start_services(
     parts.spawn_log_verification(unchecked);
     tracing::info!(%address, "the control plane is serving requests");
     let AppComponents { store, stop, tasks, .. } = parts;
-    let (closed, _threads) = (store.watch_closed(), threads);
+    let closed = store.watch_closed();
+    let _threads = threads;
     Ok(RunningControlPlane {
         address,
         ca_file,
@@ -256,7 +258,8 @@ impl AppComponents {
         ca_file: &Path,
     ) -> ConsoleBackend {
         let url = self.config.console_url().unwrap_or_default();
-        let (keys, own_url) = (Arc::clone(&self.keys), url.clone());
+        let keys = Arc::clone(&self.keys);
+        let own_url = url.clone();
         let proof = Arc::new(move || console::sign_in::create_console_proof(&keys, &own_url));
         let control_plane_url = format!("https://{}", self.config.advertised_address(address));
         ConsoleBackend { url, control_plane_url, admin_service, proof, ca_file: ca_file.to_owned() }
@@ -281,8 +284,8 @@ impl AppComponents {
             self.stop.clone(),
         );
         let edges = self.build_edge_handler();
-        let (admin, cluster) =
-            (self.build_admin_handler(&edges, ca_file), self.build_cluster_handler(admission));
+        let admin = self.build_admin_handler(&edges, ca_file);
+        let cluster = self.build_cluster_handler(admission);
         let forwarder = Arc::new(LeaderForwarder {
             connector: self.connector.clone(),
             raft: self.leader.raft().clone(),
@@ -333,7 +336,8 @@ impl AppComponents {
 
     /// Builds the service for users, and starts the task that delivers notifications.
     fn build_admin_handler(&self, edges: &EdgeHandler, ca_file: &Path) -> AdminHandler {
-        let (fleet, connections) = (Arc::clone(&edges.fleet), Arc::clone(&edges.connections));
+        let fleet = Arc::clone(&edges.fleet);
+        let connections = Arc::clone(&edges.connections);
         let notifier = Arc::new(Notifier {
             leader: Arc::clone(&self.leader),
             keys: Arc::clone(&self.keys),
@@ -385,7 +389,8 @@ impl AppComponents {
     }
 
     fn start_reviews(&self, ca_file: &Path) -> Arc<ReviewService> {
-        let (leader, store) = (Arc::clone(&self.leader), Arc::clone(&self.store));
+        let leader = Arc::clone(&self.leader);
+        let store = Arc::clone(&self.store);
         let reviews = Arc::new(ReviewService::new(leader, store, self.lake_login(ca_file)));
         self.spawn(Arc::clone(&reviews).run());
         reviews
@@ -473,8 +478,9 @@ impl AppComponents {
     /// Stops this node if another process runs under its id. C3: two processes that vote as one
     /// node could acknowledge writes that are later lost.
     fn spawn_clone_detection(&self, process: Vec<u8>) {
-        let (leader, nodes, stop) =
-            (Arc::clone(&self.leader), self.connector.clone(), self.stop.clone());
+        let leader = Arc::clone(&self.leader);
+        let nodes = self.connector.clone();
+        let stop = self.stop.clone();
         self.spawn(async move {
             let address = clone_detection::wait_for_duplicate_node(&leader, &nodes, &process).await;
             let id = nodes.identity.id;
@@ -524,7 +530,8 @@ impl AppComponents {
     /// Verifies, in the background, the part of the event log that startup did not read. C1:
     /// tampering must not go unnoticed.
     fn spawn_log_verification(&self, end: EventSeq) {
-        let (store, stop) = (Arc::clone(&self.store), self.stop.clone());
+        let store = Arc::clone(&self.store);
+        let stop = self.stop.clone();
         self.spawn(async move {
             if let Err(error) = raft::verify_hash_chain(store, end).await {
                 let _stops = stop.drop_guard();
@@ -537,7 +544,8 @@ impl AppComponents {
     fn spawn_background_tasks(&self) {
         let leader = Arc::clone(&self.leader);
         self.spawn(expire_when_due(leader));
-        let (raft, stop) = (self.leader.raft().clone(), self.stop.clone());
+        let raft = self.leader.raft().clone();
+        let stop = self.stop.clone();
         self.spawn(async move {
             // C3: a node whose log cannot be written must not appear healthy. However this task
             // ends, even by a panic, the node stops.

@@ -102,7 +102,8 @@ impl ControlPlaneConfig {
     }
 
     pub(crate) fn local_settings(&self) -> LocalSettings {
-        let (lake_ingest, lake_sql) = (self.lake_ingest.clone(), self.lake_sql.clone());
+        let lake_ingest = self.lake_ingest.clone();
+        let lake_sql = self.lake_sql.clone();
         LocalSettings {
             data_dir: self.data_dir.clone(),
             lake_ingest,

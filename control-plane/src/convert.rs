@@ -87,8 +87,8 @@ pub(crate) fn to_status(error: &SubmitError) -> Status {
     let text = error.to_string();
     match error {
         SubmitError::Refused(writ_control_core::Refusal::NoTag { suggestion, .. }) => {
-            let (mut status, key) =
-                (Status::not_found(text), writ_proto::SUGGESTED_TAG_METADATA_KEY);
+            let mut status = Status::not_found(text);
+            let key = writ_proto::SUGGESTED_TAG_METADATA_KEY;
             status
                 .metadata_mut()
                 .insert_bin(key, tonic::metadata::MetadataValue::from_bytes(suggestion.as_bytes()));
@@ -244,13 +244,15 @@ fn parse_vote(
     (follow_up, authenticated_at): VoteContext,
 ) -> Result<Command, Status> {
     let v1::VoteApproval { id: text, approve, reason, sessions } = wire;
-    let (id, sessions) = (parse_id("id", &text)?, (sessions > 0).then_some(sessions));
+    let id = parse_id("id", &text)?;
+    let sessions = (sessions > 0).then_some(sessions);
     let vote = ApprovalCommand::Vote { id, approve, sessions, reason, follow_up, authenticated_at };
     Ok(Command::Approvals(vote))
 }
 
 fn parse_confirm(wire: &v1::ConfirmApproval, context: &VoteContext) -> Result<Command, Status> {
-    let (id, authenticated_at) = (parse_id("id", &wire.id)?, context.1);
+    let id = parse_id("id", &wire.id)?;
+    let authenticated_at = context.1;
     Ok(Command::Approvals(ApprovalCommand::Confirm { id, authenticated_at }))
 }
 

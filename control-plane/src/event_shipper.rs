@@ -112,7 +112,9 @@ fn event_to_audit_record(source: &str, envelope: &EventEnvelope, payload: String
 /// hash chain would break.
 fn oversize_placeholder(envelope: &EventEnvelope) -> String {
     let payload = envelope.payload_json().as_bytes();
-    let (kind, bytes, sha256) = (envelope.event.kind(), payload.len(), EventHash::digest(payload));
+    let kind = envelope.event.kind();
+    let bytes = payload.len();
+    let sha256 = EventHash::digest(payload);
     let id = envelope.event.approval_id().map(|id| format!(r#""id":"{id}","#)).unwrap_or_default();
     format!(
         r#"{{"type":"{kind}",{id}"{OMITTED_CONTENT_FIELD}":{{"bytes":{bytes},"sha256":"{sha256:?}"}}}}"#
@@ -336,7 +338,8 @@ mod tests {
 
     /// An event as an earlier version stored it, with a text of `bytes` bytes.
     fn event_of_size(bytes: usize) -> EventEnvelope {
-        let (reason, zeros) = ("x".repeat(bytes), "0".repeat(64));
+        let reason = "x".repeat(bytes);
+        let zeros = "0".repeat(64);
         let event = format!(r#"{{"type":"approval_cancelled","id":"apr-1","reason":"{reason}"}}"#);
         let text = format!(
             r#"{{"seq":1,"at":7,"actor":{{"by":"system"}},"epoch":1,"event":{event},"previous_hash":"{zeros}","hash":"{zeros}"}}"#

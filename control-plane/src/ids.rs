@@ -84,7 +84,8 @@ struct RequestIdState {
 
 impl RequestId {
     pub(crate) fn new(id: &RequestDigest) -> Self {
-        let (request, command_count) = (id.clone(), AtomicU32::new(0));
+        let request = id.clone();
+        let command_count = AtomicU32::new(0);
         Self(Arc::new(RequestIdState {
             request,
             command_count,

@@ -43,7 +43,8 @@ impl KubernetesApi {
             ProxyUse::Never,
         )?;
         let client = builder.timeout(REQUEST_TIMEOUT).build().map_err(failed)?;
-        let (api, namespace) = (&self.url, self.read_credential("namespace")?);
+        let api = &self.url;
+        let namespace = self.read_credential("namespace")?;
         let url = format!(
             "{api}/api/v1/namespaces/{namespace}/configmaps/{name}?fieldManager=writ&force=true"
         );

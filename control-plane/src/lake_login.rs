@@ -37,7 +37,8 @@ impl LakeLogin {
         let principal = writ_control_core::monitoring::detection_principal();
         let principal =
             principal.ok_or_else(|| LakeError("the detections have no principal".into()))?;
-        let (actor, now) = (Actor { principal, chain: Vec::new() }, (self.clock)());
+        let actor = Actor { principal, chain: Vec::new() };
+        let now = (self.clock)();
         let period = (now, now.plus(TOKEN_LIFETIME));
         let token = tokens::sign((&self.keys, &self.ids), &actor, Audience::Lake, period);
         let token = token.map_err(|error| LakeError(error.to_string()))?;

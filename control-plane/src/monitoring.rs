@@ -70,7 +70,8 @@ impl NodeMonitor {
     }
 
     fn render_metrics(&self) -> String {
-        let (state, view) = (self.leader.state(), self.leader.cluster_view().borrow().clone());
+        let state = self.leader.state();
+        let view = self.leader.cluster_view().borrow().clone();
         let mut registry = Registry::with_prefix("writ_control_plane");
         let all = &mut registry;
         add_gauge(all, "has_leader", "1 if this node knows a leader", view.leader.is_some());

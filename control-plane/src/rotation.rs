@@ -77,7 +77,8 @@ impl KeyRotator {
         overlap: Option<DurationMs>,
         force: bool,
     ) -> Result<v1::KeyStatus, RotationError> {
-        let (keys, now) = (&self.connector.keys, self.leader.now());
+        let keys = &self.connector.keys;
+        let now = self.leader.now();
         if keys.current_key_set().current.ca.limits_path_length() && !force {
             return Err(RotationError::LimitedCa);
         }
@@ -186,7 +187,8 @@ pub(crate) fn key_status(
     keys: &ControlPlaneKeys,
     fleet: &FleetTracker,
 ) -> v1::KeyStatus {
-    let (state, members) = (leader.state(), leader.cluster_view().borrow().nodes.clone());
+    let state = leader.state();
+    let members = leader.cluster_view().borrow().nodes.clone();
     let rotation = &state.log.keys;
     let enrolled = state.nodes.iter().map(|(name, _)| name).filter(|_| rotation.version > 0);
     let outdated = enrolled.filter(|name| !fleet.has_key_version(name, rotation.version));

@@ -69,7 +69,8 @@ fn min_median_max(mut values: Vec<f64>) -> (f64, f64, f64) {
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let [rounds, seconds] = args.as_slice() else { return Err(USAGE.into()) };
-    let (rounds, time) = (rounds.parse::<usize>()?, Duration::from_secs_f64(seconds.parse()?));
+    let rounds = rounds.parse::<usize>()?;
+    let time = Duration::from_secs_f64(seconds.parse()?);
     let dir = tempfile::tempdir()?;
     let (spool, _) = Spool::open(SpoolConfig {
         dir: dir.path().join("spool"),

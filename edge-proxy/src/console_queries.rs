@@ -76,7 +76,8 @@ impl RelayCall {
         mut progress: watch::Receiver<Progress>,
         is_read: bool,
     ) -> StopReason {
-        let (started, mut reported) = (Instant::now(), None);
+        let started = Instant::now();
+        let mut reported = None;
         loop {
             let deadline = started + if reported.is_some() { HELD_TIME_MAX } else { RUN_TIME_MAX };
             tokio::select! {
@@ -328,8 +329,9 @@ async fn run_until_stopped(
     let rows_max =
         if is_read || keyword == "WITH" { i32::try_from(limits.rows + 1).unwrap_or(0) } else { 0 };
     let (progress, seen) = watch::channel(Progress::default());
-    let (mut collector, mut stopped, cancel) =
-        (ResultCollector::new(limits, progress), None, client.cancel_handle());
+    let mut collector = ResultCollector::new(limits, progress);
+    let mut stopped = None;
+    let cancel = client.cancel_handle();
     let running = async {
         match client.run(sql, rows_max, &mut collector).await {
             // The first run was rolled back. The second one waits for approval.

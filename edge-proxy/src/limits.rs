@@ -471,7 +471,8 @@ mod tests {
     #[test]
     fn address_is_throttled_after_invalid_cancel_requests() {
         let limits = ResourceLimiter::new(LimitsConfig::default());
-        let (guesser, other) = ([192, 0, 2, 1].into(), [192, 0, 2, 2].into());
+        let guesser = [192, 0, 2, 1].into();
+        let other = [192, 0, 2, 2].into();
         for _ in 0..CANCELS_PER_SECOND {
             assert!(limits.accepts_cancel_from(guesser, NOW));
             limits.record_invalid_cancel(guesser, NOW);

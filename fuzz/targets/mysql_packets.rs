@@ -28,7 +28,8 @@ fn read_payload(payload: &[u8], parameter_count: u8) {
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
     let Some((&first, mut input)) = data.split_first() else { return };
     read_payload(input, first);
-    let (mut sequence, mut readers) = (0, [ReplyReader::Result, ReplyReader::Prepare]);
+    let mut sequence = 0;
+    let mut readers = [ReplyReader::Result, ReplyReader::Prepare];
     while let Ok(Some(packet)) = read_packet(input, sequence, 1_000) {
         let mut encoded = BytesMut::new();
         put_packet(&mut encoded, &mut sequence, &packet.payload);

@@ -267,8 +267,9 @@ impl ConfigFollower {
     }
 
     fn stop_serving_after_removal(&self, removal: NodeRemoval) {
-        let (name, event, next_step) =
-            (&self.node.name, removal.event, removal.readmit_instructions(&self.node));
+        let name = &self.node.name;
+        let event = removal.event;
+        let next_step = removal.readmit_instructions(&self.node);
         tracing::error!(%name, event, "this node has stopped serving clients: {removal}; {next_step}");
         self.config.send_replace(Arc::default());
         self.removed.send_replace(Some(removal));

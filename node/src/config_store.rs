@@ -222,7 +222,8 @@ impl ConfigStore {
 
     /// Replaces the trusted key after a rotation. The stored configuration stays.
     pub fn set_trusted_key(&mut self, key_id: &str, key: &[u8]) {
-        (self.key_id, self.key) = (key_id.to_owned(), key.to_vec());
+        self.key_id = key_id.to_owned();
+        self.key = key.to_vec();
     }
 
     /// Returns the current epoch, or 0 if the store is empty.
@@ -502,8 +503,8 @@ mod tests {
         };
         let held = store.signed_epoch().expect("held");
         let statement = v1::EpochStatement::decode(held.statement.as_slice()).expect("a statement");
-        let (root, signed_at) =
-            (root_hash(&resources(&["a"])), Timestamp(statement.issued_at_micros));
+        let root = root_hash(&resources(&["a"]));
+        let signed_at = Timestamp(statement.issued_at_micros);
         let set = VerifiedEpoch { epoch: Epoch(26), root, event: None, signed_at };
         assert_eq!(proven(held), Some(set));
         let mut higher = held.clone();

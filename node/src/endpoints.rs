@@ -39,7 +39,8 @@ pub async fn first_to_answer<T, F>(attempts: Vec<(String, F)>) -> Result<T, Stri
 where
     F: Future<Output = Result<T, String>>,
 {
-    let (mut running, mut reasons) = (FuturesUnordered::new(), Vec::new());
+    let mut running = FuturesUnordered::new();
+    let mut reasons = Vec::new();
     let is_only = attempts.len() == 1;
     for (address, attempt) in attempts {
         if is_only {
@@ -177,7 +178,9 @@ mod tests {
     #[tokio::test]
     async fn failover_skips_unreachable_nodes_and_keeps_using_the_working_one() {
         let listen = async || TcpListener::bind("127.0.0.1:0").await.expect("bound");
-        let (gone, first, second) = (listen().await, listen().await, listen().await);
+        let gone = listen().await;
+        let first = listen().await;
+        let second = listen().await;
         let port = |listener: &TcpListener| listener.local_addr().expect("bound").port();
         let ports = [&gone, &first, &second].map(port);
         drop(gone);

@@ -149,7 +149,8 @@ impl NodeIdentity {
         url: &str,
         expected: impl Into<ExpectedPeer>,
     ) -> Result<Channel, NodeError> {
-        let (expected, places) = (expected.into(), &self.endpoints);
+        let expected = expected.into();
+        let places = &self.endpoints;
         let urls = match expected.role() {
             PeerRole::ControlPlane => places.merge_with_configured(url),
             _ => url.to_owned(),
@@ -173,7 +174,8 @@ impl NodeIdentity {
         if endpoints::split_urls(&self.endpoints.merge_with_configured(urls)).nth(1).is_none() {
             return Ok(channel.into());
         }
-        let (identity, urls) = (Arc::clone(self), urls.to_owned());
+        let identity = Arc::clone(self);
+        let urls = urls.to_owned();
         Ok(RetryingChannel::new(channel, move || {
             identity.endpoints.prefer_next();
             identity.channel(&urls, expected.clone()).ok()

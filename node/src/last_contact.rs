@@ -144,7 +144,8 @@ mod tests {
     fn the_last_contact_survives_a_restart_unless_its_file_is_invalid() {
         let dir = tempfile::tempdir().expect("a directory");
         let keeper = || LastContactFile::new(dir.path().join("heard.pb"));
-        let (signed, epoch) = (Timestamp(NOW.0 - 48 * 3_600_000_000), Epoch(7));
+        let signed = Timestamp(NOW.0 - 48 * 3_600_000_000);
+        let epoch = Epoch(7);
         let since = |epoch, now| keeper().load_for_epoch(epoch, signed, now).at;
         assert_eq!(since(epoch, NOW), signed, "control: nothing was kept");
         keeper().save_if_due(epoch, LastContact::just_now(NOW));

@@ -15,7 +15,8 @@ pub fn unified_diff(
     files: BTreeMap<String, (Option<String>, Option<String>)>,
 ) -> String {
     let patch = |(name, (before, after)): (String, (Option<String>, Option<String>))| {
-        let (before, after) = (before.unwrap_or_default(), after.unwrap_or_default());
+        let before = before.unwrap_or_default();
+        let after = after.unwrap_or_default();
         let lines =
             similar::TextDiff::configure().timeout(SEARCH_TIME_MAX).diff_lines(&before, &after);
         let name = name.escape_debug();

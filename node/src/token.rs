@@ -445,7 +445,8 @@ mod tests {
 
         /// Verifies a token, and asserts that the cached path gives the same result.
         fn verify(&self, token: &str, now: Timestamp) -> Result<VerifiedToken, TokenError> {
-            let (verifier, asked) = (TokenVerifier::from(&self.config), edge_audience("prod"));
+            let verifier = TokenVerifier::from(&self.config);
+            let asked = edge_audience("prod");
             let anew = verifier.verify(token, &asked, now);
             assert_eq!(verifier.verify_cached(token, &asked, now, &self.cache), anew);
             anew

@@ -261,8 +261,8 @@ mod tests {
     async fn an_unauthenticated_connection_times_out_even_while_sending_data() {
         let begun = Instant::now();
         let guests = UnauthenticatedConnections::new(4, LASTS, TimeoutStart::Arrival);
-        let ((mut guest, mut client), (mut friend, mut known)) =
-            (connect_client(&guests, 1), connect_client(&guests, 2));
+        let (mut guest, mut client) = connect_client(&guests, 1);
+        let (mut friend, mut known) = connect_client(&guests, 2);
         guests.mark_authenticated(address(2));
         assert!(guests.contains(address(1)) && !guests.contains(address(2)));
         let over = loop {
@@ -295,8 +295,8 @@ mod tests {
     #[tokio::test]
     async fn a_client_that_does_not_read_is_closed_unless_it_has_authenticated() {
         let guests = UnauthenticatedConnections::new(4, LASTS, TimeoutStart::LastAnswer);
-        let ((mut guest, _silent), (mut known, _also_silent)) =
-            (connect_client(&guests, 1), connect_client(&guests, 2));
+        let (mut guest, _silent) = connect_client(&guests, 1);
+        let (mut known, _also_silent) = connect_client(&guests, 2);
         guests.mark_authenticated(address(2));
         let more_than_the_buffer = [0; 64];
         tokio::select! {

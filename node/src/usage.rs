@@ -86,7 +86,8 @@ pub fn count_to_wire(
     of: &UsageCounter,
     (minute, usage): (i64, Usage),
 ) -> v1::UsageCount {
-    let (process, principal) = (process.to_owned(), principal.to_string());
+    let process = process.to_owned();
+    let principal = principal.to_string();
     let Usage { rows, bytes, bits } = usage;
     let (rule, hours) = match of {
         UsageCounter::Bits => (String::new(), 0),
@@ -183,7 +184,8 @@ impl UsageTable {
 
     /// Drops the counts that have left their budget's time window.
     fn drop_expired(&mut self, now: i64) {
-        let (changes, of_nodes) = (&mut self.changes, &mut self.quota_usage);
+        let changes = &mut self.changes;
+        let of_nodes = &mut self.quota_usage;
         self.counts.retain(|count, (_, change)| {
             let is_over = count.is_expired(now);
             if is_over {

@@ -35,8 +35,8 @@ impl TryFrom<v1::TemporaryMembership> for TemporaryMembership {
 
     fn try_from(wire: v1::TemporaryMembership) -> Result<Self, ConvertError> {
         let v1::TemporaryMembership { request, group, until_micros } = wire;
-        let (request, group) =
-            (parse_id("temporary.request", &request)?, parse_id("temporary.group", &group)?);
+        let request = parse_id("temporary.request", &request)?;
+        let group = parse_id("temporary.group", &group)?;
         Ok(Self { request, group, until: Timestamp(until_micros) })
     }
 }

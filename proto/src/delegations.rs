@@ -22,7 +22,8 @@ impl v1::Delegation {
     /// Describes the budget that is closest to its end, such as "12% of rows".
     #[must_use]
     pub fn most_used(&self) -> String {
-        let (used, budget) = (self.used.unwrap_or_default(), self.budget.unwrap_or_default());
+        let used = self.used.unwrap_or_default();
+        let budget = self.budget.unwrap_or_default();
         let shares = [
             (used.bytes, budget.bytes, "bytes"),
             (used.rows_changed, budget.rows_changed, "rows changed"),

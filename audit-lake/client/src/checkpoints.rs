@@ -35,10 +35,8 @@ impl LakeReader {
                     .map(|previous| decode_hash(previous, "previous").map(CheckpointHash))
                     .transpose()?,
             };
-            let (key, signature) = (
-                KeyId(required_column_text(row, "key")?.to_owned()),
-                required_column_text(row, "signature")?,
-            );
+            let key = KeyId(required_column_text(row, "key")?.to_owned());
+            let signature = required_column_text(row, "signature")?;
             let signed =
                 SignedCheckpoint { content, key, signature: decode_hex(signature, "signature")? };
             found = Some((signed, row.try_get("public_key").ok().flatten().map(str::to_owned)));

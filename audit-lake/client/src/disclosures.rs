@@ -182,7 +182,8 @@ impl LakeReader {
         principal: &str,
         range: &SearchRange,
     ) -> Result<ExposureReport> {
-        let (name, listed) = (quote_literal(principal), quote_literal(&format!(",{principal},")));
+        let name = quote_literal(principal);
+        let listed = quote_literal(&format!(",{principal},"));
         let is_theirs =
             format!("(actor_user = {name} OR strpos(',' || on_behalf_of || ',', {listed}) > 0)");
         let has_values = format!("{is_theirs} AND (digests IS NOT NULL OR possible IS NOT NULL)");
@@ -220,7 +221,8 @@ impl LakeReader {
             "SELECT count(DISTINCT statement_id) FROM disclosures WHERE is_erased AND {condition} AND {period}"
         );
         let gaps = format!("SELECT count(*) FROM gaps WHERE kind = 'gap' AND {period}");
-        let (erased, gaps) = (self.query_number(&erased).await?, self.query_number(&gaps).await?);
+        let erased = self.query_number(&erased).await?;
+        let gaps = self.query_number(&gaps).await?;
         let erased = erased.filter(|count| *count > 0).map(|count| {
             format!(
                 "The disclosures of {} were erased, and cannot be searched.",
@@ -291,7 +293,8 @@ impl LakeReader {
         for grant in &self.query_rows(&query).await? {
             let start = columns::parse_timestamp(grant, "time")?.0;
             let period = start..text(grant, "until").parse().unwrap_or(start);
-            let (member, group) = (text(grant, "member"), text(grant, "name"));
+            let member = text(grant, "member");
+            let group = text(grant, "name");
             let kind = if text(grant, "emergency") == "true" { "break-glass" } else { "temporary" };
             for statement in statements.iter_mut().filter(|it| period.contains(&it.time_micros)) {
                 let is_member = statement.principal == member
@@ -319,7 +322,8 @@ impl LakeReader {
             sql_list(statements.iter().map(|it| &*it.statement_id))
         );
         for row in &self.query_rows(&query).await? {
-            let (id, approval) = (text(row, "statement_id"), text(row, "approval_id"));
+            let id = text(row, "statement_id");
+            let approval = text(row, "approval_id");
             for statement in statements.iter_mut().filter(|it| it.statement_id == id) {
                 statement.lake_index = Some(columns::parse_u64(row, "lake_index")?);
                 text(row, "sql").clone_into(&mut statement.sql);

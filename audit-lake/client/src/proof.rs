@@ -77,7 +77,8 @@ impl LakeReader {
         let key = key
             .and_then(|key| key.parse().ok())
             .ok_or_else(|| invalid_column_error("public_key"))?;
-        let (size, retired) = (checkpoint.content.tree_size, self.fetch_retention_proof().await?);
+        let size = checkpoint.content.tree_size;
+        let retired = self.fetch_retention_proof().await?;
         checkpoint.content.heads = self.fetch_source_heads(size, retired.as_ref()).await?;
         let removed = retired.map(|it| MerkleFrontier::from_bytes(&it.frontier)).transpose();
         let removed = removed.map_err(|_| invalid_column_error("proof"))?.unwrap_or_default();
@@ -116,7 +117,8 @@ impl LakeReader {
         let is_opaque = |block| block != index / BLOCK_LEAVES && (block + 1) * BLOCK_LEAVES <= size;
         let cached = |block| cache.0.lock().get(&block).copied().filter(|_| is_opaque(block));
         while tree.size() < size {
-            let (from, block) = (tree.size(), tree.size() / BLOCK_LEAVES);
+            let from = tree.size();
+            let block = tree.size() / BLOCK_LEAVES;
             let is_aligned = from.is_multiple_of(BLOCK_LEAVES);
             if let Some(root) = cached(block).filter(|_| is_aligned) {
                 tree.push(BLOCK_LEVEL, root).ok_or_else(misaligned)?;

@@ -129,8 +129,9 @@ impl RecordVerifier {
 
     /// Compares the records with `signed`. Its signature also covers the heads, which come from the records.
     pub fn finish(mut self, mut signed: SignedCheckpoint, key: PublicKey) -> RemoteReport {
-        let (number, sealed, found) =
-            (signed.content.number, signed.content.tree_size, self.tree.size());
+        let number = signed.content.number;
+        let sealed = signed.content.tree_size;
+        let found = self.tree.size();
         let head = |(source, it): (&String, &ChainState)| SourceHead {
             source: source.clone(),
             seq: it.seq,
@@ -175,7 +176,8 @@ impl LakeReader {
         progress: &dyn Fn(u64, u64),
     ) -> Result<RemoteReport> {
         let (signed, _) = self.latest_checkpoint().await?;
-        let (lake, end) = (signed.content.lake.clone(), signed.content.tree_size);
+        let lake = signed.content.lake.clone();
+        let end = signed.content.tree_size;
         let mut verifier = RecordVerifier {
             report: RemoteReport { lake, ..RemoteReport::default() },
             tree_sizes,
@@ -213,7 +215,8 @@ impl LakeReader {
                 .map(|it| (it.source.clone(), ChainState { seq: it.seq, chain: it.chain }))
                 .collect();
             verifier.keep_root_if_requested();
-            let (report, removed) = (&mut verifier.report, verifier.tree.size());
+            let report = &mut verifier.report;
+            let removed = verifier.tree.size();
             match signed.verify(&[key]).is_ok_and(|it| it.lake == report.lake) {
                 true => report.removed = removed,
                 false => report.findings.push(format!(

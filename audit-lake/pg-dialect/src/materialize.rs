@@ -52,7 +52,8 @@ impl MaterializedRows {
         let gather = async {
             let memory =
                 MemoryConsumer::new("rows that are read twice").register(context.memory_pool());
-            let (mut batches, mut all) = (execute_stream(input, context)?, Vec::new());
+            let mut batches = execute_stream(input, context)?;
+            let mut all = Vec::new();
             while let Some(batch) = batches.try_next().await? {
                 memory.try_grow(get_record_batch_memory_size(&batch))?;
                 all.push(batch);
@@ -152,8 +153,8 @@ pub struct MaterializeExec {
 
 impl MaterializeExec {
     fn wrap_plan(input: Arc<dyn ExecutionPlan>, cache: MaterializedRows) -> Arc<dyn ExecutionPlan> {
-        let (known, one) =
-            (EquivalenceProperties::new(input.schema()), Partitioning::UnknownPartitioning(1));
+        let known = EquivalenceProperties::new(input.schema());
+        let one = Partitioning::UnknownPartitioning(1);
         let properties =
             Arc::new(PlanProperties::new(known, one, EmissionType::Final, Boundedness::Bounded));
         Arc::new(Self { input, cache, properties })

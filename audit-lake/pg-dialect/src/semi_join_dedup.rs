@@ -59,7 +59,8 @@ impl ExecutionStrategy for SemiJoinDedup {
         partition: usize,
         context: Arc<TaskContext>,
     ) -> Result<SendableRecordBatchStream> {
-        let (columns, mut known) = (self.0.clone(), None);
+        let columns = self.0.clone();
+        let mut known = None;
         let new = input.execute(partition, context)?.map(move |rows| {
             let rows = rows?;
             Ok(filter_record_batch(
@@ -84,7 +85,8 @@ fn flag_and_remember_new_rows(
 ) -> Result<BooleanArray> {
     let none = || new_group_values(nullable_schema(&rows.schema()), &GroupOrdering::None);
     let mut all = known.take().map_or_else(none, Ok)?;
-    let (before, mut numbers) = (all.len(), Vec::new());
+    let before = all.len();
+    let mut numbers = Vec::new();
     all.intern(rows.columns(), &mut numbers)?;
     let mut is_due = vec![true; all.len() - before];
     let is_first = |number: usize| {

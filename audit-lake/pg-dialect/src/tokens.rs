@@ -42,7 +42,10 @@ pub fn split_statements(text: &str) -> Result<Vec<StatementTokens<'_>>> {
     let all = Tokenizer::new(&PostgreSqlDialect {}, text)
         .tokenize_with_location()
         .map_err(|error| syntax_error(error.into()))?;
-    let (mut pieces, mut tokens, mut begin, mut is_new_line) = (Vec::new(), Vec::new(), 0, false);
+    let mut pieces = Vec::new();
+    let mut tokens = Vec::new();
+    let mut begin = 0;
+    let mut is_new_line = false;
     let mut places = char_offsets_and_locations(text);
     for TokenWithSpan { token, span } in
         all.into_iter().chain([TokenWithSpan::wrap(Token::SemiColon)])

@@ -106,7 +106,8 @@ impl SessionAdmission {
         person: &PrincipalId,
         audits: bool,
     ) -> Result<SqlSessionSlot, FatalError> {
-        let (mut sessions, whose) = (self.sessions.lock(), (audits, person.clone()));
+        let mut sessions = self.sessions.lock();
+        let whose = (audits, person.clone());
         let alike = sessions.iter().filter(|((is_auditor, _), _)| *is_auditor == audits);
         let all: usize = alike.map(|(_, count)| count).sum();
         let theirs = sessions.get(&whose).copied().unwrap_or(0);

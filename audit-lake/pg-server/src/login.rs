@@ -168,7 +168,8 @@ struct StartupPacket {
 }
 
 async fn read_startup_packet(client: &mut (impl AsyncRead + Unpin)) -> io::Result<StartupPacket> {
-    let (length, code) = (client.read_u32().await?, client.read_u32().await?);
+    let length = client.read_u32().await?;
+    let code = client.read_u32().await?;
     let size = length as usize;
     if !(PACKET_HEADER_BYTES..=STARTUP_BYTES_MAX).contains(&size) {
         return Err(invalid_data_error("this is not the PostgreSQL protocol"));
@@ -182,7 +183,8 @@ async fn read_startup_packet(client: &mut (impl AsyncRead + Unpin)) -> io::Resul
 async fn read_password(
     client: &mut (impl AsyncRead + Unpin),
 ) -> io::Result<Result<String, FatalError>> {
-    let (kind, length) = (client.read_u8().await?, client.read_u32().await? as usize);
+    let kind = client.read_u8().await?;
+    let length = client.read_u32().await? as usize;
     if kind != b'p' || !(4..=PASSWORD_BYTES_MAX).contains(&length) {
         let text = "a password was expected; give your token as the password";
         return Ok(Err(FatalError::new(PROTOCOL_VIOLATION, text)));
@@ -206,7 +208,8 @@ struct StartupRequest {
 
 impl StartupRequest {
     fn parse(packet: &StartupPacket) -> Result<Self, FatalError> {
-        let (major, minor) = (packet.code >> 16, packet.code & 0xffff);
+        let major = packet.code >> 16;
+        let minor = packet.code & 0xffff;
         if major != MAJOR_VERSION {
             let text = format!(
                 "unsupported frontend protocol {major}.{minor}; use a client that supports protocol 3.0"
@@ -215,7 +218,8 @@ impl StartupRequest {
         }
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let mut fields = packet.bytes[PACKET_HEADER_BYTES..].split(|byte| *byte == 0);
-        let (mut parameters, mut unsupported_options) = (Vec::new(), Vec::new());
+        let mut parameters = Vec::new();
+        let mut unsupported_options = Vec::new();
         while let (Some(name), Some(value)) = (fields.next(), fields.next())
             && !name.is_empty()
         {

@@ -81,7 +81,8 @@ impl QueryReport {
         settings: Vec<(String, String)>,
         following: Option<TailPosition>,
     ) {
-        (self.settings, self.tail_position) = (settings, following);
+        self.settings = settings;
+        self.tail_position = following;
     }
 
     /// Returns the size in bytes.
@@ -307,7 +308,8 @@ mod tests {
 
     #[test]
     fn repeated_query_is_reported_once_an_hour() {
-        let (mut state, begun) = (QueryReporterState::default(), Instant::now());
+        let mut state = QueryReporterState::default();
+        let begun = Instant::now();
         let mut is_new = |text: &str, value: &str, after: u64| {
             let mut asked =
                 QueryReport::new(text, &[Some(Bytes::copy_from_slice(value.as_bytes()))], "");

@@ -133,10 +133,11 @@ impl LakeRecorder {
         clock: Clock,
         rule: RetentionRule,
     ) -> Arc<Self> {
-        let (source, previous_end) =
-            (format!("{LAKE_PREFIX}{lake}"), chain_end_file.last.lock().clone());
-        let (head, quotas, chain_end_file) =
-            (Mutex::default(), Lock::default(), Arc::clone(chain_end_file));
+        let source = format!("{LAKE_PREFIX}{lake}");
+        let previous_end = chain_end_file.last.lock().clone();
+        let head = Mutex::default();
+        let quotas = Lock::default();
+        let chain_end_file = Arc::clone(chain_end_file);
         Arc::new(Self {
             ingest,
             source,
@@ -154,7 +155,8 @@ impl LakeRecorder {
     /// Queues the records of the lake's start and of its retention rule, ahead of anything ingested
     /// later. The returned future waits for their commit.
     pub async fn record_startup(self: &Arc<Self>) -> impl Future<Output = ()> + Send + 'static {
-        let (recorder, written) = (Arc::clone(self), self.queue_record(None).await);
+        let recorder = Arc::clone(self);
+        let written = self.queue_record(None).await;
         async move {
             if let Err(error) = recorder.wait_for_commit(written).await {
                 tracing::warn!(%error, "could not record the retention rule; will retry with the next query");
@@ -252,7 +254,8 @@ impl LakeRecorder {
         if state.seq > *self.start_seq.get_or_init(|| state.seq) {
             return Vec::new();
         }
-        let (version, environment) = (env!("CARGO_PKG_VERSION").to_owned(), String::new());
+        let version = env!("CARGO_PKG_VERSION").to_owned();
+        let environment = String::new();
         // A chain that was written on another machine is not known to have ended cleanly.
         let was_clean_shutdown =
             self.previous_end.is_clean_shutdown && (self.previous_end.seq > 0 || state.seq == 0);

@@ -62,7 +62,8 @@ pub(super) async fn relay<C: AsyncRead + AsyncWrite>(
     watch: &impl RelayHooks,
 ) -> io::Result<Option<FatalError>> {
     let (mut from_client, mut to_client) = split(client);
-    let (mut answers, signs) = (ResponseForwarder::default(), RelayFlags::default());
+    let mut answers = ResponseForwarder::default();
+    let signs = RelayFlags::default();
     let passing = async {
         if let Err(refusal) = start_session(&mut session, startup).await {
             return Ok(Some(refusal));
@@ -109,7 +110,8 @@ async fn forward_requests<C: AsyncRead>(
     watch: &impl RelayHooks,
     signs: &RelayFlags,
 ) -> io::Result<Option<FatalError>> {
-    let (mut frames, mut chunk) = (FrameTracker::default(), vec![0; CHUNK_BYTES]);
+    let mut frames = FrameTracker::default();
+    let mut chunk = vec![0; CHUNK_BYTES];
     loop {
         let read = from_client.read(&mut chunk).await?;
         let bytes = &chunk[..read];

@@ -133,7 +133,8 @@ impl RunnerPool {
         spill: PathBuf,
         roster: watch::Receiver<WorkerRoster>,
     ) -> io::Result<Arc<Self>> {
-        let (ledger, (slots, lease_signal)) = (ResourceLedger::new()?, Default::default());
+        let ledger = ResourceLedger::new()?;
+        let (slots, lease_signal) = Default::default();
         let all = Arc::new(Self { launcher, spill, roster, ledger, slots, lease_signal });
         all.spawn_runner(&mut *all.slots.lock()).transpose()?;
         Ok(all)
@@ -182,7 +183,8 @@ impl RunnerPool {
             let _none = ensure_private_directory(&spill);
             let account = (RUNNER_SLOT_ENV_VAR, self.ledger.slot_name(at));
             let process = self.launcher.start(listener, &spill, account)?;
-            let (id, (started, kill, exited, sizes, cause)) = (process.id, Default::default());
+            let id = process.id;
+            let (started, kill, exited, sizes, cause) = Default::default();
             let runner = RunnerProcess { id, socket, started, kill, exited, sizes, cause };
             let runner = Arc::new(runner);
             tokio::spawn(Arc::clone(self).supervise_runner(
@@ -353,7 +355,8 @@ impl RunnerLease {
     /// Kills the runner after the grace period for the leftover work of a statement that has just
     /// ended. `is_urgent` returns true once the statement was cancelled.
     pub(crate) async fn kill_runner_after_grace_period(&self, is_urgent: impl Fn() -> bool) {
-        let (ended, before) = (Instant::now(), resident_memory::cpu_time(self.runner.id));
+        let ended = Instant::now();
+        let before = resident_memory::cpu_time(self.runner.id);
         tokio::time::sleep(CANCEL_GRACE_PERIOD).await;
         while ended.elapsed() < STARVED_RUNNER_GRACE_PERIOD {
             let worked =

@@ -135,14 +135,16 @@ impl SqlHost {
         let [auditors, others] = [AUDITOR_PROCESS_SLOT, AUDITOR_PROCESS_SLOT + 1].map(|place| {
             let (socket, listener) =
                 UnlinkedSocket::bind(data_dir).map_err(LakeError::SqlProcess)?;
-            let (program, tables) = (program.clone(), tables.to_owned());
+            let program = program.clone();
+            let tables = tables.to_owned();
             let launcher = ProcessLauncher { program, tables, key: engine.checkpoint_public_key() };
-            let (spill, ledger) =
-                (data_dir.join(SPILL_DIRECTORIES[place]), (Arc::clone(&ledger), place));
+            let spill = data_dir.join(SPILL_DIRECTORIES[place]);
+            let ledger = (Arc::clone(&ledger), place);
             let supervisor = ProcessSupervisor { launcher, spill, ledger, listener };
             Ok::<_, LakeError>((SessionEndpoint::There(socket), supervisor))
         });
-        let ((auditors, of_auditors), (others, of_others)) = (auditors?, others?);
+        let (auditors, of_auditors) = auditors?;
+        let (others, of_others) = others?;
         let supervisors = SessionSupervisors {
             auditors: of_auditors,
             others: of_others,

@@ -78,9 +78,10 @@ pub fn serve(tables: &Path) -> BoxFuture<'_, Result<(), LakeError>> {
 
 async fn serve_sessions_or_queries(tables: &Path) -> Result<(), LakeError> {
     set_rlimits_and_oom_score().map_err(LakeError::SqlProcess)?;
-    let (listener, key) = (inherited_listener(), lake_public_key());
-    let (listener, key) =
-        (listener.map_err(LakeError::SqlProcess)?, key.map_err(LakeError::SqlProcess)?);
+    let listener = inherited_listener();
+    let key = lake_public_key();
+    let listener = listener.map_err(LakeError::SqlProcess)?;
+    let key = key.map_err(LakeError::SqlProcess)?;
     match std::env::var(RUNNER_SLOT_ENV_VAR) {
         Ok(account) => {
             set_process_name("writ-runner");
@@ -94,8 +95,8 @@ async fn serve_sessions_or_queries(tables: &Path) -> Result<(), LakeError> {
 
 async fn serve_sessions(listener: UnixListener, tables: &Path, key: PublicKey) -> io::Result<()> {
     set_process_name("writ-sessions");
-    let (pulse, (tell, roster)) =
-        (RuntimeHeartbeat::default(), watch::channel(WorkerRoster::default()));
+    let pulse = RuntimeHeartbeat::default();
+    let (tell, roster) = watch::channel(WorkerRoster::default());
     let looked_at = pulse.clone();
     start_watchdog(
         move |roster| drop(tell.send_replace(roster)),
@@ -128,11 +129,12 @@ async fn serve_as_query_runner(
     follower: LogFollower,
     account: Arc<LedgerSlot>,
 ) -> Result<(), LakeError> {
-    let (follower, workers) = (Arc::new(follower), Arc::new(WorkerPool::default()));
+    let follower = Arc::new(follower);
+    let workers = Arc::new(WorkerPool::default());
     let shares = QueryMemoryPool::with_ledger(QUERY_MEMORY_BYTES_MAX, Some(Arc::clone(&account)));
     let engine = SqlEngine::with_memory_pool(Arc::<LogFollower>::clone(&follower), shares)?;
-    let (spill, engine) =
-        (engine.spill_manager().clone(), engine.with_workers(Arc::clone(&workers)));
+    let spill = engine.spill_manager().clone();
+    let engine = engine.with_workers(Arc::clone(&workers));
     let share_the_disk = move || {
         account.set_usage(
             SharedResource::Disk,
@@ -222,7 +224,8 @@ fn start_watchdog(
 ) -> io::Result<()> {
     let parent = UnixStream::from(io::stdout().as_fd().try_clone_to_owned()?);
     parent.set_read_timeout(Some(WATCHDOG_INTERVAL))?;
-    let (mut parent, mut line) = (BufReader::new(parent), Vec::new());
+    let mut parent = BufReader::new(parent);
+    let mut line = Vec::new();
     // The parent sends only worker rosters.
     let mut hear = move || match parent.read_until(b'\n', &mut line) {
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => false,

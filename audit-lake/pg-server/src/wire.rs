@@ -106,7 +106,8 @@ impl FrameTracker {
 
     /// Splits a session's output into bytes for the client and query reports, in order.
     pub(super) fn split_query_reports_from_output(&mut self, bytes: &[u8]) -> Vec<SessionOutput> {
-        let (mut said, mut question) = (Vec::new(), std::mem::take(&mut self.partial_report));
+        let mut said = Vec::new();
+        let mut question = std::mem::take(&mut self.partial_report);
         self.advance_with_callback(bytes, |kind, part, is_last| {
             if kind != QUERY_REPORT_TYPE {
                 match said.last_mut() {
@@ -155,7 +156,9 @@ mod tests {
         .concat();
         let ends = [6, 11, 316, stream.len()];
         for size in 1..=stream.len() {
-            let (mut frames, mut longest, mut at) = (FrameTracker::default(), 0, 0);
+            let mut frames = FrameTracker::default();
+            let mut longest = 0;
+            let mut at = 0;
             for chunk in stream.chunks(size) {
                 longest = longest.max(frames.advance(chunk));
                 at += chunk.len();
@@ -182,8 +185,9 @@ mod tests {
         ]
         .concat();
         for size in 1..=stream.len() {
-            let (mut frames, mut heard, mut asked) =
-                (FrameTracker::default(), Vec::new(), Vec::new());
+            let mut frames = FrameTracker::default();
+            let mut heard = Vec::new();
+            let mut asked = Vec::new();
             for said in
                 stream.chunks(size).flat_map(|chunk| frames.split_query_reports_from_output(chunk))
             {

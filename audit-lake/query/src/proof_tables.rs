@@ -133,10 +133,8 @@ pub(crate) fn build_table_providers(
     let time = |name| {
         Field::new(name, DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into())), true)
     };
-    let (number, text) = (
-        |name| Field::new(name, DataType::Int64, true),
-        |name| Field::new(name, DataType::Utf8, true),
-    );
+    let number = |name| Field::new(name, DataType::Int64, true);
+    let text = |name| Field::new(name, DataType::Utf8, true);
     let proof = || vec![time("time"), number("records"), text("rule"), text("proof")];
     let witness = vec![
         text("witness"),

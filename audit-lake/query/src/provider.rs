@@ -280,7 +280,8 @@ impl LakeTableProvider {
             index().gt_eq(lit(to_bigint(start))).and(index().lt(lit(to_bigint(end))))
         });
         let filter = conjunction(inside.into_iter().chain(filters.iter().cloned()));
-        let (is_newest_first, filter) = (url == DERIVED_URL, filter.as_ref());
+        let is_newest_first = url == DERIVED_URL;
+        let filter = filter.as_ref();
         let scan = ScanRequest {
             url,
             is_newest_first,

@@ -118,7 +118,8 @@ pub(crate) fn estimate_statistics(
     let sum = |of: fn(&ScanFile) -> u64| {
         usize::try_from(files.iter().map(of).sum::<u64>()).unwrap_or(usize::MAX).div_ceil(one_of)
     };
-    let (rows, columns) = (sum(|file| file.rows), read.fields());
+    let rows = sum(|file| file.rows);
+    let columns = read.fields();
     let has_texts = columns.iter().any(|column| may_have_long_values(column));
     let long = if has_texts { sum(|file| file.long_values.total_bytes()) } else { 0 };
     let bytes = rows.saturating_mul(ESTIMATED_VALUE_BYTES * columns.len()).saturating_add(long);
@@ -221,7 +222,8 @@ impl ScanRequest<'_> {
         schema: &SchemaRef,
         files: &[ScanFile],
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let (runtime, url) = (state.runtime_env(), ObjectStoreUrl::parse(self.url)?);
+        let runtime = state.runtime_env();
+        let url = ObjectStoreUrl::parse(self.url)?;
         // Files are immutable, so their footers are cached across queries.
         let known = runtime.cache_manager.get_file_metadata_cache();
         let reader = CachedParquetFileReaderFactory::new(runtime.object_store(&url)?, known);

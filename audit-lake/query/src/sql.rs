@@ -102,7 +102,8 @@ impl SqlEngine {
 
     /// Creates an engine whose queries take their memory from `shares`.
     pub fn with_memory_pool(lake: Arc<dyn LakeView>, shares: Arc<QueryMemoryPool>) -> Result<Self> {
-        let (spill, (templates, workers)) = (SpillManager::new(None)?, Default::default());
+        let spill = SpillManager::new(None)?;
+        let (templates, workers) = Default::default();
         let runtime = build_runtime(&shares, spill.clone())?;
         register_object_stores(&runtime, lake.directory())?;
         Ok(Self { lake, runtime, memory: shares, spill, templates, workers })
@@ -267,7 +268,8 @@ impl SqlEngine {
         let found = names.filter(col("environment").is_not_null())?.distinct()?.collect().await?;
         let mut served = SourceEnvironments::new();
         for batch in &found {
-            let (sources, environments) = (as_string_array(batch.column(0))?, batch.column(1));
+            let sources = as_string_array(batch.column(0))?;
+            let environments = batch.column(1);
             let environments = as_string_array(environments)?;
             for (source, name) in sources.iter().flatten().zip(environments.iter().flatten()) {
                 served.entry(source.to_owned()).or_default().insert(name.to_owned());
@@ -291,8 +293,8 @@ impl SqlEngine {
 
     /// Runs one query in a new session, in the same way as an auditor's, and returns all rows.
     pub async fn query(&self, sql: &str) -> Result<Vec<RecordBatch>> {
-        let (session, now) =
-            (self.unrestricted_session().await?, writ_lake_pg_dialect::now_micros());
+        let session = self.unrestricted_session().await?;
+        let now = writ_lake_pg_dialect::now_micros();
         let scene = StatementContext {
             zone: PgTimeZone::UTC,
             start_times: (now, now),
@@ -407,7 +409,8 @@ impl CheckpointsPartition {
         };
         let times: TimestampMicrosecondArray = all.iter().map(|shown| Some(shown.at)).collect();
         // The lake knows only its current key, not earlier ones.
-        let (key, id) = (self.lake.key().to_string(), self.lake.key().id());
+        let key = self.lake.key().to_string();
+        let id = self.lake.key().id();
         let keys = all.iter().map(|shown| (shown.key == id.0).then_some(key.as_str()));
         let keys: StringArray = keys.collect();
         let batch = RecordBatch::try_new(
@@ -536,10 +539,8 @@ pub(crate) mod tests {
     #[tokio::test]
     async fn sessions_share_one_catalog_that_is_freed_with_the_engine() {
         let engine = empty_engine();
-        let (one, two) = (
-            engine.unrestricted_session().await.expect("one"),
-            engine.unrestricted_session().await.expect("two"),
-        );
+        let one = engine.unrestricted_session().await.expect("one");
+        let two = engine.unrestricted_session().await.expect("two");
         let catalog = |session: &SessionContext| Arc::clone(session.state().catalog_list());
         assert!(Arc::ptr_eq(&catalog(&one), &catalog(&two)));
         // What one session sets is not seen by the other.

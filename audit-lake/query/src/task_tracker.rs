@@ -119,8 +119,8 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn ending_a_query_waits_for_running_tasks_and_stops_polling_them() {
-        let ((has_begun, begun), (leave, stay)) =
-            (tokio::sync::oneshot::channel(), std::sync::mpsc::channel());
+        let (has_begun, begun) = tokio::sync::oneshot::channel();
+        let (leave, stay) = std::sync::mpsc::channel();
         let stubborn = async move {
             has_begun.send(()).expect("heard");
             stay.recv().expect("told");

@@ -89,7 +89,8 @@ impl RunningWorker {
     /// Calls `begin_anew` on a separate thread when a query's work outlives the query, or uses too
     /// much memory. Only exiting stops such work, so use this only in a dedicated process.
     pub fn on_stuck(&self, begin_anew: impl FnOnce() + Send + 'static) -> std::io::Result<()> {
-        let (leftovers, runtime) = (self.stuck_work.clone(), tokio::runtime::Handle::current());
+        let leftovers = self.stuck_work.clone();
+        let runtime = tokio::runtime::Handle::current();
         let watch = move || {
             leftovers.wait_until_stuck(&runtime);
             begin_anew();
@@ -104,8 +105,8 @@ pub async fn start(config: WorkerConfig, clock: Clock) -> Result<RunningWorker, 
     let _installed = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let WorkerConfig { node, listen, advertised_address, metrics_listen, bucket, lake_ingest } =
         config;
-    let (key, files) =
-        (run_blocking(|| bucket.read_checkpoint_key())?, Arc::new(BucketReader::new(bucket)));
+    let key = run_blocking(|| bucket.read_checkpoint_key())?;
+    let files = Arc::new(BucketReader::new(bucket));
     ensure_private_directory(&node.data_dir).map_err(file_error(&node.data_dir))?;
     // A killed worker leaves its spill files behind.
     let spill = node.data_dir.join(SPILL_DIRECTORY);
@@ -141,7 +142,8 @@ pub async fn start(config: WorkerConfig, clock: Clock) -> Result<RunningWorker, 
     ));
     let known = Arc::new(TokenAuthenticator::from_follower(&followed, None));
     let admit = move |request| admit_enrolled_lake(request, &known, &clock);
-    let (worker, stuck_work) = (build_worker(&files, spill, others)?, StuckWorkDetector::default());
+    let worker = build_worker(&files, spill, others)?;
+    let stuck_work = StuckWorkDetector::default();
     tokio::spawn(serve(listener, tls, (worker, admit, stuck_work.clone()), stop.clone()));
     let (accepted_at, last_accepted) = watch::channel(None);
     if let Some(address) = metrics_listen {
@@ -152,7 +154,8 @@ pub async fn start(config: WorkerConfig, clock: Clock) -> Result<RunningWorker, 
         );
         tokio::spawn(stop.clone().run_until_cancelled_owned(serving));
     }
-    let (identity, config) = (followed.identity.clone(), followed.config.clone());
+    let identity = followed.identity.clone();
+    let config = followed.config.clone();
     let announcer = WorkerAnnouncer {
         lakes: lake_ingest,
         address: advertised,

@@ -44,8 +44,8 @@ pub trait LakeView: Debug + Send + Sync {
     /// Returns a snapshot of the current state.
     fn snapshot(&self) -> Result<LakeSnapshot, StoreError> {
         // Read the manifest first, so that the files cover every derived record.
-        let (derived, files) =
-            (derived::manifest_or_empty(self.directory(), self.key()), self.files()?);
+        let derived = derived::manifest_or_empty(self.directory(), self.key());
+        let files = self.files()?;
         let derived = derived.reset_if_begins_after(files.first().map_or(0, |file| file.first));
         Ok(LakeSnapshot { files, derived })
     }

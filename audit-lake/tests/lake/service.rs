@@ -238,7 +238,8 @@ async fn shipped_batches_are_acknowledged_queryable_and_resumable() {
     let mut client = service.edge("edge-1").await;
     assert_eq!(resume(&mut client, "edge-1").await.expect("resumed").seq, 0);
     let mut edge = Source::new("edge-1");
-    let (one, two) = (edge.statements(2), edge.statements(1));
+    let one = edge.statements(2);
+    let two = edge.statements(1);
     let batches = vec![batch("edge-1", &one), batch("edge-1", &two), batch("edge-1", &one)];
     let (acks, error) = ship(&mut client, batches).await;
     assert!(error.is_none(), "{error:?}");
@@ -255,7 +256,8 @@ async fn shipped_batches_are_acknowledged_queryable_and_resumable() {
     assert_eq!((acks.len(), error.code()), (0, Code::FailedPrecondition));
     assert!(error.message().contains("resume shipping from 7"), "{error}");
     drop(client);
-    let (tables, key) = (service.dir.path().join("tables"), service.running.public_key());
+    let tables = service.dir.path().join("tables");
+    let key = service.running.public_key();
     service.running.shutdown().await.expect("stopped");
     let report = verify(&tables, &[key]).expect("verified");
     assert!(report.is_intact(), "{report}");
@@ -270,8 +272,10 @@ async fn shipped_batches_are_acknowledged_queryable_and_resumable() {
 #[tokio::test]
 async fn two_processes_of_one_edge_ship_separate_streams() {
     let service = Service::start().await;
-    let (mut old, mut new) = (service.edge("edge-1").await, service.edge("edge-1").await);
-    let (mut first, mut second) = (Source::new("edge-1"), Source::new("edge-1#2"));
+    let mut old = service.edge("edge-1").await;
+    let mut new = service.edge("edge-1").await;
+    let mut first = Source::new("edge-1");
+    let mut second = Source::new("edge-1#2");
     for round in 1..=2 {
         for (client, source) in [(&mut old, &mut first), (&mut new, &mut second)] {
             let framed = batch(&source.name.clone(), &source.statements(1));
@@ -288,7 +292,8 @@ async fn two_processes_of_one_edge_ship_separate_streams() {
     let other = resume(&mut new, "edge-2#2").await.expect_err("another's");
     assert_eq!(other.code(), Code::PermissionDenied);
     drop((old, new));
-    let (tables, key) = (service.dir.path().join("tables"), service.running.public_key());
+    let tables = service.dir.path().join("tables");
+    let key = service.running.public_key();
     service.running.shutdown().await.expect("stopped");
     let report = verify(&tables, &[key]).expect("verified");
     assert!(report.is_intact(), "{report}");
@@ -307,7 +312,8 @@ async fn alone_shutdown_seals_received_records_and_closes_open_connections() {
     let batches = tokio_stream::wrappers::ReceiverStream::new(batches);
     let mut acks = client.ship(batches).await.expect("shipping").into_inner();
     assert_eq!(acks.next().await.expect("an answer").expect("committed").seq, 2);
-    let (tables, key) = (service.dir.path().join("tables"), service.running.public_key());
+    let tables = service.dir.path().join("tables");
+    let key = service.running.public_key();
     // The client never ends its stream, and an auditor stays connected.
     let token = service.authority.token("user:erin", 60);
     let driver = service.connect("erin", &token).await.expect("connected");
@@ -325,7 +331,8 @@ async fn alone_shutdown_seals_received_records_and_closes_open_connections() {
 async fn unreachable_edge_does_not_block_shutdown() {
     let service = Service::start().await;
     let way = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let (by, lake) = (way.local_addr().expect("bound"), service.running.ingest_address());
+    let by = way.local_addr().expect("bound");
+    let lake = service.running.ingest_address();
     let (cut, is_cut) = tokio::sync::oneshot::channel::<()>();
     let network = tokio::spawn(async move {
         let (mut edge, _) = way.accept().await.expect("the edge");
@@ -342,7 +349,8 @@ async fn unreachable_edge_does_not_block_shutdown() {
     assert_eq!(acks, [2]);
     drop(cut);
     let _open_and_silent = network.await.expect("cut");
-    let (tables, key) = (service.dir.path().join("tables"), service.running.public_key());
+    let tables = service.dir.path().join("tables");
+    let key = service.running.public_key();
     let stopped = tokio::time::timeout(Duration::from_secs(60), service.running.shutdown()).await;
     stopped.expect("in time").expect("in order");
     let report = verify(&tables, &[key]).expect("verified");
@@ -379,7 +387,8 @@ async fn ingest_requires_a_certificate_that_names_the_source() {
 async fn ingest_requires_the_enrolled_key_of_the_source() {
     let mut authority = Authority::new();
     let edge = || authority.certify(&["writ://edge/edge-1"]);
-    let (own, other) = (edge(), edge());
+    let own = edge();
+    let other = edge();
     let removed = authority.certify(&["writ://edge/edge-2"]);
     authority.enrol("edge-1", &own, "prod");
     let service = Service::with_authority(authority, SqlHost::InProcess).await;

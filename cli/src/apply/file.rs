@@ -484,8 +484,9 @@ impl ChannelSpec {
             )
         })?;
         let has_secret_url = self.slack.is_some() || self.teams.is_some();
-        let (environments, groups, events) =
-            (self.environments.clone(), self.groups.clone(), self.events.clone());
+        let environments = self.environments.clone();
+        let groups = self.groups.clone();
+        let events = self.events.clone();
         Ok(v1::AddChannelRequest {
             name: name.to_owned(),
             target: Some(target),

@@ -143,7 +143,8 @@ async fn execute_plan(
             .map(|it| v1::SubmitReply { epoch: it.epoch, ..Default::default() }))
     })
     .await?;
-    (value["applied"], value["epoch"]) = (json!(true), json!(applied.epoch));
+    value["applied"] = json!(true);
+    value["epoch"] = json!(applied.epoch);
     let mut text = String::new();
     for Step { label, change: (database, proposal), .. } in templates {
         let id = templates::submit_proposal(settings, (&database, None), &proposal).await.map_err(

@@ -276,7 +276,8 @@ fn agent_delegator_id(manifest: &Manifest, id: &str) -> Option<String> {
 
 /// Returns the steps that disable the services and agents that their section lacks.
 fn steps_to_disable_unlisted(manifest: &Manifest, current: &CurrentState) -> Result<Vec<Step>> {
-    let (wanted, mut steps) = (declared_principals(manifest), Vec::new());
+    let wanted = declared_principals(manifest);
+    let mut steps = Vec::new();
     for v1::Principal { id, on_behalf_of, disabled, .. } in &current.principals {
         if agent_delegator_id(manifest, id).is_some_and(|it| it != *on_behalf_of) {
             return Err(Failure::usage(format!(
@@ -312,8 +313,8 @@ fn principal_and_membership_steps(
     let set = |id: &String, groups: Vec<String>| {
         change_from_command(Command::SetGroups(v1::SetGroups { id: id.clone(), groups }))
     };
-    let (mut additions, mut reductions) =
-        (Vec::new(), steps_to_disable_unlisted(manifest, current)?);
+    let mut additions = Vec::new();
+    let mut reductions = steps_to_disable_unlisted(manifest, current)?;
     for v1::Principal { id, groups: old, .. } in &current.principals {
         let listed = wanted.remove(id).unwrap_or_default();
         let gained: Vec<String> = listed.iter().filter(|it| !old.contains(it)).cloned().collect();

@@ -48,7 +48,8 @@ impl ShownChange {
     }
 
     pub(super) fn to_json(&self) -> Value {
-        let (action, result) = (format!("{:?}", self.action).to_lowercase(), &self.result);
+        let action = format!("{:?}", self.action).to_lowercase();
+        let result = &self.result;
         json!({ "action": action, "object": self.label, "details": self.details, "needs_approval": result.needs_approval })
     }
 }

@@ -75,8 +75,8 @@ pub(super) async fn column_tag_steps(
             let pinned = (old == tag).then(|| format!("{tag}, now set by hand"));
             let details = vec![pinned.unwrap_or_else(|| format!("{old} → {tag}"))];
             let [schema, relation, column] = split_column_path(name)?;
-            let (database, tag) =
-                (database.clone(), if tag == HARMLESS_TAG { String::new() } else { tag.clone() });
+            let database = database.clone();
+            let tag = if tag == HARMLESS_TAG { String::new() } else { tag.clone() };
             let set = v1::OverrideClassification {
                 database,
                 schema,
@@ -202,8 +202,8 @@ pub(super) async fn template_steps(
     let mut proposals = Vec::new();
     for path in files::files_with_suffix(directory, &[".yaml", ".yml"])? {
         let (database, proposal) = templates::read_proposal(&path)?;
-        let (name, new) =
-            (&proposal.template.name, settings(&(&proposal.template).into(), &proposal.sql));
+        let name = &proposal.template.name;
+        let new = settings(&(&proposal.template).into(), &proposal.sql);
         let versions = open.extract_if(.., |(_, template, it)| {
             template.name == *name
                 && (it.database == database

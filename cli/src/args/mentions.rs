@@ -126,7 +126,8 @@ fn every_command_mentioned_in_docs_and_messages_exists() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let mut all = Vec::new();
     SCANNED_PATHS.iter().for_each(|path| collect_source_files(root.join(path), &mut all));
-    let (mut count, mut wrong) = (0, Vec::new());
+    let mut count = 0;
+    let mut wrong = Vec::new();
     for path in all {
         let text = fs::read_to_string(&path).expect("a text");
         for line in mentioned_commands(&text, path.extension().is_some_and(|e| e == "md")) {

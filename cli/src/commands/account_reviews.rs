@@ -35,7 +35,8 @@ fn parse_answers(text: &str) -> Result<BTreeMap<String, ReviewAnswer>> {
     let has_groups = text.starts_with(CSV_HEADER);
     for (number, line) in (1..).zip(text.lines()) {
         let mut cells = line.splitn(3, ',').map(str::trim);
-        let (id, answer) = (cells.next().unwrap_or_default(), cells.next().unwrap_or_default());
+        let id = cells.next().unwrap_or_default();
+        let answer = cells.next().unwrap_or_default();
         let rest = cells.next().unwrap_or_default();
         let note = rest.rsplit_once(',').filter(|_| has_groups).map_or(rest, |(note, _)| note);
         let note = note.trim().trim_matches('"').to_owned();
@@ -159,7 +160,8 @@ pub(crate) async fn run(settings: &ClientSettings, given: Option<&Path>) -> Resu
     }
     let count = reviewed.len();
     // The token may have expired during the review.
-    let (mut admin, mut last) = (client::connect(settings).await?, None);
+    let mut admin = client::connect(settings).await?;
+    let mut last = None;
     for accounts in reviewed.chunks(ACCOUNTS_PER_COMMAND_MAX) {
         let review = v1::ReviewAccess { accounts: accounts.to_vec() };
         last = Some(client::submit(&mut admin, Command::ReviewAccess(review)).await?);

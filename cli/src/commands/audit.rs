@@ -101,7 +101,8 @@ async fn resolve_lake_targets(
         })
     };
     let addresses = endpoints::split_urls(&address).map(split).collect::<Result<Vec<_>>>()?;
-    let (login, ca) = (token_exchange::for_lake(settings).await?, settings.ca_path()?);
+    let login = token_exchange::for_lake(settings).await?;
+    let ca = settings.ca_path()?;
     let target = |(host, port): (&str, u16)| PgTarget {
         host: host.to_owned(),
         port,
@@ -147,7 +148,8 @@ impl QueryRows {
 
     /// Prints the rows as a table. `more` is true if the result was truncated.
     fn print_table(self, more: bool) {
-        let (titles, count) = (self.titles, self.rows.len());
+        let titles = self.titles;
+        let count = self.rows.len();
         let cells = self
             .rows
             .into_iter()
@@ -331,7 +333,8 @@ impl LakeCursor {
             if self.is_caught_up {
                 tokio::time::sleep(TAIL_POLL_INTERVAL).await;
             }
-            let (rows, last) = (&self.query, self.last.index);
+            let rows = &self.query;
+            let last = self.last.index;
             let newer = format!(
                 "{rows} WHERE lake_index > {last} ORDER BY lake_index LIMIT {TAIL_ROWS_MAX}"
             );
@@ -352,7 +355,8 @@ impl LakeCursor {
 async fn tail(settings: &ClientSettings, lake: &LakeAddress) -> Result<CommandOutcome> {
     let client = connect_and_warn_if_restricted(settings, lake).await?;
     let mut place = LakePosition { index: i64::MAX, ingested_by_us: None };
-    let (mut first, mut pauses) = (Some(client), ReconnectBackoff::default());
+    let mut first = Some(client);
+    let mut pauses = ReconnectBackoff::default();
     loop {
         let before = place.index;
         let follow = async {
@@ -455,7 +459,8 @@ mod tests {
 
     #[test]
     fn reconnect_backoff_resets_after_progress_or_a_long_attempt() {
-        let (mut pauses, begin) = (ReconnectBackoff::default(), Instant::now());
+        let mut pauses = ReconnectBackoff::default();
+        let begin = Instant::now();
         let attempts =
             [(0, false), (1, false), (3, false), (3_600, false), (3_601, false), (3_603, true)];
         let next = |(second, got_further)| {

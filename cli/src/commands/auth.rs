@@ -224,7 +224,8 @@ pub(crate) async fn whoami(
     if let Some(database) = database {
         let (role, barrier) =
             super::harden::query_session_role_and_masking(settings, &database).await?;
-        (value["database_role"], value["barrier"]) = (json!(role), json!(barrier));
+        value["database_role"] = json!(role);
+        value["barrier"] = json!(barrier);
         fields.extend([("Database role", "database_role"), ("Barrier", "barrier")]);
     }
     print_object(settings.format, &fields, &value);

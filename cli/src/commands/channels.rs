@@ -75,8 +75,10 @@ async fn add(settings: &ClientSettings, admin: &mut AdminClient, args: AddChanne
             to: args.email,
         }),
     };
-    let (name, environments, groups, events) =
-        (args.name, args.environment, args.group, args.event);
+    let name = args.name;
+    let environments = args.environment;
+    let groups = args.group;
+    let events = args.event;
     let request = v1::AddChannelRequest {
         name: name.clone(),
         target: Some(target),

@@ -135,10 +135,8 @@ async fn set_two_admin_rule(
     caller: &ClientSettings,
     enabled: bool,
 ) -> Result<CommandOutcome> {
-    let (mut admin, request) = (
-        client::connect(caller).await?,
-        v1::SetAdministratorRuleRequest { enabled: Some(enabled) },
-    );
+    let mut admin = client::connect(caller).await?;
+    let request = v1::SetAdministratorRuleRequest { enabled: Some(enabled) };
     client::submit_with_approval(&mut admin, false, async |admin| {
         admin.set_administrator_rule(request).await
     })

@@ -91,7 +91,9 @@ pub(crate) async fn run(
 }
 
 async fn add_database(settings: &ClientSettings, add: AddDatabase) -> Result<CommandOutcome> {
-    let (name, environment, engine) = (add.name.clone(), add.environment.clone(), add.engine);
+    let name = add.name.clone();
+    let environment = add.environment.clone();
+    let engine = add.engine;
     let command =
         Command::AddDatabase(v1::AddDatabase { database: Some(database_from_args(add)?) });
     let mut admin = client::connect(settings).await?;
@@ -555,7 +557,8 @@ mod tests {
         };
         let elsewhere = edge("e-0", "staging", 7, &[]);
         assert_eq!(of(std::slice::from_ref(&elsewhere)), DatabaseReachability::NoEdge);
-        let (cannot, old) = (edge("e-1", "prod", 7, &["shop"]), edge("e-2", "prod", 6, &[]));
+        let cannot = edge("e-1", "prod", 7, &["shop"]);
+        let old = edge("e-2", "prod", 6, &[]);
         let not = of(&[elsewhere, cannot.clone(), old]);
         assert_eq!(
             not,

@@ -141,7 +141,8 @@ pub(crate) async fn poll_for_lagging_nodes(
         let late = reply.edges.into_iter().filter(|edge| !has_applied_epoch(edge, epoch));
         let late: Vec<String> = late
             .map(|edge| {
-                let (name, newest) = (edge.id.clone(), reply.epoch.max(epoch));
+                let name = edge.id.clone();
+                let newest = reply.epoch.max(epoch);
                 let state = edge_row(&edge, newest, now_micros())["state"].take();
                 format!("{name}: {}", state.as_str().unwrap_or_default())
             })

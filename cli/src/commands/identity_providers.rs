@@ -147,7 +147,8 @@ pub(crate) fn apply_preset_defaults(
 
 fn build_add_workload_change(args: AddWorkload) -> Result<Change> {
     let AddWorkload { name, issuer: platform, audience, claims, service } = args;
-    let (issuer, claims) = (Some(issuer_from_args(platform)?), collect_claim_conditions(claims)?);
+    let issuer = Some(issuer_from_args(platform)?);
+    let claims = collect_claim_conditions(claims)?;
     Ok(build_add_trust_change(Kind::Workload(v1::WorkloadRule {
         name,
         issuer,

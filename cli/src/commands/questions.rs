@@ -101,8 +101,10 @@ fn format_question_list() -> String {
     let width = |of: fn(&AuditQuestion) -> &str| {
         QUESTIONS.iter().map(|question| of(question).chars().count()).max().unwrap_or(0)
     };
-    let (names, titles) = (width(|question| question.name), width(|question| question.title));
-    let (mut lines, mut group) = (Vec::new(), "");
+    let names = width(|question| question.name);
+    let titles = width(|question| question.title);
+    let mut lines = Vec::new();
+    let mut group = "";
     for (place, question) in QUESTIONS.iter().enumerate() {
         if question.group != group {
             group = question.group;

@@ -236,7 +236,8 @@ pub(super) fn parse_external_url(url: &str) -> Result<(PgTarget, Option<v1::Upst
     })?;
     let option =
         |name| url.query_pairs().find(|(key, _)| key == name).map(|(_, it)| it.into_owned());
-    let (mode, root) = (option("sslmode"), option("sslrootcert"));
+    let mode = option("sslmode");
+    let root = option("sslrootcert");
     let tls = match (mode.as_deref(), root.as_deref()) {
         (Some("disable"), _) => Some(v1::UpstreamTls::Disable),
         (Some("verify-full"), _) | (None, Some("system")) => Some(v1::UpstreamTls::VerifyFull),

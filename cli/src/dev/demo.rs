@@ -138,7 +138,8 @@ pub(super) async fn run(dir: &Path) -> Result<CommandOutcome> {
     let user = |role: &str| PgTarget::parse(&env::read_variable(dir, &format!("WRIT_URL_{role}"))?);
     let developer =
         ready::poll_until("writ dev", || Ok(()), || async { user("DEVELOPER") }).await?;
-    let (mut admin, dir): (_, Arc<Path>) = (sample_logins::admin_client(dir).await?, dir.into());
+    let mut admin = sample_logins::admin_client(dir).await?;
+    let dir: Arc<Path> = dir.into();
     for service in &SERVICES {
         bootstrap::submit_ignoring_conflict(&mut admin, bootstrap::add_principal_command(service))
             .await?;
@@ -147,7 +148,8 @@ pub(super) async fn run(dir: &Path) -> Result<CommandOutcome> {
         let target = match client.role.contains(':') {
             false => user(client.role)?,
             true => {
-                let (principal, audience) = (client.role.to_owned(), format!("edge/{ENVIRONMENT}"));
+                let principal = client.role.to_owned();
+                let audience = format!("edge/{ENVIRONMENT}");
                 let request = v1::IssueTokenRequest { principal, valid_ms: 0, audience };
                 let password = sample_logins::call_and_approve(&dir, async |admin| {
                     admin.issue_token(request.clone()).await
@@ -164,7 +166,8 @@ pub(super) async fn run(dir: &Path) -> Result<CommandOutcome> {
     }
     tokio::spawn(run_incident(Arc::clone(&dir), developer.clone()));
     for (sql, verdict) in HELD_STATEMENTS {
-        let (dir, target) = (Arc::clone(&dir), developer.clone());
+        let dir = Arc::clone(&dir);
+        let target = developer.clone();
         tokio::spawn(repeat_forever_with_pause(HOLD_PAUSE_MS, move || {
             run_held_statement(Arc::clone(&dir), target.clone(), sql, verdict)
         }));

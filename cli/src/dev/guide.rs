@@ -50,7 +50,8 @@ pub(super) fn getting_started_text(dir: &Path, choices: &DevSettings) -> String 
         .collect();
     let postgres = if choices.has_postgres() { POSTGRES_EXAMPLES } else { "" };
     let mysql = mysql.map(|(name, _)| mysql_examples(&name, choices.mysql)).unwrap_or_default();
-    let (console, mcp) = (choices.console_addr(), choices.mcp_addr());
+    let console = choices.console_addr();
+    let mcp = choices.mcp_addr();
     let single_sign_on = match choices.oidc {
         true => {
             "    # Log in with single sign-on, and open psql as that user.\n    writ login && writ connect shop\n"

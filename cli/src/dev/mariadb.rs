@@ -102,7 +102,8 @@ impl PrivateMariadb<'_> {
         if self.running_pid().is_some() {
             return Ok(());
         }
-        let (address, log) = (self.settings.mariadb_addr(), self.dir.join("log/mariadb.log"));
+        let address = self.settings.mariadb_addr();
+        let log = self.dir.join("log/mariadb.log");
         check_port_free(address)?;
         print_progress(&format!("MariaDB: starting on port {}", address.port()));
         let mut command = mariadb_command("mariadbd", &self.data_dir())?;
@@ -130,8 +131,8 @@ impl PrivateMariadb<'_> {
 
     /// Fills a temporary directory and renames it, so that a partial server is never mistaken for a complete one.
     fn create(&self) -> Result<()> {
-        let (fresh, script) =
-            (self.home().join("new"), self.dir.join(SECRETS_DIRECTORY).join("mariadb.sql"));
+        let fresh = self.home().join("new");
+        let script = self.dir.join(SECRETS_DIRECTORY).join("mariadb.sql");
         let _ = std::fs::remove_dir_all(&fresh);
         create_server_directory(&self.home())?;
         create_server_directory(&fresh)?;
@@ -163,8 +164,8 @@ impl PrivateMariadb<'_> {
 
     /// Process IDs are reused, so the process must also have this data directory among its arguments.
     fn is_own_server(&self, pid: u32) -> bool {
-        let (line, data_dir) =
-            (std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default(), self.data_dir());
+        let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        let data_dir = self.data_dir();
         line.split(|byte| *byte == 0)
             .any(|it| it.strip_prefix(b"--datadir=") == Some(data_dir.as_os_str().as_bytes()))
     }

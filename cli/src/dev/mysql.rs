@@ -49,7 +49,8 @@ impl MysqlTarget {
             ))
         };
         let url = url::Url::parse(text).map_err(|_| invalid("cannot be parsed"))?;
-        let (mut mode, mut ca) = (None, None);
+        let mut mode = None;
+        let mut ca = None;
         for (name, value) in url.query_pairs() {
             match &*name {
                 "ssl-mode" => {

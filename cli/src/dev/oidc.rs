@@ -101,7 +101,8 @@ pub(super) async fn register(dir: &Path, choices: &DevSettings, process: &mut Ch
         ..v1::IdentityProvider::default()
     });
     let mappings = GROUP_MAPPINGS.map(|(provider_group, group)| {
-        let (provider_group, group) = (provider_group.to_owned(), group.to_owned());
+        let provider_group = provider_group.to_owned();
+        let group = group.to_owned();
         Kind::Mapping(v1::GroupMapping {
             provider: PROVIDER_NAME.to_owned(),
             provider_group,

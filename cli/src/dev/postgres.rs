@@ -200,12 +200,14 @@ impl<'a> PrivatePostgres<'a> {
     }
 
     fn connection_target(&self, user: &str, password: &str, dbname: &str) -> Result<PgTarget> {
-        let (user, password) = (user.to_owned(), password.to_owned());
+        let user = user.to_owned();
+        let password = password.to_owned();
         Ok(PgTarget { user, password, ..self.superuser_target(dbname)? })
     }
 
     fn superuser_target(&self, dbname: &str) -> Result<PgTarget> {
-        let (address, dbname) = (self.settings.postgres_addr(), dbname.to_owned());
+        let address = self.settings.postgres_addr();
+        let dbname = dbname.to_owned();
         if let Some(url) = &self.settings.sample_server {
             let without_tls =
                 format!("{}?sslmode=disable", url.split('?').next().unwrap_or_default());

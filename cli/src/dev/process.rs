@@ -113,7 +113,8 @@ mod tests {
     fn only_a_writ_process_that_uses_the_directory_is_recognized() {
         let temporary = tempfile::tempdir().expect("a directory");
         let dir = temporary.path();
-        let (inside, elsewhere) = (dir.join("edge.toml"), Path::new("/etc/writ/edge.toml"));
+        let inside = dir.join("edge.toml");
+        let elsewhere = Path::new("/etc/writ/edge.toml");
         assert!(is_recognized("writ", &inside, Stdio::null(), dir));
         assert!(!is_recognized("writ", elsewhere, Stdio::null(), dir), "another instance");
         assert!(!is_recognized("editor", &inside, Stdio::null(), dir), "another program");

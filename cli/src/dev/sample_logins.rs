@@ -145,7 +145,8 @@ async fn issue_token(
     sample: &SamplePrincipal,
     audience: &Audience,
 ) -> Result<String> {
-    let (principal, audience) = (sample.id.to_owned(), audience.to_string());
+    let principal = sample.id.to_owned();
+    let audience = audience.to_string();
     let request = v1::IssueTokenRequest { principal, valid_ms: 0, audience };
     Ok(client.issue_token(request).await?.into_inner().token)
 }

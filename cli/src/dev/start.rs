@@ -193,8 +193,8 @@ async fn start_edge(
     targets: &SampleTargets<'_>,
 ) -> Result<()> {
     let SampleTargets { dir, settings, database: postgres, .. } = *targets;
-    let (is_sample, mysql) =
-        (settings.database_url.is_none(), mysql::find_database(dir, settings)?.map(|it| it.0));
+    let is_sample = settings.database_url.is_none();
+    let mysql = mysql::find_database(dir, settings)?.map(|it| it.0);
     let names: Vec<String> = postgres.map(str::to_owned).into_iter().chain(mysql.clone()).collect();
     let edge = EdgeFile {
         mysql_listen: mysql

@@ -125,7 +125,8 @@ impl SampleTargets<'_> {
             );
             for sample in &SAMPLE_PRINCIPALS {
                 let PgTarget { host, user, password, ca, .. } = self.edge_target(sample.role)?;
-                let (port, dbname) = (settings.edge_mysql_addr().port(), direct.dbname.clone());
+                let port = settings.edge_mysql_addr().port();
+                let dbname = direct.dbname.clone();
                 let target = MysqlTarget {
                     host,
                     port,

@@ -288,7 +288,8 @@ mod tests {
         };
         let mut edge = node(v1::NodeKind::Edge);
         damage(&mut status, &mut edge);
-        let (edges, mut report) = (vec![edge, node(v1::NodeKind::Lake)], Report::default());
+        let edges = vec![edge, node(v1::NodeKind::Lake)];
+        let mut report = Report::default();
         check_control_plane_members(&mut report, &status);
         check_certificates(&mut report, &status, &edges, None);
         check_clock_skew(&mut report, &status, &edges, NOW);

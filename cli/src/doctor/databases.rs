@@ -47,7 +47,8 @@ pub(super) fn check_environments_protected(report: &mut Report, environments: &[
         };
         environments.iter().filter(is_listed).map(|it| it.name.clone()).collect()
     };
-    let (undeclared, declared) = (names(None), names(Some(false)));
+    let undeclared = names(None);
+    let declared = names(Some(false));
     if !declared.is_empty() {
         report.pass_if_no_findings(CHECK, format!("declared unprotected: {}", declared.join(", ")));
     }
@@ -117,8 +118,8 @@ fn check_edges_reach_database<'a>(
     database: &v1::Database,
     nodes: &'a [v1::EdgeStatus],
 ) -> Option<&'a str> {
-    let (name, environment) =
-        (qualified_name(&database.environment, &database.name), &database.environment);
+    let name = qualified_name(&database.environment, &database.name);
+    let environment = &database.environment;
     let edges = || nodes.iter().filter(|it| it.connected && it.environment == *environment);
     if edges().next().is_none() {
         let fix = format!(
@@ -175,8 +176,8 @@ async fn check_mysql_database(
             format!("Give {username} all privileges on your own databases, and none ON *.*."),
         );
     }
-    let (check, fix) =
-        (LoginKind::Writer.as_str(), format!("Run `writ databases harden {reference} --apply`."));
+    let check = LoginKind::Writer.as_str();
+    let fix = format!("Run `writ databases harden {reference} --apply`.");
     if !limited.is_empty() {
         report.fail(check, list(&limited), fix);
     } else if database.writer.is_none() {

@@ -46,10 +46,8 @@ pub(super) async fn check_certificates(
     let servers: BTreeSet<_> = all.filter(|(_, url)| url.starts_with("https://")).collect();
     let expiries =
         futures::future::join_all(servers.iter().map(|(_, url)| fetch_cert_expiry(url))).await;
-    let (now, fix) = (
-        status.now_micros,
-        "Renew it. Writ reloads http_cert_file and mcp_cert_file within seconds.",
-    );
+    let now = status.now_micros;
+    let fix = "Renew it. Writ reloads http_cert_file and mcp_cert_file within seconds.";
     for ((name, url), expiry) in servers.iter().zip(expiries) {
         match expiry {
             Ok(end) if end < now => report.fail(

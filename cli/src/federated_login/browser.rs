@@ -82,7 +82,8 @@ impl Callback {
         let mut take = |name: &str| parameters.remove(name).unwrap_or_default();
         let result = match take("error").as_str() {
             "" => {
-                let (code, issuer) = (take("code"), take("iss"));
+                let code = take("code");
+                let issuer = take("iss");
                 super::finish_login(settings, v1::FinishLoginRequest { attempt, code, issuer })
                     .await
             }

@@ -46,8 +46,8 @@ pub(crate) async fn current_token(
     }
     let problem = match redeem_refresh_token(settings, refresh_token).await {
         Ok(Ok(reply)) if !reply.token.is_empty() => {
-            (saved.token, saved.refresh_token) =
-                (Some(reply.token.clone()), Some(reply.refresh_token));
+            saved.token = Some(reply.token.clone());
+            saved.refresh_token = Some(reply.refresh_token);
             return saved.save().map(|()| reply.token);
         }
         Ok(Ok(reply)) => {

@@ -82,14 +82,16 @@ pub(crate) async fn restore(
     let key = key.parse().map_err(|e: writ_control_plane::backup::InvalidRecoveryKey| {
         Failure::usage(e.to_string())
     })?;
-    let (address, node_id) = (config.lake_ingest.clone().filter(|_| !without_lake), config.node_id);
+    let address = config.lake_ingest.clone().filter(|_| !without_lake);
+    let node_id = config.node_id;
     let lake = address.map(|address| LakeEndpoint { address, node_id });
     let restored =
         restore(file, &key, &config.data_dir, lake.as_ref(), &ControlPlanePorts::production())
             .await;
     let restored = restored.map_err(|e| Failure::other(e.to_string()))?;
     let RestoreSummary { cluster, last, at, epoch, recovered_events, unproven } = restored;
-    let (at, dir) = (format_time(at.0), config.data_dir.display());
+    let at = format_time(at.0);
+    let dir = config.data_dir.display();
     let missing = unproven.as_ref().map(|UnprovenEvents { source, first, last }| {
         serde_json::json!({ "source": source, "first_event": first, "last_event": last })
     });

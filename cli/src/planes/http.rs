@@ -52,8 +52,11 @@ pub(super) fn console_factory(config: &ControlPlaneFile) -> Result<ConsoleFactor
     let export_dir = config.data_dir.join("console-exports");
     Ok(Arc::new(move |backend| {
         let ConsoleBackend { url, control_plane_url, admin_service, proof, ca_file } = backend;
-        let (lake, program, export_dir) = (lake.clone(), program.clone(), export_dir.clone());
-        let (clock, random) = (Arc::new(super::startup::now), Arc::new(rand::random));
+        let lake = lake.clone();
+        let program = program.clone();
+        let export_dir = export_dir.clone();
+        let clock = Arc::new(super::startup::now);
+        let random = Arc::new(rand::random);
         writ_console::router(
             ConsoleSettings { url, control_plane_url, lake, ca_file, program, export_dir },
             ConsolePorts { admin_service, proof, clock, random },

@@ -146,8 +146,9 @@ pub(super) async fn run_server(file: LakeFile) -> Result<CommandOutcome> {
 
 /// Makes the standby that runs on this machine the writer, and waits until it serves.
 pub(super) async fn promote(settings: &ClientSettings, file: &LakeFile) -> Result<CommandOutcome> {
-    let (control, name, started) =
-        (StandbyControl::new(&file.data_dir), &file.name, Instant::now());
+    let control = StandbyControl::new(&file.data_dir);
+    let name = &file.name;
+    let started = Instant::now();
     let is_standby = || control.is_running().map_err(lake_failure);
     let is_serving = async || TcpStream::connect(file.ingest_listen).await.is_ok();
     if !is_standby()? {
@@ -220,7 +221,8 @@ pub(super) async fn run_worker(file: WorkerFile) -> Result<CommandOutcome> {
         join_token,
         workload_token_file: _,
     } = file;
-    let (kind, environment) = (NodeKind::Lake, None);
+    let kind = NodeKind::Lake;
+    let environment = None;
     let node = NodeConfig {
         kind,
         name,
@@ -287,11 +289,13 @@ pub(super) async fn erase(settings: &ClientSettings, erase: &EraseArgs) -> Resul
         statement: parse_optional(statement.as_ref())?,
         before: parse_optional(before.as_ref())?.map(|at: Moment| Timestamp(at.micros())),
     };
-    let (storage, progress) = (config_from_file(file)?.storage_config(), ProgressReporter::new());
+    let storage = config_from_file(file)?.storage_config();
+    let progress = ProgressReporter::new();
     let looked = |done, all| progress.report("scanned up to record", done, all);
     let eraser = Eraser::open_and_find_records(&storage, (of, now()), &looked).await;
     let eraser = eraser.map_err(|error| Failure::other(error.to_string()))?;
-    let (tally, mut remaining) = (eraser.counts(), Ok(RemainingVersions::default()));
+    let tally = eraser.counts();
+    let mut remaining = Ok(RemainingVersions::default());
     if *yes {
         let find_remaining_versions = eraser.remaining_versions_finder();
         let erased = |done, all| progress.report("erased up to record", done, all);

@@ -112,8 +112,8 @@ pub(crate) async fn join_as_voter(
     config: &ControlPlaneFile,
     token: &str,
 ) -> Result<u64> {
-    let (id, path) =
-        (join_as_learner(cluster, config, token).await?, config.data_dir.join(PROMOTE_FILE));
+    let id = join_as_learner(cluster, config, token).await?;
+    let path = config.data_dir.join(PROMOTE_FILE);
     crate::settings::write_private(&path, &id.to_string())?;
     Ok(id)
 }

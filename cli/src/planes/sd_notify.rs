@@ -30,7 +30,8 @@ pub(super) async fn replace_edge(config: Option<&Path>) -> Result<CommandOutcome
     if let Some(config) = config {
         edge.arg("--config").arg(config);
     }
-    let (mut edge, mut message) = (edge.spawn().map_err(failed)?, [0; 64]);
+    let mut edge = edge.spawn().map_err(failed)?;
+    let mut message = [0; 64];
     let pid = edge.id().unwrap_or_default();
     tokio::select! {
         ready = readiness.recv(&mut message) => ready.map_err(failed)?,

@@ -180,8 +180,9 @@ pub(super) async fn start_edge(file: EdgeFile) -> Result<RunningPlane> {
     use writ_edge_proxy::app::{EdgePorts, EdgeProcessConfig, RestartConfig, start};
     use writ_edge_proxy::telemetry::TracingSettings;
     use writ_edge_proxy::upstream::{CredentialAllowList, CredentialsConfig};
-    let (mcp, vault, transport) =
-        (mcp_config(&file)?, vault_config(&file)?, client_transport(&file)?);
+    let mcp = mcp_config(&file)?;
+    let vault = vault_config(&file)?;
+    let transport = client_transport(&file)?;
     let name = |text: &str| Failure::usage(format!("invalid name `{text}`"));
     let variable = |name: &str| std::env::var(name).ok();
     let traces = TracingSettings::from_env(file.otlp_endpoint, file.otlp_people, variable)

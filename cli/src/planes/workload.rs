@@ -18,7 +18,8 @@ const RETRY_AFTER: Duration = Duration::from_secs(2);
 
 /// Repeats `attempt` until it succeeds, because the pods of a new installation start in any order.
 async fn with_retries<T>(attempt: impl AsyncFn() -> Result<T>) -> Result<T> {
-    let (deadline, mut logged) = (Instant::now() + ENROLL_TIMEOUT, None);
+    let deadline = Instant::now() + ENROLL_TIMEOUT;
+    let mut logged = None;
     let attempts = async {
         loop {
             match attempt().await {
@@ -143,7 +144,8 @@ pub(super) fn kubernetes_api_from_env(
             Failure::usage(format!("{name} is not set; use [kubernetes] only in a pod"))
         })
     };
-    let (host, port) = (variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?);
+    let host = variable("KUBERNETES_SERVICE_HOST")?;
+    let port = variable("KUBERNETES_SERVICE_PORT")?;
     let url = if host.contains(':') {
         format!("https://[{host}]:{port}")
     } else {

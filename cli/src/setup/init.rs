@@ -34,7 +34,8 @@ pub(crate) async fn run(settings: &ClientSettings, args: &InitArgs) -> Result<Co
     let host = machine::public_host_name(&args.machine)?;
     let credentials = machine::ask_for_credentials(&args.machine, args.plane.is_none())?;
     let (mut config, shares_host) = control_plane_config(&host, args)?;
-    let (mut setup, without_sharing) = (PendingSetup::default(), config.text.clone());
+    let mut setup = PendingSetup::default();
+    let without_sharing = config.text.clone();
     if shares_host {
         config.set("shares_host", true);
     }
@@ -76,8 +77,8 @@ pub(crate) async fn run(settings: &ClientSettings, args: &InitArgs) -> Result<Co
     back_up_saved_login()?;
     login.save()?;
     setup.commit_and_start_services(&args.machine)?;
-    let (url, admin) =
-        (login.control_plane.unwrap_or_default(), login.principal.unwrap_or_default());
+    let url = login.control_plane.unwrap_or_default();
+    let admin = login.principal.unwrap_or_default();
     let next = match args.plane {
         None => "add a database with `writ apply -f writ.yaml` or `writ databases add`",
         Some(_) => "add the other machines with `writ join-token`",
@@ -122,7 +123,8 @@ async fn enroll_admin_and_planes(
     (host, args): (&str, &InitArgs),
 ) -> Result<SavedLogin> {
     let config: ControlPlaneFile = planes::load(config_file)?;
-    let (url, ca) = (format!("https://{}", config.address()), config.data_dir.join("ca.pem"));
+    let url = format!("https://{}", config.address());
+    let ca = config.data_dir.join("ca.pem");
     let token_file = config.data_dir.join("admin.token");
     let token =
         std::fs::read_to_string(&token_file).map_err(|error| file_error(&token_file, error))?;

@@ -38,7 +38,8 @@ pub(super) async fn set_up_node(
             .and_then(|(_, port)| port.checked_sub(super::configs::LAKE_INGEST_PORT_OFFSET)));
     let args = &MachineArgs { port_base, ..args.clone() };
     let credentials = machine::ask_for_credentials(args, plane == Plane::Edge)?;
-    let (config, mut setup) = (NewConfig::new(plane, &host, args), PendingSetup::default());
+    let config = NewConfig::new(plane, &host, args);
+    let mut setup = PendingSetup::default();
     setup.claim_data_dir(&config)?;
     if plane == Plane::Edge {
         setup.store_credentials(&credentials)?;

@@ -94,7 +94,8 @@ impl PendingSetup {
     /// Checks that the plane can run here, and reserves its data directory.
     pub(super) fn claim_data_dir(&mut self, config: &NewConfig) -> Result<()> {
         let name = config.plane.name();
-        let (file, data_dir) = (layout::config_file(name), layout::data_dir(name));
+        let file = layout::config_file(name);
+        let data_dir = layout::data_dir(name);
         if file.exists() || !directory_entries(&data_dir).is_empty() {
             return Err(Failure::other(format!(
                 "the {name} is already set up on this machine; to start again, stop it, and move {} and {} away",
@@ -163,7 +164,8 @@ impl PendingSetup {
         let has_units =
             layout::root_dir_from_env().is_none() && try_systemctl(&["cat", "writ-edge.service"]);
         for name in self.planes.iter().map(|plane| plane.name()) {
-            let (unit, config) = (format!("writ-{name}"), layout::config_file(name));
+            let unit = format!("writ-{name}");
+            let config = layout::config_file(name);
             match (has_units, args.no_start) {
                 (false, _) => print_note(&format!(
                     "To start the {name}, run: writ {name} --config {}",

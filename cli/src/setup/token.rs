@@ -87,7 +87,8 @@ impl IssuedToken {
         plane: Plane,
         args: &JoinTokenArgs,
     ) -> Result<Self> {
-        let (valid_ms, replaces) = (args.valid.unwrap_or(0), args.replace.clone());
+        let valid_ms = args.valid.unwrap_or(0);
+        let replaces = args.replace.clone();
         let (kind, environment) = match plane {
             Plane::ControlPlane => {
                 return planes::members::issue_node_join_token(
@@ -137,7 +138,8 @@ pub(crate) async fn print_join_tokens(
         return Err(Failure::usage("--replace needs exactly one kind, edge or lake"));
     }
     // Each token may need its own approval, so a failure must not lose the earlier ones.
-    let (mut tokens, mut outcome) = (Vec::new(), Ok(()));
+    let mut tokens = Vec::new();
+    let mut outcome = Ok(());
     let is_json_list = args.kinds.len() > 1 && settings.format == crate::output::OutputFormat::Json;
     for plane in &args.kinds {
         outcome = IssuedToken::for_node(settings, *plane, args).await.map(|it| tokens.push(it));

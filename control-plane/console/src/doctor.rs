@@ -43,7 +43,8 @@ impl DoctorRun {
     }
 
     fn start(user: &SignedInUser) -> Self {
-        let (console, findings) = (Arc::clone(&user.console), Arc::new(OnceLock::new()));
+        let console = Arc::clone(&user.console);
+        let findings = Arc::new(OnceLock::new());
         let mut command = Command::new(&console.settings.program);
         command.env_clear().args(["doctor", "--json"]).stdin(Stdio::null()).kill_on_drop(true);
         command.env("WRIT_CONTROL_PLANE", &console.settings.control_plane_url);

@@ -112,7 +112,8 @@ impl EvidenceExport {
     pub(crate) async fn start(user: &SignedInUser, options: PackOptions) -> PageResult<Arc<Self>> {
         let (address, login) =
             user.log_in_to_lake().await.map(|(lake, login)| (lake.address, login))?;
-        let (console, started_at) = (Arc::clone(&user.console), Moment::from_micros(user.now()));
+        let console = Arc::clone(&user.console);
+        let started_at = Moment::from_micros(user.now());
         let url = lake_url(&address, &user.principal.id, &login.token, &console.settings.ca_file);
         let to = match options.to {
             Some(to) => to,
@@ -149,7 +150,8 @@ impl EvidenceExport {
             // A later export would have stopped this task, so the session's export is this one.
             drop(session.upgrade().and_then(|session| session.export.lock().take()));
         });
-        let (id, _task) = (user.console.random_secret(), AbortOnDropHandle::new(task));
+        let id = user.console.random_secret();
+        let _task = AbortOnDropHandle::new(task);
         let export = Arc::new(Self { id, options, started_at, end: to, outcome, _task });
         *user.session.export.lock() = Some(Arc::clone(&export));
         Ok(export)

@@ -167,7 +167,8 @@ async fn start_login(
     provider: &str,
     fresh: bool,
 ) -> PageResult<v1::StartLoginReply> {
-    let (provider, proof) = (provider.to_owned(), (console.ports.proof)());
+    let provider = provider.to_owned();
+    let proof = (console.ports.proof)();
     let request = v1::StartLoginRequest { provider, callback_port: 0, fresh, console: proof };
     Ok(console.control_plane_client("").start_login(request).await?.into_inner())
 }
@@ -206,10 +207,8 @@ pub(crate) async fn redirect_to_provider(
     Query(query): Query<LoginQuery>,
 ) -> PageResult<Response> {
     let login = start_login(&console, &query.provider, false).await?;
-    let (next, provider) = (
-        URL_SAFE_NO_PAD.encode(local_path_or_root(&query.next)),
-        URL_SAFE_NO_PAD.encode(&query.provider),
-    );
+    let next = URL_SAFE_NO_PAD.encode(local_path_or_root(&query.next));
+    let provider = URL_SAFE_NO_PAD.encode(&query.provider);
     let name = login_cookie_name(&login.state);
     let value = [login.state, login.attempt, next, provider].join(".");
     let cookie = console.set_cookie_header(&name, &value, LOGIN_COOKIE_LIFETIME);
@@ -292,7 +291,8 @@ async fn finish_step_up(
     let fresh = finish_login(console, &login.attempt, query).await?;
     let user = SignedInUser::authenticate(console, headers).await?;
     if fresh.principal != user.session.principal {
-        let (own, other) = (&user.session.principal, &fresh.principal);
+        let own = &user.session.principal;
+        let other = &fresh.principal;
         let message = format!(
             "You are signed in as {own}, but you logged in as {other}. Nothing was approved or issued. Sign in to Writ with single sign-on, and log in again with the same account."
         );

@@ -100,7 +100,8 @@ impl QueryHistory {
     }
 
     fn add(&mut self, run: QueryRun) {
-        let (mut finished, is_export) = (0, run.statement.is_export);
+        let mut finished = 0;
+        let is_export = run.statement.is_export;
         self.runs.retain(|run| {
             if run.state.borrow().outcome.is_none() {
                 return true;
@@ -129,7 +130,8 @@ impl QueryRun {
 
     /// Waits until the run has finished or is newly held, but at most for `patience`.
     pub(crate) async fn wait_for_news(&self, patience: Duration) {
-        let (mut states, known) = (self.state.subscribe(), self.state.borrow().request.clone());
+        let mut states = self.state.subscribe();
+        let known = self.state.borrow().request.clone();
         let news =
             async { drop(states.wait_for(|it| it.outcome.is_some() || it.request != known).await) };
         let _elapsed = tokio::time::timeout(patience, news).await;
@@ -170,7 +172,8 @@ pub(crate) async fn load_schema(
         target,
         Work::Schema(v1::QuerySchemaSearch { text: search.to_owned() }),
     );
-    let (ended, mut client) = (CancellationToken::new(), user.console_client());
+    let ended = CancellationToken::new();
+    let mut client = user.console_client();
     let _end_call = ended.clone().drop_guard();
     let call = async {
         client.run_query(request_stream(request, ended)).await?.into_inner().message().await
@@ -233,16 +236,21 @@ fn start_work(
     if !history.started.insert(key) {
         return Ok(hex::encode(key));
     }
-    let (state, cancelled) = (watch::Sender::default(), CancellationToken::new());
+    let state = watch::Sender::default();
+    let cancelled = CancellationToken::new();
     let script = match &work {
         Work::Script(script) => Some(script.approval.clone()),
         Work::Statement(_) | Work::Schema(_) => None,
     };
     let request = query_request(&user.console, (&database, address), work);
-    let (mut client, clock) = (user.console_client(), Arc::clone(&user.console.ports.clock));
-    let (memory, is_export) = (Arc::clone(&user.console.result_memory), statement.is_export);
-    let (own_state, requests) = (state.clone(), request_stream(request, cancelled.clone()));
-    let (ended, principal) = (cancelled.clone(), user.principal.id.clone());
+    let mut client = user.console_client();
+    let clock = Arc::clone(&user.console.ports.clock);
+    let memory = Arc::clone(&user.console.result_memory);
+    let is_export = statement.is_export;
+    let own_state = state.clone();
+    let requests = request_stream(request, cancelled.clone());
+    let ended = cancelled.clone();
+    let principal = user.principal.id.clone();
     // The task has no reference to the session, so that it ends with the session.
     let task = tokio::spawn(async move {
         let _end_call = ended.drop_guard();
@@ -341,7 +349,9 @@ fn store_outcome(
     }
 
     state.send_modify(|it| {
-        (it.outcome, it.row_count, it.data) = (Some((now, outcome)), row_count, data);
+        it.outcome = Some((now, outcome));
+        it.row_count = row_count;
+        it.data = data;
         it.unkept_reason = unkept_reason;
     });
 }

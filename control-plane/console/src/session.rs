@@ -121,7 +121,8 @@ impl Console {
         login: v1::FederatedLoginReply,
         provider: String,
     ) -> String {
-        let (id, now) = (self.random_secret(), self.now());
+        let id = self.random_secret();
+        let now = self.now();
         // The forms in the same user's other tabs must keep working.
         let replaced = self.end_session(headers).filter(|it| it.principal == login.principal);
         let session = BrowserSession {
@@ -187,7 +188,8 @@ impl Console {
     /// Returns a `Set-Cookie` value. `Lax` lets a link in a notification open the page directly.
     pub(crate) fn set_cookie_header(&self, name: &str, value: &str, valid: DurationMs) -> String {
         let secure = if self.settings.url.starts_with("https:") { "; Secure" } else { "" };
-        let (name, seconds) = (self.cookie_name(name), valid.0 / 1_000);
+        let name = self.cookie_name(name);
+        let seconds = valid.0 / 1_000;
         format!("{name}={value}; Path=/; Max-Age={seconds}; HttpOnly; SameSite=Lax{secure}")
     }
 

@@ -124,7 +124,8 @@ impl SignedInUser {
         environment: &str,
         fresh_login_token: String,
     ) -> PageResult<Option<v1::ConnectionToken>> {
-        let (console, environment) = ((self.console.ports.proof)(), environment.to_owned());
+        let console = (self.console.ports.proof)();
+        let environment = environment.to_owned();
         let request = v1::ConnectionTokenRequest { console, environment, fresh_login_token };
         let reply = self.console_client().issue_connection_token(request).await?.into_inner();
         Ok(Some(reply).filter(|it| !it.token.is_empty()))

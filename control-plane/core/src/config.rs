@@ -97,7 +97,8 @@ impl ControlState {
         &'a self,
         before: &'a Self,
     ) -> impl Iterator<Item = &'a String> {
-        let (now, then) = (&self.credentials.tokens.revoked, &before.credentials.tokens.revoked);
+        let now = &self.credentials.tokens.revoked;
+        let then = &before.credentials.tokens.revoked;
         now.changed_since(then).map(|(id, _)| id).filter(|id| !then.contains_key(id))
     }
 

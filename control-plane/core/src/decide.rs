@@ -172,7 +172,8 @@ pub fn chain_events(
             actor = ActorName::Principal(change.request.principal.clone());
         }
         seq = EventSeq(seq.0.saturating_add(1));
-        let (at, actor) = (submission.at, actor.clone());
+        let at = submission.at;
+        let actor = actor.clone();
         let body = EventBody { seq, at, actor, epoch, event };
         let envelope = EventEnvelope::serialize_and_chain(&body, previous_hash)?;
         previous_hash = envelope.hash();

@@ -157,7 +157,8 @@ impl ChainLinks {
 
     /// Returns `self`, or an error unless its event directly follows that of `before`.
     pub fn check_follows(self, before: &Self) -> Result<Self, ChainError> {
-        let (last, found) = (before.seq.0, self.seq.0);
+        let last = before.seq.0;
+        let found = self.seq.0;
         if found != last.saturating_add(1) {
             return Err(ChainError::Gap { last, found });
         }
@@ -170,7 +171,8 @@ impl ChainLinks {
 
 /// Returns the suffix of a stored event: both hashes and the closing brace.
 fn hash_fields_json_suffix(previous_hash: EventHash, hash: EventHash) -> String {
-    let (previous, own) = (hex::encode(previous_hash.0), hex::encode(hash.0));
+    let previous = hex::encode(previous_hash.0);
+    let own = hex::encode(hash.0);
     format!(r#","previous_hash":"{previous}","hash":"{own}"}}"#)
 }
 

@@ -19,7 +19,8 @@ use crate::{cluster, key_rotation, notifications, restore, reviews, scim};
 /// The match is exhaustive, so that no event kind is forgotten. Some events exist only for the
 /// audit trail.
 pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
-    let (at, by) = (envelope.at, &envelope.actor);
+    let at = envelope.at;
+    let by = &envelope.actor;
     apply_to_observers(state, envelope);
     match &envelope.event {
         Event::ClusterBootstrapped { cluster } => state.cluster.clone_from(cluster),
@@ -97,7 +98,8 @@ fn apply_to_observers(state: &mut ControlState, envelope: &EventEnvelope) {
 }
 
 fn evolve_approval(state: &mut ControlState, envelope: &EventEnvelope) {
-    let (at, by) = (envelope.at, &envelope.actor);
+    let at = envelope.at;
+    let by = &envelope.actor;
     match &envelope.event {
         Event::ApprovalRequested { .. } => approvals::apply_requested(state, envelope),
         Event::ApprovalJoined { id, session } => {

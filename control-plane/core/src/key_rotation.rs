@@ -132,7 +132,8 @@ pub(crate) fn decide(
                     "another rotation started or the control plane's nodes changed; run `writ cluster rotate-keys` again".to_owned(),
                 ));
             }
-            let (token_key_id, overlap_ends) = (token_key_id.clone(), at.plus(*overlap));
+            let token_key_id = token_key_id.clone();
+            let overlap_ends = at.plus(*overlap);
             Ok(vec![Event::KeysRotated { token_key_id, overlap_ends }])
         }
         KeyCommand::Retire => {
@@ -176,7 +177,8 @@ pub(crate) fn apply_rotated(state: &mut ControlState, envelope: &EventEnvelope) 
 /// Applies a `KeysRetired` event.
 pub(crate) fn apply_retired(state: &mut ControlState) {
     let KeyRotation { version, current, staged, overlap_ends, .. } = &mut state.log.keys;
-    (*version, *overlap_ends) = (version.saturating_add(1), None);
+    *version = version.saturating_add(1);
+    *overlap_ends = None;
     let staged = staged.as_ref().map(|staged| &staged.token_key_id);
     state.token_keys.retain(|key| [current.as_ref(), staged].contains(&Some(&key.id)));
 }

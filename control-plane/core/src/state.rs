@@ -146,7 +146,8 @@ impl ControlState {
         if let Event::LevelRaised { level, required_version } = &envelope.event
             && *level > LATEST_FORMAT_LEVEL
         {
-            let (event, required_version) = (envelope.seq.0, required_version.clone());
+            let event = envelope.seq.0;
+            let required_version = required_version.clone();
             return Err(ChainError::Newer(NewerLogError::Level { event, required_version }));
         }
         evolve(self, envelope);

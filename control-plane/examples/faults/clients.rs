@@ -61,7 +61,8 @@ async fn poll_until<T, F: Future<Output = Option<T>>>(
 impl ClientFactory {
     /// Waits for the first node of a new control plane to start, and reads its credentials.
     pub(crate) async fn from_first_node(node: &NodeProcess) -> Result<Self> {
-        let (ca, token) = (node.dir.join("ca.pem"), node.dir.join("admin.token"));
+        let ca = node.dir.join("ca.pem");
+        let token = node.dir.join("admin.token");
         poll_until("the first node", || async { (ca.exists() && token.exists()).then_some(()) })
             .await?;
         let token = std::fs::read_to_string(token)?;

@@ -37,10 +37,13 @@ pub(crate) fn find_violations(history: &[Told], log: &BTreeMap<String, Vec<u64>>
     by_heard.sort_by_key(|told| told.answered_at);
     let mut by_asked = by_heard.clone();
     by_asked.sort_by_key(|told| told.sent_at);
-    let (mut event, mut epoch, mut heard) = (0, 0, by_heard.into_iter().peekable());
+    let mut event = 0;
+    let mut epoch = 0;
+    let mut heard = by_heard.into_iter().peekable();
     for told in by_asked {
         while let Some(before) = heard.next_if(|before| before.answered_at < told.sent_at) {
-            (event, epoch) = (event.max(before.event), epoch.max(before.epoch));
+            event = event.max(before.event);
+            epoch = epoch.max(before.epoch);
         }
         if told.event < event || told.epoch < epoch {
             faults.push(format!(

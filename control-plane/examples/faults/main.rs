@@ -100,7 +100,9 @@ impl ClusterUnderTest {
             node.start(&links, durability)?;
         }
         let clients = clients.with_nodes(&nodes);
-        let (history, applied_twice, refused) = (Arc::default(), Arc::default(), Arc::default());
+        let history = Arc::default();
+        let applied_twice = Arc::default();
+        let refused = Arc::default();
         let started_at = Instant::now();
         let cluster =
             Self { nodes, links, clients, durability, started_at, history, applied_twice, refused };
@@ -112,9 +114,12 @@ impl ClusterUnderTest {
     fn start_load(&self, clients: usize, stop: &Arc<AtomicBool>) -> JoinSet<()> {
         let mut work = JoinSet::new();
         for client in 0..clients {
-            let (mut admin, begun) = (self.clients.admin(client), self.started_at);
-            let (history, twice) = (Arc::clone(&self.history), Arc::clone(&self.applied_twice));
-            let (refused, stop) = (Arc::clone(&self.refused), Arc::clone(stop));
+            let mut admin = self.clients.admin(client);
+            let begun = self.started_at;
+            let history = Arc::clone(&self.history);
+            let twice = Arc::clone(&self.applied_twice);
+            let refused = Arc::clone(&self.refused);
+            let stop = Arc::clone(stop);
             work.spawn(async move {
                 for number in 0.. {
                     if stop.load(Ordering::Relaxed) {
@@ -202,7 +207,8 @@ impl ClusterUnderTest {
         let others: Vec<u64> = others.collect();
         let arrives = others.iter().map(|id| (*id, leader));
         let leaves = others.iter().map(|id| (leader, *id));
-        let (links, durability) = (self.links.clone(), self.durability);
+        let links = self.links.clone();
+        let durability = self.durability;
         let answered = match fault {
             InjectedFault::KillLeader => {
                 self.nodes[place].kill()?;
@@ -287,7 +293,8 @@ impl ClusterUnderTest {
 
     /// Restores all links and restarts all nodes.
     fn heal_and_restart(&mut self) -> Result<()> {
-        let (links, durability) = (self.links.clone(), self.durability);
+        let links = self.links.clone();
+        let durability = self.durability;
         links.set_cut_links([]);
         self.nodes.iter_mut().try_for_each(NodeProcess::kill)?;
         self.nodes.iter_mut().try_for_each(|node| node.start(&links, durability))
@@ -400,7 +407,8 @@ async fn run(rounds: &[InjectedFault], durability: Durability) -> Result<Vec<Str
 async fn measure_with_delay(takes: Duration, clients: usize, lasts: Duration) -> Result<()> {
     let root = tempfile::tempdir()?;
     let cluster = ClusterUnderTest::new(root.path(), Durability::Synced, takes, false).await?;
-    let (term, stop) = (cluster.clients.term().await?, Arc::new(AtomicBool::new(false)));
+    let term = cluster.clients.term().await?;
+    let stop = Arc::new(AtomicBool::new(false));
     let mut work = cluster.start_load(clients, &stop);
     tokio::time::sleep(lasts).await;
     stop.store(true, Ordering::Relaxed);
@@ -421,7 +429,8 @@ async fn measure_with_delay(takes: Duration, clients: usize, lasts: Duration) ->
     }
     let leader = cluster.clients.leader().await?;
     for (place, node) in cluster.nodes.iter().enumerate() {
-        let (mut admin, mut times) = (cluster.clients.admin(place), Vec::new());
+        let mut admin = cluster.clients.admin(place);
+        let mut times = Vec::new();
         clients::read_log_position(&mut admin).await?;
         for number in 0..WRITES_ALONE {
             let begun = Instant::now();

@@ -61,7 +61,8 @@ impl SimulatedNetwork {
         from: SocketAddr,
         to: SocketAddr,
     ) -> Result<()> {
-        let (listener, links) = (TcpListener::bind(from).await?, self.clone());
+        let listener = TcpListener::bind(from).await?;
+        let links = self.clone();
         tokio::spawn(async move {
             while let Ok((there, peer)) = listener.accept().await {
                 let links = links.clone();
@@ -75,8 +76,8 @@ impl SimulatedNetwork {
                     // will retry.
                     let Ok(Some(caller)) = caller else { return };
                     let _ = (there.set_nodelay(true), here.set_nodelay(true));
-                    let ((from_caller, to_caller), (from_node, to_node)) =
-                        (there.into_split(), here.into_split());
+                    let (from_caller, to_caller) = there.into_split();
+                    let (from_node, to_node) = here.into_split();
                     // When one direction ends, close the other.
                     tokio::select! {
                         () = links.forward_with_delay((caller, node), from_caller, to_node) => {}

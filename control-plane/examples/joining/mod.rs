@@ -42,7 +42,8 @@ pub(crate) async fn join(
 
 /// Promotes node `id` to a voter once it has caught up.
 pub(crate) async fn promote(channel: RetryingChannel, token: &str, id: u64) -> Result<()> {
-    let (mut cluster, begun) = (ClusterServiceClient::new(channel), Instant::now());
+    let mut cluster = ClusterServiceClient::new(channel);
+    let begun = Instant::now();
     while let Err(status) = cluster.promote_node(with_token(token, v1::NodeRequest { id })?).await {
         if begun.elapsed() > READY_WITHIN {
             return Err(status.into());

@@ -106,7 +106,8 @@ async fn start_control_plane(root: &Path) -> Result<(Vec<ControlPlaneProcess>, L
     let client = populate_state(&first, &planes[0]).await?.swap_remove(0);
     let token = std::fs::read_to_string(first.join("admin.token"))?;
     for name in ["2", "3"] {
-        let (dir, port) = (root.join(name), free_port()?);
+        let dir = root.join(name);
+        let port = free_port()?;
         let channel = || client.channel.clone().into();
         let id = joining::join(channel(), &first, &dir, format!("localhost:{port}")).await?;
         planes.push(ControlPlaneProcess::start(&dir, port)?);
@@ -139,7 +140,8 @@ pub(crate) async fn compare_write_latency() -> Result<()> {
     let mut ratios = Vec::new();
     for number in 0..ROUNDS {
         let put = async |person: u64| {
-            let (key, value) = (format!("user:p{person}").into(), b"developers,dba".to_vec());
+            let key = format!("user:p{person}").into();
+            let value = b"developers,dba".to_vec();
             call(&mut etcd, "/etcdserverpb.KV/Put", EtcdPutRequest { key, value }).await
         };
         let theirs = measure_round(number, put).await?;

@@ -163,7 +163,8 @@ async fn submit_all(
     order: impl Fn(u64) -> Order,
 ) -> Result<()> {
     let next = AtomicU64::new(0);
-    let (next, order) = (&next, &order);
+    let next = &next;
+    let order = &order;
     let work = clients.iter().cloned().map(|mut client| async move {
         loop {
             let number = next.fetch_add(1, Ordering::Relaxed);
@@ -277,9 +278,13 @@ async fn measure(
     clients: &[LoadClient],
     order: impl Fn(u64) -> Order,
 ) -> Result<()> {
-    let (mut observer, number) = (clients[0].clone(), AtomicU64::new(0));
-    let (events, cpu, begun) = (observer.last_event().await?, plane.cpu_time()?, Instant::now());
-    let (number, order) = (&number, &order);
+    let mut observer = clients[0].clone();
+    let number = AtomicU64::new(0);
+    let events = observer.last_event().await?;
+    let cpu = plane.cpu_time()?;
+    let begun = Instant::now();
+    let number = &number;
+    let order = &order;
     let work = clients.iter().cloned().map(|mut client| async move {
         while begun.elapsed() < MEASURED {
             client.submit_command(order(number.fetch_add(1, Ordering::Relaxed))).await?;
@@ -287,7 +292,8 @@ async fn measure(
         Result::Ok(())
     });
     try_join_all(work).await?;
-    let (took, cpu) = (begun.elapsed().as_secs_f64(), plane.cpu_time()? - cpu);
+    let took = begun.elapsed().as_secs_f64();
+    let cpu = plane.cpu_time()? - cpu;
     let events = (observer.last_event().await? - events) as f64;
     let each = cpu.as_secs_f64() * 1_000.0 / events;
     println!("| {name}, {} clients | {:.0} | {each:.2} |", clients.len(), events / took);

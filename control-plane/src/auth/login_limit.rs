@@ -58,7 +58,8 @@ mod tests {
 
     #[test]
     fn login_rate_limit_is_per_method_and_network_and_refills() {
-        let (limit, start) = (LoginCallLimit::default(), Instant::now());
+        let limit = LoginCallLimit::default();
+        let start = Instant::now();
         let admits = |method: &str, client: &str, seconds| {
             let operation = crate::operations::find(&format!("/writ.v1.AdminService/{method}"))
                 .expect("listed");

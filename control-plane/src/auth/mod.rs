@@ -68,8 +68,9 @@ impl Authenticator {
         operation: &Operation,
         presented: &PresentedCredentials,
     ) -> Result<RequestSender, Status> {
-        let (state, metadata, certificate) =
-            (self.leader.state(), &presented.metadata, presented.certificate.as_ref());
+        let state = self.leader.state();
+        let metadata = &presented.metadata;
+        let certificate = presented.certificate.as_ref();
         let principal = |caller| RequestSender::Principal(Box::new(caller));
         let token = || Caller::authenticate(metadata, &state, &self.leader).map(principal);
         let machine = |purpose| {

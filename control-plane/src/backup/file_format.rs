@@ -309,8 +309,10 @@ mod tests {
 
     #[test]
     fn opening_a_backup_reports_a_wrong_key_or_a_newer_format() {
-        let (key, other) = (RecoveryKey::generate(), RecoveryKey::generate());
-        let (key, other) = (key.expect("a key"), other.expect("a key"));
+        let key = RecoveryKey::generate();
+        let other = RecoveryKey::generate();
+        let key = key.expect("a key");
+        let other = other.expect("a key");
         let mut file = encrypt_parts(&key, &["one"]);
         let refused = decrypt_parts(&other, &file, 1).expect_err("another key").to_string();
         for key in [&key, &other] {

@@ -204,9 +204,10 @@ pub(super) async fn recover_events(
     let mut streams = IngestServiceClient::new(channel.clone());
     let mut logs =
         ControlLogServiceClient::new(channel).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-    let (own, first) =
-        (event_shipper::base_stream_name(lake.node_id), end.links.seq().0.saturating_add(1));
-    let (mut unproven, mut doubtful) = (None, None);
+    let own = event_shipper::base_stream_name(lake.node_id);
+    let first = end.links.seq().0.saturating_add(1);
+    let mut unproven = None;
+    let mut doubtful = None;
     // The highest-numbered stream that continues this log is the most recent history.
     for number in (1..=STREAMS_MAX).rev() {
         let source = stream_name(&own, number);

@@ -220,7 +220,8 @@ impl BackupWriter {
         let file = PendingFile::create(atomic_file::directory_of(path), FileAccess::Private);
         let file = file.map_err(|error| failed(error.into()))?;
         let sealer = PartSealer::new(BufWriter::new(file), &recipient).map_err(failed)?;
-        let (path, last) = (path.to_owned(), ChainLinks::default());
+        let path = path.to_owned();
+        let last = ChainLinks::default();
         let mut backup = Self { path, sealer, recovery_key, last };
         backup.write_part(&BackupPart { keys, ..BackupPart::default() })?;
         Ok(backup)
@@ -243,7 +244,8 @@ impl BackupWriter {
     /// Completes the backup, which must end at event `last`, and makes it durable. Returns the
     /// recovery key if a new one was generated. That key is stored nowhere else.
     pub fn finish(mut self, last: EventSeq) -> Result<Option<RecoveryKey>, BackupError> {
-        let (received_seq, last_seq) = (self.last.seq().0, last.0);
+        let received_seq = self.last.seq().0;
+        let last_seq = last.0;
         if received_seq != last_seq {
             return Err(BackupError::Incomplete { received_seq, last_seq });
         }

@@ -213,7 +213,8 @@ pub async fn restore(
     let mut state = replay_log(&store, &log)?;
     // The backup has no time of its own, and is at least as new as its last event.
     let made_at = UNIX_EPOCH + Duration::from_micros(state.log.at.0.try_into().unwrap_or_default());
-    let (mut unproven, now) = (None, (ports.clock)());
+    let mut unproven = None;
+    let now = (ports.clock)();
     let keys =
         Arc::new(ControlPlaneKeys::load_or_generate(&data_dir.join(KEYS_DIR), now, &ports.random)?);
     if !keys.has_token_key_in_log(&state) {
@@ -241,8 +242,9 @@ pub async fn restore(
     let _ = crate::marker_files::record_backup_at(data_dir, made_at);
     // The lake may lack the last events. Without this file, `writ cluster status` asks for it.
     let _ = crate::marker_files::declare_restore(data_dir);
-    let (cluster, at, recovered_events) =
-        (state.cluster.clone(), state.log.at, state.last.0 - last.seq().0);
+    let cluster = state.cluster.clone();
+    let at = state.log.at;
+    let recovered_events = state.last.0 - last.seq().0;
     Ok(RestoreSummary {
         cluster,
         last: state.last,

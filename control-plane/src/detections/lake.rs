@@ -140,7 +140,8 @@ impl LakeAccess {
     ) -> Result<Vec<Finding>, RunError> {
         let [healthy, failing] = &self.places;
         let _place = if has_failed { failing } else { healthy }.acquire().await;
-        let (timeout, now) = (Duration::from_millis(rule.timeout.0), (self.login.clock)());
+        let timeout = Duration::from_millis(rule.timeout.0);
+        let now = (self.login.clock)();
         let ran = self.with_connection(timeout, async |it| it.run_rule(rule, records, now).await);
         ran.await?.ok_or(RunError::TimedOut(rule.timeout))
     }

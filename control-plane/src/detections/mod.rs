@@ -101,7 +101,8 @@ impl Detector {
         let mut rules = BTreeMap::new();
         for (name, status) in self.statuses.lock().iter_mut().filter(|it| is_selected(it.0)) {
             rules.insert(name.clone(), status.progress.clone());
-            (status.progress.runs, status.progress.failures) = (0, 0);
+            status.progress.runs = 0;
+            status.progress.failures = 0;
         }
         if !rules.is_empty() {
             let _logged = self.submit(MonitoringCommand::ReportProgress { rules }).await;
@@ -115,7 +116,8 @@ impl Detector {
             title: title.to_owned(),
             severity: Severity::High,
         };
-        let (key, at) = (vec![format!("({title})")], self.leader.now());
+        let key = vec![format!("({title})")];
+        let at = self.leader.now();
         let findings = vec![Finding { key, summary, at, count: 1, ..Finding::default() }];
         let command = MonitoringCommand::ReportFindings { source, findings, progress: None };
         let _logged = self.submit(command).await;

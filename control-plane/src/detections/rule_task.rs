@@ -125,7 +125,8 @@ impl RuleTask {
         position: &LakePosition,
         known_end: Option<u64>,
     ) -> Result<u64, LakeError> {
-        let (name, state) = (&self.rule.name, self.detector.leader.state());
+        let name = &self.rule.name;
+        let state = self.detector.leader.state();
         let logged = &state.log.monitoring.progress;
         let running = self.detector.statuses.lock().get(name).map(|it| it.progress.clone());
         let known = running.or_else(|| logged.get(name).cloned());
@@ -160,11 +161,12 @@ impl RuleTask {
         let mut progress = RuleProgress { next_record, runs: before.runs + 1, ..before };
         if !findings.is_empty() {
             let DetectionRule { name, title, severity, .. } = self.rule.clone();
-            let (source, logged) =
-                (AlertSource { rule: name, title, severity }, Some(progress.clone()));
+            let source = AlertSource { rule: name, title, severity };
+            let logged = Some(progress.clone());
             let command = MonitoringCommand::ReportFindings { source, findings, progress: logged };
             self.detector.submit(command).await?;
-            (progress.runs, progress.failures) = (0, 0);
+            progress.runs = 0;
+            progress.failures = 0;
         }
         self.update_status(|it| *it = RuleStatus { progress, problem: None });
         Ok(())

@@ -144,8 +144,8 @@ impl IssuerClient {
             let _turn = self.request_permits.acquire().await;
             let response = self.http.execute(request).await.map_err(failed)?;
             let mut reply = HttpResponse::new(Vec::new());
-            (*reply.status_mut(), *reply.headers_mut()) =
-                (response.status(), response.headers().clone());
+            *reply.status_mut() = response.status();
+            *reply.headers_mut() = response.headers().clone();
             let body = http_client::read_body(response, RESPONSE_BYTES_MAX).await;
             *reply.body_mut() = body.map_err(|reason| self.unavailable_error(&reason))?;
             Ok(reply)

@@ -72,7 +72,8 @@ fn verify_signature(token: &str, keys: &[Jwk]) -> Result<Claims, JwtError> {
     // The caller checks the claims, because the library would read the clock.
     let mut rules = Validation::new(header.alg);
     rules.required_spec_claims.clear();
-    (rules.validate_exp, rules.validate_aud) = (false, false);
+    rules.validate_exp = false;
+    rules.validate_aud = false;
     let may_have_signed = |key: &&Jwk| {
         key.common.public_key_use != Some(PublicKeyUse::Encryption)
             && (header.kid.is_none() || header.kid == key.common.key_id)

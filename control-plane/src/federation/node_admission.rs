@@ -71,8 +71,8 @@ impl NodeAdmission {
         now: Timestamp,
     ) -> Result<VerifiedWorkload, LoginError> {
         let claimed = jwt::unverified_claims(token)?;
-        let (issuer, subject) =
-            (claimed.string_claim("iss").unwrap_or_default(), claimed.subject()?);
+        let issuer = claimed.string_claim("iss").unwrap_or_default();
+        let subject = claimed.subject()?;
         let account = subject.strip_prefix("system:serviceaccount:");
         // Only the issuer of a matching rule is contacted, never a URL from the token.
         let matches = |(rule, client): &&(EnrollmentRule, Arc<IssuerClient>)| {
@@ -91,7 +91,8 @@ impl NodeAdmission {
                 "the token is not bound to a pod; use a projected service account token".to_owned(),
             )
         })?;
-        let (issuer, subject) = (issuer.to_owned(), subject.to_owned());
+        let issuer = issuer.to_owned();
+        let subject = subject.to_owned();
         let issued_at = claims.0.get("iat").and_then(serde_json::Value::as_i64);
         let issued_at = issued_at
             .ok_or_else(|| LoginError::Refused("the token has no `iat` claim".to_owned()))?;

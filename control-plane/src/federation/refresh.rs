@@ -96,7 +96,8 @@ impl FederationService {
         let renewed = self.refresh_at_provider(&mut grant).await;
         match self.record_if_login_refused(&via, renewed).await {
             Ok(token) => {
-                (grant.token_expires_at, grant.was_interrupted) = (token.expires_at, false);
+                grant.token_expires_at = token.expires_at;
+                grant.was_interrupted = false;
                 Ok(LoginProgress::Done {
                     token,
                     refresh_token: Some(self.encrypt_login_state(GRANT_SEALING_PURPOSE, &grant)?),
@@ -126,7 +127,8 @@ impl FederationService {
             .client_values
             .open(GRANT_SEALING_PURPOSE, refresh_token)
             .ok_or_else(login_ended_error)?;
-        let (login, usable_until) = (grant.login, Some(grant.expires_at));
+        let login = grant.login;
+        let usable_until = Some(grant.expires_at);
         self.submit(FederationCommand::EndLogin { login, usable_until }).await
     }
 

@@ -170,7 +170,8 @@ impl FederationService {
         (kinds, id): (Vec<ResourceKind>, String),
         query: ScimQuery,
     ) -> Result<Value, ScimError> {
-        let (state, base_url) = (self.leader.state(), base_url.to_owned());
+        let state = self.leader.state();
+        let base_url = base_url.to_owned();
         let read = move || {
             let (_, provider) = state
                 .credentials
@@ -243,7 +244,8 @@ fn serve_discovery(
             "meta": meta("ResourceType", &format!("ResourceTypes/{}", kind.name())),
         }),
     };
-    let (all, no) = (ResourceKind::ALL.map(describe), json!({ "supported": false }));
+    let all = ResourceKind::ALL.map(describe);
+    let no = json!({ "supported": false });
     match (endpoint, id) {
         ("ServiceProviderConfig" | "Schemas" | "ResourceTypes", _) if method != "GET" => {
             Err(method_not_allowed_error())

@@ -192,8 +192,8 @@ impl FederationService {
         let claims = claims.ok_or_else(|| {
             LoginError::Refused(format!("{provider} sent no ID token for this login"))
         })?;
-        let (login, authentication) =
-            (self.new_retry_stable_id("login"), claims.authentication_facts());
+        let login = self.new_retry_stable_id("login");
+        let authentication = claims.authentication_facts();
         // The request for a fresh login passes through the browser, which can remove it.
         if authenticated_after.is_some_and(|earliest| authentication.auth_time < earliest) {
             return Err(LoginError::Refused(format!(

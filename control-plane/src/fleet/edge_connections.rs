@@ -210,8 +210,8 @@ mod tests {
         let (_two, mut to_two) = lines.register(&edge("e"));
         let (_other, mut to_other) = lines.register(&edge("f"));
         let heard = async {
-            let (one, two) =
-                (next_query_number(&mut to_one).await, next_query_number(&mut to_two).await);
+            let one = next_query_number(&mut to_one).await;
+            let two = next_query_number(&mut to_two).await;
             lines.deliver_reply(&edge("f"), one, reply_message(one));
             lines.deliver_reply(&edge("e"), two, reply_message(two));
             lines.deliver_reply(&edge("e"), two, reply_message(two));

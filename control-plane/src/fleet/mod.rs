@@ -81,7 +81,8 @@ impl ProcessReport {
             audit_lag_ms,
             serves_queries,
         } = newer.heartbeat.clone();
-        let (this, rejects) = (self.heartbeat, newer.rejected_epoch >= self.rejected_epoch);
+        let this = self.heartbeat;
+        let rejects = newer.rejected_epoch >= self.rejected_epoch;
         Self {
             acknowledged_epoch: self.acknowledged_epoch.min(newer.acknowledged_epoch),
             rejected_epoch: self.rejected_epoch.max(newer.rejected_epoch),
@@ -242,7 +243,8 @@ impl FleetTracker {
     /// Returns the MCP address of each connected edge that has one and accepts new sessions.
     pub(crate) fn mcp_endpoints(&self, state: &ControlState) -> Vec<v1::McpEndpoint> {
         let endpoint = |(_, node, heartbeat): (_, &FleetNode, v1::EdgeHeartbeat)| {
-            let (environment, url) = (node.environment.as_ref()?.to_string(), heartbeat.mcp_url);
+            let environment = node.environment.as_ref()?.to_string();
+            let url = heartbeat.mcp_url;
             (!url.is_empty()).then_some(v1::McpEndpoint { environment, url })
         };
         self.edges_accepting_sessions(state).into_iter().filter_map(endpoint).collect()
@@ -494,7 +496,8 @@ mod tests {
 
     #[test]
     fn reports_of_two_processes_of_an_edge_are_merged() {
-        let (fleet, name) = (FleetTracker::default(), "edge-1".parse().expect("a name"));
+        let fleet = FleetTracker::default();
+        let name = "edge-1".parse().expect("a name");
         let at = |second: i64| Timestamp(second * 1_000_000);
         let old = fleet.register_connection(&name, at(0));
         old.record_hello(hello("1", 7), at(0));
@@ -529,7 +532,8 @@ mod tests {
 
     #[test]
     fn stale_connection_is_excluded_from_the_session_count() {
-        let (fleet, name) = (FleetTracker::default(), "edge-1".parse().expect("a name"));
+        let fleet = FleetTracker::default();
+        let name = "edge-1".parse().expect("a name");
         let dead = fleet.register_connection(&name, Timestamp(0));
         dead.record_heartbeat(heartbeat_with(3, false), Timestamp(0));
         let again = fleet.register_connection(&name, Timestamp(0));

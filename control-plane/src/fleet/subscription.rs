@@ -138,7 +138,8 @@ impl Subscription {
     }
 
     pub(crate) async fn run(mut self, mut incoming: Streaming<v1::EdgeToControl>) {
-        let (fleet, name) = (Arc::clone(&self.fleet), self.subscriber.name.clone());
+        let fleet = Arc::clone(&self.fleet);
+        let name = self.subscriber.name.clone();
         let connected = fleet.register_connection(&name, self.leader.now());
         let (_line, mut messages) = self.connections.register(&name);
         let mut silence = pin!(tokio::time::sleep(Duration::ZERO));
@@ -201,7 +202,8 @@ impl Subscription {
         self.progress.hello_received = true;
         let proven = held.as_ref().and_then(|held| self.publisher.verify_signed_epoch(held).ok());
         self.progress.held_version = proven.map(ConfigSetVersion::from);
-        let (node, known) = (&self.subscriber.name, self.leader.state().epoch);
+        let node = &self.subscriber.name;
+        let known = self.leader.state().epoch;
         let Some(proven) = proven else {
             if *epoch > known.0 {
                 tracing::error!(%node, %epoch, %known, "a node holds an epoch that this control plane does not know and sent no valid signature for it, so it will reject all configuration; upgrade the node, or give it a new data directory and a join token with --replace");
@@ -212,7 +214,8 @@ impl Subscription {
         self.progress.min_epoch =
             self.progress.min_epoch.max(Epoch(ahead.epoch.0.saturating_add(1)));
         if !self.can_adopt_config(ahead).await {
-            (self.progress.ahead_version, self.progress.awaits_declaration) = (Some(ahead), true);
+            self.progress.ahead_version = Some(ahead);
+            self.progress.awaits_declaration = true;
             return;
         }
         if !says_all {
@@ -226,8 +229,8 @@ impl Subscription {
 
     /// Returns false if the node's newer configuration must wait until an operator declares a restore.
     async fn can_adopt_config(&self, node_version: HeldConfigVersion) -> bool {
-        let (node, is_declared) =
-            (&self.subscriber.name, is_restore_declared(&self.data_dir, self.leader.now()));
+        let node = &self.subscriber.name;
+        let is_declared = is_restore_declared(&self.data_dir, self.leader.now());
         let command =
             fleet::FleetCommand::NoteNodeAhead { node: node.clone(), node_version, is_declared };
         if let Err(error) = self.leader.submit(ActorName::System, command.into()).await {
@@ -300,7 +303,8 @@ impl Subscription {
             "{node} has configuration that is missing from this log; add it again: {}",
             missing.join(", ")
         );
-        let (source, reason) = (node.clone(), truncate_reason(&reason));
+        let source = node.clone();
+        let reason = truncate_reason(&reason);
         let command = Command::Fleet(fleet::FleetCommand::ReportLogDiverged { source, reason });
         if let Err(error) = self.leader.submit(ActorName::System, command).await {
             tracing::warn!(%node, %error, ?missing, "could not record the items missing from the log");
@@ -308,7 +312,8 @@ impl Subscription {
     }
 
     fn handle_report(&mut self, message: FromEdge, connected: &NodeReporter<'_>) {
-        let (name, now) = (&self.subscriber.name, self.leader.now());
+        let name = &self.subscriber.name;
+        let now = self.leader.now();
         if !self.is_message_allowed(&message) {
             tracing::warn!(node = %name, "ignoring a message from a lake that only edges may send");
             return;
@@ -344,7 +349,8 @@ impl Subscription {
         else {
             return;
         };
-        let (state, reads) = (self.leader.state(), ToEdge::Usage(reads));
+        let state = self.leader.state();
+        let reads = ToEdge::Usage(reads);
         let peers =
             state.nodes.iter().filter(|(_, it)| it.environment.as_ref() == Some(environment));
         peers.for_each(|(name, _)| self.connections.send_to_edge(name, &reads));
@@ -438,7 +444,8 @@ impl Subscription {
         let actor = ActorName::Node(self.subscriber.name.clone());
         let command = Command::Fleet(fleet::FleetCommand::PassEpoch { node_version, node_config });
         let passed = self.leader.submit(actor, command).await;
-        let (node, node_version) = (&self.subscriber.name, node_version.epoch);
+        let node = &self.subscriber.name;
+        let node_version = node_version.epoch;
         match passed {
             Ok(passed) if passed.events.is_empty() => return false,
             Ok(_) => {
@@ -521,7 +528,8 @@ impl Subscription {
     /// Sends `Alive`. Returns `None` if the keys have changed since the node subscribed. That ends
     /// the subscription, so the node renews its certificate and authenticates again (C6).
     async fn send_keepalive(&self, Epoch(epoch): Epoch) -> Option<()> {
-        let (nodes, key_version) = (self.leader.node_urls(), self.keys.current_key_set().version());
+        let nodes = self.leader.node_urls();
+        let key_version = self.keys.current_key_set().version();
         self.send_message(ToEdge::Alive(v1::Alive { epoch, nodes, key_version })).await?;
         (key_version == self.key_version).then_some(())
     }

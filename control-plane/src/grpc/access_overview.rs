@@ -44,7 +44,8 @@ impl AdminHandler {
         caller: &Caller,
         request: v1::DescribeAccessRequest,
     ) -> Result<v1::DescribeAccessReply, Status> {
-        let (state, now) = (self.leader.state(), self.leader.now());
+        let state = self.leader.state();
+        let now = self.leader.now();
         let id = match request.principal.as_str() {
             "" => caller.id().clone(),
             name => parse_id("principal", name)?,
@@ -202,7 +203,8 @@ impl AccessEvaluator {
 
     /// Returns the tags of the columns that are masked or out of reach without `group`, and unmasked with it.
     fn tags_unmasked_by(&self, group: &GroupName, state: &ControlState) -> Vec<String> {
-        let (mut outsider, mut member) = (self.actor.clone(), self.actor.clone());
+        let mut outsider = self.actor.clone();
+        let mut member = self.actor.clone();
         outsider.principal.groups.remove(group);
         member.principal.groups.insert(group.clone());
         let mut tags = BTreeSet::new();
@@ -225,7 +227,8 @@ impl AccessEvaluator {
                     masked.is_none_or(|masked| !masked.contains_key(&it.column))
                 })
             };
-            let (before, after) = (masks(&outsider), masks(&member));
+            let before = masks(&outsider);
+            let after = masks(&member);
             let lifted = columns
                 .iter()
                 .filter(|it| is_unmasked(&after, &it.column) && !is_unmasked(&before, &it.column));

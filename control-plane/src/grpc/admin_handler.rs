@@ -60,7 +60,8 @@ impl AdminHandler {
             if let Event::PrincipalDisabled { id } = it { Some(id) } else { None }
         });
         let holders: BTreeSet<_> = disabled.chain(named).collect();
-        let (state, at) = (self.leader.state(), self.leader.log_time());
+        let state = self.leader.state();
+        let at = self.leader.log_time();
         holders.into_iter().flat_map(|it| state.credentials_to_replace(it, at)).collect()
     }
 }

@@ -276,7 +276,8 @@ impl AdminService for AdminRpcs {
         request: Request<v1::FindEdgesRequest>,
     ) -> Result<Response<v1::FindEdgesReply>, Status> {
         let caller = auth::caller(&request)?;
-        let (state, name) = (self.leader.state(), &request.get_ref().database);
+        let state = self.leader.state();
+        let name = &request.get_ref().database;
         let visible = self.visibility.visible_databases(&state, &caller, self.leader.now());
         let database = database_reference::resolve(name, visible, |it| (&it.environment, &it.name));
         let database = database.map_err(|error| Status::not_found(error.to_string()))?;

@@ -37,7 +37,9 @@ impl AdminHandler {
                 "more than {CHANGES_MAX} changes; apply them in parts"
             )));
         }
-        let (mut commands, mut checks, mut plan) = (Vec::new(), Vec::new(), String::new());
+        let mut commands = Vec::new();
+        let mut checks = Vec::new();
+        let mut plan = String::new();
         for v1::Change { label, change } in changes {
             if let Some(Change::Command(command)) = &change {
                 plan += &convert::policy_plan(command);
@@ -47,7 +49,8 @@ impl AdminHandler {
             commands.push(command);
             checks.push((label, target));
         }
-        let (state, by) = (self.leader.state(), (&caller.actor_name(), self.leader.log_time()));
+        let state = self.leader.state();
+        let by = (&caller.actor_name(), self.leader.log_time());
         let results = match batch::decide_commands_in_order(&state, by, &commands, &|_| Ok(())) {
             Ok(events) => events
                 .iter()

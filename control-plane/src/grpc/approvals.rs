@@ -37,7 +37,8 @@ pub(crate) fn can_view_approval(state: &ControlState, actor: &Actor, approval: &
 /// Returns true if `approval` belongs in the lists of `actor`. Until its person has confirmed a
 /// request, nobody else is asked about it.
 pub(crate) fn is_listed_for(state: &ControlState, actor: &Actor, approval: &Approval) -> bool {
-    let (id, request) = (&actor.principal.id, &approval.request);
+    let id = &actor.principal.id;
+    let request = &approval.request;
     match approval.is_unconfirmed() {
         true => request.principal == *id || approval.excluded_voters.contains(id),
         false => can_view_approval(state, actor, approval),
@@ -99,11 +100,9 @@ impl AdminHandler {
         caller: &Caller,
         request: v1::RequestAccessRequest,
     ) -> Result<v1::Approval, Status> {
-        let (access, state, now) = (
-            to_model(require_field("access", request.access)?)?,
-            self.leader.state(),
-            self.leader.now(),
-        );
+        let access = to_model(require_field("access", request.access)?)?;
+        let state = self.leader.state();
+        let now = self.leader.now();
         let user = state
             .resolve_actor_chain(caller.id())
             .map_err(|error| Status::permission_denied(error.to_string()))?
@@ -117,7 +116,8 @@ impl AdminHandler {
         );
         let (rule, terms) = permitted
             .map_err(|it| Status::permission_denied(format!("{}; {}", it.reason, it.next_step)))?;
-        let (reason, basis) = (request.reason, state.policy_and_groups_digest(&user.id));
+        let reason = request.reason;
+        let basis = state.policy_and_groups_digest(&user.id);
         let request = Box::new(PermittedAccess { access, reason, rule, terms, basis });
         let command = ApprovalCommand::RequestAccess {
             id: parse_id("id", &self.ids.new_id("apr", now))?,
@@ -133,7 +133,8 @@ impl AdminHandler {
         request: v1::ObserveServiceRequest,
     ) -> Result<v1::Approval, Status> {
         let v1::ObserveServiceRequest { service, duration_ms, reason } = request;
-        let (service, duration) = (parse_id("service", &service)?, DurationMs(duration_ms));
+        let service = parse_id("service", &service)?;
+        let duration = DurationMs(duration_ms);
         let id = parse_id("id", &self.ids.new_id("apr", self.leader.now()))?;
         self.submit_request(
             caller,

@@ -65,8 +65,8 @@ impl AdminHandler {
             allow_private,
             replace,
         } = request;
-        let (name, mut target) =
-            (parse_id("name", &name)?, parse_target(require_field("target", wire)?));
+        let name = parse_id("name", &name)?;
+        let mut target = parse_target(require_field("target", wire)?);
         if let (ChannelTarget::Webhook { secret, issued_to, .. }, Some(author)) =
             (&mut target, author)
             && secret.is_empty()
@@ -125,7 +125,8 @@ impl AdminHandler {
         caller: &Caller,
         name: &str,
     ) -> Result<v1::ChannelSecret, Status> {
-        let (state, name): (_, ChannelName) = (self.leader.state(), parse_id("name", name)?);
+        let state = self.leader.state();
+        let name: ChannelName = parse_id("name", name)?;
         let channel = &state.channel(&name).map_err(|refusal| to_status(&refusal.into()))?.channel;
         let secret = self
             .notifier
@@ -202,10 +203,11 @@ impl AdminHandler {
         caller: &Caller,
         name: &str,
     ) -> Result<v1::Empty, Status> {
-        let (state, name): (_, ChannelName) = (self.leader.state(), parse_id("name", name)?);
+        let state = self.leader.state();
+        let name: ChannelName = parse_id("name", name)?;
         let cursor = state.channel(&name).map_err(|refusal| to_status(&refusal.into()))?;
-        let (now, summary) =
-            (self.leader.now(), format!("{} is testing the channel {name}", caller.id()));
+        let now = self.leader.now();
+        let summary = format!("{} is testing the channel {name}", caller.id());
         let message = Notification::test_message(self.ids.new_id("msg", now), now, summary);
         // `Unavailable` would make the client repeat the request.
         let failed =

@@ -165,8 +165,8 @@ impl ClusterService for ClusterHandler {
             let command = "enroll with workload identity".to_owned();
             self.leader.record_anonymous_refusal(command, &error.to_string()).await;
         }
-        let (workload, join_token) =
-            (verified?, self.keys.derive_retry_stable_secret("writ-join", &self.ids));
+        let workload = verified?;
+        let join_token = self.keys.derive_retry_stable_secret("writ-join", &self.ids);
         let hash = EventHash::digest(join_token.as_bytes());
         // A join that is in progress finishes first, so that its node is among the members.
         let _turn = self.membership_lock.lock().await;
@@ -220,7 +220,8 @@ impl ClusterService for ClusterHandler {
             .ok_or_else(|| Status::internal("no id was assigned to the node"))?;
         let node = BasicNode { addr: address };
         self.change_membership(self.leader.raft().add_learner(id, node, false)).await?;
-        let (log, recorded_as) = (self.identity.log.clone(), self.identity.founder_id);
+        let log = self.identity.log.clone();
+        let recorded_as = self.identity.founder_id;
         Ok(Response::new(v1::JoinClusterReply { id, log, recorded_as, keys }))
     }
 

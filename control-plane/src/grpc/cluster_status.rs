@@ -20,7 +20,8 @@ impl AdminHandler {
         let members = metrics.membership_config.nodes().map(|(id, node)| {
             let ReplicationProgress { lag, is_silent } =
                 replication_progress(self.leader.raft(), *id);
-            let (address, voter) = (node.addr.clone(), voters.contains(id));
+            let address = node.addr.clone();
+            let voter = voters.contains(id);
             let said = self.leader.peers().last_report(*id);
             let clock_ahead_ms = if said.exceeds_clock_skew() { said.clock_ahead_ms } else { 0 };
             let level =

@@ -104,8 +104,8 @@ impl AdminHandler {
                     "",
                 ));
             }
-            (needed.change.diff, needed.change.plan) =
-                (self.policy_diff(in_force.to_vec(), proposed).await?, plan);
+            needed.change.diff = self.policy_diff(in_force.to_vec(), proposed).await?;
+            needed.change.plan = plan;
         }
         let id = self.request_change_approval(caller, command, needed).await?;
         let new = id.and_then(|id| self.leader.state().approvals.get(&id).map(requested));

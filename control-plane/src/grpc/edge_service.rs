@@ -381,8 +381,8 @@ impl EdgeService for EdgeHandler {
         &self,
         request: Request<v1::ReportDeploymentRequest>,
     ) -> Result<Response<v1::ReportDeploymentReply>, Status> {
-        let (name, id) =
-            (auth::calling_node(&request)?.name, convert::parse_id("id", &request.get_ref().id)?);
+        let name = auth::calling_node(&request)?.name;
+        let id = convert::parse_id("id", &request.get_ref().id)?;
         let report = serde_json::from_str(&request.get_ref().report_json)
             .map_err(convert::invalid_argument)?;
         let command = approvals::deployments::DeploymentCommand::Report(report);
@@ -407,8 +407,8 @@ impl EdgeService for EdgeHandler {
         &self,
         request: Request<v1::SuspendTemplateRequest>,
     ) -> Result<Response<v1::SuspendTemplateReply>, Status> {
-        let (name, id) =
-            (auth::calling_node(&request)?.name, parse_id("id", &request.get_ref().id)?);
+        let name = auth::calling_node(&request)?.name;
+        let id = parse_id("id", &request.get_ref().id)?;
         self.submit(name, approvals::ApprovalCommand::SuspendTemplate { id }.into()).await?;
         Ok(Response::new(v1::SuspendTemplateReply {}))
     }
@@ -427,7 +427,8 @@ impl EdgeService for EdgeHandler {
         &self,
         request: Request<v1::FindApprovalsRequest>,
     ) -> Result<Response<v1::FindApprovalsReply>, Status> {
-        let (edge, state) = (auth::calling_node(&request)?.name, self.leader.state());
+        let edge = auth::calling_node(&request)?.name;
+        let state = self.leader.state();
         let approvals =
             grpc::approvals::delegation_session_approvals(&state, &edge, request.get_ref());
         Ok(Response::new(v1::FindApprovalsReply { approvals }))

@@ -138,7 +138,8 @@ impl AdminHandler {
                 Trust::Mapping { provider, mapping }
             }
             Kind::Workload(v1::WorkloadRule { name, issuer, audience, claims, service }) => {
-                let (issuer, service) = (parse_issuer(issuer)?, parse_id("service", &service)?);
+                let issuer = parse_issuer(issuer)?;
+                let service = parse_id("service", &service)?;
                 let rule =
                     WorkloadRule { issuer, audience, claims: ClaimConditions(claims), service };
                 Trust::Workload { name: parse_id("name", &name)?, rule }

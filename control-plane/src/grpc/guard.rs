@@ -75,8 +75,8 @@ impl CallGuard {
         mut request: http::Request<Body>,
     ) -> Result<GrpcResponseFuture, Status> {
         let operation = operations::find(request.uri().path()).ok_or_else(unknown_method_error)?;
-        let (authenticator, is_local) =
-            (&self.handlers.authenticator, operation.routing == Routing::Local);
+        let authenticator = &self.handlers.authenticator;
+        let is_local = operation.routing == Routing::Local;
         if !is_local {
             self.forwarder.identify_client(&mut request)?;
         }
@@ -150,8 +150,8 @@ struct AuthorizingService {
 
 impl AuthorizingService {
     fn dispatch(&self, request: http::Request<Body>) -> GrpcResponseFuture {
-        let (GuardedHandlers { admin, cluster, edges, replication, .. }, bytes) =
-            (&*self.handlers, self.size.bytes());
+        let GuardedHandlers { admin, cluster, edges, replication, .. } = &*self.handlers;
+        let bytes = self.size.bytes();
         match self.operation.service {
             "AdminService" => AdminServiceServer::new(AdminRpcs(Arc::clone(admin)))
                 .max_decoding_message_size(bytes)
@@ -184,7 +184,8 @@ impl Service<http::Request<Body>> for AuthorizingService {
     }
 
     fn call(&mut self, mut request: http::Request<Body>) -> GrpcResponseFuture {
-        let (service, presented) = (self.clone(), presented_credentials(&request));
+        let service = self.clone();
+        let presented = presented_credentials(&request);
         Box::pin(async move {
             match service.handlers.authenticator.authorize(service.operation, &presented).await {
                 Ok(sender) => {

@@ -176,7 +176,8 @@ pub(crate) struct LeaderForwarder {
 }
 
 fn no_leader_error(standing: &ClusterView) -> Status {
-    let (voters, all) = (standing.voters.len() / 2 + 1, standing.voters.len());
+    let voters = standing.voters.len() / 2 + 1;
+    let all = standing.voters.len();
     Status::unavailable(format!(
         "the control plane has no leader: {voters} of {all} voters must be able to reach each other; see `writ cluster status`"
     ))
@@ -344,7 +345,8 @@ impl LeaderForwarder {
                 () = self.wait_for_leader_change(leader) => unknown_outcome_status().into_http(),
             };
             if !is_retryable(&answer) {
-                let (gone, stop) = (self.wait_for_leader_change(leader), self.stop.clone());
+                let gone = self.wait_for_leader_change(leader);
+                let stop = self.stop.clone();
                 let ends = async move {
                     tokio::select! { () = gone => {}, () = stop.cancelled() => {} }
                 };

@@ -48,8 +48,8 @@ impl ListenerTls {
     /// certificate, and rejects clients with an invalid one.
     pub(crate) fn new(connector: PeerConnector, host_names: Vec<String>) -> Result<Self, CaError> {
         let failed = |e: rustls::Error| CaError::Authority(e.to_string());
-        let (stamp, keys) =
-            (connector.current_certificate_stamp(), connector.keys.current_key_set());
+        let stamp = connector.current_certificate_stamp();
+        let keys = connector.keys.current_key_set();
         let subject = CertificateSubject::ControlPlane(connector.identity.id);
         let own =
             keys.own_issuer.ca.issue_own_certificate(&subject, &host_names, (connector.clock)())?;
@@ -147,7 +147,8 @@ pub(crate) fn accept_connections(
             let (socket, address) = socket;
             let _ = socket.set_nodelay(true);
             let handshake = handshakes.run_handshake(tls.acceptor().accept(socket));
-            let (sender, strangers) = (sender.clone(), Arc::clone(&strangers));
+            let sender = sender.clone();
+            let strangers = Arc::clone(&strangers);
             let keys = Arc::clone(&tls.connector.keys);
             tokio::spawn(async move {
                 match handshake.await {

@@ -82,7 +82,8 @@ impl AdminHandler {
         request: &v1::LogInRequest,
     ) -> Result<v1::LogInReply, Status> {
         let principal: PrincipalId = parse_id("principal", &request.principal)?;
-        let (state, now) = (self.leader.state(), self.leader.now());
+        let state = self.leader.state();
+        let now = self.leader.now();
         let log_time = self.leader.log_time();
         // All of a user's keys have the same id in proofs, so try each one.
         let keys = state.valid_login_keys(&principal, log_time);

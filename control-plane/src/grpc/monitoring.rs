@@ -48,8 +48,8 @@ impl MonitoringRpcs {
             records,
             sessions,
         } = finding;
-        let (state, context) =
-            (self.0.leader.state(), (&caller.actor_name(), self.0.leader.log_time()));
+        let state = self.0.leader.state();
+        let context = (&caller.actor_name(), self.0.leader.log_time());
         let refusal = closed.is_none().then(|| state.check_may_close_alert(context, alert).err());
         v1::Alert {
             number: *number,
@@ -84,7 +84,8 @@ impl MonitoringService for MonitoringRpcs {
         &self,
         request: Request<v1::DisclosureSettings>,
     ) -> Reply<v1::SubmitReply> {
-        let (caller, settings) = (auth::caller(&request)?, to_model(request.into_inner())?);
+        let caller = auth::caller(&request)?;
+        let settings = to_model(request.into_inner())?;
         self.submit(&caller, MonitoringCommand::SetDisclosureIndex { settings }).await
     }
 
@@ -110,7 +111,8 @@ impl MonitoringService for MonitoringRpcs {
             ));
         }
         self.submit(&caller, MonitoringCommand::RecordSearch { search, reason }).await?;
-        let (state, keys) = (self.0.leader.state(), self.0.keys.current_key_set());
+        let state = self.0.leader.state();
+        let keys = self.0.keys.current_key_set();
         let digest_in = |environment: &writ_model::EnvironmentName| {
             let key = DigestKey::new(keys.password_sealer.disclosure_key(environment).expose());
             let digests =
@@ -129,7 +131,8 @@ impl MonitoringService for MonitoringRpcs {
     }
 
     async fn list_detections(&self, _: Request<v1::Empty>) -> Reply<v1::ListDetectionsReply> {
-        let (state, statuses) = (self.0.leader.state(), self.0.detector.statuses.lock().clone());
+        let state = self.0.leader.state();
+        let statuses = self.0.detector.statuses.lock().clone();
         let detections = all_rules(&state.log.monitoring.detections).into_iter().map(|rule| {
             let RuleFile { name, text } = rule.file;
             let status = statuses.get(&name);
@@ -173,7 +176,8 @@ impl MonitoringService for MonitoringRpcs {
         &self,
         request: Request<v1::ListAlertsRequest>,
     ) -> Reply<v1::ListAlertsReply> {
-        let (caller, state) = (auth::caller(&request)?, self.0.leader.state());
+        let caller = auth::caller(&request)?;
+        let state = self.0.leader.state();
         let alerts = state.log.monitoring.alerts.values().rev();
         let alerts = alerts.filter(|it| request.get_ref().all || it.closed.is_none());
         Ok(Response::new(v1::ListAlertsReply {
@@ -182,7 +186,8 @@ impl MonitoringService for MonitoringRpcs {
     }
 
     async fn show_alert(&self, request: Request<v1::AlertRequest>) -> Reply<v1::Alert> {
-        let (caller, state) = (auth::caller(&request)?, self.0.leader.state());
+        let caller = auth::caller(&request)?;
+        let state = self.0.leader.state();
         let alert = state.alert(request.get_ref().number).map_err(|it| to_status(&it.into()))?;
         Ok(Response::new(self.alert_to_proto(&caller, alert)))
     }

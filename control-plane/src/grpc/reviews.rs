@@ -22,7 +22,8 @@ pub(super) async fn list(
     v1::ListReviewsRequest { all, with_usage }: v1::ListReviewsRequest,
 ) -> v1::ListReviewsReply {
     let state = admin.leader.state();
-    let (reviews, sees_all) = (&state.log.reviews, state.is_member(caller.id(), &READERS));
+    let reviews = &state.log.reviews;
+    let sees_all = state.is_member(caller.id(), &READERS);
     let is_visible =
         |group| sees_all || state.is_member(caller.id(), &[reviews.settings.reviewer_of(group)]);
     let is_open = |id, item| state.review_status(id, item).is_open();
@@ -68,7 +69,8 @@ struct ItemWriter<'a> {
 impl<'a> ItemWriter<'a> {
     /// Returns true unless other people are the reviewers of this membership, and one of them may decide.
     fn is_for_caller(&mut self, id: &PrincipalId, group: &GroupName) -> bool {
-        let (state, (caller, at)) = (self.state, self.caller);
+        let state = self.state;
+        let (caller, at) = self.caller;
         let reviewer = state.log.reviews.settings.reviewer_of(group);
         if state.is_member(caller, &[reviewer]) {
             return true;
@@ -84,7 +86,9 @@ impl<'a> ItemWriter<'a> {
         &mut self,
         (id, group, item): (&'a PrincipalId, &'a GroupName, &'a ReviewItem),
     ) -> v1::ReviewItem {
-        let (state, (caller, at), decision) = (self.state, self.caller, item.decision.as_ref());
+        let state = self.state;
+        let (caller, at) = self.caller;
+        let decision = item.decision.as_ref();
         let status = state.review_status(id, item);
         let refusal =
             state.check_may_review((&ActorName::Principal(caller.clone()), at), id, group).err();
@@ -118,7 +122,8 @@ pub(super) fn decision_command(
     admin: &AdminHandler,
     v1::DecideMembershipRequest { principal, group, remove, note }: v1::DecideMembershipRequest,
 ) -> Result<ReviewCommand, Status> {
-    let (id, group) = (parse_id("principal", &principal)?, parse_id("group", &group)?);
+    let id = parse_id("principal", &principal)?;
+    let group = parse_id("group", &group)?;
     let state = admin.leader.state();
     let is_unrestricted =
         remove && !admin.visibility.compiled_policies(&state)?.may_joining_group_restrict(&group);

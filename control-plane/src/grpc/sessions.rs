@@ -103,8 +103,8 @@ impl AdminHandler {
         let state = &self.leader.state();
         let asked = edges.iter().map(|edge| async move {
             let ask = |number| {
-                let (session, texts_of) =
-                    (session.to_owned(), sight.owned_databases_at_edge(state, edge).to_vec());
+                let session = session.to_owned();
+                let texts_of = sight.owned_databases_at_edge(state, edge).to_vec();
                 ToEdge::ListSessions(v1::ListSessions { number, session, texts_of })
             };
             merge_edge_replies(state, edge, self.connections.query_edge(edge, ask).await, sight)
@@ -179,7 +179,9 @@ impl AdminHandler {
         let event = outcome.last.0;
         let by = caller.id().to_string();
         let order = |number| {
-            let (session, by, reason) = (session.to_owned(), by.clone(), reason.to_owned());
+            let session = session.to_owned();
+            let by = by.clone();
+            let reason = reason.to_owned();
             ToEdge::EndSession(v1::EndSession { number, session, by, reason, event })
         };
         let heard = self.connections.query_edge(&at, order).await;

@@ -23,7 +23,8 @@ use crate::pki::tokens::{TOKEN_LIFETIME_MAX, sign_claims};
 impl AdminHandler {
     /// Returns the unexpired issued tokens that `reader` may see.
     pub(crate) fn visible_tokens(&self, reader: &PrincipalId) -> Vec<v1::IssuedToken> {
-        let (state, now) = (self.leader.state(), self.leader.now());
+        let state = self.leader.state();
+        let now = self.leader.now();
         let all = state.is_member(reader, &READERS);
         let is_seen = |given: &&OutstandingToken| {
             given.token.expires_at > now && (all || state.can_manage_token(reader, given))

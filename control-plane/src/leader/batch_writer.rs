@@ -232,7 +232,8 @@ fn decide_batch(
 impl BatchWriter {
     /// Runs until all senders of `queue` are dropped.
     pub(crate) async fn run(self, mut queue: mpsc::Receiver<QueuedCommand>) {
-        let (mut waiting, mut attempts) = (VecDeque::new(), 0);
+        let mut waiting = VecDeque::new();
+        let mut attempts = 0;
         loop {
             if waiting.is_empty() {
                 let mut new = Vec::new();
@@ -241,8 +242,10 @@ impl BatchWriter {
                 }
                 waiting.extend(new);
             }
-            let (state, clock) = (Arc::clone(&self.state.borrow()), Arc::clone(&self.clock));
-            let (remembered, known_to_all) = (self.outcomes.clone(), self.peer_level.clone());
+            let state = Arc::clone(&self.state.borrow());
+            let clock = Arc::clone(&self.clock);
+            let remembered = self.outcomes.clone();
+            let known_to_all = self.peer_level.clone();
             let is_quick =
                 waiting.len() == 1 && waiting.iter().all(QueuedCommand::can_decide_inline);
             let work = move || {

@@ -160,7 +160,8 @@ impl LeaderHandle {
         let ActorName::Principal(person) = &actor else {
             return self.submit_unattended(actor, command).await;
         };
-        let (person, name) = (person.clone(), refusal_log::command_name(&command));
+        let person = person.clone();
+        let name = refusal_log::command_name(&command);
         let outcome = self.enqueue_and_wait(actor, command).await;
         if let Err(SubmitError::Refused(refusal)) = &outcome
             && refusal.kind() == RefusalKind::Forbidden
@@ -301,7 +302,8 @@ impl LeaderHandle {
             Err(refusal) => return Err(refusal.into()),
         }
         let _turn = self.compile_lock.lock().await;
-        let (check, files) = (Arc::clone(&self.check_policies), command.files().to_vec());
+        let check = Arc::clone(&self.check_policies);
+        let files = command.files().to_vec();
         let checked = tokio::task::spawn_blocking(move || check(&files)).await;
         Ok(Some(checked.unwrap_or_else(|_| Err("the policy compiler crashed".to_owned()))))
     }

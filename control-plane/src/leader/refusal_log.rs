@@ -45,7 +45,8 @@ pub(crate) fn command_name(command: &Command) -> String {
     // The write fails on purpose once there are enough bytes.
     let _ = write!(begin, "{command:?}");
     let mut words = begin.0.split(|letter: char| !letter.is_ascii_alphanumeric());
-    let (first, second) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
+    let first = words.next().unwrap_or_default();
+    let second = words.next().unwrap_or_default();
     let variant = if second.is_empty() { first } else { second };
     let mut name = String::new();
     for letter in variant.chars() {
@@ -72,7 +73,8 @@ impl RefusalRateLimiter {
         let new = || RefusalWindow { started_at: at, recorded_count: 0, suppressed: 0 };
         let lately = all.entry(who.to_owned()).or_insert_with(new);
         if lately.started_at.plus(RATE_LIMIT_WINDOW) <= at {
-            (lately.started_at, lately.recorded_count) = (at, 0);
+            lately.started_at = at;
+            lately.recorded_count = 0;
         }
         if lately.recorded_count >= REFUSALS_PER_WINDOW_MAX {
             lately.suppressed += 1;

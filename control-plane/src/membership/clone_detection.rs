@@ -23,7 +23,8 @@ pub(crate) async fn wait_for_duplicate_node(
     nodes: &PeerConnector,
     process: &[u8],
 ) -> String {
-    let (mut standing, id) = (leader.cluster_view(), nodes.identity.id);
+    let mut standing = leader.cluster_view();
+    let id = nodes.identity.id;
     loop {
         let now = standing.borrow_and_update().clone();
         let address = now.nodes.get(&id).filter(|_| !now.is_single_node());

@@ -24,7 +24,8 @@ pub(super) async fn watch_edges(leader: &LeaderHandle, fleet: &FleetTracker) {
     let mut gap_alerts: HashMap<EdgeId, Timestamp> = HashMap::new();
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        let (state, now) = (leader.state(), leader.now());
+        let state = leader.state();
+        let now = leader.now();
         let known = &state.log.notifications;
         if known.channels.is_empty() {
             continue;
@@ -33,8 +34,8 @@ pub(super) async fn watch_edges(leader: &LeaderHandle, fleet: &FleetTracker) {
         gap_alerts.retain(|_, at| now.since(*at) < GAP_ALERT_INTERVAL_MIN);
         let mut commands = Vec::new();
         for (name, node) in state.nodes.iter().filter(|(_, node)| node.kind == NodeKind::Edge) {
-            let (edge, (last_seen, gap)) =
-                (name.clone(), fleet.last_report_and_audit_gap_times(name));
+            let edge = name.clone();
+            let (last_seen, gap) = fleet.last_report_and_audit_gap_times(name);
             let is_overdue = now.since(*expected_since.entry(edge.clone()).or_insert(now))
                 > EDGE_SILENCE_TIMEOUT;
             let is_heard = last_seen.is_some_and(|at| now.since(at) <= EDGE_SILENCE_TIMEOUT);

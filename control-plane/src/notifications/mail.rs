@@ -187,7 +187,8 @@ async fn run_smtp_transaction(
     mail: &Message,
     finished: &mut FinishedRecipients,
 ) -> Result<(), DeliveryError> {
-    let (envelope, content) = (mail.envelope(), mail.formatted());
+    let envelope = mail.envelope();
+    let content = mail.formatted();
     let needs_utf8 =
         !content.is_ascii() && server.server_info().supports_feature(Extension::SmtpUtfEight);
     let start = Mail::new(
@@ -195,7 +196,8 @@ async fn run_smtp_transaction(
         needs_utf8.then_some(MailParameter::SmtpUtfEight).into_iter().collect(),
     );
     server.command(start).await.map_err(|error| describe_error(&error))?;
-    let (mut accepted, mut deferred) = (FinishedRecipients::new(), None);
+    let mut accepted = FinishedRecipients::new();
+    let mut deferred = None;
     for recipient in envelope.to() {
         let name = recipient.to_string();
         if finished.contains_key(&name) || accepted.contains_key(&name) {

@@ -121,7 +121,8 @@ impl Notifier {
         channel: &Channel,
         message: &Notification,
     ) -> Result<(), DeliveryError> {
-        let (delivery, mut progress) = (Delivery::Plain(message.clone()), Default::default());
+        let delivery = Delivery::Plain(message.clone());
+        let mut progress = Default::default();
         self.send((channel, &delivery), &mut progress, TEST_TIMEOUT).await?;
         if let Some(ChannelTarget::SlackApp(target)) =
             &self.decrypt_target(&channel.name, &channel.sealed_target)
@@ -142,7 +143,8 @@ impl Notifier {
         let target = self.decrypt_target(&channel.name, &channel.sealed_target);
         let target: ChannelTarget =
             target.ok_or("its settings cannot be decrypted; add the channel again".to_owned())?;
-        let (allow_private, now) = (channel.allow_private, self.leader.now());
+        let allow_private = channel.allow_private;
+        let now = self.leader.now();
         let sending = async {
             match (delivery, &target) {
                 (Delivery::Plain(message), _) => {
@@ -226,13 +228,15 @@ impl Notifier {
         channel: &Channel,
         delivered: &mut EventSeq,
     ) -> Result<Infallible, String> {
-        let (mut changes, mut saved) = (self.leader.watch_state(), *delivered);
+        let mut changes = self.leader.watch_state();
+        let mut saved = *delivered;
         let mut progress = Default::default();
         loop {
             let state =
                 changes.wait_for(|state| state.last > *delivered).await.map(|it| Arc::clone(&it));
             let state = state.map_err(|error| error.to_string())?;
-            let (store, from) = (Arc::clone(&self.store), EventSeq(delivered.0 + 1));
+            let store = Arc::clone(&self.store);
+            let from = EventSeq(delivered.0 + 1);
             let page =
                 tokio::task::spawn_blocking(move || store.read_events(from, PAGE_EVENTS)).await;
             let page = page.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
@@ -249,7 +253,8 @@ impl Notifier {
                 *delivered = envelope.seq;
             }
             if has_sent || delivered.0 - saved.0 >= CURSOR_LAG_EVENTS_MAX {
-                let (name, delivered) = (channel.name.clone(), *delivered);
+                let name = channel.name.clone();
+                let delivered = *delivered;
                 let advance = NotificationCommand::AdvanceChannel { name, delivered };
                 self.leader
                     .submit(ActorName::System, advance.into())
@@ -267,11 +272,12 @@ impl Notifier {
         event: &EventEnvelope,
         progress: &mut (FinishedRecipients, PostingMemory),
     ) {
-        let (name, mut backoff) = (&channel.name, RETRY_BACKOFF);
+        let name = &channel.name;
+        let mut backoff = RETRY_BACKOFF;
         progress.0.clear();
         while let Err(error) = self.send((channel, delivery), progress, SEND_TIMEOUT).await {
-            let (problem, is_late) =
-                (error.to_string(), self.leader.now().since(event.at) > MESSAGE_AGE_MAX);
+            let problem = error.to_string();
+            let is_late = self.leader.now().since(event.at) > MESSAGE_AGE_MAX;
             let (DeliveryError::Temporary(_, pause), false) = (error, is_late) else {
                 tracing::error!(channel = %name, event = event.seq.0, problem, "gave up a notification");
                 self.failures.lock().insert(name.clone(), (event.at, problem));

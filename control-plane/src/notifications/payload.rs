@@ -82,7 +82,8 @@ pub(super) fn pagerduty_body(
     use NotificationKind as Kind;
     /// The longest summary that the API accepts, in characters.
     const SUMMARY_CHARS_MAX: usize = 1024;
-    let (facts, kind) = (&message.facts, message.kind);
+    let facts = &message.facts;
+    let kind = message.kind;
     let dedup_key = match (&facts.alert, &facts.edge, kind) {
         (Some(alert), ..) => format!("writ-alert-{}", alert.number),
         (None, Some(edge), Kind::EdgeSilent | Kind::EdgeRecovered) => {

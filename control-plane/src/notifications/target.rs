@@ -136,8 +136,8 @@ impl ChannelTarget {
                 (payload::pagerduty_body(message, link, routing_key).to_string(), Vec::new())
             }
             Self::Webhook { secret, .. } => {
-                let (body, time) =
-                    (payload::webhook_body(message, link).to_string(), now.seconds());
+                let body = payload::webhook_body(message, link).to_string();
+                let time = now.seconds();
                 let headers = vec![
                     ("webhook-id", message.id.clone()),
                     ("webhook-timestamp", time.to_string()),

@@ -350,9 +350,11 @@ mod tests {
 
     #[test]
     fn csr_with_a_substituted_public_key_is_rejected() {
-        let (own, other) = (KeyPair::generate().expect("a key"), KeyPair::generate().expect("one"));
+        let own = KeyPair::generate().expect("a key");
+        let other = KeyPair::generate().expect("one");
         let csr = |key| CertificateParams::default().serialize_request(key).expect("a request");
-        let (own, other) = (csr(&own), csr(&other));
+        let own = csr(&own);
+        let other = csr(&other);
         // One's own request with the other's public key in it: both have the same length.
         let at = |der: &[u8], key: &[u8]| der.windows(key.len()).position(|part| part == key);
         let key = |der: &[u8]| {
@@ -360,7 +362,8 @@ mod tests {
             request.expect("whole").public_key.der_bytes().to_vec()
         };
         let mut forged = own.der().to_vec();
-        let (mine, theirs) = (key(own.der()), key(other.der()));
+        let mine = key(own.der());
+        let theirs = key(other.der());
         let place = at(&forged, &mine).expect("its key");
         forged[place..place + theirs.len()].copy_from_slice(&theirs);
         let read = |der: &[u8]| {

@@ -218,7 +218,8 @@ impl KeyGeneration {
         now: Timestamp,
         random: &RandomSource,
     ) -> Result<Self, KeysError> {
-        let (key_path, certificate_path) = (dir.join("ca.key"), dir.join("ca.pem"));
+        let key_path = dir.join("ca.key");
+        let certificate_path = dir.join("ca.pem");
         let (certificate, key) =
             match (read_if_exists(&certificate_path)?, read_if_exists(&key_path)?) {
                 (Some(certificate), Some(key)) => {

@@ -207,7 +207,8 @@ impl ControlPlaneKeys {
     /// Durably stores the output of [`Self::generate_next_keys`] as the staged generation.
     pub(crate) fn store_staged_keys(&self, stored: &[u8]) -> Result<(), KeysError> {
         let _changing = self.change_lock.lock();
-        let (keys, before) = (Arc::new(self.parse_key_generation(stored)?), self.current_key_set());
+        let keys = Arc::new(self.parse_key_generation(stored)?);
+        let before = self.current_key_set();
         write_owner_only_file(&key_generation_path(&self.dir, &keys.token.id), stored)?;
         let in_use = KeysInUse { staged: Some(keys.token.id.clone()), ..before.in_use.clone() };
         self.replace_key_set(
@@ -220,7 +221,8 @@ impl ControlPlaneKeys {
     /// the keys on disk, as that of a new node is.
     pub(crate) fn apply_rotations(&self, state: &ControlState) -> Result<(), KeysError> {
         let _changing = self.change_lock.lock();
-        let (log, before) = (&state.log.keys, self.current_key_set());
+        let log = &state.log.keys;
+        let before = self.current_key_set();
         if log.version <= before.version() {
             return Ok(());
         }

@@ -34,7 +34,8 @@ pub(crate) fn sign(
 
 /// Returns the event number and hash in `head` if `key` signed it.
 pub(crate) fn verify(head: &v1::LogHead, key: &SigningKey) -> Option<(EventSeq, EventHash)> {
-    let (event, hash) = (EventSeq(head.event), EventHash(head.hash.as_slice().try_into().ok()?));
+    let event = EventSeq(head.event);
+    let hash = EventHash(head.hash.as_slice().try_into().ok()?);
     let key = UnparsedPublicKey::new(&ED25519, key.public_key());
     key.verify(&signing_input(event, hash), &head.signature).ok()?;
     Some((event, hash))

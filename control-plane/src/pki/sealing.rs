@@ -50,8 +50,8 @@ impl SealingKeys {
     ) -> Result<Vec<u8>, Unspecified> {
         let mut nonce = [0; NONCE_LEN];
         random(&mut nonce);
-        let (key, unique) =
-            (self.0.first().ok_or(Unspecified)?, Nonce::assume_unique_for_key(nonce));
+        let key = self.0.first().ok_or(Unspecified)?;
+        let unique = Nonce::assume_unique_for_key(nonce);
         key.seal_in_place_append_tag(unique, Aad::from(associated), &mut bytes)?;
         Ok([&nonce[..], &bytes].concat())
     }
@@ -60,7 +60,8 @@ impl SealingKeys {
     pub(super) fn open(&self, associated: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
         let (nonce, sealed) = sealed.split_first_chunk::<NONCE_LEN>()?;
         self.0.iter().find_map(|key| {
-            let (nonce, mut bytes) = (Nonce::assume_unique_for_key(*nonce), sealed.to_vec());
+            let nonce = Nonce::assume_unique_for_key(*nonce);
+            let mut bytes = sealed.to_vec();
             Some(key.open_in_place(nonce, Aad::from(associated), &mut bytes).ok()?.to_vec())
         })
     }
@@ -166,7 +167,8 @@ mod tests {
         let sealed = vault.seal(&batch, salt, &keys, &random).expect("sealed");
         assert!(!sealed.0.windows(8).any(|bytes| bytes == [8; 8] || bytes == [9; 8]));
         let passwords = |vault: &PasswordSealer, principal: &str, salt, keys: &SealedKeys| {
-            let (set_at, keys) = (Timestamp(1), keys.clone());
+            let set_at = Timestamp(1);
+            let keys = keys.clone();
             let password = ServicePassword { number: 1, set_at, keys, environments: None };
             let all = ServicePasswords { salt, last: 1, list: vec![password] };
             let prod = "prod".parse().expect("an id");

@@ -197,7 +197,8 @@ impl ConfigSet {
         if let Some(known) = issued.messages.get(&from) {
             return Some(Arc::clone(known));
         }
-        let (set, signed) = (Arc::clone(self), issued.signed.clone());
+        let set = Arc::clone(self);
+        let signed = issued.signed.clone();
         // Encoding a large set is slow, and Raft needs the runtime's threads.
         let made = tokio::task::spawn_blocking(move || set.encode_snapshot_or_delta(from, signed))
             .await

@@ -97,7 +97,8 @@ impl ConfigFeed {
         self.outdated = !named.eq(ControlState::allowed_peers(&self.nodes, environment))
             || ControlState::recently_departed_nodes(&set.state().departed_nodes)
                 != ControlState::recently_departed_nodes(&self.departed_nodes);
-        (self.set, self.is_idle) = (Some(set), false);
+        self.set = Some(set);
+        self.is_idle = false;
     }
 
     fn is_outdated(&self, state: &ControlState) -> bool {
@@ -165,7 +166,8 @@ impl ConfigPublisher {
 
     /// Publishes updates until the state channel closes.
     pub(crate) async fn run(self: Arc<Self>, mut state: watch::Receiver<Arc<ControlState>>) {
-        let (mut making, mut recent) = (None, VecDeque::<Arc<ControlState>>::new());
+        let mut making = None;
+        let mut recent = VecDeque::<Arc<ControlState>>::new();
         loop {
             let now = Arc::clone(&state.borrow_and_update());
             recent.pop_back_if(|last| last.epoch == now.epoch);
@@ -207,7 +209,8 @@ impl ConfigPublisher {
         let made = before.as_ref().map(|set| set.version().epoch);
         recent.retain(|missed| is_idle && Some(missed.epoch) > made);
         let is_sync = before.as_ref().is_some_and(|set| has_scim_changes(set.state(), &state));
-        let (keys, of) = (Arc::clone(&self.keys), environment.clone());
+        let keys = Arc::clone(&self.keys);
+        let of = environment.clone();
         // Encoding thousands of principals is slow, and Raft needs the runtime's threads.
         let make = move || {
             let next = |before: Option<Arc<ConfigSet>>, state| {

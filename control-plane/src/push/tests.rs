@@ -46,7 +46,8 @@ impl World {
         let keys = ControlPlaneKeys::load_or_generate(&dir.path().join("keys"), NOW, &random)
             .expect("keys");
         let mut world = Self { keys: Arc::new(keys), state: ControlState::default(), _dir: dir };
-        let (cluster, admin) = ("c".to_owned(), person("user:admin"));
+        let cluster = "c".to_owned();
+        let admin = person("user:admin");
         let token_key = world.keys.current_key_set().current.token.token_key();
         world.run(ActorName::System, Command::Bootstrap { cluster, admin, token_key });
         let environment = Environment {
@@ -89,7 +90,8 @@ impl World {
     }
 
     fn enroll(&mut self, name: &str) {
-        let (hash, environment) = (EventHash::digest(name.as_bytes()), Some(prod()));
+        let hash = EventHash::digest(name.as_bytes());
+        let environment = Some(prod());
         let expires_at = NOW.plus(DurationMs(1_000));
         let kind = NodeKind::Edge;
         self.run_as_admin(Command::Fleet(fleet::FleetCommand::IssueJoinToken {
@@ -225,7 +227,9 @@ fn feed_notifies_nodes_only_of_changes_that_affect_them() {
     let edge = ActorName::Node("edge-2".parse().expect("id"));
     world.run(edge, Command::Fleet(fleet::FleetCommand::RenewNode { certificate_expires_at, key }));
     assert_eq!(look(&world), (false, false), "a renewal is its own");
-    let (name, deadline, reason) = ("edge-2".parse().expect("id"), DurationMs(1), String::new());
+    let name = "edge-2".parse().expect("id");
+    let deadline = DurationMs(1);
+    let reason = String::new();
     world.run_as_admin(Command::Fleet(fleet::FleetCommand::DrainEdge { name, deadline, reason }));
     assert_eq!(look(&world), (true, false));
     world.run_as_admin(Command::Fleet(fleet::FleetCommand::RemoveNode {

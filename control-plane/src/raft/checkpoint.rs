@@ -108,7 +108,8 @@ impl StateCheckpoint {
 pub async fn verify_hash_chain(store: Arc<RaftStore>, end: EventSeq) -> io::Result<()> {
     let mut checked = ChainLinks::default();
     while checked.seq() < end {
-        let (begun, store) = (Instant::now(), Arc::clone(&store));
+        let begun = Instant::now();
+        let store = Arc::clone(&store);
         let next = move || store.verify_chain(checked, end, VERIFY_BATCH_EVENTS);
         let next = tokio::task::spawn_blocking(next).await.map_err(io::Error::other)??;
         if next == checked {

@@ -37,7 +37,8 @@ impl ClusterView {
     pub(crate) fn from_raft(raft: &Raft, contact: &PeerTracker) -> Self {
         let metrics = raft.server_metrics();
         let metrics = metrics.borrow_watched();
-        let (own_id, members) = (metrics.id, &metrics.membership_config);
+        let own_id = metrics.id;
+        let members = &metrics.membership_config;
         let voters: BTreeSet<u64> = members.voter_ids().collect();
         let decides_alone = voters.iter().eq([&own_id]);
         // By then the others have elected a new leader, or cannot elect one.

@@ -46,7 +46,8 @@ impl LogTailCache {
 
     /// Returns the `wanted` entries, or `None` unless all of them are cached.
     fn get(&self, wanted: Range<u64>) -> Option<Vec<RaftEntry>> {
-        let (first, last) = (self.0.front()?.log_id.index, self.0.back()?.log_id.index);
+        let first = self.0.front()?.log_id.index;
+        let last = self.0.back()?.log_id.index;
         let entries = self.0.iter().filter(|entry| wanted.contains(&entry.log_id.index));
         (first <= wanted.start && wanted.end <= last.saturating_add(1))
             .then(|| entries.cloned().collect())
@@ -87,7 +88,8 @@ impl RaftLogReader<Types> for LogStore {
         if let Some(entries) = self.tail.lock().get(start..end) {
             return Ok(entries);
         }
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         for row in self.store.iter_rows_from(LOG_FAMILY, start)? {
             let (index, encoded) = row?;
             if index >= end || bytes >= APPEND_BYTES_MAX {
@@ -167,7 +169,8 @@ impl RaftLogStorage<Types> for LogStore {
         I: IntoIterator<Item = RaftEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let (mut batch, mut written) = (WriteBatch::default(), Vec::new());
+        let mut batch = WriteBatch::default();
+        let mut written = Vec::new();
         for entry in entries {
             let bytes = codec::encode_entry(&entry)?;
             batch.put_cf(

@@ -193,7 +193,8 @@ impl PeerRaftClient {
                     request = next;
                     continue;
                 }
-                let (node, option) = (self.clone(), option.clone());
+                let node = self.clone();
+                let option = option.clone();
                 let notice =
                     tokio::spawn(async move { node.send_append_entries(request, &option).await });
                 tokio::select! {
@@ -304,7 +305,8 @@ impl PeerRaftClient {
         };
         let (parts, stream) = mpsc::channel(2);
         tokio::task::spawn_blocking(move || {
-            let (mut after, mut part) = (held, first);
+            let mut after = held;
+            let mut part = first;
             while parts.blocking_send(part).is_ok() {
                 let page =
                     snapshot.store.read_raw_events(after, snapshot.last, SNAPSHOT_CHUNK_BYTES);

@@ -164,7 +164,8 @@ impl ReplicationService for ReplicationHandler {
     ) -> Result<Response<v1::HandOverReply>, Status> {
         self.authorize_peer(&request, request.get_ref().call.as_ref())?;
         let v1::HandOverRequest { call: _, vote, last, next } = request.into_inner();
-        let (vote, last) = (wire::decode_vote(vote)?, last.map(wire::decode_log_id));
+        let vote = wire::decode_vote(vote)?;
+        let last = last.map(wire::decode_log_id);
         let asked = TransferLeaderRequest::new(vote, next, last);
         let taken = self.raft.handle_transfer_leader(asked).await.map_err(error_status)?;
         let refused = taken.err().map(|error| error.to_string()).unwrap_or_default();
@@ -177,7 +178,8 @@ impl ReplicationService for ReplicationHandler {
     ) -> Result<Response<v1::EventsHeldReply>, Status> {
         self.authorize_peer(&request, request.get_ref().call.as_ref())?;
         let state = self.state.borrow();
-        let (event, hash) = (state.last.0, state.last_hash.0.to_vec());
+        let event = state.last.0;
+        let hash = state.last_hash.0.to_vec();
         Ok(Response::new(v1::EventsHeldReply {
             event,
             hash,
@@ -212,7 +214,8 @@ impl ReplicationService for ReplicationHandler {
             first.ok_or_else(|| Status::invalid_argument("the snapshot stream is empty"))?;
         self.check_caller_identity(subject.as_ref(), first.call.as_ref())?;
         let v1::InstallPart { vote, position, last_event, last_hash, answered, .. } = first;
-        let (vote, last) = (wire::decode_vote(vote)?, EventSeq(last_event));
+        let vote = wire::decode_vote(vote)?;
+        let last = EventSeq(last_event);
         let (last_log_id, last_membership, _) =
             codec::decode_applied_position(&position).map_err(error_status)?;
         self.receive_snapshot_events(parts, (last, last_hash)).await?;

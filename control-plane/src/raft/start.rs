@@ -103,9 +103,12 @@ pub(crate) async fn start(
             io::ErrorKind::Unsupported => OpenError::TooOld(error),
             _ => OpenError::Replay(error),
         })?;
-    let (state, prepared) = (machine.watch_state(), machine.prepared_state_slot());
-    let (last_unverified, dedup) = (machine.last_unverified_event(), machine.dedup_cache());
-    let (own, log) = (nodes.identity.clone(), LogStore::new(Arc::clone(&store)));
+    let state = machine.watch_state();
+    let prepared = machine.prepared_state_slot();
+    let last_unverified = machine.last_unverified_event();
+    let dedup = machine.dedup_cache();
+    let own = nodes.identity.clone();
+    let log = LogStore::new(Arc::clone(&store));
     let settings = Arc::new(raft_config(election_timeout)?);
     let network = PeerNetwork::new(nodes);
     let raft = Raft::new(own.id, settings, network.clone(), log, machine);

@@ -205,7 +205,8 @@ impl RaftStateMachine<Types> for EventStateMachine {
             self.store.write(write)?;
             if state.last != self.state.borrow().last {
                 if self.checkpoint.claim_write_if_due(state.last) {
-                    let (checkpoint, state) = (self.checkpoint.clone(), Arc::clone(&state));
+                    let checkpoint = self.checkpoint.clone();
+                    let state = Arc::clone(&state);
                     tokio::task::spawn_blocking(move || checkpoint.write_or_warn(&state));
                 }
                 self.state.send_replace(state);
@@ -232,7 +233,8 @@ impl RaftStateMachine<Types> for EventStateMachine {
         meta: &SnapshotMeta,
         snapshot: SnapshotRef,
     ) -> io::Result<()> {
-        let (before, store) = (Arc::clone(&self.state.borrow()), Arc::clone(&self.store));
+        let before = Arc::clone(&self.state.borrow());
+        let store = Arc::clone(&self.store);
         let from = snapshot.clone();
         let take = move || apply_snapshot_events(&store, before, &from);
         let state = tokio::task::spawn_blocking(take).await.map_err(io::Error::other)??;
@@ -262,7 +264,8 @@ impl RaftStateMachine<Types> for EventStateMachine {
         let (last_log_id, last_membership, _) = codec::decode_applied_position(position)?;
         let meta = SnapshotMeta { last_log_id, last_membership };
         let last = EventSeq(u64::from_be_bytes(*last));
-        let (store, dedup_entries) = (Arc::clone(&self.store), self.dedup.to_bytes());
+        let store = Arc::clone(&self.store);
+        let dedup_entries = self.dedup.to_bytes();
         Ok(Some(Snapshot { meta, snapshot: SnapshotRef { store, last, dedup_entries } }))
     }
 }
@@ -347,7 +350,8 @@ impl RaftSnapshotBuilder<Types> for EventSnapshotBuilder {
         // The log before it may be purged once this returns.
         let store = Arc::clone(&self.store);
         tokio::task::spawn_blocking(move || store.sync()).await.map_err(io::Error::other)??;
-        let (store, dedup_entries) = (Arc::clone(&self.store), self.dedup.to_bytes());
+        let store = Arc::clone(&self.store);
+        let dedup_entries = self.dedup.to_bytes();
         let snapshot = SnapshotRef { store, last: self.last, dedup_entries };
         Ok(Snapshot { meta, snapshot })
     }

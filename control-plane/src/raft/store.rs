@@ -336,7 +336,8 @@ impl RaftStore {
         end: EventSeq,
         bytes_max: usize,
     ) -> io::Result<Vec<String>> {
-        let (mut page, mut bytes) = (Vec::new(), 0);
+        let mut page = Vec::new();
+        let mut bytes = 0;
         for row in self.iter_rows_from(EVENTS_FAMILY, after.0.saturating_add(1))? {
             let (seq, text) = row?;
             if seq > end.0 || bytes >= bytes_max {
@@ -369,7 +370,8 @@ impl RaftStore {
     /// Returns at most `limit` events in order, starting at `from`. Stops once [`PAGE_BYTES_MAX`]
     /// is reached. The result is empty only if there are no such events.
     pub fn read_events(&self, from: EventSeq, limit: usize) -> io::Result<Vec<EventEnvelope>> {
-        let (mut page, mut bytes) = (Vec::new(), 0);
+        let mut page = Vec::new();
+        let mut bytes = 0;
         for row in self.iter_rows_from(EVENTS_FAMILY, from.0)?.take(limit) {
             let text = String::from_utf8(row?.1.into_vec()).map_err(io::Error::other)?;
             bytes += text.len();

@@ -178,8 +178,10 @@ fn network(dir: &Path) -> PeerNetwork {
 async fn start_node(dir: &Path) -> RaftNode {
     let store = Arc::new(RaftStore::open(dir, Durability::Synced).expect("opened"));
     let machine = EventStateMachine::open(Arc::clone(&store)).expect("a machine");
-    let (state, prepared) = (machine.watch_state(), machine.prepared_state_slot());
-    let (last_unverified, dedup) = (machine.last_unverified_event(), machine.dedup_cache());
+    let state = machine.watch_state();
+    let prepared = machine.prepared_state_slot();
+    let last_unverified = machine.last_unverified_event();
+    let dedup = machine.dedup_cache();
     let settings = openraft::Config { max_in_snapshot_log_to_keep: 0, ..Default::default() };
     let settings = Arc::new(settings.validate().expect("valid"));
     let log = LogStore::new(Arc::clone(&store));
@@ -191,7 +193,8 @@ async fn start_node(dir: &Path) -> RaftNode {
     let wait = raft.wait(Some(std::time::Duration::from_secs(20)));
     wait.current_leader(1, "leads").await.expect("a leader");
     raft.ensure_linearizable(openraft::raft::ReadPolicy::ReadIndex).await.expect("caught up");
-    let (peer_level, peers) = (PeerFeatureLevel::default(), super::PeerTracker::default());
+    let peer_level = PeerFeatureLevel::default();
+    let peers = super::PeerTracker::default();
     RaftNode { raft, state, prepared, last_unverified, dedup, peer_level, peers, store }
 }
 
@@ -336,7 +339,8 @@ async fn queued_commands_are_batched_into_one_raft_entry() {
     let first = Command::Bootstrap { cluster: "c".into(), admin: admin.clone(), token_key };
     leader.submit(ActorName::System, first).await.expect("begun");
     let entries = || leader.raft().metrics().borrow_watched().last_log_index;
-    let (before, at) = (entries(), leader.state().last);
+    let before = entries();
+    let at = leader.state().last;
     let add = |number: u32| {
         // Every tenth is refused, each on top of those before it.
         let name = format!("p{}", if number % 10 == 9 { number - 1 } else { number });
@@ -381,7 +385,8 @@ async fn new_event_kinds_require_upgraded_nodes_and_an_admins_finalize() {
     let first = Command::Bootstrap { cluster: "c".into(), admin, token_key };
     leader.submit(ActorName::System, first).await.expect("begun");
     let invite = |name: &str| {
-        let (hash, expires_at) = (EventHash::digest(name.as_bytes()), leader.now());
+        let hash = EventHash::digest(name.as_bytes());
+        let expires_at = leader.now();
         let invite = cluster::ClusterCommand::InviteNode { hash, expires_at };
         leader.submit(ActorName::System, Command::Cluster(invite))
     };
@@ -500,7 +505,8 @@ async fn snapshot(store: &Arc<RaftStore>) -> super::state_machine::Snapshot {
 
 #[tokio::test]
 async fn partially_received_snapshot_is_discarded_on_restart() {
-    let (there, here) = (tempfile::tempdir().expect("one"), tempfile::tempdir().expect("another"));
+    let there = tempfile::tempdir().expect("one");
+    let here = tempfile::tempdir().expect("another");
     let whole = snapshot(&open_store(there.path())).await;
     let store = open_store(here.path());
     let mut machine = EventStateMachine::open(Arc::clone(&store)).expect("a machine");

@@ -62,7 +62,8 @@ impl LogActivity {
     }
 
     fn add_event(&mut self, envelope: &EventEnvelope) -> io::Result<()> {
-        let (event, at) = (&envelope.event, envelope.at);
+        let event = &envelope.event;
+        let at = envelope.at;
         if DecisionInputEvent::KINDS.contains(&event.kind().as_str()) {
             let change = serde_json::from_str(envelope.payload_json())?;
             self.history.apply_event(change, envelope.epoch.0, (at.0, envelope.actor.to_string()));

@@ -97,7 +97,8 @@ impl ReviewService {
 
     /// Returns current findings. If those take long, returns the previous ones while they are computed.
     pub(crate) async fn examine(&self) -> Option<Arc<Examination>> {
-        let (basis, now) = (basis_of(&self.leader.state()), Instant::now());
+        let basis = basis_of(&self.leader.state());
+        let now = Instant::now();
         let is_current = |it: &Option<Arc<Examination>>| {
             it.as_ref().is_some_and(|it| {
                 it.basis >= basis && now <= it.finished + it.duration.saturating_mul(REUSE_FACTOR)
@@ -130,7 +131,8 @@ impl ReviewService {
     async fn start_reviews_when_due(&self) {
         let mut changes = self.leader.watch_state();
         loop {
-            let (state, now) = (Arc::clone(&changes.borrow_and_update()), self.leader.log_time());
+            let state = Arc::clone(&changes.borrow_and_update());
+            let now = self.leader.log_time();
             let next = self.next_start(&state);
             let mut pause =
                 next.map_or(Duration::MAX, |it| Duration::from_millis(it.since(now).0 + 1));
@@ -154,13 +156,16 @@ impl ReviewService {
         let mut activity = Arc::default();
         loop {
             self.is_wanted.notified().await;
-            let (state, at, started) = (self.leader.state(), self.leader.now(), Instant::now());
+            let state = self.leader.state();
+            let at = self.leader.now();
+            let started = Instant::now();
             let basis = basis_of(&state);
             let finding = self.find_usage(state, at, &mut activity);
             let usage = tokio::time::timeout(EXAMINATION_TIMEOUT, finding).await;
             let usage =
                 usage.unwrap_or_else(|_| Err("the replay did not finish in time".to_owned()));
-            let (finished, duration) = (Instant::now(), started.elapsed());
+            let finished = Instant::now();
+            let duration = started.elapsed();
             self.latest.send_replace(Some(Arc::new(Examination {
                 at,
                 usage,
@@ -184,8 +189,9 @@ impl ReviewService {
             state.log.reviews.settings.interval.map_or(PERIOD_MIN, |it| it.max(PERIOD_MIN));
         let since = Timestamp(now.0.saturating_sub_unsigned(period.0.saturating_mul(1_000)));
 
-        let (store, mut log, last) =
-            (Arc::clone(&self.store), std::mem::take(activity), state.last);
+        let store = Arc::clone(&self.store);
+        let mut log = std::mem::take(activity);
+        let last = state.last;
         let databases = state.databases.values().map(|it| profile_of(&state, it)).collect();
         let prepared = run_blocking(move || {
             Arc::make_mut(&mut log).read_up_to(&store, last).map_err(|it| it.to_string())?;
@@ -199,7 +205,8 @@ impl ReviewService {
         let mut services: Vec<_> =
             services.filter(|it| it.kind() == PrincipalKind::Service).collect();
         services.dedup();
-        let (lake, scope) = (&connection.reader, TrafficScope::PeopleAnd(&services));
+        let lake = &connection.reader;
+        let scope = TrafficScope::PeopleAnd(&services);
         let traffic = lake
             .read_traffic(since, scope, replayer.context_columns())
             .await

@@ -197,7 +197,8 @@ impl UsageInputs {
             }
             PolicyRequest::Deployment { environment, database, duration } => {
                 let (_, database) = self.state.database_in_environment(&environment, &database)?;
-                let (actor, epoch) = (&actor, self.state.epoch);
+                let actor = &actor;
+                let epoch = self.state.epoch;
                 let subject = PolicySubject { actor, database, is_protected: true, epoch };
                 // The requester must be able to see the database.
                 let connect = policies.decide_connect(&subject, &RequestContext::at_time(login.0));

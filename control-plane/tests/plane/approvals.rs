@@ -157,7 +157,8 @@ async fn sessions_of_two_edges_join_one_request_and_a_vote_covers_only_its_count
     world.add_shop().await;
     world.person("user:dana", &["developers"], "").await;
     let mut ben = world.person("user:ben", &["dba"], "").await;
-    let (one, two) = (world.edge("edge-1").await, world.edge("edge-2").await);
+    let one = world.edge("edge-1").await;
+    let two = world.edge("edge-2").await;
     let mut clients = [one.client(), two.client(), one.client()];
     let mut states = Vec::new();
     let mut first = String::new();

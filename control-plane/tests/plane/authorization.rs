@@ -123,7 +123,8 @@ async fn each_role_can_call_only_its_own_methods() {
     }
 
     world.add("agent:helper", &["admins"], "user:admin").await;
-    let (environment, purpose) = ("prod".to_owned(), "a test".to_owned());
+    let environment = "prod".to_owned();
+    let purpose = "a test".to_owned();
     let request = v1::StartDelegationRequest {
         environment,
         purpose,
@@ -136,7 +137,8 @@ async fn each_role_can_call_only_its_own_methods() {
         world.admin().issue_token(v1::IssueTokenRequest::default()).await.expect("issued");
     bearer("an administrator's token for edges", &for_edges.get_ref().token, &[]).await;
 
-    let (dir, now) = (world.running.ca_file.parent().expect("the data directory"), ports().clock);
+    let dir = world.running.ca_file.parent().expect("the data directory");
+    let now = ports().clock;
     bearer("a backup", &sign_backup_proof(dir, now()).expect("a proof"), &["Backup"]).await;
     bearer(
         "a join",

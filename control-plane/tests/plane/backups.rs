@@ -61,7 +61,8 @@ fn file_names(dir: &Path) -> Vec<String> {
 async fn backup_refuses_to_write_through_a_symlink() {
     let world = World::new().await;
     let dir = tempfile::tempdir().expect("a directory");
-    let (file, theirs) = (dir.path().join("a.backup"), dir.path().join("theirs"));
+    let file = dir.path().join("a.backup");
+    let theirs = dir.path().join("theirs");
     std::os::unix::fs::symlink(&theirs, &file).expect("linked");
     let refused = BackupWriter::begin(&file, &control_dir(&world), false).expect_err("it is there");
     assert!(matches!(refused, BackupError::Exists(_)), "{refused}");
@@ -74,7 +75,8 @@ async fn backup_taken_under_load_restores_to_a_working_control_plane() {
     world.add_shop().await;
     let mut edge = world.edge("edge-1").await;
     edge.wait_until(|c| c.databases.len() == 1).await;
-    let (stop, mut admin) = (Arc::new(AtomicBool::new(false)), world.admin());
+    let stop = Arc::new(AtomicBool::new(false));
+    let mut admin = world.admin();
     let stopped = Arc::clone(&stop);
     let (told, mut epochs) = tokio::sync::watch::channel(0);
     let busy = tokio::spawn(async move {
@@ -180,7 +182,8 @@ async fn failed_backup_or_restore_leaves_no_partial_files() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_rejects_a_backup_with_another_clusters_keys() {
-    let (world, other) = (World::new().await, World::new().await);
+    let world = World::new().await;
+    let other = World::new().await;
     let kept = tempfile::tempdir().expect("a directory");
     let file = kept.path().join("mixed.backup");
     // The keys of one, and the log of the other.
@@ -220,7 +223,8 @@ async fn backup_requires_a_dedicated_proof_of_key_access() {
 fn forge_event(last: &Record, epoch: u64) -> Record {
     let RecordBody::ControlEvent(event) = &last.body else { panic!("{last:?}") };
     let payload = r#"{"type":"principal_added","principal":{"id":"user:eve","display_name":"Eve","groups":["admins"],"on_behalf_of":null,"disabled":false}}"#;
-    let (seq, at) = (last.seq + 1, last.at);
+    let seq = last.seq + 1;
+    let at = last.at;
     let body = format!(
         r#"{{"seq":{seq},"at":{},"actor":{{"by":"system"}},"epoch":{},"event":{payload}}}"#,
         at.0,
@@ -245,7 +249,8 @@ fn forge_event(last: &Record, epoch: u64) -> Record {
 async fn restore_recovers_events_after_the_backup_from_the_lake() {
     let world = World::new().await;
     let (listener, identity) = bind_and_enroll(&world).await;
-    let (lake, address) = (crate::lake::Lake::default(), address(&listener));
+    let lake = crate::lake::Lake::default();
+    let address = address(&listener);
     serve(&lake, listener, &identity);
     let world = world.restart(Some(address.clone())).await;
     world.add("user:dana", &["developers"], "").await;
@@ -307,7 +312,8 @@ async fn restore_fails_rather_than_recover_an_abandoned_log_from_the_lake() {
     const SECOND: &str = "control-plane:1#2";
     let world = World::new().await;
     let (listener, identity) = bind_and_enroll(&world).await;
-    let (lake, address) = (crate::lake::Lake::default(), address(&listener));
+    let lake = crate::lake::Lake::default();
+    let address = address(&listener);
     serve(&lake, listener, &identity);
     let world = world.restart(Some(address.clone())).await;
     let kept = tempfile::tempdir().expect("a directory");
@@ -320,7 +326,8 @@ async fn restore_fails_rather_than_recover_an_abandoned_log_from_the_lake() {
     let abandoned = world.run(policies("// abandoned")).await.last_event;
     is_signed(OWN, abandoned).await;
     let token = std::fs::read(&world.running.admin_token_file).expect("a token");
-    let (port, World { dir, running }) = (world.running.address.port(), world);
+    let port = world.running.address.port();
+    let World { dir, running } = world;
     running.shutdown().await;
     let data = dir.path().join("control");
     std::fs::remove_dir_all(&data).expect("gone");

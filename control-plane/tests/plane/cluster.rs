@@ -150,7 +150,8 @@ pub(crate) struct Node {
 impl Node {
     pub(crate) async fn start(&mut self) -> Result<(), StartError> {
         let config = ControlPlaneConfig::loopback(self.dir.path().join("control"), self.port);
-        let (right, ahead) = (ports().clock, Arc::clone(&self.clock_offset_us));
+        let right = ports().clock;
+        let ahead = Arc::clone(&self.clock_offset_us);
         let clock = Arc::new(move || Timestamp(right().0 + ahead.load(Ordering::Relaxed)));
         self.running = Some(start(config, ControlPlanePorts { clock, ..ports() }).await?);
         Ok(())
@@ -194,8 +195,10 @@ impl Three {
     }
 
     pub(crate) async fn join(&mut self) -> u64 {
-        let (dir, port) = (tempfile::tempdir().expect("a directory"), free_port());
-        let (first, its) = (self.first_url(), self.world.dir.path().join("control"));
+        let dir = tempfile::tempdir().expect("a directory");
+        let port = free_port();
+        let first = self.first_url();
+        let its = self.world.dir.path().join("control");
         let place = dir.path().join("control");
         let id = self.clients.join(&first, &its, (&place, port)).await;
         let mut node = Node { dir, running: None, port, id, clock_offset_us: Arc::default() };
@@ -209,7 +212,8 @@ impl Three {
 async fn every_node_serves_requests_and_the_cluster_survives_leader_failure() {
     let mut three = Three::new().await;
     assert_eq!(three.others.iter().map(|node| node.id).collect::<Vec<_>>(), [2, 3]);
-    let (urls, clients) = (three.urls(), three.clients.clone());
+    let urls = three.urls();
+    let clients = three.clients.clone();
     // A write at one is read at all.
     for (number, url) in urls.iter().enumerate() {
         let text = format!("// by {number}");
@@ -241,7 +245,8 @@ async fn every_node_serves_requests_and_the_cluster_survives_leader_failure() {
 #[tokio::test(flavor = "multi_thread")]
 async fn node_that_lost_its_log_or_was_removed_cannot_rejoin() {
     let mut three = Three::new().await;
-    let (urls, clients) = (three.urls(), three.clients.clone());
+    let urls = three.urls();
+    let clients = three.clients.clone();
     let refused = clients.cluster(&urls[1]).invite_node(v1::InviteNodeRequest::default()).await;
     assert_eq!(refused.expect_err("no machine of it").code(), Code::PermissionDenied);
     three.others[0].stop().await;
@@ -259,7 +264,8 @@ async fn node_that_lost_its_log_or_was_removed_cannot_rejoin() {
     let members: Vec<_> = members.iter().map(|member| (member.id, member.voter)).collect();
     assert_eq!(members, [(1, true), (3, true), (4, false)]);
     // Nor does one that was removed, with what let it in.
-    let (dir, port) = (tempfile::tempdir().expect("a directory"), free_port());
+    let dir = tempfile::tempdir().expect("a directory");
+    let port = free_port();
     let its = three.world.dir.path().join("control");
     let place = dir.path().join("control");
     let (_, request, reply) =
@@ -278,7 +284,8 @@ async fn node_that_lost_its_log_or_was_removed_cannot_rejoin() {
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_of_the_surviving_node_restores_the_cluster_after_quorum_loss() {
     let mut three = Three::new().await;
-    let (urls, clients) = (three.urls(), three.clients.clone());
+    let urls = three.urls();
+    let clients = three.clients.clone();
     // The first two are a majority without the third: it has to be part of this one.
     three.others[0].stop().await;
     let written = submit(&mut clients.admin(&urls[2]), policies("// of the lost")).await;
@@ -328,8 +335,10 @@ async fn backup_of_the_surviving_node_restores_the_cluster_after_quorum_loss() {
 #[tokio::test(flavor = "multi_thread")]
 async fn node_started_from_a_cloned_disk_stops_itself() {
     let mut three = Three::new().await;
-    let (urls, clients) = (three.urls(), three.clients.clone());
-    let (first, its) = (three.first_url(), three.world.dir.path().join("control"));
+    let urls = three.urls();
+    let clients = three.clients.clone();
+    let first = three.first_url();
+    let its = three.world.dir.path().join("control");
     let copy = tempfile::tempdir().expect("a directory");
     let place = copy.path().join("control");
     let taken = clients.request_join(&first, &its, (&place, three.others[0].port)).await;
@@ -370,7 +379,8 @@ fn copy_dir(from: &Path, to: &Path) {
 #[tokio::test(flavor = "multi_thread")]
 async fn write_without_a_quorum_is_refused() {
     let mut three = Three::new().await;
-    let (urls, clients) = (three.urls(), three.clients.clone());
+    let urls = three.urls();
+    let clients = three.clients.clone();
     submit(&mut clients.admin(&urls[0]), policies("// all")).await.expect("control");
     for node in &mut three.others {
         node.stop().await;
@@ -386,7 +396,8 @@ async fn write_without_a_quorum_is_refused() {
 async fn unauthorized_cluster_command_is_refused_and_logged() {
     let world = World::new().await;
     world.add("user:dana", &["developers"], "").await;
-    let (ca, url) = (world.running.ca_file.clone(), world.running.url("localhost"));
+    let ca = world.running.ca_file.clone();
+    let url = world.running.url("localhost");
     let dana = Clients { ca, token: world.token_of("user:dana").await };
     let refused =
         dana.cluster(&url).finalize_upgrade(v1::Empty {}).await.expect_err("no administrator");
@@ -406,11 +417,13 @@ const HOUR_MICROS: i64 = 3_600_000_000;
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_node_with_a_skewed_clock_is_reported_and_cannot_lead() {
     let mut three = Three::new().await;
-    let (urls, clients) = (three.urls(), three.clients.clone());
+    let urls = three.urls();
+    let clients = three.clients.clone();
     let lead = async || clients.cluster(&urls[0]).lead_by_node(v1::NodeRequest { id: 2 }).await;
     // As another node that leads has it.
     let named = |hours: i64| {
-        let (clients, url) = (&clients, &urls[2]);
+        let clients = &clients;
+        let url = &urls[2];
         eventually(move || async move {
             let status = clients.admin(url).cluster_status(v1::Empty {}).await.ok()?.into_inner();
             let off =
@@ -439,7 +452,8 @@ async fn slow_node_with_a_skewed_clock_is_reported_and_cannot_lead() {
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_alone_stalled_edges_do_not_block_config_pushes_to_other_edges() {
     let three = Three::new().await;
-    let (urls, clients) = (three.urls(), three.clients.clone());
+    let urls = three.urls();
+    let clients = three.clients.clone();
     let join = async |name: &str| {
         let mut config = three.world.node_config(name, v1::NodeKind::Edge).await;
         config.control_plane.clone_from(&urls[1]);

@@ -197,7 +197,8 @@ async fn world_with(timeouts: ConnectionTimeouts) -> World {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unauthenticated_connection_is_closed_even_if_it_answers_pings() {
-    let (unauthenticated, keep_alive) = (SHORT, SHORT / 8);
+    let unauthenticated = SHORT;
+    let keep_alive = SHORT / 8;
     let world =
         world_with(ConnectionTimeouts { unauthenticated, keep_alive, ..Default::default() }).await;
     let request = v1::ListEventsRequest { from: 1, follow: true };

@@ -142,10 +142,12 @@ async fn acknowledged_writes_survive_leader_kills_under_load() {
     let root = tempfile::tempdir().expect("a directory");
     let (clients, mut nodes) = start_three_nodes(&root).await;
     let urls: Vec<String> = nodes.iter().map(Node::url).collect();
-    let (history, stop) = (History::default(), Arc::new(AtomicBool::new(false)));
+    let history = History::default();
+    let stop = Arc::new(AtomicBool::new(false));
     let mut writers = tokio::task::JoinSet::new();
     for writer in 0..WRITERS {
-        let (history, stop) = (Arc::clone(&history), Arc::clone(&stop));
+        let history = Arc::clone(&history);
+        let stop = Arc::clone(&stop);
         writers.spawn(add_users(clients.clone(), urls.clone(), writer, history, stop));
     }
     for _ in 0..KILLS {

@@ -54,7 +54,8 @@ fn impersonate(
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removed_node_cannot_act_as_a_member_after_a_rotation() {
     let mut three = Three::new().await;
-    let (first, clients) = (three.first_url(), three.clients.clone());
+    let first = three.first_url();
+    let clients = three.clients.clone();
     three.others[1].stop().await;
     let refused = rotate(&clients, &first).await.expect_err("a member is down");
     assert!(refused.message().contains("node 3 did not receive them"), "{refused}");
@@ -122,8 +123,10 @@ async fn an_edge_that_was_down_for_three_rotations_renews_its_certificate() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn old_tokens_work_until_the_overlap_ends() {
-    let (dir, ahead) = (tempfile::tempdir().expect("a directory"), Arc::new(AtomicI64::new(0)));
-    let (real, offset) = (ports().clock, Arc::clone(&ahead));
+    let dir = tempfile::tempdir().expect("a directory");
+    let ahead = Arc::new(AtomicI64::new(0));
+    let real = ports().clock;
+    let offset = Arc::clone(&ahead);
     let clock = Arc::new(move || Timestamp(real().0 + offset.load(Ordering::Relaxed)));
     let config = ControlPlaneConfig::loopback(dir.path().join("control"), 0);
     let running = start(config, ControlPlanePorts { clock, ..ports() }).await.expect("started");

@@ -130,7 +130,8 @@ async fn expired_join_token_stays_expired_when_the_clock_goes_back() {
     let dir = tempfile::tempdir().expect("a directory");
     let ahead_ms = Arc::new(AtomicU64::new(0));
     let start = || {
-        let (clock, ahead_ms) = (ports().clock, Arc::clone(&ahead_ms));
+        let clock = ports().clock;
+        let ahead_ms = Arc::clone(&ahead_ms);
         let clock = move || clock().plus(DurationMs(ahead_ms.load(Ordering::Relaxed)));
         let ports = ControlPlanePorts { clock: Arc::new(clock), ..ports() };
         app::start(app::ControlPlaneConfig::loopback(dir.path().join("control"), 0), ports)
@@ -141,7 +142,9 @@ async fn expired_join_token_stays_expired_when_the_clock_goes_back() {
     };
     world.add_shop().await;
     let node = |name| world.node_config(name, v1::NodeKind::Edge);
-    let (in_time, late, later) = (node("edge-1").await, node("edge-2").await, node("edge-3").await);
+    let in_time = node("edge-1").await;
+    let late = node("edge-2").await;
+    let later = node("edge-3").await;
     enroll_or_load(&in_time).await.expect("control: its token is good");
     ahead_ms.store(2 * 3_600_000, Ordering::Relaxed);
     let refused = enroll_or_load(&late).await.expect_err("an hour is over");

@@ -163,10 +163,8 @@ async fn valid_certificate_cannot_be_renewed_for_a_different_key() {
     let world = World::new().await;
     world.add_shop().await;
     let mut edge = world.edge("edge-1").await;
-    let (own, other) = (
-        KeyPair::from_pem(&edge.identity.key_pem).expect("a key"),
-        KeyPair::generate().expect("a key"),
-    );
+    let own = KeyPair::from_pem(&edge.identity.key_pem).expect("a key");
+    let other = KeyPair::generate().expect("a key");
     for name in ["edge-1", ""] {
         let refused = edge.client().renew(renew(&other, name)).await.expect_err("another key");
         assert!(refused.message().contains("--replace edge-1"), "{refused}");

@@ -19,7 +19,9 @@ fn set_password(id: &str, key_bytes: usize) -> Command {
         server_key: SERVER[..key_bytes].to_vec(),
     };
     let salt = vec![3; SALT_BYTES];
-    let (id, keys, environments) = (id.into(), Some(keys), Vec::new());
+    let id = id.into();
+    let keys = Some(keys);
+    let environments = Vec::new();
     Command::SetPassword(v1::SetPassword { id, salt, keys, environments })
 }
 

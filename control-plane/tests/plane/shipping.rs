@@ -66,8 +66,8 @@ async fn all_events_are_shipped_again_to_an_empty_lake() {
         String::from_utf8(store.shipping_position().expect("read").expect("kept")).expect("a text");
     assert!(kept.starts_with(&format!(r#"["control-plane:1",{last},"#)), "{kept}");
     drop(store);
-    let (empty, listener) =
-        (Lake::default(), TcpListener::bind("127.0.0.1:0").await.expect("bound"));
+    let empty = Lake::default();
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("bound");
     let place = address(&listener);
     serve(&empty, listener, &identity);
     let running = World::start(&dir, port, Some(place)).await.expect("started again");
@@ -81,7 +81,8 @@ async fn all_events_are_shipped_again_to_an_empty_lake() {
 async fn edge_certificate_cannot_impersonate_a_lake_or_the_control_plane() {
     let world = World::new().await;
     world.add_shop().await;
-    let (edge, impostor) = (world.edge("edge-1").await, world.edge("edge-2").await);
+    let edge = world.edge("edge-1").await;
+    let impostor = world.edge("edge-2").await;
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bound");
     let url = format!("https://{}", address(&listener));
     serve(&Lake::default(), listener, &impostor.identity);
@@ -116,7 +117,8 @@ async fn replaced_log_ships_to_a_separate_stream_and_reports_divergence() {
     const SECOND: &str = "control-plane:1#2";
     let world = World::new().await;
     let (listener, identity) = bind_and_enroll(&world).await;
-    let (lake, address) = (Lake::default(), address(&listener));
+    let lake = Lake::default();
+    let address = address(&listener);
     serve(&lake, listener, &identity);
     // Keeps a copy of the log as `keep`, and goes on with another one.
     let replace = async |world: World, keep: &str, with: Option<&str>| {

@@ -305,7 +305,8 @@ async fn invitation_registers_the_login_key_of_exactly_one_machine() {
     world.add("user:dana", &["developers"], "").await;
     let request = || v1::InviteRequest { principal: "user:dana".into(), valid_ms: 0 };
     let invited = world.admin().invite(request()).await.expect("invited").into_inner();
-    let (hers, another) = (Machine::new(), Machine::new());
+    let hers = Machine::new();
+    let another = Machine::new();
     let session = world.redeem(&invited.invitation, &hers).await.expect("let in");
     let me = world.with_token(&session.token).who_am_i(v1::Empty {}).await.expect("known");
     assert_eq!(me.into_inner().principal.expect("a principal").id, "user:dana");

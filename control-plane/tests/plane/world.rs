@@ -151,7 +151,8 @@ impl World {
         invitation: &str,
         machine: &Machine,
     ) -> Result<v1::LogInReply, Status> {
-        let (invitation, public_key) = (invitation.to_owned(), machine.public_key());
+        let invitation = invitation.to_owned();
+        let public_key = machine.public_key();
         let request = v1::UseInvitationRequest { invitation, public_key };
         let reply = self.anonymous_client().use_invitation(request).await;
         reply.map(tonic::Response::into_inner)
@@ -242,7 +243,8 @@ impl Machine {
 }
 
 pub(crate) fn token_for(principal: &str, audience: &str) -> v1::IssueTokenRequest {
-    let (principal, audience) = (principal.to_owned(), audience.to_owned());
+    let principal = principal.to_owned();
+    let audience = audience.to_owned();
     v1::IssueTokenRequest { principal, valid_ms: 0, audience }
 }
 

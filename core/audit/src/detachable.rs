@@ -155,7 +155,8 @@ impl DetachableContent {
     fn overwrite_record_fields(self, record: &mut Record) {
         match (self, &mut record.body) {
             (Self::Statement { text, details, binds }, RecordBody::Intent(intent)) => {
-                (intent.profile.text, intent.binds) = (text, binds);
+                intent.profile.text = text;
+                intent.binds = binds;
                 let parts = intent.profile.opaque.iter_mut();
                 parts.zip(details).for_each(|(part, detail)| part.detail = detail);
             }

@@ -36,7 +36,8 @@ impl ErasureFilter {
     pub fn matches(&self, record: &Record) -> bool {
         let (principal, on_behalf_of, environment, statement) = match &record.body {
             RecordBody::Intent(intent) => {
-                let (session, id) = (&intent.session, Some(&intent.statement));
+                let session = &intent.session;
+                let id = Some(&intent.statement);
                 (&session.principal, &session.on_behalf_of, Some(&session.environment), id)
             }
             RecordBody::Disclosure(Disclosure { session, statement, .. }) => {
@@ -119,7 +120,8 @@ pub struct SignedErasure {
 impl SignedErasure {
     /// Returns true if one of `keys` signed the order.
     pub fn is_signed_by(&self, keys: &[PublicKey]) -> bool {
-        let (bytes, signature) = (self.order.bytes_to_sign(), hex::decode(&self.signature));
+        let bytes = self.order.bytes_to_sign();
+        let signature = hex::decode(&self.signature);
         signature.is_ok_and(|signature| {
             keys.iter().any(|key| key.is_valid_signature(&bytes, &signature))
         })

@@ -274,7 +274,8 @@ impl RelationFacts {
         let columns = self.columns.iter();
         let all = columns.flat_map(|column| column.tags.iter().map(move |tag| (column, tag)));
         all.map(|(column, tag)| {
-            let (schema, relation) = (self.schema.clone(), self.relation.clone());
+            let schema = self.schema.clone();
+            let relation = self.relation.clone();
             (ColumnRef { schema, relation, column: column.name.clone() }, tag)
         })
     }
@@ -312,7 +313,8 @@ impl EncodedInputs {
     /// facts.
     #[must_use]
     pub fn new(facts: &RecordedFacts, inputs: impl FnOnce(FactsDigest) -> DecisionInputs) -> Self {
-        let (mut encoded, mut of_inputs) = (Vec::new(), Vec::new());
+        let mut encoded = Vec::new();
+        let mut of_inputs = Vec::new();
         facts.put(&mut encoded);
         let digest = FactsDigest(Sha256::digest(&encoded).into());
         inputs(digest).put(&mut of_inputs);

@@ -37,7 +37,8 @@ pub struct EncodedStatement {
 
 /// Encodes a value with a length prefix.
 fn encode_length_prefixed(value: &impl CanonicalCodec) -> Arc<[u8]> {
-    let (mut inside, mut out) = (Vec::new(), Vec::new());
+    let mut inside = Vec::new();
+    let mut out = Vec::new();
     value.put(&mut inside);
     put_blob(&inside, &mut out);
     out.into()
@@ -59,7 +60,8 @@ impl EncodedSession {
 
 impl From<&StatementProfile> for EncodedStatement {
     fn from(profile: &StatementProfile) -> Self {
-        let (mut bare, mut quotes) = (profile.clone(), Vec::new());
+        let mut bare = profile.clone();
+        let mut quotes = Vec::new();
         let text = std::mem::replace(&mut bare.text, TextValue::Redacted);
         let details = bare.opaque.iter_mut().map(|part| std::mem::take(&mut part.detail));
         let details: Vec<String> = details.collect();
@@ -293,7 +295,8 @@ struct BindValuesPrefix {
 
 impl BindValuesPrefix {
     fn new(form: u8, number: Option<u32>) -> Self {
-        let (mut bytes, mut length) = ([form, 0, 0, 0, 0, 0], 1);
+        let mut bytes = [form, 0, 0, 0, 0, 0];
+        let mut length = 1;
         let mut rest = number;
         while let Some(number) = rest {
             rest = (number >= 0x80).then_some(number >> 7);

@@ -94,7 +94,8 @@ pub fn inclusion_proof(leaves: &[MerkleHash], index: u64) -> Result<Vec<MerkleHa
     if index >= size {
         return Err(MerkleError::OutOfRange { size, requested: index });
     }
-    let (mut leaves, mut index) = (leaves, index);
+    let mut leaves = leaves;
+    let mut index = index;
     let mut proof = Vec::new();
     while leaves.len() > 1 {
         let (left, right) = split_leaves(leaves);
@@ -123,7 +124,9 @@ pub fn verify_inclusion(
     if index >= size {
         return Err(MerkleError::OutOfRange { size, requested: index });
     }
-    let (mut at, mut last, mut hash) = (index, size - 1, leaf);
+    let mut at = index;
+    let mut last = size - 1;
+    let mut hash = leaf;
     let mut proof = proof.iter();
     while last > 0 {
         // A right child, or the last node of a level with a sibling to its left, joins from the right.
@@ -150,7 +153,8 @@ pub fn consistency_proof(leaves: &[MerkleHash], old: u64) -> Result<Vec<MerkleHa
     if old == 0 || old == size {
         return Ok(Vec::new());
     }
-    let (mut leaves, mut old) = (leaves, old);
+    let mut leaves = leaves;
+    let mut old = old;
     let mut proof = Vec::new();
     let mut whole = true;
     while old < leaves.len() as u64 {
@@ -193,14 +197,16 @@ pub fn verify_consistency(
         return if old_root == expected { Ok(()) } else { Err(MerkleError::Root) };
     }
     let mut hashes = proof.iter().copied();
-    let (mut at, mut last) = (old_size - 1, new_size - 1);
+    let mut at = old_size - 1;
+    let mut last = new_size - 1;
     while at & 1 == 1 {
         at >>= 1;
         last >>= 1;
     }
     // Where the old tree is one whole subtree of the new one, its root is where the proof starts.
     let start = if at == 0 { old_root } else { hashes.next().ok_or(MerkleError::Length)? };
-    let (mut old, mut new) = (start, start);
+    let mut old = start;
+    let mut new = start;
     while last > 0 {
         if at & 1 == 1 {
             let sibling = hashes.next().ok_or(MerkleError::Length)?;

@@ -45,10 +45,8 @@ impl Score {
     }
 
     fn format_row(&self) -> String {
-        let (precision, recall) = (
-            Self::fraction(self.correct, self.false_tags),
-            Self::fraction(self.correct, self.missed),
-        );
+        let precision = Self::fraction(self.correct, self.false_tags);
+        let recall = Self::fraction(self.correct, self.missed);
         let both = Self::fraction(2 * self.correct, self.false_tags + self.missed);
         format!("{} | {precision:.3} | {recall:.3} | {both:.3}", self.columns)
     }
@@ -95,7 +93,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let misses = arguments.any(|a| a == "--misses");
     let text = fs::read_to_string(format!("{directory}/columns.jsonl"))?;
     let mut scores: BTreeMap<(String, String), Score> = BTreeMap::new();
-    let (mut bytes, mut columns, mut seconds) = (0_usize, 0_usize, 0.0);
+    let mut bytes = 0_usize;
+    let mut columns = 0_usize;
+    let mut seconds = 0.0;
     for line in text.lines() {
         let table: Value = serde_json::from_str(line)?;
         let labelled = parse_samples(&table).ok_or("a table without the expected fields")?;
@@ -106,8 +106,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         columns += plain.len();
         for ((sample, column), finding) in labelled.iter().zip(&findings) {
             bytes += sample.values.iter().map(String::len).sum::<usize>();
-            let (expected, given) =
-                (column["label"].as_str(), finding.tag.as_ref().map(|t| t.as_str()));
+            let expected = column["label"].as_str();
+            let given = finding.tag.as_ref().map(|t| t.as_str());
             let group = column["group"].as_str().unwrap_or_default();
             let naming = table["naming"].as_str().unwrap_or_default();
             let key = (group.to_owned(), naming.to_owned());
@@ -136,7 +136,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 fn measure_free_text(lines: &str, misses: bool) -> Result<(), Box<dyn std::error::Error>> {
     let scanner = Scanner::new();
     let mut scores: BTreeMap<String, Score> = BTreeMap::new();
-    let (mut clean, mut dirty) = (Vec::new(), Vec::new());
+    let mut clean = Vec::new();
+    let mut dirty = Vec::new();
     for line in lines.lines() {
         let labelled: Value = serde_json::from_str(line)?;
         let text = labelled["text"].as_str().unwrap_or_default().to_owned();
@@ -213,7 +214,8 @@ fn scan_mb_per_second(scanner: &Scanner, texts: &[String]) -> f64 {
 /// Prints how many cells of non-sensitive columns the scanner would mask.
 fn measure_false_positives(tables: &str, misses: bool) -> Result<(), Box<dyn std::error::Error>> {
     let scanner = Scanner::new();
-    let (mut cells, mut found) = (0_usize, 0_usize);
+    let mut cells = 0_usize;
+    let mut found = 0_usize;
     for line in tables.lines() {
         let table: Value = serde_json::from_str(line)?;
         for (sample, column) in

@@ -43,7 +43,8 @@ pub(crate) fn employment_category(
     type_category: char,
     link: EmployeeLink,
 ) -> Option<(DataCategory, &'static str)> {
-    let (name, table) = (split_words(&column.column), split_words(&column.relation));
+    let name = split_words(&column.column);
+    let table = split_words(&column.relation);
     let is_named = has_listed_word(&table, PERSONNEL_WORDS)
         || has_listed_word(&split_words(&column.schema), PERSONNEL_WORDS);
     if !is_named && link == EmployeeLink::None

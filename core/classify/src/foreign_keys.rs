@@ -78,8 +78,8 @@ fn tag_pay_and_appraisal_columns(
             if let (Some((kind, reason)), Some(finding)) =
                 (found, finding.filter(|it| it.tag.is_none()))
             {
-                (finding.tag, finding.confidence_percent) =
-                    (kind.as_str().parse().ok(), CONCLUSIVE_PERCENT_MIN);
+                finding.tag = kind.as_str().parse().ok();
+                finding.confidence_percent = CONCLUSIVE_PERCENT_MIN;
                 reason.clone_into(&mut finding.reason);
             }
         }
@@ -87,7 +87,8 @@ fn tag_pay_and_appraisal_columns(
 }
 
 fn column_ref(relation: &Relation, column: &str) -> ColumnRef {
-    let (schema, relation) = (relation.schema.clone(), relation.name.clone());
+    let schema = relation.schema.clone();
+    let relation = relation.name.clone();
     ColumnRef { schema, relation, column: column.to_owned() }
 }
 

@@ -27,7 +27,8 @@ pub(crate) fn untag_harmless_tsvectors(samples: &[ColumnSample], findings: &mut 
     for (sample, finding) in samples.iter().zip(findings).filter(|(it, _)| is_vector(it)) {
         if sample.values.len() >= VECTORS_MIN && are_lexemes_harmless_stems(&sample.values, &words)
         {
-            (finding.tag, finding.confidence_percent) = (None, 70);
+            finding.tag = None;
+            finding.confidence_percent = 70;
             "a search vector of the table's harmless columns".clone_into(&mut finding.reason);
         }
     }

@@ -58,10 +58,8 @@ pub(crate) fn category_from_context(
     sample: &ColumnSample,
     table: &TableContext,
 ) -> Option<(DataCategory, &'static str)> {
-    let (name, relation) = (
-        name_hints::split_words(&sample.column.column),
-        name_hints::split_words(&sample.column.relation),
-    );
+    let name = name_hints::split_words(&sample.column.column);
+    let relation = name_hints::split_words(&sample.column.relation);
     let values = non_empty_values(sample);
     let of_people = table.is_personal || name_hints::suggests_people_table(&sample.column.relation);
     let is_word = |v: &str| has_listed_word(&[v.to_lowercase()], GENDER_VALUES);

@@ -76,7 +76,8 @@ pub(crate) fn hold_unapproved_effects(
         return allowed;
     }
     let (rules, reasons): (Vec<&str>, Vec<String>) = holds.into_iter().unzip();
-    let (approvers, reason) = (terms.approvers.clone(), reasons.join("; "));
+    let approvers = terms.approvers.clone();
+    let reason = reasons.join("; ");
     Decision {
         verdict: Verdict::Hold(HoldTerms {
             approvers,

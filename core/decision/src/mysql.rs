@@ -190,7 +190,8 @@ impl MysqlRequest<'_> {
         use StatementKind as K;
         let terms =
             self.policy.context.deployment().filter(|_| decision.verdict == Verdict::Allow)?;
-        let (facts, allowance) = (&analysis.facts, &terms.allowance);
+        let facts = &analysis.facts;
+        let allowance = &terms.allowance;
         let discards = analysis.discards.iter();
         let discards: Vec<&DiscardedData> = discards
             .filter(|it| !allowance.allows_drop(&it.schema, &it.table, it.column.as_deref()))
@@ -223,7 +224,8 @@ impl MysqlRequest<'_> {
         let has_data = |it: &&DiscardedData| {
             let condition =
                 it.column.iter().map(|it| format!(" WHERE {} IS NOT NULL", quote_name(it)));
-            let (schema, table) = (quote_name(&it.schema), quote_name(&it.table));
+            let schema = quote_name(&it.schema);
+            let table = quote_name(&it.table);
             format!(
                 "EXISTS (SELECT 1 FROM {schema}.{table}{} LOCK IN SHARE MODE)",
                 condition.collect::<String>()

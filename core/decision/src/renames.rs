@@ -20,7 +20,8 @@ impl DecisionRequest<'_> {
 
     fn explain_unmasking_by_rename(&self, moved: &RenamedRelation) -> Option<String> {
         let relation = self.catalog.relation_by_oid(moved.oid)?;
-        let (schema, name) = (relation.schema.as_str(), relation.name.as_str());
+        let schema = relation.schema.as_str();
+        let name = relation.name.as_str();
         let masked =
             self.masks.masks_of_relation(schema, name).filter(|masked| !masked.is_empty())?;
         let is_masked = |found: &&ColumnSensitivity| {
@@ -63,7 +64,8 @@ impl DecisionRequest<'_> {
         after: &ColumnRef,
     ) -> Option<String> {
         let number = relation.column(&found.column.column)?.number;
-        let (column, now) = ((after, number), self.policy.context.now);
+        let column = (after, number);
+        let now = self.policy.context.now;
         let at_risk = self.shared.is_exposed_by_name_reuse(relation.oid, column, &found.tag, now);
         at_risk.then(|| {
             format!(

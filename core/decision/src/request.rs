@@ -269,7 +269,8 @@ impl DecisionRequest<'_> {
         analysis: &Analysis,
         answer: impl FnOnce(&StatementFacts) -> Decision,
     ) -> DecisionOutcome {
-        let (catalog, masks) = (self.catalog, self.masks);
+        let catalog = self.catalog;
+        let masks = self.masks;
         let mut facts = analysis.facts().clone();
         crate::wrong_analysis::falsify_in_test_build(&mut facts);
         facts.rows.probes_index_order =
@@ -287,8 +288,8 @@ impl DecisionRequest<'_> {
             Ok(found) => {
                 masking.defines_over_masks = !found.masked_definitions.is_empty();
                 facts.opaque.extend(found.masked_definitions);
-                (masking.is_precaution, masking.costs_disabled) =
-                    (found.is_precaution, found.costs_disabled);
+                masking.is_precaution = found.is_precaution;
+                masking.costs_disabled = found.costs_disabled;
                 if let Some(wrong) =
                     mask_computations::first_forbidden_column(&found.mask_computations, masks)
                 {

@@ -182,7 +182,8 @@ impl KnownColumns {
     pub fn copy_to_renamed(&self, before: &Catalog, now: &Catalog) -> Option<Self> {
         let mut known = None;
         for relation in now.relations().iter().filter(|relation| has_own_rows(relation.kind)) {
-            let (schema, name) = (&relation.schema, &relation.name);
+            let schema = &relation.schema;
+            let name = &relation.name;
             let Some(old) = before.relation_by_oid(relation.oid) else { continue };
             if (&old.schema, &old.name) == (schema, name)
                 || self.column_tags_of_relation(schema, name).is_some()

@@ -50,7 +50,8 @@ pub fn tags_read_by_statement(
             if mask.is_some_and(|it| matches!(it.kind, MaskKind::Redact | MaskKind::Null)) {
                 continue;
             }
-            let (schema, relation) = (table.schema.clone(), table.name.clone());
+            let schema = table.schema.clone();
+            let relation = table.name.clone();
             let column = ColumnRef { schema, relation, column: name.clone() };
             tags.extend(sensitive.tags(&column).iter().cloned());
             is_untrusted |= sensitive.holds_untrusted_text(&column);

@@ -37,7 +37,8 @@ pub fn visible_columns<'a>(
         )
     };
     let visible = |column: &'a Column| {
-        let (schema, relation) = (relation.schema.clone(), relation.name.clone());
+        let schema = relation.schema.clone();
+        let relation = relation.name.clone();
         let place = ColumnRef { schema, relation, column: column.name.clone() };
         VisibleColumn {
             column,

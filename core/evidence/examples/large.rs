@@ -23,7 +23,8 @@ struct Directory(PathBuf);
 
 impl PackFiles for Directory {
     fn names(&self) -> io::Result<Vec<String>> {
-        let (mut found, mut next) = (Vec::new(), vec![self.0.clone()]);
+        let mut found = Vec::new();
+        let mut next = vec![self.0.clone()];
         while let Some(directory) = next.pop() {
             for entry in fs::read_dir(directory)? {
                 let path = entry?.path();

@@ -118,13 +118,15 @@ impl CheckpointRange {
     ) -> Vec<IntegrityError> {
         let mut doubts = self.check_range_covers_period(period);
         for SignedCheckpoint { content, .. } in self.first.iter().chain([&self.last]) {
-            let (checkpoint, records) = (content.number, content.tree_size);
+            let checkpoint = content.number;
+            let records = content.tree_size;
             if records > 0 && roots.get(&records) != Some(&content.root) {
                 doubts.push(IntegrityError::Root { checkpoint, records });
             }
         }
         if found != self.end_index() {
-            let (checkpoint, signed) = (self.last.content.number, self.end_index());
+            let checkpoint = self.last.content.number;
+            let signed = self.end_index();
             doubts.insert(0, IntegrityError::Size { checkpoint, signed, found });
         }
         doubts.extend(self.key.into_iter().flat_map(|key| self.check_signatures(&[key])));
@@ -140,7 +142,8 @@ impl CheckpointRange {
 
     /// Checks that the checkpoints enclose the period.
     fn check_range_covers_period(&self, period: &PeriodSettings) -> Vec<IntegrityError> {
-        let (begins, ends) = (period.period_start, period.period_end);
+        let begins = period.period_start;
+        let ends = period.period_end;
         let first = self.first.as_ref().map(|first| Moment::from(first.content.at));
         let late = first.filter(|at| at.plus_micros(CLOCK_SKEW_MARGIN_US) > begins);
         let late = late.map(|checkpoint| IntegrityError::Begin { checkpoint, begins });

@@ -67,7 +67,8 @@ impl DetailCollector<'_> {
     fn add_activity_details(&mut self, tables: &PopulationTables, population: &str) {
         match population {
             "statements" => tables.statements.iter().for_each(|row| {
-                let (id, user) = (&row.statement_id, row.actor_user.as_deref().unwrap_or_default());
+                let id = &row.statement_id;
+                let user = row.actor_user.as_deref().unwrap_or_default();
                 self.add_detail(id, row.time, user, || {
                     format!("Database {}: {} (statement {id})", row.database, row.statement_kinds)
                 });
@@ -114,7 +115,8 @@ impl DetailCollector<'_> {
                 let requesters: BTreeMap<&str, &str> =
                     tables.approvals.iter().map(|r| (&*r.approval_id, &*r.actor_user)).collect();
                 for row in &tables.approval_uses {
-                    let (id, session) = (&*row.approval_id, &row.session_id);
+                    let id = &*row.approval_id;
+                    let session = &row.session_id;
                     let user = requesters.get(id).copied().unwrap_or_default();
                     self.add_detail(&format!("{id} {session}"), row.used_at, user, || {
                         format!("Statement run under request {id} (session {session})")
@@ -189,7 +191,8 @@ impl DetailCollector<'_> {
         tables: &PopulationTables,
         check: &TestDefinition,
     ) {
-        let (start, end) = (tables.settings.period_start, tables.settings.period_end);
+        let start = tables.settings.period_start;
+        let end = tables.settings.period_end;
         match check.population {
             "accounts" => tables.accounts.iter().for_each(|row| {
                 let left_at = row.left_at.filter(|_| checks::LEAVER_TESTS.contains(&check.id));

@@ -40,7 +40,8 @@ fn write_daily_results(
         for control in controls.iter().filter(|c| c.tests.iter().any(|test| test == value.test)) {
             let day = value.day.short();
             let kind = evidence.result(value.test).map(|outcome| outcome.kind);
-            let (id, test) = (&control.id, value.test);
+            let id = &control.id;
+            let test = value.test;
             let line = json!({"day": day, "ksiId": id, "test": test, "kind": kind, "looked_at": value.cases, "found": value.found});
             writeln!(out, "{line}")?;
         }

@@ -81,7 +81,9 @@ pub fn parse(bytes: &[u8]) -> Result<Vec<Leaver>, LeaversError> {
 
 /// Splits a CSV line. Quoted cells may contain separators and doubled quotes.
 fn split_csv_line(row: &str, separator: char) -> Vec<String> {
-    let (mut cells, mut cell, mut quoted) = (Vec::new(), String::new(), false);
+    let mut cells = Vec::new();
+    let mut cell = String::new();
+    let mut quoted = false;
     let mut letters = row.chars().peekable();
     while let Some(letter) = letters.next() {
         match letter {
@@ -107,7 +109,9 @@ fn parse_date(text: &str, ends: bool) -> Option<Moment> {
 /// Parses `10.06.2026`. Dotted dates always start with the day; dates with slashes are ambiguous.
 fn parse_dotted_date(text: &str) -> Option<(i64, Option<i64>)> {
     let mut parts = text.split('.').map(|part| part.parse::<i64>().ok());
-    let (day, month, year) = (parts.next()??, parts.next()??, parts.next()??);
+    let day = parts.next()??;
+    let month = parts.next()??;
+    let year = parts.next()??;
     (parts.next().is_none() && year > 999)
         .then(|| date_to_micros(year, month, day))?
         .map(|at| (at, None))
@@ -121,7 +125,8 @@ fn parse_excel_date(text: &str) -> Option<(i64, Option<i64>)> {
     }
     let (year, month, day) = EXCEL_DAY_0;
     #[allow(clippy::cast_possible_truncation)] // within the range above
-    let (whole, rest) = (days.trunc() as i64, (days.fract() * 86_400.0).round() as i64);
+    let whole = days.trunc() as i64;
+    let rest = (days.fract() * 86_400.0).round() as i64;
     let at = date_to_micros(year, month, day)? + whole * DAY_US;
     Some((at, (rest > 0).then_some(rest * 1_000_000)))
 }

@@ -121,7 +121,9 @@ impl OmittedRecords {
 
     /// Adds the next leaf.
     pub(crate) fn push(&mut self, index: u64, leaf: MerkleHash) {
-        let (mut first, mut level, mut hash) = (index, 0, leaf);
+        let mut first = index;
+        let mut level = 0;
+        let mut hash = leaf;
         let borders = &self.boundaries;
         let joins = |before: u64, its_level: u32, level: u32| {
             let count = 2_u64 << level;
@@ -129,7 +131,9 @@ impl OmittedRecords {
             its_level == level && before.is_multiple_of(count) && within.next().is_none()
         };
         while let Some((before, _, left)) = self.subtrees.pop_if(|(f, l, _)| joins(*f, *l, level)) {
-            (first, level, hash) = (before, level + 1, node_hash(left, hash));
+            first = before;
+            level += 1;
+            hash = node_hash(left, hash);
         }
         self.subtrees.push((first, level, hash));
     }
@@ -160,7 +164,8 @@ mod tests {
             let mut hidden = OmittedRecords::new([border].into());
             let mut tree =
                 MerkleTree::with_proofs_for((0..count).filter(|index| shown(*index)).collect());
-            let (mut lines, mut at_border) = (0, None);
+            let mut lines = 0;
+            let mut at_border = None;
             let mut push = |tree: &mut MerkleTree, level, hash| {
                 tree.push(level, hash).expect("in its place");
                 lines += 1;

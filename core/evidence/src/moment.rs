@@ -73,12 +73,18 @@ impl From<Timestamp> for Moment {
 
 impl fmt::Display for Moment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (days, rest) = (self.0 / DAY_US, self.0 % DAY_US);
+        let days = self.0 / DAY_US;
+        let rest = self.0 % DAY_US;
         let julian = i32::try_from(days).unwrap_or(0).saturating_add(JULIAN_DAY_OF_1970);
         let date = Date::from_julian_day(julian).unwrap_or(Date::MIN);
-        let (year, month, day) = (date.year(), u8::from(date.month()), date.day());
-        let (seconds, micros) = (rest / SECOND_US, rest % SECOND_US);
-        let (hour, minute, second) = (seconds / 3_600, seconds / 60 % 60, seconds % 60);
+        let year = date.year();
+        let month = u8::from(date.month());
+        let day = date.day();
+        let seconds = rest / SECOND_US;
+        let micros = rest % SECOND_US;
+        let hour = seconds / 3_600;
+        let minute = seconds / 60 % 60;
+        let second = seconds % 60;
         write!(f, "{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{micros:06}")
     }
 }
@@ -113,7 +119,9 @@ fn parse_fixed_digits(text: &str, digits: usize) -> Option<i64> {
 
 fn parse_date_micros(text: &str) -> Option<i64> {
     let mut parts = text.split('-');
-    let (year, month, day) = (parts.next()?, parts.next()?, parts.next()?);
+    let year = parts.next()?;
+    let month = parts.next()?;
+    let day = parts.next()?;
     if parts.next().is_some() {
         return None;
     }
@@ -135,8 +143,8 @@ pub(crate) fn date_to_micros(year: i64, month: i64, day: i64) -> Option<i64> {
 fn parse_time_micros(text: &str) -> Option<i64> {
     let (clock, fraction) = text.split_once('.').unwrap_or((text, ""));
     let mut parts = clock.split(':');
-    let (hour, minute) =
-        (parse_fixed_digits(parts.next()?, 2)?, parse_fixed_digits(parts.next()?, 2)?);
+    let hour = parse_fixed_digits(parts.next()?, 2)?;
+    let minute = parse_fixed_digits(parts.next()?, 2)?;
     let second = parts.next().map_or(Some(0), |second| parse_fixed_digits(second, 2))?;
     let micros =
         if fraction.is_empty() { 0 } else { parse_fixed_digits(&format!("{fraction:0<6}"), 6)? };

@@ -119,7 +119,8 @@ pub fn draw_sample(
 ) -> Result<Sample, String> {
     let rows = evidence.tables.statements.iter().filter(|row| population.contains(row));
     let rows: BTreeMap<u64, &StatementRow> = rows.map(|row| (row.lake_index, row)).collect();
-    let (mut leaves, mut whole) = (BTreeMap::new(), BTreeSet::new());
+    let mut leaves = BTreeMap::new();
+    let mut whole = BTreeSet::new();
     for_each_record(files, |line| {
         let index = line.first_record_index();
         if rows.contains_key(&index) {
@@ -141,7 +142,8 @@ pub fn draw_sample(
     let records = tree.size();
     let proofs: BTreeMap<u64, _> = tree.into_proofs().into_iter().map(|p| (p.index, p)).collect();
     let paper = |index: u64| {
-        let (statement, proof) = (*rows.get(&index)?, proofs.get(&index)?);
+        let statement = *rows.get(&index)?;
+        let proof = proofs.get(&index)?;
         let is_proven = verify_inclusion(proof.leaf, index, records, &proof.path, root).is_ok();
         Some(WorkingPaper {
             statement: statement.clone(),

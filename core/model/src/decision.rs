@@ -98,7 +98,8 @@ impl HoldTerms {
                 self.ticket_patterns.push(pattern.clone());
             }
         }
-        let (mut steps, mut first_free) = (self.steps(), 0);
+        let mut steps = self.steps();
+        let mut first_free = 0;
         for step in other.steps() {
             let is_common = |group: &GroupName| step.approvers.contains(group);
             let mut free = steps.iter_mut().enumerate().skip(first_free);
@@ -112,8 +113,9 @@ impl HoldTerms {
             }
         }
         if let Some(last) = steps.pop() {
-            (self.earlier_steps, self.approvers, self.quorum) =
-                (steps, last.approvers, last.quorum);
+            self.earlier_steps = steps;
+            self.approvers = last.approvers;
+            self.quorum = last.quorum;
         }
         self.step_up |= other.step_up;
         self.confirm |= other.confirm;

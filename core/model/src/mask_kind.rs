@@ -228,7 +228,8 @@ fn parse_partial_mask(inside: &str) -> Result<MaskKind, MaskKindError> {
         return Ok(MaskKind::Partial(VisiblePart::Domain));
     }
     let ends = inside.split_once(',').and_then(|(first, last)| {
-        let (first, last) = (first.trim().parse::<u8>().ok()?, last.trim().parse::<u8>().ok()?);
+        let first = first.trim().parse::<u8>().ok()?;
+        let last = last.trim().parse::<u8>().ok()?;
         let fits = first <= SHOWN_CHARACTERS_MAX && last <= SHOWN_CHARACTERS_MAX;
         (fits && first + last > 0).then_some(VisiblePart::Ends { first, last })
     });

@@ -223,7 +223,8 @@ impl<'a> StatementAnalyzer<'a> {
     }
 
     pub(crate) fn add_system_read(&mut self, schema: &str, name: &str) {
-        let (schema, name) = (schema.to_owned(), name.to_owned());
+        let schema = schema.to_owned();
+        let name = name.to_owned();
         merge_use(
             &mut self.facts.reads,
             RelationUse { oid: 0, schema, name, columns: BTreeSet::new(), through_view: false },

@@ -187,7 +187,8 @@ impl<'a> StatementAnalyzer<'a> {
 
     /// Fills in the columns of each table reference.
     pub(crate) fn collect_columns(&mut self) {
-        let (tokens, mut seen) = (self.tokens, BTreeSet::new());
+        let tokens = self.tokens;
+        let mut seen = BTreeSet::new();
         for at in self.scan.start..tokens.len() {
             let is_all = (is_wildcard(tokens, at)
                 && self.scan.place(at).clause != Clause::TableName)
@@ -291,7 +292,8 @@ impl<'a> StatementAnalyzer<'a> {
 
     /// Returns false if the previous token shows that `at` is not a table. This uses nothing that the finder computed.
     fn can_follow_table_keyword(&self, at: usize) -> bool {
-        let (tokens, previous) = (self.tokens, before(at));
+        let tokens = self.tokens;
+        let previous = before(at);
         match tokens.kind(previous) {
             TokenKind::Symbol(b',') => !is_in_sort_list(tokens, at),
             TokenKind::Symbol(symbol) => symbol == b'(',

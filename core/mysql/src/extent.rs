@@ -50,8 +50,11 @@ impl ConditionReader<'_> {
     /// precedence depends on the SQL mode or is lower than that of `OR`.
     fn split(&self, range: Range<usize>) -> Option<Vec<Vec<Range<usize>>>> {
         let tokens = self.tokens;
-        let (mut alternatives, mut terms, mut start) = (Vec::new(), Vec::new(), range.start);
-        let (mut case_depth, mut is_in_between) = (0_usize, false);
+        let mut alternatives = Vec::new();
+        let mut terms = Vec::new();
+        let mut start = range.start;
+        let mut case_depth = 0_usize;
+        let mut is_in_between = false;
         for at in tokens.top_level(range.clone()) {
             let is_doubled =
                 |symbol| tokens.is_symbol(at, symbol) && tokens.is_symbol(at + 1, symbol);
@@ -125,7 +128,8 @@ impl ConditionReader<'_> {
         range: Range<usize>,
         counts: &mut BTreeMap<&'s str, usize>,
     ) -> Option<()> {
-        let (tokens, range) = (self.tokens, self.without_parentheses(range));
+        let tokens = self.tokens;
+        let range = self.without_parentheses(range);
         let [terms] = <[_; 1]>::try_from(self.split(range.clone())?).ok()?;
         if terms.len() > 1 {
             for term in terms {

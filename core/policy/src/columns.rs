@@ -98,8 +98,8 @@ impl Policies {
                 |action: &&str| self.columns.policies().any(|rule| applies_to_action(rule, action));
             own.iter().copied().chain(["WithoutApproval"]).filter(is_ruled).collect()
         };
-        let (read, write) =
-            (of(if exports { &["Read", "Export"] } else { &["Read"] }), of(&["Write"]));
+        let read = of(if exports { &["Read", "Export"] } else { &["Read"] });
+        let write = of(&["Write"]);
         let reads = facts.reads.iter().map(|table| (table, read.clone()));
         let writes = facts.writes.iter().map(|table| (table, write.clone()));
         reads

@@ -326,8 +326,8 @@ impl Policies {
                 .policies()
                 .any(|p| p.effect() == Effect::Permit && applies_to_action(p, action))
         };
-        (self.permits_match, self.permits_computing) =
-            (permits(MATCH_ACTION), permits(COMPUTE_ON_MASK_ACTION));
+        self.permits_match = permits(MATCH_ACTION);
+        self.permits_computing = permits(COMPUTE_ON_MASK_ACTION);
     }
 
     fn add_file(

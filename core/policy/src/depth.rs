@@ -63,8 +63,9 @@ impl BracketDepth {
     }
 
     fn start_next_boolean_term(&mut self) {
-        let (joins, term_depth, earlier_max) =
-            (self.joins + 1, self.term_depth(), self.earlier_max);
+        let joins = self.joins + 1;
+        let term_depth = self.term_depth();
+        let earlier_max = self.earlier_max;
         *self = Self { joins, term_depth, earlier_max, ..Self::default() };
     }
 

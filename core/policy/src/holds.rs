@@ -93,12 +93,10 @@ fn is_owner_placeholder(group: &GroupName) -> bool {
 }
 
 fn parse_hold_terms(id: &RuleId, policy: &Policy) -> Result<HoldTerms, String> {
-    let (approvers, later) = (
-        parse_groups_annotation(policy, "approvers")?,
-        parse_groups_annotation(policy, "then_approvers")?,
-    );
-    let (step_up, confirm) =
-        (parse_flag_annotation(policy, "step_up")?, parse_flag_annotation(policy, "confirm")?);
+    let approvers = parse_groups_annotation(policy, "approvers")?;
+    let later = parse_groups_annotation(policy, "then_approvers")?;
+    let step_up = parse_flag_annotation(policy, "step_up")?;
+    let confirm = parse_flag_annotation(policy, "confirm")?;
     let has = |key: &&str| policy.annotation(key).is_some();
     let wants_votes = ["approvers", "then_approvers", "quorum"].iter().any(has);
     if approvers.is_empty() && (wants_votes || !confirm) {

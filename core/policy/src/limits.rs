@@ -112,7 +112,8 @@ impl RuleLimits {
     pub(crate) fn add_to(&self, limits: &mut Limits, who: &PrincipalId, rule: &RuleId) {
         limits.tighten(&self.limits);
         for RuleBudget { window: span, rows_max, bytes_max } in self.budgets.iter().copied() {
-            let (principal, rule) = (who.clone(), rule.clone());
+            let principal = who.clone();
+            let rule = rule.clone();
             limits.add_budget(Budget { principal, rule, span, rows_max, bytes_max });
         }
         if let Some(bits_max) = self.bits_per_hour {

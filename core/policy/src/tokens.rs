@@ -14,7 +14,8 @@ pub(crate) enum CedarToken<'t> {
 /// Returns the tokens of `text`, each with its byte offset.
 pub(crate) fn tokenize(text: &str) -> Vec<(usize, CedarToken<'_>)> {
     let is_word = |c: char| c.is_alphanumeric() || c == '_';
-    let (mut found, mut rest) = (Vec::new(), text.trim_start());
+    let mut found = Vec::new();
+    let mut rest = text.trim_start();
     while let Some(first) = rest.chars().next() {
         let offset = text.len() - rest.len();
         let length = match first {
@@ -58,12 +59,14 @@ fn string_literal_length(text: &str) -> usize {
 /// Returns true if `text` names one of `words`: as an identifier, or as an attribute in quotes.
 pub(crate) fn mentions_any(text: &str, words: &[&str]) -> bool {
     use CedarToken::{Sign, Text, Word};
-    let (mut before, mut previous) = (Sign(""), Sign(""));
+    let mut before = Sign("");
+    let mut previous = Sign("");
     tokenize(text).into_iter().any(|(_, token)| {
         // A bracket after an operand is an index. Anywhere else, it starts a set.
         let is_index = previous == Sign("[") && matches!(before, Word(_) | Sign(")" | "]"));
         let is_attribute = is_index || previous == Word("has");
-        (before, previous) = (previous, token);
+        before = previous;
+        previous = token;
         match token {
             Word(word) => words.contains(&word),
             Text(name) => is_attribute && words.contains(&unescape(name).as_str()),
@@ -74,7 +77,8 @@ pub(crate) fn mentions_any(text: &str, words: &[&str]) -> bool {
 
 /// Returns the value of a string literal's content. Cedar rejects invalid escapes, so their result is arbitrary.
 pub(crate) fn unescape(content: &str) -> String {
-    let (mut value, mut rest) = (String::new(), content.chars());
+    let mut value = String::new();
+    let mut rest = content.chars();
     let of_digits = |digits: String| u32::from_str_radix(&digits, 16).ok().and_then(char::from_u32);
     while let Some(character) = rest.next() {
         value.extend(match (character == '\\').then(|| rest.next()) {

@@ -198,8 +198,9 @@ unsafe fn node_bit_string(node: *const c::Node, slot: &mut Slot) -> Result<(), O
 }
 
 unsafe fn node_list(node: *const c::Node, slot: &mut Slot) -> Result<(), Odd> {
+    let _level = Level::enter()?;
     // SAFETY: the tag says that it is this struct.
-    let (_level, items) = (Level::enter()?, unsafe { list(node.cast::<c::List>())? });
+    let items = unsafe { list(node.cast::<c::List>())? };
     *slot = Some(NodeEnum::List(pb::List { items }));
     Ok(())
 }

@@ -16,7 +16,8 @@ fn statements() -> impl Iterator<Item = &'static str> {
 
 #[test]
 fn parse_trees_match_the_pg_query_crate() {
-    let (mut count, mut wrong) = (0, Vec::new());
+    let mut count = 0;
+    let mut wrong = Vec::new();
     for text in statements() {
         count += 1;
         match (parse_with_pg_query(text), parse(text)) {

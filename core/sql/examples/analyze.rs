@@ -135,7 +135,8 @@ fn main() {
 }
 
 fn bench_builtin_queries(only: Option<&str>) {
-    let (catalog, names) = (catalog(), NameContext::default());
+    let catalog = catalog();
+    let names = NameContext::default();
     println!(
         "{:<12} {:>6} {:>10} {:>10} {:>12}",
         "text", "bytes", "tree µs", "facts µs", "rewrite µs"
@@ -145,7 +146,8 @@ fn bench_builtin_queries(only: Option<&str>) {
         let opaque = analyze(text, &catalog, &names).facts().opaque.clone();
         assert!(opaque.is_empty() || *name == "report", "{name}: {opaque:?}");
         let (tree, facts) = measure(ROUNDS, text, &catalog, &names);
-        let (analysis, masks) = (analyze(text, &catalog, &names), masks());
+        let analysis = analyze(text, &catalog, &names);
+        let masks = masks();
         let rewrite =
             median_duration(ROUNDS, || drop(black_box(analysis.rewrite(&catalog, &names, &masks))));
         let rewrite = micros(rewrite);
@@ -164,9 +166,10 @@ fn bench_directory(directory: &Path) {
         let columns: Vec<&str> = columns.iter().map(String::as_str).collect();
         relation(oid, name, &columns)
     });
-    let (catalog, names) =
-        (Catalog::new(150_000, relations.collect(), Vec::new()), NameContext::default());
-    let (mut times, mut opaque) = (Vec::new(), Vec::new());
+    let catalog = Catalog::new(150_000, relations.collect(), Vec::new());
+    let names = NameContext::default();
+    let mut times = Vec::new();
+    let mut opaque = Vec::new();
     for entry in std::fs::read_dir(directory).expect("a directory") {
         let path = entry.expect("an entry").path();
         if path.extension().is_none_or(|extension| extension != "sql") {

@@ -47,7 +47,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         let mask = ColumnMask { kind: kind.parse()?, tag: "pii.ssn".parse()? };
         masks.insert("public", "customers", column, mask);
     }
-    let (text, names) = ("COPY customers TO STDOUT", NameContext::default());
+    let text = "COPY customers TO STDOUT";
+    let names = NameContext::default();
     let rewrite = analyze(text, &catalog, &names).rewrite(&catalog, &names, &masks);
     match rewrite.map_err(|reason| reason.detail().to_owned())? {
         Rewrite::Unchanged => println!("{text}"),

@@ -213,7 +213,8 @@ pub(crate) fn strip_leaking_options(
     masks: &ColumnMasks,
     (work, costs): (bool, bool),
 ) -> bool {
-    let (is_alone, mut lost_costs) = (tree.stmts.len() == 1, false);
+    let is_alone = tree.stmts.len() == 1;
+    let mut lost_costs = false;
     for statement in &mut tree.stmts {
         match statement.stmt.as_deref_mut().and_then(|node| node.node.as_mut()) {
             Some(NodeEnum::ExplainStmt(explain)) => {

@@ -13,7 +13,8 @@ pub fn stays_within_dirty_limit(limit_bytes: usize, write: impl Fn(&Path)) -> bo
     // The temporary directory may be in memory, but the build directory is on a disk.
     let program = std::env::current_exe().expect("a path");
     let directory = tempfile::tempdir_in(program.parent().expect("a directory"));
-    let (directory, before) = (directory.expect("a directory"), never_written());
+    let directory = directory.expect("a directory");
+    let before = never_written();
     write(directory.path());
     drop(directory);
     // The kernel counts whole pages, and those may be large.

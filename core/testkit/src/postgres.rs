@@ -57,7 +57,8 @@ impl PostgresServer {
         let dir = std::env::temp_dir().join(name);
         let server = Self { bin, dir };
         run_checked(non_root_command(Path::new("mkdir")).arg("-m700").arg(&server.dir));
-        let (data, log) = (server.dir.join("data"), server.dir.join("log"));
+        let data = server.dir.join("data");
+        let log = server.dir.join("log");
         let template = server.cached_empty_cluster();
         run_checked(non_root_command(Path::new("cp")).arg("-a").arg(template).arg(&data));
 

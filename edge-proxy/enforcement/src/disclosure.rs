@@ -81,7 +81,9 @@ impl DisclosureCollector {
             let is_possible_noted = column.possible.is_some();
             *progress = ColumnProgress { digests, is_possible_noted, ..Default::default() };
         }
-        (self.statement, self.layout, self.has_seen_row) = (Some((number, plan)), None, false);
+        self.statement = Some((number, plan));
+        self.layout = None;
+        self.has_seen_row = false;
     }
 
     /// Starts a result with these columns.
@@ -98,7 +100,8 @@ impl DisclosureCollector {
             ResultColumn::Watched(index) => Some(index),
             ResultColumn::Other | ResultColumn::Unknown => None,
         });
-        (self.layout, self.has_seen_row) = (Some(layout.collect()), false);
+        self.layout = Some(layout.collect());
+        self.has_seen_row = false;
     }
 
     /// Returns true if the next row has values to digest.
@@ -207,14 +210,16 @@ impl DisclosureCollector {
     ) {
         let Some((number, plan)) = &self.statement else { return };
         for (progress, column) in self.columns.iter_mut().zip(&plan.columns) {
-            let (digests, possible) = (&mut progress.digests, progress.possible.take());
+            let digests = &mut progress.digests;
+            let possible = progress.possible.take();
             if digests.is_empty() && possible.is_none() {
                 continue;
             }
             // Sorting also hides which values of different columns belong to one row.
             digests.sort_unstable();
             digests.dedup();
-            let ((statement, session), source) = (recorder.record_keys(*number), &column.source);
+            let (statement, session) = recorder.record_keys(*number);
+            let source = &column.source;
             let disclosure = DisclosureRef { statement, session, source, digests, possible };
             journal.write_disclosure(now, &disclosure);
             digests.clear();
@@ -234,7 +239,8 @@ impl DisclosurePlan {
     ) {
         for column in self.columns.iter().filter(|it| it.possible.is_some()) {
             let (statement, session) = recorder.record_keys(number);
-            let (source, possible) = (&column.source, column.possible);
+            let source = &column.source;
+            let possible = column.possible;
             let disclosure = DisclosureRef { statement, session, source, digests: &[], possible };
             journal.write_disclosure(now, &disclosure);
         }

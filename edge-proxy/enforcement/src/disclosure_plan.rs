@@ -249,7 +249,8 @@ impl DisclosureScope {
     /// Returns the plan for a statement that shows the server's own data, which can hold any value.
     #[must_use]
     pub fn plan_for_server_data(&self) -> Arc<DisclosurePlan> {
-        let (key, columns) = (Arc::clone(&self.key), self.all_tags(PossibleDisclosure::Statistics));
+        let key = Arc::clone(&self.key);
+        let columns = self.all_tags(PossibleDisclosure::Statistics);
         Arc::new(DisclosurePlan { key, columns, tables: BTreeSet::new() })
     }
 
@@ -268,7 +269,9 @@ impl DisclosureScope {
     }
 
     fn encode_source(&self, column: &ColumnRef, tag: &Tag) -> EncodedSource {
-        let (column, tag, groups) = (column.clone(), tag.clone(), self.groups.clone());
+        let column = column.clone();
+        let tag = tag.clone();
+        let groups = self.groups.clone();
         EncodedSource::from(&DisclosureSource { column, tag, groups })
     }
 }

@@ -103,7 +103,8 @@ pub struct RunningStatement<D> {
 impl<D> RunningStatement<D> {
     #[inline]
     pub(crate) fn new(number: u64, decision: &Arc<D>, started: Timestamp) -> Self {
-        let (decision, tag) = (Arc::clone(decision), SmolStr::default());
+        let decision = Arc::clone(decision);
+        let tag = SmolStr::default();
         Self {
             number,
             started,
@@ -287,8 +288,8 @@ impl StatementRecorder {
         now: Timestamp,
     ) {
         if run.is_recorded {
-            let (statement, duration_us) =
-                (self.id.format(run.number), elapsed_us(run.started, now));
+            let statement = self.id.format(run.number);
+            let duration_us = elapsed_us(run.started, now);
             journal.write_outcome(
                 now,
                 &OutcomeRef {

@@ -158,7 +158,8 @@ async fn authenticate(
             next.run(request).await
         }
         Err(refusal) => {
-            let (sqlstate, reason) = (&refusal.sqlstate, format!("MCP: {}", refusal.message));
+            let sqlstate = &refusal.sqlstate;
+            let reason = format!("MCP: {}", refusal.message);
             gateway.record_refusal(RefusedCall {
                 address,
                 agent: None,

@@ -54,7 +54,8 @@ fn mutating_tool_annotations(is_destructive: bool) -> ToolAnnotations {
 /// Returns the six tools, always in the same order.
 pub(crate) fn builtin_tools() -> Vec<Tool> {
     let text = |description: &str| json!({ "type": "string", "description": description });
-    let (database, handle) = (text("Optional if there is only one"), text("From propose_change"));
+    let database = text("Optional if there is only one");
+    let handle = text("From propose_change");
 
     let tool = |name, description, input: JsonObject, result: &str, annotations| {
         Tool::new(name, description, input)
@@ -118,7 +119,8 @@ pub(crate) fn builtin_tools() -> Vec<Tool> {
 
 /// Returns the tool that runs an approved template.
 pub(crate) fn template_tool(template: &crate::gateway::TemplateTool) -> Tool {
-    let (terms, database) = (&template.terms, &template.database);
+    let terms = &template.terms;
+    let database = &template.database;
     let description = format!(
         "{} Runs an approved statement in database {database}, on up to {} rows, and answers like propose_change. SQL: {}",
         terms.description,

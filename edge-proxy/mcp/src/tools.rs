@@ -154,7 +154,8 @@ impl Tools {
             && calls.unwrap_or_else(|| self.count_call_for_rate_limit(caller))
                 <= CALLS_PER_SECOND_MAX + 1
         {
-            let (delegation, tool) = (&caller.delegation, truncate_text(tool, 40));
+            let delegation = &caller.delegation;
+            let tool = truncate_text(tool, 40);
             self.gateway.record_refusal(RefusedCall {
                 address: caller.address,
                 agent: Some(&caller.agent),
@@ -171,7 +172,8 @@ impl Tools {
 
     /// Counts a call, and returns the number of calls in the current second.
     fn count_call_for_rate_limit(&self, caller: &Caller) -> u32 {
-        let (now, mut calls) = (self.gateway.now().seconds(), self.call_counts.lock());
+        let now = self.gateway.now().seconds();
+        let mut calls = self.call_counts.lock();
         let (second, count) = calls.entry(caller.delegation.id.clone()).or_default();
         *count = if *second == now { count.saturating_add(1) } else { 1 };
         *second = now;
@@ -268,7 +270,8 @@ impl Tools {
     }
 
     fn list_databases(&self, caller: &Caller) -> ToolOutput {
-        let (delegation, usage) = (&caller.delegation, self.gateway.usage(caller));
+        let delegation = &caller.delegation;
+        let usage = self.gateway.usage(caller);
         let (databases, truncated) = truncate_to_fit(self.gateway.databases(caller));
         ToolOutput(json!({
             "databases": databases,
@@ -291,8 +294,8 @@ impl Tools {
         arguments: &Arguments<'_>,
     ) -> Result<ToolOutput, Refusal> {
         arguments.reject_unknown(&["database", "search"])?;
-        let (database, search) =
-            (self.resolve_database(caller, arguments)?, arguments.optional_string("search")?);
+        let database = self.resolve_database(caller, arguments)?;
+        let search = arguments.optional_string("search")?;
         let (mut tables, mut has_more) =
             self.gateway.tables(caller, (&database, search), TABLES_MAX).await?;
         // The best match is always shown, if only in part.
@@ -316,13 +319,14 @@ impl Tools {
         arguments: &Arguments<'_>,
     ) -> Result<ToolOutput, Refusal> {
         arguments.reject_unknown(&["database", "sql"])?;
-        let (sql, database) =
-            (arguments.required_string("sql")?, self.resolve_database(caller, arguments)?);
+        let sql = arguments.required_string("sql")?;
+        let database = self.resolve_database(caller, arguments)?;
         let key = (caller.delegation.id.clone(), database, caller.address.ip());
         let mut connection = match self.take_idle_session(&key) {
             Some(connection) => connection,
             None => {
-                let (channel, session) = (SessionChannel::Query, self.gateway.new_session_id());
+                let channel = SessionChannel::Query;
+                let session = self.gateway.new_session_id();
                 self.gateway
                     .connect(caller, SessionRequest { database: &key.1, channel, session })
                     .await?
@@ -356,8 +360,8 @@ impl Tools {
         arguments: &Arguments<'_>,
     ) -> Result<ToolOutput, Refusal> {
         arguments.reject_unknown(&["database", "sql", "idempotency_key"])?;
-        let (sql, database) =
-            (arguments.required_string("sql")?, self.resolve_database(caller, arguments)?);
+        let sql = arguments.required_string("sql")?;
+        let database = self.resolve_database(caller, arguments)?;
         self.submit_change(caller, (database, sql), arguments).await
     }
 
@@ -423,7 +427,8 @@ async fn with_call_timeout(
 
 /// Returns the first items that fit into a result, and whether any were dropped.
 fn truncate_to_fit<T: serde::Serialize>(mut items: Vec<T>) -> (Vec<T>, bool) {
-    let (count, mut size) = (items.len(), 0);
+    let count = items.len();
+    let mut size = 0;
     items.retain(|item| {
         size += serialized_size_in_result(item);
         size <= LIST_CHARS_MAX

@@ -51,10 +51,8 @@ impl ResultScreen {
     /// Returns `None` if the definition is malformed.
     pub(crate) fn add_column(&mut self, payload: &[u8]) -> Option<()> {
         let definition = ColumnDefinition::parse(payload)?;
-        let (encoding, name) = (
-            ValueEncoding::of_type(definition.type_code)?,
-            String::from_utf8_lossy(definition.original_name),
-        );
+        let encoding = ValueEncoding::of_type(definition.type_code)?;
+        let name = String::from_utf8_lossy(definition.original_name);
         let is_screened = encoding == ValueEncoding::Text && !self.rules.exempt.contains(&*name);
         self.columns.push(ResultColumn {
             encoding,

@@ -29,7 +29,8 @@ pub(crate) fn plan_disclosures(
     analysis: Option<&Analysis>,
     request: &DecisionRequest<'_>,
 ) -> Option<Arc<DisclosurePlan>> {
-    let (facts, catalog) = (&*decision.facts, request.catalog);
+    let facts = &*decision.facts;
+    let catalog = request.catalog;
     // Any other decision is shared by all SQL with the same facts, whose lineage can differ.
     let analysis = analysis.filter(|_| decision.redact_binds && is_traceable(facts));
     let traced = OnceCell::new();
@@ -122,7 +123,8 @@ impl RowReader {
         self.formats.clear();
         let mut result = Vec::with_capacity(described.len());
         for column in described {
-            let (origin, mut watched) = ((column.table, column.column), plan.columns.iter());
+            let origin = (column.table, column.column);
+            let mut watched = plan.columns.iter();
             let is_direct = column.column != 0 && plan.tables.contains(&column.table);
             let index = watched.position(|it| is_direct && it.origin == origin);
             let is_text = index.and_then(|it| plan.columns.get(it)).is_some_and(|it| it.is_text);

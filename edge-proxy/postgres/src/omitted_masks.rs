@@ -19,9 +19,11 @@ pub(crate) fn find_parameters_holding_masks(
     assigned: &[MaskWriteBack],
     bind: BindParameters<'_>,
 ) -> ParameterValues {
-    let (mut kept, mut index) = (BTreeSet::new(), 0);
+    let mut kept = BTreeSet::new();
+    let mut index = 0;
     frame::for_each_bind_value(bind.tail, |is_binary, value| {
-        let (oid, number) = (bind.type_at(index), index + 1);
+        let oid = bind.type_at(index);
+        let number = index + 1;
         index = number;
         for back in assigned.iter().filter(|it| it.parameter == Some(number)) {
             let text = match (value, is_binary) {

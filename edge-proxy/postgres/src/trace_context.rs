@@ -46,7 +46,8 @@ pub fn from_sql_comment(text: &[u8]) -> Option<TraceContext> {
 fn parse_traceparent(value: &str) -> Option<TraceContext> {
     let mut parts = value.split('-');
     let version: [u8; 1] = decode_hex(parts.next()?)?;
-    let (trace_id, span_id) = (decode_hex(parts.next()?)?, decode_hex(parts.next()?)?);
+    let trace_id = decode_hex(parts.next()?)?;
+    let span_id = decode_hex(parts.next()?)?;
     let [flags]: [u8; 1] = decode_hex(parts.next()?)?;
     let known =
         version == [0] && trace_id != [0; 16] && span_id != [0; 8] && parts.next().is_none();

@@ -176,17 +176,22 @@ impl EdgeComponents {
     }
 
     fn build_follower_ports(&self, sockets: &EdgeSockets) -> FollowPorts {
-        let (port, mysql) = (sockets.address.port(), sockets.mysql.iter());
+        let port = sockets.address.port();
+        let mysql = sockets.mysql.iter();
         let mysql_ports: Vec<_> =
             mysql.map(|(database, _, port)| (database.to_string(), u32::from(*port))).collect();
         let Self { config, ports, databases, sessions, metrics, spool, drain, .. } = self;
         let mcp_url = config.mcp.as_ref().map(|mcp| mcp.settings.url.clone()).unwrap_or_default();
-        let (drain, shipping) = (Arc::clone(drain), self.ship_status.subscribe());
+        let drain = Arc::clone(drain);
+        let shipping = self.ship_status.subscribe();
         let (databases, served) = (Arc::clone(databases), Arc::clone(databases));
         let sessions = Arc::clone(sessions);
-        let (metrics, spool, swept) = (Arc::clone(metrics), spool.clone(), Arc::clone(&sessions));
+        let metrics = Arc::clone(metrics);
+        let spool = spool.clone();
+        let swept = Arc::clone(&sessions);
         let last_gap = last_audit_gap_time_getter(Arc::clone(&metrics), Arc::clone(&ports.clock));
-        let (lag, clock) = (backlog::LagMeter::default(), Arc::clone(&ports.clock));
+        let lag = backlog::LagMeter::default();
+        let clock = Arc::clone(&ports.clock);
         FollowPorts {
             clock: Arc::clone(&ports.clock),
             apply: Arc::new(move |config| {
@@ -198,7 +203,8 @@ impl EdgeComponents {
             heartbeat: Arc::new(move || {
                 let (epoch, mut unreached) = unready_databases(&served);
                 unreached.truncate(REPORTED_UNREACHABLE_MAX);
-                let (stats, now) = (spool.stats(), clock());
+                let stats = spool.stats();
+                let now = clock();
                 v1::EdgeHeartbeat {
                     now_micros: now.0,
                     audit_lag_ms: lag.measure_lag(stats.acked_seq, stats.last_seq, now).0,
@@ -265,7 +271,8 @@ impl EdgeComponents {
         mask_key: MaskKey,
     ) -> Result<ClientAcceptor, StartError> {
         let EdgePorts { clock, random, .. } = self.ports.clone();
-        let (metrics, timeout) = (Arc::clone(&self.metrics), self.limits.login_timeout());
+        let metrics = Arc::clone(&self.metrics);
+        let timeout = self.limits.login_timeout();
         Ok(ClientAcceptor {
             tls: crate::accept::tls::ServerTlsProvider::new(self.identity.subscribe())
                 .map_err(StartError::Tls)?,
@@ -345,7 +352,8 @@ fn start_trace_exporter(
 ) -> Result<(Option<Telemetry>, Option<SpanExporter>), StartError> {
     let Some(settings) = &config.traces else { return Ok((None, None)) };
     let ports = (Arc::clone(&ports.clock), Arc::clone(&ports.random));
-    let (edge, environment) = (config.name.as_str(), config.environment.as_str());
+    let edge = config.name.as_str();
+    let environment = config.environment.as_str();
     let started = Telemetry::start(settings, edge, environment, ports, metrics);
     let (telemetry, exporter) = started.map_err(StartError::Traces)?;
     Ok((Some(telemetry), Some(exporter)))

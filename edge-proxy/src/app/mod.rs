@@ -237,7 +237,8 @@ async fn start_accepting_clients(
     }
     for (database, listener, _) in sockets.mysql {
         let mysql = Arc::new(MysqlAcceptor::new(Arc::clone(&acceptor), database));
-        let (serve, workers) = (MysqlAcceptor::serve_connection, Arc::clone(&workers));
+        let serve = MysqlAcceptor::serve_connection;
+        let workers = Arc::clone(&workers);
         tasks.spawn(listener.run(mysql, serve, workers, stopped.clone()));
     }
     let connector = Arc::new(LocalConnector::new(&acceptor, &workers));

@@ -81,7 +81,8 @@ pub(crate) async fn run_command_loop(
                 }
                 Some(NodeCommand::ListSessions(ask)) => {
                     // Run in a separate task, so that listing sessions cannot delay a revocation.
-                    let (sessions, answers) = (Arc::clone(&sessions), followed.replies.clone());
+                    let sessions = Arc::clone(&sessions);
+                    let answers = followed.replies.clone();
                     asked.spawn(async move { answers.send_sessions(listing::list_sessions(&sessions, ask).await) });
                 }
                 Some(NodeCommand::Drain(said)) => drain.apply_drain_or_resume(said),

@@ -43,7 +43,8 @@ mod tests {
 
     #[tokio::test]
     async fn concurrent_identical_estimates_share_one_query() {
-        let (estimates, asked) = (InFlightEstimates::default(), Arc::new(AtomicU32::new(0)));
+        let estimates = InFlightEstimates::default();
+        let asked = Arc::new(AtomicU32::new(0));
         let question = |rows: f64| {
             let asked = Arc::clone(&asked);
             async move {
@@ -51,7 +52,8 @@ mod tests {
                 Some(rows)
             }
         };
-        let (one, other) = (JointDigest([1; 32]), JointDigest([2; 32]));
+        let one = JointDigest([1; 32]);
+        let other = JointDigest([2; 32]);
         let first = estimates.join_or_start(one, question(1.0));
         let same = estimates.join_or_start(one, question(2.0));
         let another = estimates.join_or_start(other, question(3.0));

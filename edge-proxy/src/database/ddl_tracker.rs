@@ -77,7 +77,8 @@ mod tests {
     fn catalog_is_fresh_only_if_loaded_after_the_ddl_finished() {
         let all = Arc::new(DdlTracker::default());
         assert_eq!(all.freshness(false), CatalogFreshness::Known);
-        let (one, other) = (all.mark_transaction_ending(), all.mark_transaction_ending());
+        let one = all.mark_transaction_ending();
+        let other = all.mark_transaction_ending();
         assert_eq!(all.freshness(false), CatalogFreshness::Changing);
         assert_eq!(all.freshness(true), CatalogFreshness::Changing, "the other one's");
         let before = all.finished_transaction_count();

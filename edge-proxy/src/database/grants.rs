@@ -116,8 +116,8 @@ impl GrantKeeper {
         {
             return None;
         }
-        let (needed, mut outcome) =
-            (needed_privilege_repairs(state).await, RepairOutcome::default());
+        let needed = needed_privilege_repairs(state).await;
+        let mut outcome = RepairOutcome::default();
         let keys: BTreeSet<_> = needed.iter().map(|(kind, it)| (*kind, it.oid)).collect();
         self.attempts
             .iter_mut()
@@ -155,7 +155,8 @@ impl GrantKeeper {
         target: ConnectTarget<'_>,
         repairs: Repairs,
     ) -> Result<bool, DatabaseReadError> {
-        let (mut upstream, mut has_run) = (open_read_only_connection(target).await?, false);
+        let mut upstream = open_read_only_connection(target).await?;
+        let mut has_run = false;
         for (kind, RelationRepair { oid, sql, .. }) in repairs {
             match run_query(&mut upstream, &format!("BEGIN READ WRITE; {sql} COMMIT")).await {
                 Ok(_) => {}

@@ -51,7 +51,8 @@ pub async fn set_up_roles(
     let start = format!(
         "SET default_transaction_read_only = off; SET lock_timeout = '30s'; COMMIT; {script}"
     );
-    let (mut sql, mut plain_sql) = (start.clone(), start);
+    let mut sql = start.clone();
+    let mut plain_sql = start;
     for database in &entries {
         let [hashed, plain] =
             enable_role_login_sql(ConnectTarget { database, credentials }).await.map_err(failed)?;

@@ -166,7 +166,8 @@ pub(crate) fn unusable_role_refusal(
     login: LoginKind,
     problem: &str,
 ) -> ClientRefusal {
-    let (database, login) = (served.database().name.as_str(), login.as_str());
+    let database = served.database().name.as_str();
+    let login = login.as_str();
     ClientRefusal::new(
         sqlstate::UPSTREAM_UNREACHABLE,
         format!(

@@ -118,7 +118,8 @@ impl SampleSchedule {
     /// Records a sample of `sampled` rows that is taken now.
     pub(super) fn new(rows: TableRowStats, sampled: usize) -> Self {
         let sampled = u64::try_from(sampled).unwrap_or(u64::MAX);
-        let (written, rows) = (rows.written, rows.live_rows.max(sampled));
+        let written = rows.written;
+        let rows = rows.live_rows.max(sampled);
         Self {
             sampled_at: Instant::now(),
             written,
@@ -218,7 +219,8 @@ mod tests {
         let sampled_at = Instant::now() - RESAMPLE_DELAY_MIN;
         let full = SampleSchedule { sampled_at, ..SampleSchedule::new(rows(5_000, 5_000), 200) };
         let partly_empty = SampleSchedule { has_empty_column: true, ..full };
-        let (same, one_more) = (rows(5_000, 5_000), rows(5_001, 5_001));
+        let same = rows(5_000, 5_000);
+        let one_more = rows(5_001, 5_001);
         assert!(
             partly_empty.needs_resample(one_more, false) && partly_empty.needs_resample(same, true)
         );

@@ -53,7 +53,8 @@ impl ViewPublisher {
         catalog: Arc<Catalog>,
         engine: impl FnOnce() -> EngineView,
     ) -> Arc<DatabaseView> {
-        let (known, revision) = (self.latest(), self.sampler.revision());
+        let known = self.latest();
+        let revision = self.sampler.revision();
         let same = known.clone().filter(|view| Arc::ptr_eq(&view.catalog, &catalog));
         if let Some(view) = same.clone().filter(|_| revision == self.findings_revision) {
             return view;

@@ -211,7 +211,8 @@ mod tests {
 
     #[test]
     fn certificate_session_ends_when_its_ca_is_no_longer_trusted() {
-        let (ours, theirs) = (ca("ours"), ca("theirs"));
+        let ours = ca("ours");
+        let theirs = ca("theirs");
         let with_id = issue_cert(&params("writ://principal/service:robot"), &ours);
         let without = issue_cert(&params("https://robot.example"), &ours);
         let any = CertificateNames::UriOrCommonName;

@@ -130,7 +130,8 @@ impl CallerGate {
         search: &str,
         count: usize,
     ) -> (Vec<(&Relation, Vec<VisibleColumn<'_>>)>, bool) {
-        let (tables, search) = (self.catalog().relations().iter(), search.to_lowercase());
+        let tables = self.catalog().relations().iter();
+        let search = search.to_lowercase();
         let mut found: Vec<_> =
             tables.filter_map(|it| Some((relation_search_rank(it, &search)?, it))).collect();
         found.sort_by_key(|(rank, it)| (*rank, &it.schema, &it.name));

@@ -91,8 +91,8 @@ impl LocalConnector {
         login: LocalLogin,
         settings: &[(&str, &str)],
     ) -> Result<LocalClient, StatementError> {
-        let ((ours, theirs), (report, reports)) =
-            (tokio::io::duplex(STREAM_BUFFER_BYTES), mpsc::unbounded_channel());
+        let (ours, theirs) = tokio::io::duplex(STREAM_BUFFER_BYTES);
+        let (report, reports) = mpsc::unbounded_channel();
         let stream = ClientStream::Local(theirs, report, login.masked_columns.clone());
         let acceptor = Arc::clone(&self.acceptor);
         let services = Arc::clone(&acceptor.login.services);

@@ -54,8 +54,10 @@ impl MysqlClient {
     ) -> io::Result<Result<String, StatementError>> {
         self.packets.sequence = 0;
         self.packets.write(&[&[command::QUERY], sql.as_bytes()].concat()).await?;
-        let (mut reader, mut columns, mut count, mut own_error) =
-            (ReplyReader::Result, Vec::new(), 0, None);
+        let mut reader = ReplyReader::Result;
+        let mut columns = Vec::new();
+        let mut count = 0;
+        let mut own_error = None;
         while reader != ReplyReader::Done {
             // The session reports an error before it sends the packet.
             let payload = tokio::select! {
@@ -127,7 +129,8 @@ fn parse_column(payload: &[u8]) -> Option<(String, ValueKind)> {
 }
 
 fn parse_row(payload: &[u8], columns: usize) -> Vec<RawValue<'_>> {
-    let (mut fields, mut room) = (FieldReader(payload), ROW_BYTES_MAX);
+    let mut fields = FieldReader(payload);
+    let mut room = ROW_BYTES_MAX;
     let value = |_| {
         let whole = fields.text_value().flatten();
         let bytes = whole.map(|it| it.get(..room).unwrap_or(it));

@@ -103,7 +103,8 @@ impl PostgresClient {
         sink: &mut dyn ResultSink,
     ) -> io::Result<Result<String, StatementError>> {
         self.stream.write_all(&messages?).await?;
-        let (mut command, mut error) = (String::new(), None);
+        let mut command = String::new();
+        let mut error = None;
         loop {
             let (tag, body) = self.read_message().await?;
             self.had_notice |= tag == b'N';
@@ -157,7 +158,8 @@ impl PostgresClient {
     }
 
     pub(super) fn cancel_handle(&self) -> CancelHandle {
-        let (services, key) = (Arc::clone(&self.services), self.key.clone());
+        let services = Arc::clone(&self.services);
+        let key = self.key.clone();
         Arc::new(move || {
             if let Some(key) = &key {
                 services.sessions.cancel(key, (services.clock)());

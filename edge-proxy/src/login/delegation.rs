@@ -77,7 +77,9 @@ impl LoginService {
                 "try again in a moment; an operator can start or upgrade the lake",
             ));
         }
-        let (id, purpose, channel) = (id.clone(), purpose.clone(), channel.as_str().to_owned());
+        let id = id.clone();
+        let purpose = purpose.clone();
+        let channel = channel.as_str().to_owned();
         Ok(Some(RecordedDelegation { id, purpose, channel }))
     }
 

@@ -294,8 +294,8 @@ impl LoginService {
             | SessionChannel::ProposeChange
             | SessionChannel::Script { is_from_console: false, .. } => identity.method().as_str(),
         };
-        let (authentication, controls) =
-            (method.to_owned(), session_controls_for_audit(terms, &identity));
+        let authentication = method.to_owned();
+        let controls = session_controls_for_audit(terms, &identity);
         trace.finish_successful_login(profile, &authentication, tls);
         self.services.journal.record_session_opened(
             opened_at,
@@ -342,7 +342,8 @@ impl LoginService {
         [user, database]: [String; 2],
         refusal: ClientRefusal,
     ) {
-        let (client_address, sqlstate) = (address.to_string(), refusal.code.0.to_owned());
+        let client_address = address.to_string();
+        let sqlstate = refusal.code.0.to_owned();
         let refused =
             ConnectionRefused { client_address, user, database, sqlstate, reason: refusal.reason };
         self.services.journal.record_connection_refused((self.services.clock)(), refused);

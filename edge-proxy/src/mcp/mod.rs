@@ -181,13 +181,14 @@ impl Gateway for EdgeGateway {
     }
 
     fn usage(&self, caller: &Caller) -> DelegationUsage {
-        let (ledger, now) = (self.acceptor.login.databases.ledger(), self.now());
+        let ledger = self.acceptor.login.databases.ledger();
+        let now = self.now();
         ledger.account(&caller.agent, now).delegation_usage(&caller.delegation.id, now)
     }
 
     fn databases(&self, caller: &Caller) -> Vec<String> {
-        let (databases, config) =
-            (&self.acceptor.login.databases, self.acceptor.login.databases.config());
+        let databases = &self.acceptor.login.databases;
+        let config = self.acceptor.login.databases.config();
         let names = config.iter().flat_map(|config| config.databases.keys());
         let may_connect = |name: &&_| {
             databases.get(name).is_some_and(|it| self.gate_for_caller(caller, it).is_ok())
@@ -216,7 +217,8 @@ impl Gateway for EdgeGateway {
         count: usize,
     ) -> Result<(Vec<TableDescription>, bool), Refusal> {
         let database = self.connector.ready_database(database).await.map_err(to_mcp_refusal)?;
-        let (gate, search) = (self.gate_for_caller(caller, database)?, search.to_owned());
+        let gate = self.gate_for_caller(caller, database)?;
+        let search = search.to_owned();
         let described = tokio::task::spawn_blocking(move || {
             let (tables, has_more) = gate.readable_tables(&search, count);
             (tables.into_iter().map(|it| describe_table(gate.catalog(), it)).collect(), has_more)

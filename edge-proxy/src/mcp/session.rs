@@ -37,7 +37,8 @@ impl GatewaySession for ToolSession {
         rows_max: i32,
         on_held: &HoldCallback<'_>,
     ) -> Result<Completed, Failed> {
-        let (cancel, limit) = (self.client.cancel_handle(), self.time_limit);
+        let cancel = self.client.cancel_handle();
+        let limit = self.time_limit;
         let cancel_when_late = async {
             if let Some(limit) = limit {
                 tokio::time::sleep(limit).await;

@@ -113,8 +113,8 @@ fn to_live_session(
 /// Ends the session that the control plane names.
 pub fn end_session(sessions: &SessionRegistry, order: v1::EndSession) -> v1::SessionEnded {
     let v1::EndSession { number, session, by: ended_by, reason, event } = order;
-    let (event, next_step) =
-        (Some(event), "contact the person who ended the session before you reconnect");
+    let event = Some(event);
+    let next_step = "contact the person who ended the session before you reconnect";
     let killed = Arc::new(crate::open_sessions::registry::TerminationNotice {
         ended_by,
         reason,

@@ -25,7 +25,8 @@ impl SessionTask {
         let served = Arc::clone(&self.database);
         let role = self.session.gate_mut().role().map(str::to_owned);
         let login = self.session.gate_mut().login_kind();
-        let (path, principal) = (ask.binding.search_path.clone(), ask.binding.principal.clone());
+        let path = ask.binding.search_path.clone();
+        let principal = ask.binding.principal.clone();
         let text = String::from_utf8_lossy(&ask.forwarded_text).into_owned();
         let bind = ask.binding.bind.clone();
         let runs_now = ask.purpose == ApprovalPurpose::Waits;
@@ -46,9 +47,12 @@ impl SessionTask {
     }
 
     pub(crate) fn start_dry_run(&mut self, request: Box<DryRunRequest>) {
-        let (served, events) = (Arc::clone(&self.database), self.supervisor.events.clone());
-        let (principal, gate) = (self.session.profile().principal.clone(), self.session.gate_mut());
-        let (catalog, login) = (Arc::clone(&gate.state().catalog), gate.login_kind());
+        let served = Arc::clone(&self.database);
+        let events = self.supervisor.events.clone();
+        let principal = self.session.profile().principal.clone();
+        let gate = self.session.gate_mut();
+        let catalog = Arc::clone(&gate.state().catalog);
+        let login = gate.login_kind();
         let shared = served.dry_runs.shared_result_slot(&request);
         self.dry_run = (!request.is_recheck).then(|| Arc::clone(&shared));
         self.supervisor.services.background_runtime.spawn(async move {

@@ -50,7 +50,8 @@ impl MainLoginLink {
 impl SessionTask {
     pub(crate) fn connect_main_login(&mut self) {
         let Some(main_login) = &mut self.main_login else { return };
-        let (served, parameters) = (Arc::clone(&self.database), main_login.parameters.clone());
+        let served = Arc::clone(&self.database);
+        let parameters = main_login.parameters.clone();
         main_login.connecting = Some(async move { connect(&served, &parameters).await }.boxed());
     }
 

@@ -23,8 +23,9 @@ impl SessionTask {
         if let Some(leased) = pool.try_acquire(&sharing.key) {
             return self.attach_connection(leased);
         }
-        let (pool, key, served) =
-            (Arc::clone(pool), sharing.key.clone(), Arc::clone(&self.database));
+        let pool = Arc::clone(pool);
+        let key = sharing.key.clone();
+        let served = Arc::clone(&self.database);
         // Box the connect future. It is much larger than the wait, and is rarely needed.
         let acquiring =
             async move { pool.acquire(&key, || connect(&served, key.parameters()).boxed()).await };

@@ -162,8 +162,9 @@ mod tests {
         let (spool, _) = Spool::open(config).expect("open");
         let mut journal =
             SpoolJournal::new(spool.clone(), Arc::default(), None).for_session(&session());
-        let (one, same, other) =
-            (encoded_inputs(&["one"]), encoded_inputs(&["one"]), encoded_inputs(&["two"]));
+        let one = encoded_inputs(&["one"]);
+        let same = encoded_inputs(&["one"]);
+        let other = encoded_inputs(&["two"]);
         write_intent(&mut journal, 0, &one);
         assert_eq!(
             record_summaries(&spool),

@@ -82,7 +82,8 @@ impl SpoolJournal {
             facts: WrittenFacts::default(),
             has_started: AtomicBool::new(false),
         };
-        let (statement_metrics, quota) = (Arc::default(), SpoolQuota::default());
+        let statement_metrics = Arc::default();
+        let quota = SpoolQuota::default();
         Self {
             shared: Arc::new(common),
             statement_metrics,
@@ -171,7 +172,8 @@ impl SpoolJournal {
     /// recorded and the lake supports them.
     #[must_use]
     pub fn database_server_record_sink(&self, clock: &Clock) -> AuditRecordSink {
-        let (journal, clock) = (self.clone(), Arc::clone(clock));
+        let journal = self.clone();
+        let clock = Arc::clone(clock);
         Arc::new(move |body| {
             let common = &journal.shared;
             let is_taken = common.has_started.load(Ordering::Relaxed)
@@ -393,7 +395,8 @@ impl Journal for SpoolJournal {
         if (1..DISCLOSURE_VERSION).contains(&spool.lake_format_version()) {
             return self.count_lost_record();
         }
-        let (counts, salt) = (SpoolQuotas::are_enforced(spool), rand::random());
+        let counts = SpoolQuotas::are_enforced(spool);
+        let salt = rand::random();
         let append = |disclosure: &DisclosureRef<'_>, reserve_bytes| {
             let mut bytes = 0;
             let seq = spool.append_leaving_free_bytes(reserve_bytes, at, |header, out| {

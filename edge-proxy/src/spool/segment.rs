@@ -226,7 +226,8 @@ impl UnplacedSegment {
         index: Vec<usize>,
     ) -> (IndexedSegment, ActiveSegment) {
         let Self { path, file, writer } = self;
-        let (map, bytes) = (writer.reader(), writer.len() as u64);
+        let map = writer.reader();
+        let bytes = writer.len() as u64;
         let segment = Arc::new(Segment { path, file, map, bytes, synced: AtomicUsize::new(0) });
         (IndexedSegment { segment, chain_before, last_seq, index }, ActiveSegment { writer, end })
     }

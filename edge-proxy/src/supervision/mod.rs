@@ -311,7 +311,8 @@ impl SessionSupervisor {
 
     /// Has the database's catalog read again. The session gets the result as an event.
     pub(crate) fn reload_catalog(&self, database: &Arc<DatabaseHandle>) {
-        let (database, events) = (Arc::clone(database), self.events.clone());
+        let database = Arc::clone(database);
+        let events = self.events.clone();
         self.services.background_runtime.spawn(async move {
             let _ = events.send(match database.refresh().await {
                 true => SessionEvent::DatabaseFresh,

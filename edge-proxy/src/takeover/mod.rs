@@ -138,7 +138,8 @@ impl EdgeReadiness {
     #[must_use]
     pub fn why_not_ready_to_take_over(&self, old: &Self) -> Option<String> {
         if self.epoch < old.epoch {
-            let (new, old) = (self.epoch, old.epoch);
+            let new = self.epoch;
+            let old = old.epoch;
             return Some(format!(
                 "it has configuration epoch {new}, but the running edge has {old}"
             ));

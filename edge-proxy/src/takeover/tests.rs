@@ -236,7 +236,8 @@ fn successor_is_not_ready_until_it_catches_up_with_the_old_process() {
 #[tokio::test]
 async fn a_message_arrives_whole_with_its_descriptors() {
     let (one, two) = UnixStream::pair().expect("a pair");
-    let (mut one, mut two) = (TakeoverConnection::new(one), TakeoverConnection::new(two));
+    let mut one = TakeoverConnection::new(one);
+    let mut two = TakeoverConnection::new(two);
     let mut file = tempfile::tempfile().expect("a file");
     file.write_all(b"x").expect("written");
     let long = PredecessorMessage::Refused { reason: "long ".repeat(10_000) };

@@ -80,7 +80,8 @@ impl TakeoverConnection {
             if let Some(message) = self.take_complete_message()? {
                 return Ok(Some((message, std::mem::take(&mut self.descriptors))));
             }
-            let (read, descriptors) = (&mut self.read_buffer, &mut self.descriptors);
+            let read = &mut self.read_buffer;
+            let descriptors = &mut self.descriptors;
             let stream = &self.stream;
             let more = || receive_with_fds(stream.as_fd(), read, descriptors);
             if stream.async_io(Interest::READABLE, more).await? == 0 {

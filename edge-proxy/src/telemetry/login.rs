@@ -46,7 +46,8 @@ impl LoginTrace {
         let trace = telemetry.and_then(|telemetry| {
             let ids = telemetry.new_span_ids_if_sampled(None)?;
             let now = telemetry.now();
-            let (telemetry, client) = (telemetry.clone(), client.ip());
+            let telemetry = telemetry.clone();
+            let client = client.ip();
             let phases = Vec::new();
             Some(Box::new(SampledLogin {
                 engine: DatabaseEngine::Postgresql,

@@ -482,7 +482,8 @@ mod tests {
 
     #[test]
     fn striped_metrics_sum_the_updates_of_all_threads() {
-        let (counter, histogram) = (Counter::default(), Histogram::default());
+        let counter = Counter::default();
+        let histogram = Histogram::default();
         std::thread::scope(|scope| {
             for _ in 0..2 * STRIPES {
                 scope.spawn(|| {
@@ -496,7 +497,8 @@ mod tests {
         registry.register("took", "", histogram);
         let mut text = String::new();
         encode_registry(&mut text, &registry).expect("encoded");
-        let (count, sum) = (2 * STRIPES, 22.0 * STRIPES as f64 / 1e6);
+        let count = 2 * STRIPES;
+        let sum = 22.0 * STRIPES as f64 / 1e6;
         for line in [format!("took_count {count}"), format!("took_sum {sum}")] {
             assert!(text.lines().any(|shown| shown == line), "{line} is not in\n{text}");
         }

@@ -86,7 +86,8 @@ impl SessionTrace {
     pub fn set_server(&mut self, dbname: &str, server: &ServerAddress) {
         let same = |now: &Arc<ServerSpanData>| now.host == server.host && now.port == server.port;
         if !self.server.as_ref().is_some_and(same) {
-            let (host, port) = (server.host.clone(), server.port);
+            let host = server.host.clone();
+            let port = server.port;
             self.server = Some(Arc::new(ServerSpanData { host, port, dbname: dbname.to_owned() }));
         }
     }

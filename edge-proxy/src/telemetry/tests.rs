@@ -54,7 +54,8 @@ impl TraceService for Collector {
         let key = request.metadata().get("api-key").and_then(|key| key.to_str().ok());
         self.0.keys.lock().extend(key.map(str::to_owned));
         self.0.requests.lock().push(request.into_inner());
-        let (rejected_spans, error_message) = (self.0.rejected, SECRET.to_owned());
+        let rejected_spans = self.0.rejected;
+        let error_message = SECRET.to_owned();
         let partial_success = Some(PartialSuccess { rejected_spans, error_message });
         Ok(Response::new(ExportTraceServiceResponse { partial_success }))
     }
@@ -156,7 +157,8 @@ struct Statement<'a> {
 
 impl Default for Statement<'_> {
     fn default() -> Self {
-        let (text, effect) = ("SELECT 1", StatementEffect::Forwarded);
+        let text = "SELECT 1";
+        let effect = StatementEffect::Forwarded;
         Self { id: "s-1-1", text, decided: "allow", effect, approval: None }
     }
 }
@@ -181,7 +183,9 @@ impl Statement<'_> {
 
     fn end(&self, trace: &mut SessionTrace, at: Timestamp, how: (&str, Option<&str>, u64)) {
         let (command_tag, sqlstate, duration_us) = how;
-        let (rows, bytes_out, cancelled) = (3, 300, false);
+        let rows = 3;
+        let bytes_out = 300;
+        let cancelled = false;
         let statement = self.id;
         let outcome = OutcomeRef {
             rows_changed: "",

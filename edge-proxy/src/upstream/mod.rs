@@ -269,12 +269,14 @@ pub async fn terminate_backend(
     target: ConnectTarget<'_>,
     key: &CancelKey,
 ) -> Result<(), ConnectError> {
-    let (database, limits) = (&target.database.with_server(&key.server), ConnectLimits::default());
+    let database = &target.database.with_server(&key.server);
+    let limits = ConnectLimits::default();
     let work = async {
         let startup = [("search_path".to_owned(), "pg_catalog".to_owned())];
         let mut connection =
             connect(ConnectTarget { database, ..target }, &startup, &limits).await?;
-        let (backend, own) = (key.process_id, connection.cancel_key.process_id);
+        let backend = key.process_id;
+        let own = connection.cancel_key.process_id;
         let query =
             format!("SELECT pg_terminate_backend({backend}) WHERE pg_backend_pid() = {own}");
         let answer = connection.query(&query).await;

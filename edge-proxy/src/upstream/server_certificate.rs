@@ -46,7 +46,8 @@ fn check_validity_period(
     certificate: &X509Certificate<'_>,
     now: UnixTime,
 ) -> Result<(), CertificateError> {
-    let (now, period) = (i64::try_from(now.as_secs()).unwrap_or(i64::MAX), certificate.validity());
+    let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
+    let period = certificate.validity();
     if now < period.not_before.timestamp() {
         return Err(CertificateError::NotValidYet);
     }
@@ -148,8 +149,8 @@ fn check_chain(
     roots: &[CertificateDer<'_>],
     now: UnixTime,
 ) -> Result<(), CertificateError> {
-    let (sent, roots): (Vec<_>, Vec<_>) =
-        (sent.iter().flat_map(parse).collect(), roots.iter().flat_map(parse).collect());
+    let sent: Vec<_> = sent.iter().flat_map(parse).collect();
+    let roots: Vec<_> = roots.iter().flat_map(parse).collect();
     let mut current = own;
     for below in 0..=CHAIN_DEPTH_MAX {
         check_validity_and_extensions(current, now)?;
@@ -180,7 +181,8 @@ fn check_host_name(
     let host = expected.to_str();
     let is_address = host.parse::<IpAddr>().is_ok();
     let alternatives = own.subject_alternative_name().map_err(|_| CertificateError::BadEncoding)?;
-    let (mut names, mut has_kind) = (Vec::new(), false);
+    let mut names = Vec::new();
+    let mut has_kind = false;
     for name in alternatives.iter().flat_map(|it| &it.value.general_names) {
         match name {
             GeneralName::DNSName(name) => {

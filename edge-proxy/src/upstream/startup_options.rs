@@ -22,7 +22,8 @@ fn to_option_argument(name: &str, value: &str) -> Option<String> {
 
 /// Returns the startup parameters for `settings`. The last value of a name wins.
 pub(super) fn to_startup_parameters(settings: &[(String, String)]) -> Vec<(&str, String)> {
-    let (mut parameters, mut arguments) = (Vec::new(), Vec::new());
+    let mut parameters = Vec::new();
+    let mut arguments = Vec::new();
     for (index, (name, value)) in settings.iter().enumerate() {
         let is_replaced = settings.iter().skip(index + 1).any(|it| it.0.eq_ignore_ascii_case(name));
         if is_replaced || RESERVED_PARAMETERS.contains(&name.as_str()) {

@@ -69,7 +69,8 @@ impl Postgres {
             chown_to_postgres(&copy);
         }
         chown_to_postgres(standby.dir.path());
-        let (home, port) = (self.dir.path().display().to_string(), self.port.to_string());
+        let home = self.dir.path().display().to_string();
+        let port = self.port.to_string();
         let data = standby.data_dir().display().to_string();
         let from = ["-h", &home, "-p", &port, "-U", "postgres", "-D", &data];
         let how = ["-R", "-X", "stream", "--checkpoint=fast", "--no-sync"];
@@ -94,7 +95,8 @@ impl Postgres {
 
     /// Runs `pg_ctl start` or `stop` and waits for it. Returns true on success.
     pub(crate) fn pg_ctl(&self, action: &str) -> bool {
-        let (data, home) = (self.data_dir(), self.dir.path().display().to_string());
+        let data = self.data_dir();
+        let home = self.dir.path().display().to_string();
         let options = format!(
             "-p {} -k {home} -c listen_addresses=127.0.0.1 -c fsync=off -c ssl=on -c shared_buffers=16MB \
              -c ssl_ca_file={home}/ca.crt -c ssl_cert_file={home}/server.crt -c ssl_key_file={home}/server.key -c autovacuum=off",

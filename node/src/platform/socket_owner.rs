@@ -34,7 +34,8 @@ async fn owner(client: &TcpStream) -> Option<u32> {
 }
 
 fn find_owner(table: &str, from: SocketAddrV4, to: SocketAddrV4) -> Option<u32> {
-    let (from, to) = (spellings(from), spellings(to));
+    let from = spellings(from);
+    let to = spellings(to);
     table.lines().find_map(|line| match line.split_whitespace().collect::<Vec<_>>()[..] {
         [_, local, remote, ESTABLISHED, _, _, _, uid, ..]
             if from.iter().any(|it| it == local) && to.iter().any(|it| it == remote) =>
@@ -63,7 +64,8 @@ mod tests {
         let address = |text: &str| text.parse().expect("an address");
         let owner =
             |table| find_owner(table, address("127.0.0.1:40000"), address("127.0.0.1:5433"));
-        let (ipv4, ipv6) = ("0100007F", "0000000000000000FFFF00000100007F");
+        let ipv4 = "0100007F";
+        let ipv6 = "0000000000000000FFFF00000100007F";
         let line = |host: &str, ports: [&str; 2], state: &str, uid: u32| {
             format!("  7: {host}:{} {host}:{} {state} 0:0 00:0 0 {uid} 0 99\n", ports[0], ports[1])
         };

@@ -75,8 +75,8 @@ pub fn ignore_interrupts() -> io::Result<impl Sized> {
 
 /// Waits for Ctrl-C, or for the system's request to exit.
 pub async fn interrupted() -> io::Result<()> {
-    let (mut interrupt, mut terminate) =
-        (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
     tokio::select! {
         _ = interrupt.recv() => Ok(()),
         _ = terminate.recv() => Ok(()),
@@ -110,8 +110,8 @@ pub fn stop(child: &mut Child, how: StopSignal) {
 #[cfg(not(target_os = "linux"))]
 pub async fn is_this_user_or_root(client: &tokio::net::TcpStream) -> bool {
     let (Ok(from), Ok(to)) = (client.peer_addr(), client.local_addr()) else { return false };
-    let (user, socket) =
-        (format!("-u{}", rustix::process::geteuid().as_raw()), format!("-iTCP:{}", from.port()));
+    let user = format!("-u{}", rustix::process::geteuid().as_raw());
+    let socket = format!("-iTCP:{}", from.port());
     let listed =
         Command::new("/usr/sbin/lsof").args(["-nPa", &user, &socket, "-Fn"]).output().await;
     listed.is_ok_and(|it| {

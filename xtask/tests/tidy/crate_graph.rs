@@ -247,7 +247,8 @@ fn crates_depend_only_on_allowed_workspace_crates() {
 /// Returns true if `text` uses the crate `name` in a path or an import.
 fn uses_crate(text: &str, name: &str) -> bool {
     text.match_indices(name).any(|(at, _)| {
-        let (before, after) = (&text[..at], &text[at + name.len()..]);
+        let before = &text[..at];
+        let after = &text[at + name.len()..];
         let is_first = !before.ends_with(|c: char| c.is_alphanumeric() || c == '_' || c == ':');
         is_first
             && (after.starts_with("::")
@@ -257,8 +258,10 @@ fn uses_crate(text: &str, name: &str) -> bool {
 
 #[test]
 fn every_dependency_is_used() {
-    let (metadata, sources) = (metadata(), sources());
-    let (mut unused, mut declared) = (Vec::new(), BTreeSet::new());
+    let metadata = metadata();
+    let sources = sources();
+    let mut unused = Vec::new();
+    let mut declared = BTreeSet::new();
     for package in workspace_packages(&metadata) {
         let manifest =
             json_str(package, "manifest_path").strip_prefix(json_str(&metadata, "workspace_root"));
@@ -311,7 +314,8 @@ fn dependencies<'a>(metadata: &'a Value, package: &str) -> BTreeSet<&'a str> {
         })
         .collect();
     let (start, _) = names.iter().find(|(_, name)| **name == package).expect("a known package");
-    let (mut seen, mut next) = (BTreeSet::new(), edges[start].clone());
+    let mut seen = BTreeSet::new();
+    let mut next = edges[start].clone();
     while let Some(id) = next.pop() {
         if seen.insert(id) {
             next.extend(&edges[id]);

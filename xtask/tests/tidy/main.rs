@@ -135,7 +135,8 @@ fn type_defined_by(line: &str) -> Option<&str> {
 
 #[test]
 fn types_have_few_methods() {
-    let (sources, mut counts) = (sources(), BTreeMap::<String, usize>::new());
+    let sources = sources();
+    let mut counts = BTreeMap::<String, usize>::new();
     let in_crates =
         || sources.iter().filter_map(|(file, text)| Some((file.split_once("/src/")?.0, text)));
     let ours: BTreeSet<&str> =
@@ -162,7 +163,9 @@ fn receivers(text: &str) -> Vec<(&str, bool)> {
     }
     let is_function =
         |line: &str| !line.starts_with([' ', '/']) && line.split(' ').take(5).any(|it| it == "fn");
-    let (mut found, mut owner, mut rest) = (Vec::new(), None, text);
+    let mut found = Vec::new();
+    let mut owner = None;
+    let mut rest = text;
     for line in text.split_inclusive('\n') {
         if let Some(header) = line.strip_prefix("impl") {
             let start = if header.starts_with('<') { "> " } else { " " };
@@ -286,7 +289,8 @@ fn struct_field_counts(text: &str) -> Vec<(String, usize)> {
             continue;
         }
         let name = words.next().map_or("", |w| w.split(['(', '<']).next().unwrap_or(""));
-        let (closing, within) = (format!("{}}}", " ".repeat(indent)), " ".repeat(indent + 4));
+        let closing = format!("{}}}", " ".repeat(indent));
+        let within = " ".repeat(indent + 4);
         let body = lines[start + 1..].iter().take_while(|line| **line != closing);
         let is_field = |line: &&&str| {
             let inner = line.strip_prefix(&*within).unwrap_or("#");

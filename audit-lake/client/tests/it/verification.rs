@@ -46,7 +46,8 @@ fn findings(answer: impl FnOnce(&mut RecordVerifier)) -> String {
 
 #[test]
 fn an_edited_missing_or_withheld_record_is_a_finding() {
-    let (sealed, edited) = (records([1, 2, 3]), records([1, 9, 3]));
+    let sealed = records([1, 2, 3]);
+    let edited = records([1, 9, 3]);
     let of = |records: &[&ChainedRecord]| {
         findings(|verifier| records.iter().for_each(|it| verifier.add_record(&it.bytes, it.chain)))
     };

@@ -32,8 +32,10 @@ const SQL_TYPE_NAMES: [(&str, &str); 14] = [
 
 /// Splits a qualified name such as `schema."Table"` into its identifiers.
 pub(crate) fn split_qualified_name(name: &str) -> Result<Vec<String>> {
-    let (mut parts, mut part, mut is_quoted, mut letters) =
-        (Vec::new(), String::new(), false, name.trim().chars().peekable());
+    let mut parts = Vec::new();
+    let mut part = String::new();
+    let mut is_quoted = false;
+    let mut letters = name.trim().chars().peekable();
     while let Some(letter) = letters.next() {
         match letter {
             '"' if is_quoted && letters.next_if_eq(&'"').is_some() => part.push('"'),
@@ -143,10 +145,8 @@ impl PgCatalog {
             "regtype" => (self.type_oid(said), "type", UNDEFINED_OBJECT),
             "regclass" => {
                 let mut parts = split_qualified_name(said)?;
-                let (name, schema) = (
-                    parts.pop().unwrap_or_default(),
-                    parts.pop().map(|schema| named("pg_namespace", "nspname", &schema)),
-                );
+                let name = parts.pop().unwrap_or_default();
+                let schema = parts.pop().map(|schema| named("pg_namespace", "nspname", &schema));
                 let is_there = |row: &CatalogRow<'_>| {
                     schema.map_or(
                         [PG_CATALOG_OID, PUBLIC_SCHEMA_OID].contains(&row.int("relnamespace")),
@@ -214,14 +214,13 @@ impl PgCatalog {
     /// Returns the definition of an index or, if `place` is positive, the name of that key column.
     pub(crate) fn index_definition(&self, number: i64, place: i64) -> Option<String> {
         let index = self.row_by_oid("pg_index", number)?;
-        let (table, keys) = (index.int("indrelid"), index.get("indkey").items());
+        let table = index.int("indrelid");
+        let keys = index.get("indkey").items();
         if let Ok(at) = usize::try_from(place - 1) {
             return Some(self.format_column_list(table, keys.get(at..=at).unwrap_or_default()));
         }
-        let (name, unique) = (
-            self.oid_to_name("regclass", number)?,
-            if index.int("indisunique") == 0 { "" } else { "UNIQUE " },
-        );
+        let name = self.oid_to_name("regclass", number)?;
+        let unique = if index.int("indisunique") == 0 { "" } else { "UNIQUE " };
         Some(format!(
             "CREATE {unique}INDEX {name} ON {} USING btree ({})",
             self.oid_to_name("regclass", table)?,
@@ -231,10 +230,8 @@ impl PgCatalog {
 
     pub(crate) fn constraint_definition(&self, number: i64) -> Option<String> {
         let it = self.row_by_oid("pg_constraint", number)?;
-        let (own, other) = (
-            self.format_column_list(it.int("conrelid"), it.get("conkey").items()),
-            it.int("confrelid"),
-        );
+        let own = self.format_column_list(it.int("conrelid"), it.get("conkey").items());
+        let other = it.int("confrelid");
         match it.text("contype") {
             "p" => Some(format!("PRIMARY KEY ({own})")),
             "u" => Some(format!("UNIQUE ({own})")),

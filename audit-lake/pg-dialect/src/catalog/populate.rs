@@ -163,10 +163,12 @@ impl PgCatalog {
         &mut self,
         tables: impl Iterator<Item = (&'t String, &'t SchemaRef)>,
     ) -> Result<()> {
-        let (mut numbers, mut known) = (FIRST_USER_OID.., HashMap::new());
+        let mut numbers = FIRST_USER_OID..;
+        let mut known = HashMap::new();
         let mut next = || numbers.next().unwrap_or_default();
         for (name, schema) in tables {
-            let (number, has_key) = (next(), PRIMARY_KEYS.iter().any(|(table, _)| table == name));
+            let number = next();
+            let has_key = PRIMARY_KEYS.iter().any(|(table, _)| table == name);
             // psql looks for references only where a table has triggers.
             let is_related = FOREIGN_KEYS.iter().any(|(from, to)| from == name || to == name);
             let columns: Vec<_> = schema
@@ -196,12 +198,10 @@ impl PgCatalog {
                 "indexrelid={index} indrelid={number} indkey={{{at}}} indnatts=1 indnkeyatts=1 indcollation={{100}} indclass={{3126}} indoption={{0}} \
                  indisunique=t indisprimary=t indimmediate=t indisvalid=t indisready=t indislive=t"
             ))?;
-            let (all, constraints) = (
-                format!(
-                    "connamespace={PUBLIC_SCHEMA_OID} conindid={index} conislocal=t connoinherit=t"
-                ),
-                self.table_mut("pg_constraint")?,
+            let all = format!(
+                "connamespace={PUBLIC_SCHEMA_OID} conindid={index} conislocal=t connoinherit=t"
             );
+            let constraints = self.table_mut("pg_constraint")?;
             constraints.add_row_from_pairs(&format!("{all} oid={} conname={table}_pkey contype=p conrelid={number} conkey={{{at}}} convalidated=t", next()))?;
             for (from, _) in FOREIGN_KEYS.into_iter().filter(|(_, to)| *to == table) {
                 let Some((relation, its)) = place(from, column) else { continue };

@@ -171,7 +171,8 @@ fn test_membership_of_each<'a>(
 /// NULL, the result is NULL.
 fn eval_any_or_all<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let (operator, quantifier) = a.function_name().split_at(a.function_name().len() - 3);
-    let (is_any, mut is_open) = (quantifier == "any", a.value(1).is_null());
+    let is_any = quantifier == "any";
+    let mut is_open = a.value(1).is_null();
     for item in a.items(1) {
         let holds = a.value(0).compare(item).map(|order| match order {
             Ordering::Less => operator.starts_with('<'),

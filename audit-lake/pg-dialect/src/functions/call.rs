@@ -144,9 +144,10 @@ pub fn evaluate_call_on_batch(
         given.iter().map(|value| PgType::from_arrow(&value.data_type())).collect();
     let is_one = given.iter().all(is_constant);
     let rows = if is_one { 1 } else { call.number_rows };
-    let (mut values, mut written) =
-        (vec![PgValue::Null; given.len()], ValueWriter::new(&described.return_type, rows));
-    let (mut room, pattern) = (bytes_max, RefCell::default());
+    let mut values = vec![PgValue::Null; given.len()];
+    let mut written = ValueWriter::new(&described.return_type, rows);
+    let mut room = bytes_max;
+    let pattern = RefCell::default();
     let stop = CancelFlag::from_options(&call.config_options);
     for row in 0..rows {
         for ((value, reader), given) in values.iter_mut().zip(&readers).zip(given) {

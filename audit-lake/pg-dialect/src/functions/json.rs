@@ -226,8 +226,10 @@ fn extract_path<'a>(a: &CallArgs<'a>, path: &[PgValue<'_>]) -> Result<PgValue<'a
 
 /// Strips trailing fractional zeros from numbers, so that equal values have identical text.
 fn trim_fractional_zeros<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
-    let (mut out, mut in_text, mut is_escaped, mut in_fraction) =
-        (String::new(), false, false, false);
+    let mut out = String::new();
+    let mut in_text = false;
+    let mut is_escaped = false;
+    let mut in_fraction = false;
     for letter in a.text(0).chars().chain([' ']) {
         if in_fraction && !letter.is_ascii_digit() {
             out.truncate(out.trim_end_matches('0').trim_end_matches('.').len());

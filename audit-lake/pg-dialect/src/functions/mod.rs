@@ -164,11 +164,9 @@ impl FunctionEntry {
                 .collect::<Option<Vec<_>>>()?;
             let is_operator = !names.starts_with(char::is_alphabetic);
             for name in names.split(if is_operator { ' ' } else { '|' }) {
-                let (param_types, is_variadic, return_type) = (
-                    param_types.clone(),
-                    types.ends_with("..."),
-                    SignatureType::from_name(return_type)?,
-                );
+                let param_types = param_types.clone();
+                let is_variadic = types.ends_with("...");
+                let return_type = SignatureType::from_name(return_type)?;
                 all.push((
                     name.to_owned(),
                     FunctionOverload {
@@ -253,7 +251,8 @@ impl FunctionOverload {
         if given.len() + usize::from(self.is_variadic) < self.param_types.len() {
             return None;
         }
-        let (mut exact, mut liked) = (0, 0);
+        let mut exact = 0;
+        let mut liked = 0;
         for (at, kind) in given.iter().enumerate() {
             match self.param_type(at)? {
                 SignatureType::Kind(wanted) if kind.eq_ignoring_scale(wanted) => exact += 1,

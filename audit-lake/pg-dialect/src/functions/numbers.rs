@@ -68,12 +68,11 @@ pub(super) const ALL: &[FunctionEntry] = &[
     per_row("floor(numeric) numeric.0", |a| ok(a.numeric(0).round_to(0, RoundingRule::Down)?)),
     per_row("trim_scale(numeric) numeric", |a| ok(a.numeric(0))),
     per_row("with precision(numeric, int4, int4) rounded", |a| {
-        let (number, digits) = (
-            a.numeric(0)
-                .round_to(a.int(1), RoundingRule::Nearest)?
-                .rescale(a.return_type().scale())?,
-            a.int(2),
-        );
+        let number = a
+            .numeric(0)
+            .round_to(a.int(1), RoundingRule::Nearest)?
+            .rescale(a.return_type().scale())?;
+        let digits = a.int(2);
         let fits = number
             .digits
             .unsigned_abs()
@@ -159,7 +158,8 @@ fn require_nonzero_divisor(a: &CallArgs<'_>) -> Result<i64> {
 }
 
 fn gcd(a: &CallArgs<'_>) -> u64 {
-    let (mut one, mut other) = (a.int(0).unsigned_abs(), a.int(1).unsigned_abs());
+    let mut one = a.int(0).unsigned_abs();
+    let mut other = a.int(1).unsigned_abs();
     while other != 0 {
         (one, other) = (other, one % other);
     }
@@ -196,7 +196,8 @@ fn invalid_power_error(text: &str) -> DataFusionError {
 }
 
 fn power<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
-    let (base, exponent) = (a.float(0), a.float(1));
+    let base = a.float(0);
+    let exponent = a.float(1);
     if base == 0.0 && exponent < 0.0 {
         return Err(invalid_power_error("zero raised to a negative power is undefined"));
     }
@@ -246,7 +247,10 @@ fn apply_rejecting_nan_result<'a>(
 }
 
 fn width_bucket<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
-    let (value, from, to, count) = (a.float(0), a.float(1), a.float(2), a.int(3));
+    let value = a.float(0);
+    let from = a.float(1);
+    let to = a.float(2);
+    let count = a.int(3);
     if count <= 0 || from == to || value.is_nan() || !(to - from).is_finite() {
         return Err(pg_error(
             SqlState("2201G"),

@@ -182,7 +182,10 @@ fn translate_regex(pattern: &str, flags: &str) -> Result<String> {
     let (own, rest) = own
         .or(pattern.strip_prefix("***=").map(|rest| ("q", rest)))
         .unwrap_or(("", pattern.trim_start_matches("***:")));
-    let (mut any_case, mut by_lines, mut is_plain, mut is_spaced) = (false, false, false, false);
+    let mut any_case = false;
+    let mut by_lines = false;
+    let mut is_plain = false;
+    let mut is_spaced = false;
     for flag in flags.chars().chain(own.chars()) {
         match flag {
             'i' | 'c' => any_case = flag == 'i',
@@ -368,9 +371,11 @@ fn regexp_matches<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
 }
 
 fn regexp_replace<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
-    let (text, most) = (a.text(0), if a.text(3).contains('g') { usize::MAX } else { 1 });
+    let text = a.text(0);
+    let most = if a.text(3).contains('g') { usize::MAX } else { 1 };
     with_cached_regex(a, a.text(3), |it| {
-        let (mut out, mut done) = (String::new(), 0);
+        let mut out = String::new();
+        let mut done = 0;
         for found in it.all_matches(a).take(most) {
             let span = found.get_match().map_or(done..done, |found| found.range());
             out.push_str(&text[done..span.start]);
@@ -438,8 +443,8 @@ fn nth_match_text_or_position<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
 fn regexp_split<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let text = a.text(0);
     with_cached_regex(a, require_non_global_flags(a, 2)?, |it| {
-        let (mut done, spans) =
-            (0, it.all_matches(a).filter_map(|found| Some(Some(found.get_match()?.range()))));
+        let mut done = 0;
+        let spans = it.all_matches(a).filter_map(|found| Some(Some(found.get_match()?.range())));
         // An empty match does not split at either end of the string, or directly after another
         // match.
         a.build_array(spans.chain([None]).filter_map(|span| match span {
@@ -464,8 +469,9 @@ fn parse_escape_char_arg(a: &CallArgs<'_>) -> Result<Option<char>> {
 
 /// Rewrites a `LIKE` pattern to use backslash as its escape character.
 fn normalize_like_escape<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
-    let (escape, mut letters, mut out) =
-        (parse_escape_char_arg(a)?, a.text(0).chars(), String::new());
+    let escape = parse_escape_char_arg(a)?;
+    let mut letters = a.text(0).chars();
+    let mut out = String::new();
     while let Some(letter) = letters.next() {
         match letter {
             _ if Some(letter) == escape => {
@@ -483,8 +489,10 @@ fn normalize_like_escape<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
 
 /// Translates a `SIMILAR TO` pattern to a regular expression.
 fn similar_to_regex<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
-    let (escape, mut letters, mut out, mut in_brackets) =
-        (parse_escape_char_arg(a)?, a.text(0).chars(), "^(?:".to_owned(), false);
+    let escape = parse_escape_char_arg(a)?;
+    let mut letters = a.text(0).chars();
+    let mut out = "^(?:".to_owned();
+    let mut in_brackets = false;
     while let Some(letter) = letters.next() {
         match letter {
             _ if Some(letter) == escape => match letters.next() {

@@ -218,12 +218,15 @@ fn substring_range(a: &CallArgs<'_>) -> Result<std::ops::Range<usize>> {
 }
 
 fn bytea_substring<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
-    let (bytes, span) = (a.bytes(0), substring_range(a)?);
+    let bytes = a.bytes(0);
+    let span = substring_range(a)?;
     ok(bytes.get(span.start..span.end.min(bytes.len())).unwrap_or_default())
 }
 
 fn overlay<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
-    let (text, new, from) = (a.text(0), a.text(1), a.int(2) - 1);
+    let text = a.text(0);
+    let new = a.text(1);
+    let from = a.int(2) - 1;
     if from < 0 {
         return negative_length_error();
     }
@@ -237,7 +240,8 @@ fn overlay<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
 }
 
 fn split_part<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
-    let (text, between) = (a.text(0), a.text(1));
+    let text = a.text(0);
+    let between = a.text(1);
     ok(match a.int(2) {
         0 => return Err(pg_error(INVALID_VALUE, "field position must not be zero")),
         place if between.is_empty() => Some(text).filter(|_| place.abs() == 1),
@@ -252,10 +256,8 @@ fn split_part<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
 fn pad_string<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let length = clamp_to_usize(a.int(1));
     a.check_size_and_cancel(length)?;
-    let (text, fill) = (
-        substring_by_char_range(a.text(0), 0..length),
-        a.non_null_value(2).map_or(" ", PgValue::text),
-    );
+    let text = substring_by_char_range(a.text(0), 0..length);
+    let fill = a.non_null_value(2).map_or(" ", PgValue::text);
     let fill: String = fill.chars().cycle().take(length - text.chars().count()).collect();
     ok(if a.function_name() == "lpad" { fill + text } else { text.to_owned() + &fill })
 }
@@ -286,7 +288,9 @@ fn quote_literal(text: &str) -> String {
 fn format<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let Some(pattern) = a.non_null_value(0) else { return Ok(PgValue::Null) };
     let wrong = |text: &str| pg_error(INVALID_VALUE, format!("{text} for format()"));
-    let (mut rest, mut out, mut place) = (pattern.text(), String::new(), 0);
+    let mut rest = pattern.text();
+    let mut out = String::new();
+    let mut place = 0;
     while let Some((before, after)) = rest.split_once('%') {
         out.push_str(before);
         let end = after

@@ -181,12 +181,14 @@ fn format_byte_size(bytes: i64) -> String {
     if bytes.unsigned_abs() < 10_240 {
         return format!("{bytes} bytes");
     }
-    let (mut halves, mut units) = (bytes / 512, &["kB", "MB", "GB", "TB", "PB"][..]);
+    let mut halves = bytes / 512;
+    let mut units = &["kB", "MB", "GB", "TB", "PB"][..];
     while let [_, larger @ ..] = units
         && !larger.is_empty()
         && halves.unsigned_abs() >= 2 * 10_240 - 1
     {
-        (halves, units) = (halves / 1_024, larger);
+        halves /= 1_024;
+        units = larger;
     }
     format!("{} {}", (halves + halves.signum()) / 2, units.first().unwrap_or(&""))
 }

@@ -33,13 +33,11 @@ pub(super) const ALL: &[FunctionEntry] = &[
         date_trunc(a, times::parse_time_zone_arg(a, 2)?)
     }),
     per_row("date_trunc(text, interval) interval", |a| {
-        let (PgInterval { months, days, micros }, length) = (
-            a.interval(1),
-            parse_time_unit_arg(a)
-                .filter(|unit| *unit != DateTimeUnit::Week)
-                .ok_or_else(|| invalid_unit_error(a))?
-                .interval_of_one_unit(),
-        );
+        let PgInterval { months, days, micros } = a.interval(1);
+        let length = parse_time_unit_arg(a)
+            .filter(|unit| *unit != DateTimeUnit::Week)
+            .ok_or_else(|| invalid_unit_error(a))?
+            .interval_of_one_unit();
         ok(match length {
             PgInterval { months: 0, days: 0, .. } => {
                 PgInterval { months, days, micros: micros - micros % length.micros }
@@ -138,7 +136,8 @@ fn extract_from_time(unit: DateTimeUnit, micros: i64) -> Option<PgValue<'static>
 }
 
 fn extract_from_timestamp<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
-    let (kind, unit) = (a.arg_type(1), parse_time_unit_arg(a));
+    let kind = a.arg_type(1);
+    let unit = parse_time_unit_arg(a);
     let moment = if *kind == PgType::Date { a.int(1) * DAY } else { a.int(1) };
     let local = a.zone_for_arg(1).to_local(moment);
     let has_clock = *kind != PgType::Date || a.function_name() == "date_part";
@@ -147,7 +146,8 @@ fn extract_from_timestamp<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     {
         return Ok(part);
     }
-    let (date, has_zone) = (|| time::to_datetime(local), *kind == PgType::Timestamptz);
+    let date = || time::to_datetime(local);
+    let has_zone = *kind == PgType::Timestamptz;
     Ok(match (unit, a.text(0)) {
         (_, "epoch") => Decimal { digits: moment.into(), scale: 6 }.into(),
         _ if *kind == PgType::Time => return Err(invalid_unit_error(a)),
@@ -196,9 +196,10 @@ fn extract_from_interval<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
 }
 
 fn date_trunc<'a>(a: &CallArgs<'a>, zone: PgTimeZone) -> Result<PgValue<'a>> {
-    let (unit, local) =
-        (parse_time_unit_arg(a).ok_or_else(|| invalid_unit_error(a))?, zone.to_local(a.int(1)));
-    let (day, length) = (local.div_euclid(DAY), unit.interval_of_one_unit());
+    let unit = parse_time_unit_arg(a).ok_or_else(|| invalid_unit_error(a))?;
+    let local = zone.to_local(a.int(1));
+    let day = local.div_euclid(DAY);
+    let length = unit.interval_of_one_unit();
     ok(match unit {
         // Keep the current UTC offset.
         _ if unit < DateTimeUnit::Day => a.int(1) - local.rem_euclid(length.micros),
@@ -206,8 +207,8 @@ fn date_trunc<'a>(a: &CallArgs<'a>, zone: PgTimeZone) -> Result<PgValue<'a>> {
         DateTimeUnit::Week => zone.to_utc((day - (day + 3).rem_euclid(7)) * DAY),
         _ => {
             // Centuries and millennia begin with their year 1.
-            let (date, first) =
-                (time::to_datetime(local)?, if unit > DateTimeUnit::Decade { 12 } else { 0 });
+            let date = time::to_datetime(local)?;
+            let first = if unit > DateTimeUnit::Decade { 12 } else { 0 };
             let months = date.year() * 12 + date.month0() as i32;
             let months = i64::from(months - (months - first) % length.months);
             zone.to_utc(time::micros_from_ymd(months / 12, months % 12 + 1, 1)?)

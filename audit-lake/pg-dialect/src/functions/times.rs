@@ -94,7 +94,8 @@ pub(super) const ALL: &[FunctionEntry] = &[
         ok(PgInterval::new(months, days, micros)?)
     }),
     per_row("justify_interval(interval) interval", |a| {
-        let (span, month) = (a.interval(0).total_micros(), i64::from(DAYS_PER_MONTH));
+        let span = a.interval(0).total_micros();
+        let month = i64::from(DAYS_PER_MONTH);
         let days = (span / i128::from(DAY)) as i64;
         ok(PgInterval::new(days / month, days % month, (span % i128::from(DAY)) as i64)?)
     }),
@@ -177,11 +178,10 @@ fn make_timestamp(a: &CallArgs<'_>) -> Result<i64> {
 /// Subtracts two timestamps field by field. Days are borrowed from the month of the earlier
 /// timestamp.
 fn age_between_timestamps<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
-    let (late, early) = (
-        a.zone_for_arg(0).to_local(a.int(0).max(a.int(1))),
-        a.zone_for_arg(0).to_local(a.int(0).min(a.int(1))),
-    );
-    let (to, from) = (time::to_datetime(late)?, time::to_datetime(early)?);
+    let late = a.zone_for_arg(0).to_local(a.int(0).max(a.int(1)));
+    let early = a.zone_for_arg(0).to_local(a.int(0).min(a.int(1)));
+    let to = time::to_datetime(late)?;
+    let from = time::to_datetime(early)?;
     let micros = late.rem_euclid(DAY) - early.rem_euclid(DAY);
     let days = i64::from(to.day()) - i64::from(from.day()) - i64::from(micros < 0);
     let months = i64::from(to.year() - from.year()) * 12 + i64::from(to.month())
@@ -212,11 +212,10 @@ const INPUT_TEMPLATE_PATTERNS: [(&str, usize, usize); 10] = [
 /// Implements `to_timestamp` and `to_date`. Input must match the template; much that PostgreSQL
 /// parses leniently is rejected.
 fn parse_datetime_with_template<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
-    let (text, pattern) = (
-        a.text(0).to_ascii_lowercase(),
-        a.text(1).to_ascii_lowercase().replace("fm", "").replace("\"t\"", "-"),
-    );
-    let (mut text, mut rest) = (text.trim_ascii(), pattern.trim_ascii());
+    let text = a.text(0).to_ascii_lowercase();
+    let pattern = a.text(1).to_ascii_lowercase().replace("fm", "").replace("\"t\"", "-");
+    let mut text = text.trim_ascii();
+    let mut rest = pattern.trim_ascii();
     let invalid = || {
         pg_error(
             INVALID_DATETIME_FORMAT,
@@ -227,7 +226,8 @@ fn parse_datetime_with_template<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> 
             ),
         )
     };
-    let (mut parts, mut is_late) = ([1, 1, 1, 0, 0, 0, 0], None);
+    let mut parts = [1, 1, 1, 0, 0, 0, 0];
+    let mut is_late = None;
     while !rest.is_empty() && !text.is_empty() {
         let word = INPUT_TEMPLATE_PATTERNS.into_iter().chain([("ms", 6, 3)]).find(|(word, ..)| {
             rest.starts_with(word) && !rest.starts_with("ddd") && !rest.starts_with("ssss")
@@ -273,7 +273,8 @@ fn parse_datetime_with_template<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> 
                 quote_for_error(a.text(1))
             )));
         };
-        (rest, text) = (&rest[read..], text[taken..].trim_ascii_start());
+        rest = &rest[read..];
+        text = text[taken..].trim_ascii_start();
     }
     let [year, month, day, hour, minute, second, micros] = parts;
     let day = time::micros_from_ymd(year, month, day)?;
@@ -285,8 +286,9 @@ fn parse_datetime_with_template<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> 
 /// Implements `to_char` for the days and time of an interval. Patterns for other fields are
 /// rejected.
 fn interval_to_char<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
-    let (PgInterval { days, micros, .. }, mut rest, mut out) =
-        (a.interval(0), a.text(1), String::new());
+    let PgInterval { days, micros, .. } = a.interval(0);
+    let mut rest = a.text(1);
+    let mut out = String::new();
     let words = [
         ("HH24", micros / HOUR, 2),
         ("MI", micros % HOUR / MINUTE, 2),

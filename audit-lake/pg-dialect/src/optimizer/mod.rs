@@ -208,7 +208,8 @@ fn dedup_aggregate_order_by(plan: LogicalPlan) -> RewriteResult {
     }
     let once = |mut part: Expr| {
         let Expr::AggregateFunction(call) = &mut part else { return Ok(Transformed::no(part)) };
-        let (count, mut known) = (call.params.order_by.len(), HashSet::new());
+        let count = call.params.order_by.len();
+        let mut known = HashSet::new();
         call.params.order_by.retain(|key| known.insert(key.expr.clone().unalias()));
         Ok(Transformed::new_transformed(part, known.len() < count))
     };

@@ -131,8 +131,8 @@ fn hide_null_padded_properties(plan: PhysicalPlanRef) -> Result<Transformed<Phys
     let sides = sides.map(
         |(side, whole)| if kind == Some(whole) { side } else { PropertyBarrier.wrap_plan(side) },
     );
-    let (sides, anew) =
-        (sides.collect(), ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute));
+    let sides = sides.collect();
+    let anew = ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute);
     plan.replace_children(sides, anew).map(Transformed::yes)
 }
 
@@ -159,7 +159,8 @@ fn hide_union_constants(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPla
 fn hide_window_orderings(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPlanRef>> {
     let calls = (plan.downcast_ref().map(BoundedWindowAggExec::window_expr))
         .or(plan.downcast_ref().map(WindowAggExec::window_expr));
-    let (mut is_ordered, mut runs) = (false, false);
+    let mut is_ordered = false;
+    let mut runs = false;
     for call in calls.into_iter().flatten().filter(|it| !it.as_any().is::<StandardWindowExpr>()) {
         let frame = call.get_window_frame();
         is_ordered |= !call.order_by().is_empty();

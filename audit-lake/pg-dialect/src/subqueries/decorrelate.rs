@@ -133,7 +133,8 @@ impl Decorrelator<'_> {
                 .build();
         }
         let plan = optimizer::null_safe_keys_to_filters(plan)?.data;
-        let (names, own) = (NamePreserver::new(&plan), column_exprs(&plan));
+        let names = NamePreserver::new(&plan);
+        let own = column_exprs(&plan);
         let exprs = plan
             .expressions()
             .into_iter()
@@ -208,10 +209,8 @@ impl Decorrelator<'_> {
             .map(|(left, right)| left.clone().eq(right.clone()))
             .chain(it.filter.clone())
             .reduce(Expr::and);
-        let (left, filter) = (
-            Builder::from(self.decorrelate(LogicalPlan::clone(&it.left), domain)?),
-            filter.map(|filter| domain.replace_outer_refs(filter)).transpose()?,
-        );
+        let left = Builder::from(self.decorrelate(LogicalPlan::clone(&it.left), domain)?);
+        let filter = filter.map(|filter| domain.replace_outer_refs(filter)).transpose()?;
         let both = match domain.is_read_by(&it.right)? {
             true => self.join_on_domain(
                 left,
@@ -357,8 +356,8 @@ impl Decorrelator<'_> {
         let (sorted, keys) = self
             .append_sort_key_columns(&it.input)?
             .unwrap_or_else(|| (LogicalPlan::clone(&it.input), Vec::new()));
-        let (name, number) =
-            (self.new_unique_column(), row_number().partition_by(domain.key_exprs().collect()));
+        let name = self.new_unique_column();
+        let number = row_number().partition_by(domain.key_exprs().collect());
         let number = if keys.is_empty() { number } else { number.order_by(keys) }.build()?;
         let rows =
             Builder::from(self.decorrelate(sorted, domain)?).window([number.alias(&name.name)])?;

@@ -190,8 +190,9 @@ impl Decorrelator<'_> {
             return Ok(node);
         }
         let rows = plan_fixups::materialize_if_nondeterministic(rows, MaterializedRows::default())?;
-        let (mut wider, names, is_filter) =
-            (rows.clone(), NamePreserver::new(&node), matches!(node, LogicalPlan::Filter(_)));
+        let mut wider = rows.clone();
+        let names = NamePreserver::new(&node);
+        let is_filter = matches!(node, LogicalPlan::Filter(_));
         let mut exprs = Vec::new();
         for expr in node.expressions() {
             let name = names.save(&expr);
@@ -265,8 +266,9 @@ impl Decorrelator<'_> {
         plan: LogicalPlan,
         wider: &mut LogicalPlan,
     ) -> Result<Expr> {
-        let (own, found, any_null) =
-            (self.new_unique_column(), self.new_unique_column(), self.new_unique_column());
+        let own = self.new_unique_column();
+        let found = self.new_unique_column();
+        let any_null = self.new_unique_column();
         let rows = Builder::from(plan_fixups::materialize_if_nondeterministic(
             plan,
             MaterializedRows::default(),
@@ -278,7 +280,8 @@ impl Decorrelator<'_> {
             scalar_subquery(rows.clone().aggregate(Vec::<Expr>::new(), any_null)?.build()?.into());
         let items = rows.project([item.alias(&found.name)])?.distinct()?.build()?;
         let with_value = column_exprs(wider).into_iter().chain([value.alias(&own.name)]);
-        let (own, found) = (Expr::Column(own), Expr::Column(found));
+        let own = Expr::Column(own);
+        let found = Expr::Column(found);
         let around = Builder::from(wider.clone()).project(with_value)?;
         *wider = around.join_on(items, JoinType::Left, [own.clone().eq(found.clone())])?.build()?;
         let may_be = any_null.clone().is_not_null().and(any_null.or(own.is_null()));
@@ -293,9 +296,11 @@ impl Decorrelator<'_> {
         rows: &LogicalPlan,
         wider: &mut LogicalPlan,
     ) -> Result<Expr> {
-        let (first, second) = (self.new_unique_column(), self.new_unique_column());
-        let (one, other, own) =
-            (Expr::Column(first.clone()), Expr::Column(second.clone()), column_exprs(&plan));
+        let first = self.new_unique_column();
+        let second = self.new_unique_column();
+        let one = Expr::Column(first.clone());
+        let other = Expr::Column(second.clone());
+        let own = column_exprs(&plan);
         let decided = |is_any: bool| {
             when(one.clone(), lit(is_any))
                 .when(other.clone(), Expr::default())
@@ -370,8 +375,8 @@ impl Decorrelator<'_> {
             ))),
             other => Ok(Transformed::no(other)),
         };
-        let (value, row) =
-            (value.clone().transform_up(outside)?.data, row.into_iter().next().unwrap_or_default());
+        let value = value.clone().transform_up(outside)?.data;
+        let row = row.into_iter().next().unwrap_or_default();
         let Some(values) = row_constructor_fields(&value) else {
             return Ok(binary_expr(value, operator, row));
         };
@@ -402,7 +407,8 @@ impl Decorrelator<'_> {
         else {
             return self.rewrite_lateral_join(Join { right: Arc::new(right), ..join });
         };
-        let (mut sides, mut is_left_over) = ([LogicalPlan::clone(&join.left), right], false);
+        let mut sides = [LogicalPlan::clone(&join.left), right];
+        let mut is_left_over = false;
         let answered = |part: Expr| {
             let Some(subquery) = as_subquery(&part) else { return Ok(Transformed::no(part)) };
             let mut read = outer_refs(&subquery.subquery)?;

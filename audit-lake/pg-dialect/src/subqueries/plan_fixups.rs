@@ -29,7 +29,9 @@ pub(super) fn materialize_if_nondeterministic(
     plan: LogicalPlan,
     once: MaterializedRows,
 ) -> Result<LogicalPlan> {
-    let (mut may_differ, mut rounds, mut reads_round) = (false, Vec::new(), false);
+    let mut may_differ = false;
+    let mut rounds = Vec::new();
+    let mut reads_round = false;
     plan.apply_with_subqueries(|node| {
         let is_unsteady = |part: &Expr| match part {
             Expr::AggregateFunction(call) => {
@@ -87,7 +89,8 @@ impl Decorrelator<'_> {
                 }
                 // Compute `random()` as a column. Otherwise each phase of the sort would evaluate
                 // it again.
-                let (all, plan) = (column_exprs(&sort.input), LogicalPlan::Sort(sort));
+                let all = column_exprs(&sort.input);
+                let plan = LogicalPlan::Sort(sort);
                 Builder::from(self.append_sort_key_columns(&plan)?.map_or(plan, |(plan, _)| plan))
                     .project(all)?
                     .build()
@@ -314,10 +317,8 @@ fn reject_recursive_precision_loss(it: &RecursiveQuery) -> Result<()> {
     let LogicalPlan::Projection(later) = it.recursive_term.as_ref() else { return Ok(()) };
     for expr in &later.expr {
         if let Expr::Cast(cast) = expr.clone().unalias() {
-            let (from, to) = (
-                PgType::from_arrow(&cast.expr.get_type(later.input.schema())?),
-                PgType::from_arrow(cast.field.data_type()),
-            );
+            let from = PgType::from_arrow(&cast.expr.get_type(later.input.schema())?);
+            let to = PgType::from_arrow(cast.field.data_type());
             if from.is_number()
                 && to.is_number()
                 && (!from.can_implicitly_cast_to(&to) && !from.is_integer()

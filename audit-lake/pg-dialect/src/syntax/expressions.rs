@@ -361,7 +361,8 @@ fn row_args_to_json(said: &mut Function) -> bool {
             && let Some(json) = arguments_if_call_to(row, typing::WHOLE_ROW_PLACEHOLDER)
                 .and_then(|mut all| all.pop())
         {
-            (*row, has_any) = (json, true);
+            *row = json;
+            has_any = true;
         }
     }
     has_any

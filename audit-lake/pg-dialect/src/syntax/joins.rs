@@ -73,10 +73,8 @@ impl SyntaxRewriter {
         let mut left = self.rewrite_table_factor(&mut all.relation, before)?;
         for join in &mut all.joins {
             let right = self.rewrite_table_factor(&mut join.relation, &before.concat(&left))?;
-            let ((kind, how), mut both) = (
-                join_type_and_constraint(&mut join.join_operator)?,
-                left.concat_rejecting_duplicates(&right)?,
-            );
+            let (kind, how) = join_type_and_constraint(&mut join.join_operator)?;
+            let mut both = left.concat_rejecting_duplicates(&right)?;
             if let Some(names) = using_or_natural_column_names(how, &left, &right)? {
                 let (merged, condition) = self.merge_using_columns(kind, &names, &left, &right)?;
                 both.columns.retain(|column| !names.contains(&column.name));
@@ -104,7 +102,8 @@ impl SyntaxRewriter {
         left: &NameScope,
         right: &NameScope,
     ) -> Result<(Vec<Rc<ScopeColumn>>, Expr)> {
-        let (mut merged, mut keys) = (Vec::new(), Vec::new());
+        let mut merged = Vec::new();
+        let mut keys = Vec::new();
         for (at, name) in names.iter().enumerate() {
             let wrong = |state, how: &str| {
                 pg_error(state, format!("column {} in USING {how}", quote_for_error(name)))
@@ -186,10 +185,9 @@ impl SyntaxRewriter {
         self.depth += 1;
         let inside = self.rewrite_joins(&mut all, before)?;
         self.depth -= 1;
-        let (lateral, items) = (
-            relations::has_lateral(&all),
-            SelectList::new(self.budget.clone_columns_within_budget(&inside.columns)?, &inside),
-        );
+        let lateral = relations::has_lateral(&all);
+        let items =
+            SelectList::new(self.budget.clone_columns_within_budget(&inside.columns)?, &inside);
         let mut subquery = relations::parse_query_replacing_table(
             "SELECT * FROM t",
             TableFactor::NestedJoin { table_with_joins: all, alias: None },
@@ -218,7 +216,8 @@ impl SyntaxRewriter {
         origin: &mut TableOrigin,
     ) -> Result<Vec<String>> {
         let mut parts = name.0.iter().rev().filter_map(|part| part.as_ident().map(fold_ident));
-        let (own, schema) = (parts.next().unwrap_or_default(), parts.next());
+        let own = parts.next().unwrap_or_default();
+        let schema = parts.next();
         if let Some(named) = self.ctes.find(&own).filter(|_| schema.is_none()) {
             *name = ObjectName::from(vec![named.alias.name.clone()]);
             *origin = TableOrigin::Other;

@@ -69,7 +69,8 @@ pub(super) fn apply_column_aliases(
     alias: &mut TableAlias,
     columns: Vec<String>,
 ) -> Result<Vec<String>> {
-    let (has, said) = (columns.len(), alias.columns.len());
+    let has = columns.len();
+    let said = alias.columns.len();
     if said == 0 {
         return Ok(columns);
     }
@@ -157,7 +158,8 @@ impl NameScope {
         origin: TableOrigin,
         depth: usize,
     ) -> Result<Self> {
-        let (columns, name) = (apply_column_aliases(alias, columns)?, fold_ident(&alias.name));
+        let columns = apply_column_aliases(alias, columns)?;
+        let name = fold_ident(&alias.name);
         alias.name = quoted_ident(format!("{name}{SUFFIX_MARKER}t{depth}"));
         let column = |own: String| {
             let value = Expr::CompoundIdentifier(vec![alias.name.clone(), quoted_ident(&own)]);

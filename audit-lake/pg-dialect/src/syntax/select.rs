@@ -115,7 +115,8 @@ impl SyntaxRewriter {
         windows::inline_named_windows(&named, &mut select.projection, &mut self.budget)?;
         windows::inline_named_windows(&named, &mut select.distinct, &mut self.budget)?;
         windows::inline_named_windows(&named, order, &mut self.budget)?;
-        let (mut tables, mut from) = (std::mem::take(&mut select.from), NameScope::default());
+        let mut tables = std::mem::take(&mut select.from);
+        let mut from = NameScope::default();
         for all in &mut tables {
             from = from.concat_rejecting_duplicates(&self.rewrite_joins(all, &from)?)?;
         }
@@ -139,12 +140,13 @@ impl SyntaxRewriter {
             columns.extend(self.expand_select_item(item, from)?);
             check_limit(columns.len(), TARGET_LIST_ITEMS_MAX, "columns in a select list")?;
         }
-        let (items, mut distinct) = (SelectList::new(columns, from), select.distinct.take());
+        let items = SelectList::new(columns, from);
+        let mut distinct = select.distinct.take();
         let GroupByExpr::Expressions(keys, _) = &mut select.group_by else {
             return Err(pg_error(SYNTAX_ERROR, "syntax error: GROUP BY needs its keys"));
         };
-        let (is_grouped, keys) =
-            (!keys.is_empty(), self.rewrite_group_by(std::mem::take(keys), &items, from)?);
+        let is_grouped = !keys.is_empty();
+        let keys = self.rewrite_group_by(std::mem::take(keys), &items, from)?;
         if keys.is_empty() && (is_grouped || select.having.is_some()) {
             // All rows form one group, which DataFusion creates only if there is an aggregate.
             let counted =
@@ -168,7 +170,8 @@ impl SyntaxRewriter {
                 ordered_by.iter().position(|it| it == key).unwrap_or(usize::MAX)
             });
         }
-        (select.distinct, select.group_by) = (distinct, GroupByExpr::Expressions(keys, Vec::new()));
+        select.distinct = distinct;
+        select.group_by = GroupByExpr::Expressions(keys, Vec::new());
         Ok(items)
     }
 

@@ -115,7 +115,8 @@ fn format_rows_with_patterns<'p, P>(
     read: impl Fn(&'p str) -> Result<P>,
     write: impl Fn(&P, usize) -> Result<String>,
 ) -> Result<StringArray> {
-    let (mut written, mut known) = (StringBuilder::new(), None::<(&str, P)>);
+    let mut written = StringBuilder::new();
+    let mut known = None::<(&str, P)>;
     for at in 0..values.len() {
         if values.is_null(at) || patterns.is_null(at) {
             written.append_null();

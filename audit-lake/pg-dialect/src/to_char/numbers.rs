@@ -164,7 +164,9 @@ impl NumberPattern {
 
     fn format_digits(&self, decimal: &DecimalDigits, room: usize) -> String {
         let mut digits = decimal.integer_part.chars();
-        let (mut out, mut left, mut begun) = (String::new(), room, false);
+        let mut out = String::new();
+        let mut left = room;
+        let mut begun = false;
         for place in &self.integer_part {
             if *place == ',' {
                 out.push(if begun { ',' } else { ' ' });

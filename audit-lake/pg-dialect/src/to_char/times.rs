@@ -132,7 +132,8 @@ fn parse_next_pattern_element<'p>(text: &'p str, parts: &mut Vec<PatternPart<'p>
         parts.push(PatternPart::Text("\""));
         return rest;
     }
-    let (mut rest, mut is_padded) = (text, true);
+    let mut rest = text;
+    let mut is_padded = true;
     while let Some(prefix) =
         ["FM", "fm", "TM", "tm", "FX", "fx"].iter().find(|p| rest.starts_with(**p))
     {

@@ -166,13 +166,12 @@ impl AggregateInput<'_> {
     /// Builds a call to DataFusion's function `name` over these rows.
     fn datafusion_call(&self, name: &str, arguments: &[Expr]) -> Result<Expr> {
         let typing = self.context.types;
-        let (engine, filter) = (
-            &typing.engine,
-            self.filter
-                .as_ref()
-                .map(|filter| typing.clone_expr_within_budget(filter).map(Box::new))
-                .transpose()?,
-        );
+        let engine = &typing.engine;
+        let filter = self
+            .filter
+            .as_ref()
+            .map(|filter| typing.clone_expr_within_budget(filter).map(Box::new))
+            .transpose()?;
         let args = arguments
             .iter()
             .map(|argument| typing.clone_expr_within_budget(argument))
@@ -272,7 +271,8 @@ impl AggregateInput<'_> {
     }
 
     fn build_aggregate(&self, name: &str, arguments: Vec<Expr>) -> Result<Expr> {
-        let (place, kinds) = (self.context, self.context.types_of(&arguments)?);
+        let place = self.context;
+        let kinds = self.context.types_of(&arguments)?;
         let floats = || {
             arguments
                 .iter()
@@ -451,7 +451,8 @@ impl AggregateInput<'_> {
         let (place, [key]) = (self.context, &self.order[..]) else {
             return Err(self.context.undefined_function_error(name, &arguments));
         };
-        let (kind, value) = (place.type_of(&key.expr)?, place.sort_key(key.expr.clone())?);
+        let kind = place.type_of(&key.expr)?;
+        let value = place.sort_key(key.expr.clone())?;
         let known = Self { order: Vec::new(), ..self.non_null_rows_sorted_by(&value, true) };
         let all = || {
             place.datafusion_call(
@@ -484,13 +485,11 @@ impl AggregateInput<'_> {
                 format!("percentile value {} is not between 0 and 1", fraction.float()),
             ));
         }
-        let (count, part) = (
-            cast(
-                known.datafusion_call("count", std::slice::from_ref(&value))?,
-                PgType::Float8.to_arrow(),
-            ),
-            lit(fraction.float()),
+        let count = cast(
+            known.datafusion_call("count", std::slice::from_ref(&value))?,
+            PgType::Float8.to_arrow(),
         );
+        let part = lit(fraction.float());
         let at = |at: Expr| {
             place.datafusion_call("array_element", vec![all()?, cast(at, PgType::Int8.to_arrow())])
         };
@@ -502,10 +501,8 @@ impl AggregateInput<'_> {
         } else if kind.is_number() || kind == PgType::Interval {
             // DataFusion's own function interpolates to only six digits.
             let between = part * (count - lit(1.0));
-            let (below, above) = (
-                place.datafusion_call("floor", vec![between.clone()])?,
-                place.datafusion_call("ceil", vec![between.clone()])?,
-            );
+            let below = place.datafusion_call("floor", vec![between.clone()])?;
+            let above = place.datafusion_call("ceil", vec![between.clone()])?;
             let [low, high] = [below.clone(), above]
                 .map(|place_from_0| place.coerce(at(place_from_0 + lit(1.0))?, &PgType::Float8));
             let low = low?;

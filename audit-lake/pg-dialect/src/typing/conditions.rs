@@ -63,10 +63,8 @@ pub(super) fn may_raise_runtime_error(expr: &Expr) -> bool {
     any_subexpr(expr, |part| {
         let is_read =
             |argument: Option<&Expr>| argument.is_some_and(|argument| argument.any_column_refs());
-        let (name, last) = (
-            call_descriptor(part),
-            as_dispatch_udf_call(part).and_then(|(_, arguments)| arguments.last()),
-        );
+        let name = call_descriptor(part);
+        let last = as_dispatch_udf_call(part).and_then(|(_, arguments)| arguments.last());
         ["/(", "%(", "cast of(", "cast longer(", "ln(", "sqrt("]
             .iter()
             .any(|known| name.starts_with(known))
@@ -244,7 +242,8 @@ impl ExprContext<'_> {
         {
             let mut all =
                 self.coerce_to_comparable_type([value].into_iter().chain(items).collect())?;
-            let (value, count) = (all.remove(0), all.len());
+            let value = all.remove(0);
+            let count = all.len();
             all.retain(|item| !matches!(self.constant_value(item), Ok(Some(PgValue::Null))));
             let unknown = (all.len() < count).then(|| lit(ScalarValue::Boolean(None)));
             let is_open = all.iter().any(|item| item.any_column_refs() || item.contains_outer());
@@ -325,8 +324,9 @@ impl ExprContext<'_> {
         }
         let op = parse_comparison_operator(operator)
             .ok_or_else(|| unsupported(format!("{operator} with the rows of a subquery")))?;
-        let (inside, mut ours, mut theirs) =
-            (self.types.expr_context_for(rows.subquery.schema()), Vec::new(), Vec::new());
+        let inside = self.types.expr_context_for(rows.subquery.schema());
+        let mut ours = Vec::new();
+        let mut theirs = Vec::new();
         for (value, column) in values.into_iter().zip(columns) {
             let kinds = [self.type_of(&value)?, inside.type_of(&column)?];
             let kind = coercion::common_operand_type(&kinds).map_err(|_| {
@@ -365,8 +365,10 @@ impl ExprContext<'_> {
             return Err(self.undefined_function_error(operator, &both));
         }
         let [text, pattern] = both.map(|expr| self.coerce(expr, &PgType::Text));
-        let (text, pattern, is_negated, any_case) =
-            (text?, pattern?, operator.starts_with('!'), operator.ends_with('*'));
+        let text = text?;
+        let pattern = pattern?;
+        let is_negated = operator.starts_with('!');
+        let any_case = operator.ends_with('*');
         let constant = self.as_string_constant(&pattern)?;
         if operator.contains("~~") {
             if constant.is_some_and(|pattern| {
@@ -408,11 +410,9 @@ impl ExprContext<'_> {
         is_and: bool,
         right: Expr,
     ) -> Result<Expr> {
-        let (op, left, mut right) = (
-            if is_and { Operator::And } else { Operator::Or },
-            self.coerce_to_bool(left)?,
-            self.coerce_to_bool(right)?,
-        );
+        let op = if is_and { Operator::And } else { Operator::Or };
+        let left = self.coerce_to_bool(left)?;
+        let mut right = self.coerce_to_bool(right)?;
         // Search both sides at any depth, because DataFusion folds away the constants between the
         // lists first.
         let is_in_both = |part: &Expr| {
@@ -429,8 +429,9 @@ impl ExprContext<'_> {
         let has_subquery =
             |expr: &Expr| any_subexpr(expr, |part| subqueries::as_subquery(part).is_some());
         if may_raise_runtime_error(&right) && !has_subquery(&right) {
-            let (columns, mut before, mut guards): (HashSet<_>, _, _) =
-                (right.column_refs(), Some(&left), Vec::new());
+            let columns: HashSet<_> = right.column_refs();
+            let mut before = Some(&left);
+            let mut guards = Vec::new();
             for _ in 0..GUARD_CONDITIONS_MAX {
                 let Some(all) = before.take() else { break };
                 let last = match all {

@@ -283,10 +283,8 @@ impl ExprContext<'_> {
                     "generate_subscripts",
                     vec![self.types.clone_expr_within_budget(list)?, lit(1)],
                 )?;
-                let (items, places) = (
-                    self.resolve_call("unnest", vec![std::mem::take(list)])?,
-                    self.resolve_call("unnest", vec![places])?,
-                );
+                let items = self.resolve_call("unnest", vec![std::mem::take(list)])?;
+                let places = self.resolve_call("unnest", vec![places])?;
                 self.datafusion_call("named_struct", vec![lit("x"), items, lit("n"), places])
             }
             ("[]", [record, _]) if self.type_of(record)? == PgType::Record => {
@@ -424,10 +422,8 @@ impl ExprContext<'_> {
         item: PgType,
     ) -> Result<PgType> {
         let kinds = self.types_of(arguments)?;
-        let (first, widest) = (
-            kinds.first().cloned().unwrap_or(PgType::Unknown),
-            kinds.iter().map(PgType::scale).max().unwrap_or(0),
-        );
+        let first = kinds.first().cloned().unwrap_or(PgType::Unknown);
+        let widest = kinds.iter().map(PgType::scale).max().unwrap_or(0);
         Ok(match &function.return_type {
             SignatureType::Kind(kind) if *kind == PgType::NUMERIC => {
                 PgType::Numeric(widest.max(QUOTIENT_SCALE))
@@ -508,8 +504,8 @@ impl ExprContext<'_> {
         if is_hidden {
             results = results.into_iter().map(|truth| cast(truth, DataType::Int8)).collect();
         }
-        let (operand, otherwise) =
-            (has_operand.then(|| Box::new(whens.remove(0))), results.pop().map(Box::new));
+        let operand = has_operand.then(|| Box::new(whens.remove(0)));
+        let otherwise = results.pop().map(Box::new);
         let pairs = whens.into_iter().map(Box::new).zip(results.into_iter().map(Box::new));
         let case = Expr::Case(Case::new(operand, pairs.collect(), otherwise));
         Ok(if is_hidden { cast(case, DataType::Boolean) } else { case })

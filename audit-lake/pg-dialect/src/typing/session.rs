@@ -22,7 +22,8 @@ impl ExprContext<'_> {
         name: &str,
         arguments: &[Expr],
     ) -> Result<Option<Expr>> {
-        let (scene, who) = (&self.types.statement, &self.types.statement.identity);
+        let scene = &self.types.statement;
+        let who = &self.types.statement.identity;
         let text = |text: Option<&str>| typed_literal(&text.into(), &PgType::Text);
         let now = |kind: PgType| {
             self.coerce(typed_literal(&scene.start_times.0.into(), &PgType::Timestamptz)?, &kind)
@@ -75,8 +76,8 @@ impl ExprContext<'_> {
     }
 
     fn plan_current_setting(self, name: &Expr, may_miss: bool) -> Result<Expr> {
-        let (all, name) =
-            (&self.types.statement.settings, self.coerce(name.clone(), &PgType::Text)?);
+        let all = &self.types.statement.settings;
+        let name = self.coerce(name.clone(), &PgType::Text)?;
         let Some(name) = self.as_string_constant(&name)? else {
             all.iter().for_each(|(name, value)| self.record_setting_read(name, value));
             let each = all.iter().flat_map(|(name, value)| [lit(name.to_lowercase()), lit(value)]);
@@ -110,11 +111,9 @@ impl ExprContext<'_> {
                 unsupported("set_config with non-constant arguments, or in a query that reads a table; write SET")
             })
         };
-        let (name, value, is_local) = (
-            constant(name, PgType::Text)?,
-            constant(value, PgType::Text)?,
-            constant(is_local, PgType::Bool)?,
-        );
+        let name = constant(name, PgType::Text)?;
+        let value = constant(value, PgType::Text)?;
+        let is_local = constant(is_local, PgType::Bool)?;
         let change = SettingChange {
             name: name.text().to_owned(),
             value: (!value.is_null()).then(|| value.text().to_owned()),
@@ -125,7 +124,8 @@ impl ExprContext<'_> {
     }
 
     fn resolve_parameter(self, name: &str) -> Result<Expr> {
-        let (at, mut all) = (parameter_index(name)?, self.types.parameters.lock());
+        let at = parameter_index(name)?;
+        let mut all = self.types.parameters.lock();
         if all.len() <= at {
             all.resize(at + 1, QueryParameter { kind: PgType::Unknown, value: PgValue::Null });
         }

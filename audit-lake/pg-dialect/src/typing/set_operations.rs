@@ -95,7 +95,8 @@ impl TypeResolver {
         values: Values,
         context: &mut dyn RelationPlannerContext,
     ) -> Result<LogicalPlan> {
-        let (schema, count) = (DFSchema::empty(), values.rows.len());
+        let schema = DFSchema::empty();
+        let count = values.rows.len();
         let mut columns: Vec<Vec<Expr>> =
             vec![Vec::new(); values.rows.first().map_or(0, |row| row.content.len())];
         for row in values.rows {
@@ -208,7 +209,8 @@ fn apply_set_operator(
         )?));
         return if is_all { union } else { union.distinct()? }.build();
     }
-    let (left, right) = (all.remove(0), all.remove(0));
+    let left = all.remove(0);
+    let right = all.remove(0);
     let columns: Vec<Expr> = left
         .schema()
         .iter()

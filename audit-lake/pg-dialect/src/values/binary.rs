@@ -82,8 +82,8 @@ pub fn encode_value(value: &PgValue<'_>, kind: &PgType, out: &mut BytesMut) -> R
 
 /// Writes a `numeric` in groups of four digits, aligned at the decimal point.
 fn write_numeric(number: Decimal, out: &mut BytesMut) {
-    let (scale, filled) =
-        (usize::from(number.scale), usize::from(number.scale).next_multiple_of(4));
+    let scale = usize::from(number.scale);
+    let filled = usize::from(number.scale).next_multiple_of(4);
     let digits = format!("{}{}", number.digits.unsigned_abs(), "0".repeat(filled - scale));
     let group =
         |digits: &[u8]| digits.iter().fold(0, |group, digit| group * 10 + i16::from(digit - b'0'));
@@ -154,8 +154,10 @@ fn read_fixed_width(bytes: &mut &[u8], kind: &PgType) -> Option<PgValue<'static>
 }
 
 fn read_numeric(bytes: &mut &[u8]) -> Option<Result<Decimal>> {
-    let (count, weight) = (bytes.try_get_u16().ok()?, bytes.try_get_i16().ok()?);
-    let (sign, scale) = (bytes.try_get_u16().ok()?, bytes.try_get_u16().ok()?);
+    let count = bytes.try_get_u16().ok()?;
+    let weight = bytes.try_get_i16().ok()?;
+    let sign = bytes.try_get_u16().ok()?;
+    let scale = bytes.try_get_u16().ok()?;
     if ![0, NUMERIC_SIGN_NEGATIVE].contains(&sign) {
         return Some(Decimal::parse("NaN"));
     }
@@ -172,8 +174,9 @@ fn read_numeric(bytes: &mut &[u8]) -> Option<Result<Decimal>> {
 }
 
 fn read_array<'b>(bytes: &mut &'b [u8], of: &PgType) -> Option<Result<PgValue<'b>>> {
-    let (dimensions, _has_null, _oid) =
-        (bytes.try_get_i32().ok()?, bytes.try_get_i32().ok()?, bytes.try_get_u32().ok()?);
+    let dimensions = bytes.try_get_i32().ok()?;
+    let _has_null = bytes.try_get_i32().ok()?;
+    let _oid = bytes.try_get_u32().ok()?;
     let count = match dimensions {
         0 => 0,
         1 => (bytes.try_get_u32().ok()?, bytes.try_get_i32().ok().filter(|first| *first == 1)?).0,

@@ -176,7 +176,8 @@ impl ValueWriter {
     /// Appends a value and returns its approximate size in bytes. Fails if it is out of range for
     /// the column's type.
     pub(crate) fn push(&mut self, value: &PgValue<'_>) -> Result<usize> {
-        let (kind, given) = (&self.kind, Some(value).filter(|value| !value.is_null()));
+        let kind = &self.kind;
+        let given = Some(value).filter(|value| !value.is_null());
         match &mut self.values {
             TypedBuilder::Null(rows) => *rows += 1,
             TypedBuilder::Bool(all) => all.append_option(given.map(|value| value.int() != 0)),

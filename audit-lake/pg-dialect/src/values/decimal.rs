@@ -51,8 +51,8 @@ fn power_of_ten(power: u32) -> Result<i256> {
 }
 
 fn divide_rounded(number: i256, by: i256, rounding: RoundingRule) -> Result<i256> {
-    let (whole, rest) =
-        (number.checked_div(by).ok_or_else(division_by_zero)?, number.wrapping_rem(by));
+    let whole = number.checked_div(by).ok_or_else(division_by_zero)?;
+    let rest = number.wrapping_rem(by);
     let sign = number.signum().wrapping_mul(by.signum());
     let is_away = match rounding {
         RoundingRule::Nearest => {
@@ -153,7 +153,8 @@ impl Decimal {
     }
 
     pub(crate) fn try_div(self, other: Self, scale: u8, rounding: RoundingRule) -> Result<Self> {
-        let (one, other) = (self.trim_fractional_zeros(), other.trim_fractional_zeros());
+        let one = self.trim_fractional_zeros();
+        let other = other.trim_fractional_zeros();
         let both = one.scale.max(other.scale);
         let number = one
             .digits_at_scale(both)
@@ -246,7 +247,8 @@ impl From<i64> for Decimal {
 
 impl fmt::Display for Decimal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (sign, scale) = (if self.digits < 0 { "-" } else { "" }, usize::from(self.scale));
+        let sign = if self.digits < 0 { "-" } else { "" };
+        let scale = usize::from(self.scale);
         let digits = format!("{:01$}", self.digits.unsigned_abs(), scale + 1);
         let (whole, decimals) = digits.split_at(digits.len() - scale);
         write!(f, "{sign}{whole}{}{decimals}", if scale > 0 { "." } else { "" })

@@ -129,7 +129,8 @@ impl PgInterval {
     /// fractional days into the time.
     pub(crate) fn scale_by(self, by: impl Fn(f64) -> f64) -> Result<Self> {
         let near = |number: f64| (number * 1e6).round_ties_even() / 1e6;
-        let (months, days) = (by(self.months.into()), by(self.days.into()));
+        let months = by(self.months.into());
+        let days = by(self.days.into());
         let of_months = near(months.fract() * f64::from(DAYS_PER_MONTH));
         let seconds = near((days.fract() + of_months.fract()) * (DAY / SECOND) as f64);
         let more_days = (seconds / (DAY / SECOND) as f64).trunc();
@@ -150,10 +151,8 @@ impl PgInterval {
     /// elapsed time.
     pub(crate) fn add_to_timestamp(self, mut moment: i64, zone: PgTimeZone) -> Result<i64> {
         if self.months != 0 {
-            let (local, months) = (
-                time::to_datetime(zone.to_local(moment))?,
-                Months::new(self.months.unsigned_abs()),
-            );
+            let local = time::to_datetime(zone.to_local(moment))?;
+            let months = Months::new(self.months.unsigned_abs());
             let moved = if self.months > 0 {
                 local.checked_add_months(months)
             } else {
@@ -206,7 +205,8 @@ fn split_leading_number(text: &str) -> (&str, &str) {
 }
 
 fn parse_postgres_format(text: &str) -> Option<Vec<(f64, DateTimeUnit)>> {
-    let (mut rest, mut parts) = (text.trim_end_matches("ago").trim_ascii(), Vec::new());
+    let mut rest = text.trim_end_matches("ago").trim_ascii();
+    let mut parts = Vec::new();
     while !rest.is_empty() {
         let (count, after) = split_leading_number(rest);
         let count = count.replace(' ', "");
@@ -267,7 +267,8 @@ fn parse_iso8601(text: &str) -> Option<Vec<(f64, DateTimeUnit)>> {
 impl fmt::Display for PgInterval {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // A positive field that follows a negative one gets an explicit `+`.
-        let (mut parts, mut plus) = (Vec::new(), "");
+        let mut parts = Vec::new();
+        let mut plus = "";
         for (count, unit) in
             [(self.months / 12, "year"), (self.months % 12, "mon"), (self.days, "day")]
         {

@@ -163,7 +163,8 @@ pub fn parse<'t>(
 pub fn parse_bool(text: &str) -> Option<bool> {
     let text = text.to_ascii_lowercase();
     let says = |words: [&str; 4]| words.iter().any(|word| word.starts_with(&text));
-    let (yes, no) = (says(["true", "yes", "on", "1"]), says(["false", "no", "off", "0"]));
+    let yes = says(["true", "yes", "on", "1"]);
+    let no = says(["false", "no", "off", "0"]);
     (yes != no).then_some(yes)
 }
 
@@ -189,7 +190,8 @@ fn split_array_literal(text: &str) -> Result<Vec<Option<String>>> {
         || pg_error(INVALID_TEXT, format!("malformed array literal: {}", quote_for_error(text)));
     let inside =
         text.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')).ok_or_else(malformed)?;
-    let (mut rest, mut items) = (inside.trim_start_matches(is_pg_whitespace), Vec::new());
+    let mut rest = inside.trim_start_matches(is_pg_whitespace);
+    let mut items = Vec::new();
     if rest.starts_with('{') {
         return Err(unsupported("arrays of several dimensions"));
     }
@@ -197,8 +199,10 @@ fn split_array_literal(text: &str) -> Result<Vec<Option<String>>> {
         let is_quoted = rest.starts_with('"');
         // `kept` is the length without trailing whitespace, which is significant only inside
         // quotes.
-        let (mut letters, mut item, mut kept, mut is_marked) =
-            (rest[usize::from(is_quoted)..].chars(), String::new(), 0, is_quoted);
+        let mut letters = rest[usize::from(is_quoted)..].chars();
+        let mut item = String::new();
+        let mut kept = 0;
+        let mut is_marked = is_quoted;
         loop {
             rest = letters.as_str();
             match letters.next() {

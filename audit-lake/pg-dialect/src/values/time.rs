@@ -95,7 +95,8 @@ pub(crate) fn format_date(micros: i64) -> Result<String> {
 
 /// Formats a time or duration. The hours may exceed 24.
 pub(crate) fn format_time(micros: u64) -> String {
-    let (seconds, fraction) = (micros / SECOND as u64, micros % SECOND as u64);
+    let seconds = micros / SECOND as u64;
+    let fraction = micros % SECOND as u64;
     let text = format!("{:02}:{:02}:{:02}", seconds / 3_600, seconds / 60 % 60, seconds % 60);
     if fraction == 0 {
         text
@@ -143,7 +144,8 @@ pub(crate) fn parse(text: &str, kind: &PgType, zone: PgTimeZone, now: Option<i64
             unsupported(format!("{} as a time that is not a constant", quote_for_error(text)))
         })
     };
-    let (mut said, mut date) = (DateTimeParts::default(), None);
+    let mut said = DateTimeParts::default();
+    let mut date = None;
     for word in lower.split([' ', ',', '\t', '\n']).filter(|word| !word.is_empty()) {
         match word {
             "infinity" | "-infinity" | "bc" => {
@@ -151,9 +153,10 @@ pub(crate) fn parse(text: &str, kind: &PgType, zone: PgTimeZone, now: Option<i64
             }
             "epoch" => (date, said.zone) = (Some(0), Some(PgTimeZone::UTC)),
             "now" => {
-                let (local, ahead) = (zone.to_local(now()?), zone.utc_offset_at(now()?));
-                (date, said.time_of_day) =
-                    (Some(local.div_euclid(DAY) * DAY), Some(local.rem_euclid(DAY)));
+                let local = zone.to_local(now()?);
+                let ahead = zone.utc_offset_at(now()?);
+                date = Some(local.div_euclid(DAY) * DAY);
+                said.time_of_day = Some(local.rem_euclid(DAY));
                 said.zone = Some(PgTimeZone::Fixed(ahead));
             }
             "yesterday" | "today" | "tomorrow" => {

@@ -24,8 +24,8 @@ pub(super) async fn watch_for_cancel_or_timeout(
     given: Option<Duration>,
     gone: CancellationToken,
 ) -> impl Future<Output = DataFusionError> + Send + use<> {
-    let (given, cancelled) =
-        (given.filter(|given| *given < STATEMENT_TIME_MAX), cancel.start_query().await);
+    let given = given.filter(|given| *given < STATEMENT_TIME_MAX);
+    let cancelled = cancel.start_query().await;
     async move {
         let cancelled = async {
             // An error only means that no cancel request can arrive any more.

@@ -340,8 +340,8 @@ impl CommandParser<'_> {
     }
 
     fn parse_explain(&mut self) -> Result<SessionCommand> {
-        let (mut analyze, mut verbose) =
-            (self.eat_one_of(&["analyze", "analyse"]).is_some(), self.eat_keywords("verbose"));
+        let mut analyze = self.eat_one_of(&["analyze", "analyse"]).is_some();
+        let mut verbose = self.eat_keywords("verbose");
         if !self.is_keyword_at(1, "select") && self.eat_token(&Token::LParen) {
             for (name, value) in self.parse_list_and_closing_paren(|words| {
                 Ok((words.parse_name()?, words.parse_option_value()?))
@@ -389,7 +389,8 @@ impl CommandParser<'_> {
     }
 
     fn parse_declare(&mut self) -> Result<SessionCommand> {
-        let (name, mut is_binary) = (self.parse_name()?, false);
+        let name = self.parse_name()?;
+        let mut is_binary = false;
         while let Some(option) =
             self.eat_one_of(&["binary", "asensitive", "insensitive", "no scroll", "scroll"])
         {

@@ -116,8 +116,8 @@ impl CopyOutOptions {
 
     /// Refuses options whose output could not be read back.
     fn validate(self) -> Result<Self> {
-        let ((delimiter, null), is_csv) =
-            (self.delimiter_and_null(), self.format == CopyOutFormat::Csv);
+        let (delimiter, null) = self.delimiter_and_null();
+        let is_csv = self.format == CopyOutFormat::Csv;
         if !is_csv && (self.quote.or(self.escape).is_some() || self.forced.is_some()) {
             return Err(unsupported("QUOTE, ESCAPE and FORCE_QUOTE in formats other than CSV"));
         }
@@ -156,7 +156,8 @@ impl CopyOutOptions {
 
     /// Formats one line. `None` is NULL. `forced` marks the columns that are always quoted.
     fn format_line(&self, values: &[Option<String>], forced: &[bool]) -> String {
-        let ((delimiter, null), mut line) = (self.delimiter_and_null(), String::new());
+        let (delimiter, null) = self.delimiter_and_null();
+        let mut line = String::new();
         for (at, value) in values.iter().enumerate() {
             line.extend((at > 0).then_some(delimiter));
             match value {
@@ -233,8 +234,8 @@ pub(super) async fn send_rows(
     let is_forced = |name: &String| {
         style.forced.as_ref().is_some_and(|forced| forced.is_empty() || forced.contains(name))
     };
-    let (forced, is_binary): (Vec<bool>, _) =
-        (names.iter().flatten().map(is_forced).collect(), style.format == CopyOutFormat::Binary);
+    let forced: Vec<bool> = names.iter().flatten().map(is_forced).collect();
+    let is_binary = style.format == CopyOutFormat::Binary;
     let begin = CopyOutResponse::new(
         is_binary.into(),
         names.len() as i16,
@@ -249,11 +250,9 @@ pub(super) async fn send_rows(
             .queue_raw_message(COPY_DATA_TYPE, style.format_line(&names, &[]).as_bytes());
     }
     // Drivers expect the binary header in the same message as the first row.
-    let (mut count, mut body, binary) = (
-        0,
-        BytesMut::from(if is_binary { BINARY_HEADER_AND_TRAILER.0 } else { &[] }),
-        FormatCodes(vec![1]),
-    );
+    let mut count = 0;
+    let mut body = BytesMut::from(if is_binary { BINARY_HEADER_AND_TRAILER.0 } else { &[] });
+    let binary = FormatCodes(vec![1]);
     while let Some(row) = rows.advance_to_next_row(zone, caller).await? {
         match is_binary {
             true => rows.write_data_row(row, &binary, &mut body)?,

@@ -123,14 +123,16 @@ struct NestingLevel {
 impl NestingLevel {
     fn end_token_run_and_get_longest(&mut self) -> usize {
         self.longest_run = self.longest_run.max(self.run + self.inner);
-        (self.run, self.inner) = (0, 0);
+        self.run = 0;
+        self.inner = 0;
         self.longest_run
     }
 }
 
 /// Returns the longest run of tokens, which is an upper bound on the depth of the syntax tree.
 fn syntax_depth_upper_bound(tokens: &[Token]) -> usize {
-    let (mut outer, mut level) = (Vec::new(), NestingLevel::default());
+    let mut outer = Vec::new();
+    let mut level = NestingLevel::default();
     for token in tokens {
         match token {
             Token::Whitespace(_) => {}
@@ -162,7 +164,8 @@ struct QueryTokenCount<'t> {
 
 /// Returns the number of tokens after every reference to a `WITH` query is replaced by that query.
 fn count_tokens_with_ctes_inlined(tokens: &[Token]) -> u64 {
-    let (mut outer, mut query) = (Vec::new(), QueryTokenCount::default());
+    let mut outer = Vec::new();
+    let mut query = QueryTokenCount::default();
     let mut known: HashMap<String, u64> = HashMap::new();
     let mut after_as = false;
     for token in tokens.iter().filter(|token| !matches!(token, Token::Whitespace(_))) {

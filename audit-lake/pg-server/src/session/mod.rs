@@ -99,7 +99,8 @@ impl SqlSessions {
             return self.handle_cancel_request(stream).await;
         }
         // Cancel any running work when the client disconnects.
-        let (same, gone) = (DisconnectDetector::from_socket(&stream)?, CancellationToken::new());
+        let same = DisconnectDetector::from_socket(&stream)?;
+        let gone = CancellationToken::new();
         let tell = gone.clone().drop_guard();
         let _watch = AbortOnDropHandle::new(tokio::spawn(async move {
             let _tell = tell;
@@ -114,7 +115,8 @@ impl SqlSessions {
         auditor: AuditorHeader,
         gone: CancellationToken,
     ) -> io::Result<()> {
-        let (runners, quota) = (self.runners.clone(), self.quotas.quota_for(&auditor.responsible));
+        let runners = self.runners.clone();
+        let quota = self.quotas.quota_for(&auditor.responsible);
         let (read_flag, ended_queries) = Default::default();
         let dispatcher = QueryDispatcher {
             runners,
@@ -144,15 +146,16 @@ impl SqlSessions {
             }
         ];
         rand::fill(&mut key[..]);
-        let (number, key) =
-            (self.next_number.fetch_add(1, Ordering::Relaxed), SecretKey::Bytes(key.into()));
+        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
+        let key = SecretKey::Bytes(key.into());
         let (cancel, _known) = self.running.register(number, key.clone());
         client.queue_message(&PgWireBackendMessage::Authentication(Authentication::Ok));
         client
             .queue_message(&PgWireBackendMessage::BackendKeyData(BackendKeyData::new(number, key)));
         let database =
             startup.parameters.get("database").map_or(DATABASE, String::as_str).to_owned();
-        let (user, scope) = (auditor.principal.clone(), auditor.scope.describe());
+        let user = auditor.principal.clone();
+        let scope = auditor.scope.describe();
         let identity = SessionIdentity { user, scope, database, session: number };
         let (reported, transaction, statements, portals) = Default::default();
         Session {

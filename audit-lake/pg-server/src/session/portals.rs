@@ -229,7 +229,8 @@ impl Session {
             self.ensure_transaction().snapshot = planned.snapshot;
         }
         portal.report.set_settings_and_tail_position(planned.settings, planned.tail_position);
-        (portal.rows, portal.changes) = (Some(answer), planned.changes);
+        portal.rows = Some(answer);
+        portal.changes = planned.changes;
         Ok(portal)
     }
 
@@ -338,7 +339,8 @@ impl Session {
         portal: &mut Portal,
         most: Option<u64>,
     ) -> Result<()> {
-        let (statement, formats) = (Arc::clone(&portal.statement), portal.formats.clone());
+        let statement = Arc::clone(&portal.statement);
+        let formats = portal.formats.clone();
         self.check_transaction_not_failed(&statement.command)?;
         let tag = match &statement.command {
             SessionCommand::Empty => {
@@ -405,12 +407,11 @@ impl Session {
         // Report the query now: DECLARE states it, and the first FETCH only starts to execute it.
         self.client.reporter.begin_statement(portal.report.clone());
         self.client.reporter.mark_statement_reads_lake();
-        let (statement, report, lifetime) = (
-            Arc::clone(&portal.statement),
-            portal.report.clone(),
-            if is_held { PortalLifetime::ToBeHeld } else { PortalLifetime::Cursor },
-        );
-        let (rows, changes) = (portal.rows.take(), std::mem::take(&mut portal.changes));
+        let statement = Arc::clone(&portal.statement);
+        let report = portal.report.clone();
+        let lifetime = if is_held { PortalLifetime::ToBeHeld } else { PortalLifetime::Cursor };
+        let rows = portal.rows.take();
+        let changes = std::mem::take(&mut portal.changes);
         self.store_portal(
             name.to_owned(),
             Portal {

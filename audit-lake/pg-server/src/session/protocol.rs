@@ -79,8 +79,9 @@ impl Session {
 
     /// Reads the next message. Returns `None` if the client has disconnected.
     async fn next_message(&mut self, is_skipping: bool) -> io::Result<Option<ClientInput>> {
-        let (cancel, given, gone) =
-            (&self.cancel, self.settings.statement_timeout(), &self.dispatcher.disconnected);
+        let cancel = &self.cancel;
+        let given = self.settings.statement_timeout();
+        let gone = &self.dispatcher.disconnected;
         let end = watch_for_cancel_or_timeout(cancel, given, gone.clone()).flatten();
         let next = self.client.next_message(&self.dispatcher.quota, is_skipping, end);
         gone.run_until_cancelled(next).await.unwrap_or(Ok(None))
@@ -149,8 +150,8 @@ impl Session {
         &mut self,
         work: impl for<'s> FnOnce(&'s mut Self) -> BoxFuture<'s, Result<T>>,
     ) -> Result<T> {
-        let (given, gone) =
-            (self.settings.statement_timeout(), self.dispatcher.disconnected.clone());
+        let given = self.settings.statement_timeout();
+        let gone = self.dispatcher.disconnected.clone();
         let end = watch_for_cancel_or_timeout(&self.cancel, given, gone).await;
         let run = async {
             let done = work(self).await?;
@@ -300,11 +301,11 @@ impl Session {
     }
 
     async fn handle_bind(&mut self, bind: Bind) -> Result<()> {
-        let (statement, formats) = (
-            self.prepared_statement(bind.statement_name.as_deref().unwrap_or_default())?,
-            FormatCodes(bind.parameter_format_codes),
-        );
-        let (name, count) = (bind.portal_name.unwrap_or_default(), statement.parameters.len());
+        let statement =
+            self.prepared_statement(bind.statement_name.as_deref().unwrap_or_default())?;
+        let formats = FormatCodes(bind.parameter_format_codes);
+        let name = bind.portal_name.unwrap_or_default();
+        let count = statement.parameters.len();
         if bind.parameters.len() != count || !formats.is_valid_for_count(count) {
             return Err(pg_error(
                 PROTOCOL_VIOLATION,

@@ -154,7 +154,8 @@ mod tests {
     #[tokio::test]
     async fn statement_over_the_per_person_limit_waits_for_a_slot() {
         let people = Arc::new(QuotaRegistry::default());
-        let (one, two) = (people.quota_for("user:erin"), people.quota_for("user:erin"));
+        let one = people.quota_for("user:erin");
+        let two = people.quota_for("user:erin");
         let mut running = Vec::new();
         for _ in 0..STATEMENTS_PER_PERSON_MAX {
             running.push(one.acquire_statement_slot().await.expect("a turn"));
@@ -172,11 +173,9 @@ mod tests {
     #[tokio::test]
     async fn memory_quota_is_shared_by_all_sessions_of_a_person() {
         let people = Arc::new(QuotaRegistry::default());
-        let (one, two, other) = (
-            people.quota_for("user:erin"),
-            people.quota_for("user:erin"),
-            people.quota_for("user:lee"),
-        );
+        let one = people.quota_for("user:erin");
+        let two = people.quota_for("user:erin");
+        let other = people.quota_for("user:lee");
         let all = (
             one.reserve_session_state_memory(RETAINED_BYTES_MAX / 2).expect("her part"),
             one.sent.reserve(usize::MAX).await,
@@ -195,7 +194,8 @@ mod tests {
     #[tokio::test]
     async fn total_quota_is_bounded_but_everyone_keeps_a_minimum() {
         let people = Arc::new(QuotaRegistry::default());
-        let (mut kept, mut sent) = (Vec::new(), Vec::new());
+        let mut kept = Vec::new();
+        let mut sent = Vec::new();
         for person in 0..100 {
             let turns = people.quota_for(&person.to_string());
             kept.extend(std::iter::from_fn(|| turns.reserve_session_state_memory(MIB).ok()));

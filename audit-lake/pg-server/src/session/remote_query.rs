@@ -326,7 +326,8 @@ impl RemoteQuery {
         let _reservation = dispatcher.quota.reserve_session_state_memory(
             OPEN_QUERY_OVERHEAD_BYTES + request.size_bytes() + outline.size_bytes(),
         )?;
-        let (columns, dispatcher) = (outline.columns.clone(), dispatcher.clone());
+        let columns = outline.columns.clone();
+        let dispatcher = dispatcher.clone();
         Ok((
             Self {
                 columns,
@@ -348,8 +349,8 @@ impl RemoteQuery {
         client: &mut ClientConnection,
     ) -> Result<u64> {
         let Some(mut call) = self.connection.take() else { return Ok(0) };
-        let (mut unsaid, mut losses) =
-            (LakeReadGuard(Some(&self.dispatcher.read_flag)), LOST_RUNNER_RETRIES_MAX);
+        let mut unsaid = LakeReadGuard(Some(&self.dispatcher.read_flag));
+        let mut losses = LOST_RUNNER_RETRIES_MAX;
         let reply = loop {
             match call
                 .send_request_and_await_reply(&fetch, Some((client, &mut self.has_sent_rows)))

@@ -163,8 +163,8 @@ impl ResultRows {
                     .collect::<Result<_>>()?,
                 0..batch.num_rows(),
             );
-            (self.source, self.idle_reservation.1) =
-                (ResultSource::Running(rest), get_record_batch_memory_size(&batch));
+            self.source = ResultSource::Running(rest);
+            self.idle_reservation.1 = get_record_batch_memory_size(&batch);
             // Yield, or a result that is always ready could never be cancelled.
             tokio::task::yield_now().await;
         }

@@ -83,12 +83,12 @@ impl QueryExecutor {
     ///
     /// Call this on a runtime that queries cannot keep busy.
     pub(crate) async fn serve_one_query(self, stream: UnixStream) -> io::Result<()> {
-        let (same, stop, work) =
-            (DisconnectDetector::from_socket(&stream)?, CancelFlag::default(), QueryTasks::new());
-        let (threads, caller) = (
-            self.runtime.clone(),
-            SessionConnection { stream: MessageStream::new(stream), read_flag: Arc::default() },
-        );
+        let same = DisconnectDetector::from_socket(&stream)?;
+        let stop = CancelFlag::default();
+        let work = QueryTasks::new();
+        let threads = self.runtime.clone();
+        let caller =
+            SessionConnection { stream: MessageStream::new(stream), read_flag: Arc::default() };
         let answer = work.clone().track(self.handle_requests(caller, stop.clone(), work.clone()));
         let answer = AbortOnDropHandle::new(threads.spawn(answer));
         tokio::select! {
@@ -191,8 +191,8 @@ impl QueryExecutor {
         if let QueryPurpose::Explain { verbose, analyze } = purpose {
             planned = planned.into_explain(verbose, analyze)?;
         }
-        let (columns, PlannedQuery { mut plan, parameters, changes, settings }) =
-            (planned.result_columns(), planned);
+        let columns = planned.result_columns();
+        let PlannedQuery { mut plan, parameters, changes, settings } = planned;
         let mut moment = None;
         if let SnapshotChoice::Pinned(before) = sees {
             let mut snapshot = before.as_ref().map(deserialize_snapshot).transpose()?;
@@ -245,7 +245,8 @@ async fn send_rows(
     if let RowEncoding::Copy(style) = &encoding {
         return copy_out::send_rows(rows, style, zone, caller).await;
     }
-    let (mut count, mut body) = (0, BytesMut::new());
+    let mut count = 0;
+    let mut body = BytesMut::new();
     while rows_max != Some(count)
         && let Some(row) = rows.advance_to_next_row(zone, caller).await?
     {

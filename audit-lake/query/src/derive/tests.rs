@@ -256,7 +256,8 @@ async fn slow_derived_tables_match_the_views_over_raw_records() {
         let rows = random_records(&mut any, 250);
         let lake = FakeLakeView::new();
         let engine = SqlEngine::new(Arc::<FakeLakeView>::clone(&lake)).expect("an engine");
-        let (mut files, mut rest) = (Vec::new(), &rows[..]);
+        let mut files = Vec::new();
+        let mut rest = &rows[..];
         while !rest.is_empty() {
             let (next, after) = rest.split_at(rest.len().min(1 + any.below(140) as usize));
             files.push(lake.write_file(next));
@@ -322,7 +323,8 @@ fn slow_tampering_with_a_derived_table_is_detected() {
     let (lake, derived) = derived_lake();
     assert_eq!(lake.findings(), [], "the control");
     let directory = lake.directory().join(DIRECTORY);
-    let (one, other) = (&derived.parts[0].files, &derived.parts[1].files);
+    let one = &derived.parts[0].files;
+    let other = &derived.parts[1].files;
     for stored in [
         &one[&DerivedTable::Statements],
         &other[&DerivedTable::Access],
@@ -337,8 +339,8 @@ fn slow_tampering_with_a_derived_table_is_detected() {
         let less =
             write_batch(&directory, DerivedTable::Access, rows.slice(1, rows.num_rows() - 1));
         let text = serde_json::to_string(&derived).expect("text");
-        let (old, new) =
-            (serde_json::to_string(stored), serde_json::to_string(&less.expect("put")));
+        let old = serde_json::to_string(stored);
+        let new = serde_json::to_string(&less.expect("put"));
         let text = text.replace(&old.expect("text"), &new.expect("text"));
         let altered = serde_json::from_str(&text).expect("a list");
         write_manifest(&directory, &altered, &key()).expect("written");
@@ -435,7 +437,8 @@ async fn slow_old_parts_are_merged_and_still_verified() {
     let file = std::fs::File::open(lake.path(merged)).expect("opened");
     let reader = ParquetRecordBatchReaderBuilder::try_new(file).expect("a file").build();
     let rows = reader.expect("a reader").next().expect("rows").expect("rows");
-    let (first, last) = (rows.slice(0, 1), rows.slice(1, rows.num_rows() - 1));
+    let first = rows.slice(0, 1);
+    let last = rows.slice(1, rows.num_rows() - 1);
     let moved = arrow::compute::concat_batches(&rows.schema(), [&last, &first]).expect("rows");
     let directory = lake.directory().join(DIRECTORY);
     let mut altered = derived.clone();
@@ -487,7 +490,8 @@ async fn slow_excess_open_statements_are_set_aside_and_still_get_late_outcomes()
 
 #[tokio::test]
 async fn slow_query_opens_only_the_files_that_it_needs() {
-    let (rows, lake) = (random_records(&mut TestRng(3), 300), FakeLakeView::new());
+    let rows = random_records(&mut TestRng(3), 300);
+    let lake = FakeLakeView::new();
     let files = vec![
         lake.write_file(&rows[..100]),
         lake.write_file(&rows[100..200]),
@@ -501,10 +505,8 @@ async fn slow_query_opens_only_the_files_that_it_needs() {
         let engine = SqlEngine::new(Arc::<FakeLakeView>::clone(&lake)).expect("an engine");
         engine.query(sql).await.map(|found| format_rows(&found))
     };
-    let (newest, next) = (
-        "SELECT * FROM statements ORDER BY time DESC LIMIT 200",
-        "SELECT * FROM statements WHERE lake_index > 280 ORDER BY lake_index LIMIT 500",
-    );
+    let newest = "SELECT * FROM statements ORDER BY time DESC LIMIT 200";
+    let next = "SELECT * FROM statements WHERE lake_index > 280 ORDER BY lake_index LIMIT 500";
     let before = (ask(newest).await.expect("answered"), ask(next).await.expect("answered"));
     assert!(before.0.len() > 100 && !before.1.is_empty());
     std::fs::remove_file(oldest).expect("removed");

@@ -31,7 +31,8 @@ pub struct ResidentSizes {
 pub fn resident_bytes(process: u32) -> Option<u64> {
     let said = std::fs::read_to_string(format!("/proc/{process}/statm")).ok()?;
     let mut pages = said.split(' ').skip(1).map(str::parse::<u64>);
-    let (all, of_files) = (pages.next()?.ok()?, pages.next()?.ok()?);
+    let all = pages.next()?.ok()?;
+    let of_files = pages.next()?.ok()?;
     Some(all.saturating_sub(of_files) * rustix::param::page_size() as u64)
 }
 

@@ -158,7 +158,8 @@ struct SpillFileGuard {
 
 impl Drop for SpillFileGuard {
     fn drop(&mut self) {
-        let (path, dirty) = (Arc::clone(&self.path), Arc::clone(&self.spill.dirty));
+        let path = Arc::clone(&self.path);
+        let dirty = Arc::clone(&self.spill.dirty);
         let last = self.file.take();
         self.spill.remover.queue_removal(move || {
             // Small, short-lived files are never synced.
@@ -265,7 +266,8 @@ mod tests {
         let file = write_spill_file(&query_disk_manager(&spill), b"rows");
         let left =
             || (spill.update_disk_limit_and_get_usage(0), files_below(directory.path()).len());
-        let (at_the_disk, (ended, has_ended)) = (spill.dirty.lock(), std::sync::mpsc::channel());
+        let at_the_disk = spill.dirty.lock();
+        let (ended, has_ended) = std::sync::mpsc::channel();
         std::thread::spawn(move || {
             drop(file);
             ended.send(())
@@ -280,11 +282,12 @@ mod tests {
     #[test]
     fn spill_write_waits_for_pending_deletions_to_free_space() {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build();
-        let (runtime, spill) =
-            (runtime.expect("a runtime"), SpillManager::new(None).expect("a directory"));
+        let runtime = runtime.expect("a runtime");
+        let spill = SpillManager::new(None).expect("a directory");
         spill.update_disk_limit_and_get_usage(SPILL_BYTES_MAX - 8);
         let disk = query_disk_manager(&spill);
-        let (first, next) = (write_spill_file(&disk, b"rows"), write_spill_file(&disk, b""));
+        let first = write_spill_file(&disk, b"rows");
+        let next = write_spill_file(&disk, b"");
         let mut next = next.open_writer().expect("a writer");
         assert!(next.write(b"rows").is_err(), "the control: the first still runs");
         let (go_on, slow) = std::sync::mpsc::channel();
@@ -320,9 +323,10 @@ mod tests {
     #[test]
     fn blocked_spill_write_does_not_stall_other_tasks() {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build();
-        let (runtime, spill) =
-            (runtime.expect("a runtime"), SpillManager::new(None).expect("a directory"));
-        let (disk, (ran, has_run)) = (query_disk_manager(&spill), std::sync::mpsc::channel());
+        let runtime = runtime.expect("a runtime");
+        let spill = SpillManager::new(None).expect("a directory");
+        let disk = query_disk_manager(&spill);
+        let (ran, has_run) = std::sync::mpsc::channel();
         let _at_the_disk = spill.dirty.lock();
         runtime.spawn(async move {
             tokio::spawn(async move { ran.send(()) });

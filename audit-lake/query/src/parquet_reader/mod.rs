@@ -114,9 +114,10 @@ impl ReadExec {
         state: &dyn Session,
         files: &[ScanFile],
     ) -> Result<Self> {
-        let (table, columns) = (Arc::clone(scan.schema), scan.columns.to_vec());
-        let (named, planning) =
-            (DFSchema::try_from(Arc::clone(&table))?, PhysicalPlanningContext::default());
+        let table = Arc::clone(scan.schema);
+        let columns = scan.columns.to_vec();
+        let named = DFSchema::try_from(Arc::clone(&table))?;
+        let planning = PhysicalPlanningContext::default();
         let physical =
             |expr| create_physical_expr(expr, &named, state.execution_props(), &planning);
         let filter = scan.filter.map(physical).transpose()?;

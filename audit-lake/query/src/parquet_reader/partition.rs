@@ -52,7 +52,8 @@ impl PartitionReader {
         let store =
             context.runtime_env().object_store(ObjectStoreUrl::parse(scan.definition.url)?)?;
         let time_slice = TimeSlice::new(context.session_config().batch_size());
-        let (files, rows) = (files.into_iter(), Box::new(std::iter::empty()));
+        let files = files.into_iter();
+        let rows = Box::new(std::iter::empty());
         Ok(Self { scan, context, store, time_slice, files, groups: VecDeque::new(), rows })
     }
 
@@ -61,8 +62,8 @@ impl PartitionReader {
         loop {
             self.time_slice.yield_if_due().await;
             if let Some(rows) = self.rows.next() {
-                let (rows, schema) =
-                    (rows?, Arc::clone(self.scan.properties.eq_properties.schema()));
+                let rows = rows?;
+                let schema = Arc::clone(self.scan.properties.eq_properties.schema());
                 let columns = schema.fields().iter().map(|field| rows.column(field)).collect();
                 let count = RecordBatchOptions::new().with_row_count(Some(rows.selection.len()));
                 let all = RecordBatch::try_new_with_options(schema, columns, &count)?;
@@ -83,20 +84,23 @@ impl PartitionReader {
         file: ScanFile,
     ) -> Result<VecDeque<(ObjectMeta, ScanRowGroup)>> {
         let ScanFile { path, size_bytes: size, columns, .. } = file;
-        let (location, last_modified) = (path.into(), Default::default());
+        let location = path.into();
+        let last_modified = Default::default();
         let object = ObjectMeta { location, last_modified, size, e_tag: None, version: None };
         // Files are immutable, so their footers are cached across queries.
         let known = self.context.runtime_env().cache_manager.get_file_metadata_cache();
         let footer = DFParquetMetadata::new(&*self.store, &object)
             .with_file_metadata_cache(Some(known))
             .with_page_index_policy(Some(PageIndexPolicy::Skip));
-        let (footer, read) = (footer.fetch_metadata().await?, &self.scan.definition);
+        let footer = footer.fetch_metadata().await?;
+        let read = &self.scan.definition;
         let mut numbers: Vec<usize> = (0..footer.num_row_groups()).collect();
         if read.is_newest_first {
             numbers.reverse();
         }
         let group = |number| {
-            let (table, footer) = (Arc::clone(&read.table), Arc::clone(&footer));
+            let table = Arc::clone(&read.table);
+            let footer = Arc::clone(&footer);
             (object.clone(), ScanRowGroup { table, columns, footer, number })
         };
         Ok(numbers.into_iter().map(group).collect())
@@ -155,7 +159,8 @@ impl PartitionReader {
         let mut all: Vec<(usize, &ScanPredicate)> =
             conditions.iter().chain(hints).enumerate().collect();
         all.sort_by_cached_key(|(_, condition)| condition.cost_per_rejected_row(group));
-        let (mut wanted, mut failed) = (WantedRows::all(group.row_count()), Vec::new());
+        let mut wanted = WantedRows::all(group.row_count());
+        let mut failed = Vec::new();
         for (at, condition) in all {
             match condition.filter_rows((group, file), &wanted, &mut self.time_slice).await {
                 Ok(left) if left.count() == 0 => return Ok(left),

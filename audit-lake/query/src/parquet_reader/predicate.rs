@@ -68,7 +68,8 @@ impl PredicateTerm {
     ) -> Result<BooleanBuffer> {
         let fields = columns.into_iter().zip(self.schema.fields());
         let columns = fields.map(|(column, field)| cast(&column, field.data_type()));
-        let (columns, schema) = (columns.collect::<Result<_, _>>()?, Arc::clone(&self.schema));
+        let columns = columns.collect::<Result<_, _>>()?;
+        let schema = Arc::clone(&self.schema);
         let count = RecordBatchOptions::new().with_row_count(Some(rows));
         let batch = RecordBatch::try_new_with_options(schema, columns, &count)?;
         let said = match among {
@@ -173,7 +174,8 @@ impl ScanPredicate {
     /// Creates a predicate from an expression over the columns of `table`.
     pub(super) fn new(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> Result<Self> {
         let terms = split_disjunction(expr).into_iter().map(|term| PredicateTerm::new(term, table));
-        let (combined, terms) = (PredicateTerm::new(expr, table)?, terms.collect::<Result<_>>()?);
+        let combined = PredicateTerm::new(expr, table)?;
+        let terms = terms.collect::<Result<_>>()?;
         Ok(Self { combined, terms, rows_evaluated: AtomicU64::new(2), removed: AtomicU64::new(1) })
     }
 
@@ -224,7 +226,8 @@ impl ScanPredicate {
         for rows in
             group.decode_columns(file, (&self.combined.columns, &as_keys), wanted, turn.rows)?
         {
-            let (rows, mut is_open) = (rows?, false);
+            let rows = rows?;
+            let mut is_open = false;
             let mut holds = BooleanBuffer::new_unset(rows.selection.len());
             for (term, known) in self.terms.iter().zip(&mut known) {
                 holds = &holds | &term.evaluate_per_dictionary_value(&rows, known, turn.rows)?;

@@ -109,7 +109,8 @@ impl ScanRowGroup {
         .with_row_selection_policy(RowSelectionPolicy::Selectors)
         .with_batch_size(at_once)
         .build()?;
-        let (flags, mut at) = (wanted.decoded_row_mask().clone(), 0);
+        let flags = wanted.decoded_row_mask().clone();
+        let mut at = 0;
         Ok(std::iter::from_fn(move || {
             let left = flags.len().checked_sub(at).filter(|left| *left > 0)?;
             let next = reader.next().transpose().map_err(Into::into).and_then(|batch| {

@@ -42,7 +42,8 @@ impl WantedRows {
 
     /// Returns the intersection with `kept`, which has one flag per decoded row.
     pub(super) fn intersect(&self, kept: &BooleanBuffer) -> Self {
-        let (kept, mut at) = (&self.flags & kept, 0);
+        let kept = &self.flags & kept;
+        let mut at = 0;
         let mut spans: Vec<Range<usize>> = Vec::new();
         let mut flags = BooleanBufferBuilder::new(0);
         for span in &self.spans {

@@ -46,7 +46,8 @@ fn file_and_memory_sessions(at_once: usize) -> (TempDir, [SessionContext; 2]) {
     std::fs::create_dir(lake.path().join(DIRECTORY)).expect("made");
     let rows: Vec<RecordRow> = (0..FILES * FILE_ROWS).map(row).collect();
     let file = |(number, rows): (u64, &[RecordRow])| {
-        let (path, count) = (format!("{number}.parquet"), rows.len() as u64);
+        let path = format!("{number}.parquet");
+        let count = rows.len() as u64;
         let schema = if number == 0 { 1 } else { columns::VERSION };
         let batch = columns::to_batch_for_version(schema, rows).expect("a batch");
         let small = WriterProperties::builder()
@@ -59,8 +60,8 @@ fn file_and_memory_sessions(at_once: usize) -> (TempDir, [SessionContext; 2]) {
         writer.write(&batch).expect("written");
         let bytes = writer.into_inner().expect("closed");
         std::fs::write(lake.path().join(DIRECTORY).join(&path), &bytes).expect("written");
-        let (size_bytes, long_values) =
-            (bytes.len() as u64, writ_lake_store::records::value_sizes::LongValueSizes::default());
+        let size_bytes = bytes.len() as u64;
+        let long_values = writ_lake_store::records::value_sizes::LongValueSizes::default();
         DataFile {
             first: number * count,
             count,

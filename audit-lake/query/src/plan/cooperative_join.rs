@@ -77,7 +77,8 @@ impl ExecutionStrategy for SlicedProbe {
         context: Arc<TaskContext>,
     ) -> Result<SendableRecordBatchStream> {
         let input = input.execute(partition, context)?;
-        let (remainder, last_slice) = (None, None);
+        let remainder = None;
+        let last_slice = None;
         Ok(Box::pin(SliceStream {
             input,
             remainder,
@@ -180,7 +181,8 @@ mod tests {
 
     #[tokio::test]
     async fn slow_paced_join_yields_to_other_tasks() {
-        let (without, with) = (count_yields(false).await, count_yields(true).await);
+        let without = count_yields(false).await;
+        let with = count_yields(true).await;
         assert!(with > without, "{with} turns, {without} without pacing");
     }
 }

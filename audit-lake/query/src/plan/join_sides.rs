@@ -78,7 +78,9 @@ fn replace_nth_join(
 
 /// Returns an equivalent plan with the join's sides swapped.
 fn swap_sides(join: Join) -> Result<LogicalPlan> {
-    let (left, right, join_type) = (join.right, join.left, join.join_type.swap());
+    let left = join.right;
+    let right = join.left;
+    let join_type = join.join_type.swap();
     let schema = build_join_schema(left.schema(), right.schema(), &join_type)?.into();
     let on = join.on.into_iter().map(|(left, right)| (right, left)).collect();
     let swapped = LogicalPlan::Join(Join { left, right, join_type, schema, on, ..join });
@@ -110,7 +112,8 @@ impl JoinMeasurer {
         let whole = |_, side: &Arc<dyn ExecutionPlan>| (0..side.schema().fields().len()).collect();
         let [left, right] = SemiJoinDedup::dedup_lookup_side(join.join_type, sides, whole)
             .map(|side| execute_stream(side, self.state.task_ctx()));
-        let (mut left, mut right) = ((0, BuildSide::Left, left?), (0, BuildSide::Right, right?));
+        let mut left = (0, BuildSide::Left, left?);
+        let mut right = (0, BuildSide::Right, right?);
         while left.0.min(right.0) <= QUERY_MEMORY_BYTES_MAX {
             let (all, side, rows) = if left.0 <= right.0 { &mut left } else { &mut right };
             let Some(batch) = rows.try_next().await? else { return Ok(Some(*side)) };

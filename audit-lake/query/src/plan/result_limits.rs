@@ -246,7 +246,8 @@ impl SizeLimitedUdf {
         if bytes <= self.bytes_max {
             return Ok(());
         }
-        let (name, most) = (self.call.name(), self.bytes_max);
+        let name = self.call.name();
+        let most = self.bytes_max;
         let name = if [IdentityUdf::NAME, functions::GROWING_UDF_NAME].contains(&name) {
             "a function"
         } else {
@@ -343,9 +344,11 @@ mod tests {
 
     #[tokio::test]
     async fn slow_no_function_result_exceeds_the_size_limit() {
-        let (engine, functions) = (empty_engine(), functions::callable_function_names());
+        let engine = empty_engine();
+        let functions = functions::callable_function_names();
         let patterns = ["'ab', #", "'ab', #, 'c'", "1, #", "7, 1, #", "'%#s', 1", "#"];
-        let (mut answered, mut refused) = (0, Vec::new());
+        let mut answered = 0;
+        let mut refused = Vec::new();
         for name in functions {
             for pattern in patterns {
                 let sql = format!("SELECT {name}({})", pattern.replace('#', MANY));

@@ -285,8 +285,8 @@ mod tests {
     fn only_cheap_leakproof_filters_pass_the_barrier() {
         let passed = |filters: &[Expr]| pushable_filters(filters, &Arc::new(Schema::empty())).len();
         let matches = |name, pattern| binary_expr(col(name), Operator::RegexMatch, lit(pattern));
-        let (list, kinds) =
-            (col("on_behalf_of"), matches("statement_kinds", "(^|,)(drop|copy_in)(,|$)"));
+        let list = col("on_behalf_of");
+        let kinds = matches("statement_kinds", "(^|,)(drop|copy_in)(,|$)");
         assert_eq!(
             passed(&[kinds.clone(), list.clone().like(lit("%user:lee%")), col("seq").gt(lit(1))]),
             3

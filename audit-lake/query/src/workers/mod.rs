@@ -111,7 +111,8 @@ impl WorkerRoster {
         followed: &FollowerHandle,
         tell: F,
     ) -> impl Future<Output = ()> + Send + use<F> {
-        let (mut identity, mut config) = (followed.identity.clone(), followed.config.clone());
+        let mut identity = followed.identity.clone();
+        let mut config = followed.config.clone();
         let of = |team: &watch::Receiver<WorkerPoolConfig>,
                   identity: &watch::Receiver<Arc<NodeIdentity>>,
                   keys| {
@@ -256,7 +257,8 @@ impl WorkerChannelResolver {
         // A channel connects only while a request is waiting. This health check outlasts a query
         // that ends early, which would otherwise leave a half-finished handshake for the next query
         // to fail on.
-        let (workers, to) = (Arc::clone(&self.0), url.clone());
+        let workers = Arc::clone(&self.0);
+        let to = url.clone();
         tokio::spawn(async move { workers.check_health(&to).await });
         self.0.client_for_worker(url)
     }

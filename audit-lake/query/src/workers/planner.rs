@@ -113,7 +113,8 @@ async fn plan_locally(
     state: &SessionState,
     session: &dyn Session,
 ) -> Result<Arc<dyn ExecutionPlan>> {
-    let (rows, rule) = (state.config().batch_size(), session.config().batch_size());
+    let rows = state.config().batch_size();
+    let rule = session.config().batch_size();
     let planner = materialize::planner_with_materialization();
     if rows == rule {
         return planner.create_physical_plan(plan, state).await;
@@ -315,7 +316,8 @@ impl ExecutionPlan for DistributingExec {
         // Another plan for the same query may infer different nullability.
         let as_planned = move |batch: RecordBatch| {
             let rows = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
-            let (schema, columns) = (Arc::clone(&schema), batch.columns().to_vec());
+            let schema = Arc::clone(&schema);
+            let columns = batch.columns().to_vec();
             ready(RecordBatch::try_new_with_options(schema, columns, &rows).map_err(Into::into))
         };
         let rows = stream::once(Arc::clone(&self.query).run_with_failover().boxed()).try_flatten();

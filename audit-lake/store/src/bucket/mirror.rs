@@ -173,7 +173,8 @@ impl BucketMirror {
         log.files.values().try_for_each(|listed| self.upload_data_file(&listed.file))?;
         // As on disk, keep data files that no commit refers to: they may be the only copy of their
         // records.
-        let (there, committed) = (self.remote_names(), log.position.frontier.size());
+        let there = self.remote_names();
+        let committed = log.position.frontier.size();
         let is_newer = |name: &&String| {
             layout::parse_data_file_range(name)
                 .is_some_and(|(first, n)| first.saturating_add(n) > committed)
@@ -433,7 +434,8 @@ impl BucketMirror {
         stop: CancellationToken,
     ) {
         while stop.run_until_cancelled(tokio::time::sleep(SYNC_INTERVAL)).await.is_some() {
-            let (mirror, shared) = (Arc::clone(&self), Arc::clone(&shared));
+            let mirror = Arc::clone(&self);
+            let shared = Arc::clone(&shared);
             if let Ok(Err(error)) =
                 tokio::task::spawn_blocking(move || mirror.sync_bucket(&shared)).await
             {

@@ -103,7 +103,8 @@ impl Bucket {
             return Err(StoreError::BucketSetup { address, reason });
         }
         let prefix = Path::parse(prefix).map_err(|error| wrong(error.to_string()))?;
-        let (max_retries, retry_timeout) = (RETRIES_MAX, RETRY_TIMEOUT);
+        let max_retries = RETRIES_MAX;
+        let retry_timeout = RETRY_TIMEOUT;
         let builder = AmazonS3Builder::from_env();
         check_endpoint(&builder).map_err(|reason| wrong(reason.to_owned()))?;
         let region = builder

@@ -93,8 +93,8 @@ impl Publication {
 
     /// Returns the Delta commit that leads from `previous` to this version.
     pub(super) fn commit_text(&self, table: DerivedTable, previous: Option<&Self>) -> String {
-        let (now, before) =
-            (self.table_files(table), previous.map(|it| it.table_files(table)).unwrap_or_default());
+        let now = self.table_files(table);
+        let before = previous.map(|it| it.table_files(table)).unwrap_or_default();
         let records = self.manifest.derived.derived_end_index();
         let mut all = vec![
             json!({ "commitInfo": { "timestamp": self.at_ms, "operation": "WRITE", "userMetadata": format!("records before {records}") } }),
@@ -116,8 +116,8 @@ impl Publication {
     fn download_files(&self, bucket: &Bucket, lake: &Path) -> Result<Vec<&str>, StoreError> {
         let mut unusable = Vec::new();
         for file in self.manifest.derived.all_files() {
-            let (object, local) =
-                (file_object_name(&file.path), format!("{}/{}", derived::DIRECTORY, file.path));
+            let object = file_object_name(&file.path);
+            let local = format!("{}/{}", derived::DIRECTORY, file.path);
             if object.is_some() && lake.join(&local).exists() {
                 continue;
             }
@@ -200,7 +200,8 @@ pub(super) fn fetch_tables(
     lake: &Path,
     key: PublicKey,
 ) -> Result<Vec<String>, StoreError> {
-    let (mut latest, mut verified) = (bucket.read_latest_publication(key)?, BTreeSet::new());
+    let mut latest = bucket.read_latest_publication(key)?;
+    let mut verified = BTreeSet::new();
     while let Some(current) = latest.take() {
         if !current.download_files(bucket, lake)?.is_empty() {
             // A running lake may have replaced the file. Otherwise the verifier reports it.

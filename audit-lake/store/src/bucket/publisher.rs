@@ -87,10 +87,8 @@ impl TablePublisher {
 
     /// Publishes the tables as they are on disk, even if they cover fewer records than before, and deletes all other files at once.
     pub fn publish_after_erasure(&self, now: Timestamp) -> Result<(), StoreError> {
-        let (state, manifest) = (
-            &mut *self.state.lock(),
-            derived::manifest_or_empty(&self.lake, self.key.public_key()),
-        );
+        let state = &mut *self.state.lock();
+        let manifest = derived::manifest_or_empty(&self.lake, self.key.public_key());
         self.publish(state, &manifest, now, true)?;
         self.delete_unused_files(state, &manifest, Duration::ZERO)
     }
@@ -185,7 +183,8 @@ impl TablePublisher {
         }
         self.write_delta_logs(&next)?;
         self.delete_old_versions(next.version)?;
-        (state.latest, state.published_at) = (Some(next), Some(Instant::now()));
+        state.latest = Some(next);
+        state.published_at = Some(Instant::now());
         Ok(())
     }
 
@@ -222,8 +221,8 @@ impl TablePublisher {
         let previous = previous.transpose()?.flatten();
         for table in DerivedTable::OF_PARTS {
             let directory = publication::log_directory(table);
-            let (in_log, present) =
-                (|file: &str| format!("{directory}/{file}"), self.bucket.list(&directory)?);
+            let in_log = |file: &str| format!("{directory}/{file}");
+            let present = self.bucket.list(&directory)?;
             let actions = current.checkpoint_actions(table);
             let commit = (
                 log::commit_name(current.version),
@@ -279,8 +278,8 @@ impl TablePublisher {
         let Some(published) = published.or(ttl.is_zero().then(BTreeSet::new)) else {
             return Ok(());
         };
-        let (used, remote) =
-            (&published | &publication::file_object_names(manifest), self.remote_files(state)?);
+        let used = &published | &publication::file_object_names(manifest);
+        let remote = self.remote_files(state)?;
         let mut expired = Vec::new();
         for (name, unused_since) in remote.iter_mut() {
             *unused_since =

@@ -129,9 +129,11 @@ impl VersionClient {
         from: &str,
         to: &str,
     ) -> object_store::Result<Vec<ObjectVersion>> {
-        let (root, prefix) = (self.key(""), self.key(&format!("{directory}/")));
-        let (mut marker, end, mut all) =
-            ((format!("{prefix}{from}"), None::<String>), format!("{prefix}{to}"), Vec::new());
+        let root = self.key("");
+        let prefix = self.key(&format!("{directory}/"));
+        let mut marker = (format!("{prefix}{from}"), None::<String>);
+        let end = format!("{prefix}{to}");
+        let mut all = Vec::new();
         loop {
             let mut query = vec![("versions", ""), ("prefix", &prefix), ("key-marker", &marker.0)];
             query.extend(marker.1.as_deref().map(|id| ("version-id-marker", id)));

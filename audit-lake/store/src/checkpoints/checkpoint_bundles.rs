@@ -123,7 +123,8 @@ pub(crate) fn parse_checkpoint_range(name: &str) -> Option<RangeInclusive<u64>> 
         return Some(number..=number);
     }
     let (first, last) = name.strip_suffix(".jsonl")?.split_once('-')?;
-    let (first, last) = (first.parse().ok()?, last.parse().ok()?);
+    let first = first.parse().ok()?;
+    let last = last.parse().ok()?;
     (bundle_file_name(first, last) == name).then_some(first..=last)
 }
 
@@ -141,10 +142,8 @@ struct CheckpointFileRange {
 impl CheckpointFileRange {
     /// Returns true if `other` is a different file that covers all checkpoints of this one.
     fn is_covered_by(&self, other: &Self) -> bool {
-        let (from, to) = (
-            other.numbers.contains(self.numbers.start()),
-            other.numbers.contains(self.numbers.end()),
-        );
+        let from = other.numbers.contains(self.numbers.start());
+        let to = other.numbers.contains(self.numbers.end());
         self.path != other.path && from && to
     }
 
@@ -373,7 +372,8 @@ impl BundleWriter {
                 self.finish_bundle()?;
                 let file = PendingFile::create(&self.directory, FileAccess::Shared)
                     .map_err(file_error(&self.directory))?;
-                let (file, first) = (BufWriter::new(file), signed.content.number);
+                let file = BufWriter::new(file);
+                let first = signed.content.number;
                 self.open = Some(OpenBundle { file, bytes: 0, first, last: None });
                 BundleLine::encode_delta(None, signed)
             }
@@ -411,7 +411,8 @@ mod tests {
     /// Checkpoints of two sources, of which one has something new each time.
     fn sample_checkpoints(count: u64) -> Vec<SignedCheckpoint> {
         let key = SigningKey::from_seed(&[5; 32]).expect("a seed");
-        let (mut frontier, mut previous) = (MerkleFrontier::default(), None);
+        let mut frontier = MerkleFrontier::default();
+        let mut previous = None;
         let head = |source: &str, seq| SourceHead {
             source: source.to_owned(),
             seq,

@@ -37,7 +37,8 @@ impl CheckpointWriter {
         at: Timestamp,
     ) -> Result<(), StoreError> {
         self.write_pending_checkpoint(shared)?;
-        let (last, size) = (shared.latest_checkpoint(), committed.frontier.size());
+        let last = shared.latest_checkpoint();
+        let size = committed.frontier.size();
         let last = last.as_ref();
         if last.map_or(0, |last| last.tree_size) == size {
             return Ok(());

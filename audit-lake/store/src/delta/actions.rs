@@ -151,7 +151,8 @@ pub(crate) fn check_matches_expected(found: &Value, written: &Value) -> Result<(
         return Ok(());
     }
     let of = |value: &Value| value.as_object().cloned().unwrap_or_default();
-    let (found, written) = (of(found), of(written));
+    let found = of(found);
+    let written = of(written);
     let differs = |key: &&String| found.get(*key) != written.get(*key);
     let field = found.keys().chain(written.keys()).find(differs).map_or("?", String::as_str);
     Err(format!("`{field}` of its file is not what the lake wrote"))

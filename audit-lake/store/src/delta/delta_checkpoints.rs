@@ -44,7 +44,8 @@ pub(crate) fn is_checkpoint_file(name: &str) -> bool {
 /// The columns of a checkpoint, by "Checkpoint Schema" in Delta's PROTOCOL.md: one for each kind of action.
 fn schema() -> Schema {
     let field = |name: &str, kind| Field::new(name, kind, true);
-    let (text, long) = (|name| field(name, DataType::Utf8), |name| field(name, DataType::Int64));
+    let text = |name| field(name, DataType::Utf8);
+    let long = |name| field(name, DataType::Int64);
     let map = |name| {
         let key = Field::new("key", DataType::Utf8, false);
         Field::new_map(name, "key_value", key, text("value"), false, true)
@@ -104,7 +105,8 @@ pub(crate) fn create(table: &Path, log: &DeltaLog, millis: i64) -> Result<(), St
         heads.map(|(source, head)| json!({ "txn": { "appId": source, "version": head.seq } })),
     );
     all.extend(log.files.values().map(|listed| actions::build_add_action(listed, millis, false)));
-    let (whole, directory) = (checkpoint_path(table, log.version), table.join(log::DIRECTORY));
+    let whole = checkpoint_path(table, log.version);
+    let directory = table.join(log::DIRECTORY);
     let beside = directory.join("checkpoint.tmp");
     // An interruption may have left one.
     let _none = std::fs::remove_file(&beside);

@@ -159,7 +159,8 @@ fn replay_remaining_commits(
     mut check: impl FnMut(&mut DeltaLog),
 ) -> Result<DeltaLog, FileError> {
     let directory = table.join(DIRECTORY);
-    let (mut next, mut ahead) = (0, Vec::new());
+    let mut next = 0;
+    let mut ahead = Vec::new();
     if log.last_commit_hash.is_some() {
         next = log.version + 1;
         check(&mut log);
@@ -306,7 +307,8 @@ impl DeltaLog {
     /// Applies an append. `step` holds the Merkle tree and the heads of the sources that advanced.
     /// Earlier versions list all sources.
     fn apply_append(&mut self, listed: CommittedFile, step: LakePosition) -> Result<(), String> {
-        let (first, after) = (listed.file.first, listed.file.end_index());
+        let first = listed.file.first;
+        let after = listed.file.end_index();
         let begin = self.first_retained_position().frontier.size();
         let expected = self.files.last_key_value().map_or(begin, |(_, last)| last.file.end_index());
         let size = step.frontier.size();
@@ -369,7 +371,8 @@ impl DeltaLog {
         let left = actions::parse_add_action(add, self.schema)?;
         let written =
             actions::build_add_action(&left, action_timestamp(add, "modificationTime"), true);
-        let (first, last) = (left.file.first, left.file.end_index());
+        let first = left.file.first;
+        let last = left.file.end_index();
         self.files.insert(first, left);
         if (first, last) != (end, cut) {
             return Err(format!(

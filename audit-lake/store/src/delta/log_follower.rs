@@ -54,7 +54,8 @@ impl FollowerState {
     }
 
     fn catch_up(&mut self, table: &Path) -> Result<(), StoreError> {
-        let (before, directory) = (self.log.version, table.join(log::DIRECTORY));
+        let before = self.log.version;
+        let directory = table.join(log::DIRECTORY);
         while let Some(bytes) =
             read_if_exists(&directory.join(log::commit_name(self.log.version + 1)))?
         {

@@ -131,7 +131,8 @@ fn parse(said: &Value) -> Option<DeltaLog> {
     for merged in said.get("merged")?.as_array()? {
         log.replaced_files.push(parse_data_file_name(merged)?);
     }
-    let (size, position) = (log.position.frontier.size(), log.position.clone());
+    let size = log.position.frontier.size();
+    let position = log.position.clone();
     log.steps.insert(size, position);
     Some(log)
 }

@@ -254,7 +254,8 @@ impl SignedDerivedManifest {
     }
 
     fn is_signed_by(&self, keys: &[PublicKey]) -> bool {
-        let (bytes, signature) = (Self::bytes_to_sign(&self.derived), hex::decode(&self.signature));
+        let bytes = Self::bytes_to_sign(&self.derived);
+        let signature = hex::decode(&self.signature);
         let (Ok(bytes), Ok(signature)) = (bytes, signature) else { return false };
         keys.iter().any(|key| key.is_valid_signature(&bytes, &signature))
     }
@@ -391,7 +392,8 @@ fn read_open_records_or_reset(
     directory: &Path,
     stored: &DerivedFile,
 ) -> Result<Vec<RecordBatch>, StoreError> {
-    let (path, list) = (directory.join(&stored.path), directory.join(MANIFEST_FILE));
+    let path = directory.join(&stored.path);
+    let list = directory.join(MANIFEST_FILE);
     let bytes = std::fs::read(&path).map_err(file_error(&path));
     let bytes = match bytes {
         Ok(bytes) if crate::delta::log::sha256_hex(&bytes) == stored.sha256 => Bytes::from(bytes),
@@ -414,7 +416,8 @@ pub fn write_batch(
     table: DerivedTable,
     rows: RecordBatch,
 ) -> Result<DerivedFile, StoreError> {
-    let (count, schema) = (rows.num_rows() as u64, rows.schema());
+    let count = rows.num_rows() as u64;
+    let schema = rows.schema();
     write_batches(directory, table, count, schema, [Ok(rows)])
 }
 
@@ -511,8 +514,8 @@ pub fn truncate_tables_from_index(
     from: u64,
     key: &SigningKey,
 ) -> Result<(), StoreError> {
-    let (directory, mut derived) =
-        (lake.join(DIRECTORY), manifest_or_empty(lake, key.public_key()));
+    let directory = lake.join(DIRECTORY);
+    let mut derived = manifest_or_empty(lake, key.public_key());
     let gone =
         derived.parts.split_off(derived.parts.partition_point(|part| part.end_index() <= from));
     match (derived.parts.first(), gone.into_iter().next()) {

@@ -60,14 +60,16 @@ impl DeriveTask {
     pub async fn run(self, stop: CancellationToken) {
         // In a bucket, the tables should exist from the start.
         let started_at = if self.publisher.is_some() { i64::MIN } else { (self.clock)().0 };
-        let (task, mut bytes, mut pause) = (Arc::new(self), STEP_BYTES, STEP_CHECK_INTERVAL);
+        let task = Arc::new(self);
+        let mut bytes = STEP_BYTES;
+        let mut pause = STEP_CHECK_INTERVAL;
         while stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
             let task = Arc::clone(&task);
             let next = move || task.run_step(bytes, started_at);
             let error = match tokio::task::spawn_blocking(|| run_at_low_priority(next)).await {
                 Ok(Ok(is_more)) => {
-                    (bytes, pause) =
-                        (STEP_BYTES, if is_more { Duration::ZERO } else { STEP_CHECK_INTERVAL });
+                    bytes = STEP_BYTES;
+                    pause = if is_more { Duration::ZERO } else { STEP_CHECK_INTERVAL };
                     continue;
                 }
                 Ok(Err(error)) => error.to_string(),

@@ -466,8 +466,8 @@ impl IngestWriter {
         let moved =
             self.staged.heads.iter().filter(|(name, head)| before.get(*name) != Some(*head));
         let sources = moved.map(|(name, _)| name.clone()).collect();
-        let (position, new_environments) =
-            (self.staged.clone(), self.sources.uncommitted_environments().clone());
+        let position = self.staged.clone();
+        let new_environments = self.sources.uncommitted_environments().clone();
         self.commit_change(TableChange::Append { added, position, sources, new_environments })?;
         self.sources.mark_environments_committed();
         Ok(())
@@ -519,7 +519,8 @@ impl IngestWriter {
         if self.maintenance.as_ref().is_none_or(JoinHandle::is_finished)
             && let Some(log) = self.table.take_due_snapshot()
         {
-            let (table, now) = (self.table.directory().to_owned(), (self.clock)());
+            let table = self.table.directory().to_owned();
+            let now = (self.clock)();
             self.maintenance =
                 Some(tokio::task::spawn_blocking(move || log_maintenance::run(&table, &log, now)));
         }

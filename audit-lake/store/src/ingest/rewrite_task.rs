@@ -46,7 +46,8 @@ impl RewriteTask {
         let Some(run) = files.get(from..).and_then(next_files_to_merge) else { return };
         if has_disk_space(directory, run) {
             self.end = run.last().map_or(0, DataFile::end_index);
-            let (directory, run) = (directory.to_owned(), run.to_vec());
+            let directory = directory.to_owned();
+            let run = run.to_vec();
             let merge = move || merge_files(&directory, run).map(Some);
             self.task = Some(tokio::task::spawn_blocking(merge));
         }

@@ -65,7 +65,9 @@ pub(crate) fn next_files_to_merge(files: &[DataFile]) -> Option<&[DataFile]> {
 /// Returns the trailing files up to `level`, if enough of them are of exactly that level or
 /// together they fill a file.
 fn mergeable_tail(files: &[DataFile], level: u32) -> Option<&[DataFile]> {
-    let (mut size, mut same, mut is_due) = (FileSizes::default(), 0, false);
+    let mut size = FileSizes::default();
+    let mut same = 0;
+    let mut is_due = false;
     let mut from = files.len();
     for file in files.iter().rev() {
         let this = FileSizes::from_file(file);

@@ -191,7 +191,8 @@ pub(crate) fn write_batches(
         schema,
         Some(writer_properties(is_few)?),
     )?;
-    let (mut record_bytes, mut long_values) = (0, LongValueSizes::default());
+    let mut record_bytes = 0;
+    let mut long_values = LongValueSizes::default();
     for part in parts {
         let part = part?;
         record_bytes += total_record_bytes(&part);
@@ -210,7 +211,9 @@ struct CopyableRowGroups(Vec<(File, ArrowReaderMetadata)>);
 
 impl CopyableRowGroups {
     fn open_if_worth_copying(paths: &[PathBuf]) -> Result<Option<Self>, StoreError> {
-        let (mut files, mut groups, mut bytes) = (Vec::new(), 0, 0);
+        let mut files = Vec::new();
+        let mut groups = 0;
+        let mut bytes = 0;
         for path in paths {
             let file = File::open(path).map_err(file_error(path))?;
             bytes += file.metadata().map_err(file_error(path))?.len();
@@ -260,7 +263,8 @@ pub fn total_record_bytes(batch: &RecordBatch) -> u64 {
     let records = batch.column_by_name(columns::RECORD_COLUMN);
     let records = records.and_then(|records| records.as_any().downcast_ref::<BinaryArray>());
     let lengths = |records: &BinaryArray| {
-        let (first, last) = (records.value_offsets().first(), records.value_offsets().last());
+        let first = records.value_offsets().first();
+        let last = records.value_offsets().last();
         u64::try_from(last.zip(first).map_or(0, |(last, first)| last - first)).unwrap_or(0)
     };
     records.map_or(0, lengths)

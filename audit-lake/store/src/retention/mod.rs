@@ -192,13 +192,11 @@ fn advance_position(
     for part in data_files::read_batches(table, files.get(..gone).unwrap_or_default()) {
         let part = part?;
         let missing = || StoreError::State("a file has no records".to_owned());
-        let (sources, seqs) =
-            (typed_column::<StringArray>(&part, "source"), typed_column(&part, "seq"));
+        let sources = typed_column::<StringArray>(&part, "source");
+        let seqs = typed_column(&part, "seq");
         let (sources, seqs): (_, &Int64Array) = sources.zip(seqs).ok_or_else(missing)?;
-        let (records, chains) = (
-            typed_column::<BinaryArray>(&part, RECORD_COLUMN),
-            typed_column::<BinaryArray>(&part, "chain"),
-        );
+        let records = typed_column::<BinaryArray>(&part, RECORD_COLUMN);
+        let chains = typed_column::<BinaryArray>(&part, "chain");
         let (records, chains) = records.zip(chains).ok_or_else(missing)?;
         for row in 0..part.num_rows() {
             if position.frontier.size() == end {

@@ -278,7 +278,8 @@ impl TrustedCheckpoints {
             findings.push(Finding::Unsealed { records: found });
         }
         for checkpoint in self.trusted.values().filter(|checkpoint| checkpoint.tree_size > found) {
-            let (number, sealed) = (checkpoint.number, checkpoint.tree_size);
+            let number = checkpoint.number;
+            let sealed = checkpoint.tree_size;
             findings.push(Finding::RolledBack { number, sealed, found });
         }
     }

@@ -100,10 +100,12 @@ struct ClaimedStatistics {
 impl ClaimedStatistics {
     /// Returns true if the statistics are correct. `parts` must hold the whole column.
     fn matches_column(&self, parts: &[&ArrayRef]) -> Result<bool, ArrowError> {
-        let (mut at, mut nulls) = (0, 0);
+        let mut at = 0;
+        let mut nulls = 0;
         for part in parts {
             let end = at + part.len();
-            let (from, to) = (self.rows.start.max(at), self.rows.end.min(end));
+            let from = self.rows.start.max(at);
+            let to = self.rows.end.min(end);
             if from < to {
                 let values = part.slice(from - at, to - from);
                 nulls += values.null_count() as u64;
@@ -154,7 +156,8 @@ fn column_statistics(
         maxes: converter.row_group_maxes(groups)?,
         nulls: converter.row_group_null_counts(groups)?,
     };
-    let (mut all, mut first) = (Vec::new(), 0);
+    let mut all = Vec::new();
+    let mut first = 0;
     for (index, group) in groups.iter().enumerate() {
         let rows =
             usize::try_from(group.num_rows()).map_err(|e| ParquetError::External(e.into()))?;

@@ -60,7 +60,9 @@ pub(super) fn verify_files(
 ) -> u64 {
     let files: Vec<&CommittedFile> = log.files.values().collect();
     let (skipped, position) = find_start_position(log, checkpoints, &files, from);
-    let (begun, committed, diverged) = (position.frontier.size(), position.clone(), Vec::new());
+    let begun = position.frontier.size();
+    let committed = position.clone();
+    let diverged = Vec::new();
     let mut walk = RecordVerifier {
         log,
         checkpoints,
@@ -101,7 +103,8 @@ fn find_start_position(
     let mut said = log.first_retained_position();
     let mut begin = (0, said.clone());
     for (place, listed) in files.iter().enumerate() {
-        let (first, end) = (listed.file.first, listed.file.end_index());
+        let first = listed.file.first;
+        let end = listed.file.end_index();
         if end > from {
             break;
         }
@@ -156,7 +159,9 @@ fn read_and_check_file(
     let bytes = match std::fs::read(table.join(&file.path)) {
         Ok(bytes) => Bytes::from(bytes),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            let (path, first, last) = (file.path.clone(), file.first, last_record_index(file));
+            let path = file.path.clone();
+            let first = file.first;
+            let last = last_record_index(file);
             return (None, vec![Finding::FileMissing { path, first, last }]);
         }
         Err(error) => {
@@ -187,7 +192,9 @@ fn read_and_check_file(
 }
 
 fn altered_file_finding(file: &DataFile, reason: String) -> Finding {
-    let (path, first, last) = (file.path.clone(), file.first, last_record_index(file));
+    let path = file.path.clone();
+    let first = file.first;
+    let last = last_record_index(file);
     Finding::FileAltered { path, first, last, reason }
 }
 
@@ -279,7 +286,8 @@ impl RecordVerifier<'_> {
                 self.check_checkpoints_at_position();
             }
             let place = RecordLocation { file, index };
-            let (bytes, chain) = (records.value(row), chains.value(row));
+            let bytes = records.value(row);
+            let chain = chains.value(row);
             self.position.frontier.push(merkle::leaf_hash(bytes));
             let Some(chain) = ChainHash::from_slice(chain) else {
                 self.report_bad_record(
@@ -354,7 +362,8 @@ impl RecordVerifier<'_> {
         bytes: &[u8],
         chain: ChainHash,
     ) {
-        let (source, seq) = (&record.source, record.seq);
+        let source = &record.source;
+        let seq = record.seq;
         let mut head = self.position.heads.get(source).copied().unwrap_or_default();
         if let Err(error) = head.verify_and_advance(ChainedRecordRef { seq, bytes, chain }) {
             self.report_bad_record(place, source, seq, describe_chain_error(&error));
@@ -428,7 +437,8 @@ fn divergence_finding(event: &ControlEvent) -> Option<Finding> {
     }
     let payload: serde_json::Value = serde_json::from_str(&event.payload).unwrap_or_default();
     let text = |key: &str| payload.get(key).and_then(|v| v.as_str()).unwrap_or("?").to_owned();
-    let (source_name, reason) = (text("name"), text("reason"));
+    let source_name = text("name");
+    let reason = text("reason");
     Some(Finding::Diverged { source_name, event: event.event_seq, reason })
 }
 
@@ -442,8 +452,10 @@ fn describe_oversized_event(source: &str, event: &ControlEvent) -> Option<String
     }
     let payload: serde_json::Value = serde_json::from_str(&event.payload).ok()?;
     let said = payload.get(OMITTED_CONTENT_FIELD)?;
-    let (bytes, sha256) = (said.get("bytes")?.as_u64()?, said.get("sha256")?.as_str()?);
-    let (number, kind) = (event.event_seq, &event.kind);
+    let bytes = said.get("bytes")?.as_u64()?;
+    let sha256 = said.get("sha256")?.as_str()?;
+    let number = event.event_seq;
+    let kind = &event.kind;
     Some(format!(
         "event {number} of {source}, {kind}, with {bytes} bytes; see `writ cluster events --from {number}`, its SHA-256 is {sha256}"
     ))
@@ -486,7 +498,8 @@ pub(super) fn decode_file(bytes: &Bytes, expected: &Schema) -> Result<DecodedFil
         let options = ArrowReaderOptions::new().with_page_index_policy(PageIndexPolicy::Optional);
         let reader = ParquetRecordBatchReaderBuilder::try_new_with_options(bytes.clone(), options)
             .map_err(|error| text(&error))?;
-        let (metadata, schema) = (Arc::clone(reader.metadata()), Arc::clone(reader.schema()));
+        let metadata = Arc::clone(reader.metadata());
+        let schema = Arc::clone(reader.schema());
         let reader = reader.build().map_err(|error| text(&error))?;
         let batches = reader.collect::<Result<Vec<_>, _>>().map_err(|error| text(&error))?;
         let claims = parquet_metadata::check(bytes, &metadata, &schema, &batches, expected);

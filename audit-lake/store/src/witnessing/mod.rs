@@ -151,7 +151,8 @@ impl CheckpointSubmitter {
                 calls.push(submit(call));
             }
             let mut replies = futures::future::join_all(calls).await.into_iter();
-            let (records, now) = (tree.size(), (self.clock)());
+            let records = tree.size();
+            let now = (self.clock)();
             waiting.retain(|witness| {
                 replies.next().is_some_and(|reply| {
                     self.state.apply_reply(witness, reply, (records, now), attempts_left > 0)

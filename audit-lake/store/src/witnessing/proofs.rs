@@ -67,17 +67,13 @@ fn read_leaves(
         else {
             break;
         };
-        let (path, end) = (
-            lake.directory.join(table::DIRECTORY).join(&file.path),
-            file.end_index().min(range.end),
-        );
+        let path = lake.directory.join(table::DIRECTORY).join(&file.path);
+        let end = file.end_index().min(range.end);
         let reader = ParquetRecordBatchReaderBuilder::try_new(
             std::fs::File::open(&path).map_err(file_error(&path))?,
         )?;
-        let (column, rows) =
-            (ProjectionMask::columns(reader.parquet_schema(), [RECORD_COLUMN]), |count| {
-                usize::try_from(count).unwrap_or(usize::MAX)
-            });
+        let column = ProjectionMask::columns(reader.parquet_schema(), [RECORD_COLUMN]);
+        let rows = |count| usize::try_from(count).unwrap_or(usize::MAX);
         let reader = reader
             .with_projection(column)
             .with_offset(rows(next - file.first))

@@ -77,7 +77,8 @@ async fn pattern_array_and_distinct_operators_match_postgresql() {
 async fn catalog_compatibility_rewrites_do_not_change_query_results() {
     let service = Service::start().await;
     let client = as_erin(&service).await;
-    let (outer, inner) = ("generate_series(2, 2) a (n)", "generate_series(1, 3) b (n)");
+    let outer = "generate_series(2, 2) a (n)";
+    let inner = "generate_series(1, 3) b (n)";
     for (sql, expected) in [
         (format!("SELECT (SELECT sum(b.n) FROM {inner} WHERE b.n = a.n) AS n FROM {outer}"), "2"),
         ("SELECT (SELECT count(statements.time) FROM statements)".to_owned(), "0"),
@@ -174,7 +175,8 @@ async fn set_and_set_local_follow_commit_and_rollback() {
         ("statement_timeout", ["70s", "80s", "90s"]),
         ("timezone", ["Europe/Berlin", "Asia/Tokyo", "America/Lima"]),
     ] {
-        let (set, local) = (format!("SET {name} ="), format!("SET LOCAL {name} ="));
+        let set = format!("SET {name} =");
+        let local = format!("SET LOCAL {name} =");
         for (text, then) in [
             (format!("{set} '{own}'"), own),
             (format!("{local} '{other}'"), own),

@@ -98,7 +98,8 @@ async fn endless_joins_block_no_other_client_and_can_be_cancelled() {
     let mut running = std::pin::pin!(futures::future::join_all(running));
     let others = async {
         let token = service.authority.token("user:root", 60);
-        let (mut edge, mut client) = (Source::new("edge-2"), service.edge("edge-2").await);
+        let mut edge = Source::new("edge-2");
+        let mut client = service.edge("edge-2").await;
         for _ in 0..5 {
             let (_, error) = ship(&mut client, vec![batch("edge-2", &edge.statements(1))]).await;
             assert!(error.is_none(), "{error:?}");
@@ -208,7 +209,8 @@ async fn slow_join_larger_than_memory_spills_to_disk() {
             "(SELECT value AS k, repeat('{letter}', 12000 + value % 7) AS t FROM generate_series(1, 45000) value)"
         )
     };
-    let (one, other) = (side('x'), side('y'));
+    let one = side('x');
+    let other = side('y');
     let sql = format!("SELECT count(*) FROM {one} a JOIN {other} b ON a.k = b.k WHERE a.t <> b.t");
     let counted = client.query_one(&sql, &[]).await.expect("it takes a while");
     assert_eq!(counted.get::<_, i64>(0), 45_000);

@@ -59,7 +59,8 @@ async fn slow_spills_give_way_to_records() {
         return rerun_on_tmpfs("sql::disk::slow_spills_give_way_to_records");
     }
     let service = filled_service().await;
-    let (first, second) = (as_erin(&service).await, as_erin(&service).await);
+    let first = as_erin(&service).await;
+    let second = as_erin(&service).await;
     let sort = "BEGIN; DECLARE c CURSOR FOR \
         SELECT md5(n::text) || repeat('x', 1000) FROM generate_series(1, 200000) n ORDER BY 1; MOVE 1 IN c";
     first.batch_execute(sort).await.expect("the control: there is room");

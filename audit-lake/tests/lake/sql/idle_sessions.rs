@@ -37,7 +37,8 @@ async fn assert_ends_with<T>(waits: JoinHandle<Result<T, Error>>, state: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn token_expiry_ends_idle_busy_and_blocked_sessions() {
-    let (authority, dir) = (Authority::new(), tempfile::tempdir().expect("dir"));
+    let authority = Authority::new();
+    let dir = tempfile::tempdir().expect("dir");
     authority.enrol_lake(dir.path());
     let now = Arc::new(AtomicI64::new(NOW.0));
     let read = Arc::clone(&now);
@@ -47,8 +48,9 @@ async fn token_expiry_ends_idle_busy_and_blocked_sessions() {
     let service = Service { authority, running: running.await.expect("started"), dir };
     let longer = service.authority.token("user:erin", 600);
     let mut lasting = vec![service.connect("erin", &longer).await.expect("connected")];
-    let ((_asks_nothing, end), waits, deaf) =
-        (open_idle_session(&service).await, as_erin(&service).await, as_erin(&service).await);
+    let (_asks_nothing, end) = open_idle_session(&service).await;
+    let waits = as_erin(&service).await;
+    let deaf = as_erin(&service).await;
     let sessions = find_sql_pid(service.dir.path(), "sql-spill").expect("it runs");
     let many = "FROM generate_series(1, 1000000000000) n";
     let _unread =

@@ -52,7 +52,8 @@ async fn slow_in_and_exists_subqueries_avoid_quadratic_work() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_joins_of_scoped_readers_prune_files_but_never_by_hidden_columns() {
-    let (authority, files) = (Authority::new(), crate::sql::workers::derived_lake().await);
+    let authority = Authority::new();
+    let files = crate::sql::workers::derived_lake().await;
     authority.enrol_lake(files.dir.path());
     let service =
         Service::start_in(authority, files.dir, crate::sql::sql_port::subprocess_host()).await;
@@ -65,7 +66,8 @@ async fn slow_joins_of_scoped_readers_prune_files_but_never_by_hidden_columns() 
         let count = plan.split(" input_rows=").nth(1).and_then(|rest| rest.split(',').next());
         count.and_then(|count| count.parse::<u32>().ok()).expect(&plan)
     };
-    let (ran, never) = ("'GRANT ALL'", "'GRANT NONE'");
+    let ran = "'GRANT ALL'";
+    let never = "'GRANT NONE'";
     assert_eq!(probed("user:paula", never, "statement_text").await, 0);
     assert_eq!(probed("user:paula", ran, "statement_text").await, 1);
     assert!(

@@ -26,8 +26,8 @@ fn query_message(sql: &str) -> Vec<u8> {
 async fn exhaust_quota(service: &Service) -> Vec<(tokio_postgres::Client, impl Sized)> {
     let mut holders = Vec::new();
     for _ in 0..LONG_AT_ONCE {
-        let (client, sql) =
-            (as_erin(service).await, "SELECT * FROM generate_series(1, 1000000000)");
+        let client = as_erin(service).await;
+        let sql = "SELECT * FROM generate_series(1, 1000000000)";
         let mut rows = Box::pin(client.simple_query_raw(&pad_to_1mb(sql)).await.expect("sent"));
         rows.try_next().await.expect("it has begun");
         holders.push((client, rows));
@@ -39,7 +39,8 @@ async fn exhaust_quota(service: &Service) -> Vec<(tokio_postgres::Client, impl S
 async fn slow_large_message_times_out_while_waiting_for_quota() {
     let service = filled_service().await;
     let mut holders = exhaust_quota(&service).await;
-    let (client, one) = (as_erin(&service).await, pad_to_1mb("SELECT 1"));
+    let client = as_erin(&service).await;
+    let one = pad_to_1mb("SELECT 1");
     client.simple_query("SET statement_timeout = '2 s'").await.expect("short ones pass");
     let simple = timeout(IN_TIME, client.simple_query(&one)).await.expect("ended");
     assert_eq!(sqlstate(&simple.expect_err("no room")), Some("57014"));
@@ -56,7 +57,8 @@ async fn slow_large_message_times_out_while_waiting_for_quota() {
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_messages_skipped_after_an_error_need_no_quota() {
     let service = filled_service().await;
-    let (_holders, mut client) = (exhaust_quota(&service).await, Client::log_in(&service).await);
+    let _holders = exhaust_quota(&service).await;
+    let mut client = Client::log_in(&service).await;
     let said = [
         parse("", "SELECT ((("),
         parse("", &pad_to_1mb("SELECT 1")),
@@ -69,7 +71,8 @@ async fn slow_messages_skipped_after_an_error_need_no_quota() {
 #[tokio::test(flavor = "multi_thread")]
 async fn results_are_flushed_before_the_next_message_waits_for_quota() {
     let service = filled_service().await;
-    let (_holders, mut client) = (exhaust_quota(&service).await, Client::log_in(&service).await);
+    let _holders = exhaust_quota(&service).await;
+    let mut client = Client::log_in(&service).await;
     let both = [query_message("SELECT 1"), query_message(&pad_to_1mb("SELECT 2"))].concat();
     client.0.write_all(&both[..1_000]).await.expect("begun");
     assert_eq!(timeout(IN_TIME, client.reply_types()).await.expect("the first"), "TDCZ");
@@ -77,7 +80,8 @@ async fn results_are_flushed_before_the_next_message_waits_for_quota() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn partial_message_releases_its_quota_at_the_statement_timeout() {
-    let (service, mut halves) = (filled_service().await, Vec::new());
+    let service = filled_service().await;
+    let mut halves = Vec::new();
     let both =
         [query_message("SET statement_timeout = '2 s'"), query_message(&pad_to_1mb("SELECT 1"))]
             .concat();
@@ -98,7 +102,8 @@ async fn partial_message_releases_its_quota_at_the_statement_timeout() {
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_a_sync_with_a_long_body_ends_the_session() {
     let service = filled_service().await;
-    let (_holders, mut client) = (exhaust_quota(&service).await, Client::log_in(&service).await);
+    let _holders = exhaust_quota(&service).await;
+    let mut client = Client::log_in(&service).await;
     client.0.write_all(&message(b'S', &vec![0; 1_000_000])[..1_000]).await.expect("begun");
     let mut said = Vec::new();
     let _closed = timeout(IN_TIME, client.0.read_to_end(&mut said)).await.expect("no wait");
@@ -108,7 +113,8 @@ async fn slow_a_sync_with_a_long_body_ends_the_session() {
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_failed_unnamed_parse_discards_the_previous_unnamed_statement() {
     let service = filled_service().await;
-    let (_holders, mut client) = (exhaust_quota(&service).await, Client::log_in(&service).await);
+    let _holders = exhaust_quota(&service).await;
+    let mut client = Client::log_in(&service).await;
     let give = |time| [parse("s", time), execute("s"), message(b'C', b"Ss\0")];
     for sql in ["SELECT (((", "SELECT 1; SELECT 2", &pad_to_1mb("SELECT 1")] {
         for (name, then) in [("", "EZ"), ("another", "2DCZ")] {

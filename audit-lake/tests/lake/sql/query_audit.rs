@@ -216,7 +216,8 @@ async fn errors_and_plans_leak_nothing_from_other_environments() {
     let mut source = Source::new("edge-1");
     let mut framed = source.records([session_opened()]);
     for n in 0..40 {
-        let (id, environment) = (format!("st-{n}"), if n % 2 == 0 { "test" } else { "prod" });
+        let id = format!("st-{n}");
+        let environment = if n % 2 == 0 { "test" } else { "prod" };
         let intent = intent(&id, "SELECT 'SECRET'", DecisionKind::Allow);
         framed.extend(source.records([in_environment(intent, environment), outcome(&id, None)]));
     }
@@ -254,7 +255,8 @@ async fn errors_and_plans_leak_nothing_from_other_environments() {
             };
             said.iter().filter_map(text).collect::<String>()
         };
-        let (theirs, whole) = (plan(&of_test).await, plan(&of_all).await);
+        let theirs = plan(&of_test).await;
+        let whole = plan(&of_all).await;
         let files = ["ReadExec", "parquet files of", "bytes, filter"];
         assert!(files.iter().all(|text| whole.contains(text)), "the control: {whole}");
         assert!(!files.iter().any(|text| theirs.contains(text)), "{theirs}");

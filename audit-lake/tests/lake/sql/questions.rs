@@ -189,7 +189,8 @@ fn events() -> Vec<(i64, &'static str, String)> {
         )
     };
     let named = |id: &str| format!(r#"{{"id":"{id}"}}"#);
-    let (old, second) = (TUESDAY - 300 * 24 * HOUR, 1_000_000);
+    let old = TUESDAY - 300 * 24 * HOUR;
+    let second = 1_000_000;
     vec![
         (old, "principal_added", added("user:dana", r#""dev""#)),
         (old, "principal_added", added("user:idle", r#""dev""#)),
@@ -493,7 +494,8 @@ fn disguised_reads() -> Vec<Ran> {
 }
 
 async fn lake_with(all: &[Ran]) -> (Files, Lake) {
-    let (files, mut edge) = (Files::new(), Source::new("edge-1"));
+    let files = Files::new();
+    let mut edge = Source::new("edge-1");
     let lake = files.open().await;
     let bodies = all.iter().enumerate().flat_map(|(n, ran)| statement(n, ran));
     let framed = bodies.map(|(at, body)| edge.next_at(at, body)).collect();

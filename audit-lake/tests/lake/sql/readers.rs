@@ -105,8 +105,8 @@ async fn database_owners_cannot_read_approval_text_or_reason() {
     assert_eq!(ship(&mut control, vec![batch("control-plane:1", &framed)]).await.0, [1]);
     let whole = "apr-1|SET ssn = '1'|it is 1";
     for (who, read) in [("erin", whole), ("paula", whole), ("dana", whole), ("olga", "apr-1||")] {
-        let (who, sql) =
-            (format!("user:{who}"), "SELECT approval_id, statement_text, reason FROM approvals");
+        let who = format!("user:{who}");
+        let sql = "SELECT approval_id, statement_text, reason FROM approvals";
         assert_eq!(service.query_as(&who, sql).await.expect("answered"), [read], "{who}");
     }
     let guessed = "SELECT count(*) FROM approvals WHERE statement_text > 'A'";

@@ -108,7 +108,8 @@ async fn killed_runner_restarts_unstarted_cursors_and_fails_started_ones() {
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_statement_restarts_each_time_another_gets_its_runner_killed() {
     let service = filled_service().await;
-    let (waits, stubborn) = (as_erin(&service).await, as_erin(&service).await);
+    let waits = as_erin(&service).await;
+    let stubborn = as_erin(&service).await;
     let kills = async {
         for _ in 0..4 {
             let timed = format!("SET LOCAL statement_timeout = '3 s'; {SEARCH}");
@@ -128,8 +129,9 @@ async fn slow_statement_restarts_each_time_another_gets_its_runner_killed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn shutdown_ends_running_statements_and_their_processes() {
     let service = filled_service().await;
-    let (one, two, pid) =
-        (as_erin(&service).await, as_erin(&service).await, sessions_pid(&service));
+    let one = as_erin(&service).await;
+    let two = as_erin(&service).await;
+    let pid = sessions_pid(&service);
     query_i64(&one, "SELECT count(*) FROM records").await;
     let stop = async {
         wait_busy(pid).await;
@@ -169,7 +171,8 @@ async fn disconnect_is_detected_behind_unread_pipelined_messages() {
         .ssl_mode(SslMode::Disable);
     let tls = service.connect_tls().await;
     let (client, connection) = config.connect_raw(tls, NoTls).await.expect("connected");
-    let (long, pid) = (format!("SELECT '{}'", "x".repeat(1_000_000)), sessions_pid(&service));
+    let long = format!("SELECT '{}'", "x".repeat(1_000_000));
+    let pid = sessions_pid(&service);
     tokio::select! {
         biased;
         ended = client.simple_query(JOIN) => panic!("it has no end: {ended:?}"),
@@ -190,7 +193,8 @@ fn resident_mib(pid: i32) -> u64 {
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_session_state_limits_bound_the_memory_of_the_session_process() {
     let service = with_sql_process().await;
-    let (one, mut two) = (as_erin(&service).await, as_erin(&service).await);
+    let one = as_erin(&service).await;
+    let mut two = as_erin(&service).await;
     let many = one.simple_query(&"SHOW ALL;".repeat(66_000)).await;
     let many = many.expect_err("too many");
     assert_eq!(sqlstate(&many), Some("54000"));
@@ -222,7 +226,8 @@ async fn slow_session_state_limits_bound_the_memory_of_the_session_process() {
     two.simple_query(&long).await.expect("the control");
 
     // Portals of what is no query, which have nothing in a runner.
-    let (transaction, nulls) = (two.transaction().await.expect("begun"), vec![None::<i32>; 1_000]);
+    let transaction = two.transaction().await.expect("begun");
+    let nulls = vec![None::<i32>; 1_000];
     let empty =
         transaction.prepare_typed("", &vec![Type::INT4; nulls.len()]).await.expect("prepared");
     let mut portals = Vec::new();
@@ -287,7 +292,8 @@ async fn savepoint_quota_counts_settings_shadowed_by_set_local() {
         (0..64).map(|n| format!("SET {how} a.b{n} = '{value}';")).collect()
     };
     let hidden = format!("{} BEGIN; {}", set("", &"x".repeat(1_000)), set("LOCAL", ""));
-    let (mut clients, mut full) = (Vec::new(), 0);
+    let mut clients = Vec::new();
+    let mut full = 0;
     for _ in 0..8 {
         let client = as_erin(&service).await;
         client.batch_execute(&hidden).await.expect("set");
@@ -306,10 +312,11 @@ async fn savepoint_quota_counts_settings_shadowed_by_set_local() {
 #[tokio::test(flavor = "multi_thread")]
 async fn long_messages_hold_their_quota_until_answered() {
     let service = filled_service().await;
-    let (long, mut asking) =
-        (format!("{JOIN} -- {}", "x".repeat(1_000_000)), tokio::task::JoinSet::new());
+    let long = format!("{JOIN} -- {}", "x".repeat(1_000_000));
+    let mut asking = tokio::task::JoinSet::new();
     for _ in 0..8 {
-        let (client, long) = (as_erin(&service).await, long.clone());
+        let client = as_erin(&service).await;
+        let long = long.clone();
         asking.spawn(async move { client.simple_query(&long).await.map(drop) });
     }
     let begun = "SELECT count(*) >= 4, count(*) FROM questions WHERE actor_user = 'user:erin'";

@@ -153,7 +153,8 @@ async fn data_directory_gets_mode_0700_at_every_start() {
     let mode = |path: &Path| std::fs::metadata(path).expect("there").permissions().mode() & 0o777;
     let dir = service.dir.path().to_owned();
     assert_eq!(mode(&dir), 0o700);
-    let (authority, dir) = (service.authority, service.dir);
+    let authority = service.authority;
+    let dir = service.dir;
     service.running.shutdown().await.expect("stopped");
     // One from before this was so.
     std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o755)).expect("opened");

@@ -42,7 +42,9 @@ impl Worker {
         authority.init_data_dir(&data_dir, own);
         let LakeConfig { name, host_names, control_plane, ca_file, ingest_listen: listen, .. } =
             config(data_dir.clone());
-        let (kind, environment, join_token) = (v1::NodeKind::Lake, None, None);
+        let kind = v1::NodeKind::Lake;
+        let environment = None;
+        let join_token = None;
         let node = NodeConfig {
             kind,
             name,
@@ -55,7 +57,8 @@ impl Worker {
         };
         let way = TcpListener::bind(listen).await.expect("bound");
         let advertised_address = Some(way.local_addr().expect("an address").to_string());
-        let (bucket, lake_ingest) = (Arc::new(place.bucket()), lake.to_string());
+        let bucket = Arc::new(place.bucket());
+        let lake_ingest = lake.to_string();
         let config = worker::WorkerConfig {
             node,
             listen,
@@ -98,7 +101,9 @@ fn copy_directory(from: &Path, to: &Path) {
 /// Returns a lake with the records of the question tests and a few thousand more, all derived,
 /// followed by a few underived records.
 pub async fn derived_lake() -> Files {
-    let (files, clocks, mut edge) = (Files::new(), Clocks::default(), Source::new("edge-9"));
+    let files = Files::new();
+    let clocks = Clocks::default();
+    let mut edge = Source::new("edge-9");
     let lake = open(&files, &clocks, None).await;
     crate::sql::questions::fill(&lake).await;
     for day in 1..=3 {
@@ -119,7 +124,8 @@ impl Cluster {
 
     async fn start_with_files(original: Files, enrolled: usize, sql: SqlHost) -> Self {
         let mut authority = Authority::new();
-        let (dir, other) = (tempfile::tempdir().expect("dir"), tempfile::tempdir().expect("dir"));
+        let dir = tempfile::tempdir().expect("dir");
+        let other = tempfile::tempdir().expect("dir");
         [&dir, &other].iter().for_each(|to| copy_directory(original.dir.path(), to.path()));
         let names = ["lake-1", "worker-1", "worker-2", "worker-3"];
         let all = names.map(|name| authority.certify(&[&format!("writ://lake/{name}")]));
@@ -129,7 +135,8 @@ impl Cluster {
             .take(1 + enrolled)
             .for_each(|(name, its)| authority.enrol(name, its, ""));
         authority.init_data_dir(dir.path(), all[0].clone());
-        let (place, mut workers) = (Place::default(), Vec::new());
+        let place = Place::default();
+        let mut workers = Vec::new();
         let config =
             LakeConfig { bucket: Some(Arc::new(place.bucket())), ..config(dir.path().to_owned()) };
         let running = app::start(config, LakePorts { clock: clock(), sql }).await.expect("started");
@@ -145,10 +152,8 @@ impl Cluster {
         }
         wait_until("published", async || !place.object_names("_last_checkpoint").await.is_empty())
             .await;
-        let (metrics, expected) = (
-            running.metrics_address().expect("metrics"),
-            format!("\nwrit_lake_workers {enrolled}\n"),
-        );
+        let metrics = running.metrics_address().expect("metrics");
+        let expected = format!("\nwrit_lake_workers {enrolled}\n");
         wait_until("announced", async || http_get(metrics, "/metrics").await.contains(&expected))
             .await;
         let second = Authority::new();
@@ -286,7 +291,9 @@ async fn slow_alone_unfetched_cursor_on_workers_does_not_block_other_queries() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_distributed_sort_merge_does_not_deadlock_on_full_buffers() {
-    let (files, clocks, mut edge) = (Files::new(), Clocks::default(), Source::new("edge-9"));
+    let files = Files::new();
+    let clocks = Clocks::default();
+    let mut edge = Source::new("edge-9");
     let lake = open(&files, &clocks, None).await;
     // It does not get smaller on the way. Each file has rows of its own time, so all but one wait with more than a buffer holds.
     let noise: String = (0..25_000).map(|_| hex::encode(rand::random::<[u8; 16]>())).collect();
@@ -343,14 +350,14 @@ async fn slow_workers_do_not_read_a_file_that_was_replaced_in_the_bucket() {
     let cluster = Cluster::start(2, SqlHost::InProcess).await;
     cluster.delete_local_derived();
     let all = cluster.assert_same_rows("user:erin", BY_PERSON).await;
-    let (objects, name) =
-        (&cluster.place.0, cluster.place.object_names("statements/statements-").await.remove(0));
+    let objects = &cluster.place.0;
+    let name = cluster.place.object_names("statements/statements-").await.remove(0);
     let object = objects.get(&name).await.expect("there");
     let signed = PutOptions::from(object.attributes.clone());
     let bytes = object.bytes().await.expect("read");
     // The file stays readable: only the name of its writer changes.
-    let (mut altered, writer) =
-        (bytes.to_vec(), bytes.windows(10).rposition(|it| it == b"parquet-rs").expect("a footer"));
+    let mut altered = bytes.to_vec();
+    let writer = bytes.windows(10).rposition(|it| it == b"parquet-rs").expect("a footer");
     altered[writer] = b'P';
     objects.put_opts(&name, altered.into(), signed.clone()).await.expect("written");
     // First the ETag differs, and then the signature. The lake itself has no such file.
@@ -367,8 +374,9 @@ async fn slow_workers_do_not_read_a_file_that_was_replaced_in_the_bucket() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lake_accepts_only_enrolled_workers_of_its_own_bucket() {
-    let (mut authority, dir, place) =
-        (Authority::new(), tempfile::tempdir().expect("dir"), Place::default());
+    let mut authority = Authority::new();
+    let dir = tempfile::tempdir().expect("dir");
+    let place = Place::default();
     let [own, worker, same_name, edge] = ["lake/lake-1", "lake/w", "lake/w", "edge/e"]
         .map(|who| authority.certify(&[&format!("writ://{who}")]));
     [("lake-1", &own, ""), ("w", &worker, ""), ("e", &edge, "prod")]

@@ -80,7 +80,9 @@ pub fn another_machine(files: &Files) -> Files {
 
 #[tokio::test]
 async fn new_machine_recovers_all_acknowledged_records_from_the_bucket() {
-    let (place, files, mut edge) = (Place::default(), Files::new(), Source::new("edge-1"));
+    let place = Place::default();
+    let files = Files::new();
+    let mut edge = Source::new("edge-1");
     let lake = place.open(&files).await;
     assert_eq!(append(&lake, "edge-1", edge.statements(3)).await, Ok(6));
     lake.abort().await;
@@ -102,7 +104,9 @@ async fn new_machine_recovers_all_acknowledged_records_from_the_bucket() {
 async fn slow_bucket_write_faults_neither_lose_nor_duplicate_records() {
     for part in ["records-", "_delta_log", "checkpoints"] {
         for fault in [Fault::Refused, Fault::AnswerLost, Fault::Twice, Fault::Late] {
-            let (place, files, mut edge) = (Place::default(), Files::new(), Source::new("edge-1"));
+            let place = Place::default();
+            let files = Files::new();
+            let mut edge = Source::new("edge-1");
             let lake = place.open(&files).await;
             place.0.set_fault(Some((part, fault)));
             let first = edge.statements(1);
@@ -127,10 +131,13 @@ async fn slow_bucket_write_faults_neither_lose_nor_duplicate_records() {
 
 #[tokio::test]
 async fn lake_is_superseded_when_another_commits_to_its_bucket() {
-    let (place, files, mut edge) = (Place::default(), Files::new(), Source::new("edge-1"));
+    let place = Place::default();
+    let files = Files::new();
+    let mut edge = Source::new("edge-1");
     let first = place.try_open(&files, SEALS_LAST).await.expect("opened");
     append(&first, "edge-1", edge.statements(1)).await.expect("appended");
-    let (other, third) = (another_machine(&files), another_machine(&files));
+    let other = another_machine(&files);
+    let third = another_machine(&files);
     let idle = place.try_open(&third, SEALS_LAST).await.expect("opened");
     // It seals what it finds; the next one has nothing of that to do.
     wait_until_sealed(&idle).await;
@@ -150,7 +157,9 @@ async fn lake_is_superseded_when_another_commits_to_its_bucket() {
 
 #[tokio::test]
 async fn stale_lake_cannot_commit_a_version_already_pruned_from_the_bucket() {
-    let (place, files, mut edge) = (Place::default(), Files::new(), Source::new("edge-1"));
+    let place = Place::default();
+    let files = Files::new();
+    let mut edge = Source::new("edge-1");
     let stale = place.try_open(&files, SEALS_LAST).await.expect("opened");
     assert_eq!(append(&stale, "edge-1", edge.statements(1)).await, Ok(2), "the control");
     // What another lake leaves after 500 commits: this, and no commit 2.
@@ -249,7 +258,9 @@ async fn forged_commit_in_the_bucket_is_reported_and_blocks_startup() {
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_bucket_is_pruned_but_losing_the_disk_deletes_nothing_from_it() {
     const COMMITS: u64 = 760;
-    let (place, files, mut edge) = (Place::default(), Files::new(), Source::new("edge-1"));
+    let place = Place::default();
+    let files = Files::new();
+    let mut edge = Source::new("edge-1");
     for commits in [COMMITS - 1, 1] {
         let lake = place.open(&files).await;
         for _ in 0..commits {
@@ -275,7 +286,9 @@ async fn slow_bucket_is_pruned_but_losing_the_disk_deletes_nothing_from_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_verification_during_ingest_reports_no_false_findings() {
-    let (place, files, mut edge) = (Place::default(), Files::new(), Source::new("edge-1"));
+    let place = Place::default();
+    let files = Files::new();
+    let mut edge = Source::new("edge-1");
     let lake = place.open(&files).await;
     append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
     wait_until_sealed(&lake).await;
@@ -298,7 +311,9 @@ async fn slow_verification_during_ingest_reports_no_false_findings() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn erasure_removes_the_text_from_the_bucket() {
-    let (place, files, mut edge) = (Place::default(), Files::new(), Source::new("edge-1"));
+    let place = Place::default();
+    let files = Files::new();
+    let mut edge = Source::new("edge-1");
     edge.detaches_text = true;
     let lake = place.open(&files).await;
     append(&lake, "edge-1", erasure::statements(&mut edge, "lee-1")).await.expect("appended");

@@ -16,7 +16,8 @@ const YEARS: i64 = 3 * 365;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_clock_set_years_ahead_does_not_expire_records() {
-    let (files, clocks) = (Files::new(), Clocks::default());
+    let files = Files::new();
+    let clocks = Clocks::default();
     let lake = open(&files, &clocks, None).await;
     let mut edge = Source::new("edge-1");
     append(&lake, "edge-1", edge.statements(4)).await.expect("appended");
@@ -45,9 +46,11 @@ async fn slow_clock_set_years_ahead_does_not_expire_records() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn clock_jumps_are_not_reported_as_tampering() {
-    let (files, clocks) = (Files::new(), Clocks::default());
+    let files = Files::new();
+    let clocks = Clocks::default();
     clocks.set_wall_day(YEARS);
-    let (lake, mut edge) = (open(&files, &clocks, None).await, Source::new("edge-1"));
+    let lake = open(&files, &clocks, None).await;
+    let mut edge = Source::new("edge-1");
     append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
     lake.close().await.expect("sealed");
     clocks.set_wall_day(0);

@@ -19,7 +19,8 @@ async fn slow_derived_tables_are_queryable_and_tampering_with_them_is_detected()
     let lake = files.open().await;
     for n in 0..9 {
         let statement = |part: usize| {
-            let (id, text) = (format!("st-{n}-{part}"), format!("SELECT '{}'", "x".repeat(MIB)));
+            let id = format!("st-{n}-{part}");
+            let text = format!("SELECT '{}'", "x".repeat(MIB));
             [intent(&id, &text, DecisionKind::Allow), outcome(&id, None)]
         };
         append(&lake, "edge-1", edge.records((0..4).flat_map(statement))).await.expect("appended");
@@ -52,12 +53,14 @@ async fn slow_derived_tables_are_queryable_and_tampering_with_them_is_detected()
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_long_texts_are_processed_in_small_batches() {
     const MIB: usize = 1024 * 1024;
-    let (files, mut edge) = (Files::new(), Source::new("edge-1"));
+    let files = Files::new();
+    let mut edge = Source::new("edge-1");
     let lake = files.open().await;
     append(&lake, "edge-1", edge.statements(300)).await.expect("appended");
     for n in 0..10 {
         let statement = |part: usize| {
-            let (id, text) = (format!("long-{n}-{part}"), format!("{n}{part}{}", "x".repeat(MIB)));
+            let id = format!("long-{n}-{part}");
+            let text = format!("{n}{part}{}", "x".repeat(MIB));
             [intent(&id, &text, DecisionKind::Allow), outcome(&id, None)]
         };
         append(&lake, "edge-1", edge.records((0..4).flat_map(statement))).await.expect("appended");

@@ -60,7 +60,8 @@ pub fn files_with_secret(lake: &Path) -> usize {
 /// Returns a stopped lake with three derived parts and some newer records. Lee's statements are in
 /// all but the first part.
 async fn lake_with_secrets(clocks: &Clocks) -> (Files, Source) {
-    let (files, mut edge) = (Files::new(), Source::new("edge-1"));
+    let files = Files::new();
+    let mut edge = Source::new("edge-1");
     edge.detaches_text = true;
     let lake = open(&files, clocks, None).await;
     for part in 0..3 {
@@ -83,8 +84,8 @@ async fn lake_with_secrets(clocks: &Clocks) -> (Files, Source) {
 async fn slow_erasure_removes_the_text_from_all_files_and_the_lake_still_verifies() {
     let clocks = Clocks::default();
     let (files, mut edge) = lake_with_secrets(&clocks).await;
-    let (before, parts) =
-        (verify_lake(&files), list_files(&files.lake().join("derived"), "parquet"));
+    let before = verify_lake(&files);
+    let parts = list_files(&files.lake().join("derived"), "parquet");
     assert!(
         files_with_secret(&files.lake()) > 3,
         "the control: in records and in what was derived"
@@ -158,11 +159,11 @@ async fn slow_edited_erasure_order_fails_verification() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_erasure_is_refused_until_the_legal_hold_is_recorded_as_lifted() {
-    let ((files, _), mut own) =
-        (lake_with_secrets(&Clocks::default()).await, Source::new("lake:one"));
+    let (files, _) = lake_with_secrets(&Clocks::default()).await;
+    let mut own = Source::new("lake:one");
     let mut after_a_start = async |hold: Option<&str>| {
-        let (lake, rule) =
-            (files.open().await, RetentionRule { days: None, legal_hold: hold.map(Into::into) });
+        let lake = files.open().await;
+        let rule = RetentionRule { days: None, legal_hold: hold.map(Into::into) };
         append(&lake, "lake:one", own.records([RecordBody::Retention(rule)]))
             .await
             .expect("appended");

@@ -124,10 +124,13 @@ async fn queued_batches_of_all_sources_share_one_commit() {
 
 #[tokio::test]
 async fn source_at_its_byte_limit_triggers_an_early_commit() {
-    let (files, hour) = (Files::new(), Duration::from_secs(3_600));
+    let files = Files::new();
+    let hour = Duration::from_secs(3_600);
     let lake = files.open_with(CommitIntervals { commit: hour, checkpoint: hour }).await;
-    let (ingest, half) = (lake.ingest(), "x".repeat(SOURCE_BYTES_MAX / 2));
-    let (mut one, mut other) = (Source::new("edge-1"), Source::new("edge-2"));
+    let ingest = lake.ingest();
+    let half = "x".repeat(SOURCE_BYTES_MAX / 2);
+    let mut one = Source::new("edge-1");
+    let mut other = Source::new("edge-2");
     let mut pending = Vec::new();
     for (name, framed) in [
         ("edge-1", one.records([intent("stm_1", &half, DecisionKind::Allow)])),

@@ -62,7 +62,8 @@ fn edited_checkpoint(path: &Path, change: impl FnOnce(&mut Vec<Value>)) -> Vec<u
     let reader =
         ParquetRecordBatchReaderBuilder::try_new(std::fs::File::open(path).expect("a file"));
     let reader = reader.expect("Parquet");
-    let (schema, mut json) = (reader.schema().clone(), arrow::json::ArrayWriter::new(Vec::new()));
+    let schema = reader.schema().clone();
+    let mut json = arrow::json::ArrayWriter::new(Vec::new());
     for batch in reader.build().expect("a reader") {
         json.write(&batch.expect("a batch")).expect("JSON");
     }
@@ -105,7 +106,8 @@ fn assert_detects_checkpoint_edits(files: &Files, checkpoint: &Path) {
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_pruned_log_stays_small_reopens_and_still_reveals_tampering() {
     let files = Files::new();
-    let (mut edge, mut other) = (Source::new("edge-1"), Source::new("edge-2"));
+    let mut edge = Source::new("edge-1");
+    let mut other = Source::new("edge-2");
     let lake = files.open().await;
     append(&lake, "edge-2", other.statements(1)).await.expect("appended");
     for _ in 0..COMMITS {

@@ -83,7 +83,8 @@ async fn failed_merge_does_not_stop_ingest_or_leave_files_behind() {
 
 /// Runs `work` while `file` is replaced by a FIFO without a writer, so that opening it blocks.
 async fn with_blocked_file(file: &Path, work: impl Future<Output = ()>) {
-    let (aside, pipe) = (file.with_extension("aside"), file.with_extension("pipe"));
+    let aside = file.with_extension("aside");
+    let pipe = file.with_extension("pipe");
     std::fs::rename(file, &aside).expect("set aside");
     rustix::fs::mkfifoat(rustix::fs::CWD, file, rustix::fs::Mode::RWXU).expect("a pipe");
     let done = tokio::time::timeout(IN_TIME, work).await;
@@ -95,7 +96,8 @@ async fn with_blocked_file(file: &Path, work: impl Future<Output = ()>) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stalled_merge_does_not_block_commits() {
-    let (files, mut edge) = (Files::new(), Source::new("edge-1"));
+    let files = Files::new();
+    let mut edge = Source::new("edge-1");
     let lake = files.open().await;
     append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
     with_blocked_file(&parquet_files(&files.lake())[0], async {
@@ -111,7 +113,8 @@ async fn stalled_merge_does_not_block_commits() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn recovery_from_a_failed_commit_does_not_reread_old_commits() {
-    let (files, mut edge) = (Files::new(), Source::new("edge-1"));
+    let files = Files::new();
+    let mut edge = Source::new("edge-1");
     let lake = files.open().await;
     let early = next_commit_path(&files);
     for _ in 0..3 {
@@ -130,7 +133,8 @@ async fn recovery_from_a_failed_commit_does_not_reread_old_commits() {
 
 /// Runs `work` while no commit can be written, because the log's directory has another name.
 async fn with_unwritable_log<T>(files: &Files, work: impl Future<Output = T>) -> T {
-    let (log, moved) = (files.lake().join("records/_delta_log"), files.lake().join("moved"));
+    let log = files.lake().join("records/_delta_log");
+    let moved = files.lake().join("moved");
     std::fs::rename(&log, &moved).expect("moved");
     let outcome = work.await;
     std::fs::rename(&moved, &log).expect("moved back");
@@ -188,7 +192,8 @@ async fn leftover_file_is_removed_only_if_its_records_are_committed() {
         let name = format!("records-{first:020}-2-01AN4Z07BY79KA1307SR9X4MV3.parquet");
         files.lake().join("records").join(name)
     };
-    let (merged, unseen) = (left(0), left(2));
+    let merged = left(0);
+    let unseen = left(2);
     for path in [&merged, &unseen] {
         std::fs::write(path, "half of it").expect("written");
     }
@@ -232,7 +237,8 @@ async fn slow_megabyte_statements_are_ingested_and_merged_in_bounded_memory() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn long_texts_stay_off_the_build_side_of_the_outcome_join() {
-    let (files, mut edge) = (Files::new(), Source::new("edge-1"));
+    let files = Files::new();
+    let mut edge = Source::new("edge-1");
     let lake = files.open().await;
     append(&lake, "edge-1", edge.statements(2)).await.expect("appended");
     let text = "x".repeat(1024 * 1024);

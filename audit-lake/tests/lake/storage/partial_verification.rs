@@ -15,8 +15,9 @@ const HOUR_US: i64 = 3_600 * 1_000_000;
 
 /// A lake with four records from each of four hours.
 async fn four_hour_lake() -> Files {
-    let (files, hours, mut edge) =
-        (Files::new(), Arc::new(AtomicI64::new(0)), Source::new("edge-1"));
+    let files = Files::new();
+    let hours = Arc::new(AtomicI64::new(0));
+    let mut edge = Source::new("edge-1");
     for hour in 0..4 {
         hours.store(hour, Ordering::SeqCst);
         let hours = Arc::clone(&hours);

@@ -13,7 +13,8 @@ use crate::support::files::{Files, QUICK, append, list_files, query};
 use crate::support::source::Source;
 
 async fn open(place: &Place, files: &Files, clocks: &Clocks) -> Lake {
-    let (bucket, derive_delay) = (Some(Arc::new(place.bucket())), Some(Duration::from_millis(1)));
+    let bucket = Some(Arc::new(place.bucket()));
+    let derive_delay = Some(Duration::from_millis(1));
     open_with_config(
         StorageConfig {
             bucket,
@@ -40,7 +41,9 @@ async fn slow_interrupted_publication_is_completed() {
         ("derived/versions", Fault::AnswerLost),
         ("sessions/_delta_log", Fault::Late),
     ] {
-        let (place, files, clocks) = (Place::default(), Files::new(), Clocks::default());
+        let place = Place::default();
+        let files = Files::new();
+        let clocks = Clocks::default();
         let lake = open(&place, &files, &clocks).await;
         place.0.set_fault(Some((part, fault)));
         append(&lake, "edge-1", Source::new("edge-1").statements(3)).await.expect("appended");
@@ -62,7 +65,9 @@ async fn slow_interrupted_publication_is_completed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_altered_or_added_objects_are_reported_and_a_new_machine_does_not_use_them() {
-    let (place, files, clocks) = (Place::default(), Files::new(), Clocks::default());
+    let place = Place::default();
+    let files = Files::new();
+    let clocks = Clocks::default();
     let lake = open(&place, &files, &clocks).await;
     append(&lake, "edge-1", Source::new("edge-1").statements(3)).await.expect("appended");
     wait_for_version(&place, 0).await;
@@ -113,8 +118,10 @@ async fn slow_altered_or_added_objects_are_reported_and_a_new_machine_does_not_u
 
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_retention_deletes_derived_files_from_the_bucket_and_old_versions_are_pruned() {
-    let (place, files, clocks, mut edge) =
-        (Place::default(), Files::new(), Clocks::default(), Source::new("edge-1"));
+    let place = Place::default();
+    let files = Files::new();
+    let clocks = Clocks::default();
+    let mut edge = Source::new("edge-1");
     let lake = open(&place, &files, &clocks).await;
     let mut first = Vec::new();
     for version in 0..12 {

@@ -36,7 +36,8 @@ async fn control_plane_can_read_back_only_its_own_events() {
     let service = Service::start().await;
     let own = service.authority.certify(&["writ://control-plane/1"]);
     let mut control_plane = IngestServiceClient::new(service.channel(Some(own.clone())));
-    let (mut log, mut other) = (Source::new(OWN), Source::new("edge-1"));
+    let mut log = Source::new(OWN);
+    let mut other = Source::new("edge-1");
     let mut shipped: Vec<ChainedRecord> = Vec::new();
     for round in 0..4_u64 {
         let numbers = 3 * round + 1..=3 * round + 3;

@@ -162,7 +162,8 @@ async fn expired_records_are_deleted_with_a_proof_unless_under_legal_hold() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_legal_hold_survives_restarts_until_explicitly_lifted() {
-    let (files, clock) = (Files::new(), Clocks::default());
+    let files = Files::new();
+    let clock = Clocks::default();
     let (mut lake, mut edge) = aged_lake(&files, &clock).await;
     append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
     let rule = RetentionRule { days: None, legal_hold: Some("case 17; case 18".into()) };
@@ -225,8 +226,10 @@ async fn slow_deletion_without_a_valid_retention_proof_is_reported() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_retention_deletes_a_small_lake_one_week_at_a_time() {
-    let (files, clock) = (Files::new(), Clocks::default());
-    let (lake, mut edge) = (open(&files, &clock, None).await, Source::new("edge-1"));
+    let files = Files::new();
+    let clock = Clocks::default();
+    let lake = open(&files, &clock, None).await;
+    let mut edge = Source::new("edge-1");
     for day in 0..20 {
         clock.go_to_day(day * 2);
         edge.offset_us = day * 2 * DAY_US;
@@ -258,8 +261,8 @@ async fn witness_that_has_seen(
                     BASE64_STANDARD.decode(line).expect("base64").try_into().expect("a hash"),
                 )
             };
-            let (note, proof): (CheckpointNote, Vec<_>) =
-                (note.parse().expect("a note"), proof.lines().map(hash).collect());
+            let note: CheckpointNote = note.parse().expect("a note");
+            let proof: Vec<_> = proof.lines().map(hash).collect();
             let _ended = verdicts.send(
                 verify_consistency(seen.tree_size, seen.root, note.size, note.root, &proof).is_ok(),
             );
@@ -267,7 +270,8 @@ async fn witness_that_has_seen(
         (axum::http::StatusCode::CONFLICT, seen.tree_size.to_string())
     };
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("bound");
-    let (address, own_key) = (listener.local_addr().expect("bound"), [4; 33]);
+    let address = listener.local_addr().expect("bound");
+    let own_key = [4; 33];
     tokio::spawn(axum::serve(listener, axum::Router::new().fallback(answer)).into_future());
     let id = hex::encode(&Sha256::digest([&b"w\n"[..], &own_key].concat())[..4]);
     let log = VerifierKey::for_lake("example.org/audit", key).expect("an origin");
@@ -280,7 +284,8 @@ async fn witness_that_has_seen(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_witnesses_and_auditors_with_a_login_get_valid_proofs_after_retention() {
-    let (files, clocks) = (Files::new(), Clocks::default());
+    let files = Files::new();
+    let clocks = Clocks::default();
     let (lake, mut edge) = aged_lake(&files, &clocks).await;
     append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
     lake.close().await.expect("closed");
@@ -291,7 +296,8 @@ async fn slow_witnesses_and_auditors_with_a_login_get_valid_proofs_after_retenti
     wait_until("gone", async || count(&lake).await == "9").await;
     lake.close().await.expect("closed");
 
-    let (authority, key) = (Authority::new(), files.public_key());
+    let authority = Authority::new();
+    let key = files.public_key();
     let (policy, mut verdicts) = witness_that_has_seen(seen, key).await;
     authority.enrol_lake(files.dir.path());
     let witnesses = Some(WitnessConfig { policy, interval: Duration::from_millis(100) });

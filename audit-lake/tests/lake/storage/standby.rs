@@ -68,7 +68,8 @@ impl<'a> Site<'a> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn former_writer_acknowledges_nothing_after_a_promotion_and_returns_as_a_standby() {
-    let (place, mut edge) = (Place::default(), Source::new("edge-1"));
+    let place = Place::default();
+    let mut edge = Source::new("edge-1");
     let east = Site::east(&place);
     let old = Lake::open(&StorageConfig { intervals: SEALS_LAST, ..east.config() }, clock())
         .await
@@ -106,7 +107,8 @@ async fn former_writer_acknowledges_nothing_after_a_promotion_and_returns_as_a_s
 
 #[tokio::test(flavor = "multi_thread")]
 async fn promotion_without_the_lakes_signature_does_not_stop_the_writer() {
-    let (place, mut edge) = (Place::default(), Source::new("edge-1"));
+    let place = Place::default();
+    let mut edge = Source::new("edge-1");
     let east = Site::east(&place);
     let lake = east.open().await;
     let forged = r#"{"number":2,"lake":"west"}"#;
@@ -118,12 +120,14 @@ async fn promotion_without_the_lakes_signature_does_not_stop_the_writer() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_standby_catches_up_after_the_log_was_pruned_unless_it_has_another_history() {
-    let (place, mut edge) = (Place::default(), Source::new("edge-1"));
+    let place = Place::default();
+    let mut edge = Source::new("edge-1");
     let east = Site::east(&place);
     let lake = east.open().await;
     append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
     wait_until_sealed(&lake).await;
-    let (west, forked) = (east.west(), east.west());
+    let west = east.west();
+    let forked = east.west();
     assert_eq!((west.follow().ok(), forked.follow().ok()), (Some(2), Some(2)));
     let alone = forked.files.open().await;
     append(&alone, "edge-2", Source::new("edge-2").statements(1)).await.expect("appended");
@@ -156,7 +160,8 @@ async fn slow_standby_catches_up_after_the_log_was_pruned_unless_it_has_another_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn erasure_reaches_the_derived_tables_of_the_bucket_and_of_a_standby() {
-    let (place, mut edge) = (Place::default(), Source::new("edge-1"));
+    let place = Place::default();
+    let mut edge = Source::new("edge-1");
     edge.detaches_text = true;
     let east = Site::east(&place);
     let lake = east.open().await;
@@ -164,7 +169,8 @@ async fn erasure_reaches_the_derived_tables_of_the_bucket_and_of_a_standby() {
     wait_until("published", async || !place.object_names("derived/versions").await.is_empty())
         .await;
     lake.close().await.expect("closed");
-    let (west, old_files) = (east.west(), place.object_names("derived/open/").await);
+    let west = east.west();
+    let old_files = place.object_names("derived/open/").await;
     west.follow().expect("copied");
     assert_eq!(
         erasure::files_with_secret(&west.files.lake()),
@@ -183,7 +189,8 @@ async fn legal_holds_that_the_other_lake_places_or_lifts_apply_after_a_promotion
     let place = Place::default();
     let east = Site::east(&place);
     east.open().await.close().await.expect("closed");
-    let (west, mut own_records) = (east.west(), Source::new("lake:west"));
+    let west = east.west();
+    let mut own_records = Source::new("lake:west");
     for hold in [Some("case 17"), None] {
         west.promote();
         let lake = open_with_config(west.config(), &Clocks::default(), hold).await;
@@ -199,9 +206,11 @@ async fn legal_holds_that_the_other_lake_places_or_lifts_apply_after_a_promotion
 
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_emptied_bucket_stops_the_writer_and_goes_to_a_standby_only_by_promotion() {
-    let (place, mut edge) = (Place::default(), Source::new("edge-1"));
+    let place = Place::default();
+    let mut edge = Source::new("edge-1");
     let east = Site::east(&place);
-    let (lake, west) = (east.open().await, east.west());
+    let lake = east.open().await;
+    let west = east.west();
     append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
     wait_until_sealed(&lake).await;
     west.assert_standby_of("east").await;

@@ -457,7 +457,8 @@ async fn log_head_that_does_not_match_the_events_is_reported() {
     let directory = files.lake().join("heads");
     std::fs::create_dir(&directory).expect("made");
     let found = |event: u64, hash: &[u8]| {
-        let (source, hash) = (OWN.to_owned(), hash.to_vec());
+        let source = OWN.to_owned();
+        let hash = hash.to_vec();
         let head = writ_proto::v1::LogHead { source, event, hash, signature: vec![1; 64] };
         let bytes = prost::Message::encode_to_vec(&head);
         std::fs::write(directory.join(OWN), bytes).expect("written");

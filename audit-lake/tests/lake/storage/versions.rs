@@ -23,7 +23,8 @@ const FIRST_FORM: &str = "tests/data/first_form";
 fn copy_directory(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).expect("a directory");
     for entry in std::fs::read_dir(from).expect("a directory").flatten() {
-        let (from, to) = (entry.path(), to.join(entry.file_name()));
+        let from = entry.path();
+        let to = to.join(entry.file_name());
         if from.is_dir() {
             copy_directory(&from, &to);
         } else {
@@ -46,8 +47,10 @@ fn verify_lake(files: &Files, keys: &[PublicKey]) -> VerifyReport {
 
 #[tokio::test]
 async fn new_files_are_merged_while_old_schema_files_are_left_alone() {
-    let ((files, key), mut edge) = (first_version_lake(), Source::new("edge-9"));
-    let (old, lake) = (parquet_files(&files.lake()), files.open().await);
+    let (files, key) = first_version_lake();
+    let mut edge = Source::new("edge-9");
+    let old = parquet_files(&files.lake());
+    let lake = files.open().await;
     let before = lake.status().files;
     for _ in 0..40 {
         append(&lake, "edge-9", edge.statements(1)).await.expect("appended");
@@ -133,7 +136,9 @@ async fn receive_times_are_verified_against_checkpoint_times() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn backdated_receive_times_do_not_make_retention_delete_records() {
-    let (files, clocks, mut edge) = (Files::new(), Clocks::default(), Source::new("edge-1"));
+    let files = Files::new();
+    let clocks = Clocks::default();
+    let mut edge = Source::new("edge-1");
     let lake = open(&files, &clocks, None).await;
     append(&lake, "edge-1", edge.statements(2)).await.expect("appended");
     lake.close().await.expect("closed");

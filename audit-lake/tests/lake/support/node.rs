@@ -60,7 +60,8 @@ impl Authority {
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let ca_pem = params.self_signed(&key).expect("signed").pem();
         let issuer = Issuer::new(params, key);
-        let (config_key, token_key) = (signing_key(1), signing_key(2));
+        let config_key = signing_key(1);
+        let token_key = signing_key(2);
         Self { issuer, ca_pem, config_key, token_key, nodes: Vec::new() }
     }
 
@@ -69,7 +70,8 @@ impl Authority {
         let certificate = CertificateDer::from_pem_slice(certified.certificate.as_bytes());
         let key =
             writ_node::peer::public_key_digest(&certificate.expect("pem")).expect("a key").to_vec();
-        let (name, environment) = (name.to_owned(), environment.to_owned());
+        let name = name.to_owned();
+        let environment = environment.to_owned();
         self.nodes.push(v1::EnrolledNode { name, key, environment, departed: Vec::new() });
     }
 

@@ -33,7 +33,8 @@ impl Source {
 
     /// Returns the next record, with the timestamp `at`.
     pub fn next_at(&mut self, at: i64, body: RecordBody) -> ChainedRecord {
-        let (seq, at) = (self.state.seq + 1, Timestamp(at));
+        let seq = self.state.seq + 1;
+        let at = Timestamp(at);
         let record = Record { source: self.name.clone(), seq, at, body };
         let bytes = if self.detaches_text {
             record.to_detachable_bytes(rand::random())
@@ -127,7 +128,8 @@ pub fn outcome(id: &str, sqlstate: Option<&str>) -> RecordBody {
 }
 
 pub fn session_opened() -> RecordBody {
-    let (session, authentication) = (session(), "token".to_owned());
+    let session = session();
+    let authentication = "token".to_owned();
     RecordBody::SessionOpened(SessionOpened {
         controls: None,
         session,

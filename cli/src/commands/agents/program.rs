@@ -57,7 +57,8 @@ pub(super) async fn run(settings: &ClientSettings, args: &RunAgent) -> Result<Co
         let mut variables =
             connection_env_vars(settings, &mut admin, (&delegation, &postgres), args.edge.clone())
                 .await?;
-        let (mysql, mut options) = (of_engine(DatabaseEngine::Mysql), None);
+        let mysql = of_engine(DatabaseEngine::Mysql);
+        let mut options = None;
         if !mysql.is_empty() {
             let dir = options
                 .insert(tempfile::tempdir().map_err(|it| {

@@ -91,8 +91,10 @@ fn access_status_label(approval: &v1::Approval) -> &'static str {
 
 /// Describes the state of a request for access in one sentence.
 pub(super) fn describe_access_state(approval: &v1::Approval) -> String {
-    let (id, request) = (&approval.id, approval.request.clone().unwrap_or_default());
-    let (who, group) = (&request.principal, approval.requested_access().map_or("", |it| &it.group));
+    let id = &approval.id;
+    let request = approval.request.clone().unwrap_or_default();
+    let who = &request.principal;
+    let group = approval.requested_access().map_or("", |it| &it.group);
     let approvers = writ_model::ApprovalStep::describe_all(&request.steps());
     let state = match access_status_label(approval) {
         "pending" => format!("waits for approval by {approvers}: writ approvals approve {id}"),
@@ -114,8 +116,8 @@ pub(super) fn access_terms_json(access: &v1::RequestedAccess) -> Value {
 }
 
 fn access_row(approval: &v1::Approval) -> Value {
-    let (request, ends_at) =
-        (approval.request.clone().unwrap_or_default(), approval.access_ends_at_micros);
+    let request = approval.request.clone().unwrap_or_default();
+    let ends_at = approval.access_ends_at_micros;
     let access = request.access.unwrap_or_default();
     let review = match access.emergency {
         true if approval.awaits_review() => "needs review",

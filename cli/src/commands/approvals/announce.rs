@@ -18,7 +18,8 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// Prints a pending request, and how to decide it.
 pub(crate) fn print_pending_request(approval: &v1::Approval) {
-    let (id, request) = (&approval.id, approval.request.clone().unwrap_or_default());
+    let id = &approval.id;
+    let request = approval.request.clone().unwrap_or_default();
     let (verb, awaited) = match approval.awaits_confirmation() {
         true => ("confirm", format!("confirmation by {}", approval.confirmer)),
         false => (
@@ -61,7 +62,8 @@ async fn watch_and_print_approvals(
     let mut admin = client::connect(settings).await?;
     let mut changes = admin.watch_approvals(v1::Empty {}).await?.into_inner();
     while let Some(approval) = changes.next().await.transpose()? {
-        let (id, status) = (approval.id.clone(), approval.status());
+        let id = approval.id.clone();
+        let status = approval.status();
         if status != ApprovalStatus::Pending {
             if pending.remove(&id) {
                 let word =

@@ -16,8 +16,8 @@ const STATEMENTS_MAX: usize = 200;
 
 /// Returns the request and the run of a deployment as JSON.
 pub(super) fn deployment_json(approval: &v1::Approval) -> Option<Value> {
-    let (it, run) =
-        (approval.request.as_ref()?.deployment()?, approval.deployment_run().unwrap_or_default());
+    let it = approval.request.as_ref()?.deployment()?;
+    let run = approval.deployment_run().unwrap_or_default();
     Some(json!({
         "seconds": it.duration.0 / 1_000, "may_drop": it.allowance.may_drop, "may_grant": it.allowance.may_grant,
         "command": it.command, "commit": it.commit, "plan": it.plan,

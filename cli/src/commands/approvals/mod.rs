@@ -298,14 +298,18 @@ fn format_vote(vote: &Value) -> Value {
         None | Some(0 | 1) => String::new(),
         Some(sessions) => format!(" for {sessions} sessions"),
     };
-    let (at, who, how) = (word("at"), word("approver"), word("vote"));
+    let at = word("at");
+    let who = word("approver");
+    let how = word("vote");
     let place = if word("slack_user").is_empty() { "" } else { " in Slack" };
     json!(format!("{at} {who} {how}{place}{sessions} {}", word("reason")).trim_end())
 }
 
 fn format_waiting_session(session: &Value) -> Value {
     let word = |key: &str| session[key].as_str().unwrap_or_default();
-    let (at, status, name) = (word("requested_at"), word("status"), word("session"));
+    let at = word("requested_at");
+    let status = word("status");
+    let name = word("session");
     json!(format!("{at} {status:<9} {name}  {}", word("from")))
 }
 
@@ -383,7 +387,8 @@ fn describe_status(approval: &v1::Approval) -> String {
 }
 
 async fn watch(settings: &ClientSettings, admin: &mut AdminClient) -> Result<CommandOutcome> {
-    let (mut pending, mut repeated) = (HashMap::new(), HashMap::new());
+    let mut pending = HashMap::new();
+    let mut repeated = HashMap::new();
     loop {
         let mut changes = admin.watch_approvals(v1::Empty {}).await?.into_inner();
         let ended = loop {

@@ -170,7 +170,8 @@ async fn propose(
             admin.show_approval(v1::ShowApprovalRequest { id: id.clone() }).await?.into_inner()
         }
     };
-    let (name, value) = (&proposal.template.name, template_row(&approval).unwrap_or_default());
+    let name = &proposal.template.name;
+    let value = template_row(&approval).unwrap_or_default();
     let text = match approval.status() {
         ApprovalStatus::Pending => format!(
             "template {name} waits for approval by {}: writ approvals show {id}",
@@ -208,18 +209,17 @@ pub(crate) fn template_terms_json(template: &v1::Template) -> Value {
 
 fn template_row(approval: &v1::Approval) -> Option<Value> {
     let request = approval.request.as_ref()?;
-    let (mut value, is_active) = (
-        template_terms_json(request.template.as_ref()?),
-        approval.status() == ApprovalStatus::Granted,
-    );
+    let mut value = template_terms_json(request.template.as_ref()?);
+    let is_active = approval.status() == ApprovalStatus::Granted;
     value["status"] = json!(match approval.status() {
         ApprovalStatus::Granted => "active",
         _ if approval.ended_reason == SUSPENDED_REASON => "suspended",
         other => status_word(other),
     });
-    (value["id"], value["sql"]) = (json!(approval.id), json!(request.statement_text));
-    (value["database"], value["environment"]) =
-        (json!(request.database), json!(request.environment));
+    value["id"] = json!(approval.id);
+    value["sql"] = json!(request.statement_text);
+    value["database"] = json!(request.database);
+    value["environment"] = json!(request.environment);
     value["expires"] =
         json!(is_active.then(|| format_relative(approval.expires_at_micros, now_micros())));
     value["expires_at"] = json!(is_active.then(|| format_time(approval.expires_at_micros)));

@@ -133,10 +133,8 @@ async fn run_startup_handshake(
     .await?;
     // The edge may negotiate the protocol version, or refuse, before it asks for the password.
     loop {
-        let (tag, body) = (
-            edge.read_u8().await.map_err(Failure::connection_lost)?,
-            read_message(&mut edge).await?,
-        );
+        let tag = edge.read_u8().await.map_err(Failure::connection_lost)?;
+        let body = read_message(&mut edge).await?;
         write_message(client, &[tag], &body).await?;
         match tag {
             b'R' if body == CLEARTEXT_PASSWORD => break,
@@ -144,8 +142,8 @@ async fn run_startup_handshake(
             _ => return Ok(None),
         }
     }
-    let (tag, given) =
-        (client.read_u8().await.map_err(Failure::connection_lost)?, read_message(client).await?);
+    let tag = client.read_u8().await.map_err(Failure::connection_lost)?;
+    let given = read_message(client).await?;
     let expected = [access.password.as_bytes(), b"\0"].concat();
     if tag != b'p' || aws_lc_rs::constant_time::verify_slices_are_equal(&given, &expected).is_err()
     {

@@ -100,7 +100,8 @@ async fn serve_local_port(
     }
     let (listener, port) = bind_local_port(port).await?;
     let secret = read_or_create_secret(&path_beside_saved_login("local-password-key")?)?;
-    let (principal, database) = (&route.principal, &route.database);
+    let principal = &route.principal;
+    let database = &route.database;
     let password = derive_local_password(&secret, principal, &route.reference);
     let user = name_without_kind(principal);
     let text = format!(
@@ -148,8 +149,8 @@ async fn run_through_local_port(
 ) -> Result<CommandOutcome> {
     let (listener, port) = bind_local_port(0).await?;
     let password = hex::encode(rand::random::<[u8; 16]>());
-    let (engine, mut client) =
-        (route.engine, tokio::process::Command::from(command(port, &password)));
+    let engine = route.engine;
+    let mut client = tokio::process::Command::from(command(port, &password));
     // Nobody else can have this password, because it is new.
     let access = LocalAccess { password, allows_any_user: true, was_used: Arc::default() };
     let server = tokio::spawn(local_port::serve(listener, route, access));

@@ -117,8 +117,8 @@ impl GreetedEdge {
         mut request: LoginRequest,
     ) -> Result<(LoginStream<TlsStream<TcpStream>>, Vec<u8>)> {
         request.capabilities |= capability::SSL;
-        (request.user, request.method) =
-            (name_without_kind(&route.principal).to_owned(), CACHING_SHA2_PASSWORD.to_owned());
+        request.user = name_without_kind(&route.principal).to_owned();
+        request.method = CACHING_SHA2_PASSWORD.to_owned();
         // The edge needs only to see that there is a password.
         request.response = vec![1; 32];
         let payload = request.encode();
@@ -161,7 +161,8 @@ pub(crate) async fn call_mysql_edge<T: serde::de::DeserializeOwned>(
     let (mut edge, _) = GreetedEdge::connect(&route).await?.0.log_in(&route, request).await?;
     edge.sequence = 0;
     edge.write(&[&[command::QUERY], call.query().as_bytes()].concat()).await?;
-    let (mut reader, mut document) = (ReplyReader::Result, String::new());
+    let mut reader = ReplyReader::Result;
+    let mut document = String::new();
     let unreadable =
         || Failure::other("the edge's answer cannot be read; use the edge's version of writ");
     while reader != ReplyReader::Done {

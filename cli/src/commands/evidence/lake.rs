@@ -44,10 +44,8 @@ pub(super) struct EvidenceReader {
 
 /// Converts a row to a record. The lake redacts events that contain database addresses.
 fn record_from_row(row: &SimpleQueryRow) -> Result<StoredRecord> {
-    let (index, leaf) = (
-        parse_u64(row, "lake_index")?,
-        MerkleHash(decode_hash(required_column_text(row, "leaf")?, "leaf")?),
-    );
+    let index = parse_u64(row, "lake_index")?;
+    let leaf = MerkleHash(decode_hash(required_column_text(row, "leaf")?, "leaf")?);
     let given = |column: &str| row.try_get(column).ok().flatten();
     if let Some(record) = given("record") {
         return Ok(StoredRecord { index, leaf, bytes: Some(decode_hex(record, "record")?) });
@@ -125,7 +123,8 @@ impl EvidenceReader {
         let condition = format!(
             "WHERE has_quorum AND tree_size >= {records} AND {is_current} ORDER BY tree_size LIMIT 1"
         );
-        let (begun, mut has_waited) = (Instant::now(), false);
+        let begun = Instant::now();
+        let mut has_waited = false;
         loop {
             if let Some(note) = self.lake.fetch_notes(&condition).await?.pop() {
                 return Ok(Some(note));
@@ -224,10 +223,12 @@ impl EvidenceReader {
         let failed = |error: writ_evidence::pack::PackError| Failure::other(error.to_string());
         let create = Box::new(|name: &str| beside.create_file(name));
         let mut pack = PackWriter::new(setup, seals, borders, create).map_err(failed)?;
-        let (begin, end, since) =
-            (seals.start_index(), seals.end_index(), setup.dormancy_window_start());
+        let begin = seals.start_index();
+        let end = seals.end_index();
+        let since = setup.dormancy_window_start();
         pack.add_retired_subtree_roots(gone).map_err(failed)?;
-        let (mut from, mut said) = (gone.size(), Instant::now());
+        let mut from = gone.size();
+        let mut said = Instant::now();
         while from < end {
             let to = end.min(from + RECORDS_PER_QUERY);
             let hidden = "event_kind = 'database_set'";

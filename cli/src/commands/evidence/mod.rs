@@ -91,14 +91,16 @@ fn parse_file<T, E: ToString>(
 
 /// Validates the arguments and converts them to export options.
 fn export_options_from_args(export: &args::Export, now: Moment) -> Result<ExportOptions> {
-    let (from, to) = (parse_time(&export.from)?, parse_time(&export.to)?);
+    let from = parse_time(&export.from)?;
+    let to = parse_time(&export.to)?;
     if from >= to {
         return Err(Failure::usage(
             "--to must be later than --from; --to is the day after the period's last day",
         ));
     }
     if to > now {
-        let (to, now) = (to.short(), now.short());
+        let to = to.short();
+        let now = now.short();
         return Err(Failure::usage(format!(
             "the period has not ended: it ends {to}, and the time is {now} (UTC)"
         )));

@@ -201,8 +201,8 @@ async fn test(
     let rows: Vec<Value> = findings.iter().map(finding_to_json).collect();
     print_rows_wrapped(settings.format, &columns, &rows, "no findings");
     if settings.format == OutputFormat::Table {
-        let (alerts, records) =
-            (pluralize(rows.len() as u64, "alert"), pluralize(last - first + 1, "record"));
+        let alerts = pluralize(rows.len() as u64, "alert");
+        let records = pluralize(last - first + 1, "record");
         say!(
             "{} would raise {alerts} for {records}. It took {:.1} s.",
             rule.name,

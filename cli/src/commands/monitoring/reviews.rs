@@ -121,9 +121,11 @@ async fn decide(
     ReviewDecisionArgs { group, members, note }: ReviewDecisionArgs,
     remove: bool,
 ) -> Result<()> {
-    let (mut decided, mut result) = (Vec::new(), Ok(()));
+    let mut decided = Vec::new();
+    let mut result = Ok(());
     for principal in members {
-        let (group, note) = (group.clone(), note.clone().unwrap_or_default());
+        let group = group.clone();
+        let note = note.clone().unwrap_or_default();
         let request =
             v1::DecideMembershipRequest { principal: principal.clone(), group, remove, note };
         result = client::finish_change(settings, client.decide_membership(request).await).await;

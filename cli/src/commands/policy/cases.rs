@@ -143,7 +143,8 @@ impl PolicyCase {
                 _ => {}
             }
         }
-        let (expected, rules) = (format!("{:?}", self.expect).to_lowercase(), found.rules());
+        let expected = format!("{:?}", self.expect).to_lowercase();
+        let rules = found.rules();
         let masked: Vec<&str> = found.masked.iter().map(|(column, _)| column.as_str()).collect();
         if expected != found.decision() {
             let why = if found.decision() == "mask" {
@@ -200,7 +201,8 @@ fn run_test_file(
         return Err(invalid("the file has no cases".to_owned()));
     }
     let snapshot = &snapshots[snapshot::index_by_database_name(snapshots, &database)?];
-    let (database, mut principals) = (SnapshotDatabase::new(snapshot), snapshot.principals());
+    let database = SnapshotDatabase::new(snapshot);
+    let mut principals = snapshot.principals();
     for (id, TestPrincipal { groups, on_behalf_of }) in own {
         let (display_name, disabled, token_generation, temporary) = Default::default();
         principals.insert(
@@ -251,12 +253,13 @@ pub(super) fn run(format: OutputFormat, dir: &Path, max_age: u64) -> Result<Comm
         )));
     }
     let dirs = [dir.to_owned()];
-    let (policies, snapshots) =
-        (files::compile(&files::read(&dirs)?)?, snapshot::load_from_directories(&dirs)?);
+    let policies = files::compile(&files::read(&dirs)?)?;
+    let snapshots = snapshot::load_from_directories(&dirs)?;
     if let Some(old) =
         snapshots.iter().find(|it| Timestamp(now_micros()).since(it.taken_at) > DurationMs(max_age))
     {
-        let (name, age) = (qualified_database_name(&old.database), DurationMs(max_age).describe());
+        let name = qualified_database_name(&old.database);
+        let age = DurationMs(max_age).describe();
         return Err(Failure::other(format!(
             "the snapshot of {name} is older than {age}; update it with `writ policy snapshot`"
         )));

@@ -46,8 +46,8 @@ fn version_files(history: &PolicyHistory, number: usize) -> Result<&[PolicyFile]
 pub(super) async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
     let history = load(&mut client::connect(settings).await?).await?;
     let row = |(number, pair): (usize, &[PolicyVersion])| {
-        let (before, PolicyVersion { applied_at, applied_by, approved_by, files, epoch }) =
-            (&pair[0].files, &pair[1]);
+        let before = &pair[0].files;
+        let PolicyVersion { applied_at, applied_by, approved_by, files, epoch } = &pair[1];
         let changes = changed_files(before, files).into_iter().map(|(name, texts)| match texts {
             (None, _) => format!("added {name}"),
             (_, None) => format!("removed {name}"),
@@ -95,7 +95,8 @@ pub(super) async fn diff(
         )),
         Err(_) => Ok((name.to_owned(), files::read(&[name.into()])?)),
     };
-    let ((from, before), (to, after)) = (read(&from)?, read(&to)?);
+    let (from, before) = read(&from)?;
+    let (to, after) = read(&to)?;
     let patch = text_diff::unified_diff(&from, &to, changed_files(&before, &after));
     let text = if patch.is_empty() {
         format!("{from} and {to} are the same")

@@ -103,7 +103,8 @@ async fn check(
         )),
     }
     warnings.iter().for_each(|warning| print_note(&format!("warning: {warning}")));
-    let (is_valid, problem) = (problems.is_empty(), problems.join("\n"));
+    let is_valid = problems.is_empty();
+    let problem = problems.join("\n");
     let text = if is_valid {
         format!("{} policy files compile, including the default pack", all.len())
     } else {

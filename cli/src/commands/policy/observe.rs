@@ -16,8 +16,9 @@ pub(super) async fn run(
     arguments: ObserveArgs,
 ) -> Result<CommandOutcome> {
     let ObserveArgs { service, duration, reason, stop } = arguments;
-    let (service, reason, mut admin) =
-        (service.to_string(), reason.unwrap_or_default(), client::connect(settings).await?);
+    let service = service.to_string();
+    let reason = reason.unwrap_or_default();
+    let mut admin = client::connect(settings).await?;
     if !stop {
         let request =
             v1::ObserveServiceRequest { service: service.clone(), duration_ms: duration, reason };

@@ -68,13 +68,13 @@ async fn replay_traffic(
     files: &[PolicyFile],
     period: DurationMs,
 ) -> Result<PlanReport> {
-    let (proposed, mut admin) =
-        (Arc::new(files::compile(files)?), client::connect(settings).await?);
+    let proposed = Arc::new(files::compile(files)?);
+    let mut admin = client::connect(settings).await?;
     let unknown = names::find_unknown_names_online(settings, &mut admin, files, &[]).await?;
     let history = history::load(&mut admin).await?;
     let active_digest = policy_digest(&history.versions[history.current_version()].files);
-    let (since, databases) =
-        (traffic::period_start(period), installation::fetch_databases(&mut admin).await?);
+    let since = traffic::period_start(period);
+    let databases = installation::fetch_databases(&mut admin).await?;
     let mut replayer =
         TrafficReplayer::new(history, since, databases, Some((files, Arc::clone(&proposed))))
             .ok_or_else(|| Failure::other("the policy in force does not compile; upgrade writ"))?;

@@ -27,7 +27,8 @@ struct StatementTally {
 
 impl StatementTally {
     fn add(&mut self, group: &StatementGroup) {
-        let (count, text) = (group.count, &group.examples[0]);
+        let count = group.count;
+        let text = &group.examples[0];
         self.count += count;
         if self.examples.iter().all(|(_, known)| known != text) {
             self.examples.push((count, text.to_owned()));
@@ -75,7 +76,8 @@ impl PlanReport {
         (current, proposed): (&Policies, &Policies),
         active_digest: String,
     ) -> Self {
-        let (before, after) = (current.rule_sources(), proposed.rule_sources());
+        let before = current.rule_sources();
+        let after = proposed.rule_sources();
         let mut rules: BTreeMap<&str, Vec<String>> = BTreeMap::new();
         for id in before.keys().chain(after.keys().filter(|id| !before.contains_key(*id))) {
             let kind = match (before.get(id), after.get(id)) {
@@ -180,7 +182,8 @@ impl PlanReport {
         } else {
             self.summary_sentence()
         }];
-        let (replayed, period) = (format_thousands(self.replayed_count()), self.period.describe());
+        let replayed = format_thousands(self.replayed_count());
+        let period = self.period.describe();
         let mut facts = vec![format!(
             "Replayed {replayed} of {} from the last {period}. The plan says nothing about statements that nobody sent.",
             pluralize(self.statements, "statement")

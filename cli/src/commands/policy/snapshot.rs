@@ -177,8 +177,8 @@ pub(super) async fn run(
     if !dir.is_dir() {
         return Err(Failure::usage(format!("{} is not a directory", dir.display())));
     }
-    let (saved, mut admin) =
-        (load_from_directories(std::slice::from_ref(dir))?, client::connect(settings).await?);
+    let saved = load_from_directories(std::slice::from_ref(dir))?;
+    let mut admin = client::connect(settings).await?;
     let names: Vec<String> = match (databases.is_empty(), saved.is_empty()) {
         (false, _) => databases.clone(),
         (true, false) => saved.iter().map(|it| qualified_database_name(&it.database)).collect(),
@@ -194,10 +194,8 @@ pub(super) async fn run(
     let mut results = Vec::new();
     for name in names {
         let database = installation::fetch_database(&mut admin, &name).await?;
-        let (name, path) = (
-            qualified_database_name(&database),
-            dir.join(format!("{}.{}{FILE_SUFFIX}", database.name, database.environment)),
-        );
+        let name = qualified_database_name(&database);
+        let path = dir.join(format!("{}.{}{FILE_SUFFIX}", database.name, database.environment));
         let fresh = SchemaSnapshot::capture(settings, &mut admin, database)
             .await?
             .strip_personal_and_transient();

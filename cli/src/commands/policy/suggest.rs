@@ -113,10 +113,8 @@ impl SuggestedRule {
             self.examples.iter().take(3).map(|sql| format!("//   {sql}\n")).collect();
         let warning =
             if action == "Call" { "// Masks do not apply inside the function.\n" } else { "" };
-        let (count, id) = (
-            pluralize(self.count, "statement"),
-            format!("observed.{name}.{}", short_digest(&body)),
-        );
+        let count = pluralize(self.count, "statement");
+        let id = format!("observed.{name}.{}", short_digest(&body));
         format!("// {count}, such as:\n{examples}{warning}@id({id:?})\n{body}")
     }
 }
@@ -148,8 +146,8 @@ fn suggest_rules(
 ) -> BTreeMap<RuleKey, SuggestedRule> {
     let mut all: BTreeMap<RuleKey, SuggestedRule> = BTreeMap::new();
     for (group, facts) in observe_mode_statements(traffic) {
-        let (environment, database) =
-            (group.inputs.environment.as_str(), group.inputs.database.as_str());
+        let environment = group.inputs.environment.as_str();
+        let database = group.inputs.database.as_str();
         let held_by: Vec<&str> = group.rules().filter(|rule| holds.contains(*rule)).collect();
         let kinds = facts.kinds.iter().map(|it| it.as_str()).collect();
         let exemption = (!held_by.is_empty())
@@ -206,7 +204,9 @@ fn write_templates_for_holds(
         let database = format!("{}/{}", group.inputs.environment, group.inputs.database);
         let name =
             format!("{}_{}", kind.as_str(), short_digest(&format!("{service} {database} {sql}")));
-        let (database, sql, parameters) = (json!(database), json!(sql), json!(parameters));
+        let database = json!(database);
+        let sql = json!(sql);
+        let parameters = json!(parameters);
         let limits = format!(
             "max_rows: 100\nruns_per_hour: 1000\nexpires_in: 30d\nprincipals: [\"{service}\"]\n"
         );
@@ -248,8 +248,8 @@ pub(super) async fn run(
         .map(|(key, rule)| rule.to_cedar(service, key))
         .collect();
     if rules.is_empty() {
-        let (count, period) =
-            (traffic.groups.iter().map(|it| it.count).sum(), DurationMs(*since).describe());
+        let count = traffic.groups.iter().map(|it| it.count).sum();
+        let period = DurationMs(*since).describe();
         return Err(Failure::other(format!(
             "{service} sent {} in the last {period}, and observe mode lifted no hold; see `writ policy observe --help`",
             pluralize(count, "statement")

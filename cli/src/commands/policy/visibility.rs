@@ -127,8 +127,8 @@ mod tests {
             }),
             ..v1::Database::default()
         };
-        let (policies, actor) =
-            (policies.expect("they compile"), Actor { principal, chain: vec![] });
+        let policies = policies.expect("they compile");
+        let actor = Actor { principal, chain: vec![] };
         let database = SimulatedDatabase {
             entry: database.try_into().expect("a database"),
             is_protected: true,

@@ -110,8 +110,8 @@ async fn stream_statements(
     place: &mut LakePosition,
 ) -> Result<std::convert::Infallible> {
     let client = audit::connect_and_warn_if_restricted(settings, &stream.lake).await?;
-    let (mut cursor, mut has_sent) =
-        (LakeCursor::new(event_columns_query(), *place, &client).await?, false);
+    let mut cursor = LakeCursor::new(event_columns_query(), *place, &client).await?;
+    let mut has_sent = false;
     *place = cursor.last;
     save_cursor(&stream.cursor, *place)?;
     loop {

@@ -155,8 +155,8 @@ impl LakeSource for StoredLake {
             "leftovers": report.leftovers,
             "uncommitted": report.uncommitted,
         });
-        let (text, findings) =
-            (report.to_string(), report.findings.iter().map(ToString::to_string).collect());
+        let text = report.to_string();
+        let findings = report.findings.iter().map(ToString::to_string).collect();
         let VerifyReport { lake: id, sealed, removed, roots, .. } = report;
         Ok(VerifiedLake {
             id,

@@ -83,8 +83,8 @@ fn render_delegation_row(user: &SignedInUser, delegation: &v1::Delegation) -> Ma
 
 /// Renders the agents' statements, each with its purpose and the people who answered for it.
 async fn render_agent_statements(user: &SignedInUser, filter: &AuditFilter) -> PageResult<Markup> {
-    let (of_agents, mut lake) =
-        (AuditFilter { kind: "agent".to_owned(), ..filter.clone() }, user.lake_session().await?);
+    let of_agents = AuditFilter { kind: "agent".to_owned(), ..filter.clone() };
+    let mut lake = user.lake_session().await?;
     let columns = "purpose, rows";
     let (total, rows, older) =
         load_statements_page(&mut lake, &of_agents, columns, "/agents").await?;

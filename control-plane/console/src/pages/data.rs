@@ -72,7 +72,8 @@ fn period_start(now: i64) -> String {
 /// Returns the filter for the database `NAME` or `ENVIRONMENT/NAME`, from a given time on.
 fn database_filter(reference: &str, from: String) -> AuditFilter {
     let (environment, database) = reference.rsplit_once('/').unwrap_or(("", reference));
-    let (environment, database) = (environment.to_owned(), database.to_owned());
+    let environment = environment.to_owned();
+    let database = database.to_owned();
     AuditFilter { environment, database, from, ..AuditFilter::default() }
 }
 
@@ -176,9 +177,10 @@ async fn render_column_table(
     columns: &[&v1::ColumnClassification],
     may_tag: bool,
 ) -> PageResult<Markup> {
-    let (filter, has_reads) =
-        (database_filter(&query.database, period_start(user.now())), query.list != "harmless");
-    let (mut reads, mut notice) = (Vec::new(), html! {});
+    let filter = database_filter(&query.database, period_start(user.now()));
+    let has_reads = query.list != "harmless";
+    let mut reads = Vec::new();
+    let mut notice = html! {};
     if has_reads {
         let mut lake = user.lake_session().await?;
         let sql = format!(
@@ -230,7 +232,8 @@ pub(crate) async fn tag_columns(
     let change = |text: &str| {
         let (schema, relation, column): (String, String, String) = serde_json::from_str(text)
             .map_err(|_| PageError::invalid("Select columns from the list."))?;
-        let (label, database) = (format!("{relation}.{column}"), database.to_owned());
+        let label = format!("{relation}.{column}");
+        let database = database.to_owned();
         let command = match (action, tag) {
             ("reset", _) => Command::ResetClassification(v1::ResetClassification {
                 database,
@@ -240,8 +243,8 @@ pub(crate) async fn tag_columns(
             }),
             ("tag", "") => return Err(PageError::invalid("Enter a tag, such as `pii.name`.")),
             ("tag" | "harmless", _) => {
-                let (tag, reason) =
-                    (if action == "tag" { tag } else { "" }.to_owned(), reason.to_owned());
+                let tag = if action == "tag" { tag } else { "" }.to_owned();
+                let reason = reason.to_owned();
                 Command::OverrideClassification(v1::OverrideClassification {
                     database,
                     schema,
@@ -355,9 +358,11 @@ fn render_column_row(
     filter: &AuditFilter,
     may_tag: bool,
 ) -> Markup {
-    let (schema, table) = (column.schema.clone(), column.relation.clone());
+    let schema = column.schema.clone();
+    let table = column.relation.clone();
     let filter = AuditFilter { schema, table, column: column.column.clone(), ..filter.clone() };
-    let (readers, name) = (filter.url("/data/readers"), render_qualified_column(&filter));
+    let readers = filter.url("/data/readers");
+    let name = render_qualified_column(&filter);
     let key = serde_json::json!([column.schema, column.relation, column.column]);
     html! {
         tr {

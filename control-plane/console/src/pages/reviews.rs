@@ -76,7 +76,8 @@ pub(crate) async fn show_reviews(
 ) -> PageResult {
     let request = v1::ListReviewsRequest { all: true, with_usage: true };
     let reply = user.console.monitoring_client(&user).list_reviews(request).await?.into_inner();
-    let (approvals, open) = (inbox::load_approvals(&user).await?, OpenReviews::load(&user).await);
+    let approvals = inbox::load_approvals(&user).await?;
+    let open = OpenReviews::load(&user).await;
     let (mut own, mut others): (Vec<_>, Vec<_>) =
         reply.items.iter().partition(|it| it.is_in_callers_inbox);
     // The memberships that may be unnecessary come first.
@@ -213,7 +214,8 @@ pub(crate) async fn submit_decisions(
         "remove" => true,
         _ => return Err(PageError::invalid("Choose whether to keep or remove the memberships.")),
     };
-    let (mut client, note) = (user.console.monitoring_client(&user), field_value(&fields, "note"));
+    let mut client = user.console.monitoring_client(&user);
+    let note = field_value(&fields, "note");
     let mut outcome = Err(PageError::invalid("Select at least one membership."));
     for (group, principal) in
         field_values(&fields, "membership").filter_map(|it| it.split_once(' '))

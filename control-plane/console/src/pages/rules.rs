@@ -40,8 +40,8 @@ struct RuleUsage {
 
 impl RuleUsage {
     fn add_request(&mut self, request: &LakeRow) {
-        let (granted_at, is_denied) =
-            (request.time("granted_at"), request.text("status") == "denied");
+        let granted_at = request.time("granted_at");
+        let is_denied = request.text("status") == "denied";
         self.approved += usize::from(granted_at.is_some());
         self.waiting += usize::from(request.text("status") == "pending");
         self.denied += usize::from(is_denied);
@@ -63,8 +63,8 @@ impl RuleUsage {
 
 pub(crate) async fn show_rules(Extension(user): CurrentUser) -> PageResult {
     let mut rules = user.control_plane_client().list_rules(v1::Empty {}).await?.into_inner().rules;
-    let (since, mut lake) =
-        (sql_timestamp(user.now() - PERIOD_DAYS * time::DAY), user.lake_session().await?);
+    let since = sql_timestamp(user.now() - PERIOD_DAYS * time::DAY);
+    let mut lake = user.lake_session().await?;
     let hits = format!(
         "SELECT rules, count(*) AS n FROM statements WHERE time >= {since} AND effect <> 'dry_run' GROUP BY rules"
     );
@@ -72,7 +72,8 @@ pub(crate) async fn show_rules(Extension(user): CurrentUser) -> PageResult {
         "SELECT rules, time, status, granted_at, last_event_at, session_id FROM approvals \
          WHERE time >= {since} ORDER BY time DESC LIMIT {REQUESTS_MAX}"
     );
-    let (hits, requests) = (lake.query_rows(hits).await?, lake.query_rows(requests).await?);
+    let hits = lake.query_rows(hits).await?;
+    let requests = lake.query_rows(requests).await?;
     let mut usage: BTreeMap<&str, RuleUsage> = BTreeMap::new();
     for row in &hits {
         row.text("rules")
@@ -130,7 +131,8 @@ fn render_rule_row(
     usage: &RuleUsage,
     (since, is_complete): (&str, bool),
 ) -> Markup {
-    let (decided, wait) = (usage.approved + usage.denied, usage.median_wait());
+    let decided = usage.approved + usage.denied;
+    let wait = usage.median_wait();
     html! {
         tr {
             td.rule {
@@ -188,8 +190,8 @@ fn render_templates(approvals: &[v1::Approval]) -> Markup {
 /// Returns template files for the statements that keep being approved and have no template, each with
 /// its number of runs.
 fn suggest_templates(approvals: &[v1::Approval]) -> Vec<(usize, String)> {
-    let (mut runs, mut excluded) =
-        (BTreeMap::<_, Vec<&v1::ApprovalRequest>>::new(), BTreeSet::new());
+    let mut runs = BTreeMap::<_, Vec<&v1::ApprovalRequest>>::new();
+    let mut excluded = BTreeSet::new();
     for (approval, request) in approvals.iter().filter_map(|it| Some((it, it.request.as_ref()?))) {
         // A listing cuts long statements off.
         let key = writ_sql::template_key(&request.statement_text);
@@ -215,13 +217,15 @@ fn suggest_templates(approvals: &[v1::Approval]) -> Vec<(usize, String)> {
 /// Returns the file of a template that covers all of `requests`.
 fn generate_template_file(requests: &[&v1::ApprovalRequest]) -> Option<String> {
     let texts: Vec<&str> = requests.iter().map(|it| it.statement_text.as_str()).collect();
-    let ((sql, parameters), first) = (writ_sql::suggest_template(&texts)?, requests.first()?);
+    let (sql, parameters) = writ_sql::suggest_template(&texts)?;
+    let first = requests.first()?;
     let database = serde_json::json!(format!("{}/{}", first.environment, first.database));
     // A template replaces the one with its name, so each suggestion needs a name of its own.
     let mut hasher = DefaultHasher::new();
     (&first.database, &sql).hash(&mut hasher);
     let name = format!("{}_{:06x}", first.kinds.first()?, hasher.finish() & 0xff_ffff);
-    let (sql, parameters) = (sql.trim().replace(['\n', '\r'], "\n  "), parameters.join(", "));
+    let sql = sql.trim().replace(['\n', '\r'], "\n  ");
+    let parameters = parameters.join(", ");
     let most_rows = requests
         .iter()
         .filter_map(|it| it.measured_rows().or(it.rows_estimate.map(|rows| rows as u64)))

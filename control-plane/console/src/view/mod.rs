@@ -37,7 +37,8 @@ pub(crate) struct Page {
 
 impl Page {
     pub(crate) fn new(title: impl Into<String>, content: Markup) -> Self {
-        let (title, status) = (title.into(), StatusCode::OK);
+        let title = title.into();
+        let status = StatusCode::OK;
         Self {
             title,
             content,
@@ -230,7 +231,8 @@ pub(crate) fn render_record_scope_notice(scope: Option<&str>) -> Markup {
 /// Returns the rows of page number `page`, from 0, and links to the neighbouring pages.
 pub(crate) fn paginate<T>(rows: &[T], page: usize, url: impl Fn(&str) -> String) -> (&[T], Markup) {
     let page = page.min(rows.len().saturating_sub(1) / PAGE_ROWS);
-    let (first, end) = (page * PAGE_ROWS, rows.len().min((page + 1) * PAGE_ROWS));
+    let first = page * PAGE_ROWS;
+    let end = rows.len().min((page + 1) * PAGE_ROWS);
     let links = html! {
         @if rows.len() > PAGE_ROWS {
             .pages {

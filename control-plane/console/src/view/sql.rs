@@ -16,7 +16,9 @@ const COLORED_PARTS_MAX: usize = 5_000;
 
 /// Splits `sql` into parts, each with its CSS class if it has a color.
 pub(super) fn colored_parts(sql: &str) -> Vec<(Option<&'static str>, &str)> {
-    let (mut parts, mut plain_start, mut at) = (Vec::new(), 0, 0);
+    let mut parts = Vec::new();
+    let mut plain_start = 0;
+    let mut at = 0;
     while parts.len() < COLORED_PARTS_MAX
         && let Some((class, length)) = next_token(&sql[at..])
     {

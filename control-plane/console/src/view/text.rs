@@ -63,7 +63,8 @@ impl Render for Excerpt<'_> {
 impl Render for SqlText<'_> {
     fn render_to(&self, out: &mut String) {
         // PostgreSQL ends a `--` comment at a carriage return too.
-        let (text, mut marks) = (self.0.replace("\r\n", "\n").replace('\r', "\r\n"), 0);
+        let text = self.0.replace("\r\n", "\n").replace('\r', "\r\n");
+        let mut marks = 0;
         for (class, part) in super::sql::colored_parts(&text) {
             out.extend(class.into_iter().flat_map(|class| ["<span class=\"", class, "\">"]));
             append_shortening_gaps(part, &mut marks, out);

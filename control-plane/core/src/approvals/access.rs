@@ -163,7 +163,8 @@ pub(super) fn decide_request(
         }
         _ => return Err(Refusal::Invalid("only a user can request temporary access".to_owned())),
     };
-    let (access, who) = (&permitted.access, &user.principal.id);
+    let access = &permitted.access;
+    let who = &user.principal.id;
     let request = accept_request(build_access_request(state, (id, who), permitted)?)?;
     check_policy_and_groups_unchanged(state, &request)?;
     if request.reason.trim().is_empty()

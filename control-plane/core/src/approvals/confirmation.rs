@@ -126,6 +126,7 @@ pub(crate) fn apply_confirmed(
 ) {
     let pending = state.approvals.get_mut(id).filter(|it| it.status == ApprovalStatus::Pending);
     if let Some(approval) = pending {
-        (approval.confirmed_at, approval.expires_at) = (Some(at), expires_at);
+        approval.confirmed_at = Some(at);
+        approval.expires_at = expires_at;
     }
 }

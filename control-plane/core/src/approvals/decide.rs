@@ -73,7 +73,8 @@ pub(crate) fn decide(
             follow_up,
             authenticated_at,
         } => {
-            let (sessions, authenticated_at) = (*sessions, *authenticated_at);
+            let sessions = *sessions;
+            let authenticated_at = *authenticated_at;
             let vote =
                 ApprovingVote { id, reason, sessions, follow_up, authenticated_at, slack: None };
             decide_approve_vote(state, actor, at, &vote)
@@ -187,7 +188,8 @@ fn request_approval(
     };
     // C8: an optional detail must not make a request fail during a rolling upgrade.
     if state.log.level < CONSOLE_LEVEL && !state.log.nodes.is_untouched() {
-        (request.table_rows, request.objects) = (None, Vec::new());
+        request.table_rows = None;
+        request.objects = Vec::new();
     }
     let has_limit = request.impact.as_ref().is_some_and(|it| it.limit.is_some());
     let level = if has_limit { MIGRATION_LEVEL } else { IMPACT_LEVEL };
@@ -211,7 +213,9 @@ pub(super) fn check_pending_limits(
     requester: &Actor,
 ) -> Result<(), Refusal> {
     let person = requester.chain_ids().last().unwrap_or(&requester.principal.id);
-    let (mut all, mut own, mut here) = (0, 0, 0);
+    let mut all = 0;
+    let mut own = 0;
+    let mut here = 0;
     for approval in state.approvals.values().filter(|a| a.status == ApprovalStatus::Pending) {
         all += 1;
         let theirs =
@@ -246,7 +250,8 @@ pub(super) fn grant_events(
     approval: &Approval,
     at: Timestamp,
 ) -> Result<Vec<Event>, Refusal> {
-    let (id, request) = (&approval.id, &approval.request);
+    let id = &approval.id;
+    let request = &approval.request;
     let usable = match &request.subject {
         RequestSubject::Statement { cannot_wait: false } => GRANT_LIFETIME,
         RequestSubject::Statement { cannot_wait: true } | RequestSubject::Script(_) => {
@@ -369,7 +374,8 @@ fn withdraw_waiting_session(
         // Already used or ended, so there is nothing to cancel.
         return Ok(Vec::new());
     }
-    let (id, reason) = (id.clone(), reason.to_owned());
+    let id = id.clone();
+    let reason = reason.to_owned();
     if approval.waiters.pending_or_granted_count() > 1
         || approval.waiters.count_with_status(ApprovalStatus::Used) > 0
     {

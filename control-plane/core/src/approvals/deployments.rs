@@ -218,7 +218,8 @@ fn decide_request(
         ..common
     })?;
     check_policy_and_groups_unchanged(state, &request)?;
-    let (edge, expires_at) = (parse_name(PLACEHOLDER_EDGE_NAME)?, at.plus(request.expires));
+    let edge = parse_name(PLACEHOLDER_EDGE_NAME)?;
+    let expires_at = at.plus(request.expires);
     check_pending_limits(state, (&edge, &request.environment), &requester)?;
     Ok(vec![Event::ApprovalRequested {
         id: id.clone(),

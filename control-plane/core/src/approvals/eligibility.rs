@@ -41,7 +41,8 @@ impl ControlState {
     ) -> Option<(usize, ApprovalStep)> {
         let mut unused = approvers.to_vec();
         request.steps().into_iter().enumerate().find(|(_, step)| {
-            let (groups, mut missing) = (approver_group_names(step), step.quorum);
+            let groups = approver_group_names(step);
+            let mut missing = step.quorum;
             unused.retain(|id| {
                 let counts = missing > 0 && self.is_member(id, &groups);
                 missing -= u32::from(counts);
@@ -148,7 +149,8 @@ fn check_not_requester(
     at: Timestamp,
     approval: &Approval,
 ) -> Result<(), Refusal> {
-    let (id, request) = (&approver.principal.id, &approval.request);
+    let id = &approver.principal.id;
+    let request = &approval.request;
     let no = |why| Err(Refusal::NotAnApprover(id.to_string(), why));
     if approver.is_or_acts_for(&request.principal) {
         return no(match (request.access(), request.config()) {

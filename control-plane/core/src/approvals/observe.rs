@@ -77,7 +77,8 @@ pub(super) fn decide_request(
     )?;
     let granted = Event::ApprovalGranted { id: id.clone(), usable_until: at.plus(duration) };
     let at_once = grant_event(id, &request, at).filter(|_| !state.needs_two_administrators(at));
-    let (excluded_voters, expires_at) = (vec![administrator.clone()], at.plus(request.expires));
+    let excluded_voters = vec![administrator.clone()];
+    let expires_at = at.plus(request.expires);
     let requested =
         Event::ApprovalRequested { id: id.clone(), edge, request, excluded_voters, expires_at };
     Ok([requested]

@@ -28,7 +28,8 @@ pub fn describe_past_request(request: &ApprovalRequest) -> String {
 fn describe_with_verbs(request: &ApprovalRequest, (wants_to, wants): (&str, &str)) -> String {
     let behalf =
         request.on_behalf_of.last().map(|id| format!(", acting for {},", principal_label(id)));
-    let (who, behalf) = (principal_label(&request.principal), behalf.unwrap_or_default());
+    let who = principal_label(&request.principal);
+    let behalf = behalf.unwrap_or_default();
     if let Some(change) = request.config() {
         return format!(
             "{who} {wants_to} {}",
@@ -36,7 +37,8 @@ fn describe_with_verbs(request: &ApprovalRequest, (wants_to, wants): (&str, &str
         );
     }
     if let Some(deployment) = request.deployment() {
-        let (database, duration) = (&request.database, deployment.duration.describe());
+        let database = &request.database;
+        let duration = deployment.duration.describe();
         return format!(
             "{who} {wants} the owner's access to {database} for a migration of up to {duration}, in {}",
             request.environment
@@ -198,7 +200,8 @@ pub fn principal_label(id: &PrincipalId) -> String {
 }
 
 fn describe_action(request: &ApprovalRequest) -> String {
-    let (written, keywords) = (table_names(request, true), format_statement_kinds(request));
+    let written = table_names(request, true);
+    let keywords = format_statement_kinds(request);
     if let Some((_, rows, others)) = dry_run_row_change(request, measured_row_counts(request)) {
         return format!(
             "{keywords} {} in {}{others}",
@@ -211,7 +214,8 @@ fn describe_action(request: &ApprovalRequest) -> String {
         let total = request.table_rows.filter(|total| *total >= rows);
         let share =
             total.map(|total| format!(" of {}", format_thousands(total))).unwrap_or_default();
-        let (count, noun) = (format_thousands(rows), row_or_rows(total.unwrap_or(rows)));
+        let count = format_thousands(rows);
+        let noun = row_or_rows(total.unwrap_or(rows));
         return format!(
             "{keywords} about {count}{share} {noun} in {}{}",
             format_tables(&written),
@@ -246,7 +250,9 @@ fn dry_run_row_change<'r>(
         return None;
     };
     let written = table_names(request, true);
-    let (mut own, mut rest, mut others) = (0, 0_u64, BTreeSet::new());
+    let mut own = 0;
+    let mut rest = 0_u64;
+    let mut others = BTreeSet::new();
     for (table, rows) in counts.0.iter().map(|(table, rows)| (display_name(table), rows)) {
         let direct = match kind.as_str() {
             _ if !written.contains(&table) => 0,
@@ -254,8 +260,8 @@ fn dry_run_row_change<'r>(
             "update" => rows.updated,
             _ => rows.deleted,
         };
-        (own, rest) =
-            (direct.saturating_add(own), rest.saturating_add(rows.total().saturating_sub(direct)));
+        own = direct.saturating_add(own);
+        rest = rest.saturating_add(rows.total().saturating_sub(direct));
         others.extend((rows.total() > direct).then_some(table));
     }
     let others = (rest > 0).then(|| {

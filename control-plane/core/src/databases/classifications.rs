@@ -195,7 +195,9 @@ fn split_report_into_events(
     database: &DatabaseKey,
     columns: Vec<ColumnClassification>,
 ) -> Vec<Event> {
-    let (mut parts, mut part, mut bytes) = (Vec::new(), Vec::new(), 0);
+    let mut parts = Vec::new();
+    let mut part = Vec::new();
+    let mut bytes = 0;
     for column in columns {
         // A serialization error is reported later, when the event is sealed.
         let size = serde_json::to_string(&column).map_or(0, |text| text.len());

@@ -60,7 +60,8 @@ impl ClaimedGroup {
         let texts = |keys: &[&str]| -> Vec<_> {
             keys.iter().filter_map(|key| text(fields.get(*key)?)).collect()
         };
-        let (ids, names) = (texts(&["value", "id"]), texts(&["name", "display", "displayName"]));
+        let ids = texts(&["value", "id"]);
+        let names = texts(&["name", "display", "displayName"]);
         let names = if names.is_empty() { ids.clone() } else { names };
         let ids = if ids.is_empty() { names.clone() } else { ids };
         (!names.is_empty()).then_some(Self { ids, names })

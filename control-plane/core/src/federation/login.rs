@@ -34,7 +34,8 @@ pub(super) fn log_in_user(
     login: Option<&str>,
 ) -> Result<Vec<Event>, Refusal> {
     let provider = state.credentials.federation.provider(name)?;
-    let (issuer, subject) = (&provider.settings.issuer.url, provider.subject(claims)?);
+    let issuer = &provider.settings.issuer.url;
+    let subject = provider.subject(claims)?;
     // The provider may have been replaced since the shell verified the claims.
     if claims.string_claim("iss") != Some(issuer) {
         return Err(Refusal::Login(format!("the token was not issued by {name}")));
@@ -97,8 +98,8 @@ fn check_name_matches_provider(
     id: &PrincipalId,
     claims: &Claims,
 ) -> Result<Option<Event>, Refusal> {
-    let (holders, is_linked) =
-        (&state.credentials.holders, state.credentials.federation.linked.contains_key(id));
+    let holders = &state.credentials.holders;
+    let is_linked = state.credentials.federation.linked.contains_key(id);
     let own = provider.user_id(claims).ok();
     let agrees = own.as_ref().is_some_and(|it| it == id || local_part(it) == id.name());
     if agrees

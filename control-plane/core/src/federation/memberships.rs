@@ -40,7 +40,8 @@ pub(crate) fn mappings_allowed_by_scim(
     id: &PrincipalId,
     mut mappings: BTreeSet<GroupMapping>,
 ) -> BTreeSet<GroupMapping> {
-    let (account, groups) = (state.credentials.federation.accounts.get(id), state.groups_of(id));
+    let account = state.credentials.federation.accounts.get(id);
+    let groups = state.groups_of(id);
     let is_held = |it: &GroupMapping| {
         groups.contains(&it.group) && account.is_some_and(|known| known.granted.contains(it))
     };
@@ -118,8 +119,8 @@ impl ControlState {
     /// Returns the mappings that SCIM asserts for `id`, to groups that the user is not in.
     fn withheld_mappings(&self, id: &PrincipalId) -> BTreeSet<GroupMapping> {
         let federation = &self.credentials.federation;
-        let (issuer, groups) =
-            (federation.accounts.get(id).map(|it| &it.issuer), self.groups_of(id));
+        let issuer = federation.accounts.get(id).map(|it| &it.issuer);
+        let groups = self.groups_of(id);
         let own =
             federation.providers.values().filter(|it| Some(&it.settings.issuer.url) == issuer);
         own.flat_map(|it| it.provisioned_mappings(id))
@@ -149,7 +150,8 @@ pub(crate) fn replace_mappings<'a>(
     at: Timestamp,
     grants: impl IntoIterator<Item = (&'a PrincipalId, BTreeSet<GroupMapping>)>,
 ) -> Result<Vec<Event>, Refusal> {
-    let (mut events, mut demoted) = (Vec::new(), BTreeSet::new());
+    let mut events = Vec::new();
+    let mut demoted = BTreeSet::new();
     for (id, granted) in grants {
         let account =
             state.credentials.federation.accounts.get(id).filter(|known| known.granted != granted);

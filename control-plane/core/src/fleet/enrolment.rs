@@ -87,7 +87,8 @@ pub(crate) fn issue_join_token(
     if let Some(name) = replaces {
         check_replaceable(state, name, kind, environment)?;
     }
-    let (environment, replaces) = (environment.cloned(), replaces.cloned());
+    let environment = environment.cloned();
+    let replaces = replaces.cloned();
     Ok(vec![Event::JoinTokenIssued { hash, kind, environment, expires_at, replaces }])
 }
 

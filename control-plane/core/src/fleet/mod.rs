@@ -175,8 +175,11 @@ pub(crate) fn decide(
         FleetCommand::IssueJoinToken { hash, kind, environment, expires_at, replaces } => {
             // An edge can forge records and approval requests, so only a person may let one in.
             crate::identity::administrators::require_human_admin(state, actor)?;
-            let (hash, kind, expires_at) = (*hash, *kind, *expires_at);
-            let (environment, replaces) = (environment.as_ref(), replaces.as_ref());
+            let hash = *hash;
+            let kind = *kind;
+            let expires_at = *expires_at;
+            let environment = environment.as_ref();
+            let replaces = replaces.as_ref();
             let params = JoinTokenParams { hash, kind, environment, expires_at, replaces };
             enrolment::issue_join_token(state, at, &params)
         }

@@ -88,7 +88,8 @@ pub(crate) fn drain_edge(
         return Err(Refusal::Invalid(format!("the drain deadline must be at most {hours} hours")));
     }
     // Draining again is not a no-op: it sets a new deadline.
-    let (name, reason) = (name.clone(), reason.to_owned());
+    let name = name.clone();
+    let reason = reason.to_owned();
     Ok(vec![Event::EdgeDrained { name, deadline: at.plus(deadline), reason }])
 }
 

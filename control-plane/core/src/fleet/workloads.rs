@@ -122,7 +122,8 @@ pub(crate) fn apply_admitted(state: &mut ControlState, envelope: &EventEnvelope)
     if let Some(earlier) = state.credentials.workloads.remove(name) {
         state.join_tokens.remove(&earlier.hash);
         state.log.nodes.invitations.remove(&earlier.hash);
-        (history.last_issued_at, history.member) = (earlier.last_issued_at, earlier.member);
+        history.last_issued_at = earlier.last_issued_at;
+        history.member = earlier.member;
     }
     state.credentials.workloads.insert(name.clone(), history);
 }

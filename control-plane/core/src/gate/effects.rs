@@ -150,7 +150,8 @@ pub(super) fn event_effect(state: &ControlState, at: Timestamp, event: &Event) -
             Effect::from_description("change the policy".to_owned(), (&state.policies, files))
         }
         Event::PrincipalAdded { principal } => {
-            let (id, groups) = (&principal.id, &principal.groups);
+            let id = &principal.id;
+            let groups = &principal.groups;
             let action = format_groups(groups)
                 .map_or_else(|| format!("add {id}"), |it| format!("add {id} to {it}"));
             let new = json!({ "name": principal.display_name, "groups": groups, "on_behalf_of": principal.on_behalf_of, "disabled": principal.disabled.then_some(true) });
@@ -353,10 +354,8 @@ fn classification_effect(
         let source = if manual.is_some() { "manual" } else { "scan" };
         json!({ "tag": manual.or(detected).map(|it| it.map_or("harmless", Tag::as_str)), "source": source, "column": column, "reason": reason })
     };
-    let (object, new) = (
-        format!("{} in {database}", quote_if_needed(&column.to_string())),
-        new.map(|it| it.tag.as_ref()),
-    );
+    let object = format!("{} in {database}", quote_if_needed(&column.to_string()));
+    let new = new.map(|it| it.tag.as_ref());
     let action = match new {
         None => format!("remove the manual tag of {object}"),
         Some(None) => format!("unmask {object}"),

@@ -83,13 +83,15 @@ pub(crate) fn describe_change(
     events: &[Event],
 ) -> Result<UnapprovedChange, Refusal> {
     let invalid = |error: ChainError| Refusal::Invalid(error.to_string());
-    let (mut current, mut effects) = (state.clone(), Vec::new());
+    let mut current = state.clone();
+    let mut effects = Vec::new();
     for envelope in chain_events(state, submission, events.to_vec()).map_err(invalid)? {
         effects.extend(effects::event_effect(&current, submission.at, &envelope.event));
         current.apply(&envelope).map_err(invalid)?;
     }
-    let (mut policies, mut proposal, mut step_up) =
-        (None, Proposal::default(), state.rule_options.step_up);
+    let mut policies = None;
+    let mut proposal = Proposal::default();
+    let mut step_up = state.rule_options.step_up;
     for event in events {
         match event {
             Event::PoliciesApplied { files } => policies = Some(files.clone()),

@@ -99,8 +99,8 @@ pub(crate) fn record_admin_status(
     id: &PrincipalId,
     is_first: bool,
 ) {
-    let (administers, logged_in) =
-        (is_first || state.is_admin_with_login(id, at), state.has_ever_logged_in(id));
+    let administers = is_first || state.is_admin_with_login(id, at);
+    let logged_in = state.has_ever_logged_in(id);
     let UserHistory { administrators, people, rule } = &mut state.user_history;
     administrators.retain(|_, since| is_within_admin_grace_period(*since, at));
     if administers && rule.is_none() {

@@ -182,7 +182,8 @@ impl ControlState {
         id: &'s PrincipalId,
         at: Timestamp,
     ) -> BTreeSet<&'s PrincipalId> {
-        let (mut found, mut next) = (BTreeSet::new(), vec![id]);
+        let mut found = BTreeSet::new();
+        let mut next = vec![id];
         while let Some(id) = next.pop() {
             if found.insert(id) {
                 next.extend(self.active_credential_holdings(id, at).map(|it| &it.holder));
@@ -222,7 +223,8 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
     use Credential::{LoginKey, Password, ScimToken, Token, WorkloadRule};
     let crate::CredentialRegistry { holders, invitations, keys, federation, .. } =
         &mut state.credentials;
-    let (by, at) = (&envelope.actor, envelope.at);
+    let by = &envelope.actor;
+    let at = envelope.at;
     match &envelope.event {
         // A delegation's requests name its person, so its token is no way to act in another's name.
         Event::TokenIssued { token } if token.delegation.is_none() => {

@@ -254,8 +254,10 @@ pub(crate) fn apply_issued(state: &mut ControlState, envelope: &EventEnvelope) {
     let approved = *confirmed && state.user_history.rule.as_ref().is_some_and(|it| it.enabled);
     let invitations = &mut state.credentials.invitations;
     invitations.retain(|_, known| known.expires_at > envelope.at);
-    let (principal, issued_by) = (principal.clone(), envelope.actor.clone());
-    let (expires_at, confirmed) = (*expires_at, *confirmed);
+    let principal = principal.clone();
+    let issued_by = envelope.actor.clone();
+    let expires_at = *expires_at;
+    let confirmed = *confirmed;
     let known = Invitation { principal, issued_by, expires_at, confirmed, approved };
     invitations.insert(*hash, known);
 }
@@ -263,7 +265,8 @@ pub(crate) fn apply_issued(state: &mut ControlState, envelope: &EventEnvelope) {
 /// Applies an `InvitationConfirmed` event.
 pub(crate) fn apply_confirmed(state: &mut ControlState, hash: &EventHash) {
     if let Some(known) = state.credentials.invitations.get_mut(hash) {
-        (known.confirmed, known.approved) = (true, true);
+        known.confirmed = true;
+        known.approved = true;
     }
 }
 
@@ -276,7 +279,8 @@ pub(crate) fn apply_used(state: &mut ControlState, envelope: &EventEnvelope) {
     let Some(Invitation { principal, .. }) = state.credentials.invitations.remove(hash) else {
         return;
     };
-    let (key, expires_at) = (key.clone(), *expires_at);
+    let key = key.clone();
+    let expires_at = *expires_at;
     state.credentials.keys.update(&principal, |own| {
         own.retain(|known| known.expires_at > at);
         if own.len() >= LOGIN_KEYS_MAX {

@@ -143,7 +143,9 @@ pub(crate) fn set(
         }
     }
     let number = known.map_or(0, |known| known.last).saturating_add(1);
-    let (id, keys, environments) = (id.clone(), keys.clone(), Some(environments));
+    let id = id.clone();
+    let keys = keys.clone();
+    let environments = Some(environments);
     Ok(vec![Event::PasswordSet { id, number, salt, keys, environments }])
 }
 

@@ -168,7 +168,8 @@ pub(crate) fn apply_issued(
     envelope: &EventEnvelope,
     token: &IssuedToken,
 ) {
-    let (at, issued_by) = (envelope.at, envelope.actor.clone());
+    let at = envelope.at;
+    let issued_by = envelope.actor.clone();
     let given = &mut state.credentials.tokens.outstanding;
     given.retain(|_, known| known.token.expires_at > at);
     if given.len() >= OUTSTANDING_TOKENS_MAX {

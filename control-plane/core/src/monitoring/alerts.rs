@@ -102,7 +102,8 @@ pub(super) fn decide_findings(
         state.alerts.values().filter(|it| it.closed.is_none() && it.source.rule == source.rule);
     let mut numbers: BTreeMap<Vec<String>, u64> =
         open.map(|it| (it.finding.key.clone(), it.number)).collect();
-    let (mut last, mut merged) = (state.last_alert, BTreeMap::<u64, Finding>::new());
+    let mut last = state.last_alert;
+    let mut merged = BTreeMap::<u64, Finding>::new();
     for mut finding in findings.iter().cloned() {
         if numbers.len() >= OPEN_PER_RULE_MAX && !numbers.contains_key(&finding.key) {
             finding.key = vec![OVERFLOW_KEY.to_owned()];
@@ -140,7 +141,8 @@ pub(super) fn decide_close(
 }
 
 pub(super) fn evolve(state: &mut MonitoringState, envelope: &EventEnvelope) {
-    let (by, at) = (envelope.actor.clone(), envelope.at);
+    let by = envelope.actor.clone();
+    let at = envelope.at;
     match envelope.event.clone() {
         Event::AlertRaised { number, source, finding } => {
             let alert = Alert { number, source, finding: *finding, raised_at: at, closed: None };

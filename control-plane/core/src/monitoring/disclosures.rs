@@ -67,7 +67,8 @@ pub(super) fn decide_settings(
             )));
         }
         if !state.principals.contains_key(id) {
-            let (name, list) = (id.to_string(), "writ identities list");
+            let name = id.to_string();
+            let list = "writ identities list";
             return Err(Refusal::NotFound { kind: "service", name, list });
         }
     }
@@ -96,7 +97,8 @@ pub(super) fn decide_search(
         }
         // A misspelled name would look like proof that nothing was seen.
         DisclosureSearch::Exposure { principal } if !state.principals.contains_key(principal) => {
-            let (name, list) = (principal.to_string(), "writ identities list");
+            let name = principal.to_string();
+            let list = "writ identities list";
             return Err(Refusal::NotFound { kind: "principal", name, list });
         }
         DisclosureSearch::Exposure { .. } => {}

@@ -174,8 +174,8 @@ impl Notification {
         else {
             return None;
         };
-        let (count, period) =
-            (pluralize(*count, "membership"), due_at.since(envelope.at).describe());
+        let count = pluralize(*count, "membership");
+        let period = due_at.since(envelope.at).describe();
         Some(Self {
             id: message_id(envelope),
             kind: NotificationKind::ReviewStarted,
@@ -278,10 +278,12 @@ impl Notification {
     ) -> Option<Self> {
         use NotificationKind as Kind;
         // The state retains only the most recent of the ended approvals.
-        let (mut request, mut expiry) = (state.approvals.get(id).map(|it| &it.request), None);
+        let mut request = state.approvals.get(id).map(|it| &it.request);
+        let mut expiry = None;
         let (kind, title, decision) = match &envelope.event {
             Event::ApprovalRequested { request: logged, expires_at, .. } => {
-                (request, expiry) = (Some(&**logged), Some(*expires_at));
+                request = Some(&**logged);
+                expiry = Some(*expires_at);
                 match logged.confirm {
                     _ if logged.access().is_some_and(|it| it.emergency) => {
                         expiry = None;
@@ -380,8 +382,9 @@ impl Notification {
     /// Returns the message that `writ channels test` sends.
     #[must_use]
     pub fn test_message(id: String, at: Timestamp, summary: String) -> Self {
-        let (kind, title, path) =
-            (NotificationKind::ChannelTest, "Test message".to_owned(), "/".to_owned());
+        let kind = NotificationKind::ChannelTest;
+        let title = "Test message".to_owned();
+        let path = "/".to_owned();
         Self {
             id,
             kind,

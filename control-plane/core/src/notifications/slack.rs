@@ -166,7 +166,8 @@ pub(crate) fn decide(
 /// Applies the events of Slack, and the effects that other events have on links.
 pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
     use crate::federation::trust::Trust;
-    let (links, at) = (&mut state.log.notifications.slack_links, envelope.at);
+    let links = &mut state.log.notifications.slack_links;
+    let at = envelope.at;
     match &envelope.event {
         Event::SlackAccountLinked { id, account, single_sign_on } => {
             let expires_at =

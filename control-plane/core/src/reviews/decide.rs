@@ -84,7 +84,8 @@ fn start_events(state: &ControlState, at: Timestamp) -> Vec<Event> {
         .collect();
     let reviewers =
         memberships.iter().flat_map(|it| reviews.settings.reviewer_of(&it.group).parse());
-    let (reviewers, count) = (reviewers.collect(), memberships.len() as u64);
+    let reviewers = reviewers.collect();
+    let count = memberships.len() as u64;
     let lists = memberships.chunks(MEMBERSHIPS_PER_EVENT_MAX);
     let lists =
         lists.map(|it| Event::ReviewItemsAdded { review, due_at, memberships: it.to_vec() });

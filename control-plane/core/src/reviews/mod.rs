@@ -243,7 +243,8 @@ pub enum ReviewCommand {
 
 /// Applies the events of reviews, and the end of memberships.
 pub(crate) fn evolve(state: &mut ReviewState, envelope: &EventEnvelope) {
-    let (by, at) = (&envelope.actor, envelope.at);
+    let by = &envelope.actor;
+    let at = envelope.at;
     match &envelope.event {
         Event::ReviewSettingsSet { settings } => (*state.settings).clone_from(settings),
         Event::ReviewStarted { review, .. } => {
@@ -263,7 +264,10 @@ pub(crate) fn evolve(state: &mut ReviewState, envelope: &EventEnvelope) {
         }
         Event::MembershipReviewed { id, group, keep, note, usage, .. } => {
             if let Some(item) = state.items.get_mut(id).and_then(|own| own.get_mut(group)) {
-                let (by, keep, note, usage) = (by.clone(), *keep, note.clone(), *usage);
+                let by = by.clone();
+                let keep = *keep;
+                let note = note.clone();
+                let usage = *usage;
                 item.decision = Some(ReviewDecision { by, at, keep, note, usage });
             }
         }

@@ -38,7 +38,8 @@ pub(super) fn decide(
         ScimWrite::Create(body) => listed(body)?,
         ScimWrite::Replace(body) => known().and_then(|_| listed(body))?,
         ScimWrite::Patch(body) => {
-            let (group, operations) = (known()?, patch::parse(Group, body)?);
+            let group = known()?;
+            let operations = patch::parse(Group, body)?;
             let mut members = group.members.clone();
             for operation in
                 operations.iter().filter(|it| it.attribute.eq_ignore_ascii_case("members"))
@@ -64,7 +65,8 @@ fn set_group(
     before: Option<&ScimGroup>,
     group: ScimGroup,
 ) -> Result<Vec<Event>, Refusal> {
-    let (directory, ScimGroup { resource, members }) = (&context.provider.directory, group);
+    let directory = &context.provider.directory;
+    let ScimGroup { resource, members } = group;
     if members.len() > MEMBERS_MAX {
         return Err(too_many_members_refusal());
     }
@@ -89,7 +91,8 @@ fn set_group(
             .cloned()
             .collect()
     };
-    let (mut added, removed) = (only_in(&members, &old), only_in(&old, &members));
+    let mut added = only_in(&members, &old);
+    let removed = only_in(&old, &members);
     // A deleted user or a nested group must not keep the other members from changing. The answer omits it.
     added.retain(|member| directory.users.contains_key(member));
     // A new name can change the mappings of every member.
@@ -99,7 +102,8 @@ fn set_group(
     if affected.is_empty() && !is_renamed {
         return Ok(Vec::new());
     }
-    let (provider, id) = (context.name.clone(), id.clone());
+    let provider = context.name.clone();
+    let id = id.clone();
     let event = Event::ScimGroupSet { provider, id, resource, added, removed };
     with_membership_events(context, event, affected.iter())
 }
@@ -110,7 +114,8 @@ fn with_membership_events<'a>(
     event: Event,
     affected: impl Iterator<Item = &'a String>,
 ) -> Result<Vec<Event>, Refusal> {
-    let (before, mut after) = (context.provider, context.provider.clone());
+    let before = context.provider;
+    let mut after = context.provider.clone();
     after.directory.apply(&event);
     let users = affected.filter_map(|id| before.directory.users.get(id)).map(|it| &it.principal);
     let grants = users.filter(|user| context.has_account_for(user)).filter_map(|user| {

@@ -53,10 +53,8 @@ pub(super) fn parse(kind: ResourceKind, body: &Value) -> Result<Vec<PatchOperati
             // Without a path, each key of the value is one.
             (None, Value::Object(all)) if action != PatchAction::Remove => {
                 // The attributes may also be nested under the URN of their schema.
-                let (nested, plain) = (
-                    get_field_ignore_case(value, &kind.urn()).and_then(Value::as_object),
-                    all.iter(),
-                );
+                let nested = get_field_ignore_case(value, &kind.urn()).and_then(Value::as_object);
+                let plain = all.iter();
                 let all = plain.chain(nested.into_iter().flatten());
                 targets.extend(all.map(|(path, value)| (action, path.as_str(), value)));
             }

@@ -119,7 +119,8 @@ impl DirectoryReader<'_> {
         let Some((resource, members)) = found else { return Value::Null };
         let location = |kind: ResourceKind, id| format!("{}/{}s/{id}", self.base_url, kind.name());
         let mut rendered = json!(resource.attributes);
-        (rendered["schemas"], rendered["id"]) = (json!([kind.urn()]), json!(id));
+        rendered["schemas"] = json!([kind.urn()]);
+        rendered["id"] = json!(id);
         rendered["meta"] = json!({
             "resourceType": kind.name(), "location": location(kind, id),
             "created": (self.format_time)(resource.created),

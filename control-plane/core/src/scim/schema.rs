@@ -104,12 +104,14 @@ impl ResourceKind {
         let own = self.attributes().iter().filter(|(name, _)| *name != "externalId");
         let mut all: Vec<Value> = own.map(describe_attribute).collect();
         for key in all.iter_mut().filter(|it| it["name"] == self.unique_attribute_name()) {
-            (key["required"], key["uniqueness"]) = (json!(true), json!("server"));
+            key["required"] = json!(true);
+            key["uniqueness"] = json!("server");
         }
         if self == Self::Group {
-            let (mut members, mut link) =
-                (describe_attribute(&("members", List(&[]))), describe_attribute(&("$ref", Text)));
-            (link["type"], link["referenceTypes"]) = (json!("reference"), json!(["User"]));
+            let mut members = describe_attribute(&("members", List(&[])));
+            let mut link = describe_attribute(&("$ref", Text));
+            link["type"] = json!("reference");
+            link["referenceTypes"] = json!(["User"]);
             members["subAttributes"] = json!([describe_attribute(&("value", Text)), link]);
             all.push(members);
         }

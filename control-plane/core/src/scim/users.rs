@@ -56,7 +56,8 @@ pub(super) fn decide(
             disabled_by_scim |= !events.is_empty();
         }
         Some(true) if disabled_by_scim => {
-            (events, disabled_by_scim) = (principals::enable(context.state, &principal)?, false);
+            events = principals::enable(context.state, &principal)?;
+            disabled_by_scim = false;
         }
         Some(true) | None => {}
     }

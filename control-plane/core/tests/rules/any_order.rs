@@ -38,7 +38,8 @@ enum Step {
 }
 
 fn step_strategy() -> impl Strategy<Value = Step> {
-    let (place, person) = (0..6_usize, 0..PEOPLE.len());
+    let place = 0..6_usize;
+    let person = 0..PEOPLE.len();
     let who = (0..REQUESTERS.len(), 0..SESSIONS);
     prop_oneof![
         8 => (who.clone(), 1..3_u32).prop_map(|(w, quorum)| Step::Request(w, quorum)),
@@ -119,7 +120,8 @@ impl Run {
                 edge(Ask::RequestApproval { id: fresh, request: Box::new(asked) })
             }
             Step::Vote(place, who, approve, sessions) => {
-                let (id, reason) = (self.approval_at(place), reason());
+                let id = self.approval_at(place);
+                let reason = reason();
                 let vote = Ask::Vote {
                     id,
                     approve,
@@ -143,7 +145,8 @@ impl Run {
                 edge(Ask::FinishApproval { id, key })
             }
             Step::Cancel(who) => {
-                let (id, key) = (self.approval_of(who), idempotency_key(who));
+                let id = self.approval_of(who);
+                let key = idempotency_key(who);
                 edge(Ask::CancelApproval { id, key, reason: reason() })
             }
             Step::Revoke(place, who) => {
@@ -169,7 +172,9 @@ impl Run {
         let Command::Approvals(Ask::Vote { id, approve: yes, sessions, .. }) = &vote else {
             return;
         };
-        let (id, yes, sessions) = (id.to_string(), *yes, sessions.unwrap_or(1));
+        let id = id.to_string();
+        let yes = *yes;
+        let sessions = sessions.unwrap_or(1);
         if self.world.try_run(actor, vote).is_ok() && yes {
             self.vote_coverage.entry(id).or_default().push(sessions);
         }
@@ -220,7 +225,8 @@ fn move_waiters(seen: &mut BTreeMap<String, Seen>, id: &str, to: &str, first: us
 /// Returns the number of statements that ran in violation of C4, and the number that ran in total.
 fn count_violations(log: &[EventEnvelope], said: &Said) -> (usize, usize) {
     let mut seen: BTreeMap<String, Seen> = BTreeMap::new();
-    let (mut ran, mut runs) = (BTreeSet::new(), BTreeSet::new());
+    let mut ran = BTreeSet::new();
+    let mut runs = BTreeSet::new();
     let mut wrong = 0;
     for envelope in log {
         if let Event::PrincipalDisabled { id } = &envelope.event {
@@ -309,7 +315,8 @@ fn violation_checker_detects_reused_uncovered_and_self_approved_grants() {
     for who in [one, two, three] {
         run.apply_step(&Step::Use(who, true));
     }
-    let (log, said) = (run.world.log, run.vote_coverage);
+    let log = run.world.log;
+    let said = run.vote_coverage;
     assert_eq!(
         count_violations(&log, &said),
         (0, 2),

@@ -22,7 +22,8 @@ fn delegate(world: &World, (from, to): (&str, &str), purpose: &str, valid_ms: u6
         deployment: None,
     };
     let delegation = Some(Box::new(IssuedDelegation { terms, login: None }));
-    let (principal, audience) = (id(to), "edge/prod".to_owned());
+    let principal = id(to);
+    let audience = "edge/prod".to_owned();
     let token = IssuedToken { id: "dlg-1".to_owned(), principal, audience, expires_at, delegation };
     Command::Identity(IdentityCommand::IssueToken { token })
 }
@@ -34,7 +35,8 @@ fn pending_agent_request(change: impl FnOnce(&mut ApprovalRequest)) -> (World, A
     let delegation =
         RequestDelegation { id: "dlg-1".parse().expect("an id"), purpose: "clean up".into() };
     let mut request = request("agent:copilot", &["user:ben"]);
-    (request.confirm, request.delegation) = (true, Some(delegation));
+    request.confirm = true;
+    request.delegation = Some(delegation);
     change(&mut request);
     let id = world.request("apr-1", request);
     (world, id)

@@ -197,7 +197,8 @@ fn log_in_employee(world: &mut World, name: &str, provider_group: &str) -> Strin
 
 /// Has `approver` approve a new request of `requester`.
 fn try_approve(world: &mut World, approver: &str, requester: &str) -> Result<(), String> {
-    let (number, mut asked) = (world.log.len(), request(requester, &[]));
+    let number = world.log.len();
+    let mut asked = request(requester, &[]);
     asked.idempotency_key = format!("st-{number}");
     let id = world.request(&format!("apr-{number}"), asked);
     world.try_run(person(approver), vote(&id, true)).map(drop).map_err(|no| no.to_string())
@@ -216,10 +217,8 @@ fn an_ordinary_user_does_not_count_as_a_second_administrator() {
 #[test]
 fn an_invited_user_and_their_namesake_at_a_provider_count_as_one_person() {
     let mut world = company();
-    let (ben, kim) = (
-        log_in_employee(&mut world, "ben", "Engineering"),
-        log_in_employee(&mut world, "kim", "Platform"),
-    );
+    let ben = log_in_employee(&mut world, "ben", "Engineering");
+    let kim = log_in_employee(&mut world, "kim", "Platform");
     let said = try_approve(&mut world, "user:ben", &ben).expect_err("the same name");
     assert!(said.contains("may be the same person"), "{said}");
     try_approve(&mut world, "user:carol", &ben).expect("control: another name");
@@ -248,7 +247,8 @@ fn only_one_provider_account_can_claim_the_bootstrap_administrator() {
     let token_key = TokenKey { id: "t1".into(), ed25519_public: vec![1; 32] };
     let id = "user:eve_lee@example.com";
     let admin = principal(id, &["admins"], None);
-    let (name, settings) = ("okta".parse().expect("name"), Box::new(settings("okta")));
+    let name = "okta".parse().expect("name");
+    let settings = Box::new(settings("okta"));
     let first = FederationCommand::BootstrapProvider { name, settings, admin: admin.id.clone() };
     world.ok(ActorName::System, Command::Bootstrap { cluster: "c".into(), admin, token_key });
     world.ok(ActorName::System, first.clone().into());

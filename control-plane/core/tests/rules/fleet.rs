@@ -64,7 +64,8 @@ fn classification_override_survives_later_edge_reports() {
 }
 
 fn tag_as_email(column: ColumnRef, allow_unknown: bool) -> Command {
-    let (database, reason) = ("shop".parse().expect("id"), "a test".into());
+    let database = "shop".parse().expect("id");
+    let reason = "a test".into();
     let tag = Some("pii.email".parse().expect("tag"));
     Command::Databases(databases::DatabaseCommand::OverrideClassification {
         database,
@@ -209,7 +210,8 @@ fn slow_large_classification_report_is_split_into_events_of_one_epoch() {
     let columns: Vec<_> = (0..100_000)
         .map(|n| ColumnClassification { column: long(n), ..detected("x", Some("pii.name")) })
         .collect();
-    let (epoch, before) = (world.state.epoch.0, world.log.len());
+    let epoch = world.state.epoch.0;
+    let before = world.log.len();
     world.ok(node("edge-1"), report(columns.clone()));
     let made = &world.log[before..];
     assert!(made.len() > 1, "one event could not hold them");

@@ -245,7 +245,8 @@ fn session_cannot_join_a_request_that_has_a_vote() {
     for n in 1..=4 {
         world.ok(node("edge-1"), two(n));
     }
-    let (first, rest) = (id("apr-1"), id("apr-1-next"));
+    let first = id("apr-1");
+    let rest = id("apr-1-next");
     let events = world.ok(person("user:ben"), vote_for(&first, true, Some(3)));
     assert_eq!(kinds(&events), ["approval_requested", "approval_moved", "approval_voted"]);
     // Between the two votes: it joins those that nobody voted for.

@@ -52,7 +52,8 @@ fn the_previous_key_is_trusted_until_the_overlap_ends() {
 #[test]
 fn keys_that_a_removed_node_may_hold_are_never_activated() {
     let mut world = World::new();
-    let (hash, expires_at) = (EventHash([7; 32]), world.now.plus(DurationMs(60_000)));
+    let hash = EventHash([7; 32]);
+    let expires_at = world.now.plus(DurationMs(60_000));
     world.ok(ActorName::System, ClusterCommand::InviteNode { hash, expires_at }.into());
     world.ok(person(ADMIN), stage("t2"));
     world.ok(person(ADMIN), ClusterCommand::RemoveNode { id: 2 }.into());
@@ -95,7 +96,8 @@ fn an_early_end_or_a_restore_ends_the_overlap_and_voids_join_tokens() {
 #[test]
 fn the_default_overlap_outlasts_every_issued_token() {
     let mut world = World::new();
-    let (login, day) = (DurationMs(3_600_000), DurationMs(86_400_000));
+    let login = DurationMs(3_600_000);
+    let day = DurationMs(86_400_000);
     assert_eq!(world.state.min_overlap_covering_tokens(world.now, login), login);
     world.ok(person(ADMIN), issue_token("service:batch", world.now.plus(day)));
     assert_eq!(world.state.min_overlap_covering_tokens(world.now, login), day);

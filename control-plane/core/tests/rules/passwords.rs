@@ -12,7 +12,8 @@ use crate::world::*;
 
 pub(crate) fn set_password(id: &str, salt: u8, keys: &[u8]) -> Command {
     let id = id.parse().expect("id");
-    let (salt, keys) = (Salt([salt; 16]), SealedKeys(keys.to_vec()));
+    let salt = Salt([salt; 16]);
+    let keys = SealedKeys(keys.to_vec());
     Command::Identity(identity::IdentityCommand::SetPassword {
         id,
         salt,
@@ -45,7 +46,8 @@ fn password_numbers(world: &World) -> Vec<u32> {
 
 #[test]
 fn service_holds_at_most_two_passwords_for_rotation() {
-    let (mut world, admin) = (World::new(), || person("user:admin"));
+    let mut world = World::new();
+    let admin = || person("user:admin");
     let epoch = world.state.epoch;
     let events = world.ok(admin(), set_password("service:batch", 1, b"first"));
     assert_eq!(kinds(&events), ["password_set"]);
@@ -62,7 +64,8 @@ fn service_holds_at_most_two_passwords_for_rotation() {
 
 #[test]
 fn concurrent_passwords_of_a_service_must_share_a_salt() {
-    let (mut world, admin) = (World::new(), || person("user:admin"));
+    let mut world = World::new();
+    let admin = || person("user:admin");
     world.ok(admin(), set_password("service:batch", 1, b"first"));
     let other = world.refused(admin(), set_password("service:batch", 2, b"second"));
     assert!(matches!(other, Refusal::Conflict(_)), "{other}");
@@ -102,7 +105,8 @@ fn debug_output_redacts_sealed_keys() {
 
 #[test]
 fn password_applies_only_to_its_environments() {
-    let (mut world, admin) = (World::new(), || person("user:admin"));
+    let mut world = World::new();
+    let admin = || person("user:admin");
     world.ok(admin(), set_in_environments(&[], b"first"));
     let places = |world: &World| -> Vec<Vec<bool>> {
         let known = &world.state.passwords[&"service:batch".parse().expect("id")];

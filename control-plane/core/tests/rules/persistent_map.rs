@@ -49,7 +49,8 @@ fn apply_step(table: &mut PersistentMap<u16, u8>, map: &mut BTreeMap<u16, u8>, s
 proptest! {
     #[test]
     fn slow_behaves_like_btree_map_and_clones_are_unaffected_by_changes(steps in prop::collection::vec(step_strategy(), 0..900)) {
-        let (mut table, mut map) = (PersistentMap::default(), BTreeMap::new());
+        let mut table = PersistentMap::default();
+        let mut map = BTreeMap::new();
         let mut before = (table.clone(), map.clone());
         for (number, step) in steps.iter().enumerate() {
             apply_step(&mut table, &mut map, step);

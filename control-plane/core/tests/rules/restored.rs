@@ -120,7 +120,8 @@ fn config_of_a_node_with_lost_events_is_adopted_despite_an_older_epoch() {
     for n in 0..5 {
         world.ok(person("user:admin"), policies(&n.to_string()));
     }
-    let (old, now) = (known.epoch, world.state.epoch);
+    let old = known.epoch;
+    let now = world.state.epoch;
     assert!(old < now);
     assert!(
         world.ok(node("edge-1"), pass_epoch(old, None, Some(known.clone()))).is_empty(),
@@ -251,7 +252,8 @@ fn a_configuration_is_adopted_only_for_a_day_after_a_declared_restore() {
 fn a_report_of_the_lake_does_not_hide_an_undeclared_restore() {
     use fleet::FleetCommand::{NoteNodeAhead, ReportLogDiverged};
     use writ_control_core::{ActorName, restore};
-    let (mut world, name) = (World::new(), || "edge-1".parse().expect("name"));
+    let mut world = World::new();
+    let name = || "edge-1".parse().expect("name");
     let held =
         HeldConfigVersion { epoch: Epoch(99), event: Some(EventSeq(99)), signed_at: world.now };
     for is_declared in [false, true] {

@@ -18,7 +18,8 @@ fn start_statement(world: &mut World, edge: &str, n: usize, reports_finish: bool
     });
     world.ok(node(edge), ask);
     world.ok(person("user:ben"), vote(&id, true));
-    let (key, binding_digest) = (format!("st-{n}"), BindingDigest([3; 32]));
+    let key = format!("st-{n}");
+    let binding_digest = BindingDigest([3; 32]);
     world.ok(
         node(edge),
         Command::Approvals(approvals::ApprovalCommand::UseGrant {

@@ -84,7 +84,8 @@ fn parsed_event_serializes_to_its_original_bytes() {
 #[test]
 fn stored_event_can_be_rebuilt_from_its_lake_record() {
     for log in [NOVEMBER, DECEMBER, BEFORE_LEVELS] {
-        let (mut epoch, mut previous) = (Epoch(0), EventHash::default());
+        let mut epoch = Epoch(0);
+        let mut previous = EventHash::default();
         for line in log.lines() {
             let envelope = EventEnvelope::from_stored_json(line).expect("an event");
             let actor = envelope.actor.to_string();
@@ -99,7 +100,8 @@ fn stored_event_can_be_rebuilt_from_its_lake_record() {
             assert_eq!(other.rebuild_stored_json(epoch, previous), None, "another event");
             let stored = recorded.rebuild_stored_json(epoch, previous);
             assert_eq!(stored, Some((line.to_owned(), envelope.epoch)));
-            (epoch, previous) = (envelope.epoch, envelope.hash());
+            epoch = envelope.epoch;
+            previous = envelope.hash();
         }
     }
 }

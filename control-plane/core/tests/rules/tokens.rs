@@ -10,7 +10,8 @@ use crate::world::*;
 
 fn issue(world: &World, token: &str, to: &str) -> Command {
     let expires_at = world.now.plus(DurationMs(60_000));
-    let (principal, audience) = (id(to), "edge/prod".to_owned());
+    let principal = id(to);
+    let audience = "edge/prod".to_owned();
     let token =
         IssuedToken { id: token.to_owned(), principal, audience, expires_at, delegation: None };
     Command::Identity(identity::IdentityCommand::IssueToken { token })

@@ -123,8 +123,8 @@ impl World {
         let Refusal::NeedsApproval(change) = self.refused(actor.clone(), command.clone()) else {
             panic!("refused for another reason: {command:?}")
         };
-        let (digest, id) =
-            (change.digest, format!("apr-change-{}", self.log.len()).parse().expect("id"));
+        let digest = change.digest;
+        let id = format!("apr-change-{}", self.log.len()).parse().expect("id");
         self.ok(actor.clone(), approvals::ApprovalCommand::RequestChange { id, change }.into());
         self.state.find_pending_config_change(digest, self.now).expect("requested").id.clone()
     }

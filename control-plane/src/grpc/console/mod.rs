@@ -65,7 +65,8 @@ impl ConsoleService for ConsoleRpcs {
         &self,
         request: Request<Streaming<v1::QueryRequest>>,
     ) -> Result<Response<Self::RunQueryStream>, Status> {
-        let (caller, mut requests) = (auth::caller(&request)?, request.into_inner());
+        let caller = auth::caller(&request)?;
+        let mut requests = request.into_inner();
         let first =
             requests.message().await?.ok_or_else(|| invalid_argument("the query is missing"))?;
         let (database, job) = self.0.query_job(&caller, first)?;
@@ -103,7 +104,8 @@ impl AdminHandler {
         environment: &Environment,
         expires_at: Timestamp,
     ) -> Result<String, Status> {
-        let (audience, now) = (Audience::Edge(environment.name.clone()), self.leader.now());
+        let audience = Audience::Edge(environment.name.clone());
+        let now = self.leader.now();
         let id = caller.login_id().map_or_else(|| self.ids.new_id("tok", now), str::to_owned);
         let mut claims = TokenClaims::new(caller.actor(), None, audience, (now, expires_at), id);
         claims.authentication = caller.authentication_facts().cloned();
@@ -127,7 +129,8 @@ impl AdminHandler {
         request: &v1::ConnectionTokenRequest,
     ) -> Result<v1::ConnectionToken, Status> {
         let v1::ConnectionTokenRequest { console, environment, fresh_login_token } = request;
-        let (state, now) = (self.leader.state(), self.leader.now());
+        let state = self.leader.state();
+        let now = self.leader.now();
         let environment = self.console_environment(&state, caller, (console, environment))?;
         if !environment.console.connect {
             return Err(Status::permission_denied(format!(

@@ -62,7 +62,8 @@ impl AdminHandler {
         (token, token_expires_at): (&str, Timestamp),
         oauth_binding: String,
     ) -> Result<(String, Timestamp), Status> {
-        let (user, now) = (caller.id().clone(), self.leader.now());
+        let user = caller.id().clone();
+        let now = self.leader.now();
         let mut pending = self.links.pending.lock();
         pending.retain(|_, link| link.expires_at > now);
         if pending.values().filter(|link| link.user == user).count() >= LINKS_PER_USER_MAX {
@@ -70,7 +71,8 @@ impl AdminHandler {
                 "you have too many unused links; try again in two minutes",
             ));
         }
-        let (code, token) = (self.ids.new_secret("link"), Secret::new(token.to_owned()));
+        let code = self.ids.new_secret("link");
+        let token = Secret::new(token.to_owned());
         let expires_at = now.plus(LINK_LIFETIME).min(token_expires_at);
         let link = PendingLink { user, token, token_expires_at, expires_at, oauth_binding };
         pending.insert(EventHash::digest(code.as_bytes()), link);

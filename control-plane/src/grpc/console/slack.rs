@@ -22,8 +22,8 @@ impl ConsoleRpcs {
     ) -> Result<v1::SlackLink, Status> {
         self.0.verify_console_proof(&request.console)?;
         let state = self.0.leader.state();
-        let (mut channels, link) =
-            (state.log.notifications.channels.values(), state.slack_link(caller.id()));
+        let mut channels = state.log.notifications.channels.values();
+        let link = state.slack_link(caller.id());
         Ok(v1::SlackLink {
             is_available: channels.any(|it| it.channel.kind == ChannelKind::SlackApp),
             slack_user: link.map(|it| it.account.user.clone()).unwrap_or_default(),

@@ -39,11 +39,12 @@ impl AdminHandler {
             deployment_json,
             run_key,
         } = request;
-        let (environment, database) =
-            (parse_id("environment", &environment)?, parse_id("database", &database)?);
+        let environment = parse_id("environment", &environment)?;
+        let database = parse_id("database", &database)?;
         let deployment: RequestedDeployment =
             serde_json::from_str(&deployment_json).map_err(invalid_argument)?;
-        let (state, now) = (self.leader.state(), self.leader.now());
+        let state = self.leader.state();
+        let now = self.leader.now();
         let actor = state
             .resolve_actor_chain(caller.id())
             .map_err(|error| Status::permission_denied(error.to_string()))?;
@@ -65,8 +66,8 @@ impl AdminHandler {
         );
         let (rules, terms) = permitted
             .map_err(|it| Status::permission_denied(format!("{}; {}", it.reason, it.next_step)))?;
-        let (run_key, basis) =
-            (run_key_digest(&run_key)?, state.policy_and_groups_digest(caller.id()));
+        let run_key = run_key_digest(&run_key)?;
+        let basis = state.policy_and_groups_digest(caller.id());
         let permitted = PermittedDeployment {
             environment,
             database,
@@ -77,10 +78,8 @@ impl AdminHandler {
             run_key,
             basis,
         };
-        let (id, command) = (
-            parse_id("id", &self.ids.new_id("apr", now))?,
-            DeploymentCommand::Request(Box::new(permitted)),
-        );
+        let id = parse_id("id", &self.ids.new_id("apr", now))?;
+        let command = DeploymentCommand::Request(Box::new(permitted));
         self.submit_request(caller, ApprovalCommand::Deployment { id, command }).await
     }
 
@@ -90,8 +89,8 @@ impl AdminHandler {
         caller: &Caller,
         request: v1::RunDeploymentRequest,
     ) -> Result<v1::RunDeploymentReply, Status> {
-        let (id, run_key): (ApprovalId, _) =
-            (parse_id("id", &request.id)?, run_key_digest(&request.run_key)?);
+        let id: ApprovalId = parse_id("id", &request.id)?;
+        let run_key = run_key_digest(&request.run_key)?;
         let missing = || not_found_error("deployment", &id, "writ approvals list");
         let state = self.leader.state();
         let approval = state
@@ -120,7 +119,8 @@ impl AdminHandler {
                 .await
                 .map_err(|e| to_status(&e))?;
         }
-        let (state, now) = (self.leader.state(), self.leader.now());
+        let state = self.leader.state();
+        let now = self.leader.now();
         let approval = state.approvals.get(&id).ok_or_else(missing)?;
         let token = active_deployment_delegation(&state, approval, now).map(|terms| {
             let audience = Audience::Edge(approval.request.environment.clone());

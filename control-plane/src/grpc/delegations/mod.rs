@@ -36,7 +36,8 @@ impl AdminHandler {
             budget,
             oauth_binding,
         } = request;
-        let (state, now) = (self.leader.state(), self.leader.now());
+        let state = self.leader.state();
+        let now = self.leader.now();
         let terms = Delegation {
             id: parse_id("id", &self.ids.new_id("dlg", now))?,
             person: caller.id().clone(),
@@ -108,7 +109,8 @@ impl AdminHandler {
 
     /// Returns the active delegations that the caller may see, oldest first.
     pub(crate) fn visible_delegations(&self, caller: &Caller) -> v1::ListDelegationsReply {
-        let (state, now) = (self.leader.state(), self.leader.now());
+        let state = self.leader.state();
+        let now = self.leader.now();
         let own = caller.delegation().map(|it| &it.id);
         let sees_all = own.is_none() && state.is_member(caller.id(), &READERS);
         let seen = state.active_delegations(now).filter(|(_, IssuedDelegation { terms, .. })| {

@@ -44,7 +44,9 @@ impl ApiEndpoint {
     ) -> Option<Self> {
         let service = pool.get_service_by_name(&format!("writ.v1.{}", operation.service))?;
         let method = service.methods().find(|it| it.name() == operation.method)?;
-        let (mut input, mut wrappers, mut scalar) = (method.input(), Vec::new(), None);
+        let mut input = method.input();
+        let mut wrappers = Vec::new();
+        let mut scalar = None;
         for name in route.field.split_terminator('.') {
             let field = input.get_field_by_name(name)?;
             match field.kind() {

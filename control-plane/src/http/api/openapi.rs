@@ -18,7 +18,8 @@ const ERROR_STATUSES: [&str; 11] =
 
 /// Returns the whole document.
 pub(super) fn build_document(endpoints: &[ApiEndpoint]) -> Value {
-    let (mut schemas, mut paths) = (SchemaSet::default(), BTreeMap::<_, BTreeMap<_, _>>::new());
+    let mut schemas = SchemaSet::default();
+    let mut paths = BTreeMap::<_, BTreeMap<_, _>>::new();
     for endpoint in endpoints {
         paths
             .entry(endpoint.route.path)

@@ -108,7 +108,8 @@ pub(super) async fn handle_click(
         Ok(account) => account,
         Err(problem) => return refused(problem, None),
     };
-    let (conversation, ts) = (text("/container/channel_id"), text("/container/message_ts"));
+    let conversation = text("/container/channel_id");
+    let ts = text("/container/message_ts");
     if notifier
         .leader
         .state()
@@ -117,7 +118,8 @@ pub(super) async fn handle_click(
     {
         drop(notifier.slack.posting.write().await);
     }
-    let (state, now) = (notifier.leader.state(), notifier.leader.now());
+    let state = notifier.leader.state();
+    let now = notifier.leader.now();
     match notifier.slack.clicks.is_new(&account, text("/actions/0/action_ts"), now) {
         Ok(true) => {}
         Ok(false) => return None,

@@ -35,7 +35,8 @@ impl LinkCodes {
         origin: CodeOrigin,
         now: Timestamp,
     ) -> Timestamp {
-        let (mut codes, expires_at) = (self.0.lock(), now.plus(CODE_LIFETIME));
+        let mut codes = self.0.lock();
+        let expires_at = now.plus(CODE_LIFETIME);
         codes.retain(|_, it| now < it.expires_at);
         codes.insert(
             user,
@@ -63,8 +64,8 @@ mod tests {
 
     #[test]
     fn a_code_works_once_until_it_expires_or_is_replaced() {
-        let (codes, user) =
-            (LinkCodes::default(), "user:dana".parse::<PrincipalId>().expect("an id"));
+        let codes = LinkCodes::default();
+        let user = "user:dana".parse::<PrincipalId>().expect("an id");
         let origin = CodeOrigin { generation: 0, single_sign_on: false };
         let insert = |code| codes.insert(user.clone(), code, origin, Timestamp(0));
         let works = |code, at| codes.redeem(code, at).is_some();

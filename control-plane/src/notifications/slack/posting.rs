@@ -83,7 +83,8 @@ pub(in crate::notifications) async fn deliver(
         Some(known) => known,
         None => api.find_workspace().await?,
     };
-    let (workspace, state) = (&memory.workspace.insert(workspace).name, notifier.leader.state());
+    let workspace = &memory.workspace.insert(workspace).name;
+    let state = notifier.leader.state();
     let link = |id: &ApprovalId| notifier.console_link(&format!("/approvals/{id}"));
     let (person, content) = match delivery {
         SlackDelivery::Request(id) => {

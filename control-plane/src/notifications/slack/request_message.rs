@@ -35,7 +35,8 @@ pub(super) fn render_request(
     link: Option<&str>,
     at: Timestamp,
 ) -> Value {
-    let (request, title) = (&approval.request, status_title(approval));
+    let request = &approval.request;
+    let title = status_title(approval);
     let is_pending = approval.status == ApprovalStatus::Pending;
     let sentence = if is_pending {
         summary::describe_request(request)

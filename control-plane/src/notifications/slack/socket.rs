@@ -73,7 +73,8 @@ async fn open_socket(url: &str, allow_private: bool) -> Result<Socket, String> {
         Some(("ws", rest)) if allow_private => format!("http://{rest}"),
         _ => return Err("Slack named a socket without TLS".to_owned()),
     };
-    let (url, key) = (Url::parse(&url).map_err(|it| it.to_string())?, generate_key());
+    let url = Url::parse(&url).map_err(|it| it.to_string())?;
+    let key = generate_key();
     let request = http::client_for(&url, allow_private).await?.get(url);
     let request = request
         .header(header::CONNECTION, "Upgrade")
@@ -98,7 +99,8 @@ async fn open_socket(url: &str, allow_private: bool) -> Result<Socket, String> {
 
 impl AppListener {
     fn report_problem(&self, problem: &str) {
-        let (name, problem) = (&self.channel.name, format!("buttons do not work: {problem}"));
+        let name = &self.channel.name;
+        let problem = format!("buttons do not work: {problem}");
         let mut problems = self.notifier.slack.problems.lock();
         let since = problems.get(name).map(|(since, _)| *since);
         if since.is_none() {
@@ -115,10 +117,8 @@ impl AppListener {
         let workspace = api.find_workspace().await.map_err(|it| it.to_string())?;
         let url = api.open_connection().await.map_err(|it| it.to_string())?;
         let mut socket = open_socket(&url, allow_private).await?;
-        let (mut pings, mut heard) = (
-            tokio::time::interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL),
-            Instant::now(),
-        );
+        let mut pings = tokio::time::interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL);
+        let mut heard = Instant::now();
         loop {
             let outgoing = tokio::select! {
                 _ = pings.tick() => match heard.elapsed() < SILENCE_TIMEOUT {
@@ -146,7 +146,8 @@ impl AppListener {
 
     /// Starts to handle a message from Slack. Returns its acknowledgement, if that is due now.
     fn receive(&mut self, workspace: &Workspace, envelope: Value) -> Option<Value> {
-        let (notifier, workspace) = (Arc::clone(&self.notifier), workspace.clone());
+        let notifier = Arc::clone(&self.notifier);
+        let workspace = workspace.clone();
         let id = envelope.get("envelope_id").cloned();
         match text_at(&envelope, "/type") {
             "hello" => _ = self.notifier.slack.problems.lock().remove(&self.channel.name),
@@ -158,8 +159,8 @@ impl AppListener {
                 return None;
             }
             "interactive" => {
-                let (target, allow_private) =
-                    (Arc::clone(&self.target), self.channel.allow_private);
+                let target = Arc::clone(&self.target);
+                let allow_private = self.channel.allow_private;
                 self.handlers.spawn(async move {
                     let click = &envelope["payload"];
                     let refusal = handle_click(&notifier, &workspace, click).await?;

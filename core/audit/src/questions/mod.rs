@@ -82,7 +82,8 @@ impl QuestionParameter {
     /// Converts `value` to an SQL expression.
     fn value_to_sql(&self, value: &str) -> Result<String, QuestionError> {
         let wrong = |expected| {
-            let (name, value) = (self.name, value.to_owned());
+            let name = self.name;
+            let value = value.to_owned();
             Err(QuestionError::Value { name, value, expected })
         };
         match self.kind {
@@ -167,7 +168,8 @@ impl AuditQuestion {
         let known = |name: &str| self.parameters.iter().any(|parameter| parameter.name == name);
         if let Some((name, _)) = values.iter().find(|(name, _)| !known(name)) {
             let names: Vec<&str> = self.parameters.iter().map(|one| one.name).collect();
-            let (question, known) = (self.name, names.join(", "));
+            let question = self.name;
+            let known = names.join(", ");
             return Err(QuestionError::Parameter {
                 question,
                 name: (*name).to_owned(),
@@ -179,7 +181,8 @@ impl AuditQuestion {
         for parameter in self.parameters {
             match parameter.value_or_default(values) {
                 "" if parameter.is_required => {
-                    let (question, name) = (self.name, parameter.name);
+                    let question = self.name;
+                    let name = parameter.name;
                     return Err(QuestionError::Needed { question, name });
                 }
                 "" => {}

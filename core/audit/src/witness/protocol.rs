@@ -82,10 +82,12 @@ impl ConsistencyProver {
     /// Starts the proof that a tree of `new_size` leaves extends `old`.
     #[must_use]
     pub fn new(old: &MerkleFrontier, new_size: u64) -> Self {
-        let (mut proof, mut missing) = (Vec::new(), Vec::new());
+        let mut proof = Vec::new();
+        let mut missing = Vec::new();
         // The path from the root to the old tree's end passes each of its subtrees, largest first.
         let mut old_subtrees = old.subtrees().map(|(_, _, hash)| hash);
-        let (mut start, mut end) = (0, new_size);
+        let mut start = 0;
+        let mut end = new_size;
         while 0 < old.size() && old.size() < end {
             let middle = start + left_subtree_size(end - start);
             if old.size() <= middle {

@@ -83,7 +83,8 @@ fn a_proof_from_the_frontier_equals_the_proof_from_all_leaves() {
 
 #[test]
 fn no_edit_of_a_note_keeps_both_signatures_valid() {
-    let (text, policy) = (note(5, &[1]).to_string(), two_of_three());
+    let text = note(5, &[1]).to_string();
+    let policy = two_of_three();
     let is_valid = |text: &str| {
         text.parse::<CheckpointNote>().is_ok_and(|it| {
             it.is_signed_by(&lake()) && it.cosigned_at(&policy.witnesses()[0].key).is_some()
@@ -149,7 +150,8 @@ fn judge(
     notes: &[CheckpointNote],
     latest: &[u64],
 ) -> (Option<u64>, Vec<WitnessFinding>) {
-    let (policy, lake) = (two_of_three(), lake());
+    let policy = two_of_three();
+    let lake = lake();
     let mut testimony = WitnessTestimony::new(&policy, &lake);
     testimony.add_notes(notes.iter().cloned());
     for ((number, witness), size) in (1..).zip(policy.witnesses()).zip(latest) {

@@ -25,11 +25,9 @@ fn parse_leading_digits(digits: &str, count: usize) -> u32 {
 /// Returns true if the prefix and length belong to a card scheme. This excludes IMEIs, which also
 /// pass the Luhn check.
 pub(crate) fn matches_card_scheme(digits: &str) -> bool {
-    let (two, three, four) = (
-        parse_leading_digits(digits, 2),
-        parse_leading_digits(digits, 3),
-        parse_leading_digits(digits, 4),
-    );
+    let two = parse_leading_digits(digits, 2);
+    let three = parse_leading_digits(digits, 3);
+    let four = parse_leading_digits(digits, 4);
     match digits.len() {
         13 => two / 10 == 4,
         14 => (300..=305).contains(&three) || matches!(two, 36 | 38 | 39),

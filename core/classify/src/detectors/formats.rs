@@ -134,7 +134,9 @@ pub(crate) fn is_plausible_phone(v: &str) -> bool {
 /// Returns true if `v` is a US social security number, with dashes, that could have been issued.
 pub(crate) fn is_ssn(v: &str) -> bool {
     let mut parts = v.split('-');
-    let (area, group, serial) = (parts.next(), parts.next(), parts.next());
+    let area = parts.next();
+    let group = parts.next();
+    let serial = parts.next();
     SSN.matches(v)
         && area.is_some_and(|a| a != "000" && a != "666")
         && group != Some("00")

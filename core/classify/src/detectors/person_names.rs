@@ -110,7 +110,8 @@ pub fn find_person_names(text: &str) -> Vec<Range<usize>> {
     }
     let word = |range: &Range<usize>| text.get(range.clone()).unwrap_or_default();
     let named = |run: Vec<Range<usize>>| {
-        let (first, last) = (run.first()?, run.last()?);
+        let first = run.first()?;
+        let last = run.last()?;
         let whole = first.start..last.end;
         let is_name = match run.len() {
             1 => word(first) == text.trim() && is_known_name(word(first)),

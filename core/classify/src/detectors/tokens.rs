@@ -193,7 +193,9 @@ pub(crate) fn find_jwt_end(text: &[u8], start: usize) -> Option<usize> {
         body.iter().position(|b| !TokenAlphabet::Dotted.contains(*b)).unwrap_or(body.len());
     let token = body.get(..length)?;
     let mut parts = token.split(|b| *b == b'.');
-    let (first, second, third) = (parts.next()?, parts.next()?, parts.next()?);
+    let first = parts.next()?;
+    let second = parts.next()?;
+    let third = parts.next()?;
     let objects = first.starts_with(b"eyJ") && !second.is_empty() && !third.is_empty();
     (objects && length >= BYTES_MIN).then(|| {
         // A dot after the signature ends a sentence.

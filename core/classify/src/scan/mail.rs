@@ -53,7 +53,8 @@ fn ascii_or_idn_domain_length(text: &[u8], international: bool) -> Option<usize>
     let kept = whole.iter().rev().position(|b| !matches!(b, b'.' | b'-'))?;
     let whole = whole.get(..length - kept)?;
     let dot = whole.iter().rposition(|b| *b == b'.')?;
-    let (name, top) = (whole.get(..dot)?, whole.get(dot + 1..)?);
+    let name = whole.get(..dot)?;
+    let top = whole.get(dot + 1..)?;
     let letters = (2..=24).contains(&top.len())
         && (top.iter().all(u8::is_ascii_alphabetic) || top.starts_with(b"xn--") || !top.is_ascii());
     let labels =

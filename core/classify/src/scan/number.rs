@@ -200,7 +200,8 @@ fn match_phone_by_keyword(text: &[u8], at: usize, end: usize) -> DetectorMatch {
 
 /// Returns the end offset and digit count of a sequence of digits and separators.
 fn scan_separated_digits(text: &[u8], start: usize) -> (usize, usize) {
-    let (mut at, mut digits) = (start, 0);
+    let mut at = start;
+    let mut digits = 0;
     let mut end = start;
     while let Some(byte) = text.get(at) {
         if byte.is_ascii_digit() {
@@ -331,7 +332,8 @@ fn match_fixed_length_id(text: &[u8], start: usize, length: usize) -> DetectorMa
 /// Matches an IBAN, with or without spaces.
 fn match_iban(text: &[u8], start: usize) -> DetectorMatch {
     let length = checksums::iban_length(text.get(start..start + 2)?)?;
-    let (mut at, mut taken) = (start, 0);
+    let mut at = start;
+    let mut taken = 0;
     let mut compact = [0_u8; checksums::IBAN_BYTES_MAX];
     while taken < length {
         match text.get(at) {

@@ -25,7 +25,8 @@ fn column_category_depends_on_table_name_and_sibling_columns() {
     let tokens = || rows(|n| n.token(&BASE62[..16], 32));
     let codes = || rows(|n| format!("3{}-{}-{}", n.digits(4), n.digits(7), n.digits(1)));
     let expiry = || rows(|n| format!("0{}/2{}", 1 + n.below(9), n.digits(1)));
-    let (person, pay) = (Some(("email", "text", emails())), Some(("salary", "int4", amounts())));
+    let person = Some(("email", "text", emails()));
+    let pay = Some(("salary", "int4", amounts()));
     for (table, beside, name, kind, values, expected) in [
         ("accounts", &person, "gender", "status_enum", one_of(&["m", "f"]), "pii.gender"),
         ("shoes", &None, "gender", "text", one_of(&["m", "f"]), "-"),

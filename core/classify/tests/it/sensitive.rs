@@ -16,8 +16,8 @@ fn assert_tagged(values: Vec<String>, expected: &str) {
 fn email_columns_are_tagged() {
     assert_tagged(
         rows(|n| {
-            let (given, number) =
-                (n.pick(&["dana", "m.garcia", "j_doe", "ann+shop", "o'neil"]), n.below(999));
+            let given = n.pick(&["dana", "m.garcia", "j_doe", "ann+shop", "o'neil"]);
+            let number = n.below(999);
             format!(
                 "{given}{number}@{}",
                 n.pick(&["example.org", "mail.example.co.uk", "gmail.com"])

@@ -180,7 +180,8 @@ pub fn quote_account(name: &str) -> String {
 /// Returns the statements that create an account, or reset its privileges. A new one is locked until it has a password.
 #[must_use]
 pub fn setup_statements(kind: LoginKind, name: &str, objects: &[String]) -> Vec<String> {
-    let (account, privileges) = (quote_account(name), allowed_privileges(kind).join(", "));
+    let account = quote_account(name);
+    let privileges = allowed_privileges(kind).join(", ");
     let start = [
         format!("CREATE USER IF NOT EXISTS {account} ACCOUNT LOCK"),
         format!("REVOKE ALL PRIVILEGES, GRANT OPTION FROM {account}"),

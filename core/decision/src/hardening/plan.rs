@@ -245,9 +245,10 @@ impl<'a> RolePlan<'a> {
 
     fn role_setup_sql(&self) -> String {
         let RolePrivileges { main_role, database, search_path, .. } = self.privileges;
-        let (role, in_database) = (quote_identifier(self.role_name()), quote_identifier(database));
-        let (name, main_name) =
-            (dollar_quote_safe_literal(self.role_name()), dollar_quote_safe_literal(main_role));
+        let role = quote_identifier(self.role_name());
+        let in_database = quote_identifier(database);
+        let name = dollar_quote_safe_literal(self.role_name());
+        let main_name = dollar_quote_safe_literal(main_role);
         let (purpose, privileges) = match self.kind {
             LoginKind::Writer => {
                 ("reads the unmasked columns and changes rows", "CONNECT, TEMPORARY")

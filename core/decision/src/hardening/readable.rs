@@ -43,7 +43,8 @@ impl ReadableColumns {
     pub fn new(catalog: &Catalog, sensitive: &[ColumnSensitivity]) -> Self {
         let mut masks = ColumnMasks::default();
         for found in sensitive {
-            let (column, tag) = (&found.column, found.tag.clone());
+            let column = &found.column;
+            let tag = found.tag.clone();
             let mask = ColumnMask { kind: MaskKind::Redact, tag };
             masks.insert(&column.schema, &column.relation, &column.column, mask);
         }

@@ -59,7 +59,8 @@ impl LimitedRoles {
     /// Returns the change to the role since `before` that ends its open sessions, if there is one.
     #[must_use]
     pub fn session_ending_change(&self, before: &Self, kind: LoginKind) -> Option<&'static str> {
-        let (now, earlier) = (self.version(kind), before.version(kind));
+        let now = self.version(kind);
+        let earlier = before.version(kind);
         if now.fatal_faults > earlier.fatal_faults
             || (earlier.oid.is_some() && now.oid != earlier.oid)
         {
@@ -77,8 +78,8 @@ impl LimitedRoles {
         kind: LoginKind,
         facts: &StatementFacts,
     ) -> Option<Denial> {
-        let (role, privileges) =
-            (&database.limited_login(kind)?.username, self.privileges.get(&kind)?);
+        let role = &database.limited_login(kind)?.username;
+        let privileges = self.privileges.get(&kind)?;
         facts.reads.iter().chain(&facts.writes).find_map(|used| {
             let (problem, remedy) = if privileges.other_rows.contains(&used.oid) {
                 explain_row_visibility_mismatch(catalog.relation_by_oid(used.oid).map_or(RelationKind::Table, |it| it.kind))

@@ -215,7 +215,8 @@ impl UnrecordedInputs {
             context.delegated.as_mut().map(Arc::make_mut).map(change);
         }
         let names_console = known.application_name == writ_model::channel::CONSOLE_APPLICATION_NAME;
-        let (is_delegated, mut all) = (known.delegated.is_some(), vec![known]);
+        let is_delegated = known.delegated.is_some();
+        let mut all = vec![known];
         // Any client can use that name.
         if names_console {
             let is_export = facts.kinds.contains(&writ_model::StatementKind::CopyOut);
@@ -387,7 +388,8 @@ impl RecordedDecision<'_> {
                 decision.verdict = Verdict::Allow;
             }
         }
-        let (old, new) = (&before.decision, &after.decision);
+        let old = &before.decision;
+        let new = &after.decision;
         let kinds = match (&old.verdict, &new.verdict) {
             (Verdict::Deny(_), Verdict::Deny(_)) => vec![],
             (_, Verdict::Deny(_)) => vec![C::Refused],

@@ -239,7 +239,8 @@ impl TrafficReplayer {
 
     /// Returns the database's entry as it is now. One that was removed has no owner and no tags.
     fn current_database(&self, inputs: &DecisionInputs) -> Option<SimulatedDatabase> {
-        let (name, environment) = (inputs.database.parse().ok()?, inputs.environment.parse().ok()?);
+        let name = inputs.database.parse().ok()?;
+        let environment = inputs.environment.parse().ok()?;
         let known =
             self.databases.iter().find(|it| it.name == name && it.environment == environment);
         let sibling = self.databases.iter().find(|it| it.environment == environment);

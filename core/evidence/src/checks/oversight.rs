@@ -134,7 +134,8 @@ pub(super) const ALERT_DEADLINES: TestDefinition = TestDefinition {
     count_sql: "SELECT count(*) AS cases FROM alerts a CROSS JOIN settings s WHERE a.closed_at IS NOT NULL OR epoch_us(s.period_end) - epoch_us(a.time) > s.alert_days * 86400000000",
     sql: "SELECT DISTINCT CAST(a.number AS varchar) AS item FROM alerts a CROSS JOIN settings s WHERE epoch_us(coalesce(a.closed_at, s.period_end)) - epoch_us(a.time) > s.alert_days * 86400000000",
     run: |tables| {
-        let (end, days) = (tables.settings.period_end, tables.settings.alert_days);
+        let end = tables.settings.period_end;
+        let days = tables.settings.alert_days;
         let is_late = |row: &AlertRow| {
             let open = row.closed_at.unwrap_or(end).micros_since(row.time);
             days.is_some_and(|days| open > days.saturating_mul(DAY_US))

@@ -22,7 +22,8 @@ pub(super) fn alert_rows(
     // A restored log uses a number again.
     let mut open: BTreeMap<i64, usize> = BTreeMap::new();
     for event in events.iter().filter(|event| event.body.kind.starts_with("alert_")) {
-        let (kind, payload) = (event.body.kind.as_str(), event.payload());
+        let kind = event.body.kind.as_str();
+        let payload = event.payload();
         let number = json_int_at(&payload, "/number");
         if kind == "alert_raised" {
             let mut text = |path| names.intern(json_str_at(&payload, path));
@@ -73,7 +74,8 @@ pub(super) fn detection_days(
             *failures += json_int_at(rule, "/failures").clamp(0, RUNS_MAX);
         }
     }
-    let (mut rows, mut day) = (Vec::new(), settings.period_start.max(first.at).start_of_day());
+    let mut rows = Vec::new();
+    let mut day = settings.period_start.max(first.at).start_of_day();
     while day < settings.period_end {
         let (runs, failures) = days.get(&day).copied().unwrap_or_default();
         let next = day.plus_micros(DAY_US);

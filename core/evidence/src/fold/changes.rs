@@ -17,12 +17,15 @@ pub(super) fn change_rows(
     names: &mut StringInterner,
 ) -> (Vec<AccountChange>, Vec<RuleChange>) {
     let mut groups: HashMap<String, String> = HashMap::new();
-    let (mut accounts, mut rules) = (Vec::new(), Vec::new());
+    let mut accounts = Vec::new();
+    let mut rules = Vec::new();
     // The command that uses an approval of a change logs that use first, with the same time and actor.
     let mut approved: HashMap<(Moment, &str), String> = HashMap::new();
     for event in events {
-        let (kind, payload) = (event.body.kind.as_str(), event.payload());
-        let (id, command) = (json_str_at(&payload, "/id"), (event.at, event.body.actor.as_str()));
+        let kind = event.body.kind.as_str();
+        let payload = event.payload();
+        let id = json_str_at(&payload, "/id");
+        let command = (event.at, event.body.actor.as_str());
         if kind == "approval_used" && json_str_at(&payload, "/key") == id {
             approved.insert(command, id.to_owned());
         }

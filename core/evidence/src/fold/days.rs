@@ -70,7 +70,8 @@ impl DailyHistory<'_, '_> {
         names: &mut StringInterner,
     ) -> Vec<DailyResult> {
         let period = &tables.settings;
-        let (mut values, mut from) = (Vec::new(), period.period_start.start_of_day());
+        let mut values = Vec::new();
+        let mut from = period.period_start.start_of_day();
         if from < period.period_start {
             from = from.plus_micros(DAY_US);
         }
@@ -85,7 +86,8 @@ impl DailyHistory<'_, '_> {
             let rows = self.tables_for_day(tables, day, names);
             values.extend(CHECKS.iter().map(|check| {
                 let found = check.run(&rows);
-                let (cases, found) = (found.cases, found.items.len() as u64);
+                let cases = found.cases;
+                let found = found.items.len() as u64;
                 DailyResult { day: from, test: check.id, cases, found }
             }));
             from = to;

@@ -174,7 +174,8 @@ impl<'s> RecordFold<'s> {
     /// Consumes the next line.
     pub(crate) fn push(&mut self, line: impl Into<HashedLine>) -> Result<(), FoldError> {
         let (line, hash) = line.into().into_parts();
-        let (expected, found) = (self.tree.size(), line.first_record_index());
+        let expected = self.tree.size();
+        let found = line.first_record_index();
         if expected != found {
             let after =
                 self.last_record_at.map_or_else(String::new, |at| format!(" after {}", at.short()));
@@ -305,7 +306,9 @@ impl<'s> RecordFold<'s> {
     /// Builds the tables.
     pub(crate) fn finish(self) -> FoldOutput {
         let Self { options, mut events, mut names, statements, mut sessions, streams, .. } = self;
-        let (mut refused, mut reads, mut servers) = (self.failed_logins, self.reads, self.servers);
+        let mut refused = self.failed_logins;
+        let mut reads = self.reads;
+        let mut servers = self.servers;
         // Several nodes may ship the same event, and a restored log ships its events again.
         events.sort_by_key(|event| (event.at, event.body.event_seq));
         events.dedup_by_key(|event| event.body.hash);

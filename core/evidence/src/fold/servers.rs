@@ -160,7 +160,8 @@ impl ServerFold {
 /// Returns the names of the MySQL databases, except those that were removed before `start`. Their servers have no
 /// connection counter for each database.
 pub(super) fn mysql_databases(events: &[TimedEvent], start: Moment) -> BTreeSet<String> {
-    let (mut mysql, mut all) = (BTreeSet::new(), BTreeSet::new());
+    let mut mysql = BTreeSet::new();
+    let mut all = BTreeSet::new();
     for event in events {
         if event.body.kind == "database_set" {
             let payload = event.payload();
@@ -220,7 +221,8 @@ impl ServerReadings {
             before = Some(reading);
             let (opened_count, opened_max) =
                 edge_connection_count_bounds(&by_process, reading, &gone);
-            let (lower, upper_bound) = (server_count - opened_max, server_count - opened_count);
+            let lower = server_count - opened_max;
+            let upper_bound = server_count - opened_count;
             let beyond =
                 BypassBounds { at: reading.at, server_count, opened_count, lower, upper_bound };
             segments.last_mut().into_iter().for_each(|segment| segment.push(beyond));
@@ -236,10 +238,12 @@ fn edge_connection_count_bounds(
     reading: &CounterReading,
     gone: &[Moment],
 ) -> (i64, i64) {
-    let (mut least, mut most) = (0, 0);
+    let mut least = 0;
+    let mut most = 0;
     for (process, own) in processes {
         if **process == reading.process {
-            (least, most) = (least + reading.opened_count, most + reading.opened_max);
+            least += reading.opened_count;
+            most += reading.opened_max;
             continue;
         }
         if process.1 > reading.at.micros() {

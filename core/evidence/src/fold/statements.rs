@@ -50,7 +50,8 @@ impl StatementFold {
         intent: &Intent,
     ) {
         let RecordPosition { at, index, source, seq } = place;
-        let (session, profile) = (&intent.session, &intent.profile);
+        let session = &intent.session;
+        let profile = &intent.profile;
         let row = StatementRow {
             time: at,
             lake_index: index,

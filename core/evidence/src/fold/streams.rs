@@ -104,7 +104,8 @@ impl StreamFold {
             let known = latest.entry(name(source)).or_default();
             *known = stream.latest.max(*known);
         }
-        let (none, end) = (BTreeMap::new(), settings.period_end);
+        let none = BTreeMap::new();
+        let end = settings.period_end;
         let streams = if is_day {
             self.days.get(&settings.period_start).unwrap_or(&none)
         } else {

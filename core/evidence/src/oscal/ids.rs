@@ -31,7 +31,9 @@ impl std::fmt::Display for NameUuid {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let digits = hex::encode(self.0);
         let part = |from: usize, to: usize| digits.get(from..to).unwrap_or_default();
-        let (one, two, three) = (part(0, 8), part(8, 12), part(12, 16));
+        let one = part(0, 8);
+        let two = part(8, 12);
+        let three = part(12, 16);
         write!(f, "{one}-{two}-{three}-{}-{}", part(16, 20), part(20, 32))
     }
 }

@@ -145,7 +145,8 @@ impl<'p> LinkChecker<'p> {
         let its =
             Self::resolve_pack_path(&href).and_then(|file| self.files.get(file.as_str()).copied());
         for hash in link.get("hashes").and_then(Value::as_array).into_iter().flatten() {
-            let (algorithm, value) = (text(hash, "algorithm"), text(hash, "value"));
+            let algorithm = text(hash, "algorithm");
+            let value = text(hash, "value");
             if !HASH_ALGORITHMS.contains(&algorithm.as_str()) {
                 self.add_error(format!("`{algorithm}` is not a valid hash algorithm; use SHA-256"));
             } else if algorithm == "SHA-256" && its.is_some_and(|its| its != value) {

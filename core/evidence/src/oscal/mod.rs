@@ -82,7 +82,8 @@ pub(crate) fn write_document(
     name: &str,
     out: &mut dyn Write,
 ) -> io::Result<()> {
-    let (last, setup) = (&evidence.checkpoints.last.content, &evidence.options);
+    let last = &evidence.checkpoints.last.content;
+    let setup = &evidence.options;
     let settings = &setup.settings;
     let namespace = format!(
         "{} {} {} {} {}",
@@ -126,7 +127,8 @@ impl DocumentBuilder<'_> {
     fn build_catalog(&self) -> Value {
         let title = &self.evidence.options.framework.controls().title;
         let control = |control: &Control| {
-            let (id, question) = (to_oscal_token(&control.id), &control.question);
+            let id = to_oscal_token(&control.id);
+            let question = &control.question;
             let part =
                 |id: String| json!({"id": id, "name": "assessment-objective", "prose": question});
             let parts: Vec<Value> = control_objectives(control).into_iter().map(part).collect();
@@ -211,7 +213,8 @@ impl DocumentBuilder<'_> {
 
     fn assessment_results(&self) -> Value {
         let evidence = self.evidence;
-        let (settings, seals) = (&evidence.options.settings, &evidence.checkpoints);
+        let settings = &evidence.options.settings;
+        let seals = &evidence.checkpoints;
         let seal = |signed: &writ_audit::SignedCheckpoint| {
             format!("{} {}", signed.content.number, signed.content.root)
         };
@@ -231,7 +234,8 @@ impl DocumentBuilder<'_> {
             .iter()
             .map(|outcome| self.build_observation_for_test(outcome))
             .collect();
-        let (from, to) = (settings.period_start, settings.period_end);
+        let from = settings.period_start;
+        let to = settings.period_end;
         let mut result = json!({
             "uuid": self.uuid_for("result"),
             "title": format!("{} to {}", from.short(), to.short()),
@@ -283,7 +287,8 @@ impl DocumentBuilder<'_> {
 
     fn build_observation_for_test(&self, outcome: &TestResult) -> Value {
         let TestResult { id, kind, title, description, population, findings, .. } = outcome;
-        let (cases, items) = (findings.cases, findings.items.len());
+        let cases = findings.cases;
+        let items = findings.items.len();
         let name = match kind {
             TestKind::Exception => "exceptions",
             TestKind::Completeness => "gaps",

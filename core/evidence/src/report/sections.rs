@@ -271,18 +271,15 @@ fn thresholds_section(evidence: &Evidence) -> Section {
 }
 
 fn verification_section(evidence: &Evidence) -> Section {
-    let (seals, counts) = (&evidence.checkpoints, evidence.counts);
+    let seals = &evidence.checkpoints;
+    let counts = evidence.counts;
     let last = &seals.last.content;
     let texts = if evidence.options.with_text { "includes" } else { "does not include" };
-    let (say, code) = (
-        |text: String| styled_span(TextStyle::Plain, text),
-        |text: &str| styled_span(TextStyle::Code, text),
-    );
-    let (whole, bare, partial) = (
-        format_thousands(counts.complete),
-        format_thousands(counts.stripped),
-        format_thousands(counts.redacted),
-    );
+    let say = |text: String| styled_span(TextStyle::Plain, text);
+    let code = |text: &str| styled_span(TextStyle::Code, text);
+    let whole = format_thousands(counts.complete);
+    let bare = format_thousands(counts.stripped);
+    let partial = format_thousands(counts.redacted);
     let records = vec![
         say(format!("The records are verified against checkpoint {} of audit log ", last.number)),
         code(&last.lake),

@@ -73,8 +73,8 @@ fn tests_sheet(evidence: &Evidence) -> Sheet {
     for outcome in &evidence.results {
         let TestResult { id, title, description, findings, .. } = outcome;
         let names = [*id, title, description.procedure, description.population].map(text_cell);
-        let (cases, items) =
-            (number_cell(findings.cases), number_cell(findings.items.len() as u64));
+        let cases = number_cell(findings.cases);
+        let items = number_cell(findings.items.len() as u64);
         sheet.add_row(names.into_iter().chain([
             cases,
             items,
@@ -139,7 +139,8 @@ fn population_sheet(
 ) -> io::Result<Sheet> {
     let head: Vec<(&str, u8)> = columns.iter().map(|(name, _)| (*name, MEDIUM)).collect();
     let mut sheet = Sheet::with_header(name, &head);
-    let (rows, mut begin) = (evidence.tables.rows(name)?, Vec::new());
+    let rows = evidence.tables.rows(name)?;
+    let mut begin = Vec::new();
     rows.write(ROWS_MAX, &mut begin)?;
     for line in begin.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
         let row: Value = serde_json::from_slice(line)?;

@@ -12,8 +12,10 @@ pub(super) const INTRODUCTION: &str = "This report tests the controls over acces
 
 /// Returns the fields that identify the report.
 pub(super) fn report_identification_fields(evidence: &Evidence) -> Vec<SummaryField> {
-    let (tables, setup) = (&evidence.tables, &evidence.options);
-    let (from, to) = (setup.settings.period_start.short(), setup.settings.period_end.short());
+    let tables = &evidence.tables;
+    let setup = &evidence.options;
+    let from = setup.settings.period_start.short();
+    let to = setup.settings.period_end.short();
     let counted = tables.server_sessions.iter().map(|row| &row.database);
     let scope = format!(
         "Databases: {}. Activity: {}, {}, {}.",

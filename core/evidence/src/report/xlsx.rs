@@ -112,7 +112,8 @@ impl Sheet {
                 }
                 SheetCell::Time(at) => {
                     // Integer arithmetic is reproducible. A billionth of a day is 86.4 µs.
-                    let (days, billionths) = (at.micros() / DAY_US, at.micros() % DAY_US * 5 / 432);
+                    let days = at.micros() / DAY_US;
+                    let billionths = at.micros() % DAY_US * 5 / 432;
                     let days = days + DAYS_BEFORE_1970;
                     write!(self.rows_xml, "<c {place}><v>{days}.{billionths:09}</v></c>")
                 }
@@ -199,7 +200,9 @@ fn styles_xml() -> String {
     let font = |more: &str, size: u8| {
         format!("<font>{more}<sz val=\"{size}\"/><name val=\"Calibri\"/></font>")
     };
-    let (plain, bold, title) = (font("", 11), font("<b/>", 11), font("<b/>", 15));
+    let plain = font("", 11);
+    let bold = font("<b/>", 11);
+    let title = font("<b/>", 15);
     let top = "<alignment vertical=\"top\"/>";
     let look = |format: u8, font: u8, fill: u8, align: &str| {
         format!(
@@ -239,7 +242,8 @@ fn len_as_u32(of: &[u8]) -> io::Result<u32> {
 
 impl Zip {
     fn add_zip_entry(&mut self, name: &str, text: &str) -> io::Result<()> {
-        let (mut crc, packed) = (Crc::new(), compress_to_vec(text.as_bytes(), COMPRESSION_LEVEL));
+        let mut crc = Crc::new();
+        let packed = compress_to_vec(text.as_bytes(), COMPRESSION_LEVEL);
         crc.update(text.as_bytes());
         let at = len_as_u32(&self.out)?;
         // These fields appear in both the local header and the central directory.
@@ -266,11 +270,9 @@ impl Zip {
     }
 
     fn finish(mut self) -> io::Result<Vec<u8>> {
-        let (at, size, count) = (
-            len_as_u32(&self.out)?,
-            len_as_u32(&self.central_directory)?,
-            self.count.to_le_bytes(),
-        );
+        let at = len_as_u32(&self.out)?;
+        let size = len_as_u32(&self.central_directory)?;
+        let count = self.count.to_le_bytes();
         self.out.extend(&self.central_directory);
         self.out.extend(b"PK\x05\x06\0\0\0\0");
         self.out.extend([count, count].concat());

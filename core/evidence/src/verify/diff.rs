@@ -25,7 +25,8 @@ pub(super) struct FileComparer<'f> {
 
 impl<'f> FileComparer<'f> {
     pub(super) fn new(stored: LineReader<'f>) -> Self {
-        let (partial_line, differences) = (Vec::new(), Vec::new());
+        let partial_line = Vec::new();
+        let differences = Vec::new();
         Self {
             stored,
             unmatched_line: None,

@@ -144,7 +144,8 @@ pub fn verify(files: &dyn PackFiles, trusted: &TrustRoots<'_>) -> io::Result<Ver
     }
     compare_generated_files(files, &evidence, &names, &manifest.files, &mut verdict)?;
     check_oscal_links(files, &manifest, &mut verdict)?;
-    let (theirs, ours) = (&manifest.setup.writ_version, trusted.version);
+    let theirs = &manifest.setup.writ_version;
+    let ours = trusted.version;
     if theirs != ours && !verdict.findings.is_empty() {
         let why = "Reports differ between versions; verify with the version that exported the pack";
         verdict.add_failure(
@@ -214,8 +215,10 @@ fn check_file_hashes(
             verdict.add_failure(&entry.name, "file is missing");
             continue;
         }
-        let (mut file, mut sha256) = (files.open(&entry.name)?, Sha256::new());
-        let (mut block, mut bytes) = (vec![0; BLOCK_BYTES], 0);
+        let mut file = files.open(&entry.name)?;
+        let mut sha256 = Sha256::new();
+        let mut block = vec![0; BLOCK_BYTES];
+        let mut bytes = 0;
         loop {
             let count = file.read(&mut block)?;
             if count == 0 {
@@ -292,7 +295,8 @@ pub(crate) fn for_each_record(
 fn feed_records_to_fold(files: &dyn PackFiles, fold: &mut RecordFold<'_>) -> Result<(), String> {
     let (send, parts) = mpsc::sync_channel(2);
     let read = move || {
-        let (mut part, mut bytes) = (Vec::new(), 0);
+        let mut part = Vec::new();
+        let mut bytes = 0;
         let read = for_each_record(files, |line| {
             bytes += size_of::<HashedLine>() + line.record_bytes().len();
             part.push(HashedLine::from(line));
@@ -385,7 +389,8 @@ fn diff_generated_file(
 ) -> io::Result<Option<Vec<String>>> {
     let Ok(stored) = files.open(name) else { return Ok(None) };
     if name.ends_with(".pdf") || name.ends_with(".xlsx") {
-        let (mut expected, mut bytes) = (Vec::new(), Vec::new());
+        let mut expected = Vec::new();
+        let mut bytes = Vec::new();
         evidence.write_file(name, listed, &mut expected)?;
         stored.take(IN_MEMORY_FILE_BYTES_MAX).read_to_end(&mut bytes)?;
         let other = (bytes != expected).then(|| "report does not match the records".to_owned());

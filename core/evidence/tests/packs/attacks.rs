@@ -96,7 +96,8 @@ fn slow_removed_population_rows_are_detected_despite_a_rehashed_manifest() {
         ("accounts", "user:gone"),
         ("streams", "edge-1"),
     ] {
-        let (mut pack, file) = (whole.clone(), format!("populations/{table}.jsonl.gz"));
+        let mut pack = whole.clone();
+        let file = format!("populations/{table}.jsonl.gz");
         assert_eq!(pack.remove_lines(&file, |line| line.contains(word)), 1, "{table}");
         pack.rehash_manifest();
         assert_detected(table, &pack, &file, "missing");
@@ -186,7 +187,8 @@ fn slow_a_rewritten_and_re_signed_history_fails_the_anchor_check() {
     let (lake, first, last) = Lake::sample_quarter();
     let anchor = Anchor::from_checkpoint(&first.content, &first.key);
     let check = |pack: &Pack, key: &SigningKey, anchor: &Anchor| {
-        let (keys, anchors) = ([key.public_key()], [anchor.clone()]);
+        let keys = [key.public_key()];
+        let anchors = [anchor.clone()];
         let trusted =
             TrustRoots { keys: &keys, anchors: &anchors, witnesses: None, version: VERSION };
         let findings = verify(pack, &trusted).expect("read").findings;
@@ -214,7 +216,8 @@ fn slow_a_rewritten_and_re_signed_history_fails_the_anchor_check() {
     // Another key is told as well, and an anchor that no subtree ends at.
     let (pack, _) = Pack::export(&lake, (&first, &last), &export_options(false), [].into());
     let other = SigningKey::from_seed(&[9; 32]).expect("a seed");
-    let (keys, version) = ([other.public_key()], VERSION);
+    let keys = [other.public_key()];
+    let version = VERSION;
     let verdict =
         verify(&pack, &TrustRoots { keys: &keys, anchors: &[], witnesses: None, version })
             .expect("read");
@@ -245,7 +248,8 @@ fn an_anchor_before_the_period_verifies_only_if_given_at_export() {
     let mut early = writ_audit::MerkleFrontier::default();
     whole.records.iter().take(41).for_each(|record| early.push(record.leaf));
     let mut anchor = Anchor::from_checkpoint(&first.content, &first.key);
-    (anchor.records, anchor.root) = (41, early.root());
+    anchor.records = 41;
+    anchor.root = early.root();
     let (whole, first, last) = Lake::sample_quarter();
     let anchors = [anchor];
     let check = |borders: &[u64]| {
@@ -440,7 +444,8 @@ fn slow_a_period_not_enclosed_by_its_checkpoints_is_detected() {
         (hours_after("2026-04-01", 0), hours_after("2026-07-02", 0), "the last checkpoint"),
     ] {
         let mut setup = export_options(false);
-        (setup.settings.period_start, setup.settings.period_end) = (start, end);
+        setup.settings.period_start = start;
+        setup.settings.period_end = end;
         let (pack, _) = Pack::export(&lake, (&first, &last), &setup, [].into());
         assert_detected("a longer period", &pack, "records.jsonl.gz", says);
     }
@@ -459,7 +464,8 @@ fn an_early_outcome_cutoff_in_the_manifest_is_detected() {
 fn a_forged_value_in_any_column_of_any_table_is_detected() {
     let (lake, first, last) = lake_with_all_events();
     let (whole, _) = Pack::export(&lake, (&first, &last), &export_options(true), [].into());
-    let (mut pack, mut changed) = (whole.clone(), Vec::new());
+    let mut pack = whole.clone();
+    let mut changed = Vec::new();
     for shape in TABLE_SCHEMAS {
         let file = format!("populations/{}.jsonl.gz", shape.name);
         let mut text = whole.read_text(&file);

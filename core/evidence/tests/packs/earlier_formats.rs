@@ -20,7 +20,8 @@ fn unpack(archive: &[u8]) -> Pack {
     let mut tar = Vec::new();
     GzDecoder::new(archive).read_to_end(&mut tar).expect("gzip");
     let field = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim_end_matches('\0').to_owned();
-    let (mut pack, mut rest) = (Pack::default(), tar.as_slice());
+    let mut pack = Pack::default();
+    let mut rest = tar.as_slice();
     while rest[0] != 0 {
         let (header, content) = rest.split_at(TAR_BLOCK_BYTES);
         let size = usize::from_str_radix(&field(&header[124..136]), 8).expect("an octal size");

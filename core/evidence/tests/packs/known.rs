@@ -47,7 +47,8 @@ fn fixture_tables() -> PopulationTables {
 
 #[test]
 fn every_check_finds_exactly_the_fixtures_expected_items() {
-    let (tables, answers) = (fixture_tables(), &fixture()["answers"]);
+    let tables = fixture_tables();
+    let answers = &fixture()["answers"];
     assert_eq!(answers.as_object().map(serde_json::Map::len), Some(CHECKS.len()));
     for check in CHECKS {
         let expected: BTreeSet<String> =

@@ -196,7 +196,8 @@ impl Lake {
         let user = session.principal.to_string();
         let authentication = "token".to_owned();
         if let Some((counted, opened)) = &mut self.counts {
-            (*counted, *opened) = (*counted + 1, *opened + 1);
+            *counted += 1;
+            *opened += 1;
         }
         let controls = user.starts_with("user:").then(|| writ_audit::record::SessionControls {
             idle_timeout_seconds: if tls { 900 } else { 0 },
@@ -210,7 +211,8 @@ impl Lake {
 
     /// Records the server's session count and the number of sessions that the edge opened.
     pub(crate) fn record_counts(&mut self, counted: u64, opened_count: u64) {
-        let (opened_max, process_since) = (opened_count, Timestamp(1));
+        let opened_max = opened_count;
+        let process_since = Timestamp(1);
         self.add_record(
             EDGE,
             RecordBody::ServerSessions(ServerSessions {
@@ -275,7 +277,8 @@ impl Lake {
 
     /// Records a DELETE that Dana requests, that `approver` approves, and that then runs.
     pub(crate) fn run_approved_delete(&mut self, number: u8, approver: &str) {
-        let (approval, statement) = (format!("apr-{number}"), format!("held-{number}"));
+        let approval = format!("apr-{number}");
+        let statement = format!("held-{number}");
         let digest = vec![number; 32];
         let request = json!({"idempotency_key": statement, "principal": "user:dana", "on_behalf_of": [], "session": "c1",
             "statement_text": "DELETE FROM orders WHERE id = quux-4711", "bind_summary": "quux-4711", "binding_digest": digest});

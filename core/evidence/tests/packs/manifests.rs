@@ -14,7 +14,8 @@ use crate::pack::{Pack, export_options};
 use crate::words::with_file;
 
 fn with_edited_manifest(whole: &Pack, old: &str, new: &str) -> Pack {
-    let (mut pack, text) = (whole.clone(), whole.read_text(MANIFEST_FILE));
+    let mut pack = whole.clone();
+    let text = whole.read_text(MANIFEST_FILE);
     assert!(text.contains(old), "the manifest has no `{old}`");
     let text = text.replacen(old, new, 1);
     pack.set_file(MANIFEST_HASH_FILE, &manifest_hash(&text));

@@ -128,7 +128,8 @@ fn a_deployment_needs_an_approval_and_covers_only_its_own_time() {
 fn a_local_mcp_call_and_an_approved_change_of_ones_own_groups_are_not_exceptions() {
     let evidence = export_quarter(|lake| {
         for (id, address) in [("local", "127.0.0.1:9"), ("remote", "10.0.0.7:9")] {
-            let (client_address, application_name) = (address.to_owned(), "writ-mcp".to_owned());
+            let client_address = address.to_owned();
+            let application_name = "writ-mcp".to_owned();
             let profile =
                 SessionProfile { client_address, application_name, ..session(id, "agent:bot") };
             lake.open_session_of(profile, false);

@@ -26,7 +26,8 @@ fn unzip_to_string(mut bytes: &[u8]) -> String {
     let mut text = String::new();
     while let Some(file) = bytes.strip_prefix(b"PK\x03\x04") {
         let number = |at: usize| u32::from_le_bytes(file[at..at + 4].try_into().expect("four"));
-        let (packed, name) = (number(14) as usize, (number(22) & 0xffff) as usize);
+        let packed = number(14) as usize;
+        let name = (number(22) & 0xffff) as usize;
         let content = &file[26 + name..26 + name + packed];
         DeflateDecoder::new(content).read_to_string(&mut text).expect("a text");
         bytes = &file[26 + name + packed..];

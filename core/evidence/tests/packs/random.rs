@@ -52,7 +52,8 @@ impl Dice {
 }
 
 fn random_approval_event(dice: &mut Dice) -> (String, Value) {
-    let (id, key) = (format!("apr-{}", dice.below(12)), format!("held-{}", dice.below(6)));
+    let id = format!("apr-{}", dice.below(12));
+    let key = format!("held-{}", dice.below(6));
     let digest = vec![dice.below(256); 32];
     let asked = json!({"idempotency_key": key, "principal": dice.pick(PEOPLE), "on_behalf_of": dice.pick_texts(),
         "session": dice.pick(TEXTS), "statement_text": dice.pick(TEXTS), "binding_digest": digest,
@@ -71,7 +72,8 @@ fn random_approval_event(dice: &mut Dice) -> (String, Value) {
 }
 
 fn add_random_access_event(dice: &mut Dice, lake: &mut Lake) {
-    let (id, request) = (dice.pick(PEOPLE), format!("apr-{}", dice.below(13)));
+    let id = dice.pick(PEOPLE);
+    let request = format!("apr-{}", dice.below(13));
     let payload = json!({"id": id, "group": dice.pick(TEXTS), "request": request, "emergency": !dice.one_in(3)});
     lake.add_event(
         dice.pick(&["access_granted", "access_granted", "access_revoked"]),
@@ -82,10 +84,14 @@ fn add_random_access_event(dice: &mut Dice, lake: &mut Lake) {
 
 /// Appends an event about alerts, detection rules, reviews or deployments.
 fn add_random_oversight_event(dice: &mut Dice, lake: &mut Lake) {
-    let (id, text, number) = (dice.pick(PEOPLE), dice.pick(TEXTS), dice.below(9));
+    let id = dice.pick(PEOPLE);
+    let text = dice.pick(TEXTS);
+    let number = dice.below(9);
     // Not "a": SQLite would read the text "a\0b" as that group, and a real group's name has no NUL.
-    let (group, later) = (dice.pick(&["b", "7"]), lake.now + dice.pick(&[-9, 3, 900]) * MINUTE_US);
-    let (run, review) = (format!("apr-{}", dice.below(13)), dice.below(2));
+    let group = dice.pick(&["b", "7"]);
+    let later = lake.now + dice.pick(&[-9, 3, 900]) * MINUTE_US;
+    let run = format!("apr-{}", dice.below(13));
+    let review = dice.below(2);
     let finding = json!({"summary": text, "subject": dice.one_in(2).then_some(id), "involved": [id, dice.pick(PEOPLE)]});
     let actor = if dice.one_in(3) { "system" } else { dice.pick(PEOPLE) };
     let (kind, payload) = match dice.below(14) {
@@ -131,7 +137,8 @@ fn add_random_oversight_event(dice: &mut Dice, lake: &mut Lake) {
 }
 
 fn random_other_event(dice: &mut Dice) -> (String, Value) {
-    let (id, text) = (dice.pick(PEOPLE), dice.pick(TEXTS));
+    let id = dice.pick(PEOPLE);
+    let text = dice.pick(TEXTS);
     let edge = dice.pick(&["edge-2", "edge-3", "edge-4", "edge-5"]);
     let column = json!({"schema": text, "relation": "r", "column": dice.pick(TEXTS)});
     let files: Vec<Value> = dice.pick_texts().iter().map(|name| json!({ "name": name })).collect();
@@ -181,7 +188,8 @@ fn random_database(dice: &mut Dice, name: &str) -> ServerDatabase {
 /// Appends random edge activity other than counter readings. Ids may repeat, and an end record may
 /// have no matching start.
 fn add_random_traffic(dice: &mut Dice, lake: &mut Lake) {
-    let (id, user) = (format!("id-{}", dice.below(4)), dice.pick(PEOPLE));
+    let id = format!("id-{}", dice.below(4));
+    let user = dice.pick(PEOPLE);
     let body = match dice.below(9) {
         0 | 1 => return lake.open_session(&id, user, dice.one_in(2)),
         2 => RecordBody::SessionClosed(SessionClosed {
@@ -219,8 +227,10 @@ fn add_random_traffic(dice: &mut Dice, lake: &mut Lake) {
         }),
         7 => return lake.record_failed_login(dice.pick(TEXTS)),
         _ => {
-            let (name, main_login) = (dice.pick(SERVERS), dice.pick(TEXTS).to_owned());
-            let (target, names) = (random_database(dice, name), dice.pick_texts());
+            let name = dice.pick(SERVERS);
+            let main_login = dice.pick(TEXTS).to_owned();
+            let target = random_database(dice, name);
+            let names = dice.pick_texts();
             let role = |name: &str| LoginRole {
                 name: name.to_owned(),
                 superuser: dice.one_in(2),
@@ -263,7 +273,8 @@ impl Server {
             1 => self.counted_since = Some(Timestamp(now.micros())),
             _ => {}
         }
-        let (is_last, is_killed) = (dice.one_in(60), dice.one_in(300));
+        let is_last = dice.one_in(60);
+        let is_killed = dice.one_in(300);
         let reading = ServerSessions {
             database: random_database(dice, self.name),
             server_count: (!dice.one_in(10)).then_some(self.session_count),
@@ -275,7 +286,8 @@ impl Server {
         };
         lake.add_record(&format!("edge-{}", which + 1), RecordBody::ServerSessions(reading));
         if is_last || is_killed {
-            (*since, *opened) = (now.micros(), 0);
+            *since = now.micros();
+            *opened = 0;
         }
     }
 }
@@ -294,7 +306,8 @@ fn random_leavers(dice: &mut Dice) -> Vec<Leaver> {
 /// Returns a random pack that covers a few days, from a lake that also has earlier and later
 /// records.
 fn random_pack(seed: u64) -> (Pack, Evidence) {
-    let (dice, access_dice) = (&mut Dice(seed), &mut Dice(seed + 1));
+    let dice = &mut Dice(seed);
+    let access_dice = &mut Dice(seed + 1);
     let mut lake = Lake::starting_on("2026-03-28");
     lake.detaches_text = dice.one_in(2);
     let mut servers = [0, 1, 2].map(|number| Server {
@@ -304,11 +317,10 @@ fn random_pack(seed: u64) -> (Pack, Evidence) {
         is_pooled: dice.one_in(4),
         edges: vec![(1, 0); dice.pick(&[1, 2, 3, 12])],
     });
-    let (start, end) = (
-        hours_after("2026-04-01", dice.pick(&[0, 9])),
-        hours_after("2026-04-06", dice.pick(&[0, 5])),
-    );
-    let (mut now, mut first) = (hours_after("2026-03-29", 0), None);
+    let start = hours_after("2026-04-01", dice.pick(&[0, 9]));
+    let end = hours_after("2026-04-06", dice.pick(&[0, 5]));
+    let mut now = hours_after("2026-03-29", 0);
+    let mut first = None;
     while now < end.plus_micros(600 * MINUTE_US) {
         now = now.plus_micros(dice.pick(&[1, 2, 4, 30, 90]) * MINUTE_US);
         lake.advance_to(&now.to_string());
@@ -331,7 +343,8 @@ fn random_pack(seed: u64) -> (Pack, Evidence) {
             server.simulate_reading(dice, &mut lake, now);
         }
     }
-    let (first, last) = (first.expect("a checkpoint"), lake.sign_checkpoint());
+    let first = first.expect("a checkpoint");
+    let last = lake.sign_checkpoint();
     let mut setup = export_options(dice.one_in(2));
     let limits = Thresholds {
         dormant_days: 1,
@@ -370,7 +383,8 @@ fn covered_sql_cases(evidence: &Evidence) -> impl Iterator<Item = String> {
     });
     let approvals = tables.approvals.iter().map(|row| format!("approval {}", row.status));
     let accounts = tables.accounts.iter().map(|row| {
-        let (hours, sessions) = (row.hours_to_disable, row.sessions_after_leaving);
+        let hours = row.hours_to_disable;
+        let sessions = row.sessions_after_leaving;
         format!("account {} {:?} {}", row.state_at_end, hours.map(i64::signum), sessions > 0)
     });
     let streams = tables.streams.iter();

@@ -73,7 +73,8 @@ impl Rig {
 fn summarize_days(evidence: &Evidence) -> Vec<String> {
     let shown = |row: &ServerDay| {
         let number = |count: Option<i64>| count.map_or("?".to_owned(), |count| count.to_string());
-        let (opened, counted) = (number(row.opened_by_edges), number(row.counted_by_server));
+        let opened = number(row.opened_by_edges);
+        let counted = number(row.counted_by_server);
         let reset = if row.counter_reset == Some(true) { " reset" } else { "" };
         let unsure =
             if row.uncertain > 0 { format!(" ±{}", row.uncertain) } else { String::new() };

@@ -8,7 +8,8 @@ use crate::pack::Pack;
 
 /// Replaces `old` with `new` in the manifest, and updates the manifest's hash.
 fn with_edited_manifest(whole: &Pack, old: &str, new: &str) -> Pack {
-    let (mut pack, text) = (whole.clone(), whole.read_text(MANIFEST_FILE));
+    let mut pack = whole.clone();
+    let text = whole.read_text(MANIFEST_FILE);
     assert!(text.contains(old), "{old}");
     let text = text.replacen(old, new, 1);
     pack.set_file(MANIFEST_HASH_FILE, &manifest_hash(&text));
@@ -29,7 +30,8 @@ fn assert_sql_rejected(pack: &Pack, file: &str) {
 #[test]
 fn editing_or_removing_a_tables_derivation_sql_is_detected() {
     let (whole, _) = Pack::sample_quarter(false);
-    let (mut pack, file) = (whole.clone(), "tables/sessions.sql");
+    let mut pack = whole.clone();
+    let file = "tables/sessions.sql";
     pack.set_file(
         file,
         &(whole.read_text(file) + "DELETE FROM sessions WHERE session_id = 'c1';\n"),

@@ -64,7 +64,8 @@ fn with_edited_file(whole: &Pack, file: &str, old: &str, new: &str) -> Pack {
 
 #[test]
 fn slow_edited_conclusions_are_detected_in_every_report_format() {
-    let (quarter, around) = (Pack::sample_quarter(false).0, crate::servers::pack_with_bypass());
+    let quarter = Pack::sample_quarter(false).0;
+    let around = crate::servers::pack_with_bypass();
     for file in ["report.html", "report.pdf", "report.xlsx"] {
         let same = with_edited_file(&around, file, "Incomplete", "Incomplete");
         assert_eq!(run_script(&same, &[]).0, 0, "the control: {file}");
@@ -139,7 +140,8 @@ fn slow_content_added_to_or_hidden_in_a_report_is_detected() {
 #[test]
 fn an_extra_file_is_rejected_even_if_the_manifest_lists_it() {
     let whole = Pack::sample_quarter(false).0;
-    let (mut pack, file) = (whole.clone(), "oscal/note.html");
+    let mut pack = whole.clone();
+    let file = "oscal/note.html";
     let mut manifest = Manifest::parse(&pack.read_text(MANIFEST_FILE)).expect("a manifest");
     manifest.files.push(ManifestEntry { name: file.to_owned(), bytes: 0, sha256: String::new() });
     pack.set_file(MANIFEST_FILE, &manifest.render());
@@ -153,7 +155,8 @@ fn an_extra_file_is_rejected_even_if_the_manifest_lists_it() {
 
 #[test]
 fn slow_an_ambiguous_xlsx_archive_is_rejected() {
-    let (whole, file) = (Pack::sample_quarter(false).0, "report.xlsx");
+    let whole = Pack::sample_quarter(false).0;
+    let file = "report.xlsx";
     let mut renamed = whole.0[file].clone();
     let at = renamed.windows(10).position(|its| its == b"sheet3.xml").expect("its own header");
     renamed[at] = b'S';
@@ -176,7 +179,8 @@ fn slow_a_mismatch_between_the_script_and_its_hash_in_the_report_is_flagged() {
     let own = hex::encode(Sha256::digest(std::fs::read(SCRIPT).expect("the script")));
     assert!(!run_script(&whole, &[]).1.contains("another script"), "the control");
     let apart = tempfile::tempdir().expect("a directory");
-    let (other, pack) = (apart.path().join("other.py"), apart.path().join("pack"));
+    let other = apart.path().join("other.py");
+    let pack = apart.path().join("pack");
     std::fs::write(&other, std::fs::read_to_string(SCRIPT).expect("the script") + "\n")
         .expect("written");
     whole.write_to(&pack);

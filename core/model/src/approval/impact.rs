@@ -283,7 +283,8 @@ impl Impact {
     #[must_use]
     pub fn sections(&self) -> Vec<(&'static str, Vec<String>)> {
         let write = |WrittenTable { cause, table, via }: &WrittenTable| {
-            let (table, via) = (display_name(table), display_name(via.as_deref().unwrap_or("")));
+            let table = display_name(table);
+            let via = display_name(via.as_deref().unwrap_or(""));
             match cause {
                 WriteCause::Direct => table,
                 WriteCause::ForeignKey => format!("{table}, by a foreign key to {via}"),

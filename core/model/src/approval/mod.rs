@@ -164,7 +164,8 @@ pub fn settings_last(text: &str) -> String {
 #[must_use]
 pub fn leading_comments(text: &str) -> Vec<String> {
     let sql = settings_last(text);
-    let (mut rest, mut comments) = (sql.trim_start(), Vec::new());
+    let mut rest = sql.trim_start();
+    let mut comments = Vec::new();
     loop {
         let block = rest.strip_prefix("/*").and_then(|it| it.split_once("*/"));
         let line =

@@ -180,7 +180,8 @@ mod tests {
     #[test]
     fn counters_are_summed_for_their_own_delegation_only() {
         let id = |text: &str| text.parse::<DelegationId>().expect("an id");
-        let (own, other) = (id("dlg-1"), id("dlg-12"));
+        let own = id("dlg-1");
+        let other = id("dlg-12");
         let tag: Tag = "untrusted.text".parse().expect("a tag");
         let meters = [
             DelegationMeter::Output,

@@ -34,7 +34,8 @@ pub fn is_untrusted_text_column(table: &str, column: &str, marker: Option<&Tag>)
         Some(UNTRUSTED_TEXT) => true,
         Some(TRUSTED_TEXT) => false,
         _ => {
-            let (table, column) = (split_words(table), split_words(column));
+            let table = split_words(table);
+            let column = split_words(column);
             let is_inbound = |word: &String| {
                 is_in_word_list(word, USER_CONTENT_WORDS)
                     || is_in_word_list(word, USER_CONTENT_TABLES)
@@ -52,7 +53,8 @@ pub fn is_untrusted_text_column(table: &str, column: &str, marker: Option<&Tag>)
 
 /// Splits a name in snake case or camel case into lower-case words.
 fn split_words(name: &str) -> Vec<String> {
-    let (mut spaced, mut previous) = (String::new(), ' ');
+    let mut spaced = String::new();
+    let mut previous = ' ';
     for letter in name.chars() {
         if letter.is_uppercase() && previous.is_lowercase() {
             spaced.push(' ');

@@ -58,8 +58,11 @@ impl Finding {
             sessions,
         } = other;
         if *at >= self.at {
-            (self.summary, self.subject, self.at) = (summary.clone(), subject.clone(), *at);
-            (self.environment, self.database) = (environment.clone(), database.clone());
+            self.summary = summary.clone();
+            self.subject = subject.clone();
+            self.at = *at;
+            self.environment = environment.clone();
+            self.database = database.clone();
         }
         self.count = self.count.saturating_add(*count);
         self.involved.extend(involved.iter().cloned());

@@ -163,13 +163,16 @@ impl DetectionRule {
     /// `detection_runs` shows. It returns one row more than a run may have.
     #[must_use]
     pub fn query_for_records(&self, records: &RangeInclusive<u64>) -> String {
-        let (name, first, last) = (&self.name, records.start(), records.end());
+        let name = &self.name;
+        let first = records.start();
+        let last = records.end();
         let text = self.query.iter().map(|part| match part {
             QueryPart::Text(text) => text.clone(),
             QueryPart::Variable(0) => first.to_string(),
             QueryPart::Variable(_) => last.to_string(),
         });
-        let (text, limit) = (text.collect::<String>(), FINDING_ROWS_MAX + 1);
+        let text = text.collect::<String>();
+        let limit = FINDING_ROWS_MAX + 1;
         format!(
             "SELECT /* {name} {first} {last} */ * FROM (\n{}\n) AS findings LIMIT {limit}",
             text.trim()
@@ -210,8 +213,10 @@ fn parse_duration(
 
 /// Removes the comments and the final semicolon, and finds the variables outside quotes.
 fn split_query(text: &str) -> Result<Vec<QueryPart>, String> {
-    let (mut parts, mut current, mut rest, mut has_ended) =
-        (Vec::new(), String::new(), text, false);
+    let mut parts = Vec::new();
+    let mut current = String::new();
+    let mut rest = text;
+    let mut has_ended = false;
     while let Some(first) = rest.chars().next() {
         let end_of = |closer: &str, skipped: usize| {
             let found = rest.get(skipped..).and_then(|it| it.find(closer));

@@ -204,7 +204,8 @@ impl MysqlTable {
             column => [exact_column_name(self, column)].into(),
         };
         if self.indexes.last().is_none_or(|it| it.name != *name) {
-            let (is_unique, is_invisible) = (non_unique == "0", invisible == "1");
+            let is_unique = non_unique == "0";
+            let is_invisible = invisible == "1";
             self.indexes.push(TableIndex {
                 name: name.clone(),
                 columns: Vec::new(),
@@ -226,7 +227,8 @@ impl MysqlTable {
         for column in
             self.columns.iter_mut().filter(|it| *clause == format!("json_valid(`{}`)", it.name))
         {
-            (column.family, column.type_name) = (TypeFamily::Json, "json".to_owned());
+            column.family = TypeFamily::Json;
+            column.type_name = "json".to_owned();
         }
         self.checks.entry(name.clone()).or_default().extend(columns);
     }
@@ -387,7 +389,8 @@ impl MysqlCatalog {
             last_column_number: known.map_or(0, |it| it.last_column_number),
             ..MysqlTable::default()
         };
-        let (schema, name) = (self.normalize_name(schema), self.normalize_name(name));
+        let schema = self.normalize_name(schema);
+        let name = self.normalize_name(name);
         self.tables.entry(schema).or_default().insert(name, table);
     }
 
@@ -395,7 +398,8 @@ impl MysqlCatalog {
     fn for_each_row(&mut self, rows: &[TextRow], mut add: impl FnMut(&mut MysqlTable, &[String])) {
         for row in rows {
             let [schema, name, rest @ ..] = row.as_slice() else { continue };
-            let (schema, name) = (self.normalize_name(schema), self.normalize_name(name));
+            let schema = self.normalize_name(schema);
+            let name = self.normalize_name(name);
             if let Some(table) = self.tables.get_mut(&schema).and_then(|it| it.get_mut(&name)) {
                 add(table, rest);
             }
@@ -403,12 +407,14 @@ impl MysqlCatalog {
     }
 
     fn build_lookups(&mut self) {
-        let (mut relations, mut code, mut children) =
-            (Vec::new(), ImplicitCode::default(), std::mem::take(&mut self.children));
+        let mut relations = Vec::new();
+        let mut code = ImplicitCode::default();
+        let mut children = std::mem::take(&mut self.children);
         for table in self.tables.values().flat_map(|it| it.values()) {
             relations.push(table.to_relation());
             for column in &table.columns {
-                let (relation, source) = (table.oid, table.oid);
+                let relation = table.oid;
+                let source = table.oid;
                 let sources = table.column_numbers(&column.sources).into_iter();
                 code.dependencies.extend(sources.map(|source_column| ColumnDependency {
                     relation,
@@ -433,10 +439,8 @@ impl MysqlCatalog {
             );
             for key in &table.foreign_keys {
                 let Some(parent) = self.table(&key.parent.0, &key.parent.1) else { continue };
-                let (known, own) = (
-                    children.entry(parent.oid).or_default(),
-                    (table.schema.clone(), table.name.clone()),
-                );
+                let known = children.entry(parent.oid).or_default();
+                let own = (table.schema.clone(), table.name.clone());
                 if known.last() != Some(&own) {
                     known.push(own);
                 }

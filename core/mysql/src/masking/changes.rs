@@ -29,7 +29,8 @@ impl StatementMasker<'_, '_> {
         used: &UsedTable<'_>,
         masks: &TableMasks,
     ) -> Result<(), OpaqueReason> {
-        let (analyzer, table) = (self.analyzer, used.table);
+        let analyzer = self.analyzer;
+        let table = used.table;
         let (tokens, Some(change)) = (analyzer.tokens, &analyzer.scan.change) else {
             return Ok(());
         };

@@ -116,7 +116,8 @@ impl StatementMasker<'_, '_> {
                         &mut search,
                     )
                 }) {
-                    let (schema, relation) = (used.table.schema.clone(), used.table.name.clone());
+                    let schema = used.table.schema.clone();
+                    let relation = used.table.name.clone();
                     computed.insert(ColumnRef { schema, relation, column: column.name.clone() });
                 }
             }
@@ -176,7 +177,8 @@ impl StatementMasker<'_, '_> {
     }
 
     fn selects_all_columns(&self, at: usize, used: &UsedTable<'_>) -> bool {
-        let (analyzer, place) = (self.analyzer, self.analyzer.scan.place(at));
+        let analyzer = self.analyzer;
+        let place = self.analyzer.scan.place(at);
         if used.reference.is_table_statement {
             return at == used.reference.tokens.start;
         }
@@ -194,8 +196,8 @@ impl StatementMasker<'_, '_> {
         used: &UsedTable<'_>,
         search: &mut ComputationSearch,
     ) -> bool {
-        let (StatementAnalyzer { scan, facts, .. }, place) =
-            (self.analyzer, self.analyzer.scan.place(at));
+        let StatementAnalyzer { scan, facts, .. } = self.analyzer;
+        let place = self.analyzer.scan.place(at);
         let found = &search.comparisons;
 
         let compares_items = found.has_grouping || !found.distinct_queries.is_empty();
@@ -234,7 +236,8 @@ impl StatementMasker<'_, '_> {
     }
 
     fn find_primary_key_in_list(&self, at: usize, used: &UsedTable<'_>) -> bool {
-        let (analyzer, place) = (self.analyzer, self.analyzer.scan.place(at));
+        let analyzer = self.analyzer;
+        let place = self.analyzer.scan.place(at);
         let is_in_list = |at: &usize| {
             (analyzer.scan.place(*at).clause, analyzer.scan.place(*at).query)
                 == (place.clause, place.query)
@@ -258,7 +261,8 @@ impl StatementMasker<'_, '_> {
     }
 
     fn position_of_column(&self, at: usize) -> ColumnPosition {
-        let (tokens, place) = (self.analyzer.tokens, self.analyzer.scan.place(at));
+        let tokens = self.analyzer.tokens;
+        let place = self.analyzer.scan.place(at);
         let mut first = at;
         while qualifier(tokens, first).is_some() {
             first -= 2;

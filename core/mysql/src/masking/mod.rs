@@ -51,7 +51,8 @@ pub fn masks_user_data(masks: &ColumnMasks) -> bool {
 /// Applies edits that do not overlap.
 pub(crate) fn splice(sql: &[u8], mut edits: Vec<Edit>) -> Vec<u8> {
     edits.sort_by_key(|(range, _)| (range.start, range.end));
-    let (mut result, mut position) = (Vec::with_capacity(sql.len()), 0);
+    let mut result = Vec::with_capacity(sql.len());
+    let mut position = 0;
     for (range, text) in edits {
         result.extend_from_slice(sql.get(position..range.start).unwrap_or_default());
         result.extend_from_slice(text.as_bytes());
@@ -317,7 +318,8 @@ impl<'m> StatementMasker<'m, '_> {
     }
 
     fn replace_table(&mut self, used: &UsedTable<'_>, masks: &TableMasks) {
-        let (UsedTable { reference, table, .. }, tokens) = (used, self.analyzer.tokens);
+        let UsedTable { reference, table, .. } = used;
+        let tokens = self.analyzer.tokens;
         let has_wildcard =
             || reference.is_table_statement || (0..tokens.len()).any(|at| is_wildcard(tokens, at));
         let columns = table
@@ -326,10 +328,8 @@ impl<'m> StatementMasker<'m, '_> {
             .filter(|it| !it.is_invisible || (used.columns.contains(&it.name) && !has_wildcard()));
         // mysqldump marks its queries with this option.
         let is_dump = tokens.has_keywords(0, &["select", "sql_no_cache"]);
-        let (is_plan, version) = (
-            self.analyzer.indirect.iter().any(|it| matches!(it, IndirectUse::Plan(_))),
-            self.analyzer.catalog.version,
-        );
+        let is_plan = self.analyzer.indirect.iter().any(|it| matches!(it, IndirectUse::Plan(_)));
+        let version = self.analyzer.catalog.version;
         let items: Vec<String> = columns
             .map(|column| match masks.get(&column.name) {
                 None => quote_name(&column.name),

@@ -147,7 +147,8 @@ impl<'a> StatementAnalyzer<'a> {
     }
 
     fn write_table(&mut self, change: &ChangeParts, used: &UsedTable<'a>) {
-        let (table, assigned) = (used.table, self.columns_at(used, &change.assigned));
+        let table = used.table;
+        let assigned = self.columns_at(used, &change.assigned);
         let columns = match (change.verb, &change.inserted) {
             (ChangeVerb::Update, _) => assigned.clone(),
             (ChangeVerb::Insert, Some(inserted)) => &self.columns_at(used, inserted) | &assigned,

@@ -32,7 +32,8 @@ impl<'a> StatementAnalyzer<'a> {
         };
         let at = self.skip_definition_options();
         let has_option = |word| (1..at).any(|at| tokens.keyword(at) == word);
-        let (object, name) = (tokens.keyword(at), self.skip_existence_test(at + 1));
+        let object = tokens.keyword(at);
+        let name = self.skip_existence_test(at + 1);
         if matches!(object, "user" | "role") {
             self.add_kind(StatementKind::Role);
             return Ok(());
@@ -76,7 +77,8 @@ impl<'a> StatementAnalyzer<'a> {
 
     /// Returns the position of the word that names the kind of object.
     fn skip_definition_options(&self) -> usize {
-        let (tokens, mut at) = (self.tokens, 1);
+        let tokens = self.tokens;
+        let mut at = 1;
         loop {
             at += match tokens.keyword(at) {
                 "or" | "replace" | "temporary" | "unique" | "fulltext" | "spatial" | "online" => 1,
@@ -260,7 +262,8 @@ impl<'a> StatementAnalyzer<'a> {
     }
 
     fn read_create_table(&mut self, at: usize, is_temporary: bool) -> ReadResult {
-        let (tokens, name) = (self.tokens, self.name_at(at)?);
+        let tokens = self.tokens;
+        let name = self.name_at(at)?;
         let full = self.full_name(&name);
         if !is_temporary {
             self.define_table(StatementKind::Create, &name)?;
@@ -305,7 +308,8 @@ impl<'a> StatementAnalyzer<'a> {
     }
 
     fn read_alter_table(&mut self, at: usize) -> ReadResult {
-        let (tokens, name) = (self.tokens, self.name_at(at)?);
+        let tokens = self.tokens;
+        let name = self.name_at(at)?;
         let body = name.tokens.end..tokens.len();
         let table = self.define_table(StatementKind::Alter, &name)?;
         table.into_iter().for_each(|it| self.find_discards_of_alter(it, body.clone()));
@@ -337,8 +341,8 @@ impl<'a> StatementAnalyzer<'a> {
             true => self.use_named_columns(table, body.clone()),
             false => self.indirect.push(IndirectUse::Whole(REDEFINED, table)),
         }
-        let (mut new_name, mut columns) =
-            ((table.schema.clone(), table.name.clone()), BTreeMap::new());
+        let mut new_name = (table.schema.clone(), table.name.clone());
+        let mut columns = BTreeMap::new();
         for at in tokens.top_level(body) {
             let column = self.column_after(at);
             let new_column = match (tokens.keyword(at), tokens.keyword(at + 1)) {
@@ -467,7 +471,8 @@ impl<'a> StatementAnalyzer<'a> {
 
     /// Reads the definition of a view, a routine, a trigger or an event.
     fn read_stored_code(&mut self, verb: StatementKind, kind: &str, at: usize) -> ReadResult {
-        let (tokens, name) = (self.tokens, self.name_at(at)?);
+        let tokens = self.tokens;
+        let name = self.name_at(at)?;
         let (schema, own_name) = self.full_name(&name);
         if verb != StatementKind::Drop && kind != "view" {
             self.facts.ddl.code.insert(format!("{kind} {schema}.{own_name}"));

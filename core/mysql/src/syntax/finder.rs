@@ -123,12 +123,14 @@ impl TableFinder<'_> {
     /// Starts a clause with the keywords before `end`.
     fn enter(&mut self, clause: Clause, end: usize) {
         self.advance_to(end, Clause::TableName);
-        (self.frame.place.clause, self.frame.expects_table) = (clause, clause == Clause::TableList);
+        self.frame.place.clause = clause;
+        self.frame.expects_table = clause == Clause::TableList;
     }
 
     /// Advances past a list of names in parentheses, which must not hide a query.
     fn skip_name_list(&mut self, clause: Clause) -> Result<(), OpaqueReason> {
-        let (at, tokens) = (self.position(), self.tokens);
+        let at = self.position();
+        let tokens = self.tokens;
         let end = tokens.skip_group(at);
         let is_listed = |at: usize| {
             let is_name = tokens.identifier(at).is_some() && tokens.identifier(at + 1).is_none();
@@ -142,7 +144,8 @@ impl TableFinder<'_> {
     }
 
     fn read_next(&mut self) -> Result<(), OpaqueReason> {
-        let (at, tokens) = (self.position(), self.tokens);
+        let at = self.position();
+        let tokens = self.tokens;
         let clause = self.frame.place.clause;
         match (tokens.kind(at), tokens.keyword(at)) {
             (TokenKind::Symbol(b'('), _) => self.open_frame(),
@@ -211,13 +214,15 @@ impl TableFinder<'_> {
 
     fn start_query(&mut self) {
         self.last_query += 1;
-        (self.frame.is_query, self.frame.place.query) = (true, self.last_query);
+        self.frame.is_query = true;
+        self.frame.place.query = self.last_query;
     }
 
     fn read_clause_keyword(&mut self) -> Result<(), OpaqueReason> {
-        let (at, tokens) = (self.position(), self.tokens);
-        let (clause, is_in_change) =
-            (self.frame.place.clause, self.outer.is_empty() && self.scan.change.is_some());
+        let at = self.position();
+        let tokens = self.tokens;
+        let clause = self.frame.place.clause;
+        let is_in_change = self.outer.is_empty() && self.scan.change.is_some();
         match tokens.keyword(at) {
             "from" if self.frame.is_query => self.enter(Clause::TableList, at + 1),
             "join" => self.enter(Clause::TableList, at + 1),
@@ -274,8 +279,11 @@ impl TableFinder<'_> {
     }
 
     fn open_frame(&mut self) {
-        let (at, tokens, outer) = (self.position(), self.tokens, self.frame);
-        let (previous, next) = (before(at), tokens.skip_group(at));
+        let at = self.position();
+        let tokens = self.tokens;
+        let outer = self.frame;
+        let previous = before(at);
+        let next = tokens.skip_group(at);
         let is_whole_item = (tokens.is_symbol(previous, b',')
             || starts_select_list(tokens.keyword(previous)))
             && (matches!(tokens.kind(next), TokenKind::Symbol(b',') | TokenKind::End)
@@ -319,7 +327,9 @@ impl TableFinder<'_> {
     }
 
     fn close_frame(&mut self) -> Result<(), OpaqueReason> {
-        let (at, tokens, inner) = (self.position(), self.tokens, self.frame);
+        let at = self.position();
+        let tokens = self.tokens;
+        let inner = self.frame;
         self.frame =
             self.outer.pop().ok_or_else(|| syntax_error("a parenthesis was not opened"))?;
         self.advance();
@@ -389,7 +399,8 @@ impl TableFinder<'_> {
     }
 
     fn read_table_factor(&mut self) -> Result<(), OpaqueReason> {
-        let (at, tokens) = (self.position(), self.tokens);
+        let at = self.position();
+        let tokens = self.tokens;
         match (tokens.keyword(at), tokens.is_symbol(at + 1, b'(')) {
             ("lateral", true) => self.advance(),
             ("json_table", true) | ("dual", false) => {
@@ -403,7 +414,8 @@ impl TableFinder<'_> {
 
     /// Reads the table at the current position. Its reference starts at `start`.
     fn read_table(&mut self, start: usize, has_alias: bool) -> Result<(), OpaqueReason> {
-        let (at, tokens) = (self.position(), self.tokens);
+        let at = self.position();
+        let tokens = self.tokens;
         let name =
             tokens.object_name(at).ok_or_else(|| syntax_error("a table's name was expected"))?;
         self.check_name(at)?;
@@ -433,7 +445,8 @@ impl TableFinder<'_> {
         if has_alias && (!is_complete || self.is_alias(end)) {
             return Err(syntax_error("unexpected text after the name of a table"));
         }
-        let (query, is_table_statement) = (self.frame.place.query, start < at);
+        let query = self.frame.place.query;
+        let is_table_statement = start < at;
         self.scan.tables.push(TableReference {
             name,
             alias,
@@ -467,8 +480,10 @@ impl TableFinder<'_> {
     }
 
     fn read_row_lock(&mut self, mut end: usize) -> Result<(), OpaqueReason> {
-        let (at, tokens) = (self.position(), self.tokens);
-        let (mut sql, mut aliases) = (tokens.text(at..end).into_owned(), Vec::new());
+        let at = self.position();
+        let tokens = self.tokens;
+        let mut sql = tokens.text(at..end).into_owned();
+        let mut aliases = Vec::new();
         let mut has_more = tokens.keyword(end) == "of";
         while let Some(name) = tokens.object_name(end + 1).filter(|_| has_more) {
             self.check_name(end + 1)?;
@@ -510,7 +525,8 @@ impl TableFinder<'_> {
     }
 
     fn read_change(&mut self) -> Result<(), OpaqueReason> {
-        let (at, tokens) = (self.position(), self.tokens);
+        let at = self.position();
+        let tokens = self.tokens;
         let verb = match tokens.keyword(at) {
             "insert" => ChangeVerb::Insert,
             "replace" => ChangeVerb::Replace,

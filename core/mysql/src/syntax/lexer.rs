@@ -123,7 +123,8 @@ fn count_leading(bytes: &[u8], test: impl Fn(&u8) -> bool) -> usize {
 
 /// Returns the length of the quoted text at the start of `bytes`, with its quotes.
 fn quoted_length(bytes: &[u8]) -> Result<usize, OpaqueReason> {
-    let (quote, mut at) = (bytes.first(), 1);
+    let quote = bytes.first();
+    let mut at = 1;
     loop {
         match bytes.get(at) {
             None => return Err(syntax_error("a quote is not closed")),
@@ -337,7 +338,8 @@ impl<'t> Lexer<'t> {
         if self.tokens.list.len() == TOKENS_MAX {
             return Err(OpaqueReason::Limit(format!("{TOKENS_MAX} tokens")));
         }
-        let (written, Tokens { sql, list, names }) = (self.take(length), &mut self.tokens);
+        let written = self.take(length);
+        let Tokens { sql, list, names } = &mut self.tokens;
         let start = sql.len() as u32;
         sql.extend_from_slice(written);
         list.push(Token { kind, start, end: sql.len() as u32, link: names.len() as u32 });

@@ -81,7 +81,9 @@ fn input_that_servers_read_differently_is_refused() {
 fn words_that_touch_a_dot_are_not_keywords() {
     let tokens = tokenize(b"from.where t.1e2 1abc 0x1F .5", MYSQL, false).expect("valid");
     let kinds: Vec<_> = tokens.list.iter().map(|it| it.kind).collect();
-    let (name, dot, number) = (TokenKind::Name, TokenKind::Symbol(b'.'), TokenKind::Number);
+    let name = TokenKind::Name;
+    let dot = TokenKind::Symbol(b'.');
+    let number = TokenKind::Number;
     assert_eq!(kinds, [name, dot, name, name, dot, name, TokenKind::Word, number, number]);
 }
 

@@ -63,7 +63,8 @@ fn a_users_column_rule_applies_to_their_agent_and_to_any_tag_of_a_column() {
     let policies = with_pack(
         r#"forbid (principal is User, action == Action::"Export", resource) when { resource.tag == "b" };"#,
     );
-    let (actor, database) = (danas_agent(), database("prod"));
+    let actor = danas_agent();
+    let database = database("prod");
     let subject = PolicySubject {
         actor: &actor,
         database: &database,
@@ -119,7 +120,8 @@ fn an_exemption_lifts_only_the_holds_that_it_names() {
     let exemption = r#"@exempt_from("pack.hold-destructive")
         permit (principal == Service::"ci", action == Action::"WithoutApproval", resource) when { context.written == ["scratch"] };"#;
     let drop = |table| facts(&[Drop], &[], &[relation("public", table, &[])]);
-    let (policies, ci) = (with_pack(exemption), actor("service:ci", &[]));
+    let policies = with_pack(exemption);
+    let ci = actor("service:ci", &[]);
     assert_eq!(verdict(&policies, &ci, &drop("scratch")), "allow");
     assert_eq!(verdict(&policies, &ci, &drop("orders")), "hold");
     assert_eq!(verdict(&policies, &actor("service:other", &[]), &drop("scratch")), "hold");

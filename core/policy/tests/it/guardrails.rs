@@ -46,7 +46,8 @@ fn limits_of_without_approval_rules_do_not_apply_to_held_statements() {
         when { context has rows_expected && context.rows_expected > 1000 };"#,
     );
     let ask = |rows| {
-        let (dana, database) = (dana(), database("prod"));
+        let dana = dana();
+        let database = database("prod");
         let subject = PolicySubject {
             actor: &dana,
             database: &database,
@@ -98,7 +99,8 @@ fn a_rule_can_deny_by_rows_and_bytes_used_in_the_last_hour() {
     for (rows, bytes, verdict) in
         [(0, 0, "allow"), (1_000, 65_536, "allow"), (1_001, 0, "deny"), (0, u64::MAX, "deny")]
     {
-        let (dana, database) = (dana(), database("prod"));
+        let dana = dana();
+        let database = database("prod");
         let subject = PolicySubject {
             actor: &dana,
             database: &database,
@@ -135,7 +137,8 @@ fn hour_and_weekday_conditions_use_utc() {
         (-9, "deny"),
         (-365 * 24 * 60 + 12, "allow"),
     ] {
-        let (dana, database) = (dana(), database("prod"));
+        let dana = dana();
+        let database = database("prod");
         let subject = PolicySubject {
             actor: &dana,
             database: &database,

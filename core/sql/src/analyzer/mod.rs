@@ -274,7 +274,8 @@ impl FactCollector {
         script: &ScriptEffects,
         clause: &ClauseContext,
     ) -> ResolvedRelation<'a> {
-        let (schema, name) = (&relation.schemaname, &relation.relname);
+        let schema = &relation.schemaname;
+        let name = &relation.relname;
         let mut found = resolver.names.resolve_relation_name(resolver.catalog, schema, name);
         if resolver.is_inside_view() && found == ResolvedRelation::Unknown && schema.is_empty() {
             found = resolver.resolve_if_unique_in_any_schema(name);

@@ -71,7 +71,8 @@ impl ProposedRows {
             infer.index_elems.iter().map(name).collect::<Option<Vec<String>>>()
         };
         let columns = clause.infer.as_deref().and_then(named).filter(|columns| !columns.is_empty());
-        let (relation, updates) = (relation.map(|relation| relation.oid), is_do_update(clause));
+        let relation = relation.map(|relation| relation.oid);
+        let updates = is_do_update(clause);
         self.conflicts.push(ConflictClause { relation, columns, updates });
     }
 

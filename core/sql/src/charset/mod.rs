@@ -138,7 +138,9 @@ static DECODING_OVERRIDES: LazyLock<BTreeMap<&'static str, Vec<OverrideRange>>> 
 fn parse_override_range(line: &'static str) -> Option<(&'static str, OverrideRange)> {
     let hex = |text| u32::from_str_radix(text, 16).ok();
     let mut words = line.split(' ');
-    let (name, codes, character) = (words.next()?, words.next()?, words.next()?);
+    let name = words.next()?;
+    let codes = words.next()?;
+    let character = words.next()?;
     let (first, last) = codes.split_once('-').unwrap_or((codes, codes));
     Some((name, (hex(first)?, hex(last)?, hex(character).and_then(char::from_u32))))
 }

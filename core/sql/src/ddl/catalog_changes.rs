@@ -224,7 +224,8 @@ impl ScriptEffects {
         name: &str,
         collector: &mut FactCollector,
     ) {
-        let (schema, name) = (schema.to_owned(), name.to_owned());
+        let schema = schema.to_owned();
+        let name = name.to_owned();
         self.changed_names.insert(name.clone());
         let columns = BTreeMap::new();
         collector.facts.ddl.moves.insert(RenamedRelation {

@@ -260,8 +260,8 @@ impl<'c> GuardScan<'c> {
             _ => parse::strings(std::slice::from_ref(object)),
         };
         let mut backwards = parts.iter().rev().map(String::as_str);
-        let (name, schema) =
-            (backwards.next().unwrap_or_default(), backwards.next().unwrap_or_default());
+        let name = backwards.next().unwrap_or_default();
+        let schema = backwards.next().unwrap_or_default();
         match drop.remove_type() {
             ObjectType::ObjectTable => {
                 self.candidate_tables(schema, name)
@@ -312,8 +312,8 @@ impl<'c> GuardScan<'c> {
             Some(NodeEnum::RangeVar(it)) => self.range_var_tables(Some(it)),
             _ => Vec::new(),
         };
-        let (mut open, mut seen): (Vec<_>, _) =
-            (truncate.relations.iter().flat_map(named).collect(), BTreeSet::new());
+        let mut open: Vec<_> = truncate.relations.iter().flat_map(named).collect();
+        let mut seen = BTreeSet::new();
         while let Some(table) = open.pop() {
             self.record_destroyed_data(table, None);
             if truncate.behavior() == pb::DropBehavior::DropCascade && seen.insert(table.oid) {

@@ -65,7 +65,8 @@ fn extract_do_block_statements(body: &str) -> Option<(usize, &str)> {
     let scanned = pg_query::scan(body).ok()?;
     let mut words = Vec::new();
     for token in &scanned.tokens {
-        let (start, end) = (usize::try_from(token.start).ok()?, usize::try_from(token.end).ok()?);
+        let start = usize::try_from(token.start).ok()?;
+        let end = usize::try_from(token.end).ok()?;
         match token.token() {
             pb::Token::SqlComment | pb::Token::CComment => {}
             _ => words.push((start, end, body.get(start..end)?)),
@@ -97,6 +98,7 @@ fn extract_do_block_statements(body: &str) -> Option<(usize, &str)> {
     }
     let starts = |at: usize| is(at, "create") || is(at, "alter");
     let all_sql = (1..end).filter(|at| *at == 1 || is(at - 1, ";")).all(starts);
-    let (first, last) = (words.get(1)?, words.get(end.checked_sub(1)?)?);
+    let first = words.get(1)?;
+    let last = words.get(end.checked_sub(1)?)?;
     (end > 2 && all_sql && last.2 == ";").then_some((first.0, body.get(first.0..last.1)?))
 }

@@ -586,7 +586,8 @@ impl FactCollector {
         self.facts.defines.insert(relation.relname.clone());
         // ALTER INDEX … RENAME takes any relation. An index's name cannot be qualified, so it must not
         // be that of a relation in any schema.
-        let (schema, name) = (&relation.schemaname, &relation.relname);
+        let schema = &relation.schemaname;
+        let name = &relation.relname;
         qualify::refuse_numbered_temp_schema(self, schema);
         let may_be_another = match schema.as_str() {
             "" => qualify::is_relation_name_in_use(resolver, name),

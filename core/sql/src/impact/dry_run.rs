@@ -64,8 +64,9 @@ impl DryRunScope {
                 oids.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
             )
         };
-        let (written, masked, defaulted) =
-            (any(&self.written), any(&self.masked), any(&self.default_tables));
+        let written = any(&self.written);
+        let masked = any(&self.masked);
+        let defaulted = any(&self.default_tables);
         let fired = any(&self.trigger_functions);
         // A stored expression that calls nextval or setval.
         let advances = "::text ~ ':funcid (1574|1576|1765) '";
@@ -260,7 +261,8 @@ impl<'c> RollbackCheck<'c> {
                     )));
                 }
                 if key.has_action && key.kind == RelationConstraintKind::Foreign {
-                    let (schema, name) = (child.schema.clone(), child.name.clone());
+                    let schema = child.schema.clone();
+                    let name = child.name.clone();
                     let columns =
                         child.columns.iter().filter(|it| key.columns.contains(&it.number));
                     let columns = columns.map(|it| it.name.clone()).collect();
@@ -386,7 +388,8 @@ impl<'c> RollbackCheck<'c> {
 
     /// Returns true if a body may have a variable whose domain runs a user-defined function.
     fn may_use_domain_with_user_code(&self, text: &str) -> bool {
-        let (text, domains) = (text.to_lowercase(), &self.context.catalog.implicit_code().domains);
+        let text = text.to_lowercase();
+        let domains = &self.context.catalog.implicit_code().domains;
         let mut checked = domains.iter().filter(|domain| !domain.functions.is_empty());
         checked.any(|domain| {
             let name = domain.name.rsplit('.').next().unwrap_or_default().trim_matches('"');

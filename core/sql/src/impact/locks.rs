@@ -157,7 +157,8 @@ impl<'c> LockFinder<'c, '_> {
             T::ObjectTable | T::ObjectView | T::ObjectMatview | T::ObjectForeignTable => {}
             _ => return,
         }
-        let (name, schema) = (parts.pop().unwrap_or_default(), parts.pop().unwrap_or_default());
+        let name = parts.pop().unwrap_or_default();
+        let schema = parts.pop().unwrap_or_default();
         self.add_lock(self.resolve(&schema, &name), AccessExclusive, false);
     }
 

@@ -40,7 +40,8 @@ fn qualified_name(relation: &Relation) -> String {
 /// Returns the impact of query strings, each given with its facts. The report has no dry run.
 #[must_use]
 pub fn assess_impact(statements: &[(&str, &StatementFacts)], context: ImpactContext<'_>) -> Impact {
-    let (mut impact, mut changed) = (Impact::default(), Vec::new());
+    let mut impact = Impact::default();
+    let mut changed = Vec::new();
     for (text, facts) in statements {
         let locks = locks::find_locks(text, facts, context);
         let mut tables = written_tables(facts, context);
@@ -80,7 +81,8 @@ fn written_tables<'c>(facts: &StatementFacts, context: ImpactContext<'c>) -> Vec
         Some(((catalog.relation_by_oid(write.oid)?, WriteCause::Direct, None), columns))
     });
     let mut next: VecDeque<(ReachedTable<'c>, Option<&BTreeSet<String>>)> = direct.collect();
-    let (mut found, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut found = Vec::new();
+    let mut seen = BTreeSet::new();
     while let Some((entry @ (table, cause, _), columns)) = next.pop_front() {
         if found.len() > ENTRIES_MAX || !seen.insert(table.oid) {
             continue;
@@ -126,7 +128,8 @@ fn dependent_views<'c>(
 ) -> BTreeSet<DependentView> {
     let views = catalog.relations().iter().filter(|it| !it.is_system());
     let views: Vec<_> = views.filter_map(|it| Some((it, it.definition.as_deref()?))).collect();
-    let (mut found, mut seen) = (BTreeSet::new(), BTreeSet::new());
+    let mut found = BTreeSet::new();
+    let mut seen = BTreeSet::new();
     while let Some(table) = tables.pop().filter(|_| found.len() <= ENTRIES_MAX) {
         if !seen.insert(table.oid) {
             continue;
@@ -162,7 +165,8 @@ fn find_sensitive_data_flows(
         columns.filter(|(_, column)| read.columns.contains(&column.name)).collect::<Vec<_>>()
     };
     let sensitive = facts.reads.iter().flat_map(columns_of).filter_map(|(relation, column)| {
-        let (schema, name) = (relation.schema.clone(), relation.name.clone());
+        let schema = relation.schema.clone();
+        let name = relation.name.clone();
         let tag = tag_of(&ColumnRef { schema, relation: name, column: column.name.clone() })?;
         Some((relation, column, tag))
     });

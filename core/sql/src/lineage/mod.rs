@@ -358,9 +358,10 @@ impl<'a> LineagePass<'a> {
         right: &'a pb::SelectStmt,
         scope: &LineageScope<'a, '_>,
     ) -> Option<Vec<TracedColumn>> {
-        let (left, right) =
-            (self.trace_select(left, Some(scope)), self.trace_select(right, Some(scope)));
-        let (left, right) = (left?, right?);
+        let left = self.trace_select(left, Some(scope));
+        let right = self.trace_select(right, Some(scope));
+        let left = left?;
+        let right = right?;
         self.lineage.is_positional = true;
 
         let compares = !select.all || select.op() != pb::SetOperation::SetopUnion;

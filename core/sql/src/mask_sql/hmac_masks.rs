@@ -54,7 +54,8 @@ fn hmac_sql(purpose: HmacPurpose, message: &str) -> String {
         let key = format!("NULLIF(pg_catalog.current_setting('{setting}', true), '')");
         format!("(SELECT pg_catalog.decode({}, 'hex'))", op(&key, "||", &format!("'{suffix}'")))
     };
-    let (inner, outer) = (read(inner, purpose.prefix()), read(outer, ""));
+    let inner = read(inner, purpose.prefix());
+    let outer = read(outer, "");
     let digest = format!("pg_catalog.sha256({})", op(&inner, "||", message));
     format!("pg_catalog.sha256({})", op(&outer, "||", &digest))
 }
@@ -141,7 +142,8 @@ fn integer_token_mask_sql(column: &MaskInput<'_>, hmac: &str) -> Option<String> 
     let digits = format!("pg_catalog.length((pg_catalog.abs({wide}))::pg_catalog.text)");
     let one = op(&digits, "=", "1");
     let below = op(&wide, "<", "0");
-    let (low, high) = ("writ_range.low", "writ_range.high");
+    let low = "writ_range.low";
+    let high = "writ_range.high";
     let width = op(&op(high, "-", low), "+", "1");
     let chosen = op(low, "+", &op("writ_range.chosen", "%", &width));
     Some(format!(
@@ -252,7 +254,8 @@ pub(crate) fn noise_mask_sql(column: &MaskInput<'_>, percent: u8) -> Option<Stri
 fn numeric_bounds(type_name: &str) -> Option<(String, String)> {
     let inside = type_name.strip_prefix("numeric(")?.strip_suffix(')')?;
     let (precision, scale) = inside.split_once(',')?;
-    let (precision, scale): (i32, i32) = (precision.parse().ok()?, scale.trim().parse().ok()?);
+    let precision: i32 = precision.parse().ok()?;
+    let scale: i32 = scale.trim().parse().ok()?;
     let whole = precision.checked_sub(scale)?;
     let power = |ten: i32| format!("'1e{ten}'::pg_catalog.numeric");
     let most = op(&power(whole), "-", &power(scale.checked_neg()?));

@@ -37,7 +37,8 @@ impl Splice {
         while is(last + 1, Token::Ascii46) {
             last += 2;
         }
-        let (start, end) = (tokens.get(first)?.start, tokens.get(last)?.end);
+        let start = tokens.get(first)?.start;
+        let end = tokens.get(last)?.end;
         Some((usize::try_from(start).ok()?, usize::try_from(end).ok()?))
     }
 }
@@ -53,7 +54,8 @@ pub(crate) fn apply(
     }
     let tokens = pg_query::scan_tokens(text).ok()?;
     splices.sort_by_key(|splice| splice.location);
-    let (mut spliced, mut copied) = (String::new(), 0);
+    let mut spliced = String::new();
+    let mut copied = 0;
     for splice in splices {
         let (start, end) = splice.relation_name_byte_range(&tokens)?;
         let statement = pb::RawStmt { stmt: Some(Box::new(splice.query)), ..Default::default() };

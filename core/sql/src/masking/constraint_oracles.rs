@@ -79,9 +79,8 @@ fn write_probes_constraint(
     let changes = has(&[Kind::Update, Kind::Merge]);
     let stores = changes || has(&[Kind::Insert, Kind::CopyIn]);
     let owns = key.relation == write.oid;
-    let (own, other) = (column_names(catalog, key.relation, &key.columns), || {
-        column_names(catalog, key.referenced, &key.referenced_columns)
-    });
+    let own = column_names(catalog, key.relation, &key.columns);
+    let other = || column_names(catalog, key.referenced, &key.referenced_columns);
     let given = |columns: &[&str]| columns.iter().any(|c| write.columns.contains(*c));
     match key.kind {
         RelationConstraintKind::Primary

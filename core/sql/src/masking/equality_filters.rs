@@ -156,7 +156,8 @@ impl MaskRewriter<'_> {
         ) {
             return None;
         }
-        let (left, right) = (compared.lexpr.as_deref()?, compared.rexpr.as_deref()?);
+        let left = compared.lexpr.as_deref()?;
+        let right = compared.rexpr.as_deref()?;
         let turned = compared.kind() == K::AexprOp && is_const_or_param(left);
         let (column, value) = if turned { (right, left) } else { (left, right) };
         let (entry, name, comparable) = self.resolve_matchable_masked_column(column, resolver)?;

@@ -451,7 +451,8 @@ impl NameResolver<'_> {
 
     fn find_entries(&self, schema: Option<&str>, alias: &str) -> (EntryMatches, usize) {
         let named = |e: &&Rc<RangeEntry>| e.alias == alias && schema.is_none_or(|s| s == e.schema);
-        let (mut found, mut nearest_depth) = (EntryMatches::default(), self.levels.len());
+        let mut found = EntryMatches::default();
+        let mut nearest_depth = self.levels.len();
         let mut is_settled = false;
         for (depth, level) in self.levels.iter().enumerate().rev().filter(|(_, l)| !l.is_hidden) {
             let is_unknown = |e: &&Rc<RangeEntry>| schema.is_none() && e.alias == UNKNOWN_ALIAS;

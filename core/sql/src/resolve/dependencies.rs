@@ -182,7 +182,8 @@ impl<'c> DependencySearch<'c> {
 
     fn add_objects_named_by_words(&mut self) {
         let catalog = self.catalog;
-        let (mut relations, mut functions) = (Vec::new(), Vec::new());
+        let mut relations = Vec::new();
+        let mut functions = Vec::new();
         for word in &self.words {
             let named =
                 catalog.relations_named(word).filter(|r| self.is_schema_searched(&r.schema));
@@ -277,6 +278,7 @@ impl<'c> DependencySearch<'c> {
             self.collect_words(&domain.base);
             domain.functions.iter().for_each(|function| self.add_function(*function));
         }
-        (self.dependencies.casts, self.dependencies.domains) = (casts, domains);
+        self.dependencies.casts = casts;
+        self.dependencies.domains = domains;
     }
 }

@@ -46,7 +46,8 @@ fn token_ranges(text: &str) -> Vec<Range<usize>> {
 #[must_use]
 pub fn original_error_position(text: &str, sent: &str, position: usize) -> Option<usize> {
     let (byte, _) = sent.char_indices().nth(position.checked_sub(1)?)?;
-    let (written, forwarded) = (token_ranges(text), token_ranges(sent));
+    let written = token_ranges(text);
+    let forwarded = token_ranges(sent);
     let word = |of: &'_ str, token: Option<&Range<usize>>| {
         token.and_then(|it| of.get(it.clone())).map(str::to_owned)
     };
@@ -276,7 +277,8 @@ impl PendingQualifiers {
         let unplaced = |what: &str| OpaqueReason::UnknownNode(what.to_owned());
         let mut places = self.names;
         let tokens = if self.by_list_index.is_empty() { Vec::new() } else { token_ranges(text) };
-        let (mut scanned, mut names) = (0, Vec::new());
+        let mut scanned = 0;
+        let mut names = Vec::new();
         for ((statement, name), schema) in self.by_list_index {
             if statement != scanned {
                 let raw = usize::try_from(statement).ok().and_then(|n| tree.stmts.get(n - 1));

@@ -250,7 +250,9 @@ fn columns_matching(relation: &Relation, wanted: impl Fn(&str) -> bool) -> Vec<S
 /// Returns the items of the parenthesised list that starts at `at`, and the index after it.
 fn parse_paren_list(statement: &[String], at: usize) -> Option<(Vec<&[String]>, usize)> {
     statement.get(at).filter(|token| *token == "(")?;
-    let (mut parts, mut depth, mut start) = (Vec::new(), 0_usize, at + 1);
+    let mut parts = Vec::new();
+    let mut depth = 0_usize;
+    let mut start = at + 1;
     for (place, token) in statement.iter().enumerate().skip(at + 1) {
         match token.as_str() {
             "(" | "[" => depth += 1,

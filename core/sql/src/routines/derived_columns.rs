@@ -146,7 +146,8 @@ fn add_trigger_sources(
         true => all.clone(),
         false => mentioned_columns(catalog, relation, source_tokens, source_tokens),
     };
-    let (arguments, cache) = (hook.arguments.as_slice(), &FunctionWriteCache::default());
+    let arguments = hook.arguments.as_slice();
+    let cache = &FunctionWriteCache::default();
     let code =
         TriggerBodyScan { catalog, trigger_table: relation, arguments, tokens: &tokens, cache };
     for StoredColumns { columns, source_tokens, by_name } in code.written_columns() {

@@ -39,7 +39,8 @@ pub fn function_call_as_select(catalog: &Catalog, oid: u32, arguments: u32) -> O
     };
     let (schema, name) = system.map(|(_, name)| ("pg_catalog", *name)).or_else(function)?;
     let parameters: Vec<_> = (1..=arguments).map(|n| format!("${n}")).collect();
-    let (schema, name, parameters) =
-        (quote_ident(schema), quote_ident(name), parameters.join(", "));
+    let schema = quote_ident(schema);
+    let name = quote_ident(name);
+    let parameters = parameters.join(", ");
     Some(format!("SELECT {schema}.{name}({parameters}) /* function {oid} */"))
 }

@@ -283,7 +283,8 @@ impl CodeTracker {
         let plain = work(&mut below);
         below.implicit().record_implicit_code();
         if let Some((known, resting, session)) = before {
-            (below.code.bodies.facts_by_oid, below.code.bodies.session) = (known, session);
+            below.code.bodies.facts_by_oid = known;
+            below.code.bodies.session = session;
             below.code.bodies.provisional = resting;
         }
         std::mem::swap(&mut below.code.bodies, &mut self.bodies);

@@ -242,7 +242,8 @@ impl ImplicitCodeAnalyzer<'_, '_> {
     /// relation `oid` change.
     fn record_code_run_by_fk_cascade(&mut self, oid: u32) {
         let catalog = self.analyzer.resolver.catalog;
-        let (mut next, mut seen) = (vec![oid], BTreeSet::from([oid]));
+        let mut next = vec![oid];
+        let mut seen = BTreeSet::from([oid]);
         while let Some(oid) = next.pop() {
             let acting = |key: &&RelationConstraint| key.has_action && key.referenced == oid;
             for key in catalog.constraints(oid).filter(acting) {
@@ -328,10 +329,8 @@ impl ImplicitCodeAnalyzer<'_, '_> {
         written.extend(rows.map(|r| r.oid));
         let mut used = collector.read_oids();
         used.extend(&written);
-        let (used, made) = (
-            resolver.column_and_component_types(&used),
-            resolver.column_and_component_types(&written),
-        );
+        let used = resolver.column_and_component_types(&used);
+        let made = resolver.column_and_component_types(&written);
         let involved = |walk: &Analyzer<'_>, name: &str| {
             // The server's own types are printed without a schema.
             let (_, last) = split_type_name(name);

@@ -142,7 +142,8 @@ fn possible_relation_names(text: &str, string_depth: usize) -> Option<BTreeSet<S
         text.get(usize::try_from(token.start).ok()?..usize::try_from(token.end).ok()?)
     };
     let words: Vec<&str> = tokens.iter().map(written).collect::<Option<_>>()?;
-    let (mut found, mut position) = (BTreeSet::new(), ListPosition::default());
+    let mut found = BTreeSet::new();
+    let mut position = ListPosition::default();
     for (at, (token, word)) in tokens.iter().zip(&words).enumerate() {
         let rest = words.get(at + 1..).unwrap_or_default();
         match token.token() {
@@ -214,7 +215,8 @@ impl ListPosition {
             _ if matches!(previous, "." | "as") && !matches!(word, "(" | "select" | "table") => {}
             "(" => {
                 self.outer.push(self.in_list);
-                (self.in_list, self.expects_name) = (expected, expected);
+                self.in_list = expected;
+                self.expects_name = expected;
             }
             ")" => self.in_list = self.outer.pop().unwrap_or_default(),
             "," => self.expects_name = self.in_list,

@@ -145,8 +145,8 @@ fn variable_initializers(text: &str) -> Option<Vec<SqlFragment>> {
         .iter()
         .filter(|token| !is_comment(token.token()))
         .map(|token| {
-            let (start, end) =
-                (usize::try_from(token.start).ok()?, usize::try_from(token.end).ok()?);
+            let start = usize::try_from(token.start).ok()?;
+            let end = usize::try_from(token.end).ok()?;
             Some((token.token(), end, text.get(start..end)?))
         })
         .collect::<Option<_>>()?;
@@ -230,8 +230,8 @@ fn split_assignment(text: &str) -> Option<Vec<SqlFragment>> {
             Token::Ascii91 | Token::Ascii40 => depth += 1,
             Token::Ascii93 | Token::Ascii41 => depth = depth.checked_sub(1)?,
             Token::ColonEquals | Token::Ascii61 if depth == 0 => {
-                let (start, end) =
-                    (usize::try_from(token.start).ok()?, usize::try_from(token.end).ok()?);
+                let start = usize::try_from(token.start).ok()?;
+                let end = usize::try_from(token.end).ok()?;
                 let target = text.get(..start)?;
                 let value = SqlFragment::Value(text.get(end..)?.to_owned());
                 let indexed = target.contains('[').then(|| SqlFragment::Value(target.to_owned()));

@@ -27,7 +27,8 @@ fn escape_non_ascii(text: &str) -> Option<String> {
     let mut out = String::with_capacity(text.len() * 2);
     let mut done = 0;
     for (place, token) in tokens.iter().enumerate() {
-        let (start, end) = (usize::try_from(token.start).ok()?, usize::try_from(token.end).ok()?);
+        let start = usize::try_from(token.start).ok()?;
+        let end = usize::try_from(token.end).ok()?;
         let piece = text.get(start..end)?;
         if piece.is_ascii() {
             continue;

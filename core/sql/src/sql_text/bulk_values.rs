@@ -57,7 +57,9 @@ pub(crate) fn dedup_values_rows_by_shape(text: &str) -> Option<String> {
     let bytes = text.as_bytes();
     let list = first_row_offset(bytes)?;
     let mut out = text.get(..list)?.to_owned();
-    let (mut at, mut kept, mut seen) = (list, 0, HashSet::new());
+    let mut at = list;
+    let mut kept = 0;
+    let mut seen = HashSet::new();
     loop {
         let (end, looks) = scan_row(bytes, at)?;
         if seen.insert(looks) || kept < RETAINED_ROWS_MIN {
@@ -117,7 +119,8 @@ fn scan_row(text: &[u8], at: usize) -> Option<(usize, Vec<BulkValueClass<'_>>)> 
     if text.get(at) != Some(&b'(') {
         return None;
     }
-    let (mut at, mut looks) = (at + 1, Vec::new());
+    let mut at = at + 1;
+    let mut looks = Vec::new();
     loop {
         let (end, look) = scan_value(text, skip_space(text, at))?;
         looks.push(look);

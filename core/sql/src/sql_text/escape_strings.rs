@@ -13,9 +13,12 @@ pub fn convert_to_escape_strings(text: &str) -> Option<String> {
     if !text.contains('\\') {
         return None;
     }
-    let (mut out, mut copied, mut national_end) = (String::new(), 0, None);
+    let mut out = String::new();
+    let mut copied = 0;
+    let mut national_end = None;
     for token in pg_query::scan_tokens(text).ok()? {
-        let (start, end) = (usize::try_from(token.start).ok()?, usize::try_from(token.end).ok()?);
+        let start = usize::try_from(token.start).ok()?;
+        let end = usize::try_from(token.end).ok()?;
         let written = text.get(start..end)?;
         if token.token() == Token::Sconst && written.starts_with('\'') && written.contains('\\') {
             out.push_str(text.get(copied..start)?);

@@ -40,10 +40,13 @@ pub fn normalize_statements(text: &str) -> Result<Vec<NormalizedStatement>, Stri
     let mut tokens = tokens.iter().peekable();
     let mut found = Vec::with_capacity(ranges.len());
     for range in ranges {
-        let (mut words, mut first, mut last) = (String::new(), None, range.start);
+        let mut words = String::new();
+        let mut first = None;
+        let mut last = range.start;
         while let Some(token) = tokens.next_if(|token| location_to_offset(token.start) < range.end)
         {
-            let (start, end) = (location_to_offset(token.start), location_to_offset(token.end));
+            let start = location_to_offset(token.start);
+            let end = location_to_offset(token.end);
             let is_comment = matches!(token.token(), Token::SqlComment | Token::CComment);
             if start < range.start || is_comment {
                 continue;

@@ -121,7 +121,8 @@ impl OperandFinder<'_> {
                 all.args.iter().for_each(|part| self.visit_condition(Some(part)));
             }
             Some(NodeEnum::AExpr(e)) if is_builtin_operator(e) => {
-                let (left, right) = (e.lexpr.as_deref(), e.rexpr.as_deref());
+                let left = e.lexpr.as_deref();
+                let right = e.rexpr.as_deref();
                 if is_column(left) {
                     self.collect_operand(right);
                 } else if is_column(right) {

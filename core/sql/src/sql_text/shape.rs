@@ -50,7 +50,8 @@ impl StatementShape {
         if text.len() > SHAPED_TEXT_BYTES_MAX {
             return false;
         }
-        let (mut at, mut copied) = (0, 0);
+        let mut at = 0;
+        let mut copied = 0;
         while let Some(rest @ [_, ..]) = text.get(at..) {
             let Some((length, class)) = scan_token(rest) else { return false };
             if let Some(class) = class {
@@ -125,7 +126,8 @@ fn classify_number(word: &[u8]) -> Option<LiteralClass> {
 
 /// Returns the length of the string or quoted identifier at the start of `text`, with its quotes.
 fn quoted_length(text: &[u8]) -> Option<usize> {
-    let (quote, mut at) = (*text.first()?, 1);
+    let quote = *text.first()?;
+    let mut at = 1;
     loop {
         match *text.get(at)? {
             b'\\' | 0..=0x1f => return None,
@@ -164,8 +166,10 @@ impl ShapeTemplate {
         let operands = shape
             .scan(text.as_bytes())
             .then(|| operands::find_literal_operand_offsets(text, assignments))?;
-        let (mut fixed_literals, mut markers) = (Vec::new(), Vec::new());
-        let (mut marked, mut copied) = (String::new(), 0);
+        let mut fixed_literals = Vec::new();
+        let mut markers = Vec::new();
+        let mut marked = String::new();
+        let mut copied = 0;
         for (n, (class, range)) in shape.literals.iter().enumerate() {
             if operands.contains(&range.start) {
                 marked.push_str(text.get(copied..range.start)?);
@@ -218,9 +222,11 @@ impl ShapeTemplate {
 
 /// Splits `sql` at the tokens that are markers.
 fn split_at_markers(sql: &str, markers: &[(String, usize)]) -> Option<RewritePieces> {
-    let (mut pieces, mut copied) = (Vec::new(), 0);
+    let mut pieces = Vec::new();
+    let mut copied = 0;
     for token in pg_query::scan_tokens(sql).ok()? {
-        let (start, end) = (usize::try_from(token.start).ok()?, usize::try_from(token.end).ok()?);
+        let start = usize::try_from(token.start).ok()?;
+        let end = usize::try_from(token.end).ok()?;
         let written = sql.get(start..end)?;
         if let Some((_, n)) = markers.iter().find(|(marker, _)| marker == written) {
             pieces.push((sql.get(copied..start)?.into(), *n));

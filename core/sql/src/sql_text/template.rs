@@ -113,8 +113,10 @@ fn leading_value_tokens<'t>(rest: &'t [SqlToken], after: &[SqlToken]) -> Option<
 #[must_use]
 pub fn matches_template(template: &str, statement: &str) -> bool {
     let compare = || {
-        let (template, statement) = (tokenize(template)?, tokenize(statement)?);
-        let (mut expected, mut rest) = (template.as_slice(), statement.as_slice());
+        let template = tokenize(template)?;
+        let statement = tokenize(statement)?;
+        let mut expected = template.as_slice();
+        let mut rest = statement.as_slice();
         let mut values: BTreeMap<usize, Vec<&str>> = BTreeMap::new();
         while let Some((token, after)) = expected.split_first() {
             let taken = match token.parameter_number() {
@@ -141,7 +143,9 @@ pub fn matches_template(template: &str, statement: &str) -> bool {
 fn flag_column_ordinal_contexts(tokens: &[SqlToken]) -> Vec<bool> {
     const ENDS: [&str; 8] =
         ["limit", "offset", "fetch", "for", "having", "returning", "from", "select"];
-    let (mut depth, mut list, mut before) = (0_i32, None, "");
+    let mut depth = 0_i32;
+    let mut list = None;
+    let mut before = "";
     let mut marks = Vec::new();
     for SqlToken { word, .. } in tokens {
         depth += i32::from(word == "(") - i32::from(word == ")");
@@ -181,7 +185,8 @@ pub fn check_template(template: &str, count: usize) -> Result<(), String> {
 }
 
 fn apply_edits(text: &str, edits: impl Iterator<Item = (Range<usize>, String)>) -> Option<String> {
-    let (mut out, mut done) = (String::new(), 0);
+    let mut out = String::new();
+    let mut done = 0;
     for (range, new) in edits {
         out.push_str(text.get(done..range.start)?);
         out.push_str(&new);
@@ -223,7 +228,9 @@ pub fn template_key(statement: &str) -> Option<String> {
 pub fn suggest_template(statements: &[&str]) -> Option<(String, Vec<String>)> {
     let all: Vec<Vec<SqlToken>> =
         statements.iter().map(|it| tokenize(it)).collect::<Option<_>>()?;
-    let (first, mut names, mut column) = (all.first()?, Vec::new(), "value");
+    let first = all.first()?;
+    let mut names = Vec::new();
+    let mut column = "value";
     let mut edits = Vec::new();
     for (place, token) in first.iter().enumerate() {
         let is_name = token.word.bytes().all(|b| b.is_ascii_lowercase() || b == b'_');

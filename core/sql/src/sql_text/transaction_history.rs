@@ -29,7 +29,8 @@ struct OpenTransaction {
 pub fn annotate_uncommitted_queries<'r>(
     queries: impl Iterator<Item = RecordedQuery<'r>>,
 ) -> BTreeMap<usize, &'static str> {
-    let (mut open, mut undone) = (BTreeMap::<&str, OpenTransaction>::new(), Vec::new());
+    let mut open = BTreeMap::<&str, OpenTransaction>::new();
+    let mut undone = Vec::new();
     let mut unsure = Vec::new();
     for (position, query) in queries.enumerate() {
         let statements: Vec<String> = normalize_statements(query.text).map_or_else(

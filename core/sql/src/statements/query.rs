@@ -228,10 +228,8 @@ impl Analyzer<'_> {
         }
         resolver.clear_nullable_tableoids(join.jointype(), start, middle);
         let entries = resolver.levels.last().map(|l| l.entries.clone()).unwrap_or_default();
-        let (left, right) = (
-            entries.get(start..middle).unwrap_or_default(),
-            entries.get(middle..).unwrap_or_default(),
-        );
+        let left = entries.get(start..middle).unwrap_or_default();
+        let right = entries.get(middle..).unwrap_or_default();
         let width =
             |side: &[Rc<RangeEntry>]| side.iter().map(|entry| entry.column_count()).sum::<usize>();
         let natural = if join.is_natural { width(left) * (1 + width(right) / 8) } else { 0 };

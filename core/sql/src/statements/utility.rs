@@ -185,7 +185,8 @@ impl Analyzer<'_> {
     /// TRUNCATE … CASCADE empties every table with a foreign key to one that it empties.
     fn record_truncate_cascade(&mut self, oid: u32) {
         let catalog = self.resolver.catalog;
-        let (mut next, mut emptied) = (vec![oid], BTreeSet::from([oid]));
+        let mut next = vec![oid];
+        let mut emptied = BTreeSet::from([oid]);
         while let Some(oid) = next.pop() {
             next.extend(catalog.child_relation_oids(oid));
             let foreign = |key: &&RelationConstraint| {
@@ -276,7 +277,8 @@ impl Analyzer<'_> {
             return;
         }
         let list: Vec<String> = columns.iter().map(|c| mask::quote_ident(c)).collect();
-        let (schema, name) = (mask::quote_ident(&found.schema), mask::quote_ident(&found.name));
+        let schema = mask::quote_ident(&found.schema);
+        let name = mask::quote_ident(&found.name);
         let text = format!("SELECT {} FROM ONLY {schema}.{name}", list.join(", "));
         match parse::parse_query(&text) {
             Ok(mut query) => {

@@ -254,7 +254,8 @@ impl BoundedWriteCheck<'_> {
             Some(NodeEnum::AExpr(compared)) if self.is_builtin_equality(&compared.name) => compared,
             _ => return None,
         };
-        let (left, right) = (compared.lexpr.as_deref()?, compared.rexpr.as_deref()?);
+        let left = compared.lexpr.as_deref()?;
+        let right = compared.rexpr.as_deref()?;
         match compared.kind() {
             pb::AExprKind::AexprOp => {
                 let one = std::slice::from_ref;
@@ -334,7 +335,8 @@ fn max_matching_rows(key: &RelationConstraint, pinned: &[ColumnRestriction]) -> 
 
 /// Returns the conjuncts of a condition.
 fn conjuncts(condition: &Node) -> Vec<&Node> {
-    let (mut open, mut parts) = (vec![condition], Vec::new());
+    let mut open = vec![condition];
+    let mut parts = Vec::new();
     while let Some(node) = open.pop() {
         match &node.node {
             Some(NodeEnum::BoolExpr(all)) if all.boolop() == pb::BoolExprType::AndExpr => {

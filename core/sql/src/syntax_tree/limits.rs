@@ -72,8 +72,10 @@ pub(crate) fn check_and_estimate_depth(text: &str) -> Result<usize, OpaqueReason
 
 /// Returns `text` without its INSERT statements, whatever its size. A query string is rarely large for another reason.
 pub(crate) fn strip_insert_statements(text: &str) -> String {
-    let (mut scan, mut kept) = (LimitScanner::new(text), String::new());
-    let (mut start, mut is_insert) = (0, None);
+    let mut scan = LimitScanner::new(text);
+    let mut kept = String::new();
+    let mut start = 0;
+    let mut is_insert = None;
     while let Some(byte) = scan.peek(0) {
         let at = scan.at;
         // Only a comment that is nested too deeply stops the scanner inside a token.
@@ -88,7 +90,8 @@ pub(crate) fn strip_insert_statements(text: &str) -> String {
             kept.extend(
                 text.get(start..scan.at.min(text.len())).filter(|_| is_insert != Some(true)),
             );
-            (start, is_insert) = (scan.at, None);
+            start = scan.at;
+            is_insert = None;
         }
     }
     kept
@@ -104,7 +107,8 @@ fn is_operator_byte(byte: u8) -> bool {
 
 impl<'a> LimitScanner<'a> {
     fn new(text: &'a str) -> Self {
-        let (bytes, group) = (text.as_bytes(), NestingGroup::default());
+        let bytes = text.as_bytes();
+        let group = NestingGroup::default();
         Self { bytes, at: 0, group, outer_groups: Vec::new(), longest: 0, statements: 1 }
     }
 

@@ -107,7 +107,8 @@ pub(crate) fn are_trees_equal(mut a: pb::ParseResult, mut b: pb::ParseResult) ->
 
 /// Returns true if two expressions are equal apart from source locations.
 pub(crate) fn are_expressions_equal(a: &Node, b: &Node) -> bool {
-    let (mut a, mut b) = (a.clone(), b.clone());
+    let mut a = a.clone();
+    let mut b = b.clone();
     a.clear_locations(&mut |_| {});
     b.clear_locations(&mut |_| {});
     a == b

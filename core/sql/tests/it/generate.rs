@@ -73,7 +73,8 @@ impl Generator {
 
     /// Generates one statement.
     pub(crate) fn statement(&mut self) -> String {
-        (self.names, self.scope) = (0, Vec::new());
+        self.names = 0;
+        self.scope = Vec::new();
         match self.random_below(12) {
             0 => format!("COPY ({}) TO STDOUT", self.select(0).0),
             2 => format!("DECLARE c CURSOR FOR {}", self.select(0).0),
@@ -83,7 +84,8 @@ impl Generator {
             }
             4 => {
                 self.scope = vec![table("orders", "orders")];
-                let (value, condition) = (self.expression(Text, 1), self.condition(1));
+                let value = self.expression(Text, 1);
+                let condition = self.condition(1);
                 format!("UPDATE orders SET note = {value} WHERE {condition} RETURNING *")
             }
             5 => {
@@ -101,7 +103,8 @@ impl Generator {
                     "CASE WHEN # THEN @ ELSE % END",
                     "CASE WHEN % IS NULL THEN @ ELSE %::text END",
                 ]);
-                let (other, when) = (self.expression(Text, 1), self.condition(1));
+                let other = self.expression(Text, 1);
+                let when = self.condition(1);
                 let value = value.replace('#', &when).replace('@', &other).replace('%', column);
                 let condition = self.condition(1);
                 format!("UPDATE customers SET {column} = {value} WHERE {condition} RETURNING *")
@@ -291,7 +294,8 @@ impl Generator {
         match (kind, self.random_below(9)) {
             (_, 0) => constant(kind, self.random_below(4)).to_owned(),
             (_, 1) => {
-                let (when, one) = (self.condition(depth), self.expression(kind, depth));
+                let when = self.condition(depth);
+                let one = self.expression(kind, depth);
                 format!("CASE WHEN {when} THEN {one} ELSE {} END", self.column(kind))
             }
             (_, 2) => format!("coalesce({}, {})", self.column(kind), self.expression(kind, depth)),
@@ -317,7 +321,8 @@ impl Generator {
     fn comparison(&mut self, depth: u32) -> String {
         let kind = [Number, Text, Text][self.random_below(3)];
         let operator = self.pick(&["=", "<>", "<", ">=", "IS DISTINCT FROM"]);
-        let (left, right) = (self.column(kind), self.simple_expr(kind, depth));
+        let left = self.column(kind);
+        let right = self.simple_expr(kind, depth);
         format!("{left} {operator} {right}")
     }
 

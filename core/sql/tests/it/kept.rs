@@ -55,7 +55,8 @@ fn masks_with_name_mask(name_kind: &str) -> ColumnMasks {
     let mut masks = ColumnMasks::default();
     let mut add = |relation: &str, column: &str, tag: &str| {
         let kind = if column == "name" { name_kind } else { "redact" };
-        let (kind, tag) = (kind.parse().expect("a kind"), tag.parse().expect("a tag"));
+        let kind = kind.parse().expect("a kind");
+        let tag = tag.parse().expect("a tag");
         masks.insert("public", relation, column, ColumnMask { kind, tag });
     };
     for relation in ["people", "empty"] {
@@ -76,7 +77,8 @@ fn run(server: &PostgresServer, text: &str) -> String {
 }
 
 fn run_with_masks(server: &PostgresServer, text: &str, masks: &ColumnMasks) -> String {
-    let (catalog, names) = (server.read_catalog(), NameContext::default());
+    let catalog = server.read_catalog();
+    let names = NameContext::default();
     let analysis = analyze(text, &catalog, &names);
     let sent = match analysis.rewrite(&catalog, &names, masks) {
         Ok(Rewrite::Text(text)) => text,
@@ -200,10 +202,12 @@ fn mask_write_back_is_detected_for_citext_json_and_xml() {
         CREATE TABLE people (id int PRIMARY KEY, mail ext.citext, doc json, paper xml);
         INSERT INTO people VALUES (1, 'Ann@x', '{}', '<a/>');";
     assert_eq!(server.run_script(schema), "");
-    let (catalog, names) = (server.read_catalog(), NameContext::default());
+    let catalog = server.read_catalog();
+    let names = NameContext::default();
     let mut masks = ColumnMasks::default();
     for (column, tag) in [("mail", "pii.email"), ("doc", "pii.x"), ("paper", "pii.x")] {
-        let (kind, tag) = ("redact".parse().expect("a kind"), tag.parse().expect("a tag"));
+        let kind = "redact".parse().expect("a kind");
+        let tag = tag.parse().expect("a tag");
         masks.insert("public", "people", column, ColumnMask { kind, tag });
     }
     let run = |text: &str| match analyze(text, &catalog, &names).rewrite(&catalog, &names, &masks) {
@@ -235,7 +239,8 @@ fn mask_write_back_is_detected_for_citext_json_and_xml() {
 fn assignments_that_cannot_be_masks_are_not_rewritten() {
     let server = PostgresServer::start();
     assert_eq!(server.run_script(PEOPLE), "");
-    let (catalog, names) = (server.read_catalog(), NameContext::default());
+    let catalog = server.read_catalog();
+    let names = NameContext::default();
     for (text, changed) in [
         ("UPDATE people SET born = now(), name = CURRENT_USER WHERE id = 1", false),
         ("UPDATE people SET name = gen_random_uuid() WHERE id = 1", false),
@@ -278,7 +283,8 @@ fn updates_computed_from_masked_target_columns_are_refused() {
 fn a_write_cannot_test_or_cast_its_masked_column() {
     let server = PostgresServer::start();
     assert_eq!(server.run_script(PEOPLE), "");
-    let (catalog, names) = (server.read_catalog(), NameContext::default());
+    let catalog = server.read_catalog();
+    let names = NameContext::default();
 
     for kind in ["null", "redact", "hash"] {
         let masks = masks_with_name_mask(kind);
@@ -388,8 +394,8 @@ fn write_back_rewrite_size_is_linear_in_the_column_count() {
     let mut masks = ColumnMasks::default();
     for count in sizes {
         for n in 0..count {
-            let (kind, tag) =
-                ("redact".parse().expect("a kind"), "pii.pay".parse().expect("a tag"));
+            let kind = "redact".parse().expect("a kind");
+            let tag = "pii.pay".parse().expect("a tag");
             masks.insert(
                 "public",
                 &format!("wide{count}"),

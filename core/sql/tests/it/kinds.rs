@@ -137,7 +137,8 @@ pub(crate) fn schema() -> String {
 pub(crate) fn masks(columns: &[(&str, &str)]) -> ColumnMasks {
     let mut masks = ColumnMasks::default();
     for (column, kind) in columns {
-        let (kind, tag) = (kind.parse().expect("a kind"), "pii.name".parse().expect("a tag"));
+        let kind = kind.parse().expect("a kind");
+        let tag = "pii.name".parse().expect("a tag");
         masks.insert("public", "kinds", column, ColumnMask { kind, tag });
     }
     masks
@@ -376,7 +377,8 @@ fn values_with_equal_masks_are_indistinguishable() {
         let run = |before: &str, script: &str| {
             with_key(&server, "key", &format!("BEGIN; {before}\n{script}\nROLLBACK;"))
         };
-        let (one, two) = (run(&same, &masked), run(&world, &masked));
+        let one = run(&same, &masked);
+        let two = run(&world, &masked);
         assert!(!one.contains("ERROR"), "{one}");
         assert_eq!(one, two, "{column} {kind}");
         assert!(

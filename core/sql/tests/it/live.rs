@@ -107,7 +107,8 @@ fn rewritten(catalog: &Catalog, masks: &ColumnMasks, text: &str) -> Option<Strin
 fn rewritten_leak_attempts_give_results_independent_of_masked_data() {
     let server = PostgresServer::start();
     assert_eq!(server.run_script(SCHEMA), "");
-    let (catalog, masks) = (server.read_catalog(), masks());
+    let catalog = server.read_catalog();
+    let masks = masks();
     let masked: Vec<(String, String)> = LEAKS
         .iter()
         .filter(|text| !text.starts_with("BEGIN"))
@@ -142,10 +143,14 @@ fn env_number((name, default): (&str, u64)) -> u64 {
 fn generated_statements_give_results_independent_of_masked_data() {
     let server = PostgresServer::start();
     assert_eq!(server.run_script(SCHEMA), "");
-    let (catalog, masks) = (server.read_catalog(), masks());
-    let (count, seed) = (env_number(GENERATED), env_number(SEED));
+    let catalog = server.read_catalog();
+    let masks = masks();
+    let count = env_number(GENERATED);
+    let seed = env_number(SEED);
     let mut generator = Generator::new(seed);
-    let (mut tried, mut answered, mut leaks_without) = (0, 0, 0);
+    let mut tried = 0;
+    let mut answered = 0;
+    let mut leaks_without = 0;
     while tried < count {
         let mut batch: Vec<(String, String)> = Vec::new();
         while batch.len() < BATCH && tried < count {
@@ -235,7 +240,8 @@ fn system_masks() -> ColumnMasks {
 
 /// Asserts that each statement can be analyzed and that its rewrite runs.
 fn assert_all_supported(server: &PostgresServer, texts: &[String]) {
-    let (catalog, masks) = (server.read_catalog(), system_masks());
+    let catalog = server.read_catalog();
+    let masks = system_masks();
     // pg_dump sets an empty search path first.
     let names = NameContext { search_path: vec!["public".to_owned()], ..NameContext::default() };
     let mut script = String::new();
@@ -465,7 +471,8 @@ fn pg_dump_queries_are_analyzable_and_run_after_rewrite() {
 fn json_populate_record_works_on_a_masked_row() {
     let server = PostgresServer::start();
     assert_eq!(server.run_script(SCHEMA), "");
-    let (catalog, masks) = (server.read_catalog(), masks());
+    let catalog = server.read_catalog();
+    let masks = masks();
     let run =
         |text: &str| server.run_script(&rewritten(&catalog, &masks, text).expect("a rewrite"));
     let shown = run("SELECT ssn FROM customers c WHERE id = 1");

@@ -223,7 +223,8 @@ proptest! {
         one in prop::collection::vec(prop_oneof![0_u32..3, 0_u32..1_000_000_000], 1..5),
         two in prop::collection::vec(0_u32..3, 1..5),
     ) {
-        let (first, second) = (fill_integers(&text, &one), fill_integers(&text, &two));
+        let first = fill_integers(&text, &one);
+        let second = fill_integers(&text, &two);
         prop_assert_eq!(shape(&first), shape(&second));
         if shares_decision(&first, &second) {
             prop_assert_eq!(facts(&first), facts(&second));

@@ -8,7 +8,8 @@ use crate::shop::{catalog, masks};
 
 /// Returns the SQL that is sent to the server.
 fn forwarded_sql(text: &str, names: &NameContext) -> String {
-    let (catalog, masks) = (catalog(), masks());
+    let catalog = catalog();
+    let masks = masks();
     let analysis = analyze(text, &catalog, names);
     match analysis.rewrite(&catalog, names, &masks) {
         Ok(Rewrite::Unchanged) => analysis.qualified_sql(text).unwrap_or_else(|| text.to_owned()),

@@ -107,7 +107,8 @@ fn catalog() -> Catalog {
 }
 
 fn dependency_oids(text: &str) -> Vec<u32> {
-    let (catalog, names) = (catalog(), NameContext::default());
+    let catalog = catalog();
+    let names = NameContext::default();
     let analysis = analyze(text, &catalog, &names);
     let found = find_dependencies(&[text], analysis.facts(), &catalog, &names);
     found.relations.into_keys().chain(found.functions.into_keys()).collect()
@@ -150,7 +151,8 @@ fn a_function_with_an_unknown_body_depends_on_all_views_and_functions() {
 
 #[test]
 fn named_relations_lists_only_directly_named_relations() {
-    let (catalog, names) = (catalog(), NameContext::default());
+    let catalog = catalog();
+    let names = NameContext::default();
     let named = |text: &str| -> Vec<u32> {
         let mut oids: Vec<u32> =
             named_relations(text, &catalog, &names).iter().map(|relation| relation.oid).collect();

@@ -118,7 +118,8 @@ pub(crate) fn analysis(text: &str) -> Analysis {
 
 /// Analyzes and rewrites `text`, and returns the result as one line. Every rewrite must pass its check (E11).
 pub(crate) fn outcome(text: &str, names: &NameContext) -> String {
-    let (catalog, masks) = (catalog(), masks());
+    let catalog = catalog();
+    let masks = masks();
     let analysis = analyze(text, &catalog, names);
     if let Some(reason) = analysis.facts().opaque.first() {
         return format!("opaque {}: {}", reason.as_str(), reason.detail());

@@ -249,7 +249,9 @@ proptest! {
         words in prop::collection::vec(prop::sample::select(WORDS), 0..14),
     ) {
         let text = format!("{start}{}", words.join(" "));
-        let (catalog, masks, names) = (catalog(), masks(), NameContext::default());
+        let catalog = catalog();
+        let masks = masks();
+        let names = NameContext::default();
         let analysis = analyze(&text, &catalog, &names);
         if analysis.reads_masked_columns(&catalog, &masks) {
             // What reads a masked column is rewritten or refused.

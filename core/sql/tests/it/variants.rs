@@ -21,7 +21,8 @@ fn scan_words(text: &str) -> Vec<Word<'_>> {
     let mut words = Vec::new();
     for token in &scanned.tokens {
         let place = |at: i32| usize::try_from(at).expect("a place");
-        let (start, end) = (place(token.start), place(token.end));
+        let start = place(token.start);
+        let end = place(token.end);
         words.push(Word {
             gap: &text[before..start],
             text: &text[start..end],

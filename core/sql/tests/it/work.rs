@@ -99,7 +99,8 @@ const ORDINARY: &[&str] = &[
 
 #[test]
 fn server_activity_is_refused_only_to_principals_with_masks() {
-    let (catalog, open) = (catalog(), ColumnMasks::default());
+    let catalog = catalog();
+    let open = ColumnMasks::default();
     let masks = activity_masks(&catalog);
     for (text, want) in TELLING {
         assert_eq!(refusal_reasons(text, &catalog, &masks), [*want], "{text}");

@@ -74,7 +74,8 @@ pub fn abandon_pending_admission<E: Engine>(
         PendingAdmission::Held(held) => {
             engine.emit(AdmissionEvent::AbandonDryRun);
             engine.emit(AdmissionEvent::CancelApproval { id: held.id.clone(), reason });
-            let (cx, approval) = (engine.context(), held.id.as_ref());
+            let cx = engine.context();
+            let approval = held.id.as_ref();
             // The engine's current message is no longer the held statement.
             let parts = IntentParts {
                 number: held.number,
@@ -135,7 +136,8 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
 
     #[inline]
     fn apply_verdict_and_budgets(&mut self) -> Outcome<E> {
-        let (number, decision) = (self.next_statement_number(), self.decision);
+        let number = self.next_statement_number();
+        let decision = self.decision;
         let exhausted = self.engine.check_leak_budget(decision).or_else(|| {
             let cx = self.engine.context();
             check_budgets(decision, cx.budgets, cx.now)
@@ -238,7 +240,8 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         // A refusal without a next step imitates the server's own error, so it names no rule.
         let error =
             if error.hint.is_empty() { error } else { error.with_decision(self.decision, None) };
-        let (decision, cx) = (self.decision, self.engine.context());
+        let decision = self.decision;
+        let cx = self.engine.context();
         let is_suspicious = (decision.facts.has_side_effects()
             || !decision.facts.opaque.is_empty())
             && !error.hint.is_empty()

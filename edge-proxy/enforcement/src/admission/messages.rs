@@ -15,7 +15,8 @@ pub(super) fn waiting_notice(
     id: &ApprovalId,
     seconds: u64,
 ) -> DiagnosticMessage {
-    let (approvers, reason) = (ApprovalStep::describe_all(&terms.steps()), &terms.reason);
+    let approvers = ApprovalStep::describe_all(&terms.steps());
+    let reason = &terms.reason;
     let (what, command) = match (terms.confirm, terms.quorum) {
         (false, _) => (format!("approval {id} by {approvers}"), "approve"),
         (true, 0) => (format!("confirmation {id} by the responsible user"), "confirm"),

@@ -135,7 +135,8 @@ impl<D: EngineDecision> Admission<D> {
 
     /// Ends the hold because the client cancelled it. Returns `None` if no statement is held.
     pub fn on_cancel(&mut self) -> Option<AdmissionEvent> {
-        let (held, reason) = (self.held_mut()?, "cancelled by the client");
+        let held = self.held_mut()?;
+        let reason = "cancelled by the client";
         held.stage = HoldStage::Ended(reason.to_owned());
         Some(AdmissionEvent::CancelApproval { id: held.id.clone(), reason })
     }

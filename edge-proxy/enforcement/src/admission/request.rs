@@ -103,7 +103,8 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
 
         let mut held =
             HeldStatement::new(&request, Arc::clone(decision), self.engine.context().version);
-        (held.voided_requests, held.unsent_request) = (repeats, Some(request));
+        held.voided_requests = repeats;
+        held.unsent_request = Some(request);
         self.send_request_after_dry_run(&mut held, measured);
         self.keep_waiting(Box::new(held))
     }
@@ -176,7 +177,8 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
     fn send_request_after_dry_run(&mut self, held: &mut Held<E>, measured: Option<DryRunResult>) {
         let Some(mut request) = held.unsent_request.take() else { return };
         if held.kind != HoldKind::Claim {
-            let (mut dry_run, mut limit) = (None, None);
+            let mut dry_run = None;
+            let mut limit = None;
             let digest = request.binding.digest_without_session();
             if request.terms.dry_run {
                 dry_run = measured.or_else(|| self.engine.dry_run(self.decision, digest, false));
@@ -287,7 +289,8 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
     /// Uses a grant. If a second dry run finds more rows than were approved, requests a new approval instead and returns the
     /// outcome of that.
     fn use_grant_unless_impact_grew(&mut self, held: &mut Held<E>) -> Option<Outcome<E>> {
-        let (id, binding) = (held.id.clone()?, self.grant_binding(held.basis));
+        let id = held.id.clone()?;
+        let binding = self.grant_binding(held.basis);
         // This check only spares the client an error. The run itself is checked before it commits.
         if let Some(RowLimit::Measured(approved, _)) = &held.limit
             && held.voided_requests < REPEATED_REQUESTS_MAX
@@ -308,7 +311,8 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
                 ));
             }
         }
-        let (number, epoch) = (held.number, held.decision.policy.epoch);
+        let number = held.number;
+        let epoch = held.decision.policy.epoch;
         self.engine.emit(AdmissionEvent::UseGrant { number, id, digest: binding.digest(), epoch });
         held.stage = HoldStage::Using;
         None

@@ -127,7 +127,8 @@ mod tests {
                 .principal(rule, &config())
                 .map(|id| id.to_string())
         };
-        let (uri, both) = (CertificateNames::Uri, CertificateNames::UriOrCommonName);
+        let uri = CertificateNames::Uri;
+        let both = CertificateNames::UriOrCommonName;
         assert_eq!(who(uri, &["dana"]), Err(CertificateNameError::Nobody));
         assert_eq!(who(both, &[]), Err(CertificateNameError::Nobody));
         assert_eq!(who(both, &["dana"]), Ok("user:dana".into()));

@@ -71,7 +71,8 @@ impl<S> StatementMeter<S> {
     }
 
     fn count_row_against_limits(&mut self, bytes: u64) -> Option<CutoffReason> {
-        let (rows, sum) = (self.rows + 1, self.bytes.saturating_add(bytes));
+        let rows = self.rows + 1;
+        let sum = self.bytes.saturating_add(bytes);
         if self.rows_left.is_some_and(|max| rows > max) {
             return Some(CutoffReason::Rows(self.limits.rows_max.unwrap_or(rows)));
         }
@@ -84,7 +85,8 @@ impl<S> StatementMeter<S> {
         if let Some(position) = debit_budget(&mut self.balances.bytes, bytes) {
             return Some(CutoffReason::Budget("bytes", self.limits.budgets.get(position).cloned()));
         }
-        (self.rows, self.bytes) = (rows, sum);
+        self.rows = rows;
+        self.bytes = sum;
         None
     }
 

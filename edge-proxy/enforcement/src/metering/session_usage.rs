@@ -203,7 +203,8 @@ impl<S: Default> SessionUsage<S> {
             limits.rows_max = tighter_limit(limits.rows_max, Some(template.terms.rows_max));
             portal.into_iter().for_each(|portal| self.open_cursor(portal, &limits, false));
         }
-        let (mut rows_left, mut bytes_left) = (limits.rows_max, limits.bytes_max);
+        let mut rows_left = limits.rows_max;
+        let mut bytes_left = limits.bytes_max;
         let names: Vec<Box<[u8]>> = self.cursors_used_by(facts, portal).map(Into::into).collect();
         for cursor in names.iter().filter_map(|name| self.cursors.get(name)) {
             limits.tighten(&cursor.limits);
@@ -235,7 +236,8 @@ impl<S: Default> SessionUsage<S> {
     pub fn charge(&mut self, accounts: &impl Budgets, now: Timestamp) {
         let rows = self.rows_seen.saturating_sub(self.rows_charged);
         let bytes = self.bytes_to_client.saturating_sub(self.bytes_charged);
-        (self.rows_charged, self.bytes_charged) = (self.rows_seen, self.bytes_to_client);
+        self.rows_charged = self.rows_seen;
+        self.bytes_charged = self.bytes_to_client;
         if self.is_counting && (rows > 0 || bytes > 0) {
             // A statement with a budget runs alone, so all of this usage belongs to it.
             let budgets = self.meter.as_ref().map_or(&[][..], |meter| &meter.limits.budgets);

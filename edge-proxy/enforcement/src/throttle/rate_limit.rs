@@ -111,7 +111,8 @@ mod tests {
     }
 
     fn drain_bucket(rate: &TokenBucket, at: Timestamp) -> (u32, u32) {
-        let (mut now, mut later) = (0, 0);
+        let mut now = 0;
+        let mut later = 0;
         loop {
             match rate.take(at) {
                 RateLimitOutcome::Now => now += 1,
@@ -142,7 +143,8 @@ mod tests {
     #[test]
     fn waiting_caller_achieves_the_configured_rate() {
         let rate = TokenBucket::new(4);
-        let (mut at, mut count) = (NOW, 0);
+        let mut at = NOW;
+        let mut count = 0;
         while at < after(10_000_000) {
             match rate.take(at) {
                 RateLimitOutcome::Now => count += 1,

@@ -123,7 +123,8 @@ impl Budgets for UsageAccounts {
     fn exhausted_unit(&self, facts: &StatementFacts, now: Timestamp) -> Option<&'static str> {
         self.delegation().and_then(|(delegation, account)| {
             let used = account.delegation_usage(&delegation.id, now).used;
-            let (cost, left) = (statement_cost(facts), delegation.budget.remaining_after(used));
+            let cost = statement_cost(facts);
+            let left = delegation.budget.remaining_after(used);
             // An error can carry data, so even a write needs some of the bytes.
             [(cost > left.statements, "statements"), (cost > 0 && left.bytes == 0, "bytes")]
                 .into_iter()

@@ -134,7 +134,8 @@ impl UsageAccount {
         (amount, max): (u64, u64),
         now: Timestamp,
     ) -> bool {
-        let (of, mut counts) = (delegation.counter(meter), lock(&self.shared_counters));
+        let of = delegation.counter(meter);
+        let mut counts = lock(&self.shared_counters);
         let used = counts.get_mut(&of).map_or(0, |window| window.sum(now).rows);
         let fits = used.saturating_add(amount) <= max;
         if fits && amount > 0 {
@@ -369,7 +370,8 @@ mod tests {
             rows_max: Some(1),
             bytes_max: None,
         };
-        let (day, hour) = (budget("a", BudgetWindow::Day), budget("a", BudgetWindow::Hour));
+        let day = budget("a", BudgetWindow::Day);
+        let hour = budget("a", BudgetWindow::Hour);
         let account = UsageAccount::default();
         account.charge_budget(&day, at(0), 5, 50);
         account.charge_budget(&hour, at(0), 5, 50);
@@ -392,7 +394,8 @@ mod tests {
             steps in prop::collection::vec((0_i64..600, 0_u64..100), 1..200)
         ) {
             let account = UsageAccount::default();
-            let (mut now, mut all) = (0, Vec::new());
+            let mut now = 0;
+            let mut all = Vec::new();
             for (step, rows) in steps {
                 now += step;
                 account.charge(at(now), rows, 0);

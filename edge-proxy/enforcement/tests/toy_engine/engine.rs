@@ -43,7 +43,8 @@ pub(crate) struct ToySession<'a, J> {
 impl<J: Journal> ToySession<'_, J> {
     /// Returns the number of rows or the error, or `None` while the statement waits.
     pub(crate) fn step(&mut self, text: &str) -> Option<Result<u64, String>> {
-        let (inputs, now) = (self.inputs, self.now);
+        let inputs = self.inputs;
+        let now = self.now;
         let renewed = self.authorization.refresh_delegation_tags(now);
         if let Err(reason) = renewed.and(self.authorization.reauthorize(inputs, now)) {
             return Some(Err(reason));
@@ -70,11 +71,14 @@ impl<J: Journal> ToySession<'_, J> {
     }
 
     fn decide(&self, verb: &str, text: &str) -> ToyDecision {
-        let (schema, name, columns) = ("toy".into(), "items".into(), ["value".into()].into());
+        let schema = "toy".into();
+        let name = "items".into();
+        let columns = ["value".into()].into();
         let table = RelationUse { oid: 20_000, schema, name, columns, through_view: false };
         let mut facts = StatementFacts::for_plain_select(table);
         if verb != "get" {
-            (facts.kinds, facts.writes) = ([StatementKind::Update].into(), facts.reads.clone());
+            facts.kinds = [StatementKind::Update].into();
+            facts.writes = facts.reads.clone();
         }
         if verb == "wipe" {
             facts.extent = WriteExtent::default();
@@ -113,7 +117,8 @@ impl<J: Journal> ToySession<'_, J> {
     }
 
     fn execute(&mut self, _: Permit, run: &RunningStatement<ToyDecision>) -> Option<CutoffReason> {
-        let (budgets, facts) = (self.authorization.accounts(), &run.decision.facts);
+        let budgets = self.authorization.accounts();
+        let facts = &run.decision.facts;
         self.enforcer.start_meter(run, None, budgets, self.now);
         let usage = &mut self.enforcer.usage;
         usage.set_usage_counting(true);

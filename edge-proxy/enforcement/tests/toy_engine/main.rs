@@ -134,7 +134,8 @@ impl Edge {
 impl ToySession<'_, Records> {
     /// Answers the last event as a shell would whose approvers agree to everything.
     fn answer(&mut self) {
-        let (id, admission) = ("apr-1".parse().expect("an id"), &mut self.enforcer.admission);
+        let id = "apr-1".parse().expect("an id");
+        let admission = &mut self.enforcer.admission;
         match self.events.pop() {
             Some(AdmissionEvent::RequestApproval(request)) => {
                 admission.on_approval(
@@ -187,7 +188,8 @@ fn held_statement_waits_for_votes_then_its_grant_then_a_durable_record() {
 
 #[test]
 fn grant_is_void_after_its_basis_or_its_statement_changes() {
-    let (edge, changed) = (Edge::new(1), Edge::new(2));
+    let edge = Edge::new(1);
+    let changed = Edge::new(2);
     for (config, text, is_used) in [
         (&edge.config, "wipe 7", true),
         (&changed.config, "wipe 7", false),

@@ -109,7 +109,9 @@ impl Changes {
         });
         attempts.insert(key.clone(), Arc::clone(&attempt));
         let handle = Handle { key, session: attempt.session.clone() };
-        let (changes, caller, own) = (Arc::clone(self), caller.clone(), handle.clone());
+        let changes = Arc::clone(self);
+        let caller = caller.clone();
+        let own = handle.clone();
         tokio::spawn(async move {
             let state =
                 changes.run_change_attempt(&caller, (&own, &attempt), (&database, &sql)).await;
@@ -124,7 +126,8 @@ impl Changes {
         (handle, attempt): (&Handle, &Attempt),
         (database, sql): (&str, &str),
     ) -> ChangeState {
-        let (channel, session) = (SessionChannel::ProposeChange, handle.session.clone());
+        let channel = SessionChannel::ProposeChange;
+        let session = handle.session.clone();
         let opening = self.gateway.connect(caller, SessionRequest { database, channel, session });
         let mut connection = match opening.await {
             Ok(connection) => connection,
@@ -269,8 +272,8 @@ impl Changes {
         done: Option<(String, Timestamp)>,
     ) -> Result<(), Refusal> {
         let saved = SavedAttempt { session: handle.session.clone(), done };
-        let (path, bytes) =
-            (self.attempt_file_path(&handle.key), serde_json::to_vec(&saved).unwrap_or_default());
+        let path = self.attempt_file_path(&handle.key);
+        let bytes = serde_json::to_vec(&saved).unwrap_or_default();
         let written =
             tokio::task::spawn_blocking(move || writ_node::write_file(&path, &bytes)).await;
         written

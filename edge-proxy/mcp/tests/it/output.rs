@@ -17,7 +17,8 @@ fn result(columns: usize, rows: usize, value: &str) -> ResultRows {
 
 #[test]
 fn large_result_is_truncated_to_the_size_limit_and_flagged() {
-    let (quotes, controls) = ("\"".repeat(40_000), "\u{1}".repeat(300));
+    let quotes = "\"".repeat(40_000);
+    let controls = "\u{1}".repeat(300);
     for (columns, rows, value) in
         [(1, 600, "x"), (5, 200, "text"), (1, 1, &quotes), (1_600, 2, &controls)]
     {

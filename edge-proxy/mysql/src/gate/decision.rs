@@ -82,8 +82,9 @@ pub(super) fn screening_of(
     request: &MysqlRequest<'_>,
     detect: &dyn ValueDetector,
 ) -> Option<ScreenedColumns> {
-    let (database, mut rules, mut screened) =
-        (request.database, ScreenedColumns::default(), Vec::new());
+    let database = request.database;
+    let mut rules = ScreenedColumns::default();
+    let mut screened = Vec::new();
     for used in relations {
         // A view's columns come from its tables, which are also listed.
         let Some(relation) =
@@ -174,7 +175,8 @@ impl MysqlDecision {
         let is_masked = outcome.reads_masked_values(request.masks);
         let MysqlOutcome { mut analysis, decision: policy, sqlstate, data_check } = outcome;
         let mut insertable_masks = std::mem::take(&mut analysis.insertable_masks);
-        let (facts, masks) = (&analysis.facts, request.masks);
+        let facts = &analysis.facts;
+        let masks = request.masks;
         let tags_of = |column: &ColumnRef| request.database.sensitive.tags(column);
         let mut profile = new_statement_profile(
             &facts_to_record(&analysis),

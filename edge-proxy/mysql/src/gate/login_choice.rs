@@ -64,7 +64,8 @@ impl MysqlGate {
         if let Some(delegated) = &mut context.delegated {
             Arc::make_mut(delegated).has_read.clear();
         }
-        let (names, state) = (NameScope::default(), &self.state);
+        let names = NameScope::default();
+        let state = &self.state;
         let request = self.request(&context, &names);
         let probes = ddl_probes(
             &state.config.policies,

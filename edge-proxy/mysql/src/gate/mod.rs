@@ -183,7 +183,8 @@ impl MysqlGate {
         self.authorization.reauthorize(self.state.policy_inputs(), now)?;
         self.masks =
             evaluate_masks(&self.state, &self.authorization, now).map_err(|it| it.reason)?;
-        (self.timed, self.version) = (timed, self.version + 1);
+        self.timed = timed;
+        self.version += 1;
         self.by_facts.clear();
         self.disclosures.take();
         self.check_login(now)
@@ -209,7 +210,8 @@ impl MysqlGate {
         let rows_undone = undone.map(|it| it.rows);
         let context = RequestContext { rows_undone, ..self.authorization.request_context(now) };
         let request = self.request(&context, names);
-        let (mut details, mut added) = (FactDetails::default(), None);
+        let mut details = FactDetails::default();
+        let mut added = None;
         let mut outcome = request.decide(text, |facts| {
             let corrected = undone.and_then(|it| it.correct_facts(facts));
             let facts = corrected.as_ref().unwrap_or(facts);
@@ -222,7 +224,8 @@ impl MysqlGate {
         if self.stale_refusal(&outcome.analysis.facts).is_some() {
             outcome.sqlstate = sqlstate::UNAVAILABLE;
         }
-        let (actor, sensitive) = (self.authorization.actor(), self.state.tables.sensitive.list());
+        let actor = self.authorization.actor();
+        let sensitive = self.state.tables.sensitive.list();
         let scope = || DisclosureScope::new(&self.state.config, actor, sensitive, &self.masks);
         let indexed = self.disclosures.get_or_init(|| scope().map(Box::new)).as_deref();
         let decision = Arc::new(MysqlDecision::new(text, outcome, details, (&request, indexed)));
@@ -258,7 +261,8 @@ impl MysqlGate {
         if let Some(refusal) = self.stale_refusal(facts) {
             return (Arc::new(refusal), FactDetails::default());
         }
-        let (detect, sensitive) = (self.source.value_detector(), &self.state.tables.sensitive);
+        let detect = self.source.value_detector();
+        let sensitive = &self.state.tables.sensitive;
         let replaces = facts.rows.upserts || facts.kinds.contains(&StatementKind::Update);
         let details = FactDetails {
             inputs: Some(encode_decision_inputs(
@@ -303,7 +307,8 @@ impl MysqlGate {
         let mut analysis = StatementAnalysis::default();
         analysis.facts = facts;
         let decision = Arc::new(builtin_denial("protocol", denial, self.state.config.epoch));
-        let (context, names) = (self.authorization.request_context(now), NameScope::default());
+        let context = self.authorization.request_context(now);
+        let names = NameScope::default();
         let outcome = MysqlOutcome { analysis, decision, sqlstate, data_check: None };
         Arc::new(MysqlDecision::new(
             format!("/* {description} */").as_bytes(),

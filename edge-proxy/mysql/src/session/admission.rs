@@ -215,7 +215,8 @@ impl MysqlSession {
     ) -> Option<DiagnosticMessage> {
         let error =
             |code, reason: &str, hint: &str| Some(DiagnosticMessage::error(code, reason, hint));
-        let (effects, moves) = (&decision.session, self.gate.moves_to_main_login(decision));
+        let effects = &decision.session;
+        let moves = self.gate.moves_to_main_login(decision);
         match &request.form {
             RequestForm::Prepare | RequestForm::Execute(..)
                 if moves || effects.kill.is_some() || effects.call.is_some() =>

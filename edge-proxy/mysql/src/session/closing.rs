@@ -98,7 +98,8 @@ impl MysqlSession {
     pub fn find_lost_access(&mut self, cx: &mut MysqlStep<'_>) -> Option<String> {
         let SessionPhase::Exchanging(exchange) = &self.phase else { return None };
         let (run, request) = exchange.run.as_ref().zip(exchange.request.as_ref())?;
-        let (before, columns) = (Arc::clone(&run.decision), exchange.unmasked_columns.clone());
+        let before = Arc::clone(&run.decision);
+        let columns = exchange.unmasked_columns.clone();
         let form = match request.form {
             RequestForm::Execute(id, _) => RequestForm::Execute(id, Default::default()),
             RequestForm::Query | RequestForm::Prepare => RequestForm::Query,
@@ -217,7 +218,8 @@ impl MysqlSession {
     /// Returns the session's state, with at most `text_bytes_max` of its statement as it is recorded.
     #[must_use]
     pub fn activity(&self, text_bytes_max: usize) -> ActivitySnapshot {
-        let (held, run) = (self.enforcer.admission.held(), self.running_statement());
+        let held = self.enforcer.admission.held();
+        let run = self.running_statement();
         let state = match (held, run) {
             (Some(held), _) => SessionState::Held { request: held.id().cloned() },
             (_, Some(_)) if self.enforcer.admission.is_pending() => SessionState::Recording,

@@ -195,7 +195,8 @@ impl MysqlSession {
     /// Keeps a part of a value until the execution, so that the decision and an approval cover it.
     fn store_long_data(&mut self, body: &[u8], cx: &mut MysqlStep<'_>) {
         let mut fields = FieldReader(body);
-        let (id, index) = (fields.long(), fields.short());
+        let id = fields.long();
+        let index = fields.short();
         if self.stored_bytes() + body.len() > self.packet_bytes_max {
             let reason = format!("the parameters have more than {} bytes", self.packet_bytes_max);
             return self.end_for_bad_packet((PACKET_TOO_LARGE, reason, "send smaller values"), cx);

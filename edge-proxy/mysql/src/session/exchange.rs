@@ -141,7 +141,8 @@ impl MysqlSession {
         (permit, run): (Permit, Run),
         cx: &mut MysqlStep<'_>,
     ) {
-        let (decision, mut exchange) = (Arc::clone(&run.decision), Box::<Exchange>::default());
+        let decision = Arc::clone(&run.decision);
+        let mut exchange = Box::<Exchange>::default();
         let facts = &decision.facts;
         if let RequestForm::Execute(id, _) = &request.form
             && self
@@ -196,8 +197,9 @@ impl MysqlSession {
         if self.gate.has_masked_data() && !facts.reads.is_empty() && !facts.may_write() {
             exchange.decided_under = Some(Arc::clone(&self.gate.state().tables.catalog));
         }
-        (exchange.request, exchange.run, exchange.permit) =
-            (Some(request), Some(run), Some(permit));
+        exchange.request = Some(request);
+        exchange.run = Some(run);
+        exchange.permit = Some(permit);
         self.phase = SessionPhase::Exchanging(exchange);
     }
 
@@ -343,7 +345,8 @@ impl MysqlSession {
         cx: &mut MysqlStep<'_>,
     ) {
         if step == ExchangeStep::UseMainLogin {
-            (exchange.own_status, self.waits_for_shell) = (Some(self.server.status), true);
+            exchange.own_status = Some(self.server.status);
+            self.waits_for_shell = true;
             cx.out.effects.push(MysqlEffect::UseMainLogin(Box::new(self.server.settings.clone())));
         } else if step == ExchangeStep::LeaveMainLogin {
             self.server.status = exchange.own_status.unwrap_or(self.server.status);
@@ -373,7 +376,8 @@ impl MysqlSession {
         exchange: &mut Exchange,
         cx: &mut MysqlStep<'_>,
     ) -> Option<Vec<u8>> {
-        let (_permit, decision) = (exchange.permit.take()?, &exchange.run.as_ref()?.decision);
+        let _permit = exchange.permit.take()?;
+        let decision = &exchange.run.as_ref()?.decision;
         if decision.facts.session.contains(&SessionEffect::Definitions) {
             cx.out.effects.push(MysqlEffect::RunningDdl(true));
         }

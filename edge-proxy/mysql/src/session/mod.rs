@@ -188,8 +188,8 @@ impl MysqlSession {
     }
 
     fn apply_settings(&mut self, settings: ReaderSettings) {
-        (self.server.names.database, self.server.names.is_latin1) =
-            (settings.database.clone(), settings.is_latin1());
+        self.server.names.database = settings.database.clone();
+        self.server.names.is_latin1 = settings.is_latin1();
         self.server.names.skips_foreign_keys = settings.is_off("foreign_key_checks");
         self.server.names.skips_unique_keys = settings.is_off("unique_checks");
         self.server.names.lock_wait_max = self.gate.lock_timeout.map(|it| it.0.div_ceil(1_000));

@@ -74,8 +74,8 @@ impl MysqlSession {
         cx: &mut MysqlStep<'_>,
     ) -> Result<(), SessionFailure> {
         let awaited = exchange.awaited.as_mut().ok_or_else(invalid_reply_failure)?;
-        let (step, part) =
-            (awaited.step, awaited.reader.advance(&payload).ok_or_else(invalid_reply_failure)?);
+        let step = awaited.step;
+        let part = awaited.reader.advance(&payload).ok_or_else(invalid_reply_failure)?;
         let is_last = exchange.awaited.take_if(|it| it.reader == ReplyReader::Done).is_some();
         match part {
             ReplyPart::End { status, .. } => self.server.status = status,
@@ -148,7 +148,8 @@ impl MysqlSession {
         else {
             return;
         };
-        let (sent, names) = (Arc::clone(decision), &self.server.names);
+        let sent = Arc::clone(decision);
+        let names = &self.server.names;
         if let RequestForm::Execute(id, _) = &request.form {
             if let Some(prepared) = self.prepared.get_mut(id) {
                 close_on_server(std::mem::replace(&mut prepared.server_id, server_id), cx);
@@ -157,11 +158,9 @@ impl MysqlSession {
             }
             return;
         }
-        let (text, decided, scope) = (
-            Arc::clone(&request.text),
-            request.decided.clone(),
-            (names.database.clone(), names.is_latin1),
-        );
+        let text = Arc::clone(&request.text);
+        let decided = request.decided.clone();
+        let scope = (names.database.clone(), names.is_latin1);
         self.prepared.insert(
             server_id,
             PreparedStatement {
@@ -289,7 +288,8 @@ impl MysqlSession {
         let affected_rows = exchange.run.as_ref().map_or(0, |run| run.rows);
         self.check_changed_rows(exchange, cx);
         let Some(run) = &exchange.run else { return };
-        let (decision, has_failed) = (&run.decision, run.error_code().is_some());
+        let decision = &run.decision;
+        let has_failed = run.error_code().is_some();
         if exchange.undo == UndoScope::OwnTransaction {
             let has_count = !has_failed && !decision.facts.rows.has_returning;
             self.server.replaced_row_count =

@@ -116,10 +116,13 @@ impl Greeting {
     #[must_use]
     pub fn parse(payload: &[u8]) -> Option<Self> {
         let mut fields = FieldReader(payload.strip_prefix(&[PROTOCOL_VERSION])?);
-        let (version, connection_id) = (lossy(fields.terminated()?), fields.long()?);
+        let version = lossy(fields.terminated()?);
+        let connection_id = fields.long()?;
         let first = fields.bytes(9)?.get(..8)?;
-        let (low, collation, status, high) =
-            (fields.short()?, fields.byte()?, fields.short()?, fields.short()?);
+        let low = fields.short()?;
+        let collation = fields.byte()?;
+        let status = fields.short()?;
+        let high = fields.short()?;
         let nonce_bytes = usize::from(fields.byte()?);
         fields.bytes(10)?;
         let second =
@@ -206,8 +209,8 @@ impl LoginRequest {
                 String::new()
             }
         };
-        let (database, method) =
-            (optional(capability::CONNECT_WITH_DB), optional(capability::PLUGIN_AUTH));
+        let database = optional(capability::CONNECT_WITH_DB);
+        let method = optional(capability::PLUGIN_AUTH);
         let mut pairs = FieldReader(fields.counted().unwrap_or_default());
         let attributes =
             std::iter::from_fn(|| Some((lossy(pairs.counted()?), lossy(pairs.counted()?))))

@@ -38,7 +38,8 @@ pub fn read_packet(
     mut sequence: u8,
     bytes_max: usize,
 ) -> Result<Option<Packet<'_>>, PacketError> {
-    let (mut consumed, mut size) = (0, 0);
+    let mut consumed = 0;
+    let mut size = 0;
     loop {
         let Some(&[low, middle, high, number]) =
             input.get(consumed..).and_then(<[u8]>::first_chunk)
@@ -46,7 +47,9 @@ pub fn read_packet(
             return Ok(None);
         };
         let length = u32::from_le_bytes([low, middle, high, 0]) as usize;
-        (consumed, size) = (consumed + FRAME_HEADER_BYTES + length, size + length);
+        consumed += FRAME_HEADER_BYTES + length;
+        size += length;
+
         if number != sequence {
             return Err(PacketError::OutOfOrder);
         }
@@ -75,7 +78,8 @@ pub fn put_packet(out: &mut BytesMut, sequence: &mut u8, mut payload: &[u8]) {
         let (frame, rest) = payload.split_at(payload.len().min(FRAME_BYTES_MAX));
         out.put_u32_le(frame.len() as u32 | u32::from(*sequence) << 24);
         out.put_slice(frame);
-        (*sequence, payload) = (sequence.wrapping_add(1), rest);
+        *sequence = sequence.wrapping_add(1);
+        payload = rest;
         if frame.len() < FRAME_BYTES_MAX {
             return;
         }

@@ -123,8 +123,9 @@ impl ParameterState {
 
     /// Reads an execute packet after its statement id. Returns `None` if it is malformed.
     pub fn read_values(&mut self, payload: &[u8]) -> Option<BoundValues> {
-        let (mut fields, count, long_data) =
-            (FieldReader(payload), usize::from(self.count), std::mem::take(&mut self.long_data));
+        let mut fields = FieldReader(payload);
+        let count = usize::from(self.count);
+        let long_data = std::mem::take(&mut self.long_data);
         // The flags ask for a cursor, and the number of iterations is always 1.
         fields.bytes(5)?;
         if count == 0 {
@@ -134,13 +135,16 @@ impl ParameterState {
         if fields.byte()? != 0 {
             self.types = fields.bytes(2 * count)?.to_vec();
         }
-        let (mut values, mut texts) = (Vec::new(), Vec::with_capacity(count));
+        let mut values = Vec::new();
+        let mut texts = Vec::with_capacity(count);
         let mut numeric = Vec::with_capacity(count);
         for index in 0..self.count {
             let at = usize::from(index);
-            let (code, flags) = (*self.types.get(2 * at)?, *self.types.get(2 * at + 1)?);
-            let (encoding, null_byte, null_bit) =
-                (ValueEncoding::of_type(code)?, nulls.get_mut(at / 8)?, 1 << (at % 8));
+            let code = *self.types.get(2 * at)?;
+            let flags = *self.types.get(2 * at + 1)?;
+            let encoding = ValueEncoding::of_type(code)?;
+            let null_byte = nulls.get_mut(at / 8)?;
+            let null_bit = 1 << (at % 8);
             let value = match long_data.get(&index) {
                 Some(_) if encoding != ValueEncoding::Text => return None,
                 Some(data) => Some(data.as_slice()),

@@ -159,7 +159,8 @@ pub enum ReplyReader {
 impl ReplyReader {
     /// Advances past one packet. Returns `None` if it is not valid here, as is a request for a file of the client.
     pub fn advance(&mut self, payload: &[u8]) -> Option<ReplyPart> {
-        let (first, mut fields) = (*payload.first()?, FieldReader(payload));
+        let first = *payload.first()?;
+        let mut fields = FieldReader(payload);
         // A row can start with 0xfe too, but only before a value of 16 MiB.
         let is_eof = first == 0xfe && payload.len() < 9;
         let (part, next) = match *self {
@@ -175,12 +176,10 @@ impl ReplyReader {
             Self::Rows if is_eof => Self::read_end(payload)?,
             Self::Rows => (ReplyPart::Row, Self::Rows),
             Self::Prepare => {
-                let (_, id, columns, parameters) = (
-                    fields.byte().filter(|it| *it == 0)?,
-                    fields.long()?,
-                    fields.short()?,
-                    fields.short()?,
-                );
+                let _ = fields.byte().filter(|it| *it == 0)?;
+                let id = fields.long()?;
+                let columns = fields.short()?;
+                let parameters = fields.short()?;
                 let packets =
                     [columns, parameters].map(|count| u32::from(count) + u32::from(count > 0));
                 (ReplyPart::Prepared { id, parameters }, Self::descriptions(packets.iter().sum()))
@@ -210,7 +209,8 @@ impl ReplyReader {
 /// Reads the values of a row in the text protocol. NULL becomes an empty string.
 #[must_use]
 pub fn parse_text_row(payload: &[u8]) -> Option<Vec<String>> {
-    let (mut fields, mut row) = (FieldReader(payload), Vec::new());
+    let mut fields = FieldReader(payload);
+    let mut row = Vec::new();
     while !fields.0.is_empty() {
         row.push(String::from_utf8_lossy(fields.text_value()?.unwrap_or_default()).into_owned());
     }
@@ -237,8 +237,9 @@ impl<'a> ColumnDefinition<'a> {
         let mut fields = FieldReader(payload);
         // The catalog, the schema and the table's alias come first.
         (0..3).try_for_each(|_| fields.counted().map(drop))?;
-        let (original_table, name, original_name) =
-            (fields.counted()?, fields.counted()?, fields.counted()?);
+        let original_table = fields.counted()?;
+        let name = fields.counted()?;
+        let original_name = fields.counted()?;
         Some(Self { original_table, original_name, name, type_code: *fields.counted()?.get(6)? })
     }
 }

@@ -11,7 +11,9 @@ fn large_packets_are_split_and_joined() {
     for (size, frames) in
         [(0, 1), (FRAME_BYTES_MAX - 1, 1), (FRAME_BYTES_MAX, 2), (FRAME_BYTES_MAX + 1, 2)]
     {
-        let (payload, mut bytes, mut sequence) = (vec![7; size], BytesMut::new(), 255);
+        let payload = vec![7; size];
+        let mut bytes = BytesMut::new();
+        let mut sequence = 255;
         put_packet(&mut bytes, &mut sequence, &payload);
         let expected = Packet {
             payload: payload.into(),

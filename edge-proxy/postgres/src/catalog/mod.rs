@@ -504,7 +504,9 @@ mod tests {
     fn names_row(temp: &str, strings: &str) -> [Option<Vec<u8>>; NAME_RESOLUTION_COLUMN_COUNT] {
         let hex = |text: &str| text.bytes().map(|byte| format!("{byte:02x}")).collect::<String>();
         let path = hex(r#"["pg_temp_3","pg_catalog","a\"b"]"#);
-        let (role, setting, temp) = (hex("dána"), hex("\"a\"\"b\", later"), hex(temp));
+        let role = hex("dána");
+        let setting = hex("\"a\"\"b\", later");
+        let temp = hex(temp);
         let login = hex("\"$user\", public");
         [role, path, strings.into(), temp.clone(), setting, temp, login, "SJIS".into()]
             .map(|text| Some(text.into_bytes()))

@@ -133,8 +133,8 @@ fn column_value_hashes_query(columns: &[ColumnRef], rows_max: usize, condition: 
 pub fn role_hardening_problems(state: &DatabaseState) -> Option<BTreeSet<String>> {
     let readable = ReadableColumns::new(&state.catalog, state.sensitive_columns());
     let of_role = |kind: LoginKind| {
-        let (name, privileges) =
-            (&state.database.limited_login(kind)?.username, state.roles.privileges.get(&kind)?);
+        let name = &state.database.limited_login(kind)?.username;
+        let privileges = state.roles.privileges.get(&kind)?;
         let problems =
             RolePlan { kind, name, readable: &readable, privileges }.find_role_problems();
         Some(
@@ -291,7 +291,8 @@ impl DatabaseSnapshot {
     pub fn copy_source_search_queries(&self, used: &UsedColumns) -> Vec<(Vec<ColumnRef>, String)> {
         let untagged = self.samples.iter().filter(|(column, _)| !self.tags.contains_key(column));
         let sought: Vec<String> = untagged.flat_map(|it| it.1).map(ToString::to_string).collect();
-        let (uses, mut groups) = (used.lock(), BTreeMap::<_, Vec<ColumnRef>>::new());
+        let uses = used.lock();
+        let mut groups = BTreeMap::<_, Vec<ColumnRef>>::new();
         for column in
             self.tags.keys().filter(|it| !sought.is_empty() && self.samples.contains_key(it))
         {
@@ -337,7 +338,8 @@ impl DatabaseSnapshot {
                 .or_default()
                 .insert(Named(column.column.clone()), origin);
         }
-        let (uses, mut found) = (used.lock(), BTreeMap::new());
+        let uses = used.lock();
+        let mut found = BTreeMap::new();
         for ColumnAssignment { table, column, source_tables, source_columns } in &uses.assignments {
             let sources = source_tables.iter().filter_map(|it| origins.get(it.as_str())).flatten();
             let filled = sources.filter_map(|(source, origin)| match (column, source) {
@@ -380,7 +382,8 @@ impl DatabaseSnapshot {
         let mut found = DeploymentReport { role_problems, ..DeploymentReport::default() };
         for (identity, object) in before.objects.iter().chain(&self.objects) {
             let owner = |it: &Self| it.objects.get(&object.owner).map(|it| it.name.clone());
-            let (old_owner, new_owner) = (owner(before), owner(self));
+            let old_owner = owner(before);
+            let new_owner = owner(self);
             // The table's own line stands for its parts.
             if object.owner.starts_with("table ") && old_owner.is_some() != new_owner.is_some() {
                 continue;

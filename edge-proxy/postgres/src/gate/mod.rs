@@ -155,10 +155,10 @@ impl PostgresDecision {
 
     /// Returns this decision with the rewrite of another one on the same statement.
     pub(crate) fn with_rewritten_sql_of(&self, other: &Self) -> Self {
-        let (mask_write_backs, parameters) =
-            (other.mask_write_backs.clone(), other.parameters.clone());
-        let (rewritten, same) =
-            (other.rewritten.clone(), self.copy_with_text(&self.text, None, self.profile.clone()));
+        let mask_write_backs = other.mask_write_backs.clone();
+        let parameters = other.parameters.clone();
+        let rewritten = other.rewritten.clone();
+        let same = self.copy_with_text(&self.text, None, self.profile.clone());
         Self { rewritten, qualified: other.qualified.clone(), mask_write_backs, parameters, ..same }
     }
 

@@ -166,7 +166,9 @@ impl MessageRedactor<'_> {
 
     /// Collects the replacements for `text`. Returns false if it cannot be parsed.
     fn collect_replacements(self, text: &str, places: &mut RangeReplacements) -> bool {
-        let (mut at, mut prose, mut misread) = (0, 0, 0);
+        let mut at = 0;
+        let mut prose = 0;
+        let mut misread = 0;
         while let Some(found) = text.get(at..).and_then(|rest| rest.find(['{', '[', '(', '"', '<']))
         {
             let start = at + found;
@@ -182,7 +184,8 @@ impl MessageRedactor<'_> {
                 }
             };
             self.redact_prose(text, prose..start, places);
-            (at, prose) = (end, end);
+            at = end;
+            prose = end;
         }
         self.redact_prose(text, prose..text.len(), places);
         true

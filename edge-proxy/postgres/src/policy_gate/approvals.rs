@@ -31,7 +31,8 @@ impl PolicyGate {
 
 impl StatementEvaluator {
     fn with_impact_context<T>(&self, with: impl FnOnce(ImpactContext<'_>) -> T) -> Option<T> {
-        let (masks, sensitive) = (self.scope.masks.as_deref().ok()?, self.sensitive_columns());
+        let masks = self.scope.masks.as_deref().ok()?;
+        let sensitive = self.sensitive_columns();
         let tag_of = |column: &ColumnRef| sensitive.tag(column).map(ToString::to_string);
         Some(with(ImpactContext {
             catalog: self.catalog(),
@@ -105,10 +106,9 @@ impl ApprovalSupport for PolicyGate {
             extent: WriteExtent::Bounded,
             ..StatementFacts::default()
         };
-        let (subject, context) = (
-            self.evaluator.state.policy_inputs().subject(self.evaluator.authorization.actor()),
-            self.evaluator.authorization.request_context(self.evaluator.now),
-        );
+        let subject =
+            self.evaluator.state.policy_inputs().subject(self.evaluator.authorization.actor());
+        let context = self.evaluator.authorization.request_context(self.evaluator.now);
         match self
             .evaluator
             .state

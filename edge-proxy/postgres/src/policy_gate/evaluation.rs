@@ -246,7 +246,8 @@ impl StatementEvaluator {
         // This build exists to test the second barrier on its own.
         if cfg!(feature = "test-pass-through") && question.masks.is_for_limited_role() {
             decided.decision.verdict = Verdict::Allow;
-            (decided.rewritten, decided.qualified) = (None, None);
+            decided.rewritten = None;
+            decided.qualified = None;
         }
         let redacts = self.state.policies.redacts_record(&decided.decision.rules);
         let by_triggers =
@@ -290,7 +291,8 @@ impl StatementEvaluator {
     }
 
     fn disclosure_scope(&self, request: &DecisionRequest<'_>) -> Option<&DisclosureScope> {
-        let (config, actor) = (&self.state.config, self.authorization.actor());
+        let config = &self.state.config;
+        let actor = self.authorization.actor();
         let scope = || DisclosureScope::new(config, actor, request.sensitive.list(), request.masks);
         self.scope.disclosures.get_or_init(scope).as_ref()
     }

@@ -384,7 +384,8 @@ impl Gate for PolicyGate {
         names: &Arc<SessionNames>,
         now: Timestamp,
     ) -> Arc<PostgresDecision> {
-        let (here, stamp) = (Arc::clone(&self.evaluator.names), self.changes.version);
+        let here = Arc::clone(&self.evaluator.names);
+        let stamp = self.changes.version;
         self.set_names(SessionNames::clone(names));
         let decision = match (before.parameters.clone(), before.row_estimate) {
             (parameters @ ParameterValues::Bound(_), _) => {

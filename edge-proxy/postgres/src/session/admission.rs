@@ -178,7 +178,8 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
     }
 
     fn plan_hold(&mut self, decision: &PostgresDecision, may_reuse: bool) -> HoldPlan {
-        let (session, bind) = (&mut *self.session, self.bind);
+        let session = &mut *self.session;
+        let bind = self.bind;
         let executes = session.protocol.prepared.prepared_sql_executed_by(decision);
         let mut shown = approver_view(
             &decision.text,

@@ -110,8 +110,9 @@ pub fn on_upstream_while_closing<G: Gate>(
     if !may_commit_in_flight_write(session) {
         return (0, true);
     }
-    let (mut at, mut completed) =
-        (session.protocol.frames.upstream_forward + session.protocol.frames.upstream_discard, 0);
+    let mut at =
+        session.protocol.frames.upstream_forward + session.protocol.frames.upstream_discard;
+    let mut completed = 0;
     while let FrameScan::Frame(header) = frame::scan_header(input.get(at..).unwrap_or_default())
         && at + header.total_len <= input.len().min(CLOSING_REPLY_BYTES_MAX)
     {

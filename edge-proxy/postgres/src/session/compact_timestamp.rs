@@ -37,7 +37,8 @@ mod tests {
     #[test]
     fn compact_timestamp_round_trips_across_wraparound() {
         for at in [0, 1, (1_i64 << 42) - 5, 1_800_000_000_000_000] {
-            let (then, now) = (Timestamp(at), Timestamp(at + 3_000_000));
+            let then = Timestamp(at);
+            let now = Timestamp(at + 3_000_000);
             assert!(
                 CompactTimestamp::from_timestamp(then).elapsed(now).0.abs_diff(3_000) <= 2,
                 "{at}"

@@ -44,8 +44,10 @@ fn write_value(oid: u32, bytes: &[u8], out: &mut String) -> Option<()> {
             let days = i32::from_be_bytes(take_array(&mut rest)?);
             let months = i32::from_be_bytes(to_fixed_array(rest)?);
             // ISO 8601 format, which PostgreSQL also accepts.
-            let (sign, micros) = (if micros < 0 { "-" } else { "" }, micros.unsigned_abs());
-            let (seconds, part) = (micros / 1_000_000, micros % 1_000_000);
+            let sign = if micros < 0 { "-" } else { "" };
+            let micros = micros.unsigned_abs();
+            let seconds = micros / 1_000_000;
+            let part = micros % 1_000_000;
             write!(out, "P{months}M{days}DT{sign}{seconds}.{part:06}S")
         }
         1700 => return write_numeric(bytes, out),

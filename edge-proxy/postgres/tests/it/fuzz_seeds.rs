@@ -92,7 +92,8 @@ fn env_number(name: &str, default: u64) -> u64 {
 /// Replays a target's seeds and then `mutants` mutations. The limit is a count, not a duration, so
 /// that the result does not depend on the machine.
 fn replay(name: &str, mutants: u64) {
-    let (target, inputs) = (target(name), corpus(name));
+    let target = target(name);
+    let inputs = corpus(name);
     for (path, input) in &inputs {
         run(target, path, input);
     }

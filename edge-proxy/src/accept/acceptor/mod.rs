@@ -93,7 +93,8 @@ impl ClientAcceptor {
             );
             return None;
         };
-        let ((acceptor, bound_to), proxies) = (self.tls_acceptor(), &self.transport.proxies);
+        let (acceptor, bound_to) = self.tls_acceptor();
+        let proxies = &self.transport.proxies;
         let opening = Box::pin(async move {
             let client = super::proxy_protocol::read_client_address(proxies, &mut tcp, address)
                 .await?
@@ -113,7 +114,8 @@ impl ClientAcceptor {
             }
             Ok(Ok((HandshakeOutcome::Session(stream, startup), Ok(address)))) => {
                 login.finish_step(LoginTraceStep::Tls);
-                let (channel, session) = (SessionChannel::Postgres, (self.login.new_session_id)());
+                let channel = SessionChannel::Postgres;
+                let session = (self.login.new_session_id)();
                 let origin = ClientOrigin {
                     address,
                     is_tls: stream.is_tls(),
@@ -214,7 +216,8 @@ impl ClientAcceptor {
         if stream.write_all(&greeting).await.is_err() || stream.flush().await.is_err() {
             return None;
         }
-        let (database, rate) = (Arc::clone(&admitted.database), admitted.slot.rate_limiter());
+        let database = Arc::clone(&admitted.database);
+        let rate = admitted.slot.rate_limiter();
         let terms = (&terms, gate.state().config.epoch);
         let (recorded, supervisor) = self.login.open_session(
             (admitted, entered),

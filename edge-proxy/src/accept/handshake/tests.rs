@@ -288,7 +288,8 @@ async fn startup_errors_and_negotiation_match_postgres() {
     let mut ours = edge.tcp().await;
     ours.write_all(&options).await.expect("sent");
     let (_, startup) = edge.session().await;
-    let (mut said, mut expected) = ([0; 27], [0; 27]);
+    let mut said = [0; 27];
+    let mut expected = [0; 27];
     ours.read_exact(&mut said).await.expect("an answer");
     theirs.read_exact(&mut expected).await.expect("an answer");
     assert_eq!(said, expected);

@@ -19,7 +19,8 @@ pub(super) type ClientPackets = PacketStream<ClientStream>;
 
 /// Returns the greeting for one client. It has the server's version, because drivers choose their SQL by it.
 pub(super) fn new_greeting(server: &Greeting, random: &RandomSource) -> Greeting {
-    let (mut id, mut nonce) = ([0; 4], [0; CHALLENGE_BYTES]);
+    let mut id = [0; 4];
+    let mut nonce = [0; CHALLENGE_BYTES];
     random(&mut id);
     random(&mut nonce);
     // Some clients read the challenge as ASCII text.

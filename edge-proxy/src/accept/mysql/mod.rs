@@ -101,7 +101,8 @@ impl MysqlAcceptor {
         mut tcp: TcpStream,
         peer: SocketAddr,
     ) -> io::Result<Option<GreetedClient>> {
-        let (login, proxies) = (&self.shared.login, &self.shared.transport.proxies);
+        let login = &self.shared.login;
+        let proxies = &self.shared.transport.proxies;
         // Other clients send nothing before the greeting.
         let address = match proxies.contains(peer.ip().to_canonical()) {
             true => read_client_address(proxies, &mut tcp, peer).await?,
@@ -119,7 +120,8 @@ impl MysqlAcceptor {
                 return Ok(None);
             }
         };
-        let (greeting, tls) = (new_greeting(&server, &login.random), self.shared.tls.current());
+        let greeting = new_greeting(&server, &login.random);
+        let tls = self.shared.tls.current();
         let (packets, request) = read_login_request(tcp, &greeting, tls.acceptor(false)).await?;
         let Some(request) = request else {
             let refusal = ClientRefusal::new(
@@ -142,7 +144,8 @@ impl MysqlAcceptor {
 
     /// Returns the server's latest greeting. An idle database is not woken for it, because the peer may be a health check.
     async fn server_greeting(&self) -> Result<Arc<Greeting>, ClientRefusal> {
-        let (login, name) = (&self.shared.login, self.database.as_str());
+        let login = &self.shared.login;
+        let name = self.database.as_str();
         let state = match login.databases.get(&self.database).and_then(|it| it.latest_state()) {
             Some(state) => Some(state),
             None => {

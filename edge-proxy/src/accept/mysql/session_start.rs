@@ -92,11 +92,12 @@ impl MysqlAcceptor {
     }
 
     async fn admit_local_client(&self, local: &LocalLogin) -> Result<OpenedSession, ClientRefusal> {
-        let (login, origin) = (&self.shared.login, &local.origin);
+        let login = &self.shared.login;
+        let origin = &local.origin;
         let mut trace =
             LoginTrace::begin(login.services.journal.telemetry(), origin.address).for_mysql();
-        let (reserved, current_config) =
-            (login.reserve_session_permit()?, &|| login.databases.config());
+        let reserved = login.reserve_session_permit()?;
+        let current_config = &|| login.databases.config();
         let attempt = LoginAttempt {
             authenticator: &self.shared.authenticator,
             user: &local.user,
@@ -126,17 +127,19 @@ impl MysqlAcceptor {
         SessionStart { request, origin, greeting_id, setup }: SessionStart<'_>,
         trace: &mut LoginTrace,
     ) -> Result<OpenedSession, ClientRefusal> {
-        let (login, served) = (&self.shared.login, (self.database.as_str(), DatabaseEngine::Mysql));
+        let login = &self.shared.login;
+        let served = (self.database.as_str(), DatabaseEngine::Mysql);
         let admitted = login.admit(reserved, identity, served, origin.channel).await?;
-        let (identity, database) = (&admitted.identity, Arc::clone(&admitted.database));
+        let identity = &admitted.identity;
+        let database = Arc::clone(&admitted.database);
         let application = request.application_name().chars().filter(|it| matches!(it, ' '..='~'));
         let application: String = application.take(APPLICATION_NAME_BYTES_MAX).collect();
         let facts =
             (identity.principal(), identity.sso_authentication_facts(), identity.delegation());
         let described =
             describe_client_for_policy(facts, (origin.address, origin.channel), &application);
-        let (source, now) =
-            (Arc::clone(&database) as Arc<dyn MysqlStateSource>, (login.services.clock)());
+        let source = Arc::clone(&database) as Arc<dyn MysqlStateSource>;
+        let now = (login.services.clock)();
         let (gate, terms) = MysqlGate::connect(source, described, now).map_err(|denial| {
             ClientRefusal::new(sqlstate::REFUSED, denial.reason, denial.next_step)
         })?;
@@ -157,12 +160,13 @@ impl MysqlAcceptor {
             connect_to_server((&database, gate.login_kind()), forwarded, setup).await?;
         trace.finish_step(LoginTraceStep::Connection);
         let registered = login.register_session(&admitted, &profile, CANCEL_KEY_BYTES)?;
-        let (process_id, server_id) =
-            (registered.registration.process_id, server.greeting.connection_id);
+        let process_id = registered.registration.process_id;
+        let server_id = server.greeting.connection_id;
         let ids = self.ids.register([greeting_id.unwrap_or(server_id), server_id], process_id);
         let cancel = CancelRequest { process_id, key: registered.cancel_key.clone() };
-        let (rate, epoch, status) =
-            (admitted.slot.rate_limiter(), gate.state().config.epoch, server.status);
+        let rate = admitted.slot.rate_limiter();
+        let epoch = gate.state().config.epoch;
+        let status = server.status;
         let (recorded, supervisor) = login.open_session(
             (admitted, registered),
             &profile,
@@ -225,10 +229,8 @@ async fn connect_to_server(
         })?;
     let mut refusal = None;
     if login != LoginKind::Main {
-        let (account, rows) = (
-            &target.database.username,
-            server.query(GRANTS_QUERY).await.map_err(|it| failed(&it))?,
-        );
+        let account = &target.database.username;
+        let rows = server.query(GRANTS_QUERY).await.map_err(|it| failed(&it))?;
         refusal = AccountGrants::new(account, &rows).excess_privileges(login).pop().map(|it| {
             let reason = format!(
                 "the account {account} has too many privileges: it {} on {}",

@@ -157,7 +157,8 @@ fn is_forwardable(name: &str) -> bool {
 
 /// Splits `options` into words as PostgreSQL does. A backslash escapes the next character.
 fn split_options(text: &str) -> Vec<String> {
-    let (mut words, mut word) = (Vec::new(), None::<String>);
+    let mut words = Vec::new();
+    let mut word = None::<String>;
     let mut letters = text.chars();
     while let Some(letter) = letters.next() {
         match letter {

@@ -71,8 +71,8 @@ impl FollowedDeployments {
         before: &DatabaseSnapshot,
         used: &UsedColumns,
     ) -> std::io::Result<()> {
-        let (path, bytes) =
-            (self.state_path(&deployment.id), serde_json::to_vec(&(deployment, before, used))?);
+        let path = self.state_path(&deployment.id);
+        let bytes = serde_json::to_vec(&(deployment, before, used))?;
         std::fs::create_dir_all(&self.directory)?;
         tokio::task::spawn_blocking(move || atomic_file::write(&path, &bytes, FileAccess::Private))
             .await?
@@ -249,7 +249,8 @@ impl ApprovalClient {
         databases: Arc<DatabaseRegistry>,
     ) {
         let id = deployment.id.as_str();
-        let (mut stored_uses, mut is_running) = (0, true);
+        let mut stored_uses = 0;
+        let mut is_running = true;
         while is_running {
             tokio::time::sleep(POLL_INTERVAL).await;
             is_running = (self.clock)() < deployment.expires_at

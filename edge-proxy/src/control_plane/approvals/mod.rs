@@ -239,7 +239,8 @@ impl ApprovalClient {
     }
 
     async fn submit(&self, request: v1::ApprovalRequest) -> Result<v1::ApprovalTicket, String> {
-        let (mut client, key) = (self.client()?, request.idempotency_key.clone());
+        let mut client = self.client()?;
+        let key = request.idempotency_key.clone();
         self.report_previous_process_finished(&mut client).await?;
         let has_steps = !request.earlier_steps.is_empty() || request.template.is_some();
         let ticket = call_rpc_with_text_error(client.request_approval(request)).await?;
@@ -429,7 +430,8 @@ impl ApprovalClient {
     async fn report_grant_use_finished(&self, followed: &WatchedApproval) {
         let mut backoff = RETRY_BACKOFF;
         loop {
-            let (id, idempotency_key) = (followed.id.to_string(), followed.key.clone());
+            let id = followed.id.to_string();
+            let idempotency_key = followed.key.clone();
             let request = v1::FinishApprovalRequest { id, idempotency_key };
             let told = match self.client() {
                 Ok(mut client) => {

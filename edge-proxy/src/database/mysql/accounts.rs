@@ -22,8 +22,8 @@ pub(crate) async fn read_account_report(
     let mut connection = MysqlConnection::open_internal(main, "").await?;
     let revokes = connection.query("SHOW GLOBAL VARIABLES LIKE 'partial_revokes'").await?;
     let has_partial_revokes = revokes.iter().any(|row| row.last().is_some_and(|it| it == "ON"));
-    let (schemas, grants) =
-        (connection.query(SCHEMAS_QUERY).await?, connection.query(GRANTS_QUERY).await?);
+    let schemas = connection.query(SCHEMAS_QUERY).await?;
+    let grants = connection.query(GRANTS_QUERY).await?;
     connection.close().await;
     let mut report = AccountReport {
         objects: schemas.iter().flatten().map(|it| grant_object(it, has_partial_revokes)).collect(),

@@ -118,8 +118,8 @@ pub(crate) async fn read_catalog_snapshot(
     target: ConnectTarget<'_>,
 ) -> Result<CatalogSnapshot, DatabaseReadError> {
     let mut connection = open_reader(target, "", CATALOG_TIMEOUT_SECONDS).await?;
-    let (listing, estimates) =
-        (read_listing(&mut connection).await?, connection.query(ROW_ESTIMATES_QUERY).await?);
+    let listing = read_listing(&mut connection).await?;
+    let estimates = connection.query(ROW_ESTIMATES_QUERY).await?;
     connection.close().await;
     CatalogSnapshot::of_mysql(listing, &estimates, target.database).ok_or(DatabaseReadError::Shape)
 }
@@ -149,7 +149,8 @@ impl MysqlCatalogSource {
         &mut self,
         mut connection: MysqlConnection,
     ) -> Result<Arc<DatabaseView>, DatabaseReadError> {
-        let (asked, started) = ((self.clock)(), Instant::now());
+        let asked = (self.clock)();
+        let started = Instant::now();
         let inputs =
             CatalogInputs { listing: read_listing(&mut connection).await?, magnitudes: Vec::new() };
         self.poll_duration = started.elapsed();
@@ -183,8 +184,8 @@ impl MysqlCatalogSource {
         if self.known.as_ref().is_some_and(|(_, known)| **known == inputs) {
             return Ok(());
         }
-        let (inputs, before) =
-            (Arc::new(inputs), self.known.as_ref().map(|(it, _)| Arc::clone(&it.catalog)));
+        let inputs = Arc::new(inputs);
+        let before = self.known.as_ref().map(|(it, _)| Arc::clone(&it.catalog));
         let rows = Arc::clone(&inputs);
         let build = move || rows.listing.to_catalog(&estimates, before.as_deref());
         let catalog = tokio::task::spawn_blocking(build)

@@ -39,7 +39,8 @@ mod tests {
 
     #[test]
     fn an_estimate_falls_only_after_a_day() {
-        let (mut peaks, start) = (RowPeaks::default(), Instant::now());
+        let mut peaks = RowPeaks::default();
+        let start = Instant::now();
         let mut raise = |rows: &str, elapsed| {
             let mut row = [["shop", "lines", rows].map(str::to_owned).to_vec()];
             peaks.raise_estimates(&mut row, start + elapsed);

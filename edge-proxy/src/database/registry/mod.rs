@@ -216,8 +216,9 @@ impl DatabaseRegistry {
     }
 
     fn start_watching(&self, database: Database, idle_after: Option<Duration>) -> DatabaseWatch {
-        let (credentials, classify, clock) =
-            (Arc::clone(&self.credentials), Arc::clone(&self.classify), Arc::clone(&self.clock));
+        let credentials = Arc::clone(&self.credentials);
+        let classify = Arc::clone(&self.classify);
+        let clock = Arc::clone(&self.clock);
         let census = self.census.get().map(|it| it.0.clone());
         match database.engine {
             DatabaseEngine::Postgresql => {
@@ -265,8 +266,8 @@ impl DatabaseRegistry {
                 }),
             ),
         });
-        let (views, name) =
-            (served.watch.subscribe_to_catalog_view(), served.database.name.clone());
+        let views = served.watch.subscribe_to_catalog_view();
+        let name = served.database.name.clone();
         let rebuilt = rebuild_state_on_catalog_change(Arc::downgrade(&served), views.clone());
         let reported =
             reports::report_classification_changes(name, views, Arc::clone(&self.report));

@@ -99,7 +99,8 @@ async fn count_rows_up_to_limit(
     relation: &Relation,
 ) -> Result<u64, DatabaseReadError> {
     const ENOUGH: u64 = 1_000_000;
-    let (schema, table) = (quote_ident(&relation.schema), quote_ident(&relation.name));
+    let schema = quote_ident(&relation.schema);
+    let table = quote_ident(&relation.name);
     match run_query(
         upstream,
         &format!(

@@ -38,7 +38,8 @@ pub(super) fn sample_query(relation: &Relation, scatter: &str) -> String {
             "{comma}pg_catalog.left(t.{name}::pg_catalog.text, {SAMPLE_VALUE_CHARS_MAX})"
         );
     }
-    let (schema, table) = (quote_ident(&relation.schema), quote_ident(&relation.name));
+    let schema = quote_ident(&relation.schema);
+    let table = quote_ident(&relation.name);
     let _ = write!(sql, " FROM {schema}.{table} AS t");
     let _ = write!(sql, "{scatter} LIMIT {SAMPLE_ROWS_MAX}");
     sql

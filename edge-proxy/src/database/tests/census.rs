@@ -27,7 +27,8 @@ fn ports(written: &Arc<Mutex<Written>>) -> CensusPorts {
         }
         !written.refuses
     };
-    let (process_since, interval) = (Timestamp(7), Duration::from_secs(60));
+    let process_since = Timestamp(7);
+    let interval = Duration::from_secs(60);
     CensusPorts { records: Arc::new(records), process_since, interval }
 }
 
@@ -71,8 +72,8 @@ async fn census_counts_a_session_that_bypassed_the_edge() {
     let mut beside = server.connect().await;
     look(30).await;
     look(61).await;
-    let (all, since) =
-        (counts(&written), |one: &ServerSessions| one.server_count.expect("PostgreSQL 15"));
+    let all = counts(&written);
+    let since = |one: &ServerSessions| one.server_count.expect("PostgreSQL 15");
     let [first, last] = all.as_slice() else { panic!("{all:?}") };
     assert_eq!(
         (first.opened_count, first.opened_max, last.opened_count, last.opened_max),

@@ -40,7 +40,8 @@ async fn read_after(upstream: &mut UpstreamConnection, before: &ParsedCatalog) -
 #[tokio::test]
 async fn catalog_read_skips_locked_definitions_and_updates_the_rest() {
     let server = Postgres::start();
-    let (mut edge, mut other) = (reader(&server).await, server.connect().await);
+    let mut edge = reader(&server).await;
+    let mut other = server.connect().await;
     other.query(MADE).await.expect("made");
     let before =
         read_catalog(&mut edge, None, &DefinitionOids::default(), None).await.expect("a catalog");
@@ -74,7 +75,8 @@ async fn catalog_read_skips_locked_definitions_and_updates_the_rest() {
 #[tokio::test]
 async fn locked_view_definition_is_discarded_after_a_column_rename() {
     let server = Postgres::start();
-    let (mut edge, mut other) = (reader(&server).await, server.connect().await);
+    let mut edge = reader(&server).await;
+    let mut other = server.connect().await;
     other.query(MADE).await.expect("made");
     let before =
         read_catalog(&mut edge, None, &DefinitionOids::default(), None).await.expect("a catalog");
@@ -93,7 +95,8 @@ async fn locked_view_definition_is_discarded_after_a_column_rename() {
 #[tokio::test]
 async fn untraceable_lock_marks_all_view_definitions_unread() {
     let server = Postgres::start();
-    let (mut edge, mut other) = (reader(&server).await, server.connect().await);
+    let mut edge = reader(&server).await;
+    let mut other = server.connect().await;
     let over_system = "CREATE VIEW large AS SELECT oid FROM pg_catalog.pg_largeobject_metadata";
     other.query(&format!("{MADE}; {over_system}")).await.expect("made");
     let before =
@@ -113,7 +116,8 @@ async fn untraceable_lock_marks_all_view_definitions_unread() {
 #[tokio::test]
 async fn view_definition_is_loaded_once_its_lock_is_released() {
     let server = Postgres::start();
-    let (mut admin, mut other) = (server.connect().await, server.connect().await);
+    let mut admin = server.connect().await;
+    let mut other = server.connect().await;
     admin.query(MADE).await.expect("made");
     other.query("BEGIN; LOCK TABLE people IN ACCESS EXCLUSIVE MODE").await.expect("locked");
     let watch = watch(server.database(), email_classifier(&Arc::default()));
@@ -140,7 +144,8 @@ async fn view_definition_is_loaded_once_its_lock_is_released() {
 async fn locked_new_tables_stay_masked_and_do_not_delay_a_refresh() {
     const TABLES: u32 = 40;
     let server = Postgres::start();
-    let (mut admin, mut other) = (server.connect().await, server.connect().await);
+    let mut admin = server.connect().await;
+    let mut other = server.connect().await;
     let seen = Arc::new(Mutex::new(Vec::new()));
     let watch = watch(server.database(), email_classifier(&seen));
     watch.refresh().await.expect("a view");

@@ -129,7 +129,8 @@ async fn every_ddl_changes_the_fingerprint_and_small_changes_of_data_do_not() {
 #[tokio::test]
 async fn fingerprint_changes_when_an_older_transaction_commits_later() {
     let server = Postgres::start();
-    let (mut early, mut late) = (server.connect().await, server.connect().await);
+    let mut early = server.connect().await;
+    let mut late = server.connect().await;
     early.query("CREATE TABLE a (x int); CREATE TABLE b (x int)").await.expect("tables");
     early.query("BEGIN; ALTER TABLE a ALTER COLUMN x TYPE bigint").await.expect("begun");
     late.query("ALTER TABLE b ALTER COLUMN x TYPE bigint").await.expect("done");
@@ -426,7 +427,8 @@ async fn watcher_keeps_its_catalog_during_an_outage_and_then_catches_up() {
     let error = watch.refresh().await.expect_err("still away");
     assert!(error.contains("cannot be reached"), "{error}");
     assert!(views.borrow().is_some());
-    let (as_of, away) = (watch.catalog_confirmed_at(), now());
+    let as_of = watch.catalog_confirmed_at();
+    let away = now();
     assert!(as_of.0 > 0 && as_of < away, "what nobody could ask for is not of now");
     assert!(server.pg_ctl("start"));
     server.connect().await.query("CREATE TABLE back (a int)").await.expect("a table");

@@ -124,7 +124,8 @@ async fn internal_query_in_a_transaction_leaves_no_locks_or_settings() {
 #[tokio::test]
 async fn session_reads_its_own_ddl_despite_other_sessions_locks() {
     let server = Postgres::start();
-    let (mut own, mut other) = (server.connect().await, server.connect().await);
+    let mut own = server.connect().await;
+    let mut other = server.connect().await;
     own.query(
         "CREATE TABLE people (id int, ssn text); CREATE TABLE plain (id int, note text);
          CREATE VIEW old AS SELECT ssn FROM people; CREATE VIEW named AS SELECT note FROM plain;

@@ -53,7 +53,8 @@ fn verify_at(
 
 #[test]
 fn certificate_must_be_valid_trusted_and_name_the_user() {
-    let (ours, theirs) = (ca("ours"), ca("theirs"));
+    let ours = ca("ours");
+    let theirs = ca("theirs");
     // rcgen's certificates hold from 1975 to 4096 where nothing else is said.
     let now = 1_700_000_000;
     let good = issue_cert(&params("writ://principal/service:batch"), &ours);

@@ -201,7 +201,8 @@ impl SessionRegistry {
             return CancelDelivery::InVain;
         };
         // Compare the whole key in constant time. A prefix must not match.
-        let (key, given) = (handle.cancel_key.expose(), request.key.expose());
+        let key = handle.cancel_key.expose();
+        let given = request.key.expose();
         if aws_lc_rs::constant_time::verify_slices_are_equal(key, given).is_err() {
             return CancelDelivery::InVain;
         }
@@ -243,7 +244,8 @@ impl SessionRegistry {
             return false;
         };
         if stop.terminates {
-            let (ended_by, reason) = (principal.to_string(), statement.to_owned());
+            let ended_by = principal.to_string();
+            let reason = statement.to_owned();
             let next_step = "connect again";
             let killed = TerminationNotice { ended_by, reason, event: None, next_step };
             return handle.events.send(SessionEvent::Killed(Arc::new(killed))).is_ok();
@@ -270,7 +272,8 @@ impl SessionRegistry {
         revocation: v1::Revocation,
         newest: CurrentConfigFn<'_>,
     ) {
-        let (ground, epoch) = (revocation.ground.clone(), revocation.epoch);
+        let ground = revocation.ground.clone();
+        let epoch = revocation.epoch;
         {
             let mut ahead = self.early_revocations.lock();
             // The configuration has already arrived, and its sweep has ended these sessions.

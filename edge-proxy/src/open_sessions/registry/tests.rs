@@ -55,7 +55,8 @@ fn a_flood_of_cancel_requests_reaches_the_database_at_a_bounded_rate() {
         let (reach, incoming) = session_handle("user:ada", session, &[7; 4]);
         (sessions.insert_session(reach), incoming)
     };
-    let ((flooded, mut incoming), (other, _incoming)) = (flooding("a"), flooding("b"));
+    let (flooded, mut incoming) = flooding("a");
+    let (other, _incoming) = flooding("b");
     let cancel = |place: &SessionRegistration, now| {
         let request = CancelRequest { process_id: place.process_id, key: key(&[7; 4]) };
         sessions.cancel(&request, now)

@@ -57,7 +57,8 @@ mod tests {
     #[test]
     fn a_session_that_ends_keeps_an_id_that_a_newer_session_has() {
         let ids = Arc::<ConnectionIds>::default();
-        let (old, new) = (ids.register([100, 7], 1), ids.register([200, 7], 2));
+        let old = ids.register([100, 7], 1);
+        let new = ids.register([200, 7], 2);
         drop(old);
         assert_eq!([100, 7, 200].map(|id| new.find_process(id)), [None, Some(2), Some(2)]);
     }

@@ -162,10 +162,8 @@ impl MysqlTask {
 
     fn stop_own_session(&self, kill: KillStatement) -> bool {
         let Some(process_id) = self.ids.find_process(kill.connection) else { return false };
-        let (stop, principal) = (
-            StopRequest { process_id, terminates: kill.ends_session },
-            &self.session.profile().principal,
-        );
+        let stop = StopRequest { process_id, terminates: kill.ends_session };
+        let principal = &self.session.profile().principal;
         self.supervisor.services.sessions.stop_own_session(
             principal,
             (stop, "KILL"),
@@ -174,8 +172,10 @@ impl MysqlTask {
     }
 
     fn cancel_on_server(&self) {
-        let (database, events) = (Arc::clone(&self.database), self.supervisor.events.clone());
-        let (id, login) = (self.server.connection_id, self.server.login);
+        let database = Arc::clone(&self.database);
+        let events = self.supervisor.events.clone();
+        let id = self.server.connection_id;
+        let login = self.server.login;
         self.supervisor.services.background_runtime.spawn(async move {
             if let Some(target) = database.connect_target_for_login(login)
                 && let Err(reason) = kill_query(target, id).await

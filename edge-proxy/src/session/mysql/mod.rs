@@ -139,8 +139,8 @@ impl MysqlTask {
     /// Writes to both peers and reads from them. Returns true if the core may be able to continue.
     fn poll_io(&mut self, cx: &mut Context<'_>) -> bool {
         let Self { session, client, server: ServerLink { peer: server, .. }, outbox, .. } = self;
-        let (ended_before, was_backlogged) =
-            ((client.eof, server.eof), outbox.to_client.len() >= BACKLOG_BYTES_MAX);
+        let ended_before = (client.eof, server.eof);
+        let was_backlogged = outbox.to_client.len() >= BACKLOG_BYTES_MAX;
         if matches!(client.poll_send(&mut outbox.to_client, cx), Poll::Ready(Err(_))) {
             // The reply must still be read, for its outcome.
             client.eof = true;
@@ -162,7 +162,8 @@ impl MysqlTask {
 
     /// Feeds buffered input to the core and executes its effects, until it has none.
     fn process_input(&mut self) {
-        let (statements, now) = (self.session.statement_count(), self.supervisor.now());
+        let statements = self.session.statement_count();
+        let now = self.supervisor.now();
         let unread = self.client.inbox.len() + self.server.peer.inbox.len();
         acquire_buffer(&mut self.outbox.to_client);
         acquire_buffer(&mut self.outbox.to_server);
@@ -225,7 +226,8 @@ impl MysqlTask {
     async fn flush_and_close(&mut self) {
         // E1: a statement that was not sent completely is not sent at all. Nothing may follow its first part.
         let is_between_packets = self.outbox.to_server.is_empty();
-        let (client, server) = (&mut self.client.stream, &mut self.server.peer.stream);
+        let client = &mut self.client.stream;
+        let server = &mut self.server.peer.stream;
         let to_client = async {
             client.write_all(&self.outbox.to_client).await?;
             client.shutdown().await

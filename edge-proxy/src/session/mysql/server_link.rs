@@ -88,7 +88,8 @@ impl MysqlTask {
     }
 
     pub(super) fn start_call(&mut self, call: EdgeCall) {
-        let (database, gate) = (Arc::clone(&self.database), self.session.gate());
+        let database = Arc::clone(&self.database);
+        let gate = self.session.gate();
         let login = json!([gate.login_kind().as_str(), gate.account_name()]);
         let document = async move {
             let target = database.main_login_target();

@@ -224,8 +224,8 @@ impl SessionTask {
         let served = Arc::clone(&self.database);
         let role = self.session.gate_mut().role().map(str::to_owned);
         let login = self.session.gate_mut().login_kind();
-        let (events, principal) =
-            (self.supervisor.events.clone(), self.session.profile().principal.clone());
+        let events = self.supervisor.events.clone();
+        let principal = self.session.profile().principal.clone();
         self.supervisor.services.background_runtime.spawn(async move {
             let rows = async {
                 let request = EstimateRequest {
@@ -258,7 +258,8 @@ impl SessionTask {
 
     /// Terminates the session's backend. A cancel request follows, because that works even if the server has no free connection.
     fn terminate_upstream(&mut self) {
-        let (served, login) = (Arc::clone(&self.database), self.session.gate_mut().login_kind());
+        let served = Arc::clone(&self.database);
+        let login = self.session.gate_mut().login_kind();
         let Some((key, hold)) = self.backend_cancel_key() else { return };
         hold.iter().for_each(CancelInFlight::mark_outcome_unknown);
         self.supervisor.services.background_runtime.spawn(async move {

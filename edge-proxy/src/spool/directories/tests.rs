@@ -33,7 +33,8 @@ impl IngestService for FakeLake {
         request: Request<v1::ResumeRequest>,
     ) -> Result<Response<v1::ResumeReply>, Status> {
         let at = self.0.lock().get(&request.into_inner().source).copied().unwrap_or_default();
-        let (seq, chain) = (at.seq, at.chain.0.to_vec());
+        let seq = at.seq;
+        let chain = at.chain.0.to_vec();
         Ok(Response::new(v1::ResumeReply { seq, chain, ..Default::default() }))
     }
 
@@ -43,7 +44,8 @@ impl IngestService for FakeLake {
         &self,
         request: Request<Streaming<v1::ShipBatch>>,
     ) -> Result<Response<Self::ShipStream>, Status> {
-        let (lake, mut batches) = (self.clone(), request.into_inner());
+        let lake = self.clone();
+        let mut batches = request.into_inner();
         let (send, acks) = mpsc::channel(64);
         tokio::spawn(async move {
             while let Some(Ok(v1::ShipBatch { source, records })) = batches.next().await {

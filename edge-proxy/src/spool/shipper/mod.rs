@@ -254,8 +254,8 @@ async fn request_resume_point(
 
 /// Ships records over one connection, until it ends.
 async fn ship_over_connection(spool: &Spool, ports: &ShipPorts) -> Result<(), ShipError> {
-    let (lakes, source) =
-        ((ports.route.connect)().map_err(ShipError::Connection)?, spool.source_name());
+    let lakes = (ports.route.connect)().map_err(ShipError::Connection)?;
+    let source = spool.source_name();
     let attempts = lakes
         .into_iter()
         .map(|(address, channel)| (address, request_resume_point(channel, source)))
@@ -308,7 +308,8 @@ fn find_resume_point(
         );
         return Ok(lake.seq);
     }
-    let (acked, last) = (spool.acknowledged_position().seq, spool.last_seq());
+    let acked = spool.acknowledged_position().seq;
+    let last = spool.last_seq();
     if lake.seq < acked {
         return Err(ChainDivergence::LakeBehind { lake: lake.seq, acked }.into());
     }

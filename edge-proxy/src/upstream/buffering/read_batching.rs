@@ -106,7 +106,8 @@ mod tests {
 
     /// Reads `bytes` bytes as a session does. Returns true if batching was on at some point.
     async fn read(bulk: &mut ReadBatching, tcp: &mut TcpStream, bytes: usize) -> bool {
-        let (mut read, mut waited) = (0, false);
+        let mut read = 0;
+        let mut waited = false;
         let mut room = vec![0; LOW_WATERMARK_BYTES];
         while read < bytes {
             let count = std::future::poll_fn(|cx| {

@@ -45,11 +45,11 @@ async fn read_credential_file(file: &str) -> Result<String, StoreError> {
 
 /// Returns the token endpoint in a service account's key file, and a signed assertion for it (RFC 7523).
 fn sign_jwt_assertion(key_file: &str) -> Option<(String, String)> {
-    let (file, now): (Value, _) =
-        (serde_json::from_str(key_file).ok()?, OffsetDateTime::now_utc().unix_timestamp());
+    let file: Value = serde_json::from_str(key_file).ok()?;
+    let now = OffsetDateTime::now_utc().unix_timestamp();
     let key = PrivatePkcs8KeyDer::from_pem_slice(file["private_key"].as_str()?.as_bytes()).ok()?;
-    let (key, url) =
-        (RsaKeyPair::from_pkcs8(key.secret_pkcs8_der()).ok()?, file["token_uri"].as_str()?);
+    let key = RsaKeyPair::from_pkcs8(key.secret_pkcs8_der()).ok()?;
+    let url = file["token_uri"].as_str()?;
     let claims = json!({ "iss": file["client_email"], "scope": CLOUD_SQL_SCOPE, "aud": url, "iat": now, "exp": now + 600 });
     let signed = [json!({ "alg": "RS256", "typ": "JWT" }), claims]
         .map(|it| URL_SAFE_NO_PAD.encode(it.to_string()))

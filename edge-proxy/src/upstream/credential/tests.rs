@@ -148,7 +148,8 @@ async fn client_certificate_logs_in_only_as_the_role_it_names() {
 #[tokio::test]
 async fn credential_files_outside_the_credentials_directory_are_refused() {
     let machine = tempfile::tempdir().expect("a directory");
-    let (dir, outside) = (machine.path().join("credentials"), machine.path().join("identity.pb"));
+    let dir = machine.path().join("credentials");
+    let outside = machine.path().join("identity.pb");
     std::fs::create_dir_all(dir.join("..data")).expect("made");
     std::fs::write(&outside, "a key").expect("written");
     std::fs::write(dir.join("..data/shop"), "hers").expect("written");

@@ -57,7 +57,8 @@ impl MysqlConnection {
             return Err(ConnectError::NoServer("a MySQL database has one host".to_owned()));
         };
         let database = &target.database.with_server(server);
-        let (target, mut used) = (ConnectTarget { database, ..target }, UsedCredentials::default());
+        let target = ConnectTarget { database, ..target };
+        let mut used = UsedCredentials::default();
         loop {
             let attempt = login::log_in(target, request.clone(), &mut used);
             match with_connect_timeout(database, ConnectLimits::default().connect, attempt).await {
@@ -96,7 +97,9 @@ impl MysqlConnection {
             |reason| MysqlQueryError::Lost(io::Error::new(io::ErrorKind::InvalidData, reason));
         self.packets.sequence = 0;
         self.packets.write(&[&[command::QUERY], sql].concat()).await?;
-        let (mut reader, mut rows, mut bytes) = (ReplyReader::Result, Vec::new(), 0);
+        let mut reader = ReplyReader::Result;
+        let mut rows = Vec::new();
+        let mut bytes = 0;
         while reader != ReplyReader::Done {
             let payload = self.packets.read().await?;
             bytes += payload.len();
@@ -108,7 +111,8 @@ impl MysqlConnection {
                 ReplyPart::End { status, .. } => {
                     let warnings =
                         payload.strip_prefix(&[0xfe]).and_then(|it| FieldReader(it).short());
-                    (self.status, self.warning_count) = (status, warnings.unwrap_or(0));
+                    self.status = status;
+                    self.warning_count = warnings.unwrap_or(0);
                 }
                 ReplyPart::Error => {
                     return Err(ErrorPacket::parse(&payload)

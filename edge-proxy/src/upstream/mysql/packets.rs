@@ -72,7 +72,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> PacketStream<S> {
             io::Error::new(io::ErrorKind::InvalidData, reason)
         })?;
         let Some(packet) = packet else { return Ok(None) };
-        let (payload, consumed) = (packet.payload.into_owned(), packet.consumed);
+        let payload = packet.payload.into_owned();
+        let consumed = packet.consumed;
         self.sequence = packet.next_sequence;
         self.inbox.advance(consumed);
         Ok(Some(payload))

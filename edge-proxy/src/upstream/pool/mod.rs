@@ -292,7 +292,8 @@ impl ConnectionPool {
     }
 
     fn update_waiting_count(&self, state: &ConnectionPoolState) {
-        let (before, now) = (self.waiter_count.load(Ordering::Relaxed), state.queue.len());
+        let before = self.waiter_count.load(Ordering::Relaxed);
+        let now = state.queue.len();
         if before != now {
             self.waiter_count.store(now, Ordering::Relaxed);
             let more = i64::try_from(now).unwrap_or(i64::MAX);
@@ -383,7 +384,8 @@ impl ConnectionPool {
     fn reserve_connection_slot(self: &Arc<Self>, key: &PoolKey) -> ConnectionSlot {
         self.open_count.fetch_add(1, Ordering::Relaxed);
         self.metrics.pool_connections.add(1);
-        let (pool, metrics) = (Arc::downgrade(self), Arc::clone(&self.metrics));
+        let pool = Arc::downgrade(self);
+        let metrics = Arc::clone(&self.metrics);
         ConnectionSlot {
             pool,
             metrics,
@@ -431,7 +433,8 @@ impl ConnectionPool {
                 self.store_idle_or_close(key, pooled, lost);
             }
             None => {
-                let (pool, key) = (Arc::clone(self), key.clone());
+                let pool = Arc::clone(self);
+                let key = key.clone();
                 self.runtime.spawn(async move {
                     let cancels = Arc::clone(&pooled.cancels).write_owned().await;
                     let lost = cancels.is_cancel_pending.load(Ordering::Relaxed);

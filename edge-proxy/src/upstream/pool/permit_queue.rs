@@ -135,7 +135,8 @@ impl PermitQueue {
         thread: usize,
     ) -> Arc<PoolWaiter> {
         let fifo_position = self.departed_count.saturating_add(self.waiting.len() as u64);
-        let (status, waker) = (AtomicU8::new(STATUS_WAITING), AtomicWaker::new());
+        let status = AtomicU8::new(STATUS_WAITING);
+        let waker = AtomicWaker::new();
         let place = Arc::new(PoolWaiter {
             permits: Arc::clone(held),
             status,
@@ -259,8 +260,11 @@ mod tests {
 
     #[test]
     fn waiters_on_the_connections_thread_overtake_up_to_the_skip_limit() {
-        let (here, there, until) = (1, 2, Instant::now());
-        let (mut line, held) = (PermitQueue::new(1), Arc::<PermitCount>::default());
+        let here = 1;
+        let there = 2;
+        let until = Instant::now();
+        let mut line = PermitQueue::new(1);
+        let held = Arc::<PermitCount>::default();
         assert!(line.try_acquire(&held));
         let far = line.enqueue(&held, until, there);
         let near: Vec<_> = (0..=SKIPS_MAX).map(|_| line.enqueue(&held, until, here)).collect();
@@ -277,8 +281,11 @@ mod tests {
 
     #[test]
     fn departing_waiter_does_not_raise_the_skip_limit() {
-        let (here, there, until) = (1, 2, Instant::now());
-        let (mut line, held) = (PermitQueue::new(1), Arc::<PermitCount>::default());
+        let here = 1;
+        let there = 2;
+        let until = Instant::now();
+        let mut line = PermitQueue::new(1);
+        let held = Arc::<PermitCount>::default();
         assert!(line.try_acquire(&held));
         let gone = line.enqueue(&held, until, here);
         let far = line.enqueue(&held, until, there);
@@ -293,8 +300,10 @@ mod tests {
 
     #[test]
     fn one_principal_cannot_take_the_last_connection() {
-        let (mut line, until) = (PermitQueue::new(4), Instant::now());
-        let (app, dba) = (Arc::<PermitCount>::default(), Arc::<PermitCount>::default());
+        let mut line = PermitQueue::new(4);
+        let until = Instant::now();
+        let app = Arc::<PermitCount>::default();
+        let dba = Arc::<PermitCount>::default();
         assert_eq!((0..4).filter(|_| line.try_acquire(&app)).count(), 3);
         let fourth = line.enqueue(&app, until, 0);
         assert!(line.try_acquire(&dba));

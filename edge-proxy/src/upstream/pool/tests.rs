@@ -41,14 +41,16 @@ fn process_id(leased: &LeasedConnection) -> i32 {
 async fn connection_is_reused_only_for_the_same_pool_key() {
     let server = Postgres::start();
     let pool = pool(2);
-    let (dana, ada) = (key(&pool, "user:dana"), key(&pool, "user:ada"));
+    let dana = key(&pool, "user:dana");
+    let ada = key(&pool, "user:ada");
     let first = leased(&pool, &server, &dana).await;
     let id = process_id(&first);
     pool.release(&dana, first);
     assert_eq!(process_id(&pool.try_acquire(&dana).expect("the same")), id);
     // That one was dropped, not put back.
     assert!(pool.try_acquire(&dana).is_none());
-    let (one, two) = (leased(&pool, &server, &dana).await, leased(&pool, &server, &dana).await);
+    let one = leased(&pool, &server, &dana).await;
+    let two = leased(&pool, &server, &dana).await;
     let ids = [process_id(&one), process_id(&two)];
     assert!(!ids.contains(&id));
     pool.release(&dana, one);
@@ -69,7 +71,8 @@ async fn waiter_gets_a_released_connection_or_times_out() {
     let only = leased(&pool, &server, &key).await;
     assert!(!pool.is_contended() && pool.try_acquire(&key).is_none());
     let waiting = tokio::spawn({
-        let (pool, key) = (Arc::clone(&pool), key.clone());
+        let pool = Arc::clone(&pool);
+        let key = key.clone();
         async move { pool.acquire(&key, || async { Err("no other may be made") }).await.is_ok() }
     });
     while pool.metrics.pool_waiting.get() == 0 {
@@ -102,7 +105,9 @@ async fn waiters_are_served_in_order_and_aborted_ones_leak_no_permit() {
     let (told, mut order) = tokio::sync::mpsc::unbounded_channel();
     let mut sessions = Vec::new();
     for number in 0..4 {
-        let (pool_here, key, told) = (Arc::clone(&pool), key.clone(), told.clone());
+        let pool_here = Arc::clone(&pool);
+        let key = key.clone();
+        let told = told.clone();
         sessions.push(tokio::spawn(async move {
             let connect = || async { Err(()) };
             let leased = pool_here.acquire(&key, connect).await.expect("the one there is");
@@ -202,8 +207,10 @@ async fn connection_is_discarded_if_a_cancels_outcome_is_unknown() {
 async fn an_idle_connection_is_closed_although_its_key_is_never_used_again() {
     let server = Postgres::start();
     let pool = pool(2);
-    let (dana, ada) = (key(&pool, "user:dana"), key(&pool, "user:ada"));
-    let (idle, in_use) = (leased(&pool, &server, &dana).await, leased(&pool, &server, &ada).await);
+    let dana = key(&pool, "user:dana");
+    let ada = key(&pool, "user:ada");
+    let idle = leased(&pool, &server, &dana).await;
+    let in_use = leased(&pool, &server, &ada).await;
     pool.release(&dana, idle);
     assert!(pool.state.lock().take_expired_idle(IDLE_TIME_MAX).is_empty(), "control: it is recent");
     pool.spawn_idle_reaper(Duration::from_millis(50));

@@ -49,7 +49,9 @@ fn fresh_state() -> Arc<DatabaseState> {
     static BASE: OnceLock<Arc<DatabaseState>> = OnceLock::new();
     let DatabaseState { config, policies, database, catalog, known_columns, .. } =
         &**BASE.get_or_init(state);
-    let (config, policies, catalog) = (config.clone(), policies.clone(), catalog.clone());
+    let config = config.clone();
+    let policies = policies.clone();
+    let catalog = catalog.clone();
     Arc::new(DatabaseState::new(
         config,
         policies,
@@ -64,8 +66,8 @@ pub fn decisions(data: &[u8]) {
     let who = choices.one_of(&["user:dana", "agent:copilot", "user:ada"]);
     let gate = || gate_on(fresh_state(), who, NOW).expect("may connect");
     let mut session = gate();
-    let (mut statement, mut classes) =
-        (choices.below(STATEMENTS.len()), usize::from(choices.byte()));
+    let mut statement = choices.below(STATEMENTS.len());
+    let mut classes = usize::from(choices.byte());
     for _ in 0..STATEMENTS_MAX {
         // A cache is used only when a shape comes again, so the shape mostly stays.
         match choices.below(8) {

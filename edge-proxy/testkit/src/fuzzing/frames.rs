@@ -130,7 +130,8 @@ fn fuzz_client_bytes(choices: &mut Choices<'_>) {
         }
         rig
     };
-    let (mut whole, mut parts) = (play(&[bytes.len().max(1)]), play(&sizes));
+    let mut whole = play(&[bytes.len().max(1)]);
+    let mut parts = play(&sizes);
     assert_same_output(&mut whole, &mut parts);
     for rig in [&whole, &parts] {
         let waiting = rig.unread_client_bytes();
@@ -166,7 +167,8 @@ fn fuzz_server_bytes(choices: &mut Choices<'_>) {
         }
         rig
     };
-    let (mut whole, mut parts) = (play(&[bytes.len().max(1)]), play(&sizes));
+    let mut whole = play(&[bytes.len().max(1)]);
+    let mut parts = play(&sizes);
     assert_same_output(&mut whole, &mut parts);
     for rig in [&whole, &parts] {
         let waiting = rig.unread_server_bytes();
@@ -180,10 +182,12 @@ fn fuzz_server_bytes(choices: &mut Choices<'_>) {
 }
 
 fn split_into_chunks<'a>(bytes: &'a [u8], sizes: &'a [usize]) -> impl Iterator<Item = &'a [u8]> {
-    let (mut rest, mut turn) = (bytes, 0);
+    let mut rest = bytes;
+    let mut turn = 0;
     std::iter::from_fn(move || {
         let (piece, after) = rest.split_at(rest.len().min(sizes[turn % sizes.len()]));
-        (rest, turn) = (after, turn + 1);
+        rest = after;
+        turn += 1;
         (!piece.is_empty()).then_some(piece)
     })
 }

@@ -86,7 +86,9 @@ fn generate_results(choices: &mut Choices<'_>) -> Results {
     let protocol = [How::Simple, How::Extended, How::Copy][choices.below(3)];
     let limit = choices.below(4) as u64;
     let columns = choices.below(4);
-    let (mut rows, mut secrets, mut count) = (Vec::new(), 0, 0);
+    let mut rows = Vec::new();
+    let mut secrets = 0;
+    let mut count = 0;
     while !choices.is_empty() && count < 64 {
         count += 1;
         let values: Vec<_> = (0..columns).map(|_| generate_value(choices)).collect();
@@ -145,7 +147,8 @@ fn feed_results(results: &Results, sizes: [usize; 2]) -> Rig {
         while !rest.is_empty() {
             let (piece, after) = rest.split_at(rest.len().min(sizes[turn % 2]));
             rig.server_part(piece);
-            (rest, turn) = (after, turn + 1);
+            rest = after;
+            turn += 1;
         }
     }
     rig

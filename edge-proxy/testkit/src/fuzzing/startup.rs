@@ -34,7 +34,8 @@ pub fn startup(data: &[u8]) {
         0 => check_scram_needs_password(&mut choices),
         1 => check_negotiation(choices.flag(), 1 + choices.below(7), choices.rest()),
         _ => {
-            let (direct, piece) = (choices.flag(), 1 + choices.below(7));
+            let direct = choices.flag();
+            let piece = 1 + choices.below(7);
             let mut bytes = Vec::new();
             while !choices.is_empty() {
                 bytes.extend(generate_packet(&mut choices));
@@ -79,8 +80,10 @@ fn check_negotiation(direct: bool, piece: usize, bytes: &[u8]) {
 }
 
 fn negotiation_actions(direct: bool, piece: usize, bytes: &[u8]) -> Vec<StartupAction> {
-    let (mut preamble, mut answers) = (StartupNegotiation::new(direct), Vec::new());
-    let (mut from, mut to) = (0, 0);
+    let mut preamble = StartupNegotiation::new(direct);
+    let mut answers = Vec::new();
+    let mut from = 0;
+    let mut to = 0;
     loop {
         let packet = &bytes[from..to];
         match preamble.next_action(packet) {

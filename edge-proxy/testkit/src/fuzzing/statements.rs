@@ -35,7 +35,9 @@ pub fn statements(data: &[u8]) {
     if text.contains('\0') {
         return;
     }
-    let (catalog, names, masks) = (catalog(), NameContext::default(), masks());
+    let catalog = catalog();
+    let names = NameContext::default();
+    let masks = masks();
     let analysis = analyze(&text, catalog, &names);
     assert_eq!(analysis, analyze(&text, catalog, &names));
     let _ = analysis.lineage(catalog, &names);

@@ -9,7 +9,8 @@ pub fn split_frames(bytes: &[u8]) -> Vec<(u8, &[u8])> {
 
 /// Returns the complete frames at the start of `bytes`, and the remaining bytes.
 pub fn split_complete_frames(bytes: &[u8]) -> (Vec<(u8, &[u8])>, &[u8]) {
-    let (mut frames, mut rest) = (Vec::new(), bytes);
+    let mut frames = Vec::new();
+    let mut rest = bytes;
     while let Some((tag, body)) = first_frame(rest) {
         frames.push((tag, body));
         rest = &rest[body.len() + 5..];

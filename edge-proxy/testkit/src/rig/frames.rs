@@ -96,7 +96,9 @@ pub fn probe_reply(columns: &[&[u8]]) -> Vec<u8> {
 /// Builds the replies to internal queries in a transaction block, where a savepoint wraps them.
 pub fn probe_reply_in_block(rows: &[&[&[u8]]]) -> Vec<u8> {
     let mark = |tag: &str| {
-        let (parsed, bound, closed) = (frame(b'1', b""), frame(b'2', b""), frame(b'3', b""));
+        let parsed = frame(b'1', b"");
+        let bound = frame(b'2', b"");
+        let closed = frame(b'3', b"");
         [parsed, bound, complete(tag), closed.clone(), closed].concat()
     };
     let rows: Vec<u8> = rows.iter().flat_map(|columns| probe_reply(columns)).collect();

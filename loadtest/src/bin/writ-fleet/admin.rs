@@ -22,7 +22,8 @@ pub(crate) struct FleetAdminClient {
 impl FleetAdminClient {
     pub(crate) fn new() -> Result<Self> {
         let variable = |name: &str| std::env::var(name).with_context(|| name.to_owned());
-        let (url, ca) = (variable("WRIT_CONTROL_PLANE")?, PathBuf::from(variable("WRIT_CA")?));
+        let url = variable("WRIT_CONTROL_PLANE")?;
+        let ca = PathBuf::from(variable("WRIT_CA")?);
         let tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(std::fs::read(&ca)?));
         let channel = Endpoint::from_shared(url.clone())?.tls_config(tls)?.connect_lazy();
         let client =
@@ -62,7 +63,8 @@ impl FleetAdminClient {
     }
 
     pub(crate) async fn issue_edge_join_token(&mut self) -> Result<String> {
-        let (kind, environment) = (v1::NodeKind::Edge.into(), "prod".to_owned());
+        let kind = v1::NodeKind::Edge.into();
+        let environment = "prod".to_owned();
         let request = self.authorized_request(v1::IssueJoinTokenRequest {
             kind,
             environment,

@@ -102,7 +102,8 @@ impl SimulatedEdge {
         let mut turn =
             if self.signed_epoch.is_none() { Some(first.acquire().await?) } else { None };
         self.counts.attempts.fetch_add(1, Ordering::Relaxed);
-        let (epoch, held) = (self.epoch, self.signed_epoch.clone());
+        let epoch = self.epoch;
+        let held = self.signed_epoch.clone();
         let hello = v1::EdgeHello { epoch, held, ..v1::EdgeHello::default() };
         let mut line = self.connector.subscribe(hello).await?;
         let people = (0..USERS_PER_EDGE)
@@ -110,7 +111,8 @@ impl SimulatedEdge {
         let grounds = session_credentials::sort_dedup_truncate(people.collect());
         let heartbeat =
             v1::EdgeHeartbeat { sessions: USERS_PER_EDGE as u64, grounds, ..Default::default() };
-        let (mut beat, mut is_served) = (tokio::time::interval(HEARTBEAT_INTERVAL), false);
+        let mut beat = tokio::time::interval(HEARTBEAT_INTERVAL);
+        let mut is_served = false;
         loop {
             let message = tokio::select! {
                 message = line.next_message() => message?,

@@ -123,7 +123,8 @@ async fn measure_revocation(
     admin: &mut FleetAdminClient,
     counts: &EdgeCounters,
 ) -> Result<()> {
-    let (mut changes, mut revocations) = (Vec::new(), Vec::new());
+    let mut changes = Vec::new();
+    let mut revocations = Vec::new();
     let mut ports = args.ports.iter().cycle();
     for round in 0..args.rounds {
         let service = format!("service:s{round}");
@@ -157,8 +158,10 @@ async fn main() -> Result<()> {
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let files = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files })?;
-    let (mut admin, counts) = (FleetAdminClient::new()?, Arc::new(EdgeCounters::default()));
-    let (root, simulated) = (tempfile::tempdir_in("/dev/shm")?, args.simulated as u64);
+    let mut admin = FleetAdminClient::new()?;
+    let counts = Arc::new(EdgeCounters::default());
+    let root = tempfile::tempdir_in("/dev/shm")?;
+    let simulated = args.simulated as u64;
     let people = (0..args.people).map(|n| format!("user:p{n}"));
     let all = people.chain((0..args.rounds).map(|n| format!("service:s{n}")));
     let add = async |id| admin.clone().add_developer(id).await.map(drop);
@@ -168,7 +171,8 @@ async fn main() -> Result<()> {
         |number| SimulatedEdge::enrol(admin.clone(), number, root.path(), Arc::clone(&counts));
     let edges = stream::iter(0..args.simulated).map(enrol).buffer_unordered(SETUP_CONCURRENCY);
     let edges: Vec<SimulatedEdge> = edges.try_collect().await?;
-    let (before, begun) = (resident_bytes(args.pid)?, Instant::now());
+    let before = resident_bytes(args.pid)?;
+    let begun = Instant::now();
     let first = Arc::new(Semaphore::new(SETUP_CONCURRENCY));
     edges.into_iter().for_each(|edge| drop(tokio::spawn(edge.follow_config(Arc::clone(&first)))));
     wait_for_all_edges(&mut admin, &counts.configured_connections, simulated).await?;
@@ -179,7 +183,8 @@ async fn main() -> Result<()> {
     let each = (resident_bytes(args.pid)? - before) / simulated as f64;
     println!("\nMemory of the node for each connected edge: {:.1} KB.", each / 1_000.0);
     let goal = counts.configured_connections.load(Ordering::Relaxed) + simulated;
-    let (snapshots, begun) = (counts.snapshots.load(Ordering::Relaxed), Instant::now());
+    let snapshots = counts.snapshots.load(Ordering::Relaxed);
+    let begun = Instant::now();
     let attempts = counts.attempts.load(Ordering::Relaxed);
     let restart = move || Command::new("sh").args(["-c", &args.restart]).status();
     ensure!(tokio::task::spawn_blocking(restart).await??.success(), "it was not started again");

@@ -37,7 +37,8 @@ struct InviteForm {
 
 impl InviteForm {
     async fn render(self, user: &SignedInUser) -> PageResult {
-        let (fields, refusal) = (&self.fields, self.refusal);
+        let fields = &self.fields;
+        let refusal = self.refusal;
         if !user.is_in_any_group(ADMINS) {
             return Err(PageError::forbidden("Members of `admins` can invite people."));
         }

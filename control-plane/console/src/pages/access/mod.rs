@@ -94,8 +94,8 @@ pub(crate) async fn show_sessions(
     Extension(user): CurrentUser,
     Query(query): Query<AccessQuery>,
 ) -> PageResult {
-    let (edges, databases) =
-        (load_edge_sessions(&user).await?, user.environments().await?.databases);
+    let edges = load_edge_sessions(&user).await?;
+    let databases = user.environments().await?.databases;
     let all = edges
         .iter()
         .flat_map(|edge| edge.sessions.iter().map(move |session| (&edge.edge, session)));

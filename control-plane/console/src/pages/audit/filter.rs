@@ -187,7 +187,8 @@ impl AuditFilter {
 
     /// Returns the conditions on the rules, and on the text in the SQL expression `searched`.
     fn text_conditions(&self, searched: &str) -> impl Iterator<Item = String> {
-        let (sql, rule) = (self.sql.trim(), self.rule.trim());
+        let sql = self.sql.trim();
+        let rule = self.rule.trim();
         let in_sql = format!("strpos(lower({searched}), lower({})) > 0", sql_literal(sql));
         let in_rules =
             format!("strpos(',' || rules || ',', {}) > 0", sql_literal(&format!(",{rule},")));
@@ -199,7 +200,8 @@ impl AuditFilter {
 
     /// Returns the table and the WHERE clause for the matching statements.
     pub(in crate::pages) fn statements_from_where_sql(&self) -> PageResult<String> {
-        let (common, access) = (self.common_conditions()?, self.access_conditions()?);
+        let common = self.common_conditions()?;
+        let access = self.access_conditions()?;
         let exact = [("actor_kind", &self.kind), ("delegation_id", &self.delegation)];
         let mut conditions: Vec<String> =
             [common.clone()].into_iter().chain(equality_conditions(&exact)).collect();

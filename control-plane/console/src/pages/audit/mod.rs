@@ -246,10 +246,8 @@ pub(crate) async fn download_statements(
     Extension(user): CurrentUser,
     Query(filter): Query<AuditFilter>,
 ) -> PageResult<Response> {
-    let (source, mut lake) = (
-        with_default_period(user.now(), filter).statements_from_where_sql()?,
-        user.lake_session().await?,
-    );
+    let source = with_default_period(user.now(), filter).statements_from_where_sql()?;
+    let mut lake = user.lake_session().await?;
     let shortened = format!(
         "CASE WHEN length(statement_text) > {CSV_STATEMENT_CHARS_MAX} THEN left(statement_text, {CSV_STATEMENT_CHARS_MAX}) || ' [truncated]' ELSE statement_text END AS statement_text"
     );
@@ -318,11 +316,9 @@ pub(crate) async fn show_approvals(
     Query(filter): Query<AuditFilter>,
 ) -> PageResult {
     let filter = with_default_period(user.now(), filter);
-    let (source, skipped, mut lake) = (
-        filter.approvals_from_where_sql()?,
-        parse_page_cursor(&filter)?.unwrap_or(0),
-        user.lake_session().await?,
-    );
+    let source = filter.approvals_from_where_sql()?;
+    let skipped = parse_page_cursor(&filter)?.unwrap_or(0);
+    let mut lake = user.lake_session().await?;
     let total = lake.count_rows(&source).await?;
     let query = format!(
         "SELECT approval_id, time, status, actor_user, on_behalf_of, environment, database, session_id, reason, confirmed_by, approved_by, denied_by, ticket, \
@@ -412,7 +408,8 @@ pub(crate) async fn show_completeness(
     Extension(user): CurrentUser,
     Query(filter): Query<AuditFilter>,
 ) -> PageResult {
-    let (filter, mut lake) = (with_default_period(user.now(), filter), user.lake_session().await?);
+    let filter = with_default_period(user.now(), filter);
+    let mut lake = user.lake_session().await?;
     require_full_audit_access(&lake)?;
     let source = format!("gaps WHERE kind = 'gap' AND {}", filter.period_condition()?);
     let total = lake.count_rows(&source).await?;

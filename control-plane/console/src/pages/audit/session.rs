@@ -28,8 +28,8 @@ pub(crate) async fn show_timeline(
     Path(id): Path<String>,
     Query(TimelineQuery { from }): Query<TimelineQuery>,
 ) -> PageResult {
-    let (mut lake, condition) =
-        (user.lake_session().await?, format!("session_id = {}", sql_literal(&id)));
+    let mut lake = user.lake_session().await?;
+    let condition = format!("session_id = {}", sql_literal(&id));
     let session =
         lake.query_row(format!("SELECT * FROM sessions WHERE {condition} LIMIT 1")).await?;
     let query = format!(
@@ -39,8 +39,8 @@ pub(crate) async fn show_timeline(
     );
     let mut statements = lake.query_rows(query).await?;
     super::add_decided_sql(&mut lake, &mut statements).await?;
-    let (next, ended_at) =
-        (statements.get(STATEMENTS_MAX), session.as_ref().and_then(|it| it.time("ended_at")));
+    let next = statements.get(STATEMENTS_MAX);
+    let ended_at = session.as_ref().and_then(|it| it.time("ended_at"));
     let timeline = html! {
         @if let Some(session) = &session {
             .columns {

@@ -179,7 +179,8 @@ fn check_proof_matches_row(
     else {
         return Err(differs());
     };
-    let (session, profile) = (&intent.session, &intent.profile);
+    let session = &intent.session;
+    let profile = &intent.profile;
     let behalf: Vec<String> = session.on_behalf_of.iter().map(ToString::to_string).collect();
     let fields = [
         ("statement_id", intent.statement.to_string()),

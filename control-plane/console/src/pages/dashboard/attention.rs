@@ -91,8 +91,9 @@ async fn request_items(user: &SignedInUser) -> PageResult<Vec<Item>> {
 }
 
 async fn system_items(user: &SignedInUser) -> PageResult<Vec<Item>> {
-    let (mut items, mut client, url) =
-        (Vec::new(), user.control_plane_client(), || "/system".to_owned());
+    let mut items = Vec::new();
+    let mut client = user.control_plane_client();
+    let url = || "/system".to_owned();
     if user.is_in_any_group(OPERATORS) {
         let fleet = client.list_edges(v1::Empty {}).await?.into_inner();
         for node in &fleet.edges {

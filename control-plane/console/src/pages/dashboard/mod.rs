@@ -115,7 +115,8 @@ pub(crate) async fn show_dashboard(
     let length =
         length.ok_or_else(|| PageError::invalid("the period must be 1h, 24h, 7d, 30d or 90d"))?;
     // The lake records each distinct query, so the start moves in steps.
-    let (now, step) = (user.now(), if length > HOUR { HOUR } else { MINUTE });
+    let now = user.now();
+    let step = if length > HOUR { HOUR } else { MINUTE };
     let from = (now - length) / step * step;
     let filter = AuditFilter {
         from: time::format_iso(from),

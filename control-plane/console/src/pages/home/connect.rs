@@ -90,7 +90,8 @@ async fn render_page(
     database: &v1::Database,
     token: Option<v1::ConnectionToken>,
 ) -> PageResult {
-    let (mut client, reference) = (user.control_plane_client(), DatabaseRef::from(database));
+    let mut client = user.control_plane_client();
+    let reference = DatabaseRef::from(database);
     let edges = client
         .find_edges(v1::FindEdgesRequest { database: reference.to_string() })
         .await?

@@ -38,7 +38,8 @@ pub(super) async fn render_result_and_history(
 }
 
 async fn render_run(user: &SignedInUser, run: &QueryRun) -> Markup {
-    let (state, url) = (run.state(), format!("/query/runs/{}", run.id));
+    let state = run.state();
+    let url = format!("/query/runs/{}", run.id);
     let body = match &state.outcome {
         None => render_progress(user, run, &state).await,
         Some(_) if state.is_script_request => {

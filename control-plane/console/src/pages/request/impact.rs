@@ -113,14 +113,16 @@ impl LineageGraph {
 
     fn render(&self) -> Markup {
         let last = self.nodes.iter().map(|node| node.column).max().unwrap_or(0);
-        let (width, height) = (
-            last * NODE_SPACING.0 + NODE_SIZE.0 + 2,
-            self.max_nodes_per_column().saturating_sub(1) * NODE_SPACING.1 + NODE_SIZE.1 + 2,
-        );
+        let width = last * NODE_SPACING.0 + NODE_SIZE.0 + 2;
+        let height =
+            self.max_nodes_per_column().saturating_sub(1) * NODE_SPACING.1 + NODE_SIZE.1 + 2;
         let arrow = |(from, to): &(usize, usize)| {
-            let ((x1, y1), (x2, y2)) = (self.node_position(*from), self.node_position(*to));
-            let (x1, y1, x2, y2) =
-                (x1 + NODE_SIZE.0, y1 + NODE_SIZE.1 / 2, x2 - 2, y2 + NODE_SIZE.1 / 2);
+            let (x1, y1) = self.node_position(*from);
+            let (x2, y2) = self.node_position(*to);
+            let x1 = x1 + NODE_SIZE.0;
+            let y1 = y1 + NODE_SIZE.1 / 2;
+            let x2 = x2 - 2;
+            let y2 = y2 + NODE_SIZE.1 / 2;
             let middle = x1.midpoint(x2);
             format!("M{x1} {y1}C{middle} {y1} {middle} {y2} {x2} {y2}m-5 -4l5 4l-5 4")
         };

@@ -70,8 +70,10 @@ pub(crate) async fn submit_vote(
     Form(form): Form<VoteForm>,
 ) -> PageResult<Response> {
     let approval = load_approval(&user, &id).await?;
-    let (approve, reason) = (!matches!(form.vote, VoteChoice::Deny), form.reason.trim().to_owned());
-    let (id, lacks_reason) = (approval.id.clone(), reason.is_empty());
+    let approve = !matches!(form.vote, VoteChoice::Deny);
+    let reason = form.reason.trim().to_owned();
+    let id = approval.id.clone();
+    let lacks_reason = reason.is_empty();
     let command = match form.vote {
         VoteChoice::Confirm => Command::ConfirmApproval(v1::ConfirmApproval { id: id.clone() }),
         VoteChoice::Approve | VoteChoice::Deny => Command::VoteApproval(v1::VoteApproval {

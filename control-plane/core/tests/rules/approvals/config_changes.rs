@@ -28,7 +28,8 @@ fn column(name: &str) -> ColumnRef {
 }
 
 pub(super) fn classify(name: &str, tag: Option<&str>) -> Command {
-    let (database, tag) = ("shop".parse().expect("name"), tag.map(|it| it.parse().expect("tag")));
+    let database = "shop".parse().expect("name");
+    let tag = tag.map(|it| it.parse().expect("tag"));
     DatabaseCommand::OverrideClassification {
         database,
         column: column(name),
@@ -139,7 +140,8 @@ pub(super) fn loosening_commands(world: &World) -> Vec<Command> {
 
 #[test]
 fn every_loosening_change_needs_a_second_administrator_once_there_are_two() {
-    let (alone, two) = (populated_world(), populated_world().with_bob_logged_in());
+    let alone = populated_world();
+    let two = populated_world().with_bob_logged_in();
     for command in loosening_commands(&two) {
         assert!(
             !alone.clone().ok(person(BOB), command.clone()).is_empty(),

@@ -39,7 +39,8 @@ fn start(id: &str, key: &str) -> Command {
 
 #[test]
 fn deployment_token_is_issued_once_and_only_to_the_requesting_run() {
-    let (mut world, dana) = (World::new(), || person("user:dana"));
+    let mut world = World::new();
+    let dana = || person("user:dana");
     world.refused(person("agent:copilot"), request_deployment(&world, "apr-1", "agent:copilot"));
     for id in ["apr-1", "apr-2"] {
         world.ok(dana(), request_deployment(&world, id, "user:dana"));

@@ -113,7 +113,8 @@ fn an_approved_membership_from_scim_lasts_until_scim_ends_it() {
 
 #[test]
 fn administrator_cannot_self_approve_through_a_scim_alias() {
-    let (platform, change) = (json!(["Platform"]), set_groups("user:dana", &["dba"]));
+    let platform = json!(["Platform"]);
+    let change = set_groups("user:dana", &["dba"]);
     for administrator in ["ada", "bob"] {
         let refused =
             guarded_world().refused(ActorName::System, login_as(administrator, &platform));

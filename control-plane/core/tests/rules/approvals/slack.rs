@@ -27,7 +27,8 @@ fn link(single_sign_on: bool) -> Command {
 }
 
 fn click(id: &ApprovalId, approve: bool, account: SlackAccount) -> Command {
-    let (id, follow_up) = (id.clone(), "apr-next".parse().expect("id"));
+    let id = id.clone();
+    let follow_up = "apr-next".parse().expect("id");
     ApprovalCommand::VoteInSlack(Box::new(SlackVote {
         account,
         id,

@@ -18,7 +18,8 @@ fn the_control_plane_finds_the_reference_itself_and_refuses_a_request_without_on
     let mut world = World::new();
     let claimed =
         |sql| ApprovalRequest { ticket: Some("CHG1".into()), ..request_with("CHG[0-9]+", sql) };
-    let (id, request) = ("apr-1".parse().expect("id"), Box::new(claimed("DELETE FROM t -- CHG7")));
+    let id = "apr-1".parse().expect("id");
+    let request = Box::new(claimed("DELETE FROM t -- CHG7"));
     let refusal =
         world.refused(node("edge-1"), ApprovalCommand::RequestApproval { id, request }.into());
     assert!(

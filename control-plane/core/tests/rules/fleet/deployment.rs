@@ -124,7 +124,8 @@ fn admit(
     issued_at: i64,
     members: &[u64],
 ) -> Command {
-    let (issuer, subject) = ("https://k".into(), "s".into());
+    let issuer = "https://k".into();
+    let subject = "s".into();
     let workload = VerifiedWorkload { role, name: id(name), issuer, subject, issued_at };
     FleetCommand::AdmitWorkload { hash, workload, members: members.iter().copied().collect() }
         .into()

@@ -25,7 +25,8 @@ fn finding(key: &str, involved: &[&str]) -> Finding {
 }
 
 fn report(findings: Vec<Finding>, next_record: u64) -> Command {
-    let (rule, title) = ("night".to_owned(), "Work at night".to_owned());
+    let rule = "night".to_owned();
+    let title = "Work at night".to_owned();
     let source = AlertSource { rule, title, severity: Severity::High };
     let progress = Some(RuleProgress { next_record, ..RuleProgress::default() });
     Command::Monitoring(MonitoringCommand::ReportFindings { source, findings, progress })

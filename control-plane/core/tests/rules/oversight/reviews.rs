@@ -74,7 +74,8 @@ fn access_review_requires_a_human_administrator_and_forbids_self_review() {
 fn stale_empty_duplicate_or_oversized_review_is_refused() {
     let mut world = World::new();
     let admin = || person("user:admin");
-    let (shown, gone) = (account(&world, "user:ben", true), account(&world, "user:carol", true));
+    let shown = account(&world, "user:ben", true);
+    let gone = account(&world, "user:carol", true);
     let groups = groups(&["developers"]);
     let set = identity::IdentityCommand::SetGroups { id: id("user:ben"), groups };
     world.ok(admin(), Command::Identity(set));

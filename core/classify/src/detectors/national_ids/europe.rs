@@ -64,7 +64,8 @@ fn is_dutch_bsn(digits: &DigitSequence) -> bool {
 }
 
 fn is_belgian_id(digits: &DigitSequence) -> bool {
-    let (body, check) = (digits.number_at(0, 9), digits.number_at(9, 2));
+    let body = digits.number_at(0, 9);
+    let check = digits.number_at(9, 2);
     let month = digits.number_at(2, 2) % 20;
     // People born from 2000 on have a 2 before the number that is divided.
     let right = |body: u64| 97 - body % 97 == check;
@@ -113,7 +114,8 @@ fn is_austrian_id(digits: &DigitSequence) -> bool {
     let Some([_, _, _, check, ..]) = digits.as_array::<10>() else { return false };
     let sum = weighted_sum(digits.as_slice(), &[3, 7, 9, 0, 5, 8, 4, 2, 1, 6]);
     // Months beyond twelve are given where a day's numbers are used up.
-    let (day, month) = (digits.number_at(4, 2), digits.number_at(6, 2));
+    let day = digits.number_at(4, 2);
+    let month = digits.number_at(6, 2);
     (1..=31).contains(&day) && (1..=15).contains(&month) && sum % 11 == u32::from(*check)
 }
 
@@ -145,7 +147,8 @@ fn is_baltic_id(digits: &DigitSequence) -> bool {
 fn is_latvian_id(digits: &DigitSequence) -> bool {
     let Some([.., check]) = digits.as_array::<11>() else { return false };
     let sum = weighted_sum(digits.as_slice(), &[10, 5, 8, 4, 2, 1, 6, 3, 7, 9]);
-    let (day, month) = (digits.number_at(0, 2), digits.number_at(2, 2));
+    let day = digits.number_at(0, 2);
+    let month = digits.number_at(2, 2);
     // Numbers that do not encode a birth date start with 32 to 39.
     (is_valid_month_day(month, day) || (32..=39).contains(&day))
         && (1 + sum) % 11 % 10 == u32::from(*check)

@@ -105,7 +105,8 @@ fn is_korean_id(text: &str) -> bool {
 fn is_irish_pps(text: &str) -> bool {
     let Some(number) = text.get(..7).and_then(DigitSequence::parse) else { return false };
     let mut tail = text.chars().skip(7);
-    let (check, second) = (tail.next().map(base36_value), tail.next());
+    let check = tail.next().map(base36_value);
+    let second = tail.next();
     let second = match second {
         None | Some('W') => 0,
         Some(letter) => base36_value(letter).saturating_sub(9),

@@ -26,7 +26,8 @@ fn is_brazilian_cpf(digits: &DigitSequence) -> bool {
     let Some([first, rest @ ..]) = digits.as_array::<11>() else { return false };
     let all = digits.as_slice();
     let check = |weights: &[u32]| weighted_sum(all, weights) * 10 % 11 % 10;
-    let (ninth, tenth) = (all.get(9).copied(), all.get(10).copied());
+    let ninth = all.get(9).copied();
+    let tenth = all.get(10).copied();
     // Eleven identical digits pass the checksum but are never issued.
     rest.iter().any(|digit| digit != first)
         && ninth.map(u32::from) == Some(check(&[10, 9, 8, 7, 6, 5, 4, 3, 2]))

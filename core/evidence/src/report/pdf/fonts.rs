@@ -113,7 +113,9 @@ pub(super) fn wrap_text(
     });
     let letters: Vec<Letter> = letters.collect();
     let seen = |letter: &Letter| if letter.is_blank() { 0 } else { letter.glyph_width() };
-    let (mut lines, mut x, room) = (Vec::<Vec<Letter>>::new(), 0, width * 1_000 / size);
+    let mut lines = Vec::<Vec<Letter>>::new();
+    let mut x = 0;
+    let room = width * 1_000 / size;
     for word in letters.split_inclusive(Letter::is_blank) {
         for (at, letter) in word.iter().enumerate() {
             let needs = if at == 0 { word.iter().map(seen).sum() } else { seen(letter) };

@@ -26,7 +26,8 @@ const FIRST_PAGE_OBJECT: i32 = 10;
 /// Returns the PDF file.
 pub(super) fn render_pdf(report: &Report, setup: &ExportOptions) -> Vec<u8> {
     let settings = &setup.settings;
-    let (from, to) = (settings.period_start.short(), settings.period_end.short());
+    let from = settings.period_start.short();
+    let to = settings.period_end.short();
     let of = format!("{}, {from} to {to}", report.title);
     assemble_pdf(&pages::render_page_streams(&layout::layout_report(report), &of), report, setup)
 }

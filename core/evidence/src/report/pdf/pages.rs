@@ -53,7 +53,8 @@ fn pdf_text_object_at(x: u32, y: u32, drawn: &str) -> String {
 
 /// Returns each page's content stream, with a footer that has `of` and the page number.
 pub(super) fn render_page_streams(strips: &[LayoutBox], of: &str) -> Vec<String> {
-    let (mut pages, mut top) = (PageStreams::default(), 0);
+    let mut pages = PageStreams::default();
+    let mut top = 0;
     for strip in strips {
         if top % CONTENT_HEIGHT == 0
             || top % CONTENT_HEIGHT + strip.height + strip.style.keep_free_below > CONTENT_HEIGHT

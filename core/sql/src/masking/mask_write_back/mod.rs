@@ -131,8 +131,8 @@ impl MaskedAssignment<'_> {
             }
             _ => return None,
         };
-        let (column, is_ordinary_value) =
-            (self.column.name.clone(), self.could_mask_be_real_value());
+        let column = self.column.name.clone();
+        let is_ordinary_value = self.could_mask_be_real_value();
         Some(MaskWriteBack { column, parameter, mask, is_ordinary_value, omission: None })
     }
 }
@@ -495,7 +495,8 @@ fn write_back_guard_sql(
 ) -> Option<String> {
     let back = backs.get(n)?;
     let seen = back.value_sql(n, back)?;
-    let (own, value) = (back.equals_mask_sql(&seen, alias), back.cast_to_column_type(&seen));
+    let own = back.equals_mask_sql(&seen, alias);
+    let value = back.cast_to_column_type(&seen);
     if back.could_mask_be_real_value() && extent == SetListExtent::OneColumn {
         return None;
     }

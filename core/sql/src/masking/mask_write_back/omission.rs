@@ -83,7 +83,8 @@ pub(crate) fn omit_mask_assignments(
     with: &mut Option<pb::WithClause>,
 ) {
     let masked = walk.dml().write_target_masks(relation);
-    let (mut omitted, mut candidates) = (Vec::new(), Vec::new());
+    let mut omitted = Vec::new();
+    let mut candidates = Vec::new();
     for (index, target) in targets.iter_mut().enumerate() {
         let Some(NodeEnum::ResTarget(target)) = target.node.as_mut() else { continue };
         let (Some(column), Some(mask)) = (relation.column(&target.name), masked.get(&target.name))

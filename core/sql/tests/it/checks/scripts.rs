@@ -79,8 +79,9 @@ fn each_part_has_its_position_in_characters_and_its_effect_on_the_transaction() 
     let parts = split_query_string(text).expect("SQL");
 
     let commands: Vec<_> = parts.iter().map(|part| part.transaction).collect();
-    let (none, begin, end) =
-        (TransactionCommand::None, TransactionCommand::Begin, TransactionCommand::End);
+    let none = TransactionCommand::None;
+    let begin = TransactionCommand::Begin;
+    let end = TransactionCommand::End;
     assert_eq!(commands, [none, begin, end, none]);
 
     for part in parts {

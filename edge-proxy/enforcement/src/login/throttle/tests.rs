@@ -151,7 +151,8 @@ proptest! {
         let mut heard: Vec<(u8, u8, Timestamp)> = Vec::new();
         for (name, address, pause) in tries {
             world.advance_clock(DurationMs(pause));
-            let (who, from) = (format!("service:{name}"), format!("192.0.2.{address}"));
+            let who = format!("service:{name}");
+            let from = format!("192.0.2.{address}");
             let lately = heard.iter().filter(|(n, a, at)| {
                 (*n, *a) == (name, address) && world.now.since(*at) < FAILURE_WINDOW
             });

@@ -58,7 +58,8 @@ impl ScramVerifier {
     pub fn from_passwords(passwords: &PasswordVerifiers) -> Self {
         let mut keys = [None; PASSWORDS_MAX];
         keys.iter_mut().zip(&passwords.keys).for_each(|(to, from)| {
-            let (stored_key, server_key) = (*from.stored_key.expose(), *from.server_key.expose());
+            let stored_key = *from.stored_key.expose();
+            let server_key = *from.server_key.expose();
             *to = Some(ScramKeyPair { stored_key, server_key });
         });
         Self { salt: passwords.salt, keys }

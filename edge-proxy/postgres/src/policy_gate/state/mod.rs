@@ -192,10 +192,8 @@ impl DatabaseState {
         sensitive: &[ColumnSensitivity],
         catalog: &Catalog,
     ) -> Result<ColumnMasks, Denial> {
-        let (subject, context) = (
-            self.policy_inputs().subject(authorization.actor()),
-            authorization.request_context(now),
-        );
+        let subject = self.policy_inputs().subject(authorization.actor());
+        let context = authorization.request_context(now);
         let mut masks = writ_decision::masks_for_principal(
             &self.policies,
             &subject,

@@ -71,7 +71,8 @@ fn decision(text: &str) -> Arc<PostgresDecision> {
 fn decision_cache_stays_bounded_under_unique_statements() {
     let of_all = SharedCacheUsage::default();
     let scope = DecisionScope::new(Ok(Arc::default()), &of_all);
-    let (mut most, mut most_noted) = (0, 0);
+    let mut most = 0;
+    let mut most_noted = 0;
     for number in 0..TEXTS {
         let text = format!("{number:0>TEXT_BYTES$}");
         let decision = decision(&text);

@@ -108,7 +108,8 @@ fn record_dry_run_intent(
     cx: &mut StepContext<'_>,
 ) -> Result<DryRunStep, String> {
     let obstacles = gate.check_dry_run(decision)?;
-    let (number, values) = (enforcer.recorder.next_statement_number(), bind.unwrap_or_default());
+    let number = enforcer.recorder.next_statement_number();
+    let values = bind.unwrap_or_default();
     let protocol = if bind.is_some() { ProtocolKind::Execute } else { ProtocolKind::Simple };
     let parts = IntentParts {
         number,

@@ -90,10 +90,8 @@ pub(crate) fn evaluate_proposed_template(
             (terms.clone(), decision.policy.rules.iter().map(ToString::to_string).collect())
         }
         Verdict::Hold(_) | Verdict::Allow => {
-            let (approvers, reason) = (
-                DEFAULT_APPROVERS.parse().into_iter().collect(),
-                "every template needs an approval".to_owned(),
-            );
+            let approvers = DEFAULT_APPROVERS.parse().into_iter().collect();
+            let reason = "every template needs an approval".to_owned();
             (
                 HoldTerms {
                     approvers,

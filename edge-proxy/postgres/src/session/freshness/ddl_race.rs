@@ -421,7 +421,8 @@ impl FreshnessTracker {
         if replies.pending.is_empty() {
             let now = CompactTimestamp::from_timestamp(now);
             self.ddl_race.verified_at = now;
-            (self.ddl_race.resolves_late, self.ddl_race.config_refreshed) = (false, false);
+            self.ddl_race.resolves_late = false;
+            self.ddl_race.config_refreshed = false;
             self.ddl_race.has_lost_race = false;
             if replies.transaction == TransactionStatus::Idle {
                 self.transaction_start = now;

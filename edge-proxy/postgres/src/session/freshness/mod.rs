@@ -45,12 +45,14 @@ impl StaleFlags {
 
     /// Records that name resolution may have changed.
     pub(crate) fn invalidate_name_resolution(&mut self) {
-        (self.names, self.names_in_transaction) = (true, true);
+        self.names = true;
+        self.names_in_transaction = true;
     }
 
     /// Records that definitions may have changed.
     pub(crate) fn invalidate_catalog(&mut self) {
-        (self.catalog, self.catalog_in_transaction) = (true, true);
+        self.catalog = true;
+        self.catalog_in_transaction = true;
     }
 
     /// Records that this transaction's changes to names and definitions may be rolled back.

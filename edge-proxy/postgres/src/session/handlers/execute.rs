@@ -74,7 +74,9 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
             let next = "use FETCH for a cursor, or bind again";
             return Some(Err(session.gate.refuse(sqlstate::UNKNOWN_PORTAL, what, next)));
         };
-        let (bind, types, grant) = (Arc::clone(&portal.bind), portal.types.clone(), portal.grant);
+        let bind = Arc::clone(&portal.bind);
+        let types = portal.types.clone();
+        let grant = portal.grant;
         let stands =
             portal.version == session.gate.version() && portal.decision.facts.executes.is_empty();
         let decision = match stands {
@@ -114,7 +116,8 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         {
             return check;
         }
-        let (facts, policy) = (&ruled.decision.facts, &ruled.decision.policy);
+        let facts = &ruled.decision.facts;
+        let policy = &ruled.decision.policy;
         if matches!(policy.verdict, Verdict::Deny(_)) {
             return LimitCheck::Kept;
         }

@@ -60,8 +60,10 @@ impl RevalidatedStatement {
         );
         if !Arc::ptr_eq(&decision, &prepared.decision) {
             // No gate has this stamp, so the next Bind starts from the client's SQL again.
-            (prepared.decision, prepared.version) = (decision, DecisionVersion(u64::MAX));
-            (self.needs_prepare, self.was_decided_again) = (true, true);
+            prepared.decision = decision;
+            prepared.version = DecisionVersion(u64::MAX);
+            self.needs_prepare = true;
+            self.was_decided_again = true;
         }
     }
 
@@ -150,7 +152,8 @@ impl<G: Gate> StatementMessage<G> for frame::ParseMessage<'_> {
         cx: &mut StepContext<'_>,
     ) {
         let Session { gate, protocol, lease, .. } = session;
-        let (types, version) = (self.types.into(), gate.version());
+        let types = self.types.into();
+        let version = gate.version();
         let prepared = PreparedStatement { decision, types, described_types: None, version };
         if lease.handle_pooled_parse(self.name, &prepared, protocol, cx) {
             return;
@@ -276,7 +279,8 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
         } else {
             protocol.prepared.bound_portals.insert(truncate_portal_name(self.portal).into());
         }
-        let (version, bind) = (gate.version(), self.tail.into());
+        let version = gate.version();
+        let bind = self.tail.into();
         let names = Arc::clone(gate.names());
         let grant = run.as_ref().and_then(|it| it.0.grant());
         if let Some(mut admitted) = run {

@@ -188,7 +188,8 @@ impl ProtocolState {
         self.replies.skipping_to_sync = end == self.replies.pending.len();
         // A reading of row counts is skipped with its statement.
         freshness.probe.take_if(|probe| probe.counts_rows());
-        let (mut runs, mut skips_query) = (Vec::new(), false);
+        let mut runs = Vec::new();
+        let mut skips_query = false;
         for mut pending in self.replies.pending.drain(..end).rev().collect::<Vec<_>>() {
             if let Some(undo) = pending.undo_record_mut() {
                 let undo = std::mem::replace(undo, UndoRecord::Nothing);

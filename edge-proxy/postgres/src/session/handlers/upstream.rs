@@ -70,7 +70,8 @@ impl<G: Gate> Session<G> {
 impl<G: Gate> ReplyHandler<'_, G> {
     fn forward_replies(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> usize {
         // `from` is the start of a run of frames that are forwarded with one copy.
-        let (mut used, mut from) = (0, 0);
+        let mut used = 0;
+        let mut from = 0;
         let fault = loop {
             let Session { enforcer, protocol, freshness, masking, end_reason, .. } = self.session;
             let rest = input.get(used..).unwrap_or_default();
@@ -104,7 +105,8 @@ impl<G: Gate> ReplyHandler<'_, G> {
             }
             let Some(action) = self.meter_and_index_frame(header, rest, cx) else { break None };
             let Session { gate, enforcer, protocol, freshness, masking, .. } = self.session;
-            let (usage, replies) = (&mut enforcer.usage, &mut protocol.replies);
+            let usage = &mut enforcer.usage;
+            let replies = &mut protocol.replies;
             if action == FrameAction::Drop {
                 forward_byte_range_to_client(usage, input, from, used, cx);
                 protocol.frames.upstream_discard = header.total_len;
@@ -184,8 +186,8 @@ impl<G: Gate> ReplyHandler<'_, G> {
                 self.dispatch_reply(header.tag, whole, cx);
                 continue;
             }
-            let (start, counted) =
-                (cx.out.to_client.len(), self.session.enforcer.usage.bytes_to_client);
+            let start = cx.out.to_client.len();
+            let counted = self.session.enforcer.usage.bytes_to_client;
             match self.session.protocol.replies.is_pass_through(header.tag) {
                 true => self
                     .session

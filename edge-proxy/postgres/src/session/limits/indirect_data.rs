@@ -21,7 +21,8 @@ pub(crate) fn truncate_error_fields(
     body: &[u8],
 ) -> Option<Vec<u8>> {
     meter.filter(|it| it.limits.needs_output_counting() && body.len() > FIELD_BYTES_MAX)?;
-    let (mut rest, mut out) = (body, Vec::new());
+    let mut rest = body;
+    let mut out = Vec::new();
     while let Some([code]) = frame::take_array(&mut rest) {
         let Some(value) = frame::take_cstr(&mut rest).filter(|_| code != 0) else { break };
         out.push(code);

@@ -77,10 +77,8 @@ fn may_reference_temp_relation(gate: &impl Gate, decision: &PostgresDecision) ->
     let is_word = |name: &str| {
         let is_part = |c: char| c.is_alphanumeric() || c == '_';
         text.match_indices(name).any(|(at, _)| {
-            let (before, after) = (
-                text.get(..at).unwrap_or_default(),
-                text.get(at + name.len()..).unwrap_or_default(),
-            );
+            let before = text.get(..at).unwrap_or_default();
+            let after = text.get(at + name.len()..).unwrap_or_default();
             !before.ends_with(is_part)
                 && (!after.starts_with(is_part) || name.len() >= TRUNCATED_NAME_BYTES_MIN)
         })
@@ -211,7 +209,8 @@ fn route_from_main_login<G: Gate>(
     stage: RouteStage,
     cx: &mut StepContext<'_>,
 ) -> Routed {
-    let (facts, verdict) = (&decision.facts, &decision.policy.verdict);
+    let facts = &decision.facts;
+    let verdict = &decision.policy.verdict;
     let is_held = matches!(verdict, Verdict::Hold(_));
     let is_allowed = *verdict == Verdict::Allow;
     // An approved query string can leave its own transaction open.

@@ -72,10 +72,8 @@ fn parse_setting_values(rows: &[Vec<u8>]) -> Vec<Option<String>> {
 }
 
 fn set_config_sql(name: &str, digits: &str) -> String {
-    let (name, value) = (
-        hex_encoded_sql_text(name),
-        format!("pg_catalog.convert_from(pg_catalog.decode('{digits}', 'hex'), 'UTF8')"),
-    );
+    let name = hex_encoded_sql_text(name);
+    let value = format!("pg_catalog.convert_from(pg_catalog.decode('{digits}', 'hex'), 'UTF8')");
     format!("SELECT pg_catalog.set_config({name}, {value}, false) IS NULL")
 }
 

@@ -123,7 +123,8 @@ impl UncommittedGuesses {
         if let Some(PendingReply::Query(run) | PendingReply::Execute(run)) = replies.pending.front()
             && run.refusal.is_none()
         {
-            let (guesses, tries) = (run.decision.guesses_per_row, run.decision.values_tested);
+            let guesses = run.decision.guesses_per_row;
+            let tries = run.decision.values_tested;
             let bits = u64::from(guesses).saturating_mul(tries.into());
             self.add_leaked_bits(bits.saturating_sub(count_upsert_guesses(&run.decision)));
         }

@@ -87,7 +87,8 @@ fn has_stricter_masks(before: &PostgresDecision, now: &PostgresDecision) -> bool
     let masked = |it: &PostgresDecision| {
         it.profile.decode_profile().map(|it| it.masked_columns).unwrap_or_default()
     };
-    let (masked_before, masked_now) = (masked(before), masked(now));
+    let masked_before = masked(before);
+    let masked_now = masked(now);
     let has_fewer_masks = masked_now.len() < masked_before.len()
         && masked_now.iter().all(|column| masked_before.contains(column));
     now.is_rewritten_for_masking() && now.sql_to_send() != before.sql_to_send() && !has_fewer_masks

@@ -215,7 +215,9 @@ pub(crate) fn redact_diagnostic_fields(
     }
     let hidden = gate.redaction_rules()?;
     let is_of_server = is_server_message_of_stored_code(body) && !field(b'C').starts_with(b"P0");
-    let (mut rest, mut out, mut changed) = (body, Vec::with_capacity(body.len()), false);
+    let mut rest = body;
+    let mut out = Vec::with_capacity(body.len());
+    let mut changed = false;
     while let Some([code]) = frame::take_array(&mut rest) {
         let Some(value) = frame::take_cstr(&mut rest).filter(|_| code != 0) else { break };
         let seen = match code {

@@ -75,7 +75,8 @@ impl BackendStatements {
     /// that another Parse would give the same result.
     fn has_identical_statement(&self, name: &[u8], prepared: &PreparedStatement) -> bool {
         let Some(Some(known)) = self.statements.get(name) else { return false };
-        let (known_of, own) = (&known.decision, &prepared.decision);
+        let known_of = &known.decision;
+        let own = &prepared.decision;
         let same = Arc::ptr_eq(known_of, own)
             || (known_of.sql_to_send() == own.sql_to_send() && known_of.facts == own.facts);
         same && known.types == prepared.types

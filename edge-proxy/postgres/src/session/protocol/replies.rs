@@ -105,7 +105,8 @@ impl ReplyTracker {
     /// Records that a Sync or a Query was sent.
     #[inline]
     pub(crate) fn end_series(&mut self) {
-        (self.awaits_sync, self.flushed) = (false, true);
+        self.awaits_sync = false;
+        self.flushed = true;
         self.block.is_open_until_sync = false;
     }
 

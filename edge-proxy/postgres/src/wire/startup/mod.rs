@@ -216,7 +216,8 @@ impl StartupNegotiation {
                     return StartupAction::Decline;
                 }
                 // One encryption is enough.
-                (self.tls, self.gssenc_settled) = (true, true);
+                self.tls = true;
+                self.gssenc_settled = true;
                 StartupAction::StartTls
             }
             GSSENC_REQUEST if !self.gssenc_settled => {
@@ -275,7 +276,8 @@ fn parse_startup(asked: ProtocolVersion, body: &[u8]) -> StartupAction {
 }
 
 fn unsupported_version_error(asked: ProtocolVersion) -> DiagnosticMessage {
-    let (oldest, newest) = (ProtocolVersion::OLDEST, ProtocolVersion::NEWEST);
+    let oldest = ProtocolVersion::OLDEST;
+    let newest = ProtocolVersion::NEWEST;
     DiagnosticMessage::fatal(
         sqlstate::NOT_SUPPORTED,
         format!(

@@ -29,7 +29,9 @@ pub(crate) fn compare(
 ) -> Difference {
     let planned =
         facts.kinds.contains(&Kind::Explain) && !facts.kinds.iter().any(|k| k.is_modifying());
-    let (mut reads, mut optional, mut writes) = (Columns::new(), Columns::new(), Columns::new());
+    let mut reads = Columns::new();
+    let mut optional = Columns::new();
+    let mut writes = Columns::new();
     for (oid, used) in seen {
         let Some(relation) = catalog.relation_by_oid(*oid) else { continue };
         optional.entry(*oid).or_default().extend(column_names(relation, &used.may_read));
@@ -125,7 +127,8 @@ fn report_surplus(
 /// to all and the facts list them all.
 fn inheritance_family(catalog: &Catalog, oid: u32) -> BTreeSet<u32> {
     let mut found = BTreeSet::from([oid]);
-    let (mut up, mut down) = (vec![oid], vec![oid]);
+    let mut up = vec![oid];
+    let mut down = vec![oid];
     while let Some(next) = up.pop() {
         let parents = catalog.relation_by_oid(next).map_or(&[][..], |r| r.parents.as_slice());
         up.extend(parents.iter().filter(|p| found.insert(**p)));

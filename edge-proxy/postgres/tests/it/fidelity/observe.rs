@@ -44,7 +44,8 @@ impl Observer {
         let listener = UnixListener::bind(dir.join(SOCKET)).expect("a socket");
         let open = std::os::unix::fs::PermissionsExt::from_mode(0o777);
         std::fs::set_permissions(dir.join(SOCKET), open).expect("permissions");
-        let (shared, sessions) = (Arc::<Shared>::default(), Arc::<Mutex<Vec<_>>>::default());
+        let shared = Arc::<Shared>::default();
+        let sessions = Arc::<Mutex<Vec<_>>>::default();
         let observer =
             Self { server, dir, shared: Arc::clone(&shared), sessions: Arc::clone(&sessions) };
         std::thread::spawn(move || {

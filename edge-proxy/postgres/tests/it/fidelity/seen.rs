@@ -91,7 +91,8 @@ fn is_system_view(node: &Node, catalog: &Catalog, seen: &mut Seen) -> bool {
 }
 
 fn add_range_table_entry(node: &Node, seen: &mut Seen) {
-    let (oid, rights) = (node.number("relid"), node.number("requiredPerms"));
+    let oid = node.number("relid");
+    let rights = node.number("requiredPerms");
     // EXCLUDED is the row that a statement brings along, not a stored one.
     if node.number("rtekind") != 0 || oid == 0 || rights == 0 || node.word("relkind") == "c" {
         return;

@@ -172,7 +172,8 @@ impl Session {
         self.upstream.flush()?;
         let mut log = Log::default();
         self.relay(&mut log)?;
-        let (before, names) = (Arc::clone(&self.catalog), self.names.clone());
+        let before = Arc::clone(&self.catalog);
+        let names = self.names.clone();
         let mut stored = Vec::new();
         if self.can_query_internally(&log, text.as_deref().unwrap_or_default()) {
             let _ = self.upstream.run_query(BE_QUIET)?;
@@ -322,7 +323,8 @@ impl Session {
     /// reference.
     fn new_stored_trees(&mut self) -> io::Result<Vec<tree::Value>> {
         let rows = self.upstream.run_query(STORED)?.unwrap_or_default();
-        let (mut views, mut trees) = (BTreeMap::new(), Vec::new());
+        let mut views = BTreeMap::new();
+        let mut trees = Vec::new();
         for row in rows {
             let [key, version, view, tree] =
                 row.try_into().map_err(|_| io::Error::other("four columns"))?;
@@ -434,7 +436,9 @@ impl Session {
         text: &str,
         tally: &mut Tally,
     ) -> (Seen, Seen, Seen) {
-        let (mut seen, mut flat, mut rows) = (Seen::new(), Seen::new(), Seen::new());
+        let mut seen = Seen::new();
+        let mut flat = Seen::new();
+        let mut rows = Seen::new();
         let mut contexts = BTreeSet::new();
         for (title, context, detail) in &log.trees {
             let tree = tree::read(detail);

@@ -36,7 +36,8 @@ fn decide_after(
     change: impl FnOnce(&mut Vec<Relation>, &mut ImplicitCode, &mut EdgeConfig),
 ) -> (PolicyGate, Arc<PostgresDecision>) {
     let before = state();
-    let (mut relations, mut config) = (relations(), EdgeConfig::clone(&before.config));
+    let mut relations = relations();
+    let mut config = EdgeConfig::clone(&before.config);
     let mut behind = ImplicitCode {
         functions: vec![FunctionBody { oid: 20_100, ..FunctionBody::default() }],
         versions: DefinitionVersions {

@@ -86,7 +86,8 @@ fn cached_decision(gate: &mut PolicyGate) -> Arc<PostgresDecision> {
 fn stays_cached(who: &str, change: impl FnOnce(&mut Next)) -> bool {
     let shop = Shop::new();
     let mut open = shop.connect(who);
-    let (before, stamp) = (cached_decision(&mut open), open.version());
+    let before = cached_decision(&mut open);
+    let stamp = open.version();
     shop.change(change);
     let after = cached_decision(&mut open);
     let lasts = Arc::ptr_eq(&before, &after);
@@ -135,7 +136,8 @@ fn unrelated_config_changes_keep_cached_decisions() {
 
 #[test]
 fn changing_a_dependency_invalidates_cached_decisions() {
-    let (dana, agent) = ("user:dana", "agent:copilot");
+    let dana = "user:dana";
+    let agent = "agent:copilot";
     let both = &["developers", "leads"];
     assert!(!stays_cached(dana, |next| set_groups(next, dana, both)), "its own groups");
     assert!(!stays_cached(agent, |next| set_groups(next, dana, both)), "those of whom it acts for");
@@ -181,7 +183,8 @@ fn decisions_follow_group_changes_back_and_forth() {
 #[test]
 fn disabled_user_and_its_agent_are_refused_despite_cached_decisions() {
     let shop = Shop::new();
-    let (mut dana, mut agent) = (shop.connect("user:dana"), shop.connect("agent:copilot"));
+    let mut dana = shop.connect("user:dana");
+    let mut agent = shop.connect("agent:copilot");
     cached_decision(&mut dana);
     cached_decision(&mut agent);
     shop.change(|next| {

@@ -32,7 +32,8 @@ fn session(who: &str) -> SessionProfile {
 fn audit_records(who: &str, decision: &PostgresDecision) -> Option<(Intent, RecordedFacts)> {
     let inputs = decision.inputs.as_deref()?;
     let header = RecordHeader { source: "edge-1", seq: 1, at: NOW };
-    let (mut facts, mut intent) = (Vec::new(), Vec::new());
+    let mut facts = Vec::new();
+    let mut intent = Vec::new();
     encode_facts(header, inputs, &mut facts);
     let written = IntentRef {
         statement: "s-1-1",
@@ -96,7 +97,8 @@ fn replay_decision(
     };
     let used =
         facts.tagged_columns().map(|(column, tag)| ColumnSensitivity { column, tag: tag.clone() });
-    let (used, found) = (Vec::from_iter(used), facts.to_statement_facts().expect("known"));
+    let used = Vec::from_iter(used);
+    let found = facts.to_statement_facts().expect("known");
     let asker = PolicyContext { policies: &state.policies, subject, context: &context, session };
     let decision = asker.decide(&found, &used, &intent.session.database_role);
     let masks =

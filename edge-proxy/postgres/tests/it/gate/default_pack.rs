@@ -433,7 +433,8 @@ fn concurrent_reclassification_outdates_a_transactions_own_catalog() {
     }
     let before = state();
     let with = |found: &[writ_model::config::ColumnClassification]| {
-        let (config, policies) = (Arc::clone(&before.config), Arc::clone(&before.policies));
+        let config = Arc::clone(&before.config);
+        let policies = Arc::clone(&before.policies);
         let known = KnownColumns::new(&[], found);
         Arc::new(DatabaseState::new(
             config,

@@ -14,10 +14,12 @@ const FUNCTION: &str = "CREATE FUNCTION f() RETURNS int LANGUAGE sql RETURN 1";
 /// Returns a gate with these rules, after `change` has been applied to the configuration.
 fn gate_after(who: &str, rules: &str, change: impl FnOnce(&mut EdgeConfig)) -> PolicyGate {
     let base = state_with(&[PolicyFile { name: "own.cedar".into(), text: rules.into() }]);
-    let (mut config, service) = (EdgeConfig::clone(&base.config), principal(SERVICE, &[], None));
+    let mut config = EdgeConfig::clone(&base.config);
+    let service = principal(SERVICE, &[], None);
     config.principals.insert(service.id.clone(), service);
     change(&mut config);
-    let (policies, catalog) = (Arc::clone(&base.policies), Arc::clone(&base.catalog));
+    let policies = Arc::clone(&base.policies);
+    let catalog = Arc::clone(&base.catalog);
     let known = KnownColumns::clone(&base.known_columns);
     let state =
         DatabaseState::new(Arc::new(config), policies, base.database.clone(), catalog, known);
@@ -27,7 +29,8 @@ fn gate_after(who: &str, rules: &str, change: impl FnOnce(&mut EdgeConfig)) -> P
 fn in_environment(who: &str, name: &str, protected: Option<bool>) -> PolicyGate {
     gate_after(who, "", |config| {
         let environment = config.environment.as_mut().expect("an environment");
-        (environment.name, environment.protected) = (name.parse().expect("a name"), protected);
+        environment.name = name.parse().expect("a name");
+        environment.protected = protected;
     })
 }
 
@@ -156,8 +159,10 @@ fn a_statement_that_reveals_a_sensitive_value_is_not_recorded_as_masked() {
         classified("orders", "id", None),
         classified("orders", "status", Some("pii.salary")),
     ];
-    let (config, policies) = (Arc::clone(&base.config), Arc::clone(&base.policies));
-    let (database, catalog) = (base.database.clone(), Arc::clone(&base.catalog));
+    let config = Arc::clone(&base.config);
+    let policies = Arc::clone(&base.policies);
+    let database = base.database.clone();
+    let catalog = Arc::clone(&base.catalog);
     let state =
         DatabaseState::new(config, policies, database, catalog, KnownColumns::new(&[], &found));
     let mut gate = gate_on(Arc::new(state), "user:dana", NOW).expect("may connect");

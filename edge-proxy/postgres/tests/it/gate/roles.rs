@@ -71,7 +71,8 @@ fn state(rules: &[&str]) -> Arc<DatabaseState> {
             writ_edge_testkit::gates::classified("orders", "status", None),
         ],
     );
-    let (config, policies) = (Arc::clone(&of.config), Arc::clone(&of.policies));
+    let config = Arc::clone(&of.config);
+    let policies = Arc::clone(&of.policies);
     Arc::new(DatabaseState::new(config, policies, database, Arc::clone(&of.catalog), known))
 }
 

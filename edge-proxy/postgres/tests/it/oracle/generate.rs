@@ -119,8 +119,8 @@ impl Generator {
     pub(crate) fn function(&mut self, n: usize) -> String {
         let language = self.below(3);
         self.in_stored_body = language == 1;
-        let (parameter, query) =
-            (self.name(), self.query(&Scope { depth: 1, ..Scope::default() }, 1).0);
+        let parameter = self.name();
+        let query = self.query(&Scope { depth: 1, ..Scope::default() }, 1).0;
         let value = format!("(SELECT q::text FROM ({query}) q LIMIT 1)");
         self.in_stored_body = false;
         let body = match language {
@@ -150,7 +150,8 @@ impl Generator {
         let (other, entries) = self.range_item(&scope);
         let columns = columns.iter().map(|c| (*c).to_owned()).collect();
         scope.entries = [vec![Entry { name: alias.clone(), columns }], entries].concat();
-        let (value, condition) = (self.value(&scope), self.condition(&scope));
+        let value = self.value(&scope);
+        let condition = self.condition(&scope);
         let returning = match self.below(2) {
             0 => format!(" RETURNING {}", self.value(&scope)),
             _ => String::new(),
@@ -177,7 +178,8 @@ impl Generator {
         let mut scope = Scope { depth: outer.depth + 1, ..outer.clone() };
         let mut sql = String::new();
         if scope.depth < DEPTH_MAX && self.below(6) == 0 {
-            let (name, (query, columns)) = (self.name(), self.query(&scope, 2));
+            let name = self.name();
+            let (query, columns) = self.query(&scope, 2);
             sql = format!("WITH {name} AS {}({query}) ", self.pick(&["", "MATERIALIZED "]));
             scope.ctes.push(Entry { name, columns });
         }
@@ -229,8 +231,8 @@ impl Generator {
                 (format!("LATERAL concat({})", self.reference(scope)), vec![alias.clone()])
             }
             10 | 11 => {
-                let ((left, mut entries), (right, more)) =
-                    (self.range_item(&deeper), self.range_item(&deeper));
+                let (left, mut entries) = self.range_item(&deeper);
+                let (right, more) = self.range_item(&deeper);
                 entries.extend(more);
                 let inside =
                     Scope { entries: [scope.entries.clone(), entries.clone()].concat(), ..deeper };

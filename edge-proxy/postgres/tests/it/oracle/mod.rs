@@ -196,7 +196,8 @@ fn generated_statements_read_no_masked_column() {
         check_for_leaks(&world, &functions, &texts, &mut tally);
     }
     let Tally { valid, unsafe_unmasked, refused, mut leaks, failed: mut broken } = tally;
-    let (leaked, failed) = (leaks.len(), broken.len());
+    let leaked = leaks.len();
+    let failed = broken.len();
     println!(
         "{valid} valid, {unsafe_unmasked} dangerous, {refused} refused, {failed} broken, {leaked} leaks"
     );

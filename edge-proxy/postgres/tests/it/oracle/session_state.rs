@@ -26,8 +26,8 @@ struct Defenses {
 
 /// Generates `count` sessions, and returns those in which the role was denied a masked column.
 fn leaks(world: &World, defenses: Defenses, setting: &str, count: usize) -> Vec<String> {
-    let (catalog, mut generator) =
-        (world.catalog(), Generator::new(env_number("WRIT_FUZZ_SEED", 1) as u64));
+    let catalog = world.catalog();
+    let mut generator = Generator::new(env_number("WRIT_FUZZ_SEED", 1) as u64);
     let names = NameContext { search_path: vec!["mine".into()], ..NameContext::default() };
     let session = |n: usize| {
         let (ddl, run) = generator.stored_setting(setting);

@@ -97,7 +97,8 @@ fn approved_statement_is_refused_if_its_basis_fails_the_recheck() {
     let replaced = |rig: &mut Rig| {
         rig.with(|session, _| {
             let gate = session.gate_mut();
-            (gate.epoch, gate.basis) = (2, Some(CHANGED));
+            gate.epoch = 2;
+            gate.basis = Some(CHANGED);
             session.on_catalog_reloaded();
         });
     };

@@ -221,7 +221,8 @@ fn write_of_masked_data_holds_back_sync_until_the_recheck() {
 
 #[test]
 fn expensive_recheck_runs_only_for_slow_results() {
-    let (mut rig, long) = (masked_session(), DurationMs(900));
+    let mut rig = masked_session();
+    let long = DurationMs(900);
     rig.with(|session, _| session.gate_mut().behavior.catalog_read_time = long);
     rig.client(&query("mask it"));
     advance_clock(&mut rig, LATE);
@@ -377,8 +378,10 @@ fn result_is_withheld_if_reclassification_now_denies_the_statement() {
             // Control: a rule that looks at the clock refuses the same text.
             gate.refuses_all = true;
             if swapped {
-                let (schema, relation) = ("public".to_owned(), "people".to_owned());
-                let (column, tag) = ("label".to_owned(), "pii.name".to_owned());
+                let schema = "public".to_owned();
+                let relation = "people".to_owned();
+                let column = "label".to_owned();
+                let tag = "pii.name".to_owned();
                 gate.behavior.touched_columns =
                     [TouchedColumn { schema, relation, column, tag, written: false }].into();
             }

@@ -126,7 +126,8 @@ fn waiting_statement_is_recorded_once_when_its_session_ends() {
         rig.with(|session, cx| session.on_client_eof(cx));
     };
     let killed: End = |rig| {
-        let (code, reason) = (sqlstate::ADMIN_SHUTDOWN, EndReason::Killed);
+        let code = sqlstate::ADMIN_SHUTDOWN;
+        let reason = EndReason::Killed;
         rig.with(|session, cx| session.end_with_error(code, "ended by ada", reason, cx));
     };
     for (end, code) in [(gone, "08006"), (killed, "57P01")] {

@@ -444,7 +444,8 @@ fn describe_prepares_a_statement_again_only_if_it_is_still_allowed() {
         rig.session.detach_pooled_connection().expect("at rest");
         rig.to_server();
         let gate = rig.session.gate_mut();
-        (gate.epoch, gate.refuses_all) = (2, refuses);
+        gate.epoch = 2;
+        gate.refuses_all = refuses;
         rig.session.attach_pooled_connection(
             BackendStatements::default(),
             &SessionNames::default(),

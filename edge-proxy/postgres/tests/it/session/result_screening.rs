@@ -22,7 +22,8 @@ fn result_is_screened_wherever_its_bytes_are_split() {
     let reply = |value| {
         [row_description(), row(value), row("plain"), complete("SELECT 2"), ready(b'I')].concat()
     };
-    let (came, goes) = (reply(SHOWN), reply(HIDDEN));
+    let came = reply(SHOWN);
+    let goes = reply(HIDDEN);
     for at in 0..came.len() {
         let mut rig = Rig::new();
         rig.client(&query("select screened"));

@@ -257,7 +257,8 @@ fn an_override_that_follows_a_rename_is_no_loss_of_access() {
         if is_configured {
             config.classifications.insert(current.database.name.clone(), overrides);
         }
-        let (policies, catalog) = (Arc::clone(&current.policies), Arc::clone(&current.catalog));
+        let policies = Arc::clone(&current.policies);
+        let catalog = Arc::clone(&current.catalog);
         *current = Arc::new(DatabaseState::new(
             Arc::new(config),
             policies,

@@ -209,7 +209,8 @@ impl DatabaseStateSource for Shared {
 
 #[test]
 fn a_person_and_its_agents_have_one_budget() {
-    let (state, ledger) = (writ_edge_testkit::gates::state(), Arc::new(UsageLedger::default()));
+    let state = writ_edge_testkit::gates::state();
+    let ledger = Arc::new(UsageLedger::default());
     let gate = |who: &str| {
         let client = ConnectingClient {
             principal: who.parse().expect("id"),
@@ -228,7 +229,9 @@ fn a_person_and_its_agents_have_one_budget() {
         let current = Arc::new(Shared(Arc::clone(&state), Arc::clone(&ledger)));
         PolicyGate::connect(current, client, names, NOW).expect("may connect")
     };
-    let (mut dana, copilot, mut ada) = (gate("user:dana"), gate("agent:copilot"), gate("user:ada"));
+    let mut dana = gate("user:dana");
+    let copilot = gate("agent:copilot");
+    let mut ada = gate("user:ada");
     let change = b"UPDATE customers SET ssn = 'x' WHERE id = 1";
     let decision = dana.decide(change, NOW);
     assert!(matches!(decision.policy.verdict, Verdict::Allow));

@@ -234,7 +234,8 @@ fn new_epoch_requests_approval_again_up_to_a_limit() {
         assert_eq!(rig.to_server(), b"", "nothing passes");
         // Late news of the old request are not news of the new one: they neither let it pass nor end it.
         // Each epoch made one more request.
-        let (old, new) = (asked, asked + 1);
+        let old = asked;
+        let new = asked + 1;
         let pending = |id: &str| ApprovalUpdate::Pending {
             id: id.parse().expect("id"),
             expires: DurationMs(9_000),

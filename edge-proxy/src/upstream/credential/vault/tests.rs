@@ -30,8 +30,9 @@ impl FakeVault {
         let response = Arc::new(Mutex::new((404, String::new())));
         let requests: Arc<Mutex<Vec<String>>> = Arc::default();
         let count = Arc::new(AtomicUsize::new(0));
-        let (says, hears, counts) =
-            (Arc::clone(&response), Arc::clone(&requests), Arc::clone(&count));
+        let says = Arc::clone(&response);
+        let hears = Arc::clone(&requests);
+        let counts = Arc::clone(&count);
         let task = tokio::spawn(async move {
             while let Ok((mut stream, _)) = listener.accept().await {
                 let mut heard = Vec::new();
@@ -131,7 +132,8 @@ async fn a_lease_bounds_how_long_a_secret_is_used() {
     fake.set_response(503, "sealed");
     // Within the lease the last one is used where the Vault does not answer; after it, none is.
     loop {
-        let (got, since) = (get(&vault, true).await, read.elapsed());
+        let got = get(&vault, true).await;
+        let since = read.elapsed();
         match got {
             Ok(got) => assert_eq!(got, "leased"),
             Err(why) => {

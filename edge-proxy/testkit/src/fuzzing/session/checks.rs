@@ -182,7 +182,8 @@ impl Checks {
             return;
         }
         let end = statement_end_offset(rest, text);
-        let (text, seen) = (lossy_text(text), lossy_text(before));
+        let text = lossy_text(text);
+        let seen = lossy_text(before);
         self.matched_offset += end.unwrap_or_else(|| panic!("{text:?} after all of {seen:?}"));
     }
 

@@ -156,7 +156,8 @@ impl Client {
 
     /// One message of the extended protocol.
     fn extended_message(&mut self, choices: &mut Choices<'_>) -> Vec<u8> {
-        let (name, portal) = (choices.one_of(&NAMES), choices.one_of(&PORTALS));
+        let name = choices.one_of(&NAMES);
+        let portal = choices.one_of(&PORTALS);
         let of_portal = choices.flag();
         let target = if of_portal { format!("P{portal}\0") } else { format!("S{name}\0") };
         match choices.below(8) {

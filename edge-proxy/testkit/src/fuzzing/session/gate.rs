@@ -85,8 +85,10 @@ impl FuzzGate {
     fn decide_multi_statement(&mut self, text: &[u8], now: Timestamp) -> Arc<PostgresDecision> {
         let shown = String::from_utf8_lossy(text).into_owned();
         let whole = Arc::into_inner(self.words.decide(text, now)).expect("just made");
-        let (mut facts, mut policy) = ((*whole.facts).clone(), (*whole.policy).clone());
-        let (mut rewritten, mut is_rewritten) = (Vec::new(), false);
+        let mut facts = (*whole.facts).clone();
+        let mut policy = (*whole.policy).clone();
+        let mut rewritten = Vec::new();
+        let mut is_rewritten = false;
         facts.statements = 0;
         for part in shown.split(';') {
             let decision = self.words.decide(part.as_bytes(), now);
@@ -121,7 +123,8 @@ impl FuzzGate {
         }
         policy.strict |= matches!(policy.verdict, Verdict::Hold(_));
         let rewritten = is_rewritten.then(|| rewritten.join(";").into_bytes().into());
-        let (facts, policy) = (Arc::new(facts), Arc::new(policy));
+        let facts = Arc::new(facts);
+        let policy = Arc::new(policy);
         self.record_decision(PostgresDecision {
             common: StatementDecision { facts, policy, ..whole.common },
             rewritten,

@@ -255,7 +255,8 @@ impl Server {
             let status = format!("client_encoding\0{}\0", self.reads.now);
             self.out.extend(frame(b'S', status.as_bytes()));
         }
-        (self.is_simple_query, self.awaits_sync) = (false, false);
+        self.is_simple_query = false;
+        self.awaits_sync = false;
         let status = match (self.open, self.failed) {
             (false, _) => b'I',
             (true, false) => b'T',
@@ -376,7 +377,8 @@ impl Server {
         let (name, limit) = wire::split_cstr(body);
         let limit = u32::from_be_bytes(limit.try_into().expect("a limit"));
         let Some(portal) = self.named.portals.get_mut(name) else { return self.fail("34000") };
-        let (text, statement) = (portal.text.clone(), portal.name.clone());
+        let text = portal.text.clone();
+        let statement = portal.name.clone();
         let left = portal.remaining.take();
         if let Some(code) = self.refusal_sqlstate(&text, true) {
             return self.fail(code);
@@ -497,7 +499,8 @@ impl Server {
                     self.reads.now = self.reads.committed;
                 }
                 self.reads.committed = self.reads.now;
-                (self.open, self.failed) = (false, false);
+                self.open = false;
+                self.failed = false;
                 self.named.portals.clear();
             }
             Change::Setting => self.dirty = true,

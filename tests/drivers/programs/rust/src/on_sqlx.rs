@@ -78,7 +78,8 @@ async fn number(on: &mut PgConnection, text: &str) -> Value {
 
 async fn types(on: &mut PgConnection, cells: &Cells) -> Result<(), Error> {
     for (name, literals) in &cells.types {
-        let (mut results, mut back) = (Vec::new(), Vec::new());
+        let mut results = Vec::new();
+        let mut back = Vec::new();
         for literal in literals.iter().map(Some).chain([None]) {
             let row = match sqlx::query(&format!("SELECT ($1::text)::{name}"))
                 .bind(literal)

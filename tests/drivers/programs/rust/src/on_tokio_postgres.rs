@@ -139,7 +139,8 @@ async fn numbers(
 
 async fn types(client: &Client, cells: &Cells) {
     for (name, literals) in &cells.types {
-        let (mut results, mut back) = (Vec::new(), Vec::new());
+        let mut results = Vec::new();
+        let mut back = Vec::new();
         for literal in literals.iter().map(Some).chain([None]) {
             match client.query_one(&format!("SELECT ($1::text)::{name}"), &[&literal]).await {
                 Ok(row) => {
@@ -367,11 +368,12 @@ async fn copies(client: &Client) -> Result<(), Error> {
 /// not do. PostgreSQL signals the backend and then its process group, so the second signal could
 /// otherwise hit a later statement.
 async fn cancel(session: &Session) -> Result<(), Failed> {
-    let ((host, port), token) = (&session.server, session.client.cancel_token());
+    let (host, port) = &session.server;
+    let token = session.client.cancel_token();
     let socket = std::net::TcpStream::connect((host.as_str(), *port))?;
     socket.set_nonblocking(true)?;
-    let (mut same, stream) =
-        (TcpStream::from_std(socket.try_clone()?)?, TcpStream::from_std(socket)?);
+    let mut same = TcpStream::from_std(socket.try_clone()?)?;
+    let stream = TcpStream::from_std(socket)?;
     match session.tls.clone() {
         Some(mut tls) => {
             let tls = MakeTlsConnect::<TcpStream>::make_tls_connect(&mut tls, host)?;
@@ -499,8 +501,8 @@ async fn session(session: &mut Session, url: &str, cells: &Cells) -> Result<(), 
 async fn cursors(client: &mut Client) -> Result<(), Error> {
     let transaction = client.transaction().await?;
     let series = "SELECT n::int8 FROM generate_series(1, $1::int4) n";
-    let (one, other) =
-        (transaction.bind(series, &[&1000]).await?, transaction.bind(series, &[&20]).await?);
+    let one = transaction.bind(series, &[&1000]).await?;
+    let other = transaction.bind(series, &[&20]).await?;
     let mut found = Vec::new();
     for (portal, rows) in [(&one, 7), (&other, 15), (&one, 300), (&other, 15), (&one, 0)] {
         let rows = transaction.query_portal(portal, rows).await?;

@@ -113,8 +113,8 @@ fn guarded_access(world: &World, before: &World, probes: &Probes) -> BTreeSet<St
             .map(|(key, it)| json!([it, state.classifications.get(key)]).to_string()),
     );
     for actor in state.principals.keys().flat_map(|id| state.resolve_actor_chain(id)) {
-        let (id, guarded) =
-            (&actor.principal.id, &actor.principal.groups - &groups(&["developers", "analysts"]));
+        let id = &actor.principal.id;
+        let guarded = &actor.principal.groups - &groups(&["developers", "analysts"]);
         if before.state.principals.contains_key(id)
             || !guarded.is_empty()
             || !actor.chain.is_empty()
@@ -179,7 +179,8 @@ fn search_for_escalation(
     rng_seed: RngSeed,
     skips_gate: fn(&Command) -> bool,
 ) -> Result<(), String> {
-    let (start, probes) = (company(), Probes::default());
+    let start = company();
+    let probes = Probes::default();
     let steps = prop::collection::vec(any::<[prop::sample::Index; 6]>(), 1..30);
     let config = Config { cases: 128, rng_seed, failure_persistence: None, ..Config::default() };
     let outcome = TestRunner::new(config).run(&steps, |steps| {
@@ -188,7 +189,8 @@ fn search_for_escalation(
             let before = guarded_access(&world, &start, &probes);
             world.advance_ms(*pause.get(&PAUSES_MS));
             world.ok(ActorName::System, ApprovalCommand::ExpireDue.into());
-            let (author, all) = (person(author.get::<&str>(&ACCOUNTS)), candidate_commands(&world));
+            let author = person(author.get::<&str>(&ACCOUNTS));
+            let all = candidate_commands(&world);
             let [first, second] = [first, second].map(|it| it.get(&all).clone());
             match kind.index(4) {
                 0 => try_self_approval(&mut world, &author, Command::Batch(vec![first, second])),

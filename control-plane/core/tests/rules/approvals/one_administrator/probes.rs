@@ -56,7 +56,8 @@ fn catalog() -> CatalogSnapshot {
 
 fn decisions(state: &ControlState, config: &EdgeConfig, actor: &Actor) -> Vec<String> {
     let policies = Policies::compile(&with_default_pack(&state.policies)).expect("valid");
-    let (context, mut all) = (RequestContext::at_time(Timestamp(0)), Vec::new());
+    let context = RequestContext::at_time(Timestamp(0));
+    let mut all = Vec::new();
     for entry in state.databases.values() {
         let is_protected =
             state.environments.get(&entry.environment).is_none_or(|it| it.is_protected());
@@ -71,7 +72,8 @@ fn decisions(state: &ControlState, config: &EdgeConfig, actor: &Actor) -> Vec<St
         let masks = session.masks(&catalog);
         all.extend(STATEMENTS.map(|sql| {
             let outcome = session.decide(&catalog, &masks, sql);
-            let (verdict, limits) = (outcome.decision.verdict, outcome.decision.limits);
+            let verdict = outcome.decision.verdict;
+            let limits = outcome.decision.limits;
             format!(
                 "{sql} in {}: {verdict:?} with {limits:?}, as {:?}",
                 entry.name, outcome.rewritten

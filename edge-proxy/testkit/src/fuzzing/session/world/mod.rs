@@ -60,7 +60,8 @@ impl Journal for Log {
     fn write_outcome(&mut self, _at: Timestamp, outcome: &OutcomeRef<'_>) {
         self.seq += 1;
         let state = outcome.sqlstate.unwrap_or("ok");
-        let (id, rows) = (outcome.statement, outcome.rows);
+        let id = outcome.statement;
+        let rows = outcome.rows;
         self.lines.push(format!("outcome {id} {state} {rows} {}", outcome.cancelled));
         *self.outcomes.entry(id.to_owned()).or_default() += 1;
     }

@@ -89,8 +89,10 @@ impl World {
         let mut world = Self::new(piece);
         let profile = world.session.profile().clone();
         world.session = Session::pooled(FuzzGate::default(), profile, "UTF8");
-        (world.server, world.server_gone) = (closed_server(), true);
-        (world.checks.renewals, world.checks.is_pooled) = (true, true);
+        world.server = closed_server();
+        world.server_gone = true;
+        world.checks.renewals = true;
+        world.checks.is_pooled = true;
         let pool = Rc::clone(pool);
         world.lease =
             Some(Lease { pool, connected: false, is_waiting: false, received_at_start: 0 });
@@ -122,9 +124,11 @@ impl World {
             if pool.fault == Fault::Forgets { BackendStatements::default() } else { backend };
         pool.waiting -= 1;
         drop(pool);
-        (lease.is_waiting, lease.connected, lease.received_at_start) =
-            (false, true, self.client_received.len());
-        (self.server, self.server_gone) = (server, false);
+        lease.is_waiting = false;
+        lease.connected = true;
+        lease.received_at_start = self.client_received.len();
+        self.server = server;
+        self.server_gone = false;
         self.server.reset_offset(self.sent.len());
         self.with(|s, _| s.attach_pooled_connection(backend, &SessionNames::default(), "UTF8"));
     }
@@ -148,7 +152,8 @@ impl World {
         lease.connected = false;
         let told = |(tag, _): &(u8, &[u8])| *tag == b'S';
         let server = std::mem::replace(&mut self.server, closed_server());
-        (self.server_gone, self.upstream_inbox) = (true, bytes::BytesMut::new());
+        self.server_gone = true;
+        self.upstream_inbox = bytes::BytesMut::new();
         let mut pool = lease.pool.borrow_mut();
         match given {
             Some(backend) => {
