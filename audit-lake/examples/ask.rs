@@ -69,6 +69,14 @@ async fn time_query(
     Ok((best, rows))
 }
 
+/// Returns the name and value to pass for `parameter`, if it is required.
+fn required_argument(parameter: &QuestionParameter) -> Option<(&'static str, &'static str)> {
+    if !parameter.is_required {
+        return None;
+    }
+    SAID.iter().find(|(name, _)| *name == parameter.name).copied()
+}
+
 #[tokio::main]
 async fn main() -> Result<(), Error> {
     let mut arguments = std::env::args().skip(1);
@@ -77,7 +85,7 @@ async fn main() -> Result<(), Error> {
     let mut own = None;
     while let Some(option) = arguments.next() {
         match (option.as_str(), arguments.next()) {
-            ("--times", Some(said)) => times = said.parse()?,
+            ("--times", Some(count)) => times = count.parse()?,
             ("--sql", Some(file)) => own = Some(std::fs::read_to_string(file)?),
             _ => return Err("only --times N and --sql FILE are known".into()),
         }
@@ -108,11 +116,8 @@ async fn main() -> Result<(), Error> {
     let mut logarithms = 0.0;
     let mut asked = Vec::new();
     for (place, question) in QUESTIONS.iter().enumerate() {
-        let said = |parameter: &QuestionParameter| {
-            let known = SAID.iter().find(|(name, _)| *name == parameter.name);
-            known.copied().filter(|_| parameter.is_required)
-        };
-        let mut values: Vec<(&str, &str)> = question.parameters.iter().filter_map(said).collect();
+        let mut values: Vec<(&str, &str)> =
+            question.parameters.iter().filter_map(required_argument).collect();
         values.push(("since", SINCE));
         let sql = question.render_sql(&values)?;
         let (best, rows) = time_query(&lake, &sql, times).await?;

@@ -383,8 +383,8 @@ fn cpu_seconds(of: &str) -> Result<f64, Error> {
 
 /// Returns the number of bytes that this process has written, as reported by Linux.
 fn bytes_written() -> Result<f64, Error> {
-    let said = std::fs::read_to_string("/proc/self/io")?;
-    Ok(said.lines().find_map(|line| line.strip_prefix("wchar: ")).ok_or("no count")?.parse()?)
+    let counters = std::fs::read_to_string("/proc/self/io")?;
+    Ok(counters.lines().find_map(|line| line.strip_prefix("wchar: ")).ok_or("no count")?.parse()?)
 }
 
 fn now() -> Timestamp {

@@ -265,11 +265,11 @@ impl Eraser {
 fn erase_from_batch(part: &RecordBatch, order: &ErasureOrder) -> Result<RecordBatch, StoreError> {
     let again = |row: Result<StoredRecordRow<'_>, StoreError>| {
         let StoredRecordRow { index, bytes, chain, received_at, record } = row?;
-        let row = match detachable::strip_detachable_section(bytes)
-            .filter(|_| order.covers(index, &record))
-        {
-            Some(bare) => RecordRow::new(index, &record.without_detachable(), bare.to_vec(), chain),
-            None => RecordRow::new(index, &record, bytes.to_vec(), chain),
+        let row = match detachable::strip_detachable_section(bytes) {
+            Some(bare) if order.covers(index, &record) => {
+                RecordRow::new(index, &record.without_detachable(), bare.to_vec(), chain)
+            }
+            _ => RecordRow::new(index, &record, bytes.to_vec(), chain),
         };
         Ok(RecordRow { received_at, ..row })
     };

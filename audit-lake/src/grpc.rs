@@ -99,8 +99,10 @@ impl IngestPeer {
 impl IngestPeer {
     /// Returns the environment for which the peer is enrolled, if the configuration has one.
     fn environment(&self) -> Option<EnvironmentName> {
-        let name =
-            self.peer.name.parse::<EdgeId>().ok().filter(|_| self.peer.role == PeerRole::Edge)?;
+        if self.peer.role != PeerRole::Edge {
+            return None;
+        }
+        let name = self.peer.name.parse::<EdgeId>().ok()?;
         self.config.borrow().nodes.get(&name)?.environment.clone()
     }
 }
@@ -117,11 +119,11 @@ pub fn check_peer_enrolled(
     })
 }
 
-pub(crate) fn check_source_matches_cert(certified: &str, said: &str) -> Result<(), Status> {
-    if peer::may_ship_as(certified, said) {
+pub(crate) fn check_source_matches_cert(certified: &str, claimed: &str) -> Result<(), Status> {
+    if peer::may_ship_as(certified, claimed) {
         return Ok(());
     }
-    let text = format!("the certificate belongs to {certified}; it cannot ship as `{said}`");
+    let text = format!("the certificate belongs to {certified}; it cannot ship as `{claimed}`");
     Err(Status::permission_denied(text))
 }
 
@@ -140,12 +142,12 @@ async fn submit_batch(
     shipper: &IngestPeer,
     batch: v1::ShipBatch,
 ) -> Result<PendingCommit, Status> {
-    let v1::ShipBatch { source: said, records } = batch;
+    let v1::ShipBatch { source: claimed, records } = batch;
     shipper.check_enrolled()?;
-    check_source_matches_cert(&shipper.source, &said)?;
+    check_source_matches_cert(&shipper.source, &claimed)?;
     let records = records.into_iter().map(record_from_proto).collect::<Result<Vec<_>, _>>()?;
     ingest
-        .submit(&said, shipper.environment(), records)
+        .submit(&claimed, shipper.environment(), records)
         .await
         .map_err(|error| to_grpc_status(&error))
 }
@@ -199,8 +201,12 @@ impl IngestService for IngestHandler {
         &self,
         request: Request<v1::ResumeRequest>,
     ) -> Result<Response<v1::ResumeReply>, Status> {
-        let said = &request.get_ref().source;
-        check_source_matches_cert(&IngestPeer::from_request(&request, &self.config)?.source, said)?;
+        let claimed = &request.get_ref().source;
+        check_source_matches_cert(
+            &IngestPeer::from_request(&request, &self.config)?.source,
+            claimed,
+        )?;
+
         if let Some(mirror) = self.mirror.clone() {
             // A former writer would answer with an old position, which the source would report as a rollback.
             let confirmed = tokio::task::spawn_blocking(move || {
@@ -211,7 +217,7 @@ impl IngestService for IngestHandler {
                 .unwrap_or(Err(IngestError::Stopping))
                 .map_err(|error| to_grpc_status(&error))?;
         }
-        let state = self.ingest.resume(said).await.map_err(|error| to_grpc_status(&error))?;
+        let state = self.ingest.resume(claimed).await.map_err(|error| to_grpc_status(&error))?;
         Ok(Response::new(v1::ResumeReply {
             seq: state.seq,
             chain: state.chain.0.to_vec(),

@@ -274,8 +274,11 @@ pub(crate) async fn wait_for_approval(
     wait: bool,
     status: tonic::Status,
 ) -> Result<v1::Approval> {
-    let Some(id) = pending_approval_id(&status).filter(|_| wait || std::io::stderr().is_terminal())
-    else {
+    let should_wait = wait || std::io::stderr().is_terminal();
+    if !should_wait {
+        return Err(status.into());
+    }
+    let Some(id) = pending_approval_id(&status) else {
         return Err(status.into());
     };
     print_note(&format!("This change needs a second administrator: writ approvals approve {id}"));

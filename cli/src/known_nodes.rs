@@ -39,9 +39,10 @@ pub(crate) fn configured_and_saved_urls(settings: &ClientSettings) -> Result<Str
 
 /// Asks the verified server on `channel` for the current nodes. A failure keeps the earlier list.
 pub(crate) async fn refresh(settings: &ClientSettings, channel: &Channel) {
-    let Some(configured) =
-        settings.control_plane_url().ok().filter(|_| settings.is_saved_cluster())
-    else {
+    if !settings.is_saved_cluster() {
+        return;
+    }
+    let Ok(configured) = settings.control_plane_url() else {
         return;
     };
     let mut cluster = ClusterServiceClient::new(channel.clone());

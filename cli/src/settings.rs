@@ -142,7 +142,7 @@ impl ClientSettings {
             connection.ca.as_deref(),
         );
         let given = token_from_flag_or_env(connection);
-        let token_file = connection.token_file.clone().filter(|_| given.is_none());
+        let token_file = if given.is_none() { connection.token_file.clone() } else { None };
         Ok(Self {
             control_plane: connection.control_plane.clone().or(saved_login.control_plane.clone()),
             ca: connection.ca.clone().or(saved_login.ca.clone()),

@@ -47,7 +47,8 @@ pub(crate) async fn bootstrap(
     leader: &LeaderHandle,
 ) -> Result<(PathBuf, PathBuf), StartError> {
     let first = leader.state().last.0 == 0 && leader.cluster_view().borrow().is_single_node();
-    let (admin, provider) = first_administrator(config.first_login.as_ref().filter(|_| first))?;
+    let first_login = if first { config.first_login.as_ref() } else { None };
+    let (admin, provider) = first_administrator(first_login)?;
     if first {
         let group = GROUP_ADMINS.parse()?;
         let principal = Principal {

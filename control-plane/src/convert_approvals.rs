@@ -319,7 +319,7 @@ fn strip_reason_prefix(status: ApprovalStatus, reason: &str) -> &str {
         ApprovalStatus::Denied => reason
             .strip_prefix("denied by ")
             .and_then(|rest| rest.split_once(": "))
-            .map(|said| said.1),
+            .map(|(_, message)| message),
         ApprovalStatus::Revoked => reason.strip_prefix("revoked "),
         _ => None,
     };
@@ -337,7 +337,7 @@ mod tests {
 
     #[test]
     fn end_reason_omits_the_prefix_that_the_edge_adds() {
-        let said = [
+        let cases = [
             (ApprovalStatus::Denied, "denied by user:ben: no: not today", "no: not today"),
             (
                 ApprovalStatus::Revoked,
@@ -346,7 +346,7 @@ mod tests {
             ),
             (ApprovalStatus::Cancelled, "denied by nobody: x", "denied by nobody: x"),
         ];
-        for (status, reason, words) in said {
+        for (status, reason, words) in cases {
             assert_eq!(strip_reason_prefix(status, reason), words);
         }
     }

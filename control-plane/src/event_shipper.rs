@@ -365,13 +365,13 @@ mod tests {
     #[test]
     fn oversized_event_is_shipped_as_a_size_and_digest_placeholder() {
         let envelope = event_of_size(RECORD_BYTES_MAX + 1);
-        let said = shipped_event(&envelope).payload;
-        let said: serde_json::Value = serde_json::from_str(&said).expect("json");
+        let shipped = shipped_event(&envelope).payload;
+        let shipped: serde_json::Value = serde_json::from_str(&shipped).expect("json");
         let payload = envelope.payload_json().as_bytes();
-        assert_eq!(said["id"], "apr-1");
-        assert_eq!(said[OMITTED_CONTENT_FIELD]["bytes"], payload.len());
+        assert_eq!(shipped["id"], "apr-1");
+        assert_eq!(shipped[OMITTED_CONTENT_FIELD]["bytes"], payload.len());
         assert_eq!(
-            said[OMITTED_CONTENT_FIELD]["sha256"],
+            shipped[OMITTED_CONTENT_FIELD]["sha256"],
             format!("{:?}", EventHash::digest(payload))
         );
     }

@@ -190,14 +190,19 @@ pub(crate) fn key_status(
     let state = leader.state();
     let members = leader.cluster_view().borrow().nodes.clone();
     let rotation = &state.log.keys;
-    let enrolled = state.nodes.iter().map(|(name, _)| name).filter(|_| rotation.version > 0);
-    let outdated = enrolled.filter(|name| !fleet.has_key_version(name, rotation.version));
+    let outdated_nodes = if rotation.version > 0 {
+        let enrolled = state.nodes.iter().map(|(name, _)| name);
+        let outdated = enrolled.filter(|name| !fleet.has_key_version(name, rotation.version));
+        outdated.map(ToString::to_string).collect()
+    } else {
+        Vec::new()
+    };
     v1::KeyStatus {
         rotated_at_micros: rotation.rotated_at.unwrap_or_default().0,
         overlap_ends_micros: rotation.overlap_ends.unwrap_or_default().0,
         exposed_to_nodes: rotation.exposed_to.iter().copied().collect(),
         ca_sha256: keys.current_key_set().current.ca_digest().0.to_vec(),
-        outdated_nodes: outdated.map(ToString::to_string).collect(),
+        outdated_nodes,
         holders: members.iter().map(|(id, address)| format!("{id} ({address})")).collect(),
     }
 }

@@ -79,8 +79,8 @@ impl DrainController {
     }
 
     /// Applies a drain or resume order from the control plane.
-    pub fn apply_drain_or_resume(self: &Arc<Self>, said: v1::Drain) {
-        let v1::Drain { draining, ends_in_ms, by: ordered_by, reason } = said;
+    pub fn apply_drain_or_resume(self: &Arc<Self>, command: v1::Drain) {
+        let v1::Drain { draining, ends_in_ms, by: ordered_by, reason } = command;
         if let Some(timer) = self.deadline.lock().take() {
             timer.abort();
         }
@@ -289,13 +289,13 @@ mod tests {
         let (drain, sessions) = drain(dir.path());
         let (place, mut events) = register_session(&sessions, "user:dana", "s");
         let goes = async {
-            let told = events.recv().await;
+            let event = events.recv().await;
             drop(place);
-            told
+            event
         };
         let began = Instant::now();
-        let ((), told) = tokio::join!(drain.drain_for_shutdown(Duration::from_secs(60)), goes);
-        assert!(matches!(told, Some(SessionEvent::Drain)));
+        let ((), event) = tokio::join!(drain.drain_for_shutdown(Duration::from_secs(60)), goes);
+        assert!(matches!(event, Some(SessionEvent::Drain)));
         assert!(began.elapsed() < Duration::from_secs(30), "{:?}", began.elapsed());
         let (_stays, mut events) = register_session(&sessions, "user:dana", "s");
         drain.drain_for_shutdown(Duration::from_millis(50)).await;

@@ -182,16 +182,16 @@ mod tests {
 
     #[tokio::test]
     async fn peer_disconnect_is_detected_without_consuming_unread_data() {
-        for said in [&b""[..], b"said before"] {
+        for unread in [&b""[..], b"said before"] {
             let (mut client, mut stream) = pair().await;
-            client.write_all(said).await.expect("sent");
+            client.write_all(unread).await.expect("sent");
             let still = timeout(DISCONNECT_POLL_INTERVAL * 2, stream.wait_closed()).await;
             assert!(still.is_err(), "it is there");
             drop(client);
             timeout(DISCONNECT_POLL_INTERVAL * 40, stream.wait_closed()).await.expect("it is gone");
             let mut read = Vec::new();
             stream.read_to_end(&mut read).await.expect("what it sent");
-            assert_eq!(read, said);
+            assert_eq!(read, unread);
         }
     }
 }

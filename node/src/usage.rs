@@ -308,13 +308,13 @@ mod tests {
     #[test]
     fn merging_reports_is_idempotent_and_sums_usage_across_processes() {
         let mut table = UsageTable::default();
-        let told = bits_report(&[
+        let report = bits_report(&[
             ("a", "user:x", 100, 5),
             ("b", "user:x", 100, 7),
             ("b", "user:y", 99, 1),
         ]);
-        assert!(table.merge(&told, at_minute(100)));
-        assert!(!table.merge(&told, at_minute(100)), "told twice, counted once");
+        assert!(table.merge(&report, at_minute(100)));
+        assert!(!table.merge(&report, at_minute(100)), "told twice, counted once");
         assert!(
             !table.merge(&bits_report(&[("a", "user:x", 100, 3)]), at_minute(100)),
             "older than what is known"
@@ -369,10 +369,10 @@ mod tests {
         let mut table = UsageTable::default();
         let own = process_name("edge/1", "s-1");
         let other = process_name("edge", "1");
-        let told = bits_report(&[(&own, "user:x", 100, 5), (&other, "user:y", 100, 5)]);
-        assert!(table.merge_from_node("edge/1", told.clone(), at_minute(100)));
+        let report = bits_report(&[(&own, "user:x", 100, 5), (&other, "user:y", 100, 5)]);
+        assert!(table.merge_from_node("edge/1", report.clone(), at_minute(100)));
         assert_eq!(totals_excluding(&table, ""), [("user:x".to_owned(), 5)]);
-        assert!(!table.merge_from_node("lake-1", told, at_minute(100)));
+        assert!(!table.merge_from_node("lake-1", report, at_minute(100)));
         // One count exceeds the cap, and the other is in the future.
         table.merge(
             &bits_report(&[(&own, "user:z", 100, 1 << 63), (&own, "user:z", 104, 1)]),
@@ -410,13 +410,13 @@ mod tests {
     #[test]
     fn expired_future_invalid_and_zero_counts_are_ignored() {
         let mut table = UsageTable::default();
-        let told = bits_report(&[
+        let report = bits_report(&[
             ("a", "user:x", 39, 5),
             ("a", "user:x", 102, 5),
             ("a", "nobody", 100, 5),
             ("a", "user:x", 100, 0),
         ]);
-        assert!(!table.merge(&told, at_minute(100)));
+        assert!(!table.merge(&report, at_minute(100)));
         assert_eq!(table.changes_since(0, None), None);
         assert!(
             table.merge(&bits_report(&[("a", "user:x", 40, 5)]), at_minute(100)),

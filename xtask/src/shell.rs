@@ -52,7 +52,10 @@ pub fn run(script: &str) -> Outcome {
 /// Returns the standard output of a shell command, or `None` if the command fails.
 pub(crate) fn capture_stdout(script: &str) -> Option<String> {
     let output = command("bash", &repo_root()).args(["-euc", script]).output().ok()?;
-    String::from_utf8(output.stdout).ok().filter(|_| output.status.success())
+    if !output.status.success() {
+        return None;
+    }
+    String::from_utf8(output.stdout).ok()
 }
 
 /// Returns a function that describes an error of the file at `path`.

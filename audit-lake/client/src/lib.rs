@@ -35,10 +35,10 @@ pub type Result<T, E = LakeError> = std::result::Result<T, E>;
 /// sources.
 #[must_use]
 pub fn format_error(error: &tokio_postgres::Error) -> String {
-    let Some(said) = error.as_db_error() else { return error_chain(error) };
-    let more = [said.detail(), said.hint()].into_iter().flatten();
-    let text = more.fold(said.message().to_owned(), |text, more| format!("{text}; {more}"));
-    format!("{text} ({})", said.code().code())
+    let Some(db_error) = error.as_db_error() else { return error_chain(error) };
+    let more = [db_error.detail(), db_error.hint()].into_iter().flatten();
+    let text = more.fold(db_error.message().to_owned(), |text, more| format!("{text}; {more}"));
+    format!("{text} ({})", db_error.code().code())
 }
 
 /// A connection that ends when it is dropped. The lake then cancels its running query.

@@ -115,12 +115,14 @@ impl LakeReader {
             tree.push(level, root).ok_or_else(misaligned)?;
         }
         let is_opaque = |block| block != index / BLOCK_LEAVES && (block + 1) * BLOCK_LEAVES <= size;
-        let cached = |block| cache.0.lock().get(&block).copied().filter(|_| is_opaque(block));
+        let cached = |block: u64| {
+            if is_opaque(block) { cache.0.lock().get(&block).copied() } else { None }
+        };
         while tree.size() < size {
             let from = tree.size();
             let block = tree.size() / BLOCK_LEAVES;
             let is_aligned = from.is_multiple_of(BLOCK_LEAVES);
-            if let Some(root) = cached(block).filter(|_| is_aligned) {
+            if is_aligned && let Some(root) = cached(block) {
                 tree.push(BLOCK_LEVEL, root).ok_or_else(misaligned)?;
                 continue;
             }

@@ -92,24 +92,27 @@ impl PgError {
         // DataFusion keeps only the message of a spill error.
         if [DISK_NEARLY_FULL_MESSAGE, "No space left on device"]
             .iter()
-            .any(|said| text.contains(said))
+            .any(|phrase| text.contains(phrase))
         {
             return Self { state: DISK_FULL, text: DISK_NEARLY_FULL_MESSAGE.to_owned() };
         }
         let is_about_names =
             matches!(root, DataFusionError::Plan(_) | DataFusionError::SchemaError(..));
-        let noise = ["writ.public.", "public.", "While expanding wildcard, "]
-            .into_iter()
-            .filter(|_| is_about_names);
-        let text = noise.fold(text, |text, noise| text.replace(noise, ""));
+        let text = if is_about_names {
+            let noise = ["writ.public.", "public.", "While expanding wildcard, "];
+            noise.into_iter().fold(text, |text, noise| text.replace(noise, ""))
+        } else {
+            text
+        };
         match infer_sqlstate(root, &text) {
             NOT_SUPPORTED if text.contains("Physical plan does not support") => {
                 let text = "the lake cannot run this subquery once for each row; write it as a join, or use only = comparisons in it";
                 Self { state: NOT_SUPPORTED, text: text.to_owned() }
             }
             GROUPING_ERROR => {
-                let said = text.split_once("aggregate function: ").map_or(&*text, |(_, rest)| rest);
-                let text = said.split(", currently only").next().unwrap_or(said).to_owned();
+                let detail =
+                    text.split_once("aggregate function: ").map_or(&*text, |(_, rest)| rest);
+                let text = detail.split(", currently only").next().unwrap_or(detail).to_owned();
                 Self { state: GROUPING_ERROR, text }
             }
             state => Self { state, text },

@@ -147,11 +147,9 @@ fn push_normalized_token(token: Token, tokens: &mut Vec<Token>, is_new_line: boo
 
 /// Parses a string that holds exactly one query.
 pub fn parse_query(text: &str) -> Result<Query> {
-    let mut pieces = split_statements(text)?;
-    let one = pieces
-        .pop()
-        .filter(|_| pieces.is_empty())
-        .ok_or_else(|| pg_error(SYNTAX_ERROR, "expected exactly one query"))?;
+    let Ok([one]) = <[_; 1]>::try_from(split_statements(text)?) else {
+        return Err(pg_error(SYNTAX_ERROR, "expected exactly one query"));
+    };
     let grammar = BoundedDialect::default();
     let mut parser = grammar.parser_with_step_budget(one.tokens);
     let query = parser.parse_query().map_err(syntax_error)?;

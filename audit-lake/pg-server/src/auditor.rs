@@ -39,16 +39,16 @@ impl AuditorHeader {
 
     /// Writes the header at the start of a connection.
     pub(super) async fn write(&self, to: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
-        let said = serde_json::to_vec(self)?;
-        let length = u32::try_from(said.len()).map_err(io::Error::other)?;
-        to.write_all(&[length.to_be_bytes().as_slice(), &said].concat()).await
+        let json = serde_json::to_vec(self)?;
+        let length = u32::try_from(json.len()).map_err(io::Error::other)?;
+        to.write_all(&[length.to_be_bytes().as_slice(), &json].concat()).await
     }
 
     /// Reads the header at the start of a connection, without consuming any later bytes.
     pub(super) async fn read(from: &mut (impl AsyncRead + Unpin)) -> io::Result<Self> {
-        let mut said = vec![0; from.read_u32().await? as usize];
-        from.read_exact(&mut said).await?;
-        Ok(serde_json::from_slice(&said)?)
+        let mut json = vec![0; from.read_u32().await? as usize];
+        from.read_exact(&mut json).await?;
+        Ok(serde_json::from_slice(&json)?)
     }
 }
 
@@ -64,10 +64,10 @@ mod tests {
             scope: ReadScope::ALL,
         };
         for auditor in [agent, AuditorHeader::anonymous()] {
-            let mut said = Vec::new();
-            auditor.write(&mut said).await.expect("said");
-            said.extend(b"and what the client says");
-            let mut heard = said.as_slice();
+            let mut bytes = Vec::new();
+            auditor.write(&mut bytes).await.expect("said");
+            bytes.extend(b"and what the client says");
+            let mut heard = bytes.as_slice();
             assert_eq!(AuditorHeader::read(&mut heard).await.expect("heard"), auditor);
             assert_eq!(heard, b"and what the client says");
         }

@@ -126,7 +126,7 @@ async fn log_in_over_tls(
                 AuthError::BadToken(_) => BAD_PASSWORD,
                 AuthError::NotAllowed(_) => AUTHENTICATION,
             };
-            let told = send_refusal_and_close(
+            let refusal = send_refusal_and_close(
                 &mut client,
                 &FatalError::new(state, error.to_string()),
                 ports,
@@ -137,7 +137,7 @@ async fn log_in_over_tls(
                 user: user.to_owned(),
                 database: startup.parameter("database").unwrap_or("").to_owned(),
                 sqlstate: state.0.to_owned(),
-                reason: format!("at the lake: {told}"),
+                reason: format!("at the lake: {refusal}"),
             }))
         }
     }
@@ -298,8 +298,9 @@ mod tests {
         let newer =
             packet_with((3 << 16) | 9_999, b"user\0erin\0_pq_.x\0on\0\0").await.expect("a packet");
         let startup = StartupRequest::parse(&newer).expect("understood");
-        let said = startup.version_negotiation_message(&newer).expect("not all that was asked for");
-        assert_eq!(said, b"v\0\0\0\x13\0\x03\0\x02\0\0\0\x01_pq_.x\0");
+        let message =
+            startup.version_negotiation_message(&newer).expect("not all that was asked for");
+        assert_eq!(message, b"v\0\0\0\x13\0\x03\0\x02\0\0\0\x01_pq_.x\0");
         let agreed = packet_with((3 << 16) | 2, b"user\0erin\0\0").await.expect("a packet");
         assert_eq!(startup.to_packet(), agreed.bytes);
 

@@ -125,8 +125,8 @@ impl QueryReport {
     /// Decodes the body of such a message: a process id, an empty channel name, and the query as
     /// JSON.
     pub(super) fn decode(message: &[u8]) -> Option<Self> {
-        let said = message.get(size_of::<i32>()..)?.strip_prefix(b"\0")?.strip_suffix(b"\0")?;
-        serde_json::from_slice(said).ok()
+        let json = message.get(size_of::<i32>()..)?.strip_prefix(b"\0")?.strip_suffix(b"\0")?;
+        serde_json::from_slice(json).ok()
     }
 
     /// Returns the parameter values as they are recorded.

@@ -180,8 +180,8 @@ impl ResponseForwarder {
             if let Err(refusal) = watch.check_authorized() {
                 return Ok(Some(refusal));
             }
-            for said in self.frames.split_query_reports_from_output(&chunk[..read]) {
-                match said {
+            for output in self.frames.split_query_reports_from_output(&chunk[..read]) {
+                match output {
                     SessionOutput::Question(question) => {
                         if let Err(refusal) = watch.on_query(&question).await {
                             return Ok(Some(refusal));
@@ -248,7 +248,7 @@ mod tests {
 
     /// What a client hears that says this, one after the other, to a session that answers so.
     async fn run_relay(
-        said: &[Vec<u8>],
+        messages: &[Vec<u8>],
         answer: impl AsyncFnOnce(UnixStream),
         may_go_on: impl Fn() -> Result<(), FatalError>,
     ) -> (Option<FatalError>, Vec<u8>) {
@@ -257,7 +257,7 @@ mod tests {
         let client = async {
             let mut heard = Vec::new();
             client.read_buf(&mut heard).await.expect("it is ready");
-            for message in said {
+            for message in messages {
                 client.write_all(message).await.expect("said");
                 client.read_buf(&mut heard).await.expect("an answer");
             }
@@ -341,13 +341,13 @@ mod tests {
     #[tokio::test]
     async fn result_is_withheld_if_its_query_cannot_be_recorded() {
         let session = async |mut session: UnixStream| {
-            let said = [
+            let output = [
                 encode_message(QUERY_REPORT_TYPE, b"recorded"),
                 encode_message(b'D', b"an answer"),
                 encode_message(QUERY_REPORT_TYPE, b"lost"),
                 encode_message(b'D', b"another"),
             ];
-            session.write_all(&said.concat()).await.expect("said");
+            session.write_all(&output.concat()).await.expect("said");
         };
         let (refusal, heard) = run_relay(&[], session, || Ok(())).await;
         let refusal = refusal.expect("refused");

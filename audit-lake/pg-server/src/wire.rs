@@ -106,24 +106,24 @@ impl FrameTracker {
 
     /// Splits a session's output into bytes for the client and query reports, in order.
     pub(super) fn split_query_reports_from_output(&mut self, bytes: &[u8]) -> Vec<SessionOutput> {
-        let mut said = Vec::new();
+        let mut outputs = Vec::new();
         let mut question = std::mem::take(&mut self.partial_report);
         self.advance_with_callback(bytes, |kind, part, is_last| {
             if kind != QUERY_REPORT_TYPE {
-                match said.last_mut() {
+                match outputs.last_mut() {
                     Some(SessionOutput::Answer(answer)) => answer.extend(part),
-                    _ => said.push(SessionOutput::Answer(part.to_vec())),
+                    _ => outputs.push(SessionOutput::Answer(part.to_vec())),
                 }
                 return;
             }
             question.extend(part);
             if is_last {
-                said.push(SessionOutput::Question(question.split_off(HEADER_BYTES)));
+                outputs.push(SessionOutput::Question(question.split_off(HEADER_BYTES)));
                 question.clear();
             }
         });
         self.partial_report = question;
-        said
+        outputs
     }
 
     /// Returns true if the stream is at a message boundary.
@@ -188,10 +188,10 @@ mod tests {
             let mut frames = FrameTracker::default();
             let mut heard = Vec::new();
             let mut asked = Vec::new();
-            for said in
+            for output in
                 stream.chunks(size).flat_map(|chunk| frames.split_query_reports_from_output(chunk))
             {
-                match said {
+                match output {
                     SessionOutput::Answer(bytes) => heard.extend(bytes),
                     // Where it stands among the answers.
                     SessionOutput::Question(text) => asked.push((heard.len(), text)),

@@ -244,7 +244,7 @@ impl ScanRequest<'_> {
             .with_file_groups(groups.collect::<Result<Vec<FileGroup>>>()?)
             .with_statistics(estimate_statistics(schema, &schema.project(&columns)?, files, 1))
             .with_projection_indices(Some(columns))?
-            .with_limit(self.limit.filter(|_| self.filter.is_none()))
+            .with_limit(if self.filter.is_none() { self.limit } else { None })
             .build();
         Ok(DataSourceExec::from_data_source(config))
     }

@@ -45,8 +45,9 @@ fn audited_environments_filter(reach: &PrincipalReach, table: &DFSchema) -> Expr
 /// Tables without an `actor_user` column are for auditors only. `records` holds more than users
 /// were shown, and a refused connection can name any database.
 fn audited_or_own_rows_filter(reach: &PrincipalReach, table: &DFSchema) -> Expr {
-    let Some(person) = reach.person.as_ref().filter(|_| has_actor_column(table)) else {
-        return audited_environments_filter(reach, table);
+    let person = match reach.person.as_ref() {
+        Some(person) if has_actor_column(table) => person,
+        _ => return audited_environments_filter(reach, table),
     };
     // Each list is comma-separated, and names contain no commas.
     let lists_them = |column: &str| {

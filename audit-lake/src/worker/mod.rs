@@ -125,11 +125,11 @@ pub async fn start(config: WorkerConfig, clock: Clock) -> Result<RunningWorker, 
     let followed = start_follower(node, identity, app::config_follower_ports(&clock))?;
     let stop = CancellationToken::new();
     let others = Arc::new(WorkerPool::default());
-    let told = Arc::clone(&others);
+    let pool = Arc::clone(&others);
     let roster = WorkerRoster::watch_updates(
         watch::channel(WorkerPoolConfig::default()).1,
         &followed,
-        move |roster| told.set_roster(roster),
+        move |roster| pool.set_roster(roster),
     );
     tokio::spawn(stop.clone().run_until_cancelled_owned(roster));
     let (own_tls, tls) = watch::channel(configs.ingest);

@@ -157,7 +157,7 @@ impl Service {
     /// SQLSTATE and message.
     pub async fn query_as(&self, principal: &str, sql: &str) -> Result<Vec<String>, String> {
         let client = self.connect(principal, &self.authority.token(principal, 60)).await;
-        let said = client.expect("connected").simple_query(sql).await.map_err(|error| {
+        let messages = client.expect("connected").simple_query(sql).await.map_err(|error| {
             let error = error.as_db_error().unwrap_or_else(|| panic!("{sql}: {error}"));
             format!("{} {}", error.code().code(), error.message())
         })?;
@@ -165,7 +165,7 @@ impl Service {
             let SimpleQueryMessage::Row(row) = message else { return None };
             Some((0..row.len()).map(|n| row.get(n).unwrap_or("")).collect::<Vec<_>>().join("|"))
         };
-        Ok(said.iter().filter_map(row).collect())
+        Ok(messages.iter().filter_map(row).collect())
     }
 
     /// Opens a TLS connection to the SQL port without sending a startup message.

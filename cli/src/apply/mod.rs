@@ -101,8 +101,11 @@ async fn propose_templates_early(
     let ends_early = steps.iter().any(|(_, it)| it.needs_approval)
         && !args.approval.wait
         && !std::io::stderr().is_terminal();
-    for Step { label, change: (database, proposal), .. } in templates.iter().filter(|_| ends_early)
-    {
+    if !ends_early {
+        return;
+    }
+
+    for Step { label, change: (database, proposal), .. } in templates {
         print_note(&match templates::submit_proposal(settings, (database, None), proposal).await {
             Ok(id) => format!("The {label} waits for its own approval: writ approvals show {id}"),
             // An edge cannot analyze it for a database that does not exist yet.
@@ -111,7 +114,8 @@ async fn propose_templates_early(
             ),
         });
     }
-    if ends_early && args.invite {
+
+    if args.invite {
         print_note(
             "note: to invite the new users, run `writ identities invite` after the approval, or pass --wait.",
         );
@@ -157,25 +161,29 @@ async fn execute_plan(
         text += &format!("\nThe {label} waits for approval: writ approvals show {id}");
         value["requests"][label] = json!(id);
     }
-    for user in steps.iter().filter(|_| args.invite).filter_map(|(step, _)| added_user_id(step)) {
-        match admin.invite(v1::InviteRequest { principal: user.to_owned(), valid_ms: 0 }).await {
-            Ok(reply) => {
-                let invitation = IssuedToken::from_invitation(settings, reply.into_inner()).text;
-                text += &format!("\n\n# {user} logs in with this:\nwrit join {invitation}");
-                value["invitations"][user] = json!(invitation);
-            }
-            Err(status) => {
-                let failed = || {
-                    Failure::other(format!(
-                        "the file is applied, but {user} was not invited: {}",
-                        status.message()
-                    ))
-                };
-                let id = client::pending_approval_id(&status).ok_or_else(failed)?;
-                text += &format!(
-                    "\nAfter the approval of {id}, get the invitation with: writ identities invite {user}"
-                );
-                value["requests"][user] = json!(id);
+    if args.invite {
+        for user in steps.iter().filter_map(|(step, _)| added_user_id(step)) {
+            match admin.invite(v1::InviteRequest { principal: user.to_owned(), valid_ms: 0 }).await
+            {
+                Ok(reply) => {
+                    let invitation =
+                        IssuedToken::from_invitation(settings, reply.into_inner()).text;
+                    text += &format!("\n\n# {user} logs in with this:\nwrit join {invitation}");
+                    value["invitations"][user] = json!(invitation);
+                }
+                Err(status) => {
+                    let failed = || {
+                        Failure::other(format!(
+                            "the file is applied, but {user} was not invited: {}",
+                            status.message()
+                        ))
+                    };
+                    let id = client::pending_approval_id(&status).ok_or_else(failed)?;
+                    text += &format!(
+                        "\nAfter the approval of {id}, get the invitation with: writ identities invite {user}"
+                    );
+                    value["requests"][user] = json!(id);
+                }
             }
         }
     }

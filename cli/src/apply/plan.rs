@@ -83,7 +83,9 @@ impl<C> Step<C> {
 
     /// Notes a secret that could not be compared.
     fn note_missing_secret(mut self, secrets: SecretReader) -> Self {
-        if let Some(variable) = secrets.missing_variable.filter(|_| self.action == Action::Change) {
+        if self.action == Action::Change
+            && let Some(variable) = secrets.missing_variable
+        {
             self.action = if self.details.is_empty() { Action::Unknown } else { Action::Change };
             self.details.push(format!("not fully compared, because ${variable} is not set"));
         }
@@ -152,7 +154,7 @@ fn environment_steps(
     let staleness = spec.staleness_max.as_deref().map_or(Ok(STALENESS_MAX_MS), parse_duration_ms);
     // An environment that is older than the setting keeps its behavior until the file names one.
     let is_older = old.is_some_and(|old| old.protected.is_none());
-    let protected = spec.protected.or(Some(true).filter(|_| !is_older));
+    let protected = if is_older { spec.protected } else { spec.protected.or(Some(true)) };
     let new = v1::Environment {
         name: name.to_owned(),
         protected: writ_model::config::protected_setting_to_store(name, protected),
@@ -393,12 +395,12 @@ fn provider_steps(
         let new =
             spec.to_proto(name, directory, &mut secrets).map_err(prefix_error_with(&label))?;
         let old = current.providers.iter().find(|it| it.name == *name).map(settings);
-        let (new, change) = (
-            settings(&new),
-            change_from_trust(identity_providers::build_add_trust_change(Kind::Provider(new))),
-        );
+        let new_settings = settings(&new);
+        let change =
+            change_from_trust(identity_providers::build_add_trust_change(Kind::Provider(new)));
         steps.push(
-            Step::create_or_update(label, old.as_ref(), &new, change).note_missing_secret(secrets),
+            Step::create_or_update(label, old.as_ref(), &new_settings, change)
+                .note_missing_secret(secrets),
         );
         steps.extend(group_mapping_steps(name, spec, current));
     }

@@ -187,7 +187,7 @@ pub(super) async fn template_steps(
         .approvals
     {
         let is_open = matches!(listed.status(), ApprovalStatus::Pending | ApprovalStatus::Granted);
-        if let Some(template) = listed.request.and_then(|it| it.template).filter(|_| is_open) {
+        if is_open && let Some(template) = listed.request.and_then(|it| it.template) {
             // The list has only the start of the SQL.
             let whole =
                 admin.show_approval(v1::ShowApprovalRequest { id: listed.id.clone() }).await?;

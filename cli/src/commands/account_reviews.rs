@@ -38,7 +38,10 @@ fn parse_answers(text: &str) -> Result<BTreeMap<String, ReviewAnswer>> {
         let id = cells.next().unwrap_or_default();
         let answer = cells.next().unwrap_or_default();
         let rest = cells.next().unwrap_or_default();
-        let note = rest.rsplit_once(',').filter(|_| has_groups).map_or(rest, |(note, _)| note);
+        let note = match rest.rsplit_once(',') {
+            Some((note, _)) if has_groups => note,
+            _ => rest,
+        };
         let note = note.trim().trim_matches('"').to_owned();
         let keep = match answer {
             "keep" => true,
@@ -118,7 +121,7 @@ fn prompt_for_answers(accounts: &[v1::Principal]) -> Result<BTreeMap<String, Rev
             answers.insert(account.id.clone(), ReviewAnswer { keep, note });
         }
     }
-    let gone = answers.values().filter(|said| !said.keep).count();
+    let gone = answers.values().filter(|answer| !answer.keep).count();
     let sure = format!("Sign off on {} accounts, {gone} of them disabled? [yes/no]", answers.len());
     if answers.is_empty() || prompt_line(&sure)? != "yes" {
         return Err(Failure::other("nothing was signed"));
@@ -208,13 +211,17 @@ mod tests {
     fn answer_parsing_tolerates_headers_blanks_and_commas_in_reasons() {
         let text = "\u{feff}who,answer,why\nuser:dana,keep,\n\nuser:eve, disable, left, in May\nuser:ada,,\n";
         let read = parse_answers(text).expect("answers");
-        let said = |keep, note: &str| ReviewAnswer { keep, note: note.to_owned() };
-        assert_eq!(read.get("user:eve"), Some(&said(false, "left, in May")));
-        assert_eq!((read.get("user:dana"), read.len()), (Some(&said(true, "")), 2));
+        let answer = |keep, note: &str| ReviewAnswer { keep, note: note.to_owned() };
+        assert_eq!(read.get("user:eve"), Some(&answer(false, "left, in May")));
+        assert_eq!((read.get("user:dana"), read.len()), (Some(&answer(true, "")), 2));
         let filled =
             parse_answers(&format!("{CSV_HEADER}\nuser:eve,keep,\"here, still\",dba admins"))
                 .expect("answers");
-        assert_eq!(filled.get("user:eve"), Some(&said(true, "here, still")), "without the groups");
+        assert_eq!(
+            filled.get("user:eve"),
+            Some(&answer(true, "here, still")),
+            "without the groups"
+        );
         assert!(
             parse_answers("user:dana,maybe").is_err() && parse_answers("a,keep\na,keep").is_err()
         );

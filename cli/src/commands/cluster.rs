@@ -38,8 +38,8 @@ pub(crate) async fn run(
         }
         ClusterCommand::Remove { node: id } => {
             client::connect_cluster(settings).await?.remove_node(v1::NodeRequest { id }).await?;
-            let said = "is removed; its ID will not be reused. Its disk still holds the cluster's keys: unless you have erased that disk and all its snapshots, run `writ cluster rotate-keys` now";
-            print_node_result(settings, id, said)
+            let message = "is removed; its ID will not be reused. Its disk still holds the cluster's keys: unless you have erased that disk and all its snapshots, run `writ cluster rotate-keys` now";
+            print_node_result(settings, id, message)
         }
         ClusterCommand::RotateKeys { finish: true, .. } => {
             key_rotation::end_overlap(settings).await
@@ -90,8 +90,8 @@ async fn finalize_upgrade(settings: &ClientSettings) -> Result<CommandOutcome> {
         }
         finalized => drop(finalized?),
     }
-    let said = "the upgrade is finalized: all features of this version are enabled, and older versions may no longer start on this log";
-    crate::output::print_result(settings.format, said, &json!({ "final": true }));
+    let message = "the upgrade is finalized: all features of this version are enabled, and older versions may no longer start on this log";
+    crate::output::print_result(settings.format, message, &json!({ "final": true }));
     Ok(CommandOutcome::Done)
 }
 

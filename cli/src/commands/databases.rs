@@ -517,7 +517,7 @@ fn build_classification_override(
     ahead: bool,
 ) -> Result<Command> {
     let [schema, relation, column] = split_column_path(column)?;
-    let said = v1::OverrideClassification {
+    let classification = v1::OverrideClassification {
         database,
         schema,
         relation,
@@ -527,7 +527,7 @@ fn build_classification_override(
         allow_missing_column: ahead,
         allow_unknown_tag: false,
     };
-    Ok(Command::OverrideClassification(said))
+    Ok(Command::OverrideClassification(classification))
 }
 
 #[cfg(test)]

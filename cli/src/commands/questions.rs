@@ -39,8 +39,8 @@ pub(super) fn prepare_question(which: &str, values: &[String]) -> Result<Prepare
     }
     // The default period (the last 30 days) may start after `until`, which would give a misleading
     // empty result.
-    let is_said = |name: &str| pairs.iter().any(|(said, _)| *said == name);
-    if is_said("until") && !is_said("since") && question.render_sql(&pairs).is_ok() {
+    let is_given = |name: &str| pairs.iter().any(|(given, _)| *given == name);
+    if is_given("until") && !is_given("since") && question.render_sql(&pairs).is_ok() {
         pairs.push(("since", EARLIEST_DATE));
     }
     let query = question.render_sql(&pairs).map_err(usage)?;
@@ -181,7 +181,7 @@ mod tests {
         let values = ["since=1d".to_owned(), "table=custmers".to_owned()];
         assert!(
             empty_result_hint(&values)
-                .is_some_and(|said| said.contains("check table=custmers, and"))
+                .is_some_and(|hint| hint.contains("check table=custmers, and"))
         );
         assert_eq!(empty_result_hint(&values[..1]), None);
     }

@@ -138,8 +138,8 @@ pub(super) fn run_checked_command(mut command: Command, what: &str) -> Result<()
     if output.status.success() {
         return Ok(());
     }
-    let said = [output.stderr, output.stdout].concat();
-    Err(Failure::other(format!("{what} failed: {}", String::from_utf8_lossy(&said).trim())))
+    let message = [output.stderr, output.stdout].concat();
+    Err(Failure::other(format!("{what} failed: {}", String::from_utf8_lossy(&message).trim())))
 }
 
 /// The private PostgreSQL server of one `writ dev` directory.

@@ -61,8 +61,11 @@ pub(super) fn terminate(pid: u32, dir: &Path) {
 
 /// Like [`terminate`], for a process that `is_running` recognizes.
 pub(super) fn terminate_while(pid: u32, is_running: impl Fn() -> bool) {
-    let id = i32::try_from(pid).ok().and_then(Pid::from_raw);
-    let Some(id) = id.filter(|_| is_running()) else { return };
+    let Some(id) = i32::try_from(pid).ok().and_then(Pid::from_raw) else { return };
+    if !is_running() {
+        return;
+    }
+
     let _ = kill_process(id, Signal::TERM);
     let deadline = Instant::now() + EXIT_TIMEOUT;
     while is_running() {

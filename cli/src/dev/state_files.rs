@@ -287,8 +287,8 @@ mod tests {
     fn the_port_in_use_error_names_the_port() {
         let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
         let address = taken.local_addr().expect("bound");
-        let said = check_port_free(address).expect_err("taken").to_string();
-        assert!(said.contains(&address.port().to_string()), "{said}");
+        let message = check_port_free(address).expect_err("taken").to_string();
+        assert!(message.contains(&address.port().to_string()), "{message}");
         drop(taken);
         check_port_free(address).expect("free");
     }

@@ -95,14 +95,12 @@ impl SampleTargets<'_> {
     /// Returns the connection services: one per sample principal for the edge, named after its
     /// role, and one for the auditor at the lake.
     pub(super) fn pg_service_entries(&self) -> Result<Vec<(String, PgTarget)>> {
-        let edge = |sample: &SamplePrincipal| {
-            Ok((sample.role.to_lowercase(), self.edge_target(sample.role)?))
-        };
-        let mut services = SAMPLE_PRINCIPALS
-            .iter()
-            .filter(|_| self.database.is_some())
-            .map(edge)
-            .collect::<Result<Vec<_>>>()?;
+        let mut services = Vec::new();
+        if self.database.is_some() {
+            for sample in &SAMPLE_PRINCIPALS {
+                services.push((sample.role.to_lowercase(), self.edge_target(sample.role)?));
+            }
+        }
         services.push(("lake".to_owned(), self.lake_target("AUDITOR")?));
         Ok(services)
     }

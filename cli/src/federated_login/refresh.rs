@@ -38,7 +38,7 @@ pub(crate) async fn current_token(
     let mut saved = SavedLogin::load()?;
     let is_same =
         (&saved.principal, &saved.control_plane) == (&original.principal, &original.control_plane);
-    let login = saved.token.clone().zip(saved.refresh_token.clone()).filter(|_| is_same);
+    let login = if is_same { saved.token.clone().zip(saved.refresh_token.clone()) } else { None };
     let (token, refresh_token) =
         login.ok_or_else(|| Failure::other("your login has ended; run `writ login`"))?;
     if decode_claims(&token).is_some_and(|claims| claims.is_before_half_lifetime()) {

@@ -82,7 +82,7 @@ pub(crate) async fn restore(
     let key = key.parse().map_err(|e: writ_control_plane::backup::InvalidRecoveryKey| {
         Failure::usage(e.to_string())
     })?;
-    let address = config.lake_ingest.clone().filter(|_| !without_lake);
+    let address = if without_lake { None } else { config.lake_ingest.clone() };
     let node_id = config.node_id;
     let lake = address.map(|address| LakeEndpoint { address, node_id });
     let restored =

@@ -137,13 +137,14 @@ fn parse<T: ConfigFile>(
         let culprit = other_readings
             .iter_mut()
             .find(|(option, _)| problem.ends_with(&format!("in `{option}`")));
-        match culprit
-            .filter(|_| problem.starts_with("invalid type"))
-            .and_then(|(option, rest)| Some((option.clone(), rest.next()?)))
+        if problem.starts_with("invalid type")
+            && let Some((option, rest)) = culprit
+            && let Some(value) = rest.next()
         {
-            Some((option, value)) => table.insert(option, value),
-            None => return Err(suggest_for_unknown_field(&problem)),
-        };
+            table.insert(option.clone(), value);
+        } else {
+            return Err(suggest_for_unknown_field(&problem));
+        }
     }
 }
 

@@ -80,7 +80,9 @@ async fn use_workload_token(
     token_file: Option<&Path>,
     (control_plane, ca_file, data_dir): (&str, &Path, &Path),
 ) -> Result<()> {
-    if let Some(token_file) = token_file.filter(|_| !writ_node::is_enrolled(data_dir)) {
+    if let Some(token_file) = token_file
+        && !writ_node::is_enrolled(data_dir)
+    {
         *join_token = Some(workload::fetch_join_token(control_plane, ca_file, token_file).await?);
     }
     Ok(())

@@ -75,9 +75,9 @@ mod tests {
             (format!("@{name}"), UnixDatagram::bind_addr(&abstract_name).expect("bound")),
         ] {
             send_to_socket(&address, "READY=1\n").expect("told");
-            let mut said = [0; 64];
-            let length = manager.recv(&mut said).expect("heard");
-            assert_eq!(&said[..length], b"READY=1\n");
+            let mut buffer = [0; 64];
+            let length = manager.recv(&mut buffer).expect("heard");
+            assert_eq!(&buffer[..length], b"READY=1\n");
         }
         assert!(send_to_socket("/no/such/socket", "READY=1\n").is_err());
     }

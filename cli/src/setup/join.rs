@@ -25,7 +25,7 @@ pub(super) async fn set_up_node(
     let first_lake = endpoints::split_urls(&token.cluster.lake_ingest)
         .next()
         .and_then(endpoints::split_host_and_port);
-    let expected = first_lake.filter(|_| plane == Plane::Lake);
+    let expected = if plane == Plane::Lake { first_lake } else { None };
     let host = args.host.clone().or(expected.map(|(host, _)| host.to_owned()));
     let host = machine::public_host_name(&MachineArgs { host, ..args.clone() })?;
     if plane == Plane::ControlPlane && tokio::net::lookup_host((host.as_str(), 0)).await.is_err() {
@@ -73,7 +73,7 @@ pub(super) async fn set_up_node(
 /// Returns the default name of an edge or a lake, such as `edge-db1` on `db1.example.org`.
 fn default_node_name(plane: Plane, host: &str) -> String {
     let is_address = host.parse::<std::net::IpAddr>().is_ok();
-    let label = host.split('.').next().filter(|_| !is_address).unwrap_or(host);
+    let label = if is_address { host } else { host.split('.').next().unwrap_or(host) };
     if label.contains(plane.name()) {
         label.to_owned()
     } else {

@@ -210,7 +210,10 @@ fn try_systemctl(arguments: &[&str]) -> bool {
 /// Reads a line from standard input. A terminal does not show it.
 fn read_without_echo(what: &str) -> Result<String> {
     let input = io::stdin();
-    let Some(visible) = tcgetattr(&input).ok().filter(|_| input.is_terminal()) else {
+    if !input.is_terminal() {
+        return read_secret_from_stdin(what);
+    }
+    let Ok(visible) = tcgetattr(&input) else {
         return read_secret_from_stdin(what);
     };
     let mut hidden = visible.clone();

@@ -124,8 +124,8 @@ impl QueryRun {
 
     /// Returns the values, unless they were discarded or the user has since left a group that may have unmasked them.
     pub(crate) fn data_for(&self, user: &SignedInUser) -> Option<ResultData> {
-        let data = self.state.borrow().data.as_ref().map(|(data, _)| data.clone());
-        data.filter(|_| self.groups.is_subset(&user.current_groups()))
+        let data = self.state.borrow().data.as_ref().map(|(data, _)| data.clone())?;
+        if self.groups.is_subset(&user.current_groups()) { Some(data) } else { None }
     }
 
     /// Waits until the run has finished or is newly held, but at most for `patience`.

@@ -31,8 +31,14 @@ impl Default for ResultMemory {
 impl ResultMemory {
     /// Reserves memory for a result of `user`. An error tells the user why the result is not kept.
     pub(crate) fn reserve(&self, user: &str, bytes: usize) -> Result<Reservation, &'static str> {
-        let bytes = u32::try_from(bytes).ok().filter(|_| bytes <= RESULT_BYTES_MAX);
-        let bytes = bytes.ok_or("The result is larger than 48 MB. Select fewer rows or columns, or use a database client.")?;
+        let bytes = match u32::try_from(bytes) {
+            Ok(permits) if bytes <= RESULT_BYTES_MAX => permits,
+            _ => {
+                return Err(
+                    "The result is larger than 48 MB. Select fewer rows or columns, or use a database client.",
+                );
+            }
+        };
         let mut by_user = self.by_user.lock();
         by_user.retain(|_, it| it.strong_count() > 0);
         let share = by_user

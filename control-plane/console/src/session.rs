@@ -143,7 +143,9 @@ impl Console {
         sessions.retain(|_, other| other.is_unexpired(now));
         let own = || sessions.iter().filter(|(_, other)| other.principal == session.principal);
         let oldest = own().min_by_key(|(_, other)| other.started_at).map(|(key, _)| *key);
-        if let Some(oldest) = oldest.filter(|_| own().count() >= SESSIONS_PER_USER_MAX) {
+        if let Some(oldest) = oldest
+            && own().count() >= SESSIONS_PER_USER_MAX
+        {
             sessions.remove(&oldest);
         }
         sessions.insert(Sha256::digest(&id).into(), Arc::new(session));

@@ -104,7 +104,8 @@ pub(crate) fn decide(
             }
             // A cluster starts at this version's log level. Raising it later requires an
             // administrator.
-            let raised = upgrade_format_level_event(state).filter(|_| nodes.is_untouched());
+            let raised =
+                if nodes.is_untouched() { upgrade_format_level_event(state) } else { None };
             let invited = Event::ControlNodeInvited { hash: *hash, expires_at: *expires_at };
             Ok(raised.into_iter().chain([invited]).collect())
         }

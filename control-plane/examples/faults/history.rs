@@ -20,34 +20,33 @@ pub(crate) struct Told {
 /// it.
 pub(crate) fn find_violations(history: &[Told], log: &BTreeMap<String, Vec<u64>>) -> Vec<String> {
     let mut faults = Vec::new();
-    for told in history {
-        let Some(added) = &told.added else { continue };
+    for reply in history {
+        let Some(added) = &reply.added else { continue };
         match log.get(added).map(Vec::as_slice) {
-            Some([event]) if *event == told.event => {}
+            Some([event]) if *event == reply.event => {}
             Some(events) => {
-                faults.push(format!("{added} is event {} and not {events:?}", told.event))
+                faults.push(format!("{added} is event {} and not {events:?}", reply.event))
             }
-            None => {
-                faults.push(format!("{added} was acknowledged as event {} and is lost", told.event))
-            }
+            None => faults
+                .push(format!("{added} was acknowledged as event {} and is lost", reply.event)),
         }
     }
     // A request sent after a reply was received must see at least that reply's event and epoch.
     let mut by_heard: Vec<&Told> = history.iter().collect();
-    by_heard.sort_by_key(|told| told.answered_at);
+    by_heard.sort_by_key(|reply| reply.answered_at);
     let mut by_asked = by_heard.clone();
-    by_asked.sort_by_key(|told| told.sent_at);
+    by_asked.sort_by_key(|reply| reply.sent_at);
     let mut event = 0;
     let mut epoch = 0;
     let mut heard = by_heard.into_iter().peekable();
-    for told in by_asked {
-        while let Some(before) = heard.next_if(|before| before.answered_at < told.sent_at) {
+    for reply in by_asked {
+        while let Some(before) = heard.next_if(|before| before.answered_at < reply.sent_at) {
             event = event.max(before.event);
             epoch = epoch.max(before.epoch);
         }
-        if told.event < event || told.epoch < epoch {
+        if reply.event < event || reply.epoch < epoch {
             faults.push(format!(
-                "event {event} and epoch {epoch} were known before {told:?} was asked"
+                "event {event} and epoch {epoch} were known before {reply:?} was asked"
             ));
         }
     }

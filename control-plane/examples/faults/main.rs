@@ -129,12 +129,12 @@ impl ClusterUnderTest {
                     tokio::time::sleep(Duration::from_millis(pause)).await;
                     let name = (number % 4 != 3).then(|| format!("user:c{client}n{number}"));
                     let sent_at = begun.elapsed();
-                    let told = match &name {
+                    let reply = match &name {
                         Some(name) => clients::add_user(&mut admin, name).await,
                         None => clients::read_log_position(&mut admin).await,
                     };
                     let answered_at = begun.elapsed();
-                    match told {
+                    match reply {
                         Ok((event, epoch)) => {
                             history.lock().push(Told {
                                 added: name,
@@ -183,8 +183,8 @@ impl ClusterUnderTest {
     async fn time_next_write(&self) -> Result<Duration> {
         let from = self.started_at.elapsed();
         loop {
-            let heard = |told: &Told| {
-                (told.sent_at >= from && told.added.is_some()).then_some(told.answered_at)
+            let heard = |reply: &Told| {
+                (reply.sent_at >= from && reply.added.is_some()).then_some(reply.answered_at)
             };
             if let Some(heard) =
                 self.history.lock().iter().rev().take(1_000).filter_map(heard).min()
@@ -421,10 +421,10 @@ async fn measure_with_delay(takes: Duration, clients: usize, lasts: Duration) ->
     println!("| | answers | median | 99 % | longest |\n|---|---|---|---|---|");
     let history = std::mem::take(&mut *cluster.history.lock());
     for (name, writes) in [("writes of all clients", true), ("their reads", false)] {
-        let told = history.iter().filter(|told| told.added.is_some() == writes);
+        let replies = history.iter().filter(|reply| reply.added.is_some() == writes);
         println!(
             "| {name} | {} |",
-            format_latencies(told.map(|told| told.answered_at - told.sent_at).collect())
+            format_latencies(replies.map(|reply| reply.answered_at - reply.sent_at).collect())
         );
     }
     let leader = cluster.clients.leader().await?;

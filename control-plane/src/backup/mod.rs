@@ -208,14 +208,14 @@ impl BackupWriter {
             return Err(BackupError::Exists(path.to_owned()));
         }
         let failed = |source| BackupError::Backup { path: path.to_owned(), source };
-        let (recipient, recovery_key) =
-            match load_recovery_public_key(data_dir).filter(|_| !renewed) {
-                Some(recipient) => (recipient, None),
-                None => {
-                    let key = RecoveryKey::generate().map_err(failed)?;
-                    (key.public_key(), Some(key))
-                }
-            };
+        let previous = if renewed { None } else { load_recovery_public_key(data_dir) };
+        let (recipient, recovery_key) = match previous {
+            Some(recipient) => (recipient, None),
+            None => {
+                let key = RecoveryKey::generate().map_err(failed)?;
+                (key.public_key(), Some(key))
+            }
+        };
         let keys = read_key_files(data_dir, &recipient)?;
         let file = PendingFile::create(atomic_file::directory_of(path), FileAccess::Private);
         let file = file.map_err(|error| failed(error.into()))?;

@@ -113,7 +113,8 @@ impl RuleTask {
         }
         let now = self.detector.leader.now();
         self.update_status(|it| {
-            (it.progress.next_record, it.progress.checked_at) = (position.end, now)
+            it.progress.next_record = position.end;
+            it.progress.checked_at = now;
         });
         Ok(())
     }
@@ -148,7 +149,8 @@ impl RuleTask {
         let first = progress.next_record.min(position.end);
         // The counts of a logged report are not counted again.
         self.update_status(|it| {
-            (it.progress.next_record, it.progress.checked_at) = (first, progress.checked_at)
+            it.progress.next_record = first;
+            it.progress.checked_at = progress.checked_at;
         });
         if is_new || has_lost_records {
             self.detector.log_progress(|it| it == name).await;

@@ -197,10 +197,10 @@ impl OidcClient {
         response.map_err(|error| match error {
             // Only `invalid_grant` is about this user. A rate limit or a wrong client secret must
             // not end everyone's sessions.
-            RequestTokenError::ServerResponse(said)
-                if *said.error() != BasicErrorResponseType::InvalidGrant =>
+            RequestTokenError::ServerResponse(rejection)
+                if *rejection.error() != BasicErrorResponseType::InvalidGrant =>
             {
-                self.issuer.unavailable_error(&said.to_string())
+                self.issuer.unavailable_error(&rejection.to_string())
             }
             other => self.to_login_error(other),
         })
@@ -211,8 +211,8 @@ impl OidcClient {
         error: RequestTokenError<LoginError, T>,
     ) -> LoginError {
         match error {
-            RequestTokenError::ServerResponse(said) => LoginError::Refused(format!(
-                "the identity provider refused the login ({said}); run `writ login` again"
+            RequestTokenError::ServerResponse(rejection) => LoginError::Refused(format!(
+                "the identity provider refused the login ({rejection}); run `writ login` again"
             )),
             RequestTokenError::Request(error) => error,
             // The body may contain tokens, so it is not shown.
@@ -244,10 +244,12 @@ impl OidcClient {
         claims: Claims,
         tokens: &ProviderTokens,
     ) -> Result<Claims, LoginError> {
-        let endpoint = self.metadata.discovery.userinfo_endpoint.as_ref();
-        let Some(url) = endpoint.filter(|_| self.provider.lacks_login_claims(&claims)) else {
+        let Some(url) = self.metadata.discovery.userinfo_endpoint.as_ref() else {
             return Ok(claims);
         };
+        if !self.provider.lacks_login_claims(&claims) {
+            return Ok(claims);
+        }
         let bearer = Some(tokens.access_token().secret().as_str());
         let mut all: Claims = self.issuer.fetch_json(url.as_str(), bearer).await?;
         if all.subject()? != claims.subject()? {

@@ -73,7 +73,8 @@ impl From<ScimError> for ScimResponse {
 }
 
 fn response(status: u16, body: &Value) -> ScimResponse {
-    let location = body.pointer("/meta/location").and_then(Value::as_str).filter(|_| status == 201);
+    let location =
+        if status == 201 { body.pointer("/meta/location").and_then(Value::as_str) } else { None };
     let location = location.unwrap_or_default().to_owned();
     let body = if body.is_null() { String::new() } else { body.to_string() };
     ScimResponse { status: status.into(), body, location }

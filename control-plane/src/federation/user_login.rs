@@ -101,8 +101,8 @@ impl FederationService {
     ) -> Result<(ProviderName, String), LoginError> {
         let state = self.leader.state();
         let providers = &state.credentials.federation.providers;
-        let only = || providers.keys().next().filter(|_| providers.len() == 1).cloned();
-        if let Some(name) = wanted.or_else(only)
+        let only = if providers.len() == 1 { providers.keys().next() } else { None };
+        if let Some(name) = wanted.or_else(|| only.cloned())
             && let Some(provider) = providers.get(&name)
         {
             return Ok((name, provider.settings.issuer.url.clone()));

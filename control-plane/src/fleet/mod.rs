@@ -127,15 +127,16 @@ struct NodeReports {
 
 impl NodeReports {
     fn merged_report(&self) -> ProcessReport {
-        let all = || self.connections.values().flatten().map(|said| &**said);
-        let newest = all().map(|said| said.last_seen).max().unwrap_or_default();
-        let heard = all().filter(|said| newest.since(said.last_seen).0 <= PROCESS_SILENCE_MS_MAX);
-        let said = heard.fold(None, |all: Option<ProcessReport>, said| {
-            Some(all.map_or_else(|| said.clone(), |all| all.merge(said)))
+        let all = || self.connections.values().flatten().map(|report| &**report);
+        let newest = all().map(|report| report.last_seen).max().unwrap_or_default();
+        let heard =
+            all().filter(|report| newest.since(report.last_seen).0 <= PROCESS_SILENCE_MS_MAX);
+        let merged = heard.fold(None, |all: Option<ProcessReport>, report| {
+            Some(all.map_or_else(|| report.clone(), |all| all.merge(report)))
         });
         ProcessReport {
             last_seen: self.last_seen,
-            ..said.unwrap_or_else(|| self.last_closed.clone())
+            ..merged.unwrap_or_else(|| self.last_closed.clone())
         }
     }
 }
@@ -212,7 +213,7 @@ impl FleetTracker {
     pub(crate) fn edges_using_credential(&self, digest: u32) -> Vec<EdgeId> {
         let has = |live: &NodeReports| {
             let mut processes = live.connections.values().flatten();
-            processes.any(|said| said.heartbeat.grounds.binary_search(&digest).is_ok())
+            processes.any(|report| report.heartbeat.grounds.binary_search(&digest).is_ok())
         };
         let all = self.reports.lock();
         let found = all.iter().filter(|(_, live)| has(live));
@@ -283,7 +284,7 @@ impl FleetTracker {
     /// Waits until every connected node has applied `epoch`, but at most [`EPOCH_APPLY_TIMEOUT`].
     pub(crate) async fn wait_for_epoch(&self, epoch: Epoch) {
         let is_behind = |live: &NodeReports| {
-            live.connections.values().flatten().any(|said| said.acknowledged_epoch < epoch.0)
+            live.connections.values().flatten().any(|report| report.acknowledged_epoch < epoch.0)
         };
         let deadline = Instant::now() + EPOCH_APPLY_TIMEOUT;
         while Instant::now() < deadline && self.reports.lock().values().any(is_behind) {
@@ -312,9 +313,10 @@ impl FleetTracker {
         &self,
         name: &EdgeId,
     ) -> (Option<Timestamp>, Option<Timestamp>) {
-        let said = self.reports.lock().get(name).map(NodeReports::merged_report);
-        let gap = said.as_ref().map(|said| said.heartbeat.last_gap_micros).filter(|at| *at != 0);
-        (said.map(|said| said.last_seen), gap.map(Timestamp))
+        let report = self.reports.lock().get(name).map(NodeReports::merged_report);
+        let gap =
+            report.as_ref().map(|report| report.heartbeat.last_gap_micros).filter(|at| *at != 0);
+        (report.map(|report| report.last_seen), gap.map(Timestamp))
     }
 
     /// Returns true if the node last reported a certificate with at least this key version.
@@ -343,25 +345,25 @@ impl FleetTracker {
         all.retain(|name, live| !live.connections.is_empty() || state.nodes.contains_key(name));
         let nodes = state.nodes.iter().map(|(name, node)| {
             let live = all.get(name);
-            let said = live.map(NodeReports::merged_report).unwrap_or_default();
+            let report = live.map(NodeReports::merged_report).unwrap_or_default();
             v1::EdgeStatus {
                 id: name.to_string(),
-                address: postgres_listener_address(node, &said.heartbeat).unwrap_or_default(),
-                clock_ahead_ms: said.clock_ahead_ms,
-                audit_lag_ms: said.heartbeat.audit_lag_ms,
+                address: postgres_listener_address(node, &report.heartbeat).unwrap_or_default(),
+                clock_ahead_ms: report.clock_ahead_ms,
+                audit_lag_ms: report.heartbeat.audit_lag_ms,
                 kind: node_kind_to_proto(node.kind).into(),
                 environment: node.environment.as_ref().map(ToString::to_string).unwrap_or_default(),
                 connected: live.is_some_and(|live| !live.connections.is_empty()),
-                epoch_acknowledged: said.acknowledged_epoch,
-                epoch_rejected: said.rejected_epoch,
-                reject_reason: said.reject_reason,
-                sessions: said.heartbeat.sessions,
-                held_statements: said.heartbeat.held,
-                spool_bytes: said.heartbeat.spool_bytes,
-                last_seen_micros: said.last_seen.0,
+                epoch_acknowledged: report.acknowledged_epoch,
+                epoch_rejected: report.rejected_epoch,
+                reject_reason: report.reject_reason,
+                sessions: report.heartbeat.sessions,
+                held_statements: report.heartbeat.held,
+                spool_bytes: report.heartbeat.spool_bytes,
+                last_seen_micros: report.last_seen.0,
                 certificate_expires_at_micros: node.certificate_expires_at.0,
-                software_version: said.software_version,
-                draining: said.heartbeat.draining,
+                software_version: report.software_version,
+                draining: report.heartbeat.draining,
                 drained_by: node
                     .drain
                     .as_ref()
@@ -369,11 +371,11 @@ impl FleetTracker {
                     .unwrap_or_default(),
                 drain_reason: node.drain.as_ref().map(|d| d.reason.clone()).unwrap_or_default(),
                 drain_deadline_micros: node.drain.as_ref().map_or(0, |d| d.deadline.0),
-                diverged: said.heartbeat.diverged,
-                served_epoch: said.heartbeat.epoch,
-                unreachable_databases: said.heartbeat.unreached,
-                database_errors: said.heartbeat.database_errors,
-                behind_pooler: said.heartbeat.behind_pooler,
+                diverged: report.heartbeat.diverged,
+                served_epoch: report.heartbeat.epoch,
+                unreachable_databases: report.heartbeat.unreached,
+                database_errors: report.heartbeat.database_errors,
+                behind_pooler: report.heartbeat.behind_pooler,
             }
         });
         nodes.collect()
@@ -392,35 +394,35 @@ impl NodeReporter<'_> {
     fn update_report(&self, now: Timestamp, change: impl FnOnce(&mut ProcessReport)) {
         if let Some(live) = self.fleet.reports.lock().get_mut(self.name) {
             live.last_seen = now;
-            let said = live.connections.entry(self.number).or_default().get_or_insert_default();
-            said.last_seen = now;
-            change(said);
+            let report = live.connections.entry(self.number).or_default().get_or_insert_default();
+            report.last_seen = now;
+            change(report);
         }
     }
 
     pub(crate) fn record_hello(&self, hello: v1::EdgeHello, now: Timestamp) {
         let v1::EdgeHello { software_version, epoch, held: _, says_all: _, key_version } = hello;
-        self.update_report(now, |said| {
-            said.software_version = truncate_reason(&software_version);
-            said.acknowledged_epoch = epoch;
-            said.key_version = key_version;
+        self.update_report(now, |report| {
+            report.software_version = truncate_reason(&software_version);
+            report.acknowledged_epoch = epoch;
+            report.key_version = key_version;
         });
     }
 
     pub(crate) fn record_epoch_ack(&self, epoch: u64, now: Timestamp) {
-        self.update_report(now, |said| {
-            said.acknowledged_epoch = epoch;
+        self.update_report(now, |report| {
+            report.acknowledged_epoch = epoch;
             // An acknowledgement supersedes any earlier rejection.
-            said.rejected_epoch = 0;
-            said.reject_reason.clear();
+            report.rejected_epoch = 0;
+            report.reject_reason.clear();
         });
     }
 
     pub(crate) fn record_epoch_rejection(&self, reject: v1::EpochReject, now: Timestamp) {
         let v1::EpochReject { epoch, reason } = reject;
-        self.update_report(now, |said| {
-            said.rejected_epoch = epoch;
-            said.reject_reason = truncate_reason(&reason);
+        self.update_report(now, |report| {
+            report.rejected_epoch = epoch;
+            report.reject_reason = truncate_reason(&reason);
         });
     }
 
@@ -438,8 +440,9 @@ impl NodeReporter<'_> {
         heartbeat.database_errors.values_mut().for_each(|it| *it = truncate_reason(it));
         let reported = Some(heartbeat.now_micros).filter(|at| *at != 0);
         let clock_ahead_ms = reported.map_or(0, |at| at.saturating_sub(now.0) / 1_000);
-        self.update_report(now, |said| {
-            (said.heartbeat, said.clock_ahead_ms) = (heartbeat, clock_ahead_ms)
+        self.update_report(now, |report| {
+            report.heartbeat = heartbeat;
+            report.clock_ahead_ms = clock_ahead_ms;
         });
     }
 }
@@ -447,9 +450,9 @@ impl NodeReporter<'_> {
 impl Drop for NodeReporter<'_> {
     fn drop(&mut self) {
         if let Some(live) = self.fleet.reports.lock().get_mut(self.name)
-            && let Some(Some(said)) = live.connections.remove(&self.number)
+            && let Some(Some(report)) = live.connections.remove(&self.number)
         {
-            live.last_closed = *said;
+            live.last_closed = *report;
         }
     }
 }

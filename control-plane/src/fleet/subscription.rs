@@ -516,7 +516,7 @@ impl Subscription {
     /// Sends an edge the approved templates, unless they are unchanged since they were last sent.
     async fn push_approved_templates(&mut self, changes: Arc<v1::ApprovedTemplates>) -> Option<()> {
         let is_told =
-            self.progress.sent_changes.as_ref().is_some_and(|told| Arc::ptr_eq(told, &changes));
+            self.progress.sent_changes.as_ref().is_some_and(|sent| Arc::ptr_eq(sent, &changes));
         if self.subscriber.kind != NodeKind::Edge || is_told {
             return Some(());
         }

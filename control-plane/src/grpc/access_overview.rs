@@ -57,8 +57,9 @@ impl AdminHandler {
         let actor = state
             .resolve_actor_chain(&id)
             .map_err(|it| Status::failed_precondition(it.to_string()))?;
+        let authentication = if is_own { caller.authentication_facts() } else { None };
         let context = RequestContext {
-            authentication: caller.authentication_facts().filter(|_| is_own).cloned().map(Arc::new),
+            authentication: authentication.cloned().map(Arc::new),
             delegated: default_agent_delegation(&actor).map(Arc::new),
             ..RequestContext::at_time(now)
         };
@@ -74,7 +75,11 @@ impl AdminHandler {
         state: &ControlState,
         request: &ApprovalRequest,
     ) -> Option<Vec<String>> {
-        let access = request.access().filter(|_| !request.is_for_observe_mode())?;
+        if request.is_for_observe_mode() {
+            return None;
+        }
+
+        let access = request.access()?;
         let evaluator = AccessEvaluator {
             policies: self.visibility.compiled_policies(state).ok()?,
             actor: state.resolve_actor_chain(&request.principal).ok()?,

@@ -449,7 +449,11 @@ impl AdminService for AdminRpcs {
                 ..it.into()
             })
             .collect();
-        let databases = state.databases.values().filter(|_| all).map(redacted_database).collect();
+        let databases = if all {
+            state.databases.values().map(redacted_database).collect()
+        } else {
+            Vec::new()
+        };
         Ok(Response::new(v1::ListEnvironmentsReply { environments, databases }))
     }
 

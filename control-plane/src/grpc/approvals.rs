@@ -177,8 +177,8 @@ impl AdminHandler {
         wire.unmasks = self.tags_unmasked_by_request(&state, &approval.request).unwrap_or_default();
         let may_see_values = approval.request.principal == *caller.id()
             || state.is_member(caller.id(), &[GROUP_ADMINS]);
-        if let Some(change) =
-            wire.request.as_mut().and_then(|it| it.config.as_mut()).filter(|_| may_see_values)
+        if may_see_values
+            && let Some(change) = wire.request.as_mut().and_then(|it| it.config.as_mut())
         {
             let values =
                 self.decrypt_proposed_command(approval).into_iter().flat_map(|it| it.values);
@@ -214,7 +214,7 @@ impl AdminHandler {
         let at = self.leader.log_time();
         let step = is_open
             .then(|| state.first_incomplete_step(&request, &state.valid_approvers(approval, at)));
-        let replaced = state.templates_replaced_by(approval).next().filter(|_| is_open);
+        let replaced = if is_open { state.templates_replaced_by(approval).next() } else { None };
         let replacing =
             replaced.map(|old| format!(", replacing the template of that name ({})", old.id));
         let requesters = [&request.principal].into_iter().chain(&approval.excluded_voters);

@@ -207,7 +207,9 @@ impl ClusterService for ClusterHandler {
             backup::encrypt_keys(&self.local.data_dir, &recipient).map_err(invalid_argument)?;
         raft::snapshot_and_purge(self.leader.raft()).await.map_err(Status::unavailable)?;
         let taken = nodes.iter().find(|(_, known)| **known == address);
-        if let Some((id, _)) = taken.filter(|_| again.is_none()) {
+        if again.is_none()
+            && let Some((id, _)) = taken
+        {
             return Err(Status::already_exists(format!(
                 "node {id} already uses the address {address}; choose another host name or port, or, if that node no longer exists, run `writ cluster remove {id}` first"
             )));

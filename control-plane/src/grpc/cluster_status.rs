@@ -22,10 +22,14 @@ impl AdminHandler {
                 replication_progress(self.leader.raft(), *id);
             let address = node.addr.clone();
             let voter = voters.contains(id);
-            let said = self.leader.peers().last_report(*id);
-            let clock_ahead_ms = if said.exceeds_clock_skew() { said.clock_ahead_ms } else { 0 };
-            let level =
-                if *id == metrics.id { writ_control_core::LATEST_FORMAT_LEVEL } else { said.level };
+            let report = self.leader.peers().last_report(*id);
+            let clock_ahead_ms =
+                if report.exceeds_clock_skew() { report.clock_ahead_ms } else { 0 };
+            let level = if *id == metrics.id {
+                writ_control_core::LATEST_FORMAT_LEVEL
+            } else {
+                report.level
+            };
             v1::Member {
                 id: *id,
                 address,
@@ -46,7 +50,7 @@ impl AdminHandler {
             }),
             console_url: self.notifier.console_url.clone().unwrap_or_default(),
             two_administrators: state.needs_two_administrators(self.leader.log_time()),
-            leader: metrics.current_leader.filter(|_| is_led).unwrap_or_default(),
+            leader: if is_led { metrics.current_leader.unwrap_or_default() } else { 0 },
             term: metrics.current_term,
             last_applied: metrics.last_applied.map_or(0, |id| id.index),
             last_event: state.last.0,

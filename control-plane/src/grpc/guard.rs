@@ -86,10 +86,9 @@ impl CallGuard {
         // The node that received a forwarded call has counted it.
         let is_forwarded =
             request.extensions().get::<OriginalClient>().is_some_and(|it| it.relayed);
-        if let Some(client) = peer
-            .map(|it| it.ip())
-            .or_else(writ_node::client_address::current_http_client_ip)
-            .filter(|_| !is_forwarded)
+        if !is_forwarded
+            && let Some(client) =
+                peer.map(|it| it.ip()).or_else(writ_node::client_address::current_http_client_ip)
         {
             self.login_limit.check_rate_limit(operation, client, std::time::Instant::now())?;
         }

@@ -115,8 +115,8 @@ impl OriginalClient {
             Some(CertificateSubject::ControlPlane(_)) => true,
             _ => false,
         };
-        let client = match passed_on.filter(|_| by_node) {
-            Some(header) => {
+        let client = match passed_on {
+            Some(header) if by_node => {
                 let text = header.to_str().unwrap_or_default();
                 let Some((_, certificate)) = text.split_once(' ').filter(|(its, _)| *its == log)
                 else {
@@ -128,7 +128,7 @@ impl OriginalClient {
                 let certificate = (!bytes.is_empty()).then(|| bytes.into());
                 Self { certificate, relayed: true }
             }
-            None => Self { certificate: own, relayed: false },
+            _ => Self { certificate: own, relayed: false },
         };
         request.extensions_mut().insert(client);
         Ok(())
@@ -197,11 +197,11 @@ fn request_dedup_key(
     body: &[u8],
 ) -> RequestDigest {
     let mut hash = Sha256::new();
-    let said = parts.headers.get(http::header::AUTHORIZATION);
+    let authorization = parts.headers.get(http::header::AUTHORIZATION);
     for part in [
         request_id(&parts.headers).unwrap_or_default().as_bytes(),
         parts.uri.path().as_bytes(),
-        said.map(http::HeaderValue::as_bytes).unwrap_or_default(),
+        authorization.map(http::HeaderValue::as_bytes).unwrap_or_default(),
         client.certificate.as_deref().unwrap_or_default(),
         body,
     ] {

@@ -92,7 +92,11 @@ impl<'a> ItemWriter<'a> {
         let status = state.review_status(id, item);
         let refusal =
             state.check_may_review((&ActorName::Principal(caller.clone()), at), id, group).err();
-        let found = self.examination.filter(|_| status.is_open()).and_then(|it| it.find(id, group));
+        let found = if status.is_open() {
+            self.examination.and_then(|it| it.find(id, group))
+        } else {
+            None
+        };
         let usage = found.map(|it| it.usage).or_else(|| decision?.usage);
         let provider = state.provider_of_membership(id, group);
         v1::ReviewItem {

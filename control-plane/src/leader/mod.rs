@@ -105,8 +105,10 @@ impl LeaderHandle {
     /// know its address.
     pub(crate) fn node_urls(&self) -> Vec<String> {
         let standing = self.view.borrow();
-        let others = standing.nodes.values().filter(|_| !standing.is_single_node());
-        others.map(|address| format!("https://{address}")).collect()
+        if standing.is_single_node() {
+            return Vec::new();
+        }
+        standing.nodes.values().map(|address| format!("https://{address}")).collect()
     }
 
     /// Waits until this node is the leader.

@@ -27,7 +27,7 @@ pub(crate) async fn wait_for_duplicate_node(
     let id = nodes.identity.id;
     loop {
         let now = standing.borrow_and_update().clone();
-        let address = now.nodes.get(&id).filter(|_| !now.is_single_node());
+        let address = if now.is_single_node() { None } else { now.nodes.get(&id) };
         let Some(channel) = address.and_then(|address| nodes.channel(id, address).ok()) else {
             let _ = standing.changed().await;
             continue;

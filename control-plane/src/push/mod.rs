@@ -70,8 +70,8 @@ impl ConfigFeed {
         if !self.nodes.ptr_eq(&state.nodes) {
             is_news |= !published_nodes(&self.nodes, environment)
                 .eq(published_nodes(&state.nodes, environment));
-            let told = ControlState::allowed_peers(&self.nodes, environment);
-            self.outdated |= !told.eq(ControlState::allowed_peers(&state.nodes, environment));
+            let old_peers = ControlState::allowed_peers(&self.nodes, environment);
+            self.outdated |= !old_peers.eq(ControlState::allowed_peers(&state.nodes, environment));
             self.nodes = state.nodes.clone();
         }
         if !self.departed_nodes.ptr_eq(&state.departed_nodes) {

@@ -262,12 +262,12 @@ async fn new_leader_has_deltas_for_recent_epochs() {
     let publisher = Arc::new(ConfigPublisher::new(Arc::clone(&world.keys)));
     let mut running = std::pin::pin!(Arc::clone(&publisher).run(states));
     // It follows the log, while the edges are told by another node.
-    let mut told = Vec::new();
+    let mut versions = Vec::new();
     for n in 0..=RECENT_EPOCHS_MAX {
         world.add(&format!("user:p{n}"));
         state.send_replace(Arc::new(world.state.clone()));
         assert!(futures::poll!(&mut running).is_pending());
-        told.push(world.build_set(None).version());
+        versions.push(world.build_set(None).version());
     }
     let mut feed = publisher.subscribe(Some(&prod()));
     let set = tokio::select! {
@@ -275,6 +275,6 @@ async fn new_leader_has_deltas_for_recent_epochs() {
         () = running => None,
     };
     let set = set.expect("made");
-    assert!(told[1..].iter().all(|held| set.deltas_since(held).is_some()));
-    assert!(set.deltas_since(&told[0]).is_none(), "control: that is too long ago");
+    assert!(versions[1..].iter().all(|held| set.deltas_since(held).is_some()));
+    assert!(set.deltas_since(&versions[0]).is_none(), "control: that is too long ago");
 }

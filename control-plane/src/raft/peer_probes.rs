@@ -35,8 +35,9 @@ pub(super) async fn probe_peers(
         answers.iter().for_each(|(id, greeting)| contact.record_report(*id, *greeting));
         // A node that does not reply counts as level 0: it may be rolling back to the previous
         // version.
-        let level =
-            |id: &u64| answers.iter().find(|(its, _)| its == id).map_or(0, |(_, said)| said.level);
+        let level = |id: &u64| {
+            answers.iter().find(|(its, _)| its == id).map_or(0, |(_, greeting)| greeting.level)
+        };
         let known = others().map(|(id, _)| level(id)).min();
         known_to_all.set(known.unwrap_or(SINGLE_NODE_LEVEL));
         answers.retain(|(id, _)| standing.voters.contains(id));
@@ -67,7 +68,9 @@ async fn block_leadership_if_clock_skewed(
         }
     }
     let next = voters.iter().find(|(_, greeting)| greeting.exceeds_clock_skew());
-    if let Some((next, _)) = next.filter(|_| is_off && standing.is_leader())
+    if let Some((next, _)) = next
+        && is_off
+        && standing.is_leader()
         && let Err(error) = transfer_leadership(raft.clone(), *next).await
     {
         tracing::warn!(%error, "no other node has taken over yet");

@@ -112,7 +112,7 @@ impl LogActivity {
             let groups = self.template_groups.entry(template.name.clone()).or_default();
             groups.extend(template.groups.iter().cloned());
         }
-        let access = request.access().cloned().filter(|_| !request.is_for_observe_mode());
+        let access = if request.is_for_observe_mode() { None } else { request.access().cloned() };
         let access = access.map(|it| PolicyRequest::Access {
             group: it.group,
             duration: it.duration,

@@ -74,8 +74,12 @@ impl MemberUsage {
                 effect => self.record(&group, at, effect),
             }
         }
+        if dispensable.len() < 2 {
+            return;
+        }
+
         // Two groups that grant the same right would both appear unused, and must not both be removed.
-        for group in dispensable.iter().filter(|_| dispensable.len() > 1) {
+        for group in &dispensable {
             let mut others = dispensable.clone();
             others.remove(group);
             if effect_of(group, &others).is_some() {

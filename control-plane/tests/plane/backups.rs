@@ -78,11 +78,11 @@ async fn backup_taken_under_load_restores_to_a_working_control_plane() {
     let stop = Arc::new(AtomicBool::new(false));
     let mut admin = world.admin();
     let stopped = Arc::clone(&stop);
-    let (told, mut epochs) = tokio::sync::watch::channel(0);
+    let (epoch_sender, mut epochs) = tokio::sync::watch::channel(0);
     let busy = tokio::spawn(async move {
         for n in 0.. {
             let done = submit(&mut admin, policies(&format!("// {n}"))).await.expect("applied");
-            told.send_replace(done.epoch);
+            epoch_sender.send_replace(done.epoch);
             if stopped.load(Ordering::Relaxed) {
                 return done.epoch;
             }

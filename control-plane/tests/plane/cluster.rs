@@ -465,10 +465,10 @@ async fn slow_alone_stalled_edges_do_not_block_config_pushes_to_other_edges() {
         let (_, identity) = join(&format!("stalled-{number}")).await;
         let channel = identity.channel(&urls[1], writ_node::peer::PeerRole::ControlPlane);
         let hello = v1::edge_to_control::Message::Hello(v1::EdgeHello::default());
-        let said = tokio_stream::once(v1::EdgeToControl { message: Some(hello) });
-        let said = tokio_stream::StreamExt::chain(said, tokio_stream::pending());
+        let outgoing = tokio_stream::once(v1::EdgeToControl { message: Some(hello) });
+        let outgoing = tokio_stream::StreamExt::chain(outgoing, tokio_stream::pending());
         let mut edge = v1::edge_service_client::EdgeServiceClient::new(channel.expect("a channel"));
-        stalled.push(edge.subscribe(said).await.expect("subscribed"));
+        stalled.push(edge.subscribe(outgoing).await.expect("subscribed"));
     }
     let (config, identity) = join("edge-1").await;
     let mut edge = Edge::start(config, identity);

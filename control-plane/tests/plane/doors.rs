@@ -208,7 +208,7 @@ async fn unauthenticated_connection_is_closed_even_if_it_answers_pings() {
     assert!(!matches!(ended, Ok(0)), "it looked alive: {ended:?}");
     // An authenticated client stays connected, even if it has sent only pings since.
     world.add("user:dana", &[], "").await;
-    let told = async {
+    let notice = async {
         while let Some(event) = following.message().await.expect("open") {
             if event.payload_json.contains("user:dana") {
                 return;
@@ -216,7 +216,7 @@ async fn unauthenticated_connection_is_closed_even_if_it_answers_pings() {
         }
         panic!("it ended");
     };
-    tokio::time::timeout(PATIENCE, told).await.expect("in time");
+    tokio::time::timeout(PATIENCE, notice).await.expect("in time");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -232,9 +232,9 @@ async fn connection_without_an_http2_preface_times_out() {
     let begun = tokio::time::Instant::now();
     // One says nothing, one half of what it has to say.
     let mut ends = Vec::new();
-    for said in [&b""[..], b"PRI * HTTP/2.0"] {
+    for preface in [&b""[..], b"PRI * HTTP/2.0"] {
         let mut stream = connect_anonymously(&world).await;
-        stream.write_all(said).await.expect("written");
+        stream.write_all(preface).await.expect("written");
         ends.push(tokio::spawn(async move {
             let mut answer = Vec::new();
             let _ = stream.read_to_end(&mut answer).await;

@@ -122,7 +122,7 @@ async fn disabling_a_user_tells_edges_to_end_their_sessions() {
     let disable = v1::DisablePrincipal { id: "user:dana".into() };
     world.run(Command::DisablePrincipal(disable)).await;
     let dana = "user:dana".parse().expect("id");
-    let told = async {
+    let next_command = async {
         loop {
             let command = edge.follower.commands.recv().await;
             // Whether it is drained is said first, and what was approved ahead.
@@ -131,7 +131,7 @@ async fn disabling_a_user_tells_edges_to_end_their_sessions() {
             }
         }
     };
-    let command = tokio::time::timeout(PATIENCE, told).await.expect("in time");
+    let command = tokio::time::timeout(PATIENCE, next_command).await.expect("in time");
     assert_eq!(command, Some(NodeCommand::EndSessions(dana)));
 }
 
@@ -149,29 +149,30 @@ async fn revocation_is_sent_only_to_edges_with_affected_sessions() {
         let channel =
             identity.channel(&config.control_plane, writ_node::peer::PeerRole::ControlPlane);
         let grounds = vec![writ_proto::session_credentials::fnv1a_hash(who)];
-        let said = [
+        let outgoing = [
             Said::Heartbeat(v1::EdgeHeartbeat { grounds, ..v1::EdgeHeartbeat::default() }),
             Said::Hello(v1::EdgeHello::default()),
         ];
-        let said = tokio_stream::iter(said.map(|said| v1::EdgeToControl { message: Some(said) }));
-        let said = tokio_stream::StreamExt::chain(said, tokio_stream::pending());
+        let outgoing =
+            tokio_stream::iter(outgoing.map(|it| v1::EdgeToControl { message: Some(it) }));
+        let outgoing = tokio_stream::StreamExt::chain(outgoing, tokio_stream::pending());
         let mut edge = v1::edge_service_client::EdgeServiceClient::new(channel.expect("a channel"));
-        let mut told = edge.subscribe(said).await.expect("subscribed").into_inner();
+        let mut incoming = edge.subscribe(outgoing).await.expect("subscribed").into_inner();
         // Then its heartbeat was heard.
         while !matches!(
-            told.message().await.expect("told").expect("more").message,
+            incoming.message().await.expect("told").expect("more").message,
             Some(Told::Snapshot(_))
         ) {}
-        edges.push((who, told));
+        edges.push((who, incoming));
     }
     for (who, _) in &edges {
         world.run(Command::DisablePrincipal(v1::DisablePrincipal { id: (*who).into() })).await;
     }
-    for (who, mut told) in edges {
+    for (who, mut incoming) in edges {
         let first = async {
             loop {
                 if let Some(Told::Revocation(first)) =
-                    told.message().await.expect("told").expect("more").message
+                    incoming.message().await.expect("told").expect("more").message
                 {
                     return first;
                 }
@@ -272,12 +273,12 @@ impl Counted {
     /// of configurations applied.
     async fn configs_after_contacts(&mut self, times: usize) -> usize {
         let heard = &mut self.follower.last_contact;
-        let told = async {
+        let notice = async {
             for _ in 0..times {
                 heard.changed().await.expect("followed");
             }
         };
-        tokio::time::timeout(PATIENCE, told).await.expect("in time");
+        tokio::time::timeout(PATIENCE, notice).await.expect("in time");
         self.applied.load(Ordering::Relaxed)
     }
 }

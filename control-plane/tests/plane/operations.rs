@@ -15,8 +15,8 @@ fn live_session(session: &str) -> v1::LiveSession {
     }
 }
 
-/// Answers as an edge with the session `s-1`, and forwards the commands that it receives to `told`.
-async fn run_fake_edge(mut edge: Edge, told: tokio::sync::mpsc::UnboundedSender<NodeCommand>) {
+/// Answers as an edge with the session `s-1`, and forwards the commands that it receives to `sender`.
+async fn run_fake_edge(mut edge: Edge, sender: tokio::sync::mpsc::UnboundedSender<NodeCommand>) {
     while let Some(command) = edge.follower.commands.recv().await {
         match command.clone() {
             NodeCommand::ListSessions(v1::ListSessions { number, session, texts_of: _ }) => {
@@ -32,7 +32,7 @@ async fn run_fake_edge(mut edge: Edge, told: tokio::sync::mpsc::UnboundedSender<
             // Said at each connection.
             _ => continue,
         }
-        let _ = told.send(command);
+        let _ = sender.send(command);
     }
 }
 
@@ -56,8 +56,8 @@ async fn sessions_are_listed_and_killed_through_their_edge() {
     world.add_shop().await;
     let mut edge = world.edge("edge-1").await;
     edge.wait_until(|c| c.epoch.0 > 0).await;
-    let (told, mut orders) = tokio::sync::mpsc::unbounded_channel();
-    tokio::spawn(run_fake_edge(edge, told));
+    let (sender, mut orders) = tokio::sync::mpsc::unbounded_channel();
+    tokio::spawn(run_fake_edge(edge, sender));
     let mut admin = world.admin();
     let list = v1::ListSessionsRequest::default();
     let listed = admin.list_sessions(list.clone()).await.expect("listed").into_inner();
@@ -107,8 +107,8 @@ async fn kill_reaches_every_edge_of_the_environment_that_claims_the_session() {
     let mut orders = Vec::new();
     for mut edge in [elsewhere, world.edge("b-thief").await, world.edge("edge-1").await] {
         edge.wait_until(|c| c.epoch.0 > 0).await;
-        let (told, heard) = tokio::sync::mpsc::unbounded_channel();
-        tokio::spawn(run_fake_edge(edge, told));
+        let (sender, heard) = tokio::sync::mpsc::unbounded_channel();
+        tokio::spawn(run_fake_edge(edge, sender));
         orders.push(heard);
     }
     let mut admin = world.admin();
@@ -117,12 +117,12 @@ async fn kill_reaches_every_edge_of_the_environment_that_claims_the_session() {
     assert_eq!(counts, [0, 1, 1], "nobody has sessions of another environment's databases");
     admin.kill_session(kill("s-1")).await.expect("ended");
     assert_eq!(killed_events(&world).await.len(), 2, "the log has both who said so");
-    let told = |orders: &mut tokio::sync::mpsc::UnboundedReceiver<NodeCommand>| {
+    let has_end_order = |orders: &mut tokio::sync::mpsc::UnboundedReceiver<NodeCommand>| {
         std::iter::from_fn(|| orders.try_recv().ok())
             .any(|order| matches!(order, NodeCommand::EndSession(_)))
     };
-    let told: Vec<bool> = orders.iter_mut().map(told).collect();
-    assert_eq!(told, [false, true, true]);
+    let notified: Vec<bool> = orders.iter_mut().map(has_end_order).collect();
+    assert_eq!(notified, [false, true, true]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -131,8 +131,8 @@ async fn listing_sessions_seeing_their_sql_and_killing_them_need_permission() {
     world.add_shop().await;
     let mut edge = world.edge("edge-1").await;
     edge.wait_until(|c| c.epoch.0 > 0).await;
-    let (told, mut orders) = tokio::sync::mpsc::unbounded_channel();
-    tokio::spawn(run_fake_edge(edge, told));
+    let (sender, mut orders) = tokio::sync::mpsc::unbounded_channel();
+    tokio::spawn(run_fake_edge(edge, sender));
     let list = v1::ListSessionsRequest::default();
     let mut dana = world.person("user:dana", &["developers"], "").await;
     let refused = dana.list_sessions(list.clone()).await.expect_err("not theirs to know");
@@ -192,14 +192,17 @@ async fn edge_receives_its_drain_status_on_change_and_on_connect() {
     let id = || "edge-1".to_owned();
     let drain = v1::DrainEdge { id: id(), deadline_ms: 60_000, reason: "new kernel".into() };
     world.run(Command::DrainEdge(drain)).await;
-    let said = next_drain(&mut edge).await;
-    assert!(said.draining && (50_000..=60_000).contains(&said.ends_in_ms), "{said:?}");
-    assert_eq!((said.by.as_str(), said.reason.as_str()), ("user:admin", "new kernel"));
+    let notice = next_drain(&mut edge).await;
+    assert!(notice.draining && (50_000..=60_000).contains(&notice.ends_in_ms), "{notice:?}");
+    assert_eq!((notice.by.as_str(), notice.reason.as_str()), ("user:admin", "new kernel"));
     // Something else changes: nothing is said again.
     world.run(policies("permit(principal, action, resource);")).await;
     let mut again = edge.restart().await;
-    let said = next_drain(&mut again).await;
-    assert!(said.draining && said.ends_in_ms <= 60_000, "a restart forgets nothing: {said:?}");
+    let notice = next_drain(&mut again).await;
+    assert!(
+        notice.draining && notice.ends_in_ms <= 60_000,
+        "a restart forgets nothing: {notice:?}"
+    );
     world.run(Command::ResumeEdge(v1::ResumeEdge { id: id() })).await;
     assert!(!next_drain(&mut again).await.draining);
     let edges = world.admin().list_edges(v1::Empty {}).await.expect("listed").into_inner().edges;

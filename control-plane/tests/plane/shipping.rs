@@ -147,8 +147,11 @@ async fn replaced_log_ships_to_a_separate_stream_and_reports_divergence() {
     let acted = world.run(policies("// unseen")).await.last_event;
     wait_for_event(&lake, SECOND, acted).await;
     eventually(|| async { has_divergence_event(&lake, SECOND).then_some(()) }).await;
-    let said = status(&world).await;
-    assert!(said.diverged.contains("another copy") && said.lake_problem.is_empty(), "{said:?}");
+    let report = status(&world).await;
+    assert!(
+        report.diverged.contains("another copy") && report.lake_problem.is_empty(),
+        "{report:?}"
+    );
 
     let world = replace(world, "old again", Some("late")).await;
     eventually(|| async { has_divergence_event(&lake, OWN).then_some(()) }).await;

@@ -277,7 +277,7 @@ impl Edge {
         let reject = Arc::new(Mutex::new(None::<String>));
         let rejected = Arc::clone(&reject);
         let diverged = Arc::new(Mutex::new(String::new()));
-        let said = Arc::clone(&diverged);
+        let divergence = Arc::clone(&diverged);
         let follow_ports = FollowPorts {
             clock,
             apply: Arc::new(move |_| rejected.lock().clone().map_or(Ok(()), Err)),
@@ -286,7 +286,7 @@ impl Edge {
                 spool_bytes: 2,
                 held: 1,
                 draining: false,
-                diverged: said.lock().clone(),
+                diverged: divergence.lock().clone(),
                 ..v1::EdgeHeartbeat::default()
             }),
         };

@@ -161,7 +161,8 @@ impl DetachableContent {
                 parts.zip(details).for_each(|(part, detail)| part.detail = detail);
             }
             (Self::Statement { text, binds, .. }, RecordBody::Question(question)) => {
-                (question.text, question.binds) = (text, binds)
+                question.text = text;
+                question.binds = binds;
             }
             (Self::Disclosure(values), RecordBody::Disclosure(it)) => it.values = values,
             _ => {}

@@ -30,19 +30,19 @@ pub fn unnumbered_stream_name(source: &str, id: [u8; UNNUMBERED_ID_BYTES]) -> St
     format!("{source}{STREAM_SEPARATOR}{}", hex::encode(id))
 }
 
-/// Returns true if `said` is the name of an unnumbered stream of any source.
+/// Returns true if `name` is the name of an unnumbered stream of any source.
 #[must_use]
-pub fn is_unnumbered_stream(said: &str) -> bool {
+pub fn is_unnumbered_stream(name: &str) -> bool {
     let is_hex = |c: char| matches!(c, '0'..='9' | 'a'..='f');
-    let id = said.split_once(STREAM_SEPARATOR).map(|(_, id)| id);
+    let id = name.split_once(STREAM_SEPARATOR).map(|(_, id)| id);
     id.is_some_and(|id| id.len() == 2 * UNNUMBERED_ID_BYTES && id.chars().all(is_hex))
 }
 
-/// Returns true if `said` is the name of a stream of `source`.
+/// Returns true if `name` is the name of a stream of `source`.
 #[must_use]
-pub fn is_stream_of(said: &str, source: &str) -> bool {
-    (1..=STREAMS_MAX).any(|number| said == stream_name(source, number))
-        || (is_unnumbered_stream(said) && said.split(STREAM_SEPARATOR).next() == Some(source))
+pub fn is_stream_of(name: &str, source: &str) -> bool {
+    (1..=STREAMS_MAX).any(|number| name == stream_name(source, number))
+        || (is_unnumbered_stream(name) && name.split(STREAM_SEPARATOR).next() == Some(source))
 }
 
 #[cfg(test)]
@@ -57,19 +57,19 @@ mod tests {
             assert!(is_stream_of(name, "edge-1"), "{name}");
             assert!(!is_stream_of(name, "edge-2") && !is_stream_of(name, "edge"), "{name}");
         }
-        for said in
+        for name in
             ["", "edge", "edge-1#", "edge-1#1", "edge-1#02", "edge-1#9", "edge-1#2#2", "edge-10"]
         {
-            assert!(!is_stream_of(said, "edge-1"), "{said}");
+            assert!(!is_stream_of(name, "edge-1"), "{name}");
         }
         let lone = unnumbered_stream_name("edge-1", [7; UNNUMBERED_ID_BYTES]);
         assert_eq!(lone, "edge-1#0707070707070707");
         assert!(is_stream_of(&lone, "edge-1") && is_unnumbered_stream(&lone));
         assert!(!is_stream_of(&lone, "edge-2") && !is_stream_of(&lone, "edge"));
-        for said in
+        for name in
             ["edge-1#07070707070707070", "edge-1#070707070707070X", "edge-1#07070707#070707"]
         {
-            assert!(!is_stream_of(said, "edge-1"), "{said}");
+            assert!(!is_stream_of(name, "edge-1"), "{name}");
         }
         assert!(
             "edge-1#2".parse::<writ_model::EdgeId>().is_err(),

@@ -199,9 +199,10 @@ fn is_health_condition(sample: &ColumnSample, name: &[String], values: &[&str]) 
 
 /// Returns whether the values could be identity numbers of a country that no detector knows.
 fn could_be_national_id(sample: &ColumnSample, name: &[String], values: &[&str]) -> bool {
-    let Some(first) = values.first().filter(|_| values.len() >= SAME_LENGTH_VALUES_MIN) else {
+    if values.len() < SAME_LENGTH_VALUES_MIN {
         return false;
-    };
+    }
+    let Some(first) = values.first() else { return false };
     let is_code = |v: &str| {
         let digits = v.bytes().filter(u8::is_ascii_digit).count();
         let letters = v.bytes().filter(u8::is_ascii_alphabetic).count();

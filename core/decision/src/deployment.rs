@@ -20,11 +20,10 @@ pub(crate) fn apply_deployment_guard(
     (text, facts): (&str, &StatementFacts),
     answer: Decision,
 ) -> Decision {
-    let Some(allowed) = deployment_decision(facts, answer.epoch)
-        .filter(|_| !matches!(answer.verdict, Verdict::Deny(_)))
-    else {
+    if matches!(answer.verdict, Verdict::Deny(_)) {
         return answer;
-    };
+    }
+    let Some(allowed) = deployment_decision(facts, answer.epoch) else { return answer };
     let effects = writ_sql::guarded_effects(text, request.catalog, request.names, &terms.allowance);
     let effects = effects.map_err(|why| why.detail().to_string()).map(|it| UnapprovedEffects {
         destroyed: it.destroyed.0.into_values().collect(),

@@ -24,10 +24,10 @@ impl DecisionRequest<'_> {
         analysis: &Analysis,
         rewritten: Option<String>,
     ) -> Result<Option<String>, Denial> {
-        let Some(label) = self.policy.session.label.filter(|_| analysis.sets_application_name())
-        else {
+        let Some(label) = self.policy.session.label else { return Ok(rewritten) };
+        if !analysis.sets_application_name() {
             return Ok(rewritten);
-        };
+        }
         let refused = |why: String| {
             Denial {
             reason: format!("application_name identifies the principal on this database: {why}"),

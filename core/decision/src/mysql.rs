@@ -171,7 +171,10 @@ impl MysqlRequest<'_> {
         }
 
         // Test suites and restores turn these checks off, in environments that are not protected.
-        let variable = analysis.skipped_check.filter(|_| self.policy.subject.is_protected)?;
+        if !self.policy.subject.is_protected {
+            return None;
+        }
+        let variable = analysis.skipped_check?;
         let denial = Denial {
             reason: format!("the statement could break a constraint, because {variable} is off"),
             next_step: format!(
@@ -188,8 +191,10 @@ impl MysqlRequest<'_> {
         decision: &mut Arc<Decision>,
     ) -> Option<String> {
         use StatementKind as K;
-        let terms =
-            self.policy.context.deployment().filter(|_| decision.verdict == Verdict::Allow)?;
+        let terms = self.policy.context.deployment()?;
+        if decision.verdict != Verdict::Allow {
+            return None;
+        }
         let facts = &analysis.facts;
         let allowance = &terms.allowance;
         let discards = analysis.discards.iter();

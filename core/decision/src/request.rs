@@ -170,11 +170,10 @@ impl DecisionRequest<'_> {
             &facts,
             deployment::apply_deployment_guard(self, terms, (text, &facts), answer(&facts)),
         );
-        let rewritten = self
-            .label_application_name_in_sql(analysis, None)
-            .ok()
-            .flatten()
-            .filter(|_| labels::needs_only_label_rewrite(&facts));
+        let rewritten = match self.label_application_name_in_sql(analysis, None) {
+            Ok(Some(sql)) if labels::needs_only_label_rewrite(&facts) => Some(sql),
+            _ => None,
+        };
         DecisionOutcome { rewritten, ..DecisionOutcome::new(facts, decision, sqlstate) }
     }
 
@@ -361,7 +360,11 @@ impl DecisionRequest<'_> {
     ) -> (Option<String>, Option<String>) {
         // With the setting off, a statement with a backslash is opaque and was not read.
         let escaped = |sql: &str| {
-            convert_to_escape_strings(sql).filter(|_| self.names.standard_conforming_strings)
+            if self.names.standard_conforming_strings {
+                convert_to_escape_strings(sql)
+            } else {
+                None
+            }
         };
         let rewritten = rewritten.map(|sql| escaped(&sql).unwrap_or(sql));
         let qualified = rewritten.is_none().then(|| {

@@ -104,7 +104,8 @@ impl KnownColumns {
                 let Some(part) = catalog.relation_by_oid(oid) else { continue };
                 let here = column_ref(part, &cleared.column);
                 let columns = self.tags.get_mut(&part.schema).and_then(|of| of.get_mut(&part.name));
-                if let Some(columns) = columns.filter(|_| !self.tagged_by_override.contains(&here))
+                if let Some(columns) = columns
+                    && !self.tagged_by_override.contains(&here)
                 {
                     columns.insert(cleared.column.clone(), Vec::new());
                     self.low_confidence.remove(&here);
@@ -153,19 +154,22 @@ impl KnownColumns {
                 self.harmless.remove(&here);
             }
             self.low_confidence.remove(&here);
-            let said = known.column_tags_of_relation(&relation.schema, &relation.name);
-            let said = said.and_then(|said| said.get(&column.name).cloned());
-            let said =
-                said.filter(|tags| !tags.is_empty() && known.tagged_by_override.contains(&here));
+            let override_tags = known.column_tags_of_relation(&relation.schema, &relation.name);
+            let override_tags =
+                override_tags.and_then(|override_tags| override_tags.get(&column.name).cloned());
+            let override_tags = override_tags
+                .filter(|tags| !tags.is_empty() && known.tagged_by_override.contains(&here));
+
             match before {
                 Some((before, tags)) => {
                     if known.low_confidence.contains(&before) {
                         self.low_confidence.insert(here);
                     }
-                    let tags = if tags.is_empty() { said.unwrap_or_default() } else { tags };
+                    let tags =
+                        if tags.is_empty() { override_tags.unwrap_or_default() } else { tags };
                     columns.insert(column.name.clone(), tags);
                 }
-                None => columns.extend(said.map(|tags| (column.name.clone(), tags))),
+                None => columns.extend(override_tags.map(|tags| (column.name.clone(), tags))),
             }
         }
         let of_schema = self.tags.entry(relation.schema.clone()).or_default();
@@ -306,9 +310,14 @@ pub(crate) fn needs_result_screening(
     column: &Column,
     known: &KnownColumns,
 ) -> bool {
-    let of_relation = known.column_tags_of_relation(&relation.schema, &relation.name);
+    if !has_own_rows(relation.kind) {
+        return false;
+    }
     // A table that the session created holds only the session's own data.
-    let Some(columns) = of_relation.filter(|_| has_own_rows(relation.kind)) else { return false };
+    let Some(columns) = known.column_tags_of_relation(&relation.schema, &relation.name) else {
+        return false;
+    };
+
     let name = ColumnRef {
         schema: relation.schema.clone(),
         relation: relation.name.clone(),

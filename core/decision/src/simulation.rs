@@ -215,8 +215,11 @@ impl SimulatedCatalog {
 /// Returns a delegation with the default budget, or `None` if `actor` is not an agent.
 #[must_use]
 pub fn default_agent_delegation(actor: &Actor) -> Option<DelegatedContext> {
-    let person =
-        actor.chain.first().filter(|_| actor.principal.id.kind() == PrincipalKind::Agent)?;
+    if actor.principal.id.kind() != PrincipalKind::Agent {
+        return None;
+    }
+
+    let person = actor.chain.first()?;
     let delegation = Delegation {
         id: "simulated".parse().ok()?,
         person: person.id.clone(),
@@ -245,7 +248,8 @@ impl<'a> SimulatedSession<'a> {
         (actor, database): (&'a Actor, &'a SimulatedDatabase),
         context: &'a RequestContext,
     ) -> Result<Self, Box<Decision>> {
-        let (database, is_protected) = (&database.entry, database.is_protected);
+        let is_protected = database.is_protected;
+        let database = &database.entry;
         let subject = PolicySubject { actor, database, is_protected, epoch: Epoch(0) };
         let refused = |denial| Decision {
             verdict: Verdict::Deny(denial),

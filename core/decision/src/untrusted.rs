@@ -57,6 +57,8 @@ pub fn tags_read_by_statement(
             is_untrusted |= sensitive.holds_untrusted_text(&column);
         }
     }
-    tags.extend(UNTRUSTED_TEXT.parse().ok().filter(|_| is_untrusted));
+    if is_untrusted {
+        tags.extend(UNTRUSTED_TEXT.parse().ok());
+    }
     tags
 }

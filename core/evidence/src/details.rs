@@ -195,7 +195,8 @@ impl DetailCollector<'_> {
         let end = tables.settings.period_end;
         match check.population {
             "accounts" => tables.accounts.iter().for_each(|row| {
-                let left_at = row.left_at.filter(|_| checks::LEAVER_TESTS.contains(&check.id));
+                let is_leaver_test = checks::LEAVER_TESTS.contains(&check.id);
+                let left_at = if is_leaver_test { row.left_at } else { None };
                 let object = || describe_account_state(check.id, row);
                 self.add_detail(&row.principal, left_at.unwrap_or(end), &row.principal, object);
             }),

@@ -88,9 +88,11 @@ impl TestResult {
             _ => TestStatus::NoExceptions,
         };
         let with_response = |(item, detail): (String, ItemDetail)| {
-            let at = responses::find(responses, check.id, &item);
-            let response =
-                at.filter(|_| check.kind != TestKind::Review).and_then(|at| responses.get(at));
+            let response = if check.kind == TestKind::Review {
+                None
+            } else {
+                responses::find(responses, check.id, &item).and_then(|at| responses.get(at))
+            };
             ItemDetail { response: response.map(|it| it.response.clone()), ..detail }
         };
         let details = details::collect_item_details(tables, check, &findings.items);
@@ -299,15 +301,19 @@ impl Evidence {
     /// Returns the connection totals, or `None` if no day could be reconciled.
     #[must_use]
     pub fn connection_totals(&self) -> Option<ConnectionTotals> {
-        let told = self
+        let comparable_days = self
             .tables
             .server_sessions
             .iter()
             .filter(|row| checks::has_comparable_session_counts(row));
         let sum = |of: fn(&ServerDay) -> Option<i64>| {
-            told.clone().filter_map(of).map(|count| u64::try_from(count).unwrap_or(0)).sum()
+            comparable_days
+                .clone()
+                .filter_map(of)
+                .map(|count| u64::try_from(count).unwrap_or(0))
+                .sum()
         };
-        told.clone().next().map(|_| ConnectionTotals {
+        comparable_days.clone().next().map(|_| ConnectionTotals {
             counted_by_server: sum(|row| row.counted_by_server),
             opened_by_edges: sum(|row| row.opened_by_edges),
             unreconciled: sum(|row| Some(row.uncertain)),
@@ -385,8 +391,9 @@ impl Evidence {
         let derivations = DERIVATION_SQL_FILES.iter().map(|(name, _)| (*name).to_owned());
         let tables =
             TABLE_SCHEMAS.iter().map(|table| format!("populations/{}.jsonl.gz", table.name));
-        let fedramp = fedramp::FILE_NAMES.into_iter().filter(|_| framework == Framework::Fedramp);
-        let last = fedramp.chain(oscal::file_names(framework)).map(str::to_owned);
+        let fedramp: &[&'static str] =
+            if framework == Framework::Fedramp { &fedramp::FILE_NAMES } else { &[] };
+        let last = fedramp.iter().copied().chain(oscal::file_names(framework)).map(str::to_owned);
         let sql = queries.chain(derivations);
         fixed.into_iter().map(str::to_owned).chain(sql).chain(tables).chain(last).collect()
     }

@@ -66,7 +66,7 @@ pub(crate) fn classify_redacted_record(left: &Record, with_text: bool) -> Option
         (RecordBody::Intent(_), None) if !with_text => RedactedKind::Statement,
         (RecordBody::Question(_), Some(LAKE_PREFIX)) if !with_text => RedactedKind::Question,
         (RecordBody::ControlEvent(event), Some(CONTROL_PLANE_PREFIX)) => {
-            let texts = SQL_TEXT_FIELDS.iter().filter(|_| !with_text);
+            let texts = if with_text { &[][..] } else { SQL_TEXT_FIELDS };
             let (kind, path, _) = ALWAYS_REDACTED_FIELDS
                 .iter()
                 .chain(texts)

@@ -172,10 +172,12 @@ impl ColumnMasks {
         let replaces = facts.rows.upserts
             || [K::Update, K::Merge].iter().any(|kind| facts.kinds.contains(kind));
         let mut columns = BTreeSet::new();
-        for write in facts.writes.iter().filter(|_| replaces) {
-            let masked = self.masks_of_relation(&write.schema, &write.name);
-            let masked = masked.into_iter().flat_map(BTreeMap::keys);
-            columns.extend(masked.filter(|column| write.columns.contains(*column)));
+        if replaces {
+            for write in &facts.writes {
+                let masked = self.masks_of_relation(&write.schema, &write.name);
+                let masked = masked.into_iter().flat_map(BTreeMap::keys);
+                columns.extend(masked.filter(|column| write.columns.contains(*column)));
+            }
         }
         let columns = u32::try_from(columns.len()).unwrap_or(u32::MAX);
         columns.max(u32::from(asks))

@@ -112,7 +112,7 @@ impl SessionAttrs {
     #[must_use]
     pub fn matches_server(self, parameters: &[(String, String)]) -> bool {
         let says = |name: &str, value: &str| {
-            parameters.iter().any(|(known, said)| known == name && said == value)
+            parameters.iter().any(|(known, reported)| known == name && reported == value)
         };
         let standby = says("in_hot_standby", "on");
         let primary = says("in_hot_standby", "off");
@@ -201,16 +201,16 @@ mod tests {
     #[test]
     fn session_attrs_match_servers_by_reported_standby_and_read_only_state() {
         use SessionAttrs::{Any, PreferStandby, Primary, ReadOnly, ReadWrite, Standby};
-        let said = |standby: &str, read_only: &str| {
+        let server_parameters = |standby: &str, read_only: &str| {
             vec![
                 ("in_hot_standby".to_owned(), standby.to_owned()),
                 ("default_transaction_read_only".to_owned(), read_only.to_owned()),
             ]
         };
         for (parameters, expected) in [
-            (said("off", "off"), vec![Any, ReadWrite, Primary]),
-            (said("off", "on"), vec![Any, ReadOnly, Primary]),
-            (said("on", "off"), vec![Any, ReadOnly, Standby, PreferStandby]),
+            (server_parameters("off", "off"), vec![Any, ReadWrite, Primary]),
+            (server_parameters("off", "on"), vec![Any, ReadOnly, Primary]),
+            (server_parameters("on", "off"), vec![Any, ReadOnly, Standby, PreferStandby]),
             (vec![], vec![Any]),
         ] {
             let fitting: Vec<_> = SessionAttrs::ALL

@@ -142,7 +142,10 @@ pub(crate) fn collect_calls_in_definition(
             expression_end = expression_end.max(tokens.skip_group(at + 1));
         }
 
-        let Some(name) = tokens.identifier(at).filter(|_| is_call) else { continue };
+        if !is_call {
+            continue;
+        }
+        let Some(name) = tokens.identifier(at) else { continue };
         let function = format!("{MYSQL_BUILT_IN_SCHEMA}.{name}");
         if is_harmless_function(name) {
             facts.functions.insert(function);
@@ -155,7 +158,10 @@ pub(crate) fn collect_calls_in_definition(
 
 /// Returns the name before the dot that precedes `at`.
 pub(crate) fn qualifier(tokens: &Tokens, at: usize) -> Option<&str> {
-    tokens.identifier(before(before(at))).filter(|_| tokens.is_symbol(before(at), b'.'))
+    if !tokens.is_symbol(before(at), b'.') {
+        return None;
+    }
+    tokens.identifier(before(before(at)))
 }
 
 impl<'a> StatementAnalyzer<'a> {
@@ -163,7 +169,7 @@ impl<'a> StatementAnalyzer<'a> {
     pub(crate) fn column_token(&self, at: usize) -> Option<&'a str> {
         let is_name =
             matches!(self.scan.place(at).clause, Clause::TableName | Clause::InsertColumns);
-        self.possible_column(at).filter(|_| !is_name)
+        if is_name { None } else { self.possible_column(at) }
     }
 
     /// Returns the identifier at `at` unless its neighbors show that it is no column. This uses nothing that the finder computed.
@@ -171,7 +177,7 @@ impl<'a> StatementAnalyzer<'a> {
         let tokens = self.tokens;
         let is_value = !matches!(tokens.kind(at + 1), TokenKind::Symbol(b'(' | b'.'))
             && tokens.keyword(before(at)) != "as";
-        tokens.identifier(at).filter(|_| is_value)
+        if is_value { tokens.identifier(at) } else { None }
     }
 
     /// Returns a test for the table references that the column or the `*` at `at` can belong to.
@@ -181,7 +187,7 @@ impl<'a> StatementAnalyzer<'a> {
         };
         let is_exact = !self.scan.has_period_clause
             && self.tables.iter().all(|it| it.reference.alias.is_ascii());
-        let alias = qualifier(self.tokens, at).filter(|_| is_exact).filter(is_alias);
+        let alias = if is_exact { qualifier(self.tokens, at).filter(is_alias) } else { None };
         move |table| alias.is_none_or(|alias| table.reference.alias.eq_ignore_ascii_case(alias))
     }
 
@@ -195,8 +201,8 @@ impl<'a> StatementAnalyzer<'a> {
                 || tokens.keyword(at) == "natural";
             let Some(name) = self.column_token(at).or(is_all.then_some("*")) else { continue };
             // A `*` in an outer query selects only what a derived table has named.
-            let query = Some(self.scan.place(at).query)
-                .filter(|_| is_all && qualifier(tokens, at).is_none());
+            let is_bare_wildcard = is_all && qualifier(tokens, at).is_none();
+            let query = is_bare_wildcard.then_some(self.scan.place(at).query);
             if !seen.insert((name, qualifier(tokens, at), query, is_all)) {
                 continue;
             }
@@ -224,10 +230,10 @@ impl<'a> StatementAnalyzer<'a> {
             if tokens.has_keywords(at, &["next", "value", "for"]) {
                 self.facts.functions.insert(format!("{MYSQL_BUILT_IN_SCHEMA}.nextval"));
             }
-            let Some(name) = tokens.identifier(at).filter(|_| tokens.is_symbol(at + 1, b'('))
-            else {
+            let Some(name) = tokens.identifier(at) else { continue };
+            if !tokens.is_symbol(at + 1, b'(') {
                 continue;
-            };
+            }
             if self.scan.place(at).clause == Clause::TableName || tokens.keyword(before(at)) == "as"
             {
                 continue;
@@ -256,10 +262,10 @@ impl<'a> StatementAnalyzer<'a> {
         let in_table_lists = positions_in_table_lists(tokens);
 
         for at in self.scan.start..tokens.len() {
-            let Some(word) = tokens.identifier(at).filter(|_| !tokens.is_symbol(before(at), b'.'))
-            else {
+            let Some(word) = tokens.identifier(at) else { continue };
+            if tokens.is_symbol(before(at), b'.') {
                 continue;
-            };
+            }
             if matches!(self.scan.place(at).clause, Clause::TableName | Clause::InsertColumns)
                 || !self.can_follow_table_keyword(at)
             {
@@ -330,9 +336,10 @@ impl<'a> StatementAnalyzer<'a> {
     /// Adds what a view reads and calls. `seen` has the views that were already added.
     pub(crate) fn read_view(&mut self, view: &'a MysqlTable, seen: &mut BTreeSet<u32>) {
         const VIEWS_MAX: usize = 64;
-        let Some(definition) = view.definition.as_ref().filter(|_| seen.insert(view.oid)) else {
+        let Some(definition) = view.definition.as_ref() else { return };
+        if !seen.insert(view.oid) {
             return;
-        };
+        }
         let name = format!("{}.{}", view.schema, view.name);
         let tokens =
             crate::syntax::lexer::tokenize(definition.as_bytes(), self.catalog.version, false);

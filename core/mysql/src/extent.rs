@@ -104,7 +104,10 @@ impl ConditionReader<'_> {
         while self.tokens.is_symbol(at + 1, b'.') {
             at += 2;
         }
-        let name = self.tokens.identifier(at).filter(|_| !self.tokens.is_symbol(at + 1, b'('))?;
+        if self.tokens.is_symbol(at + 1, b'(') {
+            return None;
+        }
+        let name = self.tokens.identifier(at)?;
         // An unquoted TRUE or NULL is never a column.
         if crate::syntax::words::is_reserved(self.tokens.keyword(at)) {
             return None;

@@ -53,10 +53,9 @@ impl RuleHold {
                 ))
             });
         }
-        if let Some(key) = ["confirm", "dry_run", "row_margin", "approve_in_slack"]
-            .into_iter()
-            .find(has)
-            .filter(|_| of_access)
+        if of_access
+            && let Some(key) =
+                ["confirm", "dry_run", "row_margin", "approve_in_slack"].into_iter().find(has)
         {
             return Err(format!("@{key} has no effect on a request for access; remove it"));
         }

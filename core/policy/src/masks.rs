@@ -56,10 +56,9 @@ impl Policies {
                 authorizer: Authorizer::new(),
             };
             for ColumnSensitivity { column, tag } in found {
-                let known = by_tag.get(tag).filter(|_| self.masks_by_tag);
-                let hidden = match known {
-                    Some(hidden) => hidden.clone(),
-                    None => {
+                let hidden = match by_tag.get(tag) {
+                    Some(hidden) if self.masks_by_tag => hidden.clone(),
+                    _ => {
                         let column =
                             column_uid(s, column).map_err(|e| denial_from_build_error(&e))?;
                         let hidden = decide_column_mask(&asker, &principals, &column)?;

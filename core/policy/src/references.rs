@@ -69,10 +69,13 @@ pub fn find_references(file: &PolicyFile) -> Vec<PolicyReference> {
                     .filter(|it| !["", crate::holds::OWNER_PLACEHOLDER].contains(it));
                 groups.for_each(|group| add(ReferenceKind::Group, group.to_owned()));
             }
-            _ => infer_reference_kind(before, after)
-                .filter(|_| !name.is_empty())
-                .into_iter()
-                .for_each(|kind| add(kind, name.clone())),
+            _ => {
+                if !name.is_empty()
+                    && let Some(kind) = infer_reference_kind(before, after)
+                {
+                    add(kind, name);
+                }
+            }
         }
     }
     found

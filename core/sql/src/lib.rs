@@ -426,7 +426,10 @@ impl Analysis {
         let silent =
             has(&[K::Merge, K::CopyIn]) || self.proposed.updates_by_masked_key(catalog, masks);
         let unbounded = has(&[K::Update, K::Delete]) && !self.facts.are_writes_bounded();
-        self.proposed.rows.filter(|_| !silent && !unbounded).map(|rows| rows.max(1))
+        if silent || unbounded {
+            return None;
+        }
+        self.proposed.rows.map(|rows| rows.max(1))
     }
 
     /// Returns a reason for each function that reads masked columns. Policy may permit such a
@@ -483,14 +486,16 @@ impl Analysis {
             masks,
             &self.facts,
         ));
-        let found = found.into_iter().map(OpaqueReason::Oracle);
-        let replaced = self.facts.ddl.replaces.iter().filter(|_| masks.masks_non_system_column());
-        found
-            .chain(masking::ordering_leaks::find_leaks(catalog, masks, &self.facts))
-            .chain(replaced.cloned().map(OpaqueReason::Replacement))
-            .chain(side_channels::server_activity_call_reasons(catalog, masks, &self.facts))
-            .chain(self.masked_reads_by_functions(catalog, masks))
-            .collect()
+
+        let mut reasons: Vec<_> = found.into_iter().map(OpaqueReason::Oracle).collect();
+        reasons.extend(masking::ordering_leaks::find_leaks(catalog, masks, &self.facts));
+        let replaced = &self.facts.ddl.replaces;
+        if !replaced.is_empty() && masks.masks_non_system_column() {
+            reasons.extend(replaced.iter().cloned().map(OpaqueReason::Replacement));
+        }
+        reasons.extend(side_channels::server_activity_call_reasons(catalog, masks, &self.facts));
+        reasons.extend(self.masked_reads_by_functions(catalog, masks));
+        reasons
     }
 
     /// Rewrites the query string to read masked values in place of masked columns (E3). `catalog`

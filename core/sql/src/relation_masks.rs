@@ -61,11 +61,14 @@ pub fn readable_columns(
     let masked = relation_masks(catalog, masks, relation);
     let open =
         relation.columns.iter().map(|c| c.name.as_str()).filter(|c| !masked.contains_key(*c));
-    // These count the changes of a row, which may have been to a masked value.
-    let of_changes = ["xmax", "cmin", "cmax"].into_iter().filter(|_| masked.is_empty());
-    let system = masking::system_columns::EXPOSED_SYSTEM_COLUMNS
-        .into_iter()
-        .chain(of_changes)
-        .filter(|_| mask_sql::mask::may_show_system_columns(relation));
-    open.chain(system).map(str::to_owned).collect()
+    let mut names: Vec<String> = open.map(str::to_owned).collect();
+
+    if mask_sql::mask::may_show_system_columns(relation) {
+        names.extend(masking::system_columns::EXPOSED_SYSTEM_COLUMNS.map(str::to_owned));
+        // These count the changes of a row, which may have been to a masked value.
+        if masked.is_empty() {
+            names.extend(["xmax", "cmin", "cmax"].map(str::to_owned));
+        }
+    }
+    names
 }

@@ -174,27 +174,29 @@ impl DisclosureScope {
         }
         let mut columns = self.unknown_columns(facts, masks);
         let mut tables = BTreeSet::new();
-        let used = facts.reads.iter().chain(&facts.writes).filter(|_| !self.unmasked.is_empty());
-        for relation in used.filter_map(|it| find_relation(catalog, it)) {
-            // A view has no tags. Its tables are in the facts too.
-            if relation.definition.is_none() && !tables.insert(relation.oid) {
-                continue;
-            }
-            let is_same =
-                |it: &&RelationUse| it.schema == relation.schema && it.name == relation.name;
-            let relatives = relatives_of(relation);
-            for column in &relation.columns {
-                let Some(tag) = self.unmasked_tag(&relatives, &column.name, masks) else {
+        if !self.unmasked.is_empty() {
+            let used = facts.reads.iter().chain(&facts.writes);
+            for relation in used.filter_map(|it| find_relation(catalog, it)) {
+                // A view has no tags. Its tables are in the facts too.
+                if relation.definition.is_none() && !tables.insert(relation.oid) {
                     continue;
-                };
-                let mut reads = facts.reads.iter().filter(is_same);
-                let flow = match reads.any(|it| it.columns.contains(&column.name)) {
-                    true => flow_of(relation, column),
-                    // The error of a violated constraint quotes the whole row.
-                    false if facts.writes.iter().any(|it| is_same(&it)) => ValueFlow::default(),
-                    false => continue,
-                };
-                columns.push(self.watch_column((relation, column), tag, flow));
+                }
+                let is_same =
+                    |it: &&RelationUse| it.schema == relation.schema && it.name == relation.name;
+                let relatives = relatives_of(relation);
+                for column in &relation.columns {
+                    let Some(tag) = self.unmasked_tag(&relatives, &column.name, masks) else {
+                        continue;
+                    };
+                    let mut reads = facts.reads.iter().filter(is_same);
+                    let flow = match reads.any(|it| it.columns.contains(&column.name)) {
+                        true => flow_of(relation, column),
+                        // The error of a violated constraint quotes the whole row.
+                        false if facts.writes.iter().any(|it| is_same(&it)) => ValueFlow::default(),
+                        false => continue,
+                    };
+                    columns.push(self.watch_column((relation, column), tag, flow));
+                }
             }
         }
         let key = Arc::clone(&self.key);

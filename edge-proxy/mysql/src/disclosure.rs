@@ -137,19 +137,25 @@ impl DisclosureReader {
         let values = reply::locate_values(row, self.form.is_binary, encodings)?;
         for (position, (range, (code, encoding))) in values.into_iter().zip(&self.types).enumerate()
         {
-            let Some(range) = range.filter(|_| collector.is_digested(position)) else { continue };
+            let Some(range) = range else { continue };
+            if !collector.is_digested(position) {
+                continue;
+            }
+
             let value = row.get(range)?;
             let is_integer = INTEGER_TYPES.contains(code);
+            let is_binary_integer = is_integer && self.form.is_binary;
             // Identifiers are not negative.
-            let decoded =
-                encoding.to_text(value, true).filter(|_| is_integer && self.form.is_binary);
+            let decoded = if is_binary_integer { encoding.to_text(value, true) } else { None };
             let text = std::str::from_utf8(decoded.as_deref().unwrap_or(value)).ok();
             let text = text.filter(|it| self.form.is_utf8 || it.is_ascii());
-            match is_integer || DECIMAL_TYPES.contains(code) {
-                true => collector.add_number(position, text),
-                false => {
-                    collector.add_value(position, text.filter(|_| STRING_TYPES.contains(code)))
-                }
+
+            if is_integer || DECIMAL_TYPES.contains(code) {
+                collector.add_number(position, text);
+            } else if STRING_TYPES.contains(code) {
+                collector.add_value(position, text);
+            } else {
+                collector.add_value(position, None);
             }
         }
         Some(())

@@ -32,7 +32,7 @@ pub(crate) fn plan_disclosures(
     let facts = &*decision.facts;
     let catalog = request.catalog;
     // Any other decision is shared by all SQL with the same facts, whose lineage can differ.
-    let analysis = analysis.filter(|_| decision.redact_binds && is_traceable(facts));
+    let analysis = if decision.redact_binds && is_traceable(facts) { analysis } else { None };
     let traced = OnceCell::new();
     let trace = || {
         let lineage = analysis?.lineage(catalog, request.names);

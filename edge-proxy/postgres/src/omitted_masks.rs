@@ -27,7 +27,8 @@ pub(crate) fn find_parameters_holding_masks(
         index = number;
         for back in assigned.iter().filter(|it| it.parameter == Some(number)) {
             let text = match (value, is_binary) {
-                (Some(bytes), true) => Some(binary::to_text(oid, bytes).filter(|_| oid != 0)),
+                (Some(_), true) if oid == 0 => Some(None),
+                (Some(bytes), true) => Some(binary::to_text(oid, bytes)),
                 (Some(bytes), false) => Some(Some(String::from_utf8_lossy(bytes).into_owned())),
                 (None, _) => None,
             };

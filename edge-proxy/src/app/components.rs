@@ -184,7 +184,8 @@ impl EdgeComponents {
         let mcp_url = config.mcp.as_ref().map(|mcp| mcp.settings.url.clone()).unwrap_or_default();
         let drain = Arc::clone(drain);
         let shipping = self.ship_status.subscribe();
-        let (databases, served) = (Arc::clone(databases), Arc::clone(databases));
+        let served = Arc::clone(databases);
+        let databases = Arc::clone(databases);
         let sessions = Arc::clone(sessions);
         let metrics = Arc::clone(metrics);
         let spool = spool.clone();

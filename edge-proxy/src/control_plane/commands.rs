@@ -85,7 +85,7 @@ pub(crate) async fn run_command_loop(
                     let answers = followed.replies.clone();
                     asked.spawn(async move { answers.send_sessions(listing::list_sessions(&sessions, ask).await) });
                 }
-                Some(NodeCommand::Drain(said)) => drain.apply_drain_or_resume(said),
+                Some(NodeCommand::Drain(order)) => drain.apply_drain_or_resume(order),
                 Some(NodeCommand::Usage(report)) => usage.merge_report(&report),
                 Some(NodeCommand::Templates(changes)) => databases.set_approved_templates(changes),
                 Some(NodeCommand::EndSession(order)) => {

@@ -131,7 +131,7 @@ mod tests {
             rows_max: Some(1),
             bytes_max: None,
         };
-        let told = |ledger: &UsageLedger| {
+        let totals = |ledger: &UsageLedger| {
             let account = ledger.account(&who, NOW);
             (account.leaked_bits(NOW), account.budget_usage(&budget, NOW).rows)
         };
@@ -141,18 +141,18 @@ mod tests {
         ledger.account(&who, NOW).charge_budget(&budget, NOW, 70, 0);
         let report = shared.save_and_build_report().expect("counts");
         assert_eq!(shared.save_and_build_report(), None, "told once");
-        assert_eq!(told(&ledger), (900, 70));
+        assert_eq!(totals(&ledger), (900, 70));
         drop(shared);
 
         let (again, ledger) = open(dir.path(), "two");
-        assert_eq!(told(&ledger), (900, 70), "after a restart");
+        assert_eq!(totals(&ledger), (900, 70), "after a restart");
         again.merge_report(&report);
-        assert_eq!(told(&ledger), (900, 70), "told twice, counted once");
+        assert_eq!(totals(&ledger), (900, 70), "told twice, counted once");
 
         let elsewhere = tempfile::tempdir().expect("a directory");
         let (other, ledger) = open(elsewhere.path(), "three");
-        assert_eq!(told(&ledger), (0, 0), "control");
+        assert_eq!(totals(&ledger), (0, 0), "control");
         other.merge_report(&report);
-        assert_eq!(told(&ledger), (900, 70), "at another edge");
+        assert_eq!(totals(&ledger), (900, 70), "at another edge");
     }
 }

@@ -82,7 +82,7 @@ pub(super) async fn query_locked_definitions(
 }
 
 fn is_timeout(error: &QueryError) -> bool {
-    matches!(error, QueryError::Server(said) if said.sqlstate == STATEMENT_TIMEOUT_SQLSTATE)
+    matches!(error, QueryError::Server(server_error) if server_error.sqlstate == STATEMENT_TIMEOUT_SQLSTATE)
 }
 
 /// The `statement_timeout` for reading the catalog, which takes about two seconds with 10,000
@@ -176,7 +176,7 @@ impl PostgresCatalogSource {
         let took = (self.clock)().0.saturating_sub(asked.0);
         self.observations.check_micros.store(took, Ordering::Relaxed);
         let known = self.views.latest();
-        let unchanged = known.clone().filter(|_| fingerprint == self.fingerprint);
+        let unchanged = if fingerprint == self.fingerprint { known.clone() } else { None };
         let catalog = match &unchanged {
             Some(view) => self.retry_unread_definitions(upstream, &view.catalog).await?,
             None => self.reload_catalog(upstream, known.as_deref()).await?,

@@ -156,8 +156,8 @@ impl ServerCensus {
             roles: rows.iter().take(LOGIN_ROLES_MAX).map(role).collect(),
             omitted_count: rows.len().saturating_sub(LOGIN_ROLES_MAX) as u64,
         };
-        let is_told = |(at, told): &(Timestamp, ServerRoles)| {
-            *told == roles && !has_elapsed(*at, now, ROLES_RECORD_INTERVAL)
+        let is_told = |(at, recorded_roles): &(Timestamp, ServerRoles)| {
+            *recorded_roles == roles && !has_elapsed(*at, now, ROLES_RECORD_INTERVAL)
         };
         if !self.roles.as_ref().is_some_and(is_told)
             && (self.ports.records)(RecordBody::ServerRoles(roles.clone()))

@@ -105,11 +105,11 @@ impl DryRuns {
 
 /// Describes a failure. The server's message is left out, because it can quote rows.
 fn failure_reason(error: &DatabaseReadError) -> String {
-    let DatabaseReadError::Query(QueryError::Server(said)) = error else {
+    let DatabaseReadError::Query(QueryError::Server(server_error)) = error else {
         tracing::warn!(%error, "a dry run could not reach the database");
         return "the database did not answer".to_owned();
     };
-    match said.sqlstate.as_str() {
+    match server_error.sqlstate.as_str() {
         "55P03" | "40P01" => "another session holds a lock that the statement needs".to_owned(),
         "57014" => format!("the dry run took longer than {} seconds", STATEMENT_TIME_MAX.as_secs()),
         code if code.starts_with("23") => {

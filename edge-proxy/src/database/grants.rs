@@ -160,13 +160,13 @@ impl GrantKeeper {
         for (kind, RelationRepair { oid, sql, .. }) in repairs {
             match run_query(&mut upstream, &format!("BEGIN READ WRITE; {sql} COMMIT")).await {
                 Ok(_) => {}
-                Err(DatabaseReadError::Query(QueryError::Server(said))) => {
+                Err(DatabaseReadError::Query(QueryError::Server(server_error))) => {
                     run_query(&mut upstream, "ROLLBACK").await?;
-                    if CONFLICT_SQLSTATES.contains(&said.sqlstate.as_str()) {
+                    if CONFLICT_SQLSTATES.contains(&server_error.sqlstate.as_str()) {
                         continue;
                     }
                     tracing::warn!(
-                        database = %target.database.name, relation = oid, error = %said,
+                        database = %target.database.name, relation = oid, error = %server_error,
                         "the main login cannot update the privileges of the {}; run `writ databases harden --apply`", kind.as_str()
                     );
                 }

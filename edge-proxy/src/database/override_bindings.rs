@@ -42,7 +42,8 @@ impl OverrideBindingStore {
     ) -> Vec<ColumnClassification> {
         let before = self.bindings.clone();
         let all = self.bindings.follow_renames(known, now);
-        if let Some(file) = self.file.as_ref().filter(|_| self.bindings != before)
+        if let Some(file) = &self.file
+            && self.bindings != before
             && let Err(error) = self.save(file)
         {
             tracing::error!(%error, "could not save the column bindings of classification overrides; after a restart they will be matched by column name");

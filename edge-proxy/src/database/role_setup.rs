@@ -69,22 +69,22 @@ pub async fn set_up_roles(
     let mut done = upstream.query(&sql).await;
     // Neon accepts no hashed password. Only a verified server gets the password itself.
     if admin.tls == UpstreamTls::VerifyFull
-        && matches!(&done, Err(QueryError::Server(said)) if said.message.contains("plaintext passwords"))
+        && matches!(&done, Err(QueryError::Server(error)) if error.message.contains("plaintext passwords"))
     {
         let _ = upstream.query("ROLLBACK").await;
         sql = plain_sql;
         done = upstream.query(&sql).await;
     }
     // An edge was correcting the same privileges at that moment.
-    if matches!(&done, Err(QueryError::Server(said)) if said.message.contains("concurrently")) {
+    if matches!(&done, Err(QueryError::Server(error)) if error.message.contains("concurrently")) {
         let _ = upstream.query("ROLLBACK").await;
         done = upstream.query(&sql).await;
     }
     upstream.close().await;
     match done {
         Ok(_) => {}
-        Err(QueryError::Server(said)) if said.sqlstate == "42501" => {
-            return Err(RoleSetupError::NotPermitted(said.message));
+        Err(QueryError::Server(error)) if error.sqlstate == "42501" => {
+            return Err(RoleSetupError::NotPermitted(error.message));
         }
         Err(error) => return Err(RoleSetupError::Failed(error.to_string())),
     }

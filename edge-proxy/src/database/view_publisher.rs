@@ -56,8 +56,10 @@ impl ViewPublisher {
         let known = self.latest();
         let revision = self.sampler.revision();
         let same = known.clone().filter(|view| Arc::ptr_eq(&view.catalog, &catalog));
-        if let Some(view) = same.clone().filter(|_| revision == self.findings_revision) {
-            return view;
+        if revision == self.findings_revision
+            && let Some(view) = &same
+        {
+            return Arc::clone(view);
         }
         self.findings_revision = revision;
         let (mut findings, is_classified) = self.sampler.findings_for(&catalog);

@@ -169,7 +169,8 @@ mod tests {
         let asked = Audience::Edge("prod".parse().expect("a name"));
         let times = (NOW, Timestamp(NOW.0 + 1_000_000));
         let actor = |id: &str| config.actor(&id.parse().expect("an id")).expect("an actor");
-        let (actor, by) = (actor("service:robot"), actor("user:ada"));
+        let by = actor("user:ada");
+        let actor = actor("service:robot");
         let claims = TokenClaims::new(&actor, Some(&by), asked.clone(), times, "j".into());
         let pkcs8 = pair.to_pkcs8().expect("pkcs8");
         let token = issue(&claims, "t1", pkcs8.as_ref()).expect("issued");
@@ -181,16 +182,16 @@ mod tests {
         let mut all = config_with_principal("service:robot", false);
         all.principals.extend(config_with_principal("user:ada", false).principals);
         let sessions = Arc::new(SessionRegistry::default());
-        let (_place, mut told) =
+        let (_place, mut events) =
             open_session(&sessions, PresentedCredential::Token(token(&mut all).into()));
         sessions.end_revoked_sessions(&all);
         sessions.end_sessions_depending_on(&"user:dana".parse().expect("an id"));
-        assert!(told.try_recv().is_none(), "control: also after the token's own time");
+        assert!(events.try_recv().is_none(), "control: also after the token's own time");
         sessions.end_sessions_depending_on(&"user:ada".parse().expect("an id"));
-        assert!(matches!(told.try_recv(), Some(SessionEvent::Revoked)));
+        assert!(matches!(events.try_recv(), Some(SessionEvent::Revoked)));
         all.principals.extend(config_with_principal("user:ada", true).principals);
         sessions.end_revoked_sessions(&all);
-        assert!(matches!(told.try_recv(), Some(SessionEvent::Revoked)), "where that was missed");
+        assert!(matches!(events.try_recv(), Some(SessionEvent::Revoked)), "where that was missed");
     }
 
     fn config_trusting(ca: Option<&Issuer>, names: CertificateNames) -> EdgeConfig {
@@ -221,9 +222,9 @@ mod tests {
             sessions.end_revoked_sessions(&config_trusting(Some(&ours), any));
             let actor = next.actor(&robot()).expect("an actor");
             let shown = PresentedCredential::Certificate(actor, vec![certificate.clone()], NOW);
-            let (_place, mut told) = open_session(&sessions, shown);
+            let (_place, mut events) = open_session(&sessions, shown);
             sessions.end_revoked_sessions(next);
-            told.try_recv().is_some()
+            events.try_recv().is_some()
         };
         assert!(!ends(&with_id, &config_trusting(Some(&ours), any)), "control");
         assert!(!ends(&with_id, &config_trusting(Some(&ours), CertificateNames::Uri)), "control");

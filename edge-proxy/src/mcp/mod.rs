@@ -203,7 +203,7 @@ impl Gateway for EdgeGateway {
             1 => config.databases.keys().map(ToString::to_string).collect(),
             _ => self.databases(caller),
         };
-        names.pop().filter(|_| names.is_empty())
+        if names.len() == 1 { names.pop() } else { None }
     }
 
     fn engine(&self, database: &str) -> DatabaseEngine {

@@ -9,8 +9,8 @@ use writ_sql::Charset;
 
 /// Returns the `client_encoding` that the server reported, or `UTF8` if it reported none.
 pub(crate) fn client_encoding(parameters: &[(String, String)]) -> &str {
-    let told = parameters.iter().find(|(name, _)| name == "client_encoding");
-    told.map_or("UTF8", |(_, value)| value.as_str())
+    let parameter = parameters.iter().find(|(name, _)| name == "client_encoding");
+    parameter.map_or("UTF8", |(_, value)| value.as_str())
 }
 
 /// Appends a ParameterStatus message to `out`.

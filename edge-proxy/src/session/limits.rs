@@ -14,7 +14,9 @@ impl SessionTask {
             + self.outbox.upstream_bytes_mut().capacity();
         let (limit, error) = self.supervisor.charge_buffers(from_upstream, others);
         self.session.set_message_size_limit(limit);
-        if let Some(message) = error.filter(|_| self.session.end_reason().is_none()) {
+        if let Some(message) = error
+            && self.session.end_reason().is_none()
+        {
             let now = self.supervisor.now();
             let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
             self.session.end_with_diagnostic(&message, EndReason::Unavailable, &mut cx);

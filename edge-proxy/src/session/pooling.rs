@@ -64,7 +64,7 @@ impl SessionTask {
                 if !sharing
                     .reported_parameters
                     .iter()
-                    .any(|told| told.0 == *name && told.1 == *value)
+                    .any(|reported| reported.0 == *name && reported.1 == *value)
                 {
                     put_parameter_status(name, value, &mut self.outbox.to_client);
                 }

@@ -136,7 +136,7 @@ mod tests {
     /// Returns a summary of each facts record and intent record in the spool.
     fn record_summaries(spool: &Spool) -> Vec<String> {
         let records = spool.read_after(0, usize::MAX).expect("read");
-        let told = |bytes: &[u8]| match Record::decode(bytes).expect("a record").body {
+        let summarize = |bytes: &[u8]| match Record::decode(bytes).expect("a record").body {
             RecordBody::Facts(facts) => format!("facts {}", facts.functions.join(",")),
             RecordBody::Intent(intent) => match intent.inputs {
                 Some(inputs) if inputs.facts == encoded_inputs(&["one"]).digest() => {
@@ -147,7 +147,7 @@ mod tests {
             },
             other => panic!("{other:?}"),
         };
-        records.iter().map(|framed| told(&framed.bytes)).collect()
+        records.iter().map(|framed| summarize(&framed.bytes)).collect()
     }
 
     #[test]

@@ -192,10 +192,10 @@ impl SpoolJournal {
     /// count.
     pub fn record_connection_refused(&self, at: Timestamp, mut refused: ConnectionRefused) {
         self.shared.metrics.connections_refused.add(1);
-        for said in [&mut refused.user, &mut refused.database] {
-            if said.len() > UNAUTHENTICATED_NAME_BYTES_MAX {
-                said.truncate(said.floor_char_boundary(UNAUTHENTICATED_NAME_BYTES_MAX));
-                said.push('…');
+        for name in [&mut refused.user, &mut refused.database] {
+            if name.len() > UNAUTHENTICATED_NAME_BYTES_MAX {
+                name.truncate(name.floor_char_boundary(UNAUTHENTICATED_NAME_BYTES_MAX));
+                name.push('…');
             }
         }
         let unwritten = &self.shared.refusals_unwritten;
@@ -500,7 +500,7 @@ mod tests {
         let (_directory, spool, journal) = journal();
         let clock: Clock = Arc::new(|| Timestamp(1));
         let records = journal.database_server_record_sink(&clock);
-        let said = || {
+        let server_record = || {
             let target = ServerDatabase {
                 database: "shop".parse().expect("an id"),
                 environment: "prod".parse().expect("an id"),
@@ -516,7 +516,7 @@ mod tests {
             })
         };
         spool.set_lake_format_version(SERVER_RECORDS_VERSION);
-        assert!(!records(said()), "the start comes first");
+        assert!(!records(server_record()), "the start comes first");
         let found = SpoolRecoveryReport {
             last_seq: 0,
             was_clean_shutdown: true,
@@ -526,10 +526,10 @@ mod tests {
         journal.record_process_start(Timestamp(0), "prod", &found);
         spool.set_lake_format_version(FACTS_VERSION);
         let before = spool.last_seq();
-        assert!(!records(said()), "the lake is of an earlier version");
+        assert!(!records(server_record()), "the lake is of an earlier version");
         assert_eq!(spool.last_seq(), before);
         spool.set_lake_format_version(SERVER_RECORDS_VERSION);
-        assert!(records(said()));
+        assert!(records(server_record()));
         assert_eq!(spool.last_seq(), before + 1);
     }
 

@@ -90,7 +90,7 @@ fn segment_files(dir: &Path) -> Result<Vec<(u64, PathBuf)>, SpoolError> {
         let path = entry.map_err(io_error_mapper(dir))?.path();
         let is_segment = path.extension().is_some_and(|suffix| suffix == SEGMENT_SUFFIX);
         let index = path.file_stem().and_then(|stem| stem.to_str()).and_then(|s| s.parse().ok());
-        if let Some(index) = index.filter(|_| is_segment) {
+        if is_segment && let Some(index) = index {
             files.push((index, path));
         }
     }

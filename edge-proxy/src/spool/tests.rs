@@ -164,7 +164,7 @@ fn child_that_appends_until_it_is_killed() {
 #[test]
 fn a_killed_process_loses_no_record() {
     let dir = TempDir::new().expect("dir");
-    let mut told = 0;
+    let mut reported_seq = 0;
     for round in 1..=3_u64 {
         let mut child = Command::new(std::env::current_exe().expect("exe"))
             .args(["--exact", "spool::tests::child_that_appends_until_it_is_killed", "--nocapture"])
@@ -177,14 +177,15 @@ fn a_killed_process_loses_no_record() {
         let seq_of = |line: std::io::Result<String>| -> Option<u64> {
             line.ok()?.strip_prefix("appended ")?.parse().ok()
         };
-        told = lines.by_ref().filter_map(seq_of).find(|seq| *seq >= round * 200).expect("appends");
+        reported_seq =
+            lines.by_ref().filter_map(seq_of).find(|seq| *seq >= round * 200).expect("appends");
         child.kill().expect("kill");
         // What it still said before the kill counts too.
-        told = lines.filter_map(seq_of).fold(told, u64::max);
+        reported_seq = lines.filter_map(seq_of).fold(reported_seq, u64::max);
         assert_eq!(child.wait().expect("wait").signal(), Some(9), "killed, not ended");
     }
     let (spool, recovered) = open(dir.path());
-    assert!(recovered.last_seq >= told, "E6: {} < {told}", recovered.last_seq);
+    assert!(recovered.last_seq >= reported_seq, "E6: {} < {reported_seq}", recovered.last_seq);
     assert!(!recovered.was_clean_shutdown);
     assert_eq!(verify_chain(&spool, ChainState::default()).seq, recovered.last_seq);
     assert_eq!(append(&spool), Ok(recovered.last_seq + 1));

@@ -132,7 +132,10 @@ impl SessionSupervisor {
         is_long_work: bool,
         now: Timestamp,
     ) -> Option<TimeLimitAction> {
-        let timer = self.timer.as_mut().filter(|_| self.closing.is_none())?;
+        if self.closing.is_some() {
+            return None;
+        }
+        let timer = self.timer.as_mut()?;
         if !matches!(
             state,
             SessionState::Idle | SessionState::InTransaction | SessionState::FailedTransaction

@@ -130,11 +130,11 @@ mod tests {
     async fn panicking_task_releases_its_load_and_the_thread_survives() {
         let workers = SessionWorkers::start(1).expect("a thread");
         workers.spawn(async { panic!("as planned") });
-        let (done, told) = oneshot::channel();
+        let (done, finished) = oneshot::channel();
         workers.spawn(async move {
             let _ = done.send(());
         });
-        told.await.expect("the thread goes on");
+        finished.await.expect("the thread goes on");
         while workers.workers.iter().any(|w| w.load.load(Ordering::Relaxed) > 0) {
             tokio::task::yield_now().await;
         }

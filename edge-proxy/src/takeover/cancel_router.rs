@@ -98,7 +98,7 @@ impl CancelRouter {
         let mut running = JoinSet::new();
         loop {
             let (number, outcome) = tokio::select! {
-                said = wire.receive::<SuccessorMessage>() => match said? {
+                received = wire.receive::<SuccessorMessage>() => match received? {
                     None => return Ok(()),
                     Some((SuccessorMessage::Cancel { number, process_id, key }, _)) => {
                         if running.len() < REQUESTS_MAX {
@@ -130,7 +130,7 @@ async fn relay_cancels(
     let mut number = 0;
     loop {
         tokio::select! {
-            said = wire.receive::<PredecessorMessage>() => match said? {
+            received = wire.receive::<PredecessorMessage>() => match received? {
                 None => return Ok(()),
                 Some((PredecessorMessage::Cancelled { number, outcome }, _)) => {
                     if let Some(answer) = waiting.remove(&number) {

@@ -150,9 +150,9 @@ impl TakeoverServer {
     }
 
     /// Validates a takeover request, and returns the protocol version to use.
-    fn validate_request(&self, said: SuccessorMessage) -> Result<u32, String> {
-        let SuccessorMessage::TakeOver { oldest, newest, edge, software } = said else {
-            return Err(format!("the new process sent {said:?} before requesting a takeover"));
+    fn validate_request(&self, message: SuccessorMessage) -> Result<u32, String> {
+        let SuccessorMessage::TakeOver { oldest, newest, edge, software } = message else {
+            return Err(format!("the new process sent {message:?} before requesting a takeover"));
         };
         if edge != self.edge {
             return Err(format!("this is edge {}, not {edge}; check data_dir", self.edge));

@@ -108,9 +108,9 @@ async fn connection_in_the_listen_backlog_is_accepted_by_the_new_process() {
     assert!(try_serving_lock(runs.dir.path()).expect("a file").is_some(), "nobody does");
     let listener = TcpListener::from_std(socket).expect("usable");
     let (mut accepted, _) = listener.accept().await.expect("accepted");
-    let mut said = [0; 5];
-    accepted.read_exact(&mut said).await.expect("read");
-    assert_eq!(&said, b"hello");
+    let mut received = [0; 5];
+    accepted.read_exact(&mut received).await.expect("read");
+    assert_eq!(&received, b"hello");
 }
 
 #[tokio::test]

@@ -57,11 +57,11 @@ impl TakeoverConnection {
         descriptors: &[BorrowedFd<'_>],
     ) -> io::Result<()> {
         let body = serde_json::to_vec(message)?;
-        let length = u32::try_from(body.len()).ok().filter(|_| body.len() <= MESSAGE_BYTES_MAX);
-        let mut bytes = length
-            .ok_or_else(|| invalid_data_error("a message is too long"))?
-            .to_be_bytes()
-            .to_vec();
+        let length = match u32::try_from(body.len()) {
+            Ok(length) if body.len() <= MESSAGE_BYTES_MAX => length,
+            _ => return Err(invalid_data_error("a message is too long")),
+        };
+        let mut bytes = length.to_be_bytes().to_vec();
         bytes.extend_from_slice(&body);
         let mut sent = 0;
         while sent < bytes.len() {

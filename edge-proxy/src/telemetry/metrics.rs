@@ -418,7 +418,7 @@ pub fn router(metrics: Arc<EdgeMetrics>, health: Arc<dyn HealthSource>) -> Route
             get(move |uri: axum::http::Uri| {
                 // A load balancer must not drop every edge because one database is down.
                 let needs_databases = uri.query() != Some("exclude=databases");
-                let database = || ready.unreached_database().filter(|_| needs_databases);
+                let database = || if needs_databases { ready.unreached_database() } else { None };
                 let unread = |name| format!("the catalog of {name} has not been read yet");
                 let answer = match ready.not_ready_reason().or_else(|| database().map(unread)) {
                     None => (StatusCode::OK, "ok\n".to_owned()),

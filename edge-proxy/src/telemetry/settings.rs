@@ -68,16 +68,16 @@ impl TracingSettings {
         include_identities: bool,
         variable: impl Fn(&str) -> Option<String>,
     ) -> Result<Option<Self>, String> {
-        let said = |name: &str| variable(name).filter(|value| !value.trim().is_empty());
+        let non_empty = |name: &str| variable(name).filter(|value| !value.trim().is_empty());
         let of_traces = |what: &str| {
-            let own = said(&format!("OTEL_EXPORTER_OTLP_TRACES_{what}"));
-            own.or_else(|| said(&format!("OTEL_EXPORTER_OTLP_{what}")))
+            let own = non_empty(&format!("OTEL_EXPORTER_OTLP_TRACES_{what}"));
+            own.or_else(|| non_empty(&format!("OTEL_EXPORTER_OTLP_{what}")))
         };
         let Some(endpoint) = endpoint.or_else(|| of_traces("ENDPOINT")) else { return Ok(None) };
-        if said("OTEL_SDK_DISABLED").is_some_and(|off| off.eq_ignore_ascii_case("true")) {
+        if non_empty("OTEL_SDK_DISABLED").is_some_and(|off| off.eq_ignore_ascii_case("true")) {
             return Ok(None);
         }
-        match said("OTEL_TRACES_EXPORTER").as_deref() {
+        match non_empty("OTEL_TRACES_EXPORTER").as_deref() {
             Some("none") => return Ok(None),
             None | Some("otlp") => {}
             Some(other) => {
@@ -88,11 +88,11 @@ impl TracingSettings {
             let next = "grpc, with the collector's gRPC port (usually 4317)";
             return Err(invalid_value_message("OTEL_EXPORTER_OTLP_PROTOCOL", &other, next));
         }
-        let mut resource = match said("OTEL_RESOURCE_ATTRIBUTES") {
+        let mut resource = match non_empty("OTEL_RESOURCE_ATTRIBUTES") {
             Some(list) => parse_key_values("OTEL_RESOURCE_ATTRIBUTES", &list)?,
             None => Vec::new(),
         };
-        if let Some(name) = said("OTEL_SERVICE_NAME") {
+        if let Some(name) = non_empty("OTEL_SERVICE_NAME") {
             resource.retain(|(key, _)| key != "service.name");
             resource.push(("service.name".to_owned(), name));
         }
@@ -105,11 +105,14 @@ impl TracingSettings {
             headers: headers.into_iter().map(|(key, value)| (key, Secret::new(value))).collect(),
             timeout: parse_milliseconds("OTEL_EXPORTER_OTLP_TIMEOUT", of_traces("TIMEOUT"))?
                 .map_or(EXPORT_TIMEOUT, |some| some.min(EXPORT_TIMEOUT_MAX)),
-            delay: parse_milliseconds("OTEL_BSP_SCHEDULE_DELAY", said("OTEL_BSP_SCHEDULE_DELAY"))?
-                .map_or(EXPORT_DELAY, |some| some.min(EXPORT_DELAY_MAX)),
+            delay: parse_milliseconds(
+                "OTEL_BSP_SCHEDULE_DELAY",
+                non_empty("OTEL_BSP_SCHEDULE_DELAY"),
+            )?
+            .map_or(EXPORT_DELAY, |some| some.min(EXPORT_DELAY_MAX)),
             sampler: TraceSampler::parse(
-                said("OTEL_TRACES_SAMPLER"),
-                said("OTEL_TRACES_SAMPLER_ARG"),
+                non_empty("OTEL_TRACES_SAMPLER"),
+                non_empty("OTEL_TRACES_SAMPLER_ARG"),
             )?,
             resource,
             include_identities,
@@ -239,7 +242,9 @@ impl TraceSampler {
 
     /// Returns true if a trace is sampled. `parent` is the client's span.
     pub(super) fn is_sampled(&self, trace: &[u8; 16], parent: Option<&TraceContext>) -> bool {
-        if let Some(parent) = parent.filter(|_| self.parent_based) {
+        if self.parent_based
+            && let Some(parent) = parent
+        {
             return parent.sampled;
         }
         match self.root {

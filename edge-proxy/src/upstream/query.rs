@@ -80,7 +80,7 @@ impl UpstreamConnection {
                     message
                 }
                 // A server that ends the session says why, and then closes.
-                (Err(_), Some(said)) => return Err(said),
+                (Err(_), Some(server_error)) => return Err(server_error),
                 (Err(error), None) => return Err(error.into()),
             };
             match tag {

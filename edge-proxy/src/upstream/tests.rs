@@ -13,8 +13,8 @@ async fn try_connect(database: &Database) -> Result<UpstreamConnection, ConnectE
 
 async fn connect_error(database: &Database) -> ConnectError {
     let error = try_connect(database).await.expect_err("a refusal");
-    let said = format!("{error} {error:?}");
-    assert!(!said.contains(PASSWORD) && !said.contains("wrong-secret"), "{said}");
+    let output = format!("{error} {error:?}");
+    assert!(!output.contains(PASSWORD) && !output.contains("wrong-secret"), "{output}");
     error
 }
 
@@ -68,7 +68,10 @@ async fn scram_login_requires_the_correct_password() {
     database = server.database();
     database.dbname = "nowhere".to_owned();
     let error = connect_error(&database).await;
-    assert!(matches!(&error, ConnectError::Server(said) if said.sqlstate == "3D000"), "{error}");
+    assert!(
+        matches!(&error, ConnectError::Server(server_error) if server_error.sqlstate == "3D000"),
+        "{error}"
+    );
 }
 
 #[tokio::test]
@@ -317,8 +320,11 @@ async fn multi_host_connect_picks_the_server_matching_session_attrs() {
     assert!(primary.pg_ctl("stop"));
     let error =
         chosen_port(&database, SessionAttrs::ReadWrite).await.expect_err("only the standby");
-    let said = error.to_string();
-    assert!(said.contains("is not read-write") && said.contains("cannot be reached"), "{said}");
+    let message = error.to_string();
+    assert!(
+        message.contains("is not read-write") && message.contains("cannot be reached"),
+        "{message}"
+    );
     let mut admin = standby.connect().await;
     assert_eq!(query_one(&mut admin, "SELECT pg_promote()").await, "t");
     assert_eq!(

@@ -66,7 +66,7 @@ def measure(kills):
         finally:
             load.terminate()
         # pgbench reports each failed client on standard error.
-        assert not (said := load.communicate()[1]), said
+        assert not (errors := load.communicate()[1]), errors
     done, tails = list(statements()), []
     print("| | rounds | write median | p99 | max | statements | statement median | p99 |\n|---|---|---|---|---|---|---|---|")
     for name, its in windows.items():

@@ -33,18 +33,18 @@ writ, asked = sys.argv[1], json.loads(pathlib.Path(sys.argv[2]).read_text())["qu
 def session(group, scope):
     as_admin = {**os.environ, "WRIT_TOKEN": os.environ["WRIT_TOKEN_ADMIN"]}
     subprocess.run([writ, "identities", "groups", "user:audrey", group], env=as_admin, check=True, stdout=subprocess.DEVNULL)
-    end, said = time.monotonic() + HEARD_WITHIN, None
+    end, outcome = time.monotonic() + HEARD_WITHIN, None
     while time.monotonic() < end:
         try:
             cursor = psycopg2.connect(os.environ["WRIT_LAKE_URL"]).cursor()
             cursor.connection.autocommit = True
             cursor.execute("SELECT coalesce(session_scope(), 'all')")
-            if (said := cursor.fetchone()[0]).startswith(scope):
+            if (outcome := cursor.fetchone()[0]).startswith(scope):
                 return cursor
         except psycopg2.Error as error:
-            said = error
+            outcome = error
         time.sleep(0.1)
-    sys.exit(f"unexpected scope for a member of {group}: {said}")
+    sys.exit(f"unexpected scope for a member of {group}: {outcome}")
 
 
 def timed(cursor, question):

@@ -170,7 +170,7 @@ fn receivers(text: &str) -> Vec<(&str, bool)> {
         if let Some(header) = line.strip_prefix("impl") {
             let start = if header.starts_with('<') { "> " } else { " " };
             let target = header.split_once(" for ").or(header.split_once(start));
-            owner = target.filter(|_| !line.ends_with("}\n")).map(|it| type_name(it.1));
+            owner = if line.ends_with("}\n") { None } else { target.map(|it| type_name(it.1)) };
         } else if line.starts_with('}') {
             owner = None;
         } else if line.strip_prefix("    ").is_some_and(is_function) {

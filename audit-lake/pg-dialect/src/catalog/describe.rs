@@ -134,17 +134,17 @@ impl PgCatalog {
     }
 
     /// Resolves a name to an OID, as a cast to `regclass` or another OID alias type does.
-    pub(crate) fn resolve_name_to_oid(&self, kind: &str, said: &str) -> Result<i64> {
-        if let Ok(number) = said.parse() {
+    pub(crate) fn resolve_name_to_oid(&self, kind: &str, input: &str) -> Result<i64> {
+        if let Ok(number) = input.parse() {
             return Ok(number);
         }
         let named = |table, column, name: &str| {
             self.rows(table).find(|row| row.text(column) == name).map(|row| row.int("oid"))
         };
         let (found, what, state): (_, _, SqlState) = match kind {
-            "regtype" => (self.type_oid(said), "type", UNDEFINED_OBJECT),
+            "regtype" => (self.type_oid(input), "type", UNDEFINED_OBJECT),
             "regclass" => {
-                let mut parts = split_qualified_name(said)?;
+                let mut parts = split_qualified_name(input)?;
                 let name = parts.pop().unwrap_or_default();
                 let schema = parts.pop().map(|schema| named("pg_namespace", "nspname", &schema));
                 let is_there = |row: &CatalogRow<'_>| {
@@ -162,12 +162,12 @@ impl PgCatalog {
                 )
             }
             "regnamespace" => (
-                named("pg_namespace", "nspname", &split_qualified_name(said)?.concat()),
+                named("pg_namespace", "nspname", &split_qualified_name(input)?.concat()),
                 "schema",
                 SqlState("3F000"),
             ),
             "regproc" => {
-                let name = split_qualified_name(said)?.pop();
+                let name = split_qualified_name(input)?.pop();
                 (
                     self.functions
                         .iter()
@@ -180,13 +180,13 @@ impl PgCatalog {
             other => return Err(unsupported(format!("names as {other}"))),
         };
         found.ok_or_else(|| {
-            pg_error(state, format!("{what} {} does not exist", quote_for_error(said)))
+            pg_error(state, format!("{what} {} does not exist", quote_for_error(input)))
         })
     }
 
-    fn type_oid(&self, said: &str) -> Option<i64> {
+    fn type_oid(&self, input: &str) -> Option<i64> {
         let (name, _) =
-            split_type_name_and_modifiers(&said.to_lowercase().replace("pg_catalog.", ""));
+            split_type_name_and_modifiers(&input.to_lowercase().replace("pg_catalog.", ""));
         let item = name.trim_end_matches("[]");
         let short = SQL_TYPE_NAMES
             .iter()

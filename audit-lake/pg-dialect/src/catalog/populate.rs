@@ -38,15 +38,15 @@ const FOREIGN_KEYS: [(&str, &str); 4] = [
 ];
 
 /// Parses an array that the library stores as a string: `[1, 2]`, `1 2` or `{a,b}`.
-fn parse_array_from_string(said: &PgValue<'static>, of_numbers: bool) -> PgValue<'static> {
-    let items = said
+fn parse_array_from_string(value: &PgValue<'static>, of_numbers: bool) -> PgValue<'static> {
+    let items = value
         .text()
         .split([' ', ',', '[', ']', '{', '}', '\'', '"'])
         .filter(|item| !item.is_empty());
     let item = |item: &str| {
         if of_numbers { item.parse::<i64>().ok().into() } else { PgValue::from(item.to_owned()) }
     };
-    if said.is_null() { PgValue::Null } else { items.map(item).collect() }
+    if value.is_null() { PgValue::Null } else { items.map(item).collect() }
 }
 
 impl PgCatalog {
@@ -65,15 +65,15 @@ impl PgCatalog {
             for (column, _) in table.columns().to_vec() {
                 let is_among = |names: &str| names.split_whitespace().any(|name| name == column);
                 if is_among(INT_ARRAY_COLUMNS) {
-                    table.map_or_add_column(&column, PgType::Int4.array_type(), |said| {
-                        parse_array_from_string(said, true)
+                    table.map_or_add_column(&column, PgType::Int4.array_type(), |value| {
+                        parse_array_from_string(value, true)
                     });
                 } else if is_among(TEXT_ARRAY_COLUMNS)
                     || column.ends_with("acl")
                     || column.ends_with("options")
                 {
-                    table.map_or_add_column(&column, PgType::Text.array_type(), |said| {
-                        parse_array_from_string(said, false)
+                    table.map_or_add_column(&column, PgType::Text.array_type(), |value| {
+                        parse_array_from_string(value, false)
                     });
                 } else if is_among(REGPROC_COLUMNS) {
                     table.map_or_add_column(&column, PgType::Oid, number);
@@ -136,15 +136,18 @@ impl PgCatalog {
     fn add_relation(
         &mut self,
         number: i64,
-        said: &str,
+        pairs: &str,
         columns: &[(String, PgType)],
     ) -> Result<()> {
         let all = format!(
             "relowner={} relpersistence=p relispopulated=t relreplident=d reltuples=-1 relacl={{=r/{}}}",
             OWNER_ROLE.0, OWNER_ROLE.1
         );
-        self.table_mut("pg_class")?
-            .add_row_from_pairs(&format!("oid={number} relnatts={} {all} {said}", columns.len()))?;
+        self.table_mut("pg_class")?.add_row_from_pairs(&format!(
+            "oid={number} relnatts={} {all} {pairs}",
+            columns.len()
+        ))?;
+
         for ((name, kind), place) in columns.iter().zip(1..) {
             let of_type = self.row_by_oid("pg_type", kind.to_wire().oid().into()).map(|it| {
                 let [number, length, collation] = ["oid", "typlen", "typcollation"].map(|column| it.int(column));

@@ -44,8 +44,8 @@ impl CatalogTable {
     /// Creates an empty table. `columns` lists each column as `name:type`, or just the name for a
     /// `text` column.
     pub(super) fn new(columns: &str) -> Self {
-        let column = |said: &str| {
-            let (name, kind) = said.split_once(':').unwrap_or((said, "text"));
+        let column = |definition: &str| {
+            let (name, kind) = definition.split_once(':').unwrap_or((definition, "text"));
             (name.to_owned(), PgType::from_name(kind).unwrap_or(PgType::Text))
         };
         Self {
@@ -136,12 +136,12 @@ impl CatalogTable {
 
     /// Adds a row from space-separated `column=value` pairs. Omitted numbers are zero, omitted
     /// booleans are false, and other omitted columns are NULL.
-    pub(super) fn add_row_from_pairs(&mut self, said: &str) -> Result<()> {
+    pub(super) fn add_row_from_pairs(&mut self, pairs: &str) -> Result<()> {
         let unsaid = |(_, kind): &(String, PgType)| {
             PgValue::from((kind.is_number() || *kind == PgType::Bool).then_some(0))
         };
         let mut row: Vec<PgValue<'static>> = self.columns.iter().map(unsaid).collect();
-        for (column, value) in said.split_whitespace().filter_map(|pair| pair.split_once('=')) {
+        for (column, value) in pairs.split_whitespace().filter_map(|pair| pair.split_once('=')) {
             if let Some(at) = self.column_index(column) {
                 row[at] =
                     text::parse(value, &self.columns[at].1, PgTimeZone::UTC, None)?.into_owned();

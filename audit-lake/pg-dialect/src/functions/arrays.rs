@@ -48,17 +48,18 @@ pub(super) const ALL: &[FunctionEntry] = &[
     }),
     per_row("cardinality(list) int4", |a| ok(a.items(0).len())),
     per_row("array_length|array_upper(list, int4) int4", |a| {
-        ok(array_length_if_nonempty(a).filter(|_| a.int(1) == 1))
+        if a.int(1) == 1 { ok(array_length_if_nonempty(a)) } else { Ok(PgValue::Null) }
     }),
     per_row("array_lower(list, int4) int4", |a| {
-        ok(array_length_if_nonempty(a).filter(|_| a.int(1) == 1).map(|_| 1))
+        if a.int(1) == 1 { ok(array_length_if_nonempty(a).map(|_| 1)) } else { Ok(PgValue::Null) }
     }),
     per_row("array_ndims(list) int4", |a| ok(array_length_if_nonempty(a).map(|_| 1))),
     per_row("array_dims(list) text", |a| {
         ok(array_length_if_nonempty(a).map(|length| format!("[1:{length}]")))
     }),
     per_row("generate_subscripts(list, int4) int4[]", |a| {
-        Ok((1..=a.items(0).len()).filter(|_| a.int(1) == 1).collect())
+        let length = if a.int(1) == 1 { a.items(0).len() } else { 0 };
+        Ok((1..=length).collect())
     }),
     per_row("array_position(list, item) int4", |a| ok(find_element_positions(a).next()))
         .non_strict(),

@@ -69,12 +69,12 @@ impl CallDescriptor {
     }
 
     /// Decodes only the result type.
-    pub(crate) fn decode_return_type(said: &ScalarValue) -> Option<PgType> {
-        PgType::from_name(said.try_as_str()??.rsplit(' ').nth(1)?)
+    pub(crate) fn decode_return_type(descriptor: &ScalarValue) -> Option<PgType> {
+        PgType::from_name(descriptor.try_as_str()??.rsplit(' ').nth(1)?)
     }
 
-    pub(crate) fn decode(said: &ScalarValue) -> Option<Self> {
-        let mut parts = said.try_as_str()??.rsplitn(3, ' ');
+    pub(crate) fn decode(descriptor: &ScalarValue) -> Option<Self> {
+        let mut parts = descriptor.try_as_str()??.rsplitn(3, ' ');
         Some(Self {
             zone: PgTimeZone::from_datafusion_name(parts.next()?)?,
             return_type: PgType::from_name(parts.next()?)?,
@@ -100,7 +100,7 @@ impl ScalarUDFImpl for DispatchUdf {
         let gives = args
             .scalar_arguments
             .first()
-            .and_then(|said| CallDescriptor::decode_return_type((*said)?));
+            .and_then(|descriptor| CallDescriptor::decode_return_type((*descriptor)?));
         let gives = gives.map_or_else(|| self.return_type(&[]), |kind| Ok(kind.to_arrow()))?;
         Ok(Arc::new(Field::new(self.0, gives, true)))
     }
@@ -111,8 +111,11 @@ impl ScalarUDFImpl for DispatchUdf {
 }
 
 /// Returns true if the first argument of a call names `generate_series`.
-pub fn is_generate_series_call(said: &ScalarValue) -> bool {
-    said.try_as_str().flatten().is_some_and(|said| said.starts_with("generate_series("))
+pub fn is_generate_series_call(descriptor: &ScalarValue) -> bool {
+    descriptor
+        .try_as_str()
+        .flatten()
+        .is_some_and(|descriptor| descriptor.starts_with("generate_series("))
 }
 
 /// Evaluates a call for every row of a batch. Fails if the results exceed `bytes_max` in total.
@@ -121,16 +124,15 @@ pub fn evaluate_call_on_batch(
     bytes_max: usize,
 ) -> Result<ColumnarValue> {
     let unknown = || internal_datafusion_err!("the plan calls a function from a different version");
-    let Some((ColumnarValue::Scalar(said), given)) = call.args.split_first() else {
+    let Some((ColumnarValue::Scalar(descriptor), given)) = call.args.split_first() else {
         return Err(unknown());
     };
-    let described = CallDescriptor::decode(said).ok_or_else(unknown)?;
+    let described = CallDescriptor::decode(descriptor).ok_or_else(unknown)?;
     let FunctionImpl::Rows(body) = described.function.entry.body else { return Err(unknown()) };
     if let [ColumnarValue::Scalar(first), ColumnarValue::Array(times)] = given
-        && let Some(all) = first
-            .try_as_str()
-            .flatten()
-            .and_then(|said| time_parts::try_vectorized_fast_path(&described, said, times))
+        && let Some(all) = first.try_as_str().flatten().and_then(|first_text| {
+            time_parts::try_vectorized_fast_path(&described, first_text, times)
+        })
     {
         return Ok(ColumnarValue::Array(all));
     }

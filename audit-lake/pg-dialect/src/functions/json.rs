@@ -213,8 +213,10 @@ fn extract_path<'a>(a: &CallArgs<'a>, path: &[PgValue<'_>]) -> Result<PgValue<'a
     let mut found = Some(a.text(0).trim_ascii());
     for step in path {
         a.cancel.check_not_cancelled()?;
-        let Some(level) = found.filter(|_| !step.is_null()).map(ShallowJson::parse).transpose()?
-        else {
+        if step.is_null() {
+            return Ok(PgValue::Null);
+        }
+        let Some(level) = found.map(ShallowJson::parse).transpose()? else {
             return Ok(PgValue::Null);
         };
         found = level

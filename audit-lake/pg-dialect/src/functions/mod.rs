@@ -242,7 +242,10 @@ pub(super) fn resolve_overload(name: &str, given: &[PgType]) -> Option<&'static 
 impl FunctionOverload {
     /// Returns the type of the parameter at index `at`.
     pub(super) fn param_type(&self, at: usize) -> Option<&SignatureType> {
-        self.param_types.get(at).or(self.param_types.last().filter(|_| self.is_variadic))
+        match self.param_types.get(at) {
+            None if self.is_variadic => self.param_types.last(),
+            declared => declared,
+        }
     }
 
     /// Scores this overload as (exact matches, preference score of the coerced arguments). Returns

@@ -161,7 +161,9 @@ fn gcd(a: &CallArgs<'_>) -> u64 {
     let mut one = a.int(0).unsigned_abs();
     let mut other = a.int(1).unsigned_abs();
     while other != 0 {
-        (one, other) = (other, one % other);
+        let remainder = one % other;
+        one = other;
+        other = remainder;
     }
     one
 }

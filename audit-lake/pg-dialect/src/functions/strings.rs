@@ -244,7 +244,8 @@ fn split_part<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let between = a.text(1);
     ok(match a.int(2) {
         0 => return Err(pg_error(INVALID_VALUE, "field position must not be zero")),
-        place if between.is_empty() => Some(text).filter(|_| place.abs() == 1),
+        1 | -1 if between.is_empty() => Some(text),
+        _ if between.is_empty() => None,
         place @ 1.. => text.split(between).nth(clamp_to_usize(place - 1)),
         place => usize::try_from(text.split(between).count() as i64 + place)
             .ok()
@@ -296,20 +297,22 @@ fn format<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
         let end = after
             .find(|letter: char| !letter.is_ascii_digit() && !"$-".contains(letter))
             .ok_or_else(|| wrong("unterminated specifier"))?;
-        let (said, width) = after[..end]
+        let (position, width) = after[..end]
             .split_once('$')
-            .map_or((None, &after[..end]), |(said, width)| (Some(said), width));
+            .map_or((None, &after[..end]), |(position, width)| (Some(position), width));
         let letter = after[end..].chars().next().unwrap_or('%');
         rest = &after[end + letter.len_utf8()..];
         if letter == '%' && end == 0 {
             out.push('%');
             continue;
         }
-        place = said
+        place = position
             .map_or(Ok(place + 1), str::parse)
             .map_err(|_| wrong("invalid argument position"))?;
-        let value =
-            a.values.get(place).filter(|_| place > 0).ok_or_else(|| wrong("too few arguments"))?;
+        let value = match a.values.get(place) {
+            Some(value) if place > 0 => value,
+            _ => return Err(wrong("too few arguments")),
+        };
         let text = text::format(value, a.arg_type(place), a.zone())?;
         let text = match (letter, value.is_null()) {
             ('s', _) => text.into_owned(),

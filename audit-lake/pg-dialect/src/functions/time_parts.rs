@@ -56,10 +56,10 @@ pub(super) const ALL: &[FunctionEntry] = &[
 ];
 
 /// A vectorized fast path for the most common calls on timestamp columns. Returns `None` for any
-/// other call. `said` is the first argument.
+/// other call. `first_argument` is the first argument.
 pub(super) fn try_vectorized_fast_path(
     call: &CallDescriptor,
-    said: &str,
+    first_argument: &str,
     times: &ArrayRef,
 ) -> Option<ArrayRef> {
     let times = times.as_primitive_opt::<TimestampMicrosecondType>()?;
@@ -71,8 +71,10 @@ pub(super) fn try_vectorized_fast_path(
         }
     };
     let numbers = |all: Decimal128Array| Arc::new(all.with_data_type(call.return_type.to_arrow()));
-    Some(match (call.function.name.split('(').next()?, said, &call.return_type) {
-        ("timezone", _, PgType::Timestamp) => Arc::new(local(PgTimeZone::parse(said).ok()?)),
+    Some(match (call.function.name.split('(').next()?, first_argument, &call.return_type) {
+        ("timezone", _, PgType::Timestamp) => {
+            Arc::new(local(PgTimeZone::parse(first_argument).ok()?))
+        }
         ("extract", "hour", PgType::Numeric(0)) => {
             numbers(local(clocks).unary(|time| (time.rem_euclid(DAY) / HOUR).into()))
         }
@@ -141,8 +143,8 @@ fn extract_from_timestamp<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let moment = if *kind == PgType::Date { a.int(1) * DAY } else { a.int(1) };
     let local = a.zone_for_arg(1).to_local(moment);
     let has_clock = *kind != PgType::Date || a.function_name() == "date_part";
-    if let Some(part) =
-        unit.and_then(|unit| extract_from_time(unit, local.rem_euclid(DAY))).filter(|_| has_clock)
+    if has_clock
+        && let Some(part) = unit.and_then(|unit| extract_from_time(unit, local.rem_euclid(DAY)))
     {
         return Ok(part);
     }

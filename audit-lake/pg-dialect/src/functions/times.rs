@@ -1,7 +1,7 @@
 //! Arithmetic, construction and parsing of dates, times and intervals.
 
 use chrono::Datelike;
-use datafusion::error::Result;
+use datafusion::error::{DataFusionError, Result};
 
 use super::{CallArgs, FunctionEntry, ok, per_row};
 use crate::error::{INVALID_DATETIME_FORMAT, pg_error, quote_for_error, unsupported};
@@ -216,16 +216,7 @@ fn parse_datetime_with_template<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> 
     let pattern = a.text(1).to_ascii_lowercase().replace("fm", "").replace("\"t\"", "-");
     let mut text = text.trim_ascii();
     let mut rest = pattern.trim_ascii();
-    let invalid = || {
-        pg_error(
-            INVALID_DATETIME_FORMAT,
-            format!(
-                "{} does not match the format {}",
-                quote_for_error(a.text(0)),
-                quote_for_error(a.text(1))
-            ),
-        )
-    };
+    let invalid = || template_mismatch_error(a);
     let mut parts = [1, 1, 1, 0, 0, 0, 0];
     let mut is_late = None;
     while !rest.is_empty() && !text.is_empty() {
@@ -239,8 +230,10 @@ fn parse_datetime_with_template<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> 
             } else {
                 digits
             };
-            let number: i64 =
-                text[..digits].parse().ok().filter(|_| digits <= most).ok_or_else(invalid)?;
+            if digits > most {
+                return Err(invalid());
+            }
+            let number: i64 = text[..digits].parse().map_err(|_| invalid())?;
             parts[place] = number_to_datetime_field(word, number, digits)?.ok_or_else(invalid)?;
             (word.len(), digits)
         } else if let Some(word) = ["month", "mon"].into_iter().find(|word| rest.starts_with(word))
@@ -255,8 +248,8 @@ fn parse_datetime_with_template<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> 
             parts[1] = place;
             (word.len(), month.len())
         } else if rest.starts_with("am") || rest.starts_with("pm") {
-            let said = ["am", "pm"].into_iter().find(|word| text.starts_with(word));
-            is_late = Some(said.ok_or_else(invalid)? == "pm");
+            let meridiem = ["am", "pm"].into_iter().find(|word| text.starts_with(word));
+            is_late = Some(meridiem.ok_or_else(invalid)? == "pm");
             (2, 2)
         } else if rest.starts_with(|letter: char| {
             letter.is_ascii_punctuation() && letter != '"' || letter == ' '
@@ -281,6 +274,12 @@ fn parse_datetime_with_template<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> 
     let hour = is_late.map_or(hour, |is_late| hour % 12 + 12 * i64::from(is_late));
     let clock = time::micros_from_hms(hour, minute, second as f64)? + micros;
     ok(if *a.return_type() == PgType::Date { day / DAY } else { a.zone().to_utc(day + clock) })
+}
+
+fn template_mismatch_error(a: &CallArgs<'_>) -> DataFusionError {
+    let text = quote_for_error(a.text(0));
+    let template = quote_for_error(a.text(1));
+    pg_error(INVALID_DATETIME_FORMAT, format!("{text} does not match the format {template}"))
 }
 
 /// Implements `to_char` for the days and time of an interval. Patterns for other fields are
@@ -325,7 +324,7 @@ fn interval_to_char<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
             }
         };
     }
-    ok(Some(out).filter(|_| !a.text(1).is_empty()))
+    if a.text(1).is_empty() { Ok(PgValue::Null) } else { ok(out) }
 }
 
 /// Converts a number of `digits` digits to the field value for the pattern `word`. Returns `None`

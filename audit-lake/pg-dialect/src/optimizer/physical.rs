@@ -257,7 +257,10 @@ fn prevent_join_deadlock(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPl
 }
 
 fn remove_filter_barrier(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPlanRef>> {
-    let inside = plan.children().pop().filter(|_| plan.name() == FilterBarrier::NAME).cloned();
+    if plan.name() != FilterBarrier::NAME {
+        return Ok(Transformed::no(plan));
+    }
+    let inside = plan.children().pop().cloned();
     Ok(inside.map_or(Transformed::no(plan), Transformed::yes))
 }
 

@@ -177,9 +177,10 @@ impl Decorrelator<'_> {
                 | LogicalPlan::Aggregate(_)
                 | LogicalPlan::Window(_)
         );
-        let Some(rows) =
-            node.inputs().first().filter(|_| is_host).map(|rows| LogicalPlan::clone(rows))
-        else {
+        if !is_host {
+            return Ok(node);
+        }
+        let Some(rows) = node.inputs().first().map(|rows| LogicalPlan::clone(rows)) else {
             return Ok(node);
         };
         if !node
@@ -325,8 +326,8 @@ impl Decorrelator<'_> {
                 ]
             }
             None => {
-                let value =
-                    own.into_iter().next().filter(|_| matches!(expr, Expr::ScalarSubquery(_)));
+                let is_scalar = matches!(expr, Expr::ScalarSubquery(_));
+                let value = if is_scalar { own.into_iter().next() } else { None };
                 [first_value(value.unwrap_or(lit(true)), Vec::new()), count(lit(1_i64))]
             }
         };

@@ -83,7 +83,7 @@ pub(super) fn item_name_and_expr(item: &SelectItem) -> Option<(String, &Expr)> {
 
 /// Returns the 0-based select list position that a numeric key refers to.
 pub(super) fn ordinal_key_to_select_index(key: &Expr) -> Option<usize> {
-    let Expr::Value(said) = key else { return None };
-    let Value::Number(number, _) = &said.value else { return None };
+    let Expr::Value(literal) = key else { return None };
+    let Value::Number(number, _) = &literal.value else { return None };
     number.parse::<usize>().ok()?.checked_sub(1)
 }

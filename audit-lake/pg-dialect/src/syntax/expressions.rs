@@ -86,7 +86,7 @@ pub(super) fn rewrite_expr_after_children(expr: Expr) -> Result<Expr> {
         Expr::IsTrue(_) | Expr::IsNotTrue(_) | Expr::IsFalse(_) | Expr::IsNotFalse(_) => expr,
         Expr::BinaryOp { op: BinaryOperator::And | BinaryOperator::Or, .. } => expr,
         Expr::Nested(inner) => *inner,
-        Expr::Value(said) => rewrite_literal(said)?,
+        Expr::Value(literal) => rewrite_literal(literal)?,
         Expr::Collate { expr, collation }
             if ["C", "POSIX", "default", "ucs_basic"]
                 .contains(&unqualified_builtin_name(&collation)?.as_str()) =>
@@ -107,7 +107,7 @@ pub(super) fn rewrite_expr_after_children(expr: Expr) -> Result<Expr> {
         Expr::TypedString(typed) => {
             cast(Expr::Value(typed.value), &normalized_type_name(&typed.data_type))
         }
-        Expr::Interval(said) => rewrite_interval(said)?,
+        Expr::Interval(interval) => rewrite_interval(interval)?,
         Expr::Case { operand, conditions, else_result, .. } => {
             let name = if operand.is_some() { "case of" } else { "case when" };
             let branches = conditions.into_iter().flat_map(|when| [when.condition, when.result]);
@@ -204,19 +204,19 @@ fn rewrite_special_syntax_function(expr: Expr) -> Result<Expr> {
     })
 }
 
-fn rewrite_literal(said: ValueWithSpan) -> Result<Expr> {
-    Ok(match &said.value {
+fn rewrite_literal(literal: ValueWithSpan) -> Result<Expr> {
+    Ok(match &literal.value {
         Value::Number(digits, _) if digits.parse::<i64>().is_err() => {
             cast(string_lit(digits.replace('_', "")), "numeric")
         }
         Value::Placeholder(name) => call("parameter of", [string_lit(name)]),
         Value::Number(..) | Value::SingleQuotedString(_) | Value::Boolean(_) | Value::Null => {
-            Expr::Value(said)
+            Expr::Value(literal)
         }
         _ => {
             return Err(unsupported(format!(
                 "the constant {}",
-                quote_for_error(&said.to_string())
+                quote_for_error(&literal.to_string())
             )));
         }
     })
@@ -280,9 +280,9 @@ fn arguments_if_call_to(expr: &Expr, name: &str) -> Option<Vec<Expr>> {
     }
 }
 
-fn rewrite_interval(said: Interval) -> Result<Expr> {
+fn rewrite_interval(interval: Interval) -> Result<Expr> {
     let is_whole = |text: &str| text.trim().parse::<i64>().is_ok();
-    match (&said, said.value.as_ref()) {
+    match (&interval, interval.value.as_ref()) {
         (
             Interval {
                 leading_field: None,
@@ -291,7 +291,7 @@ fn rewrite_interval(said: Interval) -> Result<Expr> {
                 ..
             },
             _,
-        ) => Ok(cast(*said.value, "interval")),
+        ) => Ok(cast(*interval.value, "interval")),
         (Interval { leading_field: Some(unit), last_field: None, .. }, Expr::Value(count))
             if count.clone().into_string().is_some_and(|count| is_whole(&count)) =>
         {
@@ -353,8 +353,8 @@ fn rewrite_subscript(root: Expr, access: AccessExpr) -> Result<Expr> {
 
 /// Replaces whole-row arguments of a JSON-building function with their JSON form. Returns true if
 /// there were any.
-fn row_args_to_json(said: &mut Function) -> bool {
-    let FunctionArguments::List(list) = &mut said.args else { return false };
+fn row_args_to_json(function: &mut Function) -> bool {
+    let FunctionArguments::List(list) = &mut function.args else { return false };
     let mut has_any = false;
     for argument in &mut list.args {
         if let FunctionArg::Unnamed(FunctionArgExpr::Expr(row)) = argument
@@ -368,23 +368,23 @@ fn row_args_to_json(said: &mut Function) -> bool {
     has_any
 }
 
-fn rewrite_function_call(mut said: Function) -> Result<Expr> {
-    let mut name = unqualified_builtin_name(&said.name)?;
+fn rewrite_function_call(mut function: Function) -> Result<Expr> {
+    let mut name = unqualified_builtin_name(&function.name)?;
     let makes_json = name.contains("to_json")
         || name.starts_with("json") && (name.contains("_build_") || name.ends_with("_agg"));
-    if makes_json && row_args_to_json(&mut said) && name == "row_to_json" {
+    if makes_json && row_args_to_json(&mut function) && name == "row_to_json" {
         name = "to_json".to_owned();
     }
-    if said.over.is_some() || typing::is_aggregate_or_window_function(&name) {
-        return rewrite_aggregate_as_placeholder(said, &name);
+    if function.over.is_some() || typing::is_aggregate_or_window_function(&name) {
+        return rewrite_aggregate_as_placeholder(function, &name);
     }
-    let arguments = match &mut said.args {
+    let arguments = match &mut function.args {
         FunctionArguments::None => Vec::new(),
         FunctionArguments::List(list)
             if list.duplicate_treatment.is_none()
                 && list.clauses.is_empty()
-                && said.filter.is_none()
-                && said.within_group.is_empty() =>
+                && function.filter.is_none()
+                && function.within_group.is_empty() =>
         {
             let own = |argument| {
                 if let FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) = argument {
@@ -428,11 +428,11 @@ fn rewrite_function_call(mut said: Function) -> Result<Expr> {
 
 /// Rewrites an aggregate or window call as `array_agg`, for which DataFusion accepts every clause.
 /// [`typing`] later substitutes the real function.
-fn rewrite_aggregate_as_placeholder(mut said: Function, name: &str) -> Result<Expr> {
-    if said.null_treatment.is_some() {
+fn rewrite_aggregate_as_placeholder(mut function: Function, name: &str) -> Result<Expr> {
+    if function.null_treatment.is_some() {
         return Err(unsupported("IGNORE NULLS"));
     }
-    if let FunctionArguments::List(list) = &mut said.args {
+    if let FunctionArguments::List(list) = &mut function.args {
         list.args.retain(|argument| {
             !matches!(argument, FunctionArg::Unnamed(FunctionArgExpr::Wildcard))
         });
@@ -441,7 +441,7 @@ fn rewrite_aggregate_as_placeholder(mut said: Function, name: &str) -> Result<Ex
             other => Err(unsupported(format!("{other} as an argument; write a column"))),
         })?;
         let is_ordered_set = ["mode", "percentile_cont", "percentile_disc"].contains(&name);
-        if is_ordered_set == said.within_group.is_empty() {
+        if is_ordered_set == function.within_group.is_empty() {
             return Err(pg_error(
                 INVALID_STATEMENT,
                 format!(
@@ -450,8 +450,9 @@ fn rewrite_aggregate_as_placeholder(mut said: Function, name: &str) -> Result<Ex
             ));
         }
         list.clauses.extend(
-            is_ordered_set
-                .then(|| FunctionArgumentClause::OrderBy(std::mem::take(&mut said.within_group))),
+            is_ordered_set.then(|| {
+                FunctionArgumentClause::OrderBy(std::mem::take(&mut function.within_group))
+            }),
         );
         // A number here is a constant, not a column position.
         for clause in &mut list.clauses {
@@ -461,11 +462,11 @@ fn rewrite_aggregate_as_placeholder(mut said: Function, name: &str) -> Result<Ex
             }
         }
     } else {
-        said.args = build_function_node(name, []).args;
+        function.args = build_function_node(name, []).args;
     }
-    if let Some(WindowType::WindowSpec(window)) = &mut said.over {
+    if let Some(WindowType::WindowSpec(window)) = &mut function.over {
         restore_window_frame_literals(window);
     }
-    said.name = ObjectName::from(vec![quoted_ident("array_agg")]);
-    Ok(call("aggregate of", [string_lit(name), Expr::Function(said)]))
+    function.name = ObjectName::from(vec![quoted_ident("array_agg")]);
+    Ok(call("aggregate of", [string_lit(name), Expr::Function(function)]))
 }

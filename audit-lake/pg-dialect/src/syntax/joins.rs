@@ -46,8 +46,8 @@ fn using_or_natural_column_names(
     left: &NameScope,
     right: &NameScope,
 ) -> Result<Option<Vec<String>>> {
-    let plain = |said: &ObjectName| {
-        let own = said.0.first().and_then(|it| it.as_ident()).filter(|_| said.0.len() == 1);
+    let plain = |column_name: &ObjectName| {
+        let own = if let [only] = &column_name.0[..] { only.as_ident() } else { None };
         own.map(scope::fold_and_truncate_ident).ok_or_else(|| {
             pg_error(SYNTAX_ERROR, "syntax error: column names in USING must not be qualified")
         })
@@ -218,18 +218,22 @@ impl SyntaxRewriter {
         let mut parts = name.0.iter().rev().filter_map(|part| part.as_ident().map(fold_ident));
         let own = parts.next().unwrap_or_default();
         let schema = parts.next();
-        if let Some(named) = self.ctes.find(&own).filter(|_| schema.is_none()) {
+        if schema.is_none()
+            && let Some(named) = self.ctes.find(&own)
+        {
             *name = ObjectName::from(vec![named.alias.name.clone()]);
             *origin = TableOrigin::Other;
             return named.columns();
         }
-        let said = schema.as_ref().map_or_else(|| own.clone(), |schema| format!("{schema}.{own}"));
+
+        let written_name =
+            schema.as_ref().map_or_else(|| own.clone(), |schema| format!("{schema}.{own}"));
         let schema = schema.as_deref().unwrap_or("public");
         *name = ObjectName::from(vec![quoted_ident(schema), quoted_ident(&own)]);
         catalog::column_names(schema, &own)?.ok_or_else(|| {
             let text = format!(
                 "relation {} does not exist; \\d lists the lake's tables",
-                quote_for_error(&said)
+                quote_for_error(&written_name)
             );
             pg_error(UNDEFINED_TABLE, text)
         })

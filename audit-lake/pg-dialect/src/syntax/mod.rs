@@ -265,8 +265,8 @@ fn call(name: &str, arguments: impl IntoIterator<Item = Expr>) -> Expr {
 fn query_from_template(sql: &str, parts: &[Expr]) -> Result<Query> {
     let mut query = tokens::parse_query(sql)?;
     let _: ControlFlow<()> = visit_expressions_mut(&mut query, |expr| {
-        if let Expr::Value(said) = expr
-            && let Value::Placeholder(place) = &said.value
+        if let Expr::Value(literal) = expr
+            && let Value::Placeholder(place) = &literal.value
             && let Some(part) =
                 place[1..].parse::<usize>().ok().and_then(|place| parts.get(place - 1))
         {

@@ -93,11 +93,11 @@ pub(super) fn fix_parsed_expr(expr: &mut Expr) -> Result<()> {
 
 /// Turns the argument `t.*` into an expression for the whole row of `t`.
 fn wildcard_arg_to_whole_row(argument: &mut FunctionArg) -> Result<()> {
-    let FunctionArg::Unnamed(said) = argument else {
+    let FunctionArg::Unnamed(unnamed) = argument else {
         return relations::argument_expr(argument).map(drop);
     };
-    if let FunctionArgExpr::QualifiedWildcard(table) = said {
-        *said =
+    if let FunctionArgExpr::QualifiedWildcard(table) = unnamed {
+        *unnamed =
             FunctionArgExpr::Expr(Expr::QualifiedWildcard(table.clone(), AttachedToken::empty()));
     }
     Ok(())

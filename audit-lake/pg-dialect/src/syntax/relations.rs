@@ -163,7 +163,7 @@ pub(super) fn expand_table_function_or_view(table: &mut TableFactor) -> Result<(
             args.iter().map(argument_expr).collect::<Result<Vec<_>>>()?,
         ))
     };
-    let ((name, arguments), is_numbered, said) = match table {
+    let ((name, arguments), is_numbered, alias) = match table {
         TableFactor::Table { sample: Some(_), .. }
         | TableFactor::Derived { sample: Some(_), .. } => return Err(unsupported("TABLESAMPLE")),
         TableFactor::Table { args: None, .. } => return qualify_or_expand_catalog_table(table),
@@ -182,7 +182,7 @@ pub(super) fn expand_table_function_or_view(table: &mut TableFactor) -> Result<(
         }
         other => return Err(unsupported(format!("{other} in FROM"))),
     };
-    let mut said = said.unwrap_or_else(|| table_alias(&name, &[]));
+    let mut alias = alias.unwrap_or_else(|| table_alias(&name, &[]));
     let is_column = |expr: &Expr| match expr {
         Expr::Identifier(_) | Expr::CompoundIdentifier(_) => ControlFlow::Break(()),
         Expr::Function(Function { args: FunctionArguments::List(list), .. })
@@ -203,17 +203,17 @@ pub(super) fn expand_table_function_or_view(table: &mut TableFactor) -> Result<(
         *first = if name.contains("_array_elements") {
             "value".to_owned()
         } else {
-            fold_ident(&said.name)
+            fold_ident(&alias.name)
         };
     }
-    let unsaid = columns.into_iter().skip(said.columns.len());
-    said.columns.extend(
+    let unsaid = columns.into_iter().skip(alias.columns.len());
+    alias.columns.extend(
         unsaid.map(|name| TableAliasColumnDef { name: quoted_ident(name), data_type: None }),
     );
     *table = TableFactor::Derived {
         lateral,
         subquery: Box::new(query),
-        alias: Some(said),
+        alias: Some(alias),
         sample: None,
     };
     Ok(())
@@ -228,7 +228,7 @@ pub(super) fn argument_expr(argument: &FunctionArg) -> Result<Expr> {
 
 /// Qualifies catalog table names with their schema, and expands catalog views.
 fn qualify_or_expand_catalog_table(table: &mut TableFactor) -> Result<()> {
-    let TableFactor::Table { name, alias: said, .. } = table else { return Ok(()) };
+    let TableFactor::Table { name, alias, .. } = table else { return Ok(()) };
     let parts: Vec<String> =
         name.0.iter().filter_map(|part| part.as_ident().map(fold_ident)).collect();
     if name.0.iter().any(|part| part.as_ident().is_none_or(|part| part.quote_style == Some('\''))) {
@@ -237,7 +237,7 @@ fn qualify_or_expand_catalog_table(table: &mut TableFactor) -> Result<()> {
             "syntax error: a table name must be unquoted or in double quotes",
         ));
     }
-    said.get_or_insert_with(|| table_alias(parts.last().map_or("", String::as_str), &[]));
+    alias.get_or_insert_with(|| table_alias(parts.last().map_or("", String::as_str), &[]));
     let (schema, own) = match &parts[..] {
         [own] if own.starts_with("pg_") && catalog::has_relation(own) => ("pg_catalog", own),
         // Ignore the database name, which a client may choose freely.
@@ -246,7 +246,7 @@ fn qualify_or_expand_catalog_table(table: &mut TableFactor) -> Result<()> {
     };
     *name = ObjectName::from(vec![quoted_ident(schema), quoted_ident(own)]);
     if let Some(view) = catalog::view_definition(&format!("{schema}.{own}")) {
-        *table = derived_table(tokens::parse_query(view)?, said.take());
+        *table = derived_table(tokens::parse_query(view)?, alias.take());
     }
     Ok(())
 }
@@ -259,18 +259,16 @@ fn table_function_query(
     is_numbered: bool,
 ) -> Result<(Query, Vec<String>)> {
     let whole = |argument: &Expr| match argument {
-        Expr::Value(said) => matches!(said.value, Value::Number(..))
-            .then(|| said.to_string().parse::<i64>().ok())
+        Expr::Value(literal) => matches!(literal.value, Value::Number(..))
+            .then(|| literal.to_string().parse::<i64>().ok())
             .flatten(),
         _ => None,
     };
     // A series with constant bounds is generated without building an array, so it may have any
     // length.
-    if let Some(bounds) = arguments
-        .iter()
-        .map(whole)
-        .collect::<Option<Vec<_>>>()
-        .filter(|_| name == "generate_series" && !is_numbered)
+    if name == "generate_series"
+        && !is_numbered
+        && let Some(bounds) = arguments.iter().map(whole).collect::<Option<Vec<_>>>()
         && matches!(bounds[..], [from, to] | [from, to, 1..=i64::MAX] if from <= to)
     {
         let text = build_generate_series_sql(&bounds);

@@ -59,8 +59,8 @@ pub(super) struct NameScope {
 pub(super) struct ScopeStack(pub(super) Vec<NameScope>);
 
 /// Normalizes an identifier for comparison: folds its case and truncates it, as PostgreSQL does.
-pub(super) fn fold_and_truncate_ident(said: &Ident) -> String {
-    client_column_name(&fold_ident(said)).to_owned()
+pub(super) fn fold_and_truncate_ident(ident: &Ident) -> String {
+    client_column_name(&fold_ident(ident)).to_owned()
 }
 
 /// Returns the plan's names for `columns` under `alias`. Afterwards the alias names either every
@@ -70,18 +70,19 @@ pub(super) fn apply_column_aliases(
     columns: Vec<String>,
 ) -> Result<Vec<String>> {
     let has = columns.len();
-    let said = alias.columns.len();
-    if said == 0 {
+    let specified = alias.columns.len();
+    if specified == 0 {
         return Ok(columns);
     }
-    if said > has {
+    if specified > has {
         let table = quote_for_error(&fold_and_truncate_ident(&alias.name));
         let text =
-            format!("table {table} has {has} columns available but {said} columns specified");
+            format!("table {table} has {has} columns available but {specified} columns specified");
         return Err(pg_error(INVALID_COLUMN_REFERENCE, text));
     }
     let names = alias.columns.iter().map(|column| fold_and_truncate_ident(&column.name));
-    let names = names.chain(columns[said..].iter().map(|own| client_column_name(own).to_owned()));
+    let names =
+        names.chain(columns[specified..].iter().map(|own| client_column_name(own).to_owned()));
     let all: Vec<String> =
         names.zip(0..).map(|(own, at)| unique_column_name(&own, at, &columns)).collect();
     let column = |own| TableAliasColumnDef { name: quoted_ident(own), data_type: None };

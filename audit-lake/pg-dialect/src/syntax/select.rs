@@ -79,8 +79,8 @@ impl SelectList {
                 .map(|_| Some(at))
                 .ok_or_else(|| pg_error(INVALID_COLUMN_REFERENCE, text()));
         }
-        let Expr::Identifier(said) = key else { return Ok(None) };
-        let name = scope::fold_and_truncate_ident(said);
+        let Expr::Identifier(ident) = key else { return Ok(None) };
+        let name = scope::fold_and_truncate_ident(ident);
         let mut named = self.columns.iter().enumerate().filter(|(_, item)| item.name == name);
         match named.next() {
             Some((_, first)) if named.any(|(_, other)| other.value != first.value) => {
@@ -256,7 +256,7 @@ impl SyntaxRewriter {
         from: &NameScope,
     ) -> Result<Option<usize>> {
         strip_parentheses(key);
-        let is_read = matches!(key, Expr::Identifier(said) if scope::find_unambiguous_column(&from.columns, &scope::fold_and_truncate_ident(said))?.is_some());
+        let is_read = matches!(key, Expr::Identifier(ident) if scope::find_unambiguous_column(&from.columns, &scope::fold_and_truncate_ident(ident))?.is_some());
         let meant =
             if is_read { None } else { items.item_index_by_position_or_name(key, "GROUP BY")? };
         if meant.is_none() {

@@ -89,7 +89,11 @@ impl TreeBudget {
         let mut parts = 0;
         let _: ControlFlow<()> = visit_expressions(part, |expr| {
             // A long literal counts by its length, because each copy duplicates it.
-            parts += if let Expr::Value(said) = expr { 1 + said.to_string().len() / 64 } else { 1 };
+            parts += if let Expr::Value(literal) = expr {
+                1 + literal.to_string().len() / 64
+            } else {
+                1
+            };
             ControlFlow::Continue(())
         });
         self.charge_nodes(parts).map(|()| part.clone())

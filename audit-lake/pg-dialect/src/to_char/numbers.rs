@@ -139,8 +139,11 @@ impl NumberPattern {
         } else {
             self.format_digits(&decimal, room)
         };
-        let blanks = digits.len() - digits.trim_start().len();
-        let blanks = digits.drain(..blanks).filter(|_| self.is_padded).collect::<String>();
+        let blank_count = digits.len() - digits.trim_start().len();
+        let mut blanks = digits.drain(..blank_count).collect::<String>();
+        if !self.is_padded {
+            blanks.clear();
+        }
         let space = if self.is_padded { " " } else { "" };
         let minus = if decimal.negative { "-" } else { space };
         let always = if decimal.negative { "-" } else { "+" };

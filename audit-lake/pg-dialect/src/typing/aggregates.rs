@@ -137,8 +137,8 @@ impl ExprContext<'_> {
                 && ["count", "min", "max", "array_agg"].contains(&name)
             {
                 self.coerce(argument, &PgType::Text)
-            } else if let Some(filter) =
-                filter.as_ref().filter(|_| may_raise_runtime_error(&argument))
+            } else if let Some(filter) = filter.as_ref()
+                && may_raise_runtime_error(&argument)
             {
                 // DataFusion would also evaluate the argument for rows that the filter excludes.
                 self.build_case(
@@ -186,7 +186,11 @@ impl AggregateInput<'_> {
                 Ok(key.with_expr(by(self.context, typing.clone_expr_within_budget(&key.expr)?)?))
             };
             let is_ordered = name.ends_with("_agg") || name.ends_with("_value");
-            let order = self.order.iter().filter(|_| is_ordered).map(key).collect::<Result<_>>()?;
+            let order = if is_ordered {
+                self.order.iter().map(key).collect::<Result<Vec<_>>>()?
+            } else {
+                Vec::new()
+            };
             return Ok(Expr::AggregateFunction(AggregateFunction::new_udf(
                 engine.udaf(name)?,
                 args,
@@ -262,12 +266,13 @@ impl AggregateInput<'_> {
     /// Builds a call to a collecting aggregate. With `DISTINCT` the values are sorted, because
     /// PostgreSQL removes duplicates by sorting.
     fn build_call_sorted_if_distinct(&self, name: &str, arguments: &[Expr]) -> Result<Expr> {
-        let order = arguments
-            .first()
-            .filter(|_| self.is_distinct && self.order.is_empty())
-            .map(|value| vec![value.clone().sort(true, false)]);
-        Self { order: order.unwrap_or_else(|| self.order.clone()), ..self.clone() }
-            .datafusion_call(name, arguments)
+        let order = match arguments.first() {
+            Some(value) if self.is_distinct && self.order.is_empty() => {
+                vec![value.clone().sort(true, false)]
+            }
+            _ => self.order.clone(),
+        };
+        Self { order, ..self.clone() }.datafusion_call(name, arguments)
     }
 
     fn build_aggregate(&self, name: &str, arguments: Vec<Expr>) -> Result<Expr> {

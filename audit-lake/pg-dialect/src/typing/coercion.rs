@@ -16,8 +16,8 @@ use crate::values::decimal::DIGITS_MAX;
 use crate::values::{PgType, PgValue, ValueReader, ValueWriter, casts};
 
 /// Splits a type such as `numeric(5,2)[]` into its name, `numeric[]`, and its modifiers, 5 and 2.
-pub(crate) fn split_type_name_and_modifiers(said: &str) -> (String, Vec<i32>) {
-    let (before, rest) = said.split_once('(').unwrap_or((said, ")"));
+pub(crate) fn split_type_name_and_modifiers(type_name: &str) -> (String, Vec<i32>) {
+    let (before, rest) = type_name.split_once('(').unwrap_or((type_name, ")"));
     let (modifiers, after) = rest.split_once(')').unwrap_or((rest, ""));
     let name = format!("{}{after}", before.trim_end());
     let name = name.split_once('[').map_or(name.clone(), |(item, _)| format!("{item}[]"));
@@ -60,16 +60,19 @@ pub(super) fn common_operand_type(all: &[PgType]) -> Result<PgType> {
 /// its other arguments.
 pub(super) fn as_dispatch_udf_call(expr: &Expr) -> Option<(&ScalarValue, &[Expr])> {
     let Expr::ScalarFunction(ScalarFunction { func, args }) = expr else { return None };
-    let (said, arguments) = args.split_first().filter(|_| {
-        [functions::PLAIN_UDF_NAME, functions::GROWING_UDF_NAME].contains(&func.name())
-    })?;
-    Some((said.as_literal()?, arguments))
+    if ![functions::PLAIN_UDF_NAME, functions::GROWING_UDF_NAME].contains(&func.name()) {
+        return None;
+    }
+    let (descriptor, arguments) = args.split_first()?;
+    Some((descriptor.as_literal()?, arguments))
 }
 
 /// Returns the descriptor of a call, which starts with the function's name and argument types.
 /// Empty for other expressions.
 pub(super) fn call_descriptor(expr: &Expr) -> &str {
-    as_dispatch_udf_call(expr).and_then(|(said, _)| said.try_as_str().flatten()).unwrap_or_default()
+    as_dispatch_udf_call(expr)
+        .and_then(|(descriptor, _)| descriptor.try_as_str().flatten())
+        .unwrap_or_default()
 }
 
 /// Builds a typed constant. `text` and `bigint` are wrapped in a cast, to distinguish them from an
@@ -103,7 +106,7 @@ impl ExprContext<'_> {
                 PgType::Bool
             }
             _ => match as_dispatch_udf_call(expr)
-                .and_then(|(said, _)| CallDescriptor::decode_return_type(said))
+                .and_then(|(descriptor, _)| CallDescriptor::decode_return_type(descriptor))
             {
                 Some(kind) => kind,
                 None => PgType::from_arrow(&expr.get_type(self.schema)?),
@@ -141,10 +144,10 @@ impl ExprContext<'_> {
     /// Converts `x::regclass` and similar values to their names. They are OIDs except when
     /// displayed or cast to text.
     pub(super) fn oid_alias_to_name(self, expr: Expr) -> Result<Expr> {
-        match as_dispatch_udf_call(&expr)
-            .filter(|_| call_descriptor(&expr).starts_with("number as("))
-        {
-            Some((_, [kind, ..])) => self.build_call("name as", vec![kind.clone(), expr]),
+        match as_dispatch_udf_call(&expr) {
+            Some((_, [kind, ..])) if call_descriptor(&expr).starts_with("number as(") => {
+                self.build_call("name as", vec![kind.clone(), expr])
+            }
             _ => Ok(expr),
         }
     }
@@ -249,16 +252,19 @@ impl ExprContext<'_> {
         }
     }
 
-    /// Builds an explicit cast to the type name `said`, including its modifiers.
-    pub(super) fn build_explicit_cast(self, expr: Expr, said: &str) -> Result<Expr> {
-        let (name, modifiers) = split_type_name_and_modifiers(said);
+    /// Builds an explicit cast to the type name `type_name`, including its modifiers.
+    pub(super) fn build_explicit_cast(self, expr: Expr, type_name: &str) -> Result<Expr> {
+        let (name, modifiers) = split_type_name_and_modifiers(type_name);
         let name = match (name.as_str(), &modifiers[..]) {
             ("float", [1..=24]) => "float4",
             ("character", _) => "char",
             (name, _) => name,
         };
         let unknown = || {
-            format!("type {} does not exist, or the lake does not have it", quote_for_error(said))
+            format!(
+                "type {} does not exist, or the lake does not have it",
+                quote_for_error(type_name)
+            )
         };
         let to = PgType::from_name(name)
             .filter(|kind| *kind != PgType::Unknown && !name.contains('.'))
@@ -290,7 +296,19 @@ impl ExprContext<'_> {
             _ => expr,
         };
         let expr = self.coerce(expr, &to)?;
-        match (name, &modifiers[..]) {
+        self.apply_type_modifiers(expr, &to, name, &modifiers, type_name)
+    }
+
+    /// Applies a length or a precision, such as that of `varchar(10)`, to a value of the type `to`.
+    fn apply_type_modifiers(
+        self,
+        expr: Expr,
+        to: &PgType,
+        name: &str,
+        modifiers: &[i32],
+        type_name: &str,
+    ) -> Result<Expr> {
+        match (name, modifiers) {
             ("char", [] | [1]) => self.build_call("left", vec![expr, lit(1)]),
             ("name", []) if self.as_string_constant(&expr)?.is_none_or(|name| name.len() < 64) => {
                 Ok(expr)
@@ -301,7 +319,7 @@ impl ExprContext<'_> {
                 self.build_call("left", vec![expr, lit(length)])
             }
             (_, &[digits] | &[digits, _])
-                if to == PgType::NUMERIC && (1..=i32::from(DIGITS_MAX)).contains(&digits) =>
+                if *to == PgType::NUMERIC && (1..=i32::from(DIGITS_MAX)).contains(&digits) =>
             {
                 self.build_call(
                     "with precision",
@@ -313,12 +331,10 @@ impl ExprContext<'_> {
             {
                 self.build_call("with precision", vec![expr, lit(decimals)])
             }
-            _ if modifiers.iter().any(|number| *number < 1) && *to == PgType::Text => {
-                Err(pg_error(
-                    INVALID_VALUE,
-                    format!("invalid length in {}", quote_for_error(type_name)),
-                ))
-            }
+            _ if modifiers.iter().any(|number| *number < 1) && *to == PgType::Text => Err(pg_error(
+                INVALID_VALUE,
+                format!("invalid length in {}", quote_for_error(type_name)),
+            )),
             _ => Err(unsupported(format!("the type {}", quote_for_error(type_name)))),
         }
     }

@@ -146,12 +146,12 @@ impl TypeResolver {
 impl ExprPlanner for TypeResolver {
     fn plan_binary_op(
         &self,
-        said: RawBinaryExpr,
+        binary: RawBinaryExpr,
         schema: &DFSchema,
     ) -> Result<PlannerResult<RawBinaryExpr>> {
         CancelFlag::from_options(self.engine.config_options()).check_not_cancelled()?;
         let place = self.expr_context_for(schema);
-        Ok(PlannerResult::Planned(match (said.op, said.left) {
+        Ok(PlannerResult::Planned(match (binary.op, binary.left) {
             (BinaryOperator::Custom(name), Expr::ScalarFunction(all)) => place.resolve_call(
                 &name,
                 all.args.into_iter().map(|argument| place.narrow_int_literal(argument)).collect(),
@@ -159,7 +159,7 @@ impl ExprPlanner for TypeResolver {
             (operator, left) => place.short_circuit_and_or(
                 place.narrow_int_literal(left),
                 operator == BinaryOperator::And,
-                place.narrow_int_literal(said.right),
+                place.narrow_int_literal(binary.right),
             )?,
         }))
     }
@@ -252,9 +252,9 @@ impl ExprContext<'_> {
                 )?;
                 self.build_case(vec![is_same, lit(ScalarValue::Null), std::mem::take(value)], false)
             }
-            ("to_regclass" | "to_regtype" | "to_regnamespace", [said]) => self.build_call(
+            ("to_regclass" | "to_regtype" | "to_regnamespace", [object_name]) => self.build_call(
                 "number as",
-                vec![lit(name.trim_start_matches("to_")), std::mem::take(said), lit(true)],
+                vec![lit(name.trim_start_matches("to_")), std::mem::take(object_name), lit(true)],
             ),
             ("row", all) if all.iter().any(|field| row_constructor_fields(field).is_some()) => {
                 Err(unsupported("a row inside a row"))

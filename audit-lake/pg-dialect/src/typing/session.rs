@@ -104,12 +104,13 @@ impl ExprContext<'_> {
     /// exactly one row.
     fn plan_set_config(self, name: &Expr, value: &Expr, is_local: &Expr) -> Result<Expr> {
         let constant = |expr: &Expr, kind| {
-            let value = self
-                .constant_value(&self.coerce(expr.clone(), &kind)?)?
-                .filter(|_| self.schema.fields().is_empty());
-            value.ok_or_else(|| {
-                unsupported("set_config with non-constant arguments, or in a query that reads a table; write SET")
-            })
+            let value = self.constant_value(&self.coerce(expr.clone(), &kind)?)?;
+            match value {
+                Some(value) if self.schema.fields().is_empty() => Ok(value),
+                _ => Err(unsupported(
+                    "set_config with non-constant arguments, or in a query that reads a table; write SET",
+                )),
+            }
         };
         let name = constant(name, PgType::Text)?;
         let value = constant(value, PgType::Text)?;

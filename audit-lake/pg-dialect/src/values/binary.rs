@@ -111,9 +111,10 @@ pub fn decode_value<'b>(mut bytes: &'b [u8], kind: &PgType) -> Result<PgValue<'b
         PgType::List(of) => read_array(&mut bytes, of).transpose()?,
         _ => read_fixed_width(&mut bytes, kind),
     };
-    value.filter(|_| bytes.is_empty()).ok_or_else(|| {
-        pg_error(INVALID_BINARY, format!("incorrect binary data format for type {kind}"))
-    })
+    match value {
+        Some(value) if bytes.is_empty() => Ok(value),
+        _ => Err(pg_error(INVALID_BINARY, format!("incorrect binary data format for type {kind}"))),
+    }
 }
 
 /// Decodes a string from the client. Rejects invalid UTF-8 and NUL bytes.

@@ -47,7 +47,7 @@ pub(crate) fn cast<'v>(
         (PgValue::Text(json), K::Jsonb, _) if to.is_integer() => {
             cast(&Decimal::parse(json)?.into(), &K::NUMERIC, to, zone, now)?.into_owned()
         }
-        (PgValue::Text(said), ..) => text::parse(said, to, zone, now)?,
+        (PgValue::Text(input), ..) => text::parse(input, to, zone, now)?,
         (_, _, K::Bool) => (value.int() != 0).into(),
         (_, _, K::Float4 | K::Float8) => value.float().into(),
         (PgValue::Float(number), K::Float4, K::Numeric(_)) => {

@@ -210,11 +210,13 @@ impl Decimal {
                 format!("invalid input syntax for type numeric: {}", quote_for_error(text)),
             )
         };
-        let said = text.trim_ascii();
-        if said.parse::<f64>().is_ok() && !said.contains(|letter: char| letter.is_ascii_digit()) {
-            return Err(unsupported(format!("{said} as numeric; cast it to double precision")));
+        let trimmed = text.trim_ascii();
+        if trimmed.parse::<f64>().is_ok()
+            && !trimmed.contains(|letter: char| letter.is_ascii_digit())
+        {
+            return Err(unsupported(format!("{trimmed} as numeric; cast it to double precision")));
         }
-        let (number, exponent) = said.split_once(['e', 'E']).unwrap_or((said, "0"));
+        let (number, exponent) = trimmed.split_once(['e', 'E']).unwrap_or((trimmed, "0"));
         let exponent: i32 = exponent.parse().map_err(|_| invalid())?;
         let unsigned = number.strip_prefix(['-', '+']).unwrap_or(number);
         let (whole, decimals) = unsigned.split_once('.').unwrap_or((unsigned, ""));

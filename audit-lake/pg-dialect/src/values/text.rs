@@ -102,7 +102,7 @@ pub fn parse<'t>(
     zone: PgTimeZone,
     now: Option<i64>,
 ) -> Result<PgValue<'t>> {
-    let said = text.trim_matches(is_pg_whitespace);
+    let trimmed = text.trim_matches(is_pg_whitespace);
     let too_large = || {
         pg_error(
             OUT_OF_RANGE,
@@ -111,8 +111,8 @@ pub fn parse<'t>(
     };
     Ok(match kind {
         PgType::Unknown | PgType::Text => text.into(),
-        PgType::Bool => parse_bool(said).ok_or_else(|| invalid_input_error(text, kind))?.into(),
-        PgType::Int2 | PgType::Int4 | PgType::Oid | PgType::Int8 => match said.parse::<i64>() {
+        PgType::Bool => parse_bool(trimmed).ok_or_else(|| invalid_input_error(text, kind))?.into(),
+        PgType::Int2 | PgType::Int4 | PgType::Oid | PgType::Int8 => match trimmed.parse::<i64>() {
             Ok(whole) => whole.into(),
             Err(error)
                 if matches!(
@@ -126,8 +126,8 @@ pub fn parse<'t>(
         },
         PgType::Numeric(_) => Decimal::parse(text)?.into(),
         PgType::Float4 | PgType::Float8 => {
-            let number: f64 = said.parse().map_err(|_| invalid_input_error(text, kind))?;
-            let has_digits = said
+            let number: f64 = trimmed.parse().map_err(|_| invalid_input_error(text, kind))?;
+            let has_digits = trimmed
                 .split(['e', 'E'])
                 .next()
                 .is_some_and(|digits| digits.contains(|digit| ('1'..='9').contains(&digit)));
@@ -154,7 +154,7 @@ pub fn parse<'t>(
             let item = |item: Option<String>| {
                 item.map_or(Ok(PgValue::Null), |item| Ok(parse(&item, of, zone, now)?.into_owned()))
             };
-            split_array_literal(said)?.into_iter().map(item).collect::<Result<_>>()?
+            split_array_literal(trimmed)?.into_iter().map(item).collect::<Result<_>>()?
         }
     })
 }

@@ -144,46 +144,51 @@ pub(crate) fn parse(text: &str, kind: &PgType, zone: PgTimeZone, now: Option<i64
             unsupported(format!("{} as a time that is not a constant", quote_for_error(text)))
         })
     };
-    let mut said = DateTimeParts::default();
+    let mut parts = DateTimeParts::default();
     let mut date = None;
     for word in lower.split([' ', ',', '\t', '\n']).filter(|word| !word.is_empty()) {
         match word {
             "infinity" | "-infinity" | "bc" => {
                 return Err(unsupported(format!("the time {}", quote_for_error(text))));
             }
-            "epoch" => (date, said.zone) = (Some(0), Some(PgTimeZone::UTC)),
+            "epoch" => {
+                date = Some(0);
+                parts.zone = Some(PgTimeZone::UTC);
+            }
             "now" => {
                 let local = zone.to_local(now()?);
                 let ahead = zone.utc_offset_at(now()?);
                 date = Some(local.div_euclid(DAY) * DAY);
-                said.time_of_day = Some(local.rem_euclid(DAY));
-                said.zone = Some(PgTimeZone::Fixed(ahead));
+                parts.time_of_day = Some(local.rem_euclid(DAY));
+                parts.zone = Some(PgTimeZone::Fixed(ahead));
             }
             "yesterday" | "today" | "tomorrow" => {
                 let days = i64::from(word == "tomorrow") - i64::from(word == "yesterday");
                 date = Some((zone.to_local(now()?).div_euclid(DAY) + days) * DAY);
             }
-            word => said.parse_word(word).ok_or_else(invalid)??,
+            word => parts.parse_word(word).ok_or_else(invalid)??,
         }
     }
-    let date = date.map(Ok).or_else(|| said.to_date_micros()).transpose()?;
+    let date = date.map(Ok).or_else(|| parts.to_date_micros()).transpose()?;
     match kind {
-        PgType::Time => said.time_of_day.ok_or_else(invalid),
+        PgType::Time => parts.time_of_day.ok_or_else(invalid),
         PgType::Date => date.ok_or_else(invalid),
         _ => {
-            let local = date.ok_or_else(invalid)? + said.time_of_day.unwrap_or(0);
+            let local = date.ok_or_else(invalid)? + parts.time_of_day.unwrap_or(0);
             check_timestamp_range(if *kind == PgType::Timestamp {
                 local
             } else {
-                said.zone.unwrap_or(zone).to_utc(local)
+                parts.zone.unwrap_or(zone).to_utc(local)
             })
         }
     }
 }
 
 fn parse_number_and_digit_count(digits: &str) -> Option<(i64, usize)> {
-    let is_one = digits.bytes().all(|letter| letter.is_ascii_digit());
-    Some((digits.parse().ok().filter(|_| is_one)?, digits.len()))
+    if !digits.bytes().all(|letter| letter.is_ascii_digit()) {
+        return None;
+    }
+    Some((digits.parse().ok()?, digits.len()))
 }
 
 /// Returns the 1-based index of the name that `word` matches in full or by its first three letters.
@@ -254,9 +259,8 @@ impl DateTimeParts {
         for part in word.split(['-', '/', '.']) {
             match find_month_or_weekday_number(&MONTHS, part) {
                 Some(month) if self.month.is_none() => self.month = Some(month),
-                _ => self
-                    .numbers
-                    .push(parse_number_and_digit_count(part).filter(|_| self.numbers.len() < 3)?),
+                _ if self.numbers.len() >= 3 => return None,
+                _ => self.numbers.push(parse_number_and_digit_count(part)?),
             }
         }
         Some(())

@@ -73,9 +73,10 @@ impl PgTimeZone {
             Some(rest) => rest.split_once('>')?.1,
             None => name.trim_start_matches(|letter: char| letter.is_ascii_alphabetic()),
         };
-        parse_utc_offset(behind)
-            .filter(|_| behind.len() <= 3 || behind.contains(':'))
-            .map(|behind| Self::Fixed(-behind))
+        if behind.len() > 3 && !behind.contains(':') {
+            return None;
+        }
+        parse_utc_offset(behind).map(|behind| Self::Fixed(-behind))
     }
 
     /// Parses a zone as `AT TIME ZONE` does, including abbreviations.

@@ -173,7 +173,11 @@ impl CommandParser<'_> {
     /// Consumes these space-separated keywords if all of them come next. Returns true if it did.
     pub(super) fn eat_keywords(&mut self, words: &str) -> bool {
         let come = words.split(' ').enumerate().all(|(at, word)| self.is_keyword_at(at, word));
-        words.split(' ').filter(|_| come).for_each(|_| self.0.advance_token());
+        if come {
+            for _ in words.split(' ') {
+                self.0.advance_token();
+            }
+        }
         come
     }
 

@@ -172,7 +172,7 @@ fn count_tokens_with_ctes_inlined(tokens: &[Token]) -> u64 {
         let mut is_as = false;
         match token {
             Token::LParen => {
-                let name = query.candidate_name.filter(|_| after_as);
+                let name = if after_as { query.candidate_name } else { None };
                 outer.push(std::mem::replace(
                     &mut query,
                     QueryTokenCount { name, ..QueryTokenCount::default() },

@@ -171,7 +171,8 @@ impl Session {
                         QueryPurpose::Answer | QueryPurpose::Show | QueryPurpose::Explain { .. }
                     )
                 );
-                statement.columns = planned.filter(|_| is_answered).map(|planned| planned.columns);
+                statement.columns =
+                    if is_answered { planned.map(|planned| planned.columns) } else { None };
                 return Ok(());
             }
         }
@@ -215,11 +216,11 @@ impl Session {
                 format!("there is no parameter ${}", planned.parameters.len()),
             ));
         }
-        if statement.columns.as_ref().is_some_and(|said| {
-            !said
+        if statement.columns.as_ref().is_some_and(|described| {
+            !described
                 .iter()
                 .zip(&planned.columns)
-                .all(|((_, said), (_, kind))| said.to_wire() == kind.to_wire())
+                .all(|((_, described_kind), (_, kind))| described_kind.to_wire() == kind.to_wire())
         }) {
             return Err(writ_lake_pg_dialect::error::unsupported(
                 "a statement whose result column types change with these parameter values; write a cast",

@@ -256,11 +256,14 @@ impl Session {
         if name.is_empty() {
             self.statements.remove("");
         }
-        let mut all = self.dispatcher.parse_statements(&parse.query).await?;
-        let mut statement =
-            all.pop().filter(|_| all.is_empty()).map(PreparedStatement::new).ok_or_else(|| {
-                pg_error(SYNTAX_ERROR, "cannot insert multiple commands into a prepared statement")
-            })?;
+        let commands = self.dispatcher.parse_statements(&parse.query).await?;
+        let Ok([command]) = <[_; 1]>::try_from(commands) else {
+            return Err(pg_error(
+                SYNTAX_ERROR,
+                "cannot insert multiple commands into a prepared statement",
+            ));
+        };
+        let mut statement = PreparedStatement::new(command);
         if self.statements.contains_key(&name) {
             return Err(pg_error(
                 SqlState("42P05"),

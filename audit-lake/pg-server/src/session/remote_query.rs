@@ -199,10 +199,10 @@ impl RunnerConnection {
                 let Ok((kind, body)) = link.next_message().await else {
                     return Err(diagnose_lost_runner(lease).await);
                 };
-                let said = (kind == RUNNER_MESSAGE_TYPE)
+                let parsed = (kind == RUNNER_MESSAGE_TYPE)
                     .then(|| serde_json::from_slice(&body))
                     .transpose();
-                let sent = match (said.map_err(runner_unavailable_failure)?, &mut to) {
+                let sent = match (parsed.map_err(runner_unavailable_failure)?, &mut to) {
                     (Some(RunnerReply::Reads), Some((client, _))) => {
                         client.send_lake_read_report().await
                     }

@@ -197,10 +197,9 @@ impl QueryExecutor {
         if let SnapshotChoice::Pinned(before) = sees {
             let mut snapshot = before.as_ref().map(deserialize_snapshot).transpose()?;
             plan = pin_scans_to_snapshot(plan, &mut snapshot)?.data;
-            moment = snapshot
-                .filter(|_| before.is_none())
-                .map(|it| serialize_snapshot(&it))
-                .transpose()?;
+            if before.is_none() {
+                moment = snapshot.map(|it| serialize_snapshot(&it)).transpose()?;
+            }
         }
         let rows = ResultRows::new(columns.clone(), plan, state);
         Ok((

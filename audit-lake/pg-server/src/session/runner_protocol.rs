@@ -134,8 +134,8 @@ impl RunnerReply {
 
     /// Queues the reply, or an error if the reply is too long.
     pub(super) fn queue_reply(&self, link: &mut MessageStream) {
-        match serde_json::to_vec(self).ok().filter(|said| said.len() <= REPLY_BYTES_MAX) {
-            Some(said) => link.queue_raw_message(RUNNER_MESSAGE_TYPE, &said),
+        match serde_json::to_vec(self).ok().filter(|json| json.len() <= REPLY_BYTES_MAX) {
+            Some(json) => link.queue_raw_message(RUNNER_MESSAGE_TYPE, &json),
             None => queue_message(
                 link,
                 &Self::from_error(&pg_error(

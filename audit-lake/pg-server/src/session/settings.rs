@@ -112,15 +112,17 @@ pub(super) struct SessionSettings {
 impl SessionSettings {
     /// Applies the client's startup parameters. Unsupported ones are ignored, because the client is
     /// told the effective values. An invalid time zone or timeout is an error.
-    pub(super) fn new(said: &BTreeMap<String, String>) -> Result<Self> {
-        let options =
-            said.get("options").map(|options| options.replace("-c ", "-c")).unwrap_or_default();
+    pub(super) fn new(parameters: &BTreeMap<String, String>) -> Result<Self> {
+        let options = parameters
+            .get("options")
+            .map(|options| options.replace("-c ", "-c"))
+            .unwrap_or_default();
         let options = options.split_whitespace().filter_map(|option| {
             option.strip_prefix("-c").or(option.strip_prefix("--"))?.split_once('=')
         });
         let mut settings = Self::default();
         for (name, value) in
-            options.chain(said.iter().map(|(name, value)| (name.as_str(), value.as_str())))
+            options.chain(parameters.iter().map(|(name, value)| (name.as_str(), value.as_str())))
         {
             match (
                 find_setting_definition(name),
@@ -305,8 +307,8 @@ fn validate_and_normalize_value(
 }
 
 /// Normalizes a `TimeZone` value. A number is an offset in hours ahead of UTC.
-fn normalize_time_zone(said: &str) -> Option<String> {
-    if let Ok(hours) = said.parse::<f64>() {
+fn normalize_time_zone(value: &str) -> Option<String> {
+    if let Ok(hours) = value.parse::<f64>() {
         let ahead = Some(hours)
             .filter(|hours| hours.abs() < 16.0)
             .map(|hours| (hours * HOUR as f64) as i64)?;
@@ -319,20 +321,20 @@ fn normalize_time_zone(said: &str) -> Option<String> {
         };
         return Some(format!("<{}>{}", short(ahead), short(-ahead)));
     }
-    PgTimeZone::from_setting(said).map(|zone| {
+    PgTimeZone::from_setting(value).map(|zone| {
         if let PgTimeZone::Named(known) = zone {
             known.name().to_owned()
         } else {
-            said.to_uppercase()
+            value.to_uppercase()
         }
     })
 }
 
 /// Parses a duration into whole milliseconds. A non-zero duration gives at least 1.
-fn parse_duration_ms(said: &str) -> Option<u64> {
-    let number = said.trim().trim_end_matches(char::is_alphabetic);
+fn parse_duration_ms(value: &str) -> Option<u64> {
+    let number = value.trim().trim_end_matches(char::is_alphabetic);
     let (_, length) =
-        TIME_UNITS_MS.iter().find(|(unit, _)| said.trim().strip_prefix(number) == Some(unit))?;
+        TIME_UNITS_MS.iter().find(|(unit, _)| value.trim().strip_prefix(number) == Some(unit))?;
     let ms = Some(number.trim().parse::<f64>().ok()? * length)
         .filter(|ms| (0.0..=f64::from(i32::MAX)).contains(ms))?;
     Some((ms.round() as u64).max(u64::from(ms > 0.0)))
@@ -344,8 +346,8 @@ mod tests {
 
     #[test]
     fn durations_are_parsed_like_postgresql() {
-        let said = ["300", "1.5s", "2 min", "1h", "10us", "0", "soon", "-1", "1 S"];
+        let inputs = ["300", "1.5s", "2 min", "1h", "10us", "0", "soon", "-1", "1 S"];
         let read = [300, 1_500, 120_000, 3_600_000, 1, 0].map(Some).into_iter().chain([None; 3]);
-        assert_eq!(said.map(parse_duration_ms).to_vec(), read.collect::<Vec<_>>());
+        assert_eq!(inputs.map(parse_duration_ms).to_vec(), read.collect::<Vec<_>>());
     }
 }

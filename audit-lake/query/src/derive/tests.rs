@@ -204,8 +204,8 @@ impl FakeLakeView {
         let mut findings = Vec::new();
         let log = DeltaLog { files, ..DeltaLog::default() };
         let keys = [key().public_key()];
-        let said = read_verified_manifest(self.directory(), &keys);
-        check_derived(self.directory(), (said, &keys), (&log, 0), derive_tables, &mut findings);
+        let manifest = read_verified_manifest(self.directory(), &keys);
+        check_derived(self.directory(), (manifest, &keys), (&log, 0), derive_tables, &mut findings);
         findings
     }
 

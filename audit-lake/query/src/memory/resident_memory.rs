@@ -29,8 +29,8 @@ pub struct ResidentSizes {
 /// Returns a process's resident memory in bytes, excluding file-backed pages, or `None` if it is
 /// unknown.
 pub fn resident_bytes(process: u32) -> Option<u64> {
-    let said = std::fs::read_to_string(format!("/proc/{process}/statm")).ok()?;
-    let mut pages = said.split(' ').skip(1).map(str::parse::<u64>);
+    let statm = std::fs::read_to_string(format!("/proc/{process}/statm")).ok()?;
+    let mut pages = statm.split(' ').skip(1).map(str::parse::<u64>);
     let all = pages.next()?.ok()?;
     let of_files = pages.next()?.ok()?;
     Some(all.saturating_sub(of_files) * rustix::param::page_size() as u64)
@@ -38,9 +38,9 @@ pub fn resident_bytes(process: u32) -> Option<u64> {
 
 /// Returns the CPU time that a process has used.
 pub fn cpu_time(process: u32) -> Option<Duration> {
-    let said = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
+    let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
     // User and system time, counted from the end of the process name.
-    let times = said.rsplit(')').next()?.split_whitespace().skip(11).take(2);
+    let times = stat.rsplit(')').next()?.split_whitespace().skip(11).take(2);
     let ticks = times.map(|ticks| ticks.parse::<u64>().ok()).sum::<Option<u64>>()?;
     Some(Duration::from_millis(ticks * 1_000 / rustix::param::clock_ticks_per_second()))
 }

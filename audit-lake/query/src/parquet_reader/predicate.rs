@@ -72,15 +72,15 @@ impl PredicateTerm {
         let schema = Arc::clone(&self.schema);
         let count = RecordBatchOptions::new().with_row_count(Some(rows));
         let batch = RecordBatch::try_new_with_options(schema, columns, &count)?;
-        let said = match among {
+        let matches = match among {
             Some(among) => self.expr.evaluate_selection(&batch, &BooleanArray::from(among.clone())),
             None => self.expr.evaluate(&batch),
         };
-        let said = cast(&said?.into_array(rows)?, &DataType::Boolean)?;
-        let said = as_boolean_array(&said)?;
-        Ok(said
+        let matches = cast(&matches?.into_array(rows)?, &DataType::Boolean)?;
+        let matches = as_boolean_array(&matches)?;
+        Ok(matches
             .nulls()
-            .map_or_else(|| said.values().clone(), |known| said.values() & known.inner()))
+            .map_or_else(|| matches.values().clone(), |known| matches.values() & known.inner()))
     }
 
     fn input_columns(&self, rows: &DecodedBatch) -> Vec<ArrayRef> {
@@ -231,10 +231,13 @@ impl ScanPredicate {
             let mut holds = BooleanBuffer::new_unset(rows.selection.len());
             for (term, known) in self.terms.iter().zip(&mut known) {
                 holds = &holds | &term.evaluate_per_dictionary_value(&rows, known, turn.rows)?;
-                let of_all = known.as_ref().zip(term.columns.first()).filter(|_| kept.is_empty());
-                match of_all.and_then(|(known, column)| {
-                    known.result_if_same_for_all_rows(group.may_have_nulls(*column))
-                }) {
+                let of_all = match (known.as_ref(), term.columns.first()) {
+                    (Some(known), Some(column)) if kept.is_empty() => {
+                        known.result_if_same_for_all_rows(group.may_have_nulls(*column))
+                    }
+                    _ => None,
+                };
+                match of_all {
                     Some(true) => return Ok(wanted.clone()),
                     of_all => is_open |= of_all.is_none(),
                 }

@@ -287,8 +287,8 @@ impl ScalarUDFImpl for SizeLimitedUdf {
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let rows = match (self.call.name(), args.args.first()) {
-            (functions::GROWING_UDF_NAME, Some(ColumnarValue::Scalar(said)))
-                if functions::is_generate_series_call(said) =>
+            (functions::GROWING_UDF_NAME, Some(ColumnarValue::Scalar(descriptor)))
+                if functions::is_generate_series_call(descriptor) =>
             {
                 args.number_rows
             }

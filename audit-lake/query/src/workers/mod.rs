@@ -120,8 +120,8 @@ impl WorkerRoster {
                 (**identity.borrow()).clone();
             Self { team: team.borrow().clone(), certificate_pem, key_pem, ca_pem, keys }
         };
-        let mut told = of(&team, &identity, enrolled_key_digests(&config.borrow()));
-        tell(told.clone());
+        let mut current = of(&team, &identity, enrolled_key_digests(&config.borrow()));
+        tell(current.clone());
         async move {
             while tokio::select! {
                 changed = identity.changed() => changed.is_ok(),
@@ -129,9 +129,9 @@ impl WorkerRoster {
                 Ok(()) = team.changed() => true,
             } {
                 let now = of(&team, &identity, enrolled_key_digests(&config.borrow()));
-                if now != told {
-                    told = now;
-                    tell(told.clone());
+                if now != current {
+                    current = now;
+                    tell(current.clone());
                 }
             }
         }
@@ -211,8 +211,8 @@ impl WorkerPool {
         let asked =
             async { self.client_for_worker(url)?.get_worker_info(GetWorkerInfoRequest {}).await };
         match tokio::time::timeout(HEALTH_CHECK_TIMEOUT, asked).await {
-            Ok(Ok(said)) if said.version == VERSION => None,
-            Ok(Ok(said)) => Some(format!("it runs version {}, not {VERSION}", said.version)),
+            Ok(Ok(reply)) if reply.version == VERSION => None,
+            Ok(Ok(reply)) => Some(format!("it runs version {}, not {VERSION}", reply.version)),
             Ok(Err(error)) => {
                 tracing::debug!(%error, "worker health check failed");
                 Some("it cannot be reached, or it or this node is not enrolled".to_owned())

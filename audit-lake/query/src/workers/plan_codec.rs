@@ -46,10 +46,10 @@ impl PlanSettings {
         &self,
         session: SessionStateBuilder,
     ) -> Result<SessionStateBuilder> {
-        let said = serde_json::to_vec(self).map_err(wrap_external_error)?;
+        let json = serde_json::to_vec(self).map_err(wrap_external_error)?;
         let mut headers = HeaderMap::new();
         headers
-            .insert(SETTINGS_HEADER, HeaderValue::from_bytes(&said).map_err(wrap_external_error)?);
+            .insert(SETTINGS_HEADER, HeaderValue::from_bytes(&json).map_err(wrap_external_error)?);
         session
             .with_distributed_user_codec(PlanNodeCodec)
             .with_distributed_passthrough_headers(headers)
@@ -57,8 +57,8 @@ impl PlanSettings {
 
     /// Reads the settings that came with a plan.
     pub fn from_headers(headers: &HeaderMap) -> Result<Self> {
-        let said = headers.get(SETTINGS_HEADER).map(HeaderValue::as_bytes).unwrap_or_default();
-        serde_json::from_slice(said).map_err(wrap_external_error)
+        let json = headers.get(SETTINGS_HEADER).map(HeaderValue::as_bytes).unwrap_or_default();
+        serde_json::from_slice(json).map_err(wrap_external_error)
     }
 
     /// Builds the session in which a worker decodes and runs the plan.

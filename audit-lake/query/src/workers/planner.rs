@@ -119,12 +119,14 @@ async fn plan_locally(
     if rows == rule {
         return planner.create_physical_plan(plan, state).await;
     }
-    let mut told = state.clone();
-    if let Some(session) = session.as_any().downcast_ref().filter(|_| rows < rule) {
+    let mut local_state = state.clone();
+    if rows < rule
+        && let Some(session) = session.as_any().downcast_ref()
+    {
         // Files with short rows keep the session's batch size.
-        told.config_mut().set_extension(Arc::new(BatchSizeOverride::from_session(session)));
+        local_state.config_mut().set_extension(Arc::new(BatchSizeOverride::from_session(session)));
     }
-    let planned = planner.create_physical_plan(plan, &told).await?;
+    let planned = planner.create_physical_plan(plan, &local_state).await?;
     Ok(BatchSizeOverride::from_session(state).wrap_plan(planned))
 }
 

@@ -51,8 +51,8 @@ pub(super) fn check_endpoint(builder: &AmazonS3Builder) -> Result<(), &'static s
 
 /// Returns the cause of a failed request, with advice.
 pub(super) fn explain_error(error: &dyn Error) -> String {
-    let said = error.to_string();
-    if let Some((_, advice)) = ADVICE_BY_ERROR.iter().find(|(part, _)| said.contains(part)) {
+    let message = error.to_string();
+    if let Some((_, advice)) = ADVICE_BY_ERROR.iter().find(|(part, _)| message.contains(part)) {
         return (*advice).to_owned();
     }
     let mut cause = error;
@@ -75,9 +75,11 @@ mod tests {
         assert_eq!(check_endpoint(&at("https://s3.example.org:9000")), Ok(()));
         assert_eq!(check_endpoint(&at("http://localhost:9000").with_allow_http(true)), Ok(()));
         let plain = check_endpoint(&at("http://localhost:9000"));
-        assert!(plain.is_err_and(|said| said.contains("AWS_ALLOW_HTTP")));
+        assert!(plain.is_err_and(|message| message.contains("AWS_ALLOW_HTTP")));
         for wrong in ["127.0.0.1:9000", "localhost:9000", "", "https://key:secret@example.org"] {
-            assert!(check_endpoint(&at(wrong)).is_err_and(|said| said.contains("https://HOST")));
+            assert!(
+                check_endpoint(&at(wrong)).is_err_and(|message| message.contains("https://HOST"))
+            );
         }
     }
 }

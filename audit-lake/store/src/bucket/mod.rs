@@ -212,7 +212,7 @@ impl Bucket {
             }
             Ok(object) => {
                 let signature =
-                    object.attributes.get(&SIGNATURE_ATTRIBUTE).map(|said| said.to_string());
+                    object.attributes.get(&SIGNATURE_ATTRIBUTE).map(|value| value.to_string());
                 let signature = signature.unwrap_or_default();
                 object.bytes().await.map(|bytes| Some(SignedObject { bytes, signature }))
             }

@@ -71,12 +71,10 @@ impl BucketReader {
             ))
         };
         let whole = self.bucket.store.get(&Path::parse(name)?).await?;
-        let etag = whole
-            .meta
-            .e_tag
-            .clone()
-            .filter(|_| whole.meta.size <= OBJECT_BYTES_MAX)
-            .ok_or_else(unsigned)?;
+        if whole.meta.size > OBJECT_BYTES_MAX {
+            return Err(unsigned());
+        }
+        let etag = whole.meta.e_tag.clone().ok_or_else(unsigned)?;
         let signature =
             whole.attributes.get(&SIGNATURE_ATTRIBUTE).map(|it| it.to_string()).unwrap_or_default();
         self.read_bytes.fetch_add(whole.meta.size, Ordering::Relaxed);

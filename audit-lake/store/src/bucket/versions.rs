@@ -249,7 +249,8 @@ impl Bucket {
             versions.into_iter().filter(|it| !it.is_latest && it.e_tag.is_some())
         {
             remaining.derived += u64::from(layout::parse_data_file_range(&key).is_none());
-            let (client, full_key) = (client.clone(), client.key(&key));
+            let full_key = client.key(&key);
+            let client = client.clone();
             let head = self.run_request(&key, async move |_, _| {
                 Ok(client
                     .send("HEAD", &full_key, &[("versionId", &version_id)])

@@ -77,7 +77,7 @@ impl BundleLine {
             key: this.key.to_string(),
             signature: hex::encode(&this.signature),
             lake: before.is_none().then(|| lake.clone()),
-            previous: previous.filter(|_| before.is_none()).map(|hash| hash.to_string()),
+            previous: if before.is_none() { previous.map(|hash| hash.to_string()) } else { None },
         })
     }
 

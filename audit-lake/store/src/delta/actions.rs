@@ -166,7 +166,11 @@ pub(crate) fn action_timestamp(action: &Value, field: &str) -> i64 {
 /// Returns the action of this kind, if there is exactly one.
 fn only_action_of_kind<'a>(actions: &'a [Value], kind: &str) -> Option<&'a Value> {
     let mut found = actions.iter().filter_map(|action| action.get(kind));
-    found.next().filter(|_| found.next().is_none())
+    let first = found.next()?;
+    if found.next().is_some() {
+        return None;
+    }
+    Some(first)
 }
 
 /// Fails if any action is of a kind that is not in `known`.
@@ -226,14 +230,14 @@ pub(crate) fn check_txn_versions_match_heads(
     position: &LakePosition,
     actions: &[Value],
 ) -> Result<(), String> {
-    let mut said: Vec<(&str, u64)> = actions
+    let mut transactions: Vec<(&str, u64)> = actions
         .iter()
         .filter_map(|action| action.get("txn"))
         .filter_map(|txn| Some((txn.get("appId")?.as_str()?, txn.get("version")?.as_u64()?)))
         .collect();
-    said.sort_unstable();
+    transactions.sort_unstable();
     let heads = position.heads.iter().map(|(source, head)| (source.as_str(), head.seq));
-    if said.into_iter().eq(heads) {
+    if transactions.into_iter().eq(heads) {
         Ok(())
     } else {
         Err("its txn actions disagree with the lake position that it records".to_owned())

@@ -438,8 +438,8 @@ impl DeltaLog {
 }
 
 /// Parses a signed retention proof.
-pub(crate) fn parse_retention_proof(said: &Value) -> Result<SignedRetirement, String> {
+pub(crate) fn parse_retention_proof(value: &Value) -> Result<SignedRetirement, String> {
     let bytes =
-        hex::decode(said.as_str().unwrap_or_default()).map_err(|error| error.to_string())?;
+        hex::decode(value.as_str().unwrap_or_default()).map_err(|error| error.to_string())?;
     SignedRetirement::decode(&bytes).map_err(|error| format!("its proof: {error}"))
 }

@@ -55,7 +55,7 @@ pub(crate) fn render(log: &DeltaLog) -> String {
             .chain((!long_values.is_empty()).then(|| json!(long_values.to_string())))
             .collect::<Value>()
     };
-    let mut said = json!({
+    let mut snapshot = json!({
         "version": log.version,
         "commit": log.last_commit_hash,
         "table": log.metadata,
@@ -67,14 +67,14 @@ pub(crate) fn render(log: &DeltaLog) -> String {
     });
     // Omit the empty fields, as earlier versions did.
     if let Some(retired) = &log.retirement {
-        said["retired"] = hex::encode(retired.to_bytes()).into();
+        snapshot["retired"] = hex::encode(retired.to_bytes()).into();
     }
     if !log.erasures.is_empty() {
-        said["erased"] = json!(log.erasures);
+        snapshot["erased"] = json!(log.erasures);
     }
-    let said = said.to_string();
-    let sha256 = log::sha256_hex(said.as_bytes());
-    format!("{said}\n{sha256}\n")
+    let snapshot = snapshot.to_string();
+    let sha256 = log::sha256_hex(snapshot.as_bytes());
+    format!("{snapshot}\n{sha256}\n")
 }
 
 /// Reads and validates a snapshot. The error describes the damage.
@@ -82,12 +82,12 @@ pub(crate) fn read(table: &Path, version: u64) -> Result<DeltaLog, String> {
     let text = std::fs::read_to_string(snapshot_path(table, version))
         .map_err(|error| error.to_string())?;
     let mut lines = text.lines();
-    let said = lines.next().unwrap_or_default();
-    if lines.next() != Some(&log::sha256_hex(said.as_bytes())) {
+    let snapshot = lines.next().unwrap_or_default();
+    if lines.next() != Some(&log::sha256_hex(snapshot.as_bytes())) {
         return Err("it is damaged".to_owned());
     }
-    let said: Value = serde_json::from_str(said).map_err(|error| error.to_string())?;
-    let log = parse(&said).ok_or("it does not describe a valid table")?;
+    let snapshot: Value = serde_json::from_str(snapshot).map_err(|error| error.to_string())?;
+    let log = parse(&snapshot).ok_or("it does not describe a valid table")?;
     if log.version == version && render(&log) == text {
         Ok(log)
     } else {
@@ -96,25 +96,25 @@ pub(crate) fn read(table: &Path, version: u64) -> Result<DeltaLog, String> {
 }
 
 /// Parses a data file name. It must be valid, because the lake deletes files by these names.
-fn parse_data_file_name(said: &Value) -> Option<String> {
-    said.as_str().filter(|name| parse_index_range_from_name(name).is_some()).map(str::to_owned)
+fn parse_data_file_name(value: &Value) -> Option<String> {
+    value.as_str().filter(|name| parse_index_range_from_name(name).is_some()).map(str::to_owned)
 }
 
-fn parse(said: &Value) -> Option<DeltaLog> {
+fn parse(snapshot: &Value) -> Option<DeltaLog> {
     let mut log = DeltaLog::default();
-    log.apply_metadata(said.get("table")?).ok()?;
-    log.version = said.get("version")?.as_u64()?;
-    log.last_commit_hash = Some(said.get("commit")?.as_str()?.to_owned());
-    log.checkpoint = said.get("checkpoint")?.as_u64()?;
-    log.position = LakePosition::from_json(said.get("position")?)?;
-    if let Some(retired) = said.get("retired") {
+    log.apply_metadata(snapshot.get("table")?).ok()?;
+    log.version = snapshot.get("version")?.as_u64()?;
+    log.last_commit_hash = Some(snapshot.get("commit")?.as_str()?.to_owned());
+    log.checkpoint = snapshot.get("checkpoint")?.as_u64()?;
+    log.position = LakePosition::from_json(snapshot.get("position")?)?;
+    if let Some(retired) = snapshot.get("retired") {
         log.retirement = Some(log::parse_retention_proof(retired).ok()?);
     }
-    if let Some(erased) = said.get("erased") {
+    if let Some(erased) = snapshot.get("erased") {
         log.erasures = serde_json::from_value(erased.clone()).ok()?;
     }
-    log.environments = serde_json::from_value(said.get("served")?.clone()).ok()?;
-    for file in said.get("files")?.as_array()? {
+    log.environments = serde_json::from_value(snapshot.get("served")?.clone()).ok()?;
+    for file in snapshot.get("files")?.as_array()? {
         let number = |at: usize| file.get(at)?.as_u64();
         let text = |at: usize| Some(file.get(at)?.as_str()?.to_owned());
         let file = DataFile {
@@ -128,7 +128,7 @@ fn parse(said: &Value) -> Option<DeltaLog> {
         };
         log.files.insert(file.first, CommittedFile { file, sha256: text(6)? });
     }
-    for merged in said.get("merged")?.as_array()? {
+    for merged in snapshot.get("merged")?.as_array()? {
         log.replaced_files.push(parse_data_file_name(merged)?);
     }
     let size = log.position.frontier.size();

@@ -269,20 +269,20 @@ pub fn read_verified_manifest(lake: &Path, keys: &[PublicKey]) -> Result<Derived
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(DerivedManifest::default()),
         read => read.map_err(|error| error.to_string())?,
     };
-    let said: serde_json::Value =
+    let manifest: serde_json::Value =
         serde_json::from_slice(&bytes).map_err(|error| error.to_string())?;
-    let is_other = |said: &serde_json::Value| {
-        said.get("projection").is_some_and(|said| *said != tables::definition_hash())
+    let is_other = |manifest: &serde_json::Value| {
+        manifest.get("projection").is_some_and(|manifest| *manifest != tables::definition_hash())
     };
-    if is_other(&said) || said.get("derived").is_some_and(is_other) {
+    if is_other(&manifest) || manifest.get("derived").is_some_and(is_other) {
         return Ok(DerivedManifest::default());
     }
-    let said: SignedDerivedManifest =
-        serde_json::from_value(said).map_err(|error| error.to_string())?;
-    if !said.is_signed_by(keys) {
+    let manifest: SignedDerivedManifest =
+        serde_json::from_value(manifest).map_err(|error| error.to_string())?;
+    if !manifest.is_signed_by(keys) {
         return Err("the lake's key did not sign it".to_owned());
     }
-    let derived = said.derived;
+    let derived = manifest.derived;
     if derived.is_well_formed() {
         Ok(derived)
     } else {

@@ -349,8 +349,9 @@ impl IngestWriter {
         records: &[Record],
     ) -> Result<(), IngestError> {
         let foreign = |record: &&Record| {
-            let said = record.body.environment().filter(|said| *said != serves.as_str());
-            said.is_some_and(|said| !self.sources.has_written_for_environment(source, said))
+            let claimed = record.body.environment().filter(|claimed| *claimed != serves.as_str());
+            claimed
+                .is_some_and(|claimed| !self.sources.has_written_for_environment(source, claimed))
         };
         match records.iter().find(foreign) {
             None => Ok(()),

@@ -25,12 +25,12 @@ fn has_reserved_source_prefix(name: &str) -> bool {
     [CONTROL_PLANE_PREFIX, LAKE_PREFIX].iter().any(|prefix| name.starts_with(prefix))
 }
 
-/// Returns true if `said` is the source `certified` or one of its streams.
+/// Returns true if `claimed` is the source `certified` or one of its streams.
 ///
 /// An edge has several streams while one process takes over from another. The control plane gets a
 /// new stream when its log is replaced by another copy.
-pub fn may_ship_as(certified: &str, said: &str) -> bool {
-    is_stream_of(said, certified)
+pub fn may_ship_as(certified: &str, claimed: &str) -> bool {
+    is_stream_of(claimed, certified)
 }
 
 /// The reason why a peer with a valid certificate may not ship records.
@@ -112,13 +112,13 @@ mod tests {
 
     #[test]
     fn peer_may_ship_only_its_own_streams() {
-        for said in ["edge-1", "edge-1#2"] {
-            assert!(may_ship_as("edge-1", said), "{said}");
-            assert!(!may_ship_as("edge-2", said), "{said}");
+        for claimed in ["edge-1", "edge-1#2"] {
+            assert!(may_ship_as("edge-1", claimed), "{claimed}");
+            assert!(!may_ship_as("edge-2", claimed), "{claimed}");
         }
-        for said in ["control-plane:1", "control-plane:1#2"] {
-            assert!(may_ship_as("control-plane:1", said), "{said}");
-            assert!(!may_ship_as("control-plane:2", said), "{said}");
+        for claimed in ["control-plane:1", "control-plane:1#2"] {
+            assert!(may_ship_as("control-plane:1", claimed), "{claimed}");
+            assert!(!may_ship_as("control-plane:2", claimed), "{claimed}");
         }
         assert!(!may_ship_as("control-plane:1", "control-plane:1#9"), "there are eight");
     }

@@ -33,8 +33,10 @@ impl FileSizes {
     fn from_file(file: &DataFile) -> Self {
         // Files of earlier versions stay as they are.
         let is_of_today = file.schema == columns::VERSION;
-        let record_bytes = file.record_bytes.filter(|_| is_of_today);
-        let record_bytes = record_bytes.unwrap_or(MERGED_RECORD_BYTES_MAX);
+        let record_bytes = match file.record_bytes {
+            Some(bytes) if is_of_today => bytes,
+            _ => MERGED_RECORD_BYTES_MAX,
+        };
         Self { bytes: file.size_bytes, record_bytes }
     }
 
@@ -83,7 +85,7 @@ fn mergeable_tail(files: &[DataFile], level: u32) -> Option<&[DataFile]> {
         // Include smaller files before them, which would otherwise never be merged.
         is_due |= same >= FILES_PER_MERGE || size.percent_full() >= MERGE_THRESHOLD_PERCENT;
     }
-    files.get(from..).filter(|_| is_due)
+    if is_due { files.get(from..) } else { None }
 }
 
 #[cfg(test)]

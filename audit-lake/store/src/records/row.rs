@@ -266,10 +266,10 @@ impl RecordRow {
         row
     }
 
-    fn fill_database_and_reason(&mut self, place: &ServerDatabase, said: &impl ToString) {
+    fn fill_database_and_reason(&mut self, place: &ServerDatabase, reason: &impl ToString) {
         self.database_name = Some(place.database.to_string());
         self.environment = Some(place.environment.to_string());
-        self.reason = Some(said.to_string());
+        self.reason = Some(reason.to_string());
     }
 
     fn fill_principal(&mut self, principal: &PrincipalId) {

@@ -49,7 +49,10 @@ impl RetentionConfig {
     /// Returns the cutoff time and a description of the rule, given a time `past` that has
     /// certainly passed. Returns `None` if nothing may be deleted.
     fn deletion_cutoff(&self, past: Timestamp) -> Option<(Timestamp, String)> {
-        let days = self.days.filter(|_| self.legal_hold.is_none())?;
+        if self.legal_hold.is_some() {
+            return None;
+        }
+        let days = self.days?;
         let kept_us = i64::from(days).saturating_mul(DAY_US);
         Some((Timestamp(past.0.saturating_sub(kept_us)), format!("records stay for {days} days")))
     }

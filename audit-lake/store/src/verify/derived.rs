@@ -21,11 +21,11 @@ use crate::derived::{
 use crate::records::columns;
 
 /// Derives the tables again and compares them, starting with the first part that has records after
-/// `begun`. `said` is the manifest, which must be read before `log` because the lake may be
+/// `begun`. `manifest` is the manifest, which must be read before `log` because the lake may be
 /// running.
 pub fn check(
     lake: &Path,
-    (said, keys): (Result<DerivedManifest, String>, &[PublicKey]),
+    (manifest, keys): (Result<DerivedManifest, String>, &[PublicKey]),
     (log, begun): (&DeltaLog, u64),
     derive: Deriver,
     findings: &mut Vec<Finding>,
@@ -33,34 +33,34 @@ pub fn check(
     let mut altered = |name: &str, reason| {
         findings.push(Finding::DerivedAltered { path: format!("{DIRECTORY}/{name}"), reason });
     };
-    let mut said = match said {
-        Ok(said) => said,
+    let mut manifest = match manifest {
+        Ok(manifest) => manifest,
         Err(reason) => return altered(MANIFEST_FILE, reason),
     };
     let files: Vec<DataFile> = log.files.values().map(|listed| listed.file.clone()).collect();
-    if said.derived_end_index() > files.last().map_or(0, DataFile::end_index) {
+    if manifest.derived_end_index() > files.last().map_or(0, DataFile::end_index) {
         return altered(
             MANIFEST_FILE,
-            format!("it covers {} records, more than the lake has", said.derived_end_index()),
+            format!("it covers {} records, more than the lake has", manifest.derived_end_index()),
         );
     }
     let first = files.first().map_or(0, |file| file.first);
-    if said.begin > first {
+    if manifest.begin > first {
         return altered(
             MANIFEST_FILE,
-            format!("it begins at record {}, the lake at {first}", said.begin),
+            format!("it begins at record {}, the lake at {first}", manifest.begin),
         );
     }
     // Retention deletes the records first, and their derived parts later.
-    said.drop_parts_before(first);
+    manifest.drop_parts_before(first);
     let older =
-        said.parts.iter().map(DerivedPart::end_index).take_while(|end| *end <= begun).last();
-    said.drop_parts_before(older.unwrap_or(0));
-    let mut again = match DerivedVerifier::from_manifest(lake, Arc::new(files), &said) {
+        manifest.parts.iter().map(DerivedPart::end_index).take_while(|end| *end <= begun).last();
+    manifest.drop_parts_before(older.unwrap_or(0));
+    let mut again = match DerivedVerifier::from_manifest(lake, Arc::new(files), &manifest) {
         Ok(again) => again,
         Err((path, reason)) => return altered(&path, reason),
     };
-    for part in &said.parts {
+    for part in &manifest.parts {
         if let Err(error) = again.verify_part(part, derive, &mut altered) {
             return altered(
                 MANIFEST_FILE,
@@ -68,12 +68,14 @@ pub fn check(
             );
         }
     }
-    if said.open.len() != again.open.len() {
-        let text =
-            format!("it has an unexpected number of files of open records: {}", said.open.len());
+    if manifest.open.len() != again.open.len() {
+        let text = format!(
+            "it has an unexpected number of files of open records: {}",
+            manifest.open.len()
+        );
         return altered(MANIFEST_FILE, text);
     }
-    for (stored, expected) in said.open.iter().zip(&again.open) {
+    for (stored, expected) in manifest.open.iter().zip(&again.open) {
         if let Err(reason) = compare_file_with_expected_rows(lake, stored, expected)
             // A running lake may have replaced and removed the file in the meantime.
             && derived::read_verified_manifest(lake, keys).is_ok_and(|now| now.open.contains(stored))
@@ -101,12 +103,12 @@ impl<'a> DerivedVerifier<'a> {
     fn from_manifest(
         lake: &'a Path,
         files: Arc<Vec<DataFile>>,
-        said: &DerivedManifest,
+        manifest: &DerivedManifest,
     ) -> Result<Self, (String, String)> {
-        let first = said.parts.first();
+        let first = manifest.parts.first();
         let before = match first {
             Some(part) => part.open_at_start.as_ref(),
-            None => said.open.last(),
+            None => manifest.open.last(),
         };
         let open = before.map(|stored| {
             read_verified_file(lake, stored, &columns::schema())
@@ -114,7 +116,7 @@ impl<'a> DerivedVerifier<'a> {
         });
         let open = open.transpose()?.into_iter().collect();
         let has_set_aside = first.is_some_and(|part| part.set_aside_count > 0);
-        Ok(Self { lake, files, from: said.begin, open, has_set_aside })
+        Ok(Self { lake, files, from: manifest.begin, open, has_set_aside })
     }
 
     /// Compares a part, step by step. Fails only if it cannot be derived again.

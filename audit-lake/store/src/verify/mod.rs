@@ -171,7 +171,7 @@ pub fn verify_lake(
     let table = lake.join(table::DIRECTORY);
     // Checkpoints first: a running lake may commit meanwhile, but it never seals what is not committed.
     let mut seals = retry_if_files_vanish(|| checkpoint_chain::read(lake, keys))?;
-    let said = crate::derived::read_verified_manifest(lake, keys);
+    let manifest = crate::derived::read_verified_manifest(lake, keys);
     let heads = retry_if_files_vanish(|| log_heads::read(lake))?;
     let snapshots = snapshots::list_versions(&table).unwrap_or_default();
     let mut log = retry_if_files_vanish(|| {
@@ -205,7 +205,7 @@ pub fn verify_lake(
         .collect();
     report.removed = log.first_retained_position().frontier.size();
     report.skipped = begun - report.removed;
-    derived::check(lake, (said, keys), (&log, begun), derive, &mut report.findings);
+    derived::check(lake, (manifest, keys), (&log, begun), derive, &mut report.findings);
     report.leftovers.extend(unreferenced_files(&table, &log)?);
     // Commits are sequential, so a file that is being written is newer than the last commit.
     let committed =

@@ -33,9 +33,9 @@ pub(super) fn check(
 ) -> Result<(), String> {
     check_structure(metadata, schema, expected)?;
     let rows: usize = batches.iter().map(RecordBatch::num_rows).sum();
-    let said: i64 = metadata.row_groups().iter().map(|group| group.num_rows()).sum();
-    if usize::try_from(said) != Ok(rows) || metadata.file_metadata().num_rows() != said {
-        return Err(format!("its metadata claims {said} records, but it has {rows}"));
+    let claimed: i64 = metadata.row_groups().iter().map(|group| group.num_rows()).sum();
+    if usize::try_from(claimed) != Ok(rows) || metadata.file_metadata().num_rows() != claimed {
+        return Err(format!("its metadata claims {claimed} records, but it has {rows}"));
     }
     for (position, field) in schema.fields().iter().enumerate() {
         // No reader prunes by the contents of lists.
@@ -117,7 +117,7 @@ impl ClaimedStatistics {
             }
             at = end;
         }
-        Ok(self.nulls.is_none_or(|said| said == nulls))
+        Ok(self.nulls.is_none_or(|claimed| claimed == nulls))
     }
 }
 
@@ -169,19 +169,23 @@ fn column_statistics(
                 maxes: converter.data_page_maxes(columns, offsets, &this)?,
                 nulls: converter.data_page_null_counts(columns, offsets, &this)?,
             };
-            let said = converter.data_page_row_counts(offsets, groups, &this)?;
-            let said: Vec<usize> =
-                said.iter().flatten().flatten().filter_map(|n| usize::try_from(n).ok()).collect();
+            let row_counts = converter.data_page_row_counts(offsets, groups, &this)?;
+            let row_counts: Vec<usize> = row_counts
+                .iter()
+                .flatten()
+                .flatten()
+                .filter_map(|n| usize::try_from(n).ok())
+                .collect();
             let column = converter.parquet_column_index().map(|column| group.column(column));
             if column.map(|column| page_row_counts(file, column, rows)).transpose()?
-                != Some(said.clone())
+                != Some(row_counts.clone())
             {
                 return Err(ParquetError::General(
                     "its page index does not match its pages".to_owned(),
                 ));
             }
             let mut at = first;
-            for (page, rows) in said.into_iter().enumerate() {
+            for (page, rows) in row_counts.into_iter().enumerate() {
                 all.push(by_page.statistics_for_row_range(page, at..at + rows));
                 at += rows;
             }

@@ -100,8 +100,8 @@ fn find_start_position(
     files: &[&CommittedFile],
     from: u64,
 ) -> (usize, LakePosition) {
-    let mut said = log.first_retained_position();
-    let mut begin = (0, said.clone());
+    let mut position = log.first_retained_position();
+    let mut begin = (0, position.clone());
     for (place, listed) in files.iter().enumerate() {
         let first = listed.file.first;
         let end = listed.file.end_index();
@@ -109,9 +109,9 @@ fn find_start_position(
             break;
         }
         let steps = log.steps.range((Bound::Excluded(first), Bound::Included(end)));
-        steps.for_each(|(_, step)| said.advance(step));
-        if said.frontier.size() == end && seals.has_checkpoint_for_position(&said) {
-            begin = (place + 1, said.clone());
+        steps.for_each(|(_, step)| position.advance(step));
+        if position.frontier.size() == end && seals.has_checkpoint_for_position(&position) {
+            begin = (place + 1, position.clone());
         }
     }
     begin
@@ -248,8 +248,8 @@ impl RecordVerifier<'_> {
             self.report_altered_file(file, reason);
         }
         let bytes: u64 = batches.iter().map(total_record_bytes).sum();
-        if let Some(said) = file.record_bytes.filter(|said| *said != bytes) {
-            let reason = format!("its records have {bytes} bytes, the log says {said}");
+        if let Some(logged) = file.record_bytes.filter(|logged| *logged != bytes) {
+            let reason = format!("its records have {bytes} bytes, the log says {logged}");
             self.report_altered_file(file, reason);
         }
         for batch in batches {
@@ -332,8 +332,9 @@ impl RecordVerifier<'_> {
         times: &TimestampMicrosecondArray,
         row: usize,
     ) -> i64 {
-        let said = times.is_valid(row).then(|| times.value(row));
-        said.filter(|at| self.checkpoints.plausible_receive_times(index).contains(at))
+        let received_at = times.is_valid(row).then(|| times.value(row));
+        received_at
+            .filter(|at| self.checkpoints.plausible_receive_times(index).contains(at))
             .unwrap_or(i64::MIN)
     }
 
@@ -451,9 +452,9 @@ fn describe_oversized_event(source: &str, event: &ControlEvent) -> Option<String
         return None;
     }
     let payload: serde_json::Value = serde_json::from_str(&event.payload).ok()?;
-    let said = payload.get(OMITTED_CONTENT_FIELD)?;
-    let bytes = said.get("bytes")?.as_u64()?;
-    let sha256 = said.get("sha256")?.as_str()?;
+    let omitted = payload.get(OMITTED_CONTENT_FIELD)?;
+    let bytes = omitted.get("bytes")?.as_u64()?;
+    let sha256 = omitted.get("sha256")?.as_str()?;
     let number = event.event_seq;
     let kind = &event.kind;
     Some(format!(

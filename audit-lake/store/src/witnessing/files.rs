@@ -194,9 +194,9 @@ impl WitnessingState {
         let cosigned =
             self.notes.iter().filter(|it| policy.has_quorum(it)).max_by_key(|it| it.size);
         self.quorum_size = cosigned.map(|it| it.size);
-        if let Some(note) = cosigned.filter(|_| {
-            self.archived_at.is_none_or(|at| at.0.abs_diff(now.0) >= ARCHIVE_INTERVAL_US)
-        }) {
+        let is_archive_due =
+            self.archived_at.is_none_or(|at| at.0.abs_diff(now.0) >= ARCHIVE_INTERVAL_US);
+        if is_archive_due && let Some(note) = cosigned {
             // The time makes the name unique, and the bucket's copy is immutable.
             write_file(
                 lake,

@@ -40,7 +40,7 @@ pub(super) fn prove_consistency(
         read_leaves(lake, tree.size()..old, stop, |leaf| tree.push(leaf))?;
         let mut prover = ConsistencyProver::new(&tree, new);
         read_leaves(lake, old..new, stop, |leaf| prover.push(leaf))?;
-        Ok::<_, StoreError>(prover.finish().filter(|_| tree.size() == old))
+        Ok::<_, StoreError>(if tree.size() == old { prover.finish() } else { None })
     };
     let proof = prove().inspect_err(
         |error| tracing::error!(%error, "could not read the records for a witness's proof"),

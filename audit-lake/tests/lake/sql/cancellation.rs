@@ -64,7 +64,9 @@ fn cpu_ticks(pid: i32) -> u64 {
         // One that ends meanwhile would be counted twice, or not at all.
         let runners = child_pids(pid);
         let all = runners.iter().chain([&pid]).map(|pid| of(*pid)).sum::<Option<u64>>();
-        if let Some(all) = all.filter(|_| child_pids(pid) == runners) {
+        if let Some(all) = all
+            && child_pids(pid) == runners
+        {
             return all;
         }
     }
@@ -189,9 +191,9 @@ async fn slow_untracked_memory_overuse_fails_the_statement_but_not_the_process()
         )
     };
     let refused = client.simple_query(&ahead(400_000)).await.expect_err("more than a gigabyte");
-    let said = refused.as_db_error().map(|error| error.message()).unwrap_or_default();
+    let message = refused.as_db_error().map(|error| error.message()).unwrap_or_default();
     assert!(
-        sqlstate(&refused) == Some("53200") && said.contains("exceeded its limit"),
+        sqlstate(&refused) == Some("53200") && message.contains("exceeded its limit"),
         "{refused:?}"
     );
     let pid = find_sql_pid(service.dir.path(), "sql-spill").expect("it runs");

@@ -59,12 +59,12 @@ async fn slow_messages_skipped_after_an_error_need_no_quota() {
     let service = filled_service().await;
     let _holders = exhaust_quota(&service).await;
     let mut client = Client::log_in(&service).await;
-    let said = [
+    let messages = [
         parse("", "SELECT ((("),
         parse("", &pad_to_1mb("SELECT 1")),
         query_message(&pad_to_1mb("SELECT 1")),
     ];
-    assert_eq!(timeout(IN_TIME, client.exchange(&said)).await.expect("no wait"), "EZ");
+    assert_eq!(timeout(IN_TIME, client.exchange(&messages)).await.expect("no wait"), "EZ");
     assert_eq!(client.exchange(&[parse("", "SELECT 1"), execute("")]).await, "12DCZ");
 }
 
@@ -105,9 +105,9 @@ async fn slow_a_sync_with_a_long_body_ends_the_session() {
     let _holders = exhaust_quota(&service).await;
     let mut client = Client::log_in(&service).await;
     client.0.write_all(&message(b'S', &vec![0; 1_000_000])[..1_000]).await.expect("begun");
-    let mut said = Vec::new();
-    let _closed = timeout(IN_TIME, client.0.read_to_end(&mut said)).await.expect("no wait");
-    assert!(String::from_utf8_lossy(&said).contains("FATAL\0C08P01"), "{said:?}");
+    let mut reply = Vec::new();
+    let _closed = timeout(IN_TIME, client.0.read_to_end(&mut reply)).await.expect("no wait");
+    assert!(String::from_utf8_lossy(&reply).contains("FATAL\0C08P01"), "{reply:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

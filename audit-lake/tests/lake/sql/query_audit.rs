@@ -40,8 +40,8 @@ async fn lake_queries_are_recorded_with_binds_and_repeats_are_deduplicated() {
 #[tokio::test(flavor = "multi_thread")]
 async fn retention_rule_is_recorded_at_startup() {
     let service = Service::start().await;
-    let said = "SELECT reason FROM records WHERE kind = 'retention'";
-    assert_eq!(service.psql_ok(&[said]).await.trim(), "records stay for ever");
+    let sql = "SELECT reason FROM records WHERE kind = 'retention'";
+    assert_eq!(service.psql_ok(&[sql]).await.trim(), "records stay for ever");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -127,8 +127,8 @@ impl Client {
     }
 
     /// Sends the messages and a Sync in one write, and returns the types of the replies.
-    pub async fn exchange(&mut self, said: &[Vec<u8>]) -> String {
-        self.0.write_all(&[said.concat(), message(b'S', b"")].concat()).await.expect("said");
+    pub async fn exchange(&mut self, messages: &[Vec<u8>]) -> String {
+        self.0.write_all(&[messages.concat(), message(b'S', b"")].concat()).await.expect("said");
         self.reply_types().await
     }
 }
@@ -229,13 +229,15 @@ async fn errors_and_plans_leak_nothing_from_other_environments() {
     let of_all = service.connect("erin", &token).await.expect("an auditor");
     for table in ["records", "statements", "access", "sessions", "decisions"] {
         // The engine looks at all rows of a batch where half of them pass another condition.
-        let told = "CAST(CASE WHEN environment = 'test' THEN '1' ELSE concat(environment, '|', session_id) END AS int)";
+        let leaking_cast = "CAST(CASE WHEN environment = 'test' THEN '1' ELSE concat(environment, '|', session_id) END AS int)";
         for sql in [
-            format!("SELECT count(*) FROM {table} WHERE {told} = 7"),
-            format!("SELECT max({told}) FROM {table}"),
+            format!("SELECT count(*) FROM {table} WHERE {leaking_cast} = 7"),
+            format!("SELECT max({leaking_cast}) FROM {table}"),
             format!(
                 "SELECT a.source FROM {table} a JOIN {table} b ON a.source = b.source AND a.seq = b.seq ORDER BY {} LIMIT 1",
-                told.replace("environment", "a.environment").replace("session_id", "a.session_id")
+                leaking_cast
+                    .replace("environment", "a.environment")
+                    .replace("session_id", "a.session_id")
             ),
         ] {
             of_test.simple_query(&sql).await.unwrap_or_else(|error| panic!("{sql}: {error:?}"));
@@ -248,12 +250,12 @@ async fn errors_and_plans_leak_nothing_from_other_environments() {
         let explain =
             format!("EXPLAIN ANALYZE SELECT count(*) FROM {table} WHERE source = 'edge-1'");
         let plan = async |client: &tokio_postgres::Client| {
-            let said = client.simple_query(&explain).await.expect("a plan");
+            let messages = client.simple_query(&explain).await.expect("a plan");
             let text = |message: &SimpleQueryMessage| match message {
                 SimpleQueryMessage::Row(row) => row.get(row.len() - 1).map(str::to_owned),
                 _ => None,
             };
-            said.iter().filter_map(text).collect::<String>()
+            messages.iter().filter_map(text).collect::<String>()
         };
         let theirs = plan(&of_test).await;
         let whole = plan(&of_all).await;

@@ -84,9 +84,14 @@ async fn non_auditors_see_no_raw_records_row_estimates_or_others_sql_text() {
         assert_eq!(service.query_as("user:dana", texts).await.expect("her agent's"), ["1|1"]);
         assert_eq!(service.query_as("user:olga", texts).await.expect("of her database"), ["0|0"]);
     }
-    let told = "SELECT max(CAST(CASE WHEN actor_user = 'user:lee' THEN statement_id ELSE '1' END AS int)) FROM statements";
-    assert!(service.query_as("user:erin", told).await.is_err_and(|said| said.contains("others")));
-    assert_eq!(service.query_as("user:dana", told).await.expect("no row of Lee's"), ["1"]);
+    let leaking_sql = "SELECT max(CAST(CASE WHEN actor_user = 'user:lee' THEN statement_id ELSE '1' END AS int)) FROM statements";
+    assert!(
+        service
+            .query_as("user:erin", leaking_sql)
+            .await
+            .is_err_and(|error| error.contains("others"))
+    );
+    assert_eq!(service.query_as("user:dana", leaking_sql).await.expect("no row of Lee's"), ["1"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -187,7 +187,7 @@ async fn disconnect_is_detected_behind_unread_pipelined_messages() {
 fn resident_mib(pid: i32) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     let kibibytes = status.split("RssAnon:").nth(1).and_then(|rest| rest.split_whitespace().next());
-    kibibytes.map_or(0, |said| said.parse::<u64>().expect("a number") / 1024)
+    kibibytes.map_or(0, |digits| digits.parse::<u64>().expect("a number") / 1024)
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -255,8 +255,8 @@ async fn slow_queries_fail_over_from_a_lost_worker_unless_already_streaming() {
     assert_eq!(rows.by_ref().take(10).try_collect::<Vec<_>>().await.expect("the first").len(), 10);
     cluster.workers.clear();
     let error = rows.try_for_each(async |_| Ok(())).await.expect_err("it is not complete");
-    let said = error.as_db_error().expect("an error of the lake").message();
-    assert!(said.contains("worker 127.0.0.1:") && said.contains("was lost"), "{said}");
+    let message = error.as_db_error().expect("an error of the lake").message();
+    assert!(message.contains("worker 127.0.0.1:") && message.contains("was lost"), "{message}");
 
     cluster
         .distributed
@@ -339,7 +339,9 @@ async fn only_enrolled_lakes_and_workers_exchange_work() {
     ask(Some(lake)).await.expect("the control");
     for stranger in [edge, same_name, unknown, node] {
         assert!(
-            ask(Some(stranger)).await.is_err_and(|said| said.contains("is not an enrolled lake"))
+            ask(Some(stranger))
+                .await
+                .is_err_and(|message| message.contains("is not an enrolled lake"))
         );
     }
     assert!(ask(None).await.is_err());

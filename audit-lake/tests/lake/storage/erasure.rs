@@ -170,8 +170,8 @@ async fn slow_erasure_is_refused_until_the_legal_hold_is_recorded_as_lifted() {
         lake.close().await.expect("closed");
         erase(&files.config(QUICK), lee_filter()).await
     };
-    let said = after_a_start(Some("case 2")).await.expect_err("held");
-    assert!(said.contains("legal_hold_lifted = \"case 2\""), "{said}");
+    let error = after_a_start(Some("case 2")).await.expect_err("held");
+    assert!(error.contains("legal_hold_lifted = \"case 2\""), "{error}");
     assert_eq!(after_a_start(None).await.expect("the control").erasable, 3);
 }
 
@@ -179,8 +179,8 @@ async fn slow_erasure_is_refused_until_the_legal_hold_is_recorded_as_lifted() {
 async fn slow_erasure_refuses_a_legal_hold_a_running_lake_or_an_altered_file() {
     let (files, mut edge) = lake_with_secrets(&Clocks::default()).await;
     let refused = async |config: &StorageConfig, why: &str| {
-        let said = erase(config, lee_filter()).await.expect_err(why);
-        assert!(said.contains(why), "{said}");
+        let error = erase(config, lee_filter()).await.expect_err(why);
+        assert!(error.contains(why), "{error}");
     };
     let mut held = files.config(QUICK);
     held.retention.legal_hold = Some("case 17".into());

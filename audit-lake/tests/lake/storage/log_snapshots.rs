@@ -40,13 +40,14 @@ fn findings_with(files: &Files, path: &Path, content: &[u8]) -> Vec<Finding> {
 /// its key, and the other is ahead of the last commit.
 fn assert_detects_forged_snapshots(files: &Files, snapshot: &Path) {
     let newest = std::fs::read_to_string(snapshot).expect("a snapshot");
-    let mut said: Value =
+    let mut content: Value =
         serde_json::from_str(newest.lines().next().expect("a line")).expect("JSON");
-    let forged =
-        |said: &Value| format!("{said}\n{}\n", hex::encode(Sha256::digest(said.to_string())));
-    assert_eq!(forged(&said), newest, "the control");
-    said["merged"] = json!(["../../keys/checkpoint.key"]);
-    let findings = findings_with(files, snapshot, forged(&said).as_bytes());
+    let forged = |content: &Value| {
+        format!("{content}\n{}\n", hex::encode(Sha256::digest(content.to_string())))
+    };
+    assert_eq!(forged(&content), newest, "the control");
+    content["merged"] = json!(["../../keys/checkpoint.key"]);
+    let findings = findings_with(files, snapshot, forged(&content).as_bytes());
     assert!(matches!(&findings[..], [Finding::SnapshotDamaged { .. }]), "{findings:?}");
     let ahead = files.lake().join("snapshots/00000000000000009000.json");
     std::fs::write(&ahead, &newest).expect("written");

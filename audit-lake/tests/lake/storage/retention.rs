@@ -172,7 +172,7 @@ async fn slow_legal_hold_survives_restarts_until_explicitly_lifted() {
         .expect("appended");
     let mut config = files.config(QUICK);
     // A start without a hold lifts case 17 alone.
-    for (said, is_kept, holds) in [
+    for (configured_hold, is_kept, holds) in [
         (Some("case 18"), true, "case 17; case 18"),
         (None, true, "case 18"),
         (None, false, "case 18"),
@@ -182,7 +182,7 @@ async fn slow_legal_hold_survives_restarts_until_explicitly_lifted() {
             std::fs::remove_file(config.key_file.with_file_name("legal_hold.txt"))
                 .expect("removed");
         }
-        lake = open(&files, &clock, said).await;
+        lake = open(&files, &clock, configured_hold).await;
         append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
         assert_eq!(lake.retention().legal_hold.as_deref(), Some(holds));
     }

@@ -419,8 +419,9 @@ async fn verification_fails_with_a_wrong_or_missing_key() {
 
 #[tokio::test]
 async fn records_diverged_event_becomes_a_finding() {
-    let said = r#"{"type":"records_diverged","name":"edge-1","reason":"record 7 is another one"}"#;
-    let events = [event(1, "policies_applied", "{}"), event(2, "records_diverged", said)];
+    let payload =
+        r#"{"type":"records_diverged","name":"edge-1","reason":"record 7 is another one"}"#;
+    let events = [event(1, "policies_applied", "{}"), event(2, "records_diverged", payload)];
     let mut all = batches();
     all.push(("control-plane:1", Source::new("control-plane:1").records(events)));
     let findings = verify_lake(&filled_lake(all).await).findings;
@@ -438,10 +439,10 @@ async fn oversized_event_without_content_is_listed_but_is_not_tampering() {
     let records = Source::new("control-plane:1").records([event(1, "x", payload)]);
     let report = verify_lake(&filled_lake(vec![("control-plane:1", records)]).await);
     assert!(report.is_intact(), "{report}");
-    let [said] = &report.oversized_events[..] else { panic!("{report}") };
+    let [notice] = &report.oversized_events[..] else { panic!("{report}") };
     assert!(
-        said.contains("event 1 of control-plane:1") && said.contains("25094730 bytes"),
-        "{said}"
+        notice.contains("event 1 of control-plane:1") && notice.contains("25094730 bytes"),
+        "{notice}"
     );
 }
 

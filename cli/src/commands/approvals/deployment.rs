@@ -68,8 +68,8 @@ async fn fetch_statement_list(
         Ok(Err(failure)) => return format!("unknown: {failure}"),
         Err(_) => return "unknown: the lake did not answer in time".to_owned(),
     };
-    let history = rows.iter().filter(|_| approval.has_transactional_history());
-    let remarks = writ_sql::annotate_uncommitted_queries(history.map(|row| {
+    let history = if approval.has_transactional_history() { rows.as_slice() } else { &[] };
+    let remarks = writ_sql::annotate_uncommitted_queries(history.iter().map(|row| {
         let [session, text, command_tag, sqlstate] =
             ["session_id", "statement_text", "command_tag", "sqlstate"]
                 .map(|it| row.get(it).unwrap_or_default());

@@ -85,19 +85,21 @@ async fn list(
     let now = now_micros();
     let mut list: Vec<Value> =
         reply.approvals.iter().map(|it| approval_row(it.clone(), now)).collect();
-    for (value, approval) in
-        list.iter_mut().zip(&reply.approvals).filter(|_| settings.format == OutputFormat::Table)
-    {
-        if let Some(rows) = approval.request.as_ref().and_then(v1::ApprovalRequest::measured_rows) {
-            value["rows_estimate"] = json!(rows);
+    if settings.format == OutputFormat::Table {
+        for (value, approval) in list.iter_mut().zip(&reply.approvals) {
+            if let Some(rows) =
+                approval.request.as_ref().and_then(v1::ApprovalRequest::measured_rows)
+            {
+                value["rows_estimate"] = json!(rows);
+            }
+            if value["awaits_confirmation"] == json!(true) {
+                value["status"] = json!("unconfirmed");
+            }
+            value["statement"] = match value["statement"].as_str().unwrap_or_default() {
+                "" => value["summary"].clone(),
+                text => json!(settings_last(text)),
+            };
         }
-        if value["awaits_confirmation"] == json!(true) {
-            value["status"] = json!("unconfirmed");
-        }
-        value["statement"] = match value["statement"].as_str().unwrap_or_default() {
-            "" => value["summary"].clone(),
-            text => json!(settings_last(text)),
-        };
     }
     let columns = [
         ("REQUEST", "id"),

@@ -181,12 +181,11 @@ pub(crate) async fn run(settings: &ClientSettings, args: &MigrateArgs) -> Result
         Ok(status) => format!("{COMMAND_FAILED} ({status})"),
         Err(failure) => failure.to_string().trim_start_matches(ENDED_EARLY_PREFIX).to_owned(),
     };
-    finish_deployment(
-        &mut own,
-        &outcome,
-        used_route.filter(|_| was_used.load(Ordering::Relaxed)).map(|it| it.current_edge()),
-    )
-    .await;
+    let used_edge = match used_route {
+        Some(route) if was_used.load(Ordering::Relaxed) => Some(route.current_edge()),
+        _ => None,
+    };
+    finish_deployment(&mut own, &outcome, used_edge).await;
     exit_with_status(settings, status?).await
 }
 

@@ -69,12 +69,15 @@ impl StagingDirectory {
             Ok(mut entries) => entries.next().is_none(),
             Err(error) => error.kind() == io::ErrorKind::NotFound,
         };
-        let name = place.file_name().filter(|_| is_free).ok_or_else(|| {
-            let place = place.display();
-            Failure::usage(format!(
-                "{place} is not empty or is not a directory; choose a new directory for --out"
-            ))
-        })?;
+        let name = match place.file_name() {
+            Some(name) if is_free => name,
+            _ => {
+                let place = place.display();
+                return Err(Failure::usage(format!(
+                    "{place} is not empty or is not a directory; choose a new directory for --out"
+                )));
+            }
+        };
         let unfinished = format!(".{}.unfinished-{}", name.to_string_lossy(), std::process::id());
         let beside = Self { path: place.with_file_name(unfinished), destination: place.to_owned() };
         fs::create_dir_all(&beside.path).map_err(|error| file_error(&beside.path, error))?;

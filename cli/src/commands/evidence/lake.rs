@@ -228,7 +228,7 @@ impl EvidenceReader {
         let since = setup.dormancy_window_start();
         pack.add_retired_subtree_roots(gone).map_err(failed)?;
         let mut from = gone.size();
-        let mut said = Instant::now();
+        let mut last_progress = Instant::now();
         while from < end {
             let to = end.min(from + RECORDS_PER_QUERY);
             let hidden = "event_kind = 'database_set'";
@@ -243,8 +243,8 @@ impl EvidenceReader {
                 .for_each_row(&query, |row| pack.push(record_from_row(row)?).map_err(failed))
                 .await?;
             from = to;
-            if said.elapsed() >= PROGRESS_INTERVAL {
-                said = Instant::now();
+            if last_progress.elapsed() >= PROGRESS_INTERVAL {
+                last_progress = Instant::now();
                 print_note(&format!("read up to record {from} of {end}"));
             }
         }

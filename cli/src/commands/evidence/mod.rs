@@ -54,9 +54,12 @@ pub(crate) async fn run(
                 args::SampledFrom::Changes => Population::Changes,
             };
             let verdict = verify_pack(&dir, &trusted)?;
-            let Some(evidence) = verdict.evidence.filter(|_| verdict.findings.is_empty()) else {
-                verdict.findings.iter().for_each(|finding| say!("{finding}"));
-                return Err(Failure::other("cannot sample a pack that failed verification"));
+            let evidence = match verdict.evidence {
+                Some(evidence) if verdict.findings.is_empty() => evidence,
+                _ => {
+                    verdict.findings.iter().for_each(|finding| say!("{finding}"));
+                    return Err(Failure::other("cannot sample a pack that failed verification"));
+                }
             };
             let drawn = draw_sample(&PackDirectory::new(&dir), &evidence, from, &seed, size);
             papers::print_sample(settings.format, &drawn.map_err(Failure::other)?);

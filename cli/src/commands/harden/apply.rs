@@ -94,7 +94,10 @@ pub(super) async fn apply_script(
         _ => None,
     };
     // A name without a directory works on every edge, wherever its credentials_dir is.
-    let prefix = beside_main.filter(|_| dir.is_none()).map(Path::to_owned).unwrap_or_default();
+    let prefix = match beside_main {
+        Some(directory) if dir.is_none() => directory.to_owned(),
+        _ => PathBuf::new(),
+    };
     let dir = dir.as_deref().or(beside_main).map_or_else(layout::credentials_dir, Path::to_owned);
     let dir = std::path::absolute(dir)
         .map_err(|error| Failure::usage(format!("--credentials-dir: {error}")))?;
@@ -157,8 +160,8 @@ async fn create_roles(
         ),
     };
     done.map_err(|error| match error {
-        RoleSetupError::NotPermitted(said) => Failure::other(format!(
-            "{} may not set up the roles: {said}. Name a role that may {rights}: \
+        RoleSetupError::NotPermitted(reason) => Failure::other(format!(
+            "{} may not set up the roles: {reason}. Name a role that may {rights}: \
              WRIT_CREDENTIAL_ADMIN=PASSWORD writ databases harden {} --apply --admin-username ROLE --admin-password-variable WRIT_CREDENTIAL_ADMIN",
             connecting.username, database.name
         )),

@@ -59,15 +59,19 @@ async fn contain(
             alert.number
         )));
     }
-    for session in alert.sessions.iter().filter(|_| end_sessions) {
-        let reason = format!("alert {}", alert.number);
-        match admin.kill_session(v1::KillSessionRequest { session: session.clone(), reason }).await
-        {
-            Ok(_) => print_note(&format!("Session {session} is ended.")),
-            Err(status) if status.code() == tonic::Code::NotFound => {
-                print_note(&format!("Session {session} was not found: {}", status.message()));
+    if end_sessions {
+        for session in &alert.sessions {
+            let reason = format!("alert {}", alert.number);
+            match admin
+                .kill_session(v1::KillSessionRequest { session: session.clone(), reason })
+                .await
+            {
+                Ok(_) => print_note(&format!("Session {session} is ended.")),
+                Err(status) if status.code() == tonic::Code::NotFound => {
+                    print_note(&format!("Session {session} was not found: {}", status.message()));
+                }
+                Err(status) => return Err(status.into()),
             }
-            Err(status) => return Err(status.into()),
         }
     }
     if disable {

@@ -83,8 +83,11 @@ impl SnapshotDatabase {
         };
         let masks = &*masks.get_or_insert_with(|| session.masks(&self.catalog));
         let outcome = session.decide(&self.catalog, masks, sql);
+        if !outcome.reads_masked_values() {
+            return ExplainedStatement { outcome, masked: Vec::new() };
+        }
         let mut masked = Vec::new();
-        for table in outcome.facts.reads.iter().filter(|_| outcome.reads_masked_values()) {
+        for table in &outcome.facts.reads {
             let of_table = masks
                 .iter()
                 .filter_map(|it| it.masks_of_relation(&table.schema, &table.name))

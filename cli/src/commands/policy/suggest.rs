@@ -152,14 +152,14 @@ fn suggest_rules(
         let kinds = facts.kinds.iter().map(|it| it.as_str()).collect();
         let exemption = (!held_by.is_empty())
             .then(|| SuggestedPermission::Exemption { holds: held_by.join(", "), kinds });
-        let calls = facts
-            .opaque
-            .iter()
-            .filter_map(user_function_name)
-            .filter(|_| group.rules().any(|it| it == OBSERVED_REFUSAL_RULE));
-        let calls = calls
-            .map(|(schema, name)| SuggestedPermission::Call(entity_id(&[database, schema, name])));
-        for permission in calls.chain(exemption) {
+        let mut permissions = Vec::new();
+        if group.rules().any(|it| it == OBSERVED_REFUSAL_RULE) {
+            for (schema, name) in facts.opaque.iter().filter_map(user_function_name) {
+                permissions.push(SuggestedPermission::Call(entity_id(&[database, schema, name])));
+            }
+        }
+        permissions.extend(exemption);
+        for permission in permissions {
             all.entry((environment.to_owned(), database.to_owned(), permission))
                 .or_default()
                 .add_statement_group(group, facts);
@@ -191,8 +191,10 @@ fn write_templates_for_holds(
         .filter(|(_, facts)| facts.opaque.is_empty() && facts.defines.is_empty())
     {
         let mut texts = vec![group.examples[0].as_str(), &group.examples[1]];
-        let Some(key) = writ_sql::template_key(texts[0]).filter(|_| !texts[0].contains('…'))
-        else {
+        if texts[0].contains('…') {
+            continue;
+        }
+        let Some(key) = writ_sql::template_key(texts[0]) else {
             continue;
         };
         texts.retain(|text| writ_sql::template_key(text).as_ref() == Some(&key));

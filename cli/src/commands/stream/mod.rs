@@ -68,10 +68,8 @@ pub(super) async fn run(settings: &ClientSettings, stream: &StreamArgs) -> Resul
             return Err(file_error(&stream.cursor, format!("record {kept} does not exist: {why}")));
         }
         Some(kept) => kept,
-        None => LakePosition {
-            index: newest.filter(|_| !stream.all).unwrap_or(INDEX_BEFORE_FIRST),
-            ingested_by_us: None,
-        },
+        None if stream.all => LakePosition { index: INDEX_BEFORE_FIRST, ingested_by_us: None },
+        None => LakePosition { index: newest.unwrap_or(INDEX_BEFORE_FIRST), ingested_by_us: None },
     };
     save_cursor(&stream.cursor, place)?;
     drop(client);

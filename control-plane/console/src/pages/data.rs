@@ -333,7 +333,7 @@ async fn submit_tag_changes(
             );
             return Err(PageError {
                 message,
-                request: error.request.filter(|_| total == 1),
+                request: if total == 1 { error.request } else { None },
                 ..error
             });
         }

@@ -311,7 +311,8 @@ fn render_approval_row(approval: &v1::Approval, url: &str, open: Option<&str>, n
                 @if request.has_statement() { span { (Untrusted(&request.environment)) "/" (Untrusted(&request.database)) } }
                 (time::render_time(approval.requested_at_micros))
             }
-            @if let Some(vote) = approval.votes.last().filter(|_| approval.status() != v1::ApprovalStatus::Pending) {
+            @let deciding_vote = if approval.status() == v1::ApprovalStatus::Pending { None } else { approval.votes.last() };
+            @if let Some(vote) = deciding_vote {
                 span.meta { span {
                     @if vote.approve { "Approved by " } @else { "Denied by " } (PrincipalName(&vote.approver))
                     @if !vote.reason.is_empty() { ": " q { (Excerpt(&vote.reason, 80)) } }

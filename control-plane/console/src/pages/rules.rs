@@ -45,7 +45,8 @@ impl RuleUsage {
         self.approved += usize::from(granted_at.is_some());
         self.waiting += usize::from(request.text("status") == "pending");
         self.denied += usize::from(is_denied);
-        let decided_at = granted_at.or(request.time("last_event_at").filter(|_| is_denied));
+        let denied_at = if is_denied { request.time("last_event_at") } else { None };
+        let decided_at = granted_at.or(denied_at);
         self.waits_us
             .extend(decided_at.zip(request.time("time")).map(|(decided, asked)| decided - asked));
     }
@@ -194,8 +195,10 @@ fn suggest_templates(approvals: &[v1::Approval]) -> Vec<(usize, String)> {
     let mut excluded = BTreeSet::new();
     for (approval, request) in approvals.iter().filter_map(|it| Some((it, it.request.as_ref()?))) {
         // A listing cuts long statements off.
-        let key = writ_sql::template_key(&request.statement_text);
-        let Some(key) = key.filter(|_| !request.statement_text.ends_with('…')) else { continue };
+        if request.statement_text.ends_with('…') {
+            continue;
+        }
+        let Some(key) = writ_sql::template_key(&request.statement_text) else { continue };
         let key = (&request.environment, &request.database, key);
         match (approval.status(), request.template.is_some()) {
             (ApprovalStatus::Used, false) => runs.entry(key).or_default().push(request),

@@ -183,8 +183,10 @@ fn render_nodes(fleet: &v1::ListEdgesReply, kind: v1::NodeKind) -> Markup {
                 td { (time::render_time(node.certificate_expires_at_micros)) }
                 td { (Excerpt(&node.software_version, 40)) }
                 // The last report of a disconnected edge is not its current state.
-                @for count in [node.sessions, node.held_statements].into_iter().filter(|_| is_edge) {
-                    td.number { @if node.connected { (format_thousands(count)) } @else { "Unknown" } }
+                @if is_edge {
+                    @for count in [node.sessions, node.held_statements] {
+                        td.number { @if node.connected { (format_thousands(count)) } @else { "Unknown" } }
+                    }
                 }
             }
         }

@@ -105,7 +105,7 @@ impl Render for Message<'_> {
         let is_word = text.split(' ').next().is_some_and(|word| {
             word.trim_end_matches(',').bytes().all(|b| b.is_ascii_alphabetic())
         });
-        if let Some(first) = text.get_mut(..1).filter(|_| is_word) {
+        if is_word && let Some(first) = text.get_mut(..1) {
             first.make_ascii_uppercase();
         }
         html! {

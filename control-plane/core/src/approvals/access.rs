@@ -230,8 +230,13 @@ pub(super) fn grant_event(
     at: Timestamp,
 ) -> Option<Event> {
     let RequestedAccess { group, duration, emergency } = request.access()?.clone();
-    let (id, request) = (request.principal.clone(), id.clone());
-    Some(Event::AccessGranted { id, request, group, until: at.plus(duration), emergency })
+    Some(Event::AccessGranted {
+        id: request.principal.clone(),
+        request: id.clone(),
+        group,
+        until: at.plus(duration),
+        emergency,
+    })
 }
 
 /// Returns the event that ends the access of `approval` early, if it has not ended yet.

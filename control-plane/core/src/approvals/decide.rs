@@ -80,11 +80,9 @@ pub(crate) fn decide(
             decide_approve_vote(state, actor, at, &vote)
         }
         ApprovalCommand::VoteInSlack(vote) => slack_votes::decide(state, (actor, at), vote),
-        ApprovalCommand::Vote { id, approve: false, reason, .. } => match find_approval(state, id)?
-        {
-            own if own.is_confirmer(actor) => confirmation::decline(own, (actor, at), reason),
-            _ => decide_deny_vote(state, (actor, at), id, reason, None),
-        },
+        ApprovalCommand::Vote { id, approve: false, reason, .. } => {
+            decline_or_deny(state, (actor, at), id, reason)
+        }
         ApprovalCommand::Confirm { id, authenticated_at } => {
             confirmation::confirm(state, (actor, at), id, *authenticated_at)
         }
@@ -117,6 +115,21 @@ pub(crate) fn decide(
         ApprovalCommand::ExpireDue => {
             require_system_caller(actor).map(|()| expire_due_approvals(state, at))
         }
+    }
+}
+
+/// Decides a negative vote: the request's confirmer declines it, and anyone else denies it.
+fn decline_or_deny(
+    state: &ControlState,
+    (actor, at): CommandContext<'_>,
+    id: &ApprovalId,
+    reason: &str,
+) -> Result<Vec<Event>, Refusal> {
+    let approval = find_approval(state, id)?;
+    if approval.is_confirmer(actor) {
+        confirmation::decline(approval, (actor, at), reason)
+    } else {
+        decide_deny_vote(state, (actor, at), id, reason, None)
     }
 }
 
@@ -416,7 +429,7 @@ fn revoke(
     let stopped = deployments::end_events(approval, &reason);
     let revoked = Event::ApprovalRevoked { id: id.clone(), reason };
     // Ending emergency access does not replace its review.
-    let revoked = Some(revoked).filter(|_| !approval.awaits_review());
+    let revoked = if approval.awaits_review() { None } else { Some(revoked) };
     Ok(revoked
         .into_iter()
         .chain(access::early_end_event(state, approval, at))

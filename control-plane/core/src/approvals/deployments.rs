@@ -195,12 +195,11 @@ fn decide_request(
             ));
         }
     };
-    let known = state
-        .database_in_environment(&environment, &database)
-        .zip(rules.first())
-        .filter(|_| !state.approvals.contains_key(id));
-    let ((_, target), rule) = known
-        .ok_or_else(|| Refusal::Conflict("the configuration has changed; try again".to_owned()))?;
+    let known = state.database_in_environment(&environment, &database).zip(rules.first());
+    let (target, rule) = match known {
+        Some(((_, target), rule)) if !state.approvals.contains_key(id) => (target, rule),
+        _ => return Err(Refusal::Conflict("the configuration has changed; try again".to_owned())),
+    };
     let common = base_request_without_sql(
         state,
         (id, &requester.principal.id),
@@ -240,7 +239,10 @@ fn decide_start(
     let is_due = approval.status == ApprovalStatus::Granted
         && at < approval.expires_at
         && state.blocking_deployment(approval).is_none();
-    let Some(deployment) = request.deployment().filter(|_| is_due) else {
+    if !is_due {
+        return Ok(Vec::new());
+    }
+    let Some(deployment) = request.deployment() else {
         return Ok(Vec::new());
     };
     let approvers = state.valid_approvers(approval, at);
@@ -295,7 +297,10 @@ fn decide_start(
 
 /// Returns the events that end a running deployment and its sessions.
 pub(super) fn end_events(approval: &Approval, reason: &str) -> Vec<Event> {
-    let Some(run) = approval.run.as_ref().filter(|_| approval.is_deploying()) else {
+    if !approval.is_deploying() {
+        return Vec::new();
+    }
+    let Some(run) = approval.run.as_ref() else {
         return Vec::new();
     };
     vec![
@@ -314,13 +319,16 @@ fn decide_edge_report(
     let Approval { id, request, run, .. } = approval;
     let is_own =
         require_edge_caller(state, actor)?.1.environment.as_ref() == Some(&request.environment);
-    let known = run
-        .as_ref()
-        .zip(state.database_in_environment(&request.environment, &request.database))
-        .filter(|_| is_own);
-    let (run, (database, _)) = known.ok_or_else(|| {
-        Refusal::Conflict(format!("{id} is not a deployment in this edge's environment"))
-    })?;
+    let known =
+        run.as_ref().zip(state.database_in_environment(&request.environment, &request.database));
+    let (run, database) = match known {
+        Some((run, (database, _))) if is_own => (run, database),
+        _ => {
+            return Err(Refusal::Conflict(format!(
+                "{id} is not a deployment in this edge's environment"
+            )));
+        }
+    };
 
     if found.copies.len() > REPORT_COPIES_MAX {
         return Err(Refusal::Invalid(format!(
@@ -381,7 +389,8 @@ pub(crate) fn evolve(state: &mut ControlState, at: Timestamp, event: &Event) {
     match event {
         Event::DeploymentStarted { until, .. } => run.until = *until,
         Event::DeploymentEnded { reason, .. } => {
-            (run.ended_at, approval.ended_reason) = (Some(at), reason.clone())
+            run.ended_at = Some(at);
+            approval.ended_reason = reason.clone();
         }
         Event::DeploymentReported { report, .. } => {
             run.report = Some(DeploymentReport::clone(report))

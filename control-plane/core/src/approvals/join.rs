@@ -62,14 +62,14 @@ pub(crate) fn is_same_request(
 /// number only if at most one session is waiting.
 pub(crate) fn count_sessions_covered_by_vote(
     approval: &Approval,
-    said: Option<u32>,
+    stated_count: Option<u32>,
 ) -> Result<usize, Refusal> {
     let waiting = approval.waiters.count_with_status(ApprovalStatus::Pending);
-    match said {
+    match stated_count {
         None if waiting > 1 => Err(Refusal::HowMany { id: approval.id.to_string(), waiting }),
         None => Ok(1),
         Some(0) => Err(Refusal::Invalid("an approval must cover at least one session".to_owned())),
-        Some(said) => Ok(usize::try_from(said).unwrap_or(usize::MAX)),
+        Some(stated_count) => Ok(usize::try_from(stated_count).unwrap_or(usize::MAX)),
     }
 }
 

@@ -76,7 +76,8 @@ pub(super) fn decide_request(
         &state.resolve_actor_chain(service)?,
     )?;
     let granted = Event::ApprovalGranted { id: id.clone(), usable_until: at.plus(duration) };
-    let at_once = grant_event(id, &request, at).filter(|_| !state.needs_two_administrators(at));
+    let at_once =
+        if state.needs_two_administrators(at) { None } else { grant_event(id, &request, at) };
     let excluded_voters = vec![administrator.clone()];
     let expires_at = at.plus(request.expires);
     let requested =
@@ -92,7 +93,11 @@ pub(super) fn check_requester_still_admin(
     state: &ControlState,
     request: &ApprovalRequest,
 ) -> Result<(), Refusal> {
-    let requester = request.on_behalf_of.first().filter(|_| request.is_for_observe_mode());
+    if !request.is_for_observe_mode() {
+        return Ok(());
+    }
+
+    let requester = request.on_behalf_of.first();
     match requester.filter(|id| !state.is_member(id, &[crate::GROUP_ADMINS])) {
         Some(id) => Err(Refusal::Conflict(format!(
             "{id} is no longer an administrator; request observe mode again"

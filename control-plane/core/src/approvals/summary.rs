@@ -155,7 +155,9 @@ pub fn describe_effect(request: &ApprovalRequest) -> String {
     if request.config().is_some() {
         return "allow this change".to_owned();
     }
-    if let Some(access) = request.access().filter(|_| request.is_for_observe_mode()) {
+    if let Some(access) = request.access()
+        && request.is_for_observe_mode()
+    {
         return format!("hold none of its statements for {}", access.duration.describe());
     }
     if let Some(access) = request.access() {
@@ -278,7 +280,10 @@ fn estimated_row_change(request: &ApprovalRequest) -> Option<(&str, u64)> {
     let is_simple = matches!(kind.as_str(), "insert" | "update" | "delete")
         && request.script().is_none()
         && table_names(request, true).len() == 1;
-    Some((kind.as_str(), request.rows_estimate.filter(|_| is_simple)?))
+    if !is_simple {
+        return None;
+    }
+    Some((kind.as_str(), request.rows_estimate?))
 }
 
 fn format_statement_kinds(request: &ApprovalRequest) -> String {

@@ -99,7 +99,7 @@ pub(crate) fn apply_overridden(
 
 pub(crate) fn apply_reset(state: &mut ControlState, database: &DatabaseKey, column: &ColumnRef) {
     if let Some(known) = state.classifications.get_mut(database) {
-        known.overrides.retain(|said| said.column != *column);
+        known.overrides.retain(|entry| entry.column != *column);
     }
 }
 
@@ -146,12 +146,12 @@ pub(crate) fn decide_detection_report(
     Ok(split_report_into_events(&key, columns))
 }
 
-/// Returns events that adopt each sensitive tag in `told`, a node's classifications, where the
+/// Returns events that adopt each sensitive tag in `reported`, a node's classifications, where the
 /// state has a different tag or none. Used after a restore.
 pub(crate) fn adopt_sensitive_tags(
     state: &ControlState,
     database: &DatabaseKey,
-    told: &[ColumnClassification],
+    reported: &[ColumnClassification],
 ) -> Vec<Event> {
     let here = state.classifications.get(database).cloned().unwrap_or_default();
     let effective = here.effective_classifications();
@@ -159,15 +159,17 @@ pub(crate) fn adopt_sensitive_tags(
         let place = effective.binary_search_by(|known| known.column.cmp(column)).ok()?;
         effective.get(place)?.tag.as_ref()
     };
-    let news =
-        told.iter().filter(|told| told.tag.is_some() && tag(&told.column) != told.tag.as_ref());
-    let (said, found): (Vec<_>, Vec<_>) =
-        news.cloned().partition(|told| told.source == ClassificationSource::Override);
-    let mut events: Vec<Event> = said
+
+    let news = reported
+        .iter()
+        .filter(|entry| entry.tag.is_some() && tag(&entry.column) != entry.tag.as_ref());
+    let (overrides, found): (Vec<_>, Vec<_>) =
+        news.cloned().partition(|entry| entry.source == ClassificationSource::Override);
+    let mut events: Vec<Event> = overrides
         .into_iter()
-        .map(|said| Event::ClassificationOverridden {
+        .map(|entry| Event::ClassificationOverridden {
             database: database.clone(),
-            classification: said,
+            classification: entry,
         })
         .collect();
     if found.is_empty() {
@@ -175,10 +177,10 @@ pub(crate) fn adopt_sensitive_tags(
     }
     // The node has a detected tag for this column, so the override must have been reset since the
     // backup.
-    let is_said = |found: &&ColumnClassification| {
-        here.overrides.iter().any(|said| said.column == found.column)
+    let is_overridden = |found: &&ColumnClassification| {
+        here.overrides.iter().any(|entry| entry.column == found.column)
     };
-    events.extend(found.iter().filter(is_said).map(|found| Event::ClassificationReset {
+    events.extend(found.iter().filter(is_overridden).map(|found| Event::ClassificationReset {
         database: database.clone(),
         column: found.column.clone(),
     }));
@@ -229,7 +231,9 @@ pub(crate) fn decide_override(
 ) -> Result<Vec<Event>, Refusal> {
     if !ahead {
         check_column_exists(state, database, column)?;
-        tag.filter(|_| !is_new_tag).map_or(Ok(()), |tag| check_tag_typo(state, tag))?;
+        if !is_new_tag && let Some(tag) = tag {
+            check_tag_typo(state, tag)?;
+        }
     }
     if tag.is_some_and(is_text_trust_tag) {
         check_mask_preserved(state, database, column)?;
@@ -288,7 +292,7 @@ pub(crate) fn decide_remove_override(
     column: &ColumnRef,
 ) -> Vec<Event> {
     let known = state.classifications.get(database);
-    if !known.is_some_and(|known| known.overrides.iter().any(|said| said.column == *column)) {
+    if !known.is_some_and(|known| known.overrides.iter().any(|entry| entry.column == *column)) {
         return Vec::new();
     }
     vec![Event::ClassificationReset { database: database.clone(), column: column.clone() }]
@@ -337,10 +341,13 @@ fn check_column_exists(
 /// column without the intended mask.
 pub(crate) fn check_tag_typo(state: &ControlState, tag: &Tag) -> Result<(), Refusal> {
     let wanted = tag.as_str();
-    let said = state.classifications.values().flat_map(|known| known.overrides.iter());
-    let said = said.filter_map(|column| column.tag.as_ref()).map(Tag::as_str);
-    let known: BTreeSet<&str> =
-        DETECTED_TAGS.into_iter().chain([UNTRUSTED_TEXT, TRUSTED_TEXT]).chain(said).collect();
+    let overrides = state.classifications.values().flat_map(|known| known.overrides.iter());
+    let override_tags = overrides.filter_map(|column| column.tag.as_ref()).map(Tag::as_str);
+    let known: BTreeSet<&str> = DETECTED_TAGS
+        .into_iter()
+        .chain([UNTRUSTED_TEXT, TRUSTED_TEXT])
+        .chain(override_tags)
+        .collect();
     let quoted = format!("\"{wanted}\"");
     if known.contains(wanted) || state.policies.iter().any(|file| file.text.contains(&quoted)) {
         return Ok(());

@@ -29,7 +29,7 @@ pub(crate) fn decide_set_environment(
     }
     // An environment is protected unless the command says otherwise, or it is older than the setting.
     let is_older = known.is_some_and(|known| known.protected.is_none());
-    let protected = new.protected.or(Some(true).filter(|_| !is_older));
+    let protected = if is_older { new.protected } else { new.protected.or(Some(true)) };
     let protected = writ_model::config::protected_setting_to_store(new.name.as_str(), protected);
     let environment = Environment { protected, ..new.clone() };
     Ok((known != Some(&environment))

@@ -124,7 +124,10 @@ fn check_name_matches_provider(
     }
     // C8: a login must not fail during a rolling upgrade.
     let can_record = state.log.level >= OPEN_GROUPS_LEVEL || state.log.nodes.is_untouched();
-    Ok(own.filter(|_| can_record).map(|name| Event::LoginNameDiffered { id: id.clone(), name }))
+    if !can_record {
+        return Ok(None);
+    }
+    Ok(own.map(|name| Event::LoginNameDiffered { id: id.clone(), name }))
 }
 
 /// Returns the ID for an account that has no user yet.

@@ -258,7 +258,8 @@ fn advance_epoch_past(
     }
     // Only a report with policies may supersede the reports of other edges.
     let has_policies = known.is_some_and(|known| known.environment.is_some());
-    let event = Some(held.event.filter(|_| has_policies).unwrap_or_default());
+    let event = if has_policies { held.event } else { None };
+    let event = Some(event.unwrap_or_default());
     let mut events = vec![Event::EpochPassed { node_epoch: held.epoch, event }];
     events
         .extend(known.into_iter().flat_map(|known| reconcile::revocation_events(state, at, known)));

@@ -134,7 +134,9 @@ pub(crate) fn auto_enable_event(
     submission: &Submission,
     events: &[Event],
 ) -> Option<Event> {
-    state.user_history.rule.as_ref().filter(|_| !state.has_two_human_admins())?;
+    if state.user_history.rule.is_none() || state.has_two_human_admins() {
+        return None;
+    }
     let users = events.iter().filter_map(|event| match event {
         Event::LoggedIn { id, .. } | Event::PrincipalEnabled { id } => Some(id),
         Event::PrincipalGroupsSet { id, groups } => {
@@ -173,8 +175,8 @@ pub(crate) fn apply_rule_set(state: &mut ControlState, enabled: bool) {
 
 /// Applies a `LoggedIn` event.
 pub(crate) fn apply_logged_in(state: &mut ControlState, id: &PrincipalId) {
-    if let Some(rule) =
-        state.user_history.rule.as_mut().filter(|_| id.kind() == PrincipalKind::User)
+    if id.kind() == PrincipalKind::User
+        && let Some(rule) = state.user_history.rule.as_mut()
     {
         rule.signed_in.insert(id.clone(), ());
     }

@@ -159,8 +159,8 @@ pub(super) fn evolve(state: &mut MonitoringState, envelope: &EventEnvelope) {
             let closed =
                 state.alerts.values().filter_map(|it| Some((it.closed.as_ref()?.at, it.number)));
             let closed: Vec<_> = closed.collect();
-            if let Some((_, oldest)) =
-                closed.iter().min().filter(|_| closed.len() > CLOSED_KEPT_MAX)
+            if closed.len() > CLOSED_KEPT_MAX
+                && let Some((_, oldest)) = closed.iter().min()
             {
                 state.alerts.remove(oldest);
             }

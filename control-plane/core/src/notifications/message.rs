@@ -316,7 +316,7 @@ impl Notification {
         // Approvers hear of a request only after its person has confirmed it.
         let is_unconfirmed = kind == Kind::ConfirmationRequested
             || state.approvals.get(id).is_some_and(Approval::is_unconfirmed);
-        let asked = request.filter(|_| !is_unconfirmed);
+        let asked = if is_unconfirmed { None } else { request };
         let place = request.filter(|it| it.has_statement() || it.deployment().is_some());
         let facts = NotificationFacts {
             confirmer: request.and_then(|it| it.confirmer()).map(ToString::to_string),

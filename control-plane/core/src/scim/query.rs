@@ -134,7 +134,7 @@ impl DirectoryReader<'_> {
         {
             rendered["active"] = json!(!principal.disabled);
         }
-        if let Some(members) = members.filter(|_| with_members) {
+        if with_members && let Some(members) = members {
             let member = |id| json!({ "value": id, "$ref": location(ResourceKind::User, id) });
             rendered["members"] = members.keys().map(member).collect();
         }

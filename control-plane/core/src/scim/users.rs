@@ -43,10 +43,13 @@ pub(super) fn decide(
     };
     let is_new = !events.is_empty();
     // C7: somebody who returns gets back no guarded group that was assigned by hand.
-    let returns =
-        directory.deleted.get(&principal).map(|it| &it.1).filter(|_| {
-            context.state.are_all_groups_unguarded(&context.state.groups_of(&principal))
-        });
+    let returns = if let Some(deleted) = directory.deleted.get(&principal)
+        && context.state.are_all_groups_unguarded(&context.state.groups_of(&principal))
+    {
+        Some(&deleted.1)
+    } else {
+        None
+    };
     let mut disabled_by_scim = before.or(returns).is_some_and(|user| user.disabled_by_scim);
     match active.or(returns.map(|_| true)) {
         _ if is_new => disabled_by_scim = active == Some(false),

@@ -223,7 +223,7 @@ fn move_waiters(seen: &mut BTreeMap<String, Seen>, id: &str, to: &str, first: us
 }
 
 /// Returns the number of statements that ran in violation of C4, and the number that ran in total.
-fn count_violations(log: &[EventEnvelope], said: &Said) -> (usize, usize) {
+fn count_violations(log: &[EventEnvelope], coverage: &Said) -> (usize, usize) {
     let mut seen: BTreeMap<String, Seen> = BTreeMap::new();
     let mut ran = BTreeSet::new();
     let mut runs = BTreeSet::new();
@@ -275,7 +275,8 @@ fn count_violations(log: &[EventEnvelope], said: &Said) -> (usize, usize) {
                 let in_time = entry.usable_until.is_some_and(|until| envelope.at < until);
                 let covered = entry.waiting.remove(key) == Some(*binding_digest);
                 entry.used += 1;
-                let shown = said.get(id.as_str()).and_then(|said| said.iter().min().copied());
+                let shown =
+                    coverage.get(id.as_str()).and_then(|counts| counts.iter().min().copied());
                 let fits = entry.used <= shown.unwrap_or(0);
                 wrong += usize::from(!in_time || !covered || !fits || entry.has_ended);
                 wrong += usize::from(entry.approvers.len() < entry.quorum);
@@ -316,25 +317,29 @@ fn violation_checker_detects_reused_uncovered_and_self_approved_grants() {
         run.apply_step(&Step::Use(who, true));
     }
     let log = run.world.log;
-    let said = run.vote_coverage;
+    let coverage = run.vote_coverage;
     assert_eq!(
-        count_violations(&log, &said),
+        count_violations(&log, &coverage),
         (0, 2),
         "the proper way is open, to the two that were seen"
     );
     let mut twice = log.clone();
     twice.extend(log.last().cloned());
-    assert!(count_violations(&twice, &said).0 > 0, "a second use");
-    let less = said.keys().map(|id| (id.clone(), vec![1])).collect();
+    assert!(count_violations(&twice, &coverage).0 > 0, "a second use");
+    let less = coverage.keys().map(|id| (id.clone(), vec![1])).collect();
     assert_eq!(count_violations(&log, &less), (1, 2), "a voter who saw one");
     let mut unjoined = log.clone();
     unjoined.retain(|e| !matches!(e.event, Event::ApprovalJoined { .. }));
-    assert_eq!(count_violations(&unjoined, &said).0, 2, "one that did not join ran, one was moved");
+    assert_eq!(
+        count_violations(&unjoined, &coverage).0,
+        2,
+        "one that did not join ran, one was moved"
+    );
     let own = |e: &EventEnvelope| {
         let text =
             e.stored_json().replace(r#"{"approver":"user:ben""#, r#"{"approver":"user:dana""#);
         EventEnvelope::from_stored_json(&text).expect("an event")
     };
     let alone: Vec<EventEnvelope> = log.iter().map(own).collect();
-    assert_eq!(count_violations(&alone, &said).0, 1, "a vote of the requester");
+    assert_eq!(count_violations(&alone, &coverage).0, 1, "a vote of the requester");
 }

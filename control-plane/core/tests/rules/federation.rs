@@ -108,8 +108,8 @@ fn issuer_and_subject_identify_a_user_and_the_email_address_does_not() {
             &json!({ "sub": "2", "email_verified": null, "preferred_username": "admin" }),
         ),
     ] {
-        let said = refusal(&mut world, other);
-        assert!(said.contains("already exists and is not linked"), "{said}");
+        let message = refusal(&mut world, other);
+        assert!(message.contains("already exists and is not linked"), "{message}");
     }
     world.ok(ActorName::System, login("entra", &json!({ "email": "other@example.com" })));
     assert_eq!(user(&world, "user:other@example.com").groups, groups(&[]));
@@ -129,14 +129,14 @@ fn incomplete_or_unwanted_claims_are_refused() {
         (json!({ "hd": "example.com", "iss": "https://evil.example" }), "not issued by okta"),
         (unverified, "not verified"),
     ] {
-        let said = refusal(&mut world, login("okta", &claims));
-        assert!(said.contains(reason), "{said}");
+        let message = refusal(&mut world, login("okta", &claims));
+        assert!(message.contains(reason), "{message}");
     }
     world.ok(ActorName::System, login("okta", &json!({ "hd": "example.com" })));
     let disable = IdentityCommand::DisablePrincipal { id: EVE.parse().expect("id") };
     world.ok(person(ADMIN), disable.into());
-    let said = refusal(&mut world, login("okta", &json!({ "hd": "example.com" })));
-    assert!(said.contains("disabled"), "{said}");
+    let message = refusal(&mut world, login("okta", &json!({ "hd": "example.com" })));
+    assert!(message.contains("disabled"), "{message}");
 }
 
 #[test]
@@ -219,8 +219,8 @@ fn an_invited_user_and_their_namesake_at_a_provider_count_as_one_person() {
     let mut world = company();
     let ben = log_in_employee(&mut world, "ben", "Engineering");
     let kim = log_in_employee(&mut world, "kim", "Platform");
-    let said = try_approve(&mut world, "user:ben", &ben).expect_err("the same name");
-    assert!(said.contains("may be the same person"), "{said}");
+    let message = try_approve(&mut world, "user:ben", &ben).expect_err("the same name");
+    assert!(message.contains("may be the same person"), "{message}");
     try_approve(&mut world, "user:carol", &ben).expect("control: another name");
 
     let admin = log_in_employee(&mut world, "admin", "Platform");

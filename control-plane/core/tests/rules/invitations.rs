@@ -29,7 +29,9 @@ pub(crate) fn set_groups(who: &str, groups: &[&str]) -> Command {
 }
 
 pub(crate) fn issue_token(who: &str, expires_at: Timestamp) -> Command {
-    let (id, principal, audience) = ("tok-1".to_owned(), id(who), "lake".to_owned());
+    let principal = id(who);
+    let id = "tok-1".to_owned();
+    let audience = "lake".to_owned();
     Command::Identity(identity::IdentityCommand::IssueToken {
         token: IssuedToken { id, principal, audience, expires_at, delegation: None },
     })

@@ -76,16 +76,16 @@ fn an_edge_is_drained_until_it_is_resumed() {
         assert!(matches!(refused, Refusal::Forbidden { .. }), "{refused:?}");
     }
     world.ok(person("user:admin"), drain("edge-1", 1_000));
-    let said = world.state.nodes[&edge].drain.clone().expect("drained");
-    assert_eq!(said.started_by, person("user:admin"));
+    let first_drain = world.state.nodes[&edge].drain.clone().expect("drained");
+    assert_eq!(first_drain.started_by, person("user:admin"));
     assert_eq!(
-        (said.reason.as_str(), said.deadline),
+        (first_drain.reason.as_str(), first_drain.deadline),
         ("new kernel", world.now.plus(DurationMs(1_000)))
     );
     world.advance_ms(500);
     world.ok(person("user:admin"), drain("edge-1", 1_000));
     let again = world.state.nodes[&edge].drain.clone().expect("drained");
-    assert_eq!(again.deadline, said.deadline.plus(DurationMs(500)), "another deadline");
+    assert_eq!(again.deadline, first_drain.deadline.plus(DurationMs(500)), "another deadline");
     world.replace_edge("edge-1", EventHash([9; 32]));
     assert_eq!(world.state.nodes[&edge].drain, Some(again), "a lost disk changes nothing");
     world.ok(person("user:admin"), resume());

@@ -100,8 +100,11 @@ impl AdminHandler {
             .ok_or_else(missing)?;
         self.leases.renew(id.clone());
         let is_granted = approval.status == ApprovalStatus::Granted;
-        let before =
-            state.blocking_deployment(approval).filter(|_| is_granted).map(ToString::to_string);
+        let before = if is_granted {
+            state.blocking_deployment(approval).map(ToString::to_string)
+        } else {
+            None
+        };
         let command = match request.outcome {
             reason if !reason.is_empty() => {
                 Some(DeploymentCommand::End { run_key: Some(run_key), reason })

@@ -95,7 +95,9 @@ impl ApiEndpoint {
                 ApiProblem::invalid(format!("the body must be a JSON object: {error}"))
             })?,
         };
-        if let Some(name) = fields.keys().next().filter(|_| !self.has_body()) {
+        if !self.has_body()
+            && let Some(name) = fields.keys().next()
+        {
             return Err(ApiProblem::invalid(format!(
                 "unknown field `{name}`; this operation takes no body"
             )));
@@ -104,7 +106,7 @@ impl ApiEndpoint {
             let field = self.other_fields.iter().find(|it| it.name() == name && !self.has_body());
             let field = field
                 .ok_or_else(|| ApiProblem::invalid(format!("unknown query parameter `{name}`")))?;
-            let flag = text.parse::<bool>().ok().filter(|_| field.kind() == Kind::Bool);
+            let flag = if field.kind() == Kind::Bool { text.parse::<bool>().ok() } else { None };
             fields.insert(name, flag.map_or(json!(text), Value::Bool));
         }
         for ((name, field), text) in self.path_fields.iter().zip(path) {

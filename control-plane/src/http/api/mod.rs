@@ -99,15 +99,16 @@ fn forwarded_metadata(headers: &HeaderMap) -> Result<MetadataMap, ApiProblem> {
         .into_iter()
         .collect();
     if let Some(key) = headers.get("idempotency-key") {
-        let id = request_id_for_idempotency_key(key.as_bytes())
-            .parse()
-            .ok()
-            .filter(|_| (1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&key.len()));
         let invalid = || {
             ApiProblem::invalid(format!(
                 "Idempotency-Key must have 1 to {IDEMPOTENCY_KEY_BYTES_MAX} bytes"
             ))
         };
+        if !(1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&key.len()) {
+            return Err(invalid());
+        }
+
+        let id = request_id_for_idempotency_key(key.as_bytes()).parse().ok();
         passed.insert(REQUEST_ID_HEADER, id.ok_or_else(invalid)?);
     }
     Ok(MetadataMap::from_headers(passed))

@@ -60,7 +60,7 @@ impl PageRequest {
         items.sort_by_cached_key(key);
         let has_more = items.len() > self.size;
         items.truncate(self.size);
-        let last = items.last().filter(|_| has_more);
+        let last = if has_more { items.last() } else { None };
         last.map(|it| URL_SAFE_NO_PAD.encode(serde_json::json!(key(it)).to_string()))
             .unwrap_or_default()
     }

@@ -159,7 +159,8 @@ pub(super) async fn handle_command(
     payload: &Value,
 ) -> Value {
     match run_command(notifier, workspace, payload).await {
-        Ok(text) => render_reply(notifier, &text, Some(LINK_PAGE).filter(|_| text == USAGE)),
+        Ok(text) if text == USAGE => render_reply(notifier, &text, Some(LINK_PAGE)),
+        Ok(text) => render_reply(notifier, &text, None),
         Err(problem) => {
             render_reply(notifier, &format!("Nothing was changed: {problem}."), Some(LINK_PAGE))
         }

@@ -32,7 +32,10 @@ pub(in crate::notifications) fn plan_deliveries(
     let notification = Notification::from_event(state, envelope);
     let is_selected = notification.as_ref().is_some_and(|it| channel.filter.matches(it));
     let Some(approval) = envelope.event.approval_id().and_then(|id| state.approvals.get(id)) else {
-        return notification.filter(|_| is_selected).map(Delivery::Plain).into_iter().collect();
+        return match notification {
+            Some(it) if is_selected => vec![Delivery::Plain(it)],
+            _ => Vec::new(),
+        };
     };
     let id = || approval.id.clone();
     let is_posted = approval.slack_messages.iter().any(|it| it.channel == channel.name);
@@ -46,11 +49,11 @@ pub(in crate::notifications) fn plan_deliveries(
         {
             let is_due =
                 is_selected && it.kind == Kind::ConfirmationRequested && approval.is_unconfirmed();
-            let person = approval.request.confirmer().filter(|_| is_due);
-            person
-                .map(|to| Delivery::Slack(SlackDelivery::Confirmation(to.clone(), it)))
-                .into_iter()
-                .collect()
+            if is_due && let Some(to) = approval.request.confirmer() {
+                vec![Delivery::Slack(SlackDelivery::Confirmation(to.clone(), it))]
+            } else {
+                Vec::new()
+            }
         }
         Some(it) if is_selected || is_posted => {
             let has_ended = matches!(it.kind, Kind::ApprovalDecided | Kind::ApprovalExpired);

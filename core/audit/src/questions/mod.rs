@@ -75,8 +75,8 @@ impl QuestionParameter {
 
     /// Returns the last value given for this parameter, or its default.
     fn value_or_default<'a>(&self, values: &[(&str, &'a str)]) -> &'a str {
-        let said = values.iter().rev().find(|(name, _)| *name == self.name);
-        said.map_or(self.default, |(_, value)| *value)
+        let given = values.iter().rev().find(|(name, _)| *name == self.name);
+        given.map_or(self.default, |(_, value)| *value)
     }
 
     /// Converts `value` to an SQL expression.

@@ -127,7 +127,10 @@ impl SignatureLine {
 
     /// Returns the signature if the line names `key`.
     fn signature_of(&self, key: &VerifierKey) -> Option<&[u8]> {
-        self.bytes.strip_prefix(&key.id()).filter(|_| self.name == key.name)
+        if self.name != key.name {
+            return None;
+        }
+        self.bytes.strip_prefix(&key.id())
     }
 }
 

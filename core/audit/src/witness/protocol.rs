@@ -99,7 +99,9 @@ impl ConsistencyProver {
                 start = middle;
             }
         }
-        proof.extend(old_subtrees.next().filter(|_| start > 0).map(Some));
+        if start > 0 {
+            proof.extend(old_subtrees.next().map(Some));
+        }
         proof.reverse();
         Self { proof, missing, subtree: MerkleFrontier::default() }
     }

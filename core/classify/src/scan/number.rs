@@ -85,7 +85,8 @@ pub(super) fn match_at_digits(text: &[u8], at: usize, length: usize, floor: usiz
             match_letter_prefixed_id(text, at, length, floor)
         }
         (13..=DIGIT_RUN_MAX, _) => {
-            match_card(text, at, end).filter(|_| secret::has_card_keyword_before(text, at))
+            let card = match_card(text, at, end);
+            if card.is_some() && secret::has_card_keyword_before(text, at) { card } else { None }
         }
         // Most runs end here: short, and nothing that joins them to the next.
         (3..=7, Some(b'-' | b' ' | b'.' | b')' | b'+' | b'/' | b'A'..=b'F'))
@@ -129,18 +130,24 @@ fn match_american_phone(text: &[u8], at: usize) -> DetectorMatch {
     let lengths: &[usize] = &[3, 3, 4];
     let end = if bracket {
         // `(415) 555-2671`
+        if text.get(at + 3) != Some(&b')') {
+            return None;
+        }
         let gap = byte_run_length(text, at + 3, b") ").min(2);
-        let rest = match_digit_groups(text, at + 3 + gap, &[3, 4], |_, sign| {
+        match_digit_groups(text, at + 3 + gap, &[3, 4], |_, sign| {
             matches!(sign, b'-' | b'.' | b' ')
-        });
-        rest.filter(|_| text.get(at + 3) == Some(&b')'))?
+        })?
     } else {
         let sign = text.get(at + 3).copied()?;
         let end = match_digit_groups(text, at, lengths, |place, s| {
             s == sign || (place == 1 && s == b'-')
         })?;
         // Three groups with spaces are as likely something else.
-        Some(end).filter(|_| matches!(sign, b'-' | b'.') || text.get(at + 7) == Some(&b'-'))?
+        let is_punctuated = matches!(sign, b'-' | b'.') || text.get(at + 7) == Some(&b'-');
+        if !is_punctuated {
+            return None;
+        }
+        end
     };
     let start = if bracket { at - 1 } else { at };
     let possible = matches!(first, b'2'..=b'9');

@@ -50,8 +50,11 @@ pub fn grant_object(schema: &str, has_partial_revokes: bool) -> String {
 }
 
 fn allowed_privileges(kind: LoginKind) -> Vec<&'static str> {
-    let writes = WRITE_PRIVILEGES.into_iter().filter(|_| kind != LoginKind::Restricted);
-    READ_PRIVILEGES.into_iter().chain(writes).collect()
+    let mut privileges = READ_PRIVILEGES.to_vec();
+    if kind != LoginKind::Restricted {
+        privileges.extend(WRITE_PRIVILEGES);
+    }
+    privileges
 }
 
 /// One line of [`GRANTS_QUERY`].

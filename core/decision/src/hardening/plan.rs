@@ -174,8 +174,8 @@ impl<'a> RolePlan<'a> {
         let columns =
             relation.readable.iter().filter(|it| has_columns && of_main.can_read_column(it));
         // Counting rows requires a privilege on some column, or on a table that has none.
-        let whole =
-            of_main.privileges.get("SELECT").filter(|_| has_columns && relation.has_no_columns);
+        let needs_whole_table = has_columns && relation.has_no_columns;
+        let whole = if needs_whole_table { of_main.privileges.get("SELECT") } else { None };
         RelationAccess {
             privileges: privileges.chain(whole).cloned().collect(),
             columns: columns.cloned().collect(),
@@ -334,15 +334,17 @@ impl<'a> RolePlan<'a> {
                     format!("the role cannot read the unmasked columns {columns}"),
                 );
             }
-            for function in it.relation.triggers.iter().filter(|_| self.kind == LoginKind::Writer) {
+            if self.kind == LoginKind::Writer {
                 let remedy = "make it SECURITY DEFINER, and revoke EXECUTE from PUBLIC";
-                add(
-                    "trigger",
-                    &table,
-                    format!(
-                        "writes may fail, because {function} queries a masked column; {remedy}"
-                    ),
-                );
+                for function in &it.relation.triggers {
+                    add(
+                        "trigger",
+                        &table,
+                        format!(
+                            "writes may fail, because {function} queries a masked column; {remedy}"
+                        ),
+                    );
+                }
             }
         }
         found

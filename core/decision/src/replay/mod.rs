@@ -556,8 +556,9 @@ fn differing_rules(stricter: &Decision, other: &Decision) -> String {
 /// Returns the rules that put other limits on the statement than before.
 fn differing_limit_rules(policies: ReplayPolicies<'_>, old: &Decision, new: &Decision) -> String {
     let differs = |rule: &&RuleId| {
-        let before = policies.current.limits_of(rule).filter(|_| old.rules.contains(rule));
-        before != policies.proposed.limits_of(rule).filter(|_| new.rules.contains(rule))
+        let before = if old.rules.contains(rule) { policies.current.limits_of(rule) } else { None };
+        let after = if new.rules.contains(rule) { policies.proposed.limits_of(rule) } else { None };
+        before != after
     };
     let rules: BTreeSet<&RuleId> = old.rules.iter().chain(&new.rules).filter(differs).collect();
     rules.into_iter().map(RuleId::as_str).collect::<Vec<_>>().join(", ")

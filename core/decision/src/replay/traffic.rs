@@ -85,7 +85,8 @@ impl StatementGroup {
     /// Returns the part of the statements' context that the lake has.
     fn request_context(&self, actor: &Actor, at: Timestamp) -> RequestContext {
         let DecisionInputs { client_address: address, purpose, .. } = &self.inputs;
-        let mut delegated = default_agent_delegation(actor).filter(|_| self.inputs.is_delegated);
+        let mut delegated =
+            if self.inputs.is_delegated { default_agent_delegation(actor) } else { None };
         if let Some(delegated) = &mut delegated {
             Arc::make_mut(&mut delegated.delegation).purpose.clone_from(purpose);
         }

@@ -84,8 +84,8 @@ fn new_columns_next_to_personal_data_are_masked() {
 fn a_harmless_override_takes_precedence_over_a_detected_tag() {
     let catalog = Catalog::new(150_000, vec![table("people", &[("ssn", 'S')])], vec![]);
     let found = [classification("ssn", Some("pii.national_id"), ClassificationSource::Detected)];
-    let said = [classification("ssn", None, ClassificationSource::Override)];
-    assert_eq!(tags(&catalog, &KnownColumns::new(&said, &found), false), vec![]);
+    let overrides = [classification("ssn", None, ClassificationSource::Override)];
+    assert_eq!(tags(&catalog, &KnownColumns::new(&overrides, &found), false), vec![]);
 }
 
 #[test]
@@ -107,9 +107,9 @@ fn a_harmless_override_on_a_partitioned_table_covers_its_partitions() {
         at("people", Some("pii.name"), ClassificationSource::Detected),
         at("of_may", Some("pii.name"), ClassificationSource::Detected),
     ];
-    let tagged = |said: &[ColumnClassification], kind| {
+    let tagged = |overrides: &[ColumnClassification], kind| {
         let catalog = of(kind);
-        let known = KnownColumns::new(said, &found).extend_overrides_to_partitions(&catalog);
+        let known = KnownColumns::new(overrides, &found).extend_overrides_to_partitions(&catalog);
         let tagged = sensitive_columns(&catalog, &known, |_| false).into_iter();
         let notes = tagged.filter(|s| s.column.column == "note");
         notes.map(|s| format!("{} {}", s.column.relation, s.tag)).collect::<Vec<_>>()
@@ -153,9 +153,9 @@ fn a_copy_of_a_sensitive_column_has_its_tag() {
     let expected = ["again", "hash", "ssn"].map(|c| format!("{c} pii.national_id"));
     assert_eq!(tagged(&KnownColumns::new(&[], &found)), expected.into());
     // An override clears the tag of the column and of the columns derived from it.
-    let said = [classification("hash", None, ClassificationSource::Override)];
+    let overrides = [classification("hash", None, ClassificationSource::Override)];
     let expected = ["ssn pii.national_id".to_owned()];
-    assert_eq!(tagged(&KnownColumns::new(&said, &found)), expected.into());
+    assert_eq!(tagged(&KnownColumns::new(&overrides, &found)), expected.into());
 }
 
 #[test]

@@ -66,7 +66,7 @@ pub(super) const MANUAL_CHANGES: TestDefinition = TestDefinition {
                 && lists_intersect(&row.statement_kinds, "create,alter,drop,truncate")
         };
         collect_findings(&tables.statements, is_case, |row| {
-            statement_id(row).filter(|_| &*row.actor_kind == "user")
+            (&*row.actor_kind == "user").then(|| statement_id(row))
         })
     },
 };
@@ -93,7 +93,7 @@ pub(super) const EXEMPT_TRUNCATES: TestDefinition = TestDefinition {
                 && lists_intersect(&row.statement_kinds, "truncate")
         };
         collect_findings(&tables.statements, is_case, |row| {
-            statement_id(row).filter(|_| is_exempt_truncate(row))
+            is_exempt_truncate(row).then(|| statement_id(row))
         })
     },
 };
@@ -112,7 +112,7 @@ pub(super) const BULK_READS: TestDefinition = TestDefinition {
                 && lists_intersect(&row.statement_kinds, "select,copy_out,cursor")
         };
         collect_findings(&tables.statements, is_case, |row| {
-            statement_id(row).filter(|_| row.rows.is_some_and(|rows| rows >= many))
+            row.rows.is_some_and(|rows| rows >= many).then(|| statement_id(row))
         })
     },
 };

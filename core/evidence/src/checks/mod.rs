@@ -138,8 +138,8 @@ pub(crate) fn database_day_label(row: &ServerDay) -> String {
     format!("{} {}", row.database, row.day)
 }
 
-fn statement_id(row: &StatementRow) -> Option<String> {
-    Some(row.statement_id.to_string())
+fn statement_id(row: &StatementRow) -> String {
+    row.statement_id.to_string()
 }
 
 fn check_held_until_approved(tables: &PopulationTables) -> TestFindings {
@@ -150,7 +150,7 @@ fn check_held_until_approved(tables: &PopulationTables) -> TestFindings {
         approval.flatten().is_some_and(|granted| granted <= row.time)
     };
     let item = |row: &StatementRow| {
-        statement_id(row).filter(|_| was_forwarded_to_database(row) && !before(row))
+        (was_forwarded_to_database(row) && !before(row)).then(|| statement_id(row))
     };
     collect_findings(&tables.statements, |row| &*row.decision == "hold", item)
 }
@@ -211,7 +211,7 @@ pub const CHECKS: &[TestDefinition] = &[
             let before = tables.settings.outcome_before;
             let is_case = |row: &StatementRow| was_forwarded_to_database(row) && row.time < before;
             collect_findings(&tables.statements, is_case, |row| {
-                statement_id(row).filter(|_| row.ended_at.is_none())
+                row.ended_at.is_none().then(|| statement_id(row))
             })
         },
     },
@@ -254,7 +254,7 @@ pub const CHECKS: &[TestDefinition] = &[
         run: |tables| {
             let denied = |row: &StatementRow| &*row.decision == "deny";
             collect_findings(&tables.statements, denied, |row| {
-                statement_id(row).filter(|_| was_forwarded_to_database(row))
+                was_forwarded_to_database(row).then(|| statement_id(row))
             })
         },
     },
@@ -325,7 +325,7 @@ pub const CHECKS: &[TestDefinition] = &[
             let unapproved =
                 |row: &StatementRow| row.approval_id.as_deref().unwrap_or_default().is_empty();
             collect_findings(&tables.statements, is_case, |row| {
-                statement_id(row).filter(|_| unapproved(row))
+                unapproved(row).then(|| statement_id(row))
             })
         },
     },
@@ -447,7 +447,7 @@ pub const CHECKS: &[TestDefinition] = &[
             let nobody =
                 |row: &StatementRow| row.actor_user.as_deref().unwrap_or_default().is_empty();
             collect_findings(&tables.statements, was_forwarded_to_database, |row| {
-                statement_id(row).filter(|_| nobody(row))
+                nobody(row).then(|| statement_id(row))
             })
         },
     },

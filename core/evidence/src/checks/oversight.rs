@@ -72,7 +72,7 @@ fn find_statements_outside_deployments(tables: &PopulationTables) -> TestFinding
         was_forwarded_to_database(row) && lists_intersect(&row.rules, "deployment.approved")
     };
     collect_findings(&tables.statements, is_case, |row| {
-        statement_id(row).filter(|_| !is_inside(row))
+        (!is_inside(row)).then(|| statement_id(row))
     })
 }
 

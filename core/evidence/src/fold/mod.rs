@@ -309,11 +309,11 @@ impl<'s> RecordFold<'s> {
         let mut refused = self.failed_logins;
         let mut reads = self.reads;
         let mut servers = self.servers;
-        // Several nodes may ship the same event, and a restored log ships its events again.
-        events.sort_by_key(|event| (event.at, event.body.event_seq));
-        events.dedup_by_key(|event| event.body.hash);
-        for event in events.iter().filter(|_| self.format >= 9) {
-            sessions.record_use(names.intern(&event.body.actor), event.at);
+        sort_and_deduplicate_events(&mut events);
+        if self.format >= 9 {
+            for event in &events {
+                sessions.record_use(names.intern(&event.body.actor), event.at);
+            }
         }
         let events_missing = first_event_sequence_gap(&events);
         let settings = &options.settings;
@@ -375,6 +375,13 @@ impl<'s> RecordFold<'s> {
             events_missing,
         }
     }
+}
+
+/// Puts the events in time order and keeps one copy of each.
+fn sort_and_deduplicate_events(events: &mut Vec<TimedEvent>) {
+    // Several nodes may ship the same event, and a restored log ships its events again.
+    events.sort_by_key(|event| (event.at, event.body.event_seq));
+    events.dedup_by_key(|event| event.body.hash);
 }
 
 /// Returns the first gap in the event numbers, which start at 1.

@@ -319,22 +319,22 @@ impl DocumentBuilder<'_> {
     fn control_findings(&self, control: &Control) -> Vec<Value> {
         let all: Vec<Option<&TestResult>> =
             control.tests.iter().map(|id| self.evidence.result(id)).collect();
-        let told: Vec<&TestResult> = all
+        let conclusive: Vec<&TestResult> = all
             .iter()
             .flatten()
             .copied()
             .filter(|o| matches!(o.status, TestStatus::NoExceptions | TestStatus::ExceptionsNoted))
             .collect();
-        let failed = told.iter().any(|outcome| !outcome.findings.items.is_empty());
+        let failed = conclusive.iter().any(|outcome| !outcome.findings.items.is_empty());
         let reviews = all.iter().flatten().filter(|o| o.kind == TestKind::Review).count();
-        let whole = told.len() + reviews == all.len() && !told.is_empty();
+        let whole = conclusive.len() + reviews == all.len() && !conclusive.is_empty();
         if !failed && (!whole || !self.evidence.integrity_errors.is_empty()) {
             return Vec::new();
         }
         let (state, reason) =
             if failed { ("not-satisfied", "fail") } else { ("satisfied", "pass") };
         let observed = |o: &&TestResult| json!({"observation-uuid": self.uuid_for(&format!("observation {}", o.id))});
-        let related: Vec<Value> = told.iter().map(observed).collect();
+        let related: Vec<Value> = conclusive.iter().map(observed).collect();
         let limit = match control.limit.as_str() {
             "" => "Applies only to databases accessed through Writ".to_owned(),
             limit => format!("Applies only to databases accessed through Writ; {limit}"),

@@ -215,13 +215,13 @@ fn not_covered_section(evidence: &Evidence, controls: &ControlCatalog) -> Sectio
     };
     let tests = evidence.skipped_tests.iter().map(|t| line(t.title, t.reason, t.other_system));
     let mut rows: Vec<TableRow> = tests.collect();
-    let (told, untold): (Vec<_>, Vec<_>) =
+    let (explained, unexplained): (Vec<_>, Vec<_>) =
         controls.not_shown.iter().partition(|control| !control.reason.is_empty());
     rows.extend(
-        told.iter().map(|control| line(&control.id, &control.reason, &control.other_system)),
+        explained.iter().map(|control| line(&control.id, &control.reason, &control.other_system)),
     );
-    if !untold.is_empty() {
-        let ids: Vec<&str> = untold.iter().map(|control| control.id.as_str()).collect();
+    if !unexplained.is_empty() {
+        let ids: Vec<&str> = unexplained.iter().map(|control| control.id.as_str()).collect();
         let why = "Not related to database access";
         rows.push(line(&ids.join(", "), why, "Other systems"));
     }

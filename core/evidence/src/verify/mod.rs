@@ -359,23 +359,23 @@ fn fold_and_verify_records(
 fn describe_anchor_mismatch(evidence: &Evidence, anchor: &Anchor) -> Option<String> {
     let Anchor { lake, checkpoint, records, root, key: _ } = anchor;
     let last = &evidence.checkpoints.last.content;
-    let said = format!("your anchor (checkpoint {checkpoint}, {records} records)");
+    let label = format!("your anchor (checkpoint {checkpoint}, {records} records)");
     if *lake != last.lake {
-        return Some(format!("{said} is for lake `{lake}`, but the pack is from `{}`", last.lake));
+        return Some(format!("{label} is for lake `{lake}`, but the pack is from `{}`", last.lake));
     }
     if *records > last.tree_size {
         let why = "either the anchor is newer than the pack, or the log was rolled back";
         return Some(format!(
-            "{said} covers more records than the pack's {}: {why}",
+            "{label} covers more records than the pack's {}: {why}",
             last.tree_size
         ));
     }
     match evidence.roots.get(records) {
         _ if *records == 0 => None,
         Some(found) if found == root => None,
-        Some(_) => Some(format!("the log does not extend {said}: its history was rewritten")),
+        Some(_) => Some(format!("the log does not extend {label}: its history was rewritten")),
         None => Some(format!(
-            "cannot verify {said}, which predates the period; ask for a new export with --anchor"
+            "cannot verify {label}, which predates the period; ask for a new export with --anchor"
         )),
     }
 }

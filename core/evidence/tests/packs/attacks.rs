@@ -390,9 +390,9 @@ fn slow_a_forged_record_that_keeps_the_original_leaf_hash_is_detected() {
                 // The same rule for both packs, but for those that have texts.
                 if with_text {
                     let pack = with_forged_record(&whole, &line, &record);
-                    let said = "does not match its hash and is not a valid redaction";
-                    let text = assert_detected(&kind, &pack, "records.jsonl.gz", said);
-                    assert!(text.contains(said), "{kind}: {text}");
+                    let message = "does not match its hash and is not a valid redaction";
+                    let text = assert_detected(&kind, &pack, "records.jsonl.gz", message);
+                    assert!(text.contains(message), "{kind}: {text}");
                 }
                 continue;
             }
@@ -496,10 +496,10 @@ fn a_forged_value_in_any_column_of_any_table_is_detected() {
     for (file, column) in &changed {
         assert!(findings.iter().any(|finding| finding.file == *file), "{file}");
         let all = changed.iter().filter(|(its, _)| its == file).count();
-        let told = text
+        let mismatches = text
             .lines()
             .filter(|line| line.starts_with(file) && line.contains("does not match the records"));
-        assert_eq!(told.count(), all, "{file} {column}: {text}");
+        assert_eq!(mismatches.count(), all, "{file} {column}: {text}");
     }
 }
 
@@ -532,7 +532,9 @@ fn slow_an_omitted_event_before_the_period_must_be_reported_as_a_gap() {
         Pack::export(&lake, (&first, &last), &export_options(false), BTreeSet::new());
     assert_eq!(run_script(&pack, &[]).0, 0, "the control: it says so");
     let mut results: Value = serde_json::from_str(&pack.read_text("results.json")).expect("JSON");
-    assert!(results["incomplete"][0].as_str().is_some_and(|said| said.contains("events 2 to 2")));
+    assert!(
+        results["incomplete"][0].as_str().is_some_and(|reason| reason.contains("events 2 to 2"))
+    );
     results["incomplete"] = json!([]);
     pack.set_file("results.json", &format!("{results:#}\n"));
     pack.rehash_manifest();

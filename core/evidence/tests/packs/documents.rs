@@ -134,8 +134,8 @@ fn fedramp_indicators_link_evidence_and_leave_assessor_fields_empty() {
     for indicator in indicators {
         assert_eq!(indicator["ksiAssessment"], json!([]));
         assert_eq!(indicator.get("ksiImplementationStatus"), None);
-        let said = indicator["ksiValidation"].as_array().map(Vec::len);
-        assert!(said >= Some(2), "{indicator}");
+        let validation_count = indicator["ksiValidation"].as_array().map(Vec::len);
+        assert!(validation_count >= Some(2), "{indicator}");
         let place = indicator["ksiEvidence"][0]["evidenceLocation"].as_str().expect("an address");
         assert_eq!(place, "https://trust.example/q2/fedramp/daily-values.jsonl");
     }

@@ -106,7 +106,8 @@ fn slow_ambiguous_gzip_framing_and_duplicate_json_fields_are_rejected() {
         packed.finish().expect("packed")
     };
     for file in [RECORDS_FILE, "populations/statements.jsonl.gz"] {
-        let (text, plain) = (whole.read_text(file), |text: &str| packed(GzBuilder::new(), text));
+        let text = whole.read_text(file);
+        let plain = |text: &str| packed(GzBuilder::new(), text);
         let (first, rest) = text.split_at(text.find('\n').expect("a line") + 1);
         let same = with_file(&whole, file, plain(&text));
         assert_eq!((same.verify().findings, run_script(&same, &[]).0), (vec![], 0), "the control");

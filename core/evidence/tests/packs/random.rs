@@ -366,11 +366,12 @@ fn random_pack(seed: u64) -> (Pack, Evidence) {
         ("dormant", "nobody"),
     ];
     let text = "<b>\"Ä\" \\ 😀\u{7f}</b>";
-    setup.responses = items
-        .iter()
-        .filter(|_| dice.one_in(2))
-        .map(|(test, item)| response(test, item, text))
-        .collect();
+    setup.responses = Vec::new();
+    for (test, item) in items {
+        if dice.one_in(2) {
+            setup.responses.push(response(test, item, text));
+        }
+    }
     Pack::export(&lake, (&first, &last), &setup, [].into())
 }
 

@@ -134,7 +134,7 @@ fn slow_detachable_records_verify_with_and_without_their_sql_text() {
         forged.set_file("records.jsonl.gz", &records.replace(line, &value.to_string()));
         let findings: Vec<_> = forged.verify().findings.iter().map(ToString::to_string).collect();
         assert!(
-            findings.iter().any(|said| said.contains("does not match its hash")),
+            findings.iter().any(|finding| finding.contains("does not match its hash")),
             "{findings:?}"
         );
         assert!(run_script(&forged, &[]).1.contains("does not match its hash"));
@@ -229,7 +229,7 @@ fn samples_are_deterministic_and_carry_inclusion_proofs_and_approval_checks() {
     assert!(whole.papers.iter().all(|paper| paper.is_content_proven), "the control");
     assert_eq!(drawn, draw("2026-07-02 A. Auditor", 5), "anybody draws the same");
     let approved = draw_sample(&pack, &evidence, Population::Approved, "x", 9).expect("drawn");
-    let mut said: Vec<_> = approved
+    let mut approvals: Vec<_> = approved
         .papers
         .iter()
         .map(|paper| {
@@ -238,9 +238,9 @@ fn samples_are_deterministic_and_carry_inclusion_proofs_and_approval_checks() {
             (id, approved.is_prior, approved.is_independent, approved.same_digest)
         })
         .collect();
-    said.sort();
+    approvals.sort();
     let paper = |id: &str, by_others| (id.to_owned(), true, by_others, Some(true));
-    assert_eq!(said, [paper("apr-1", true), paper("apr-2", false)]);
+    assert_eq!(approvals, [paper("apr-1", true), paper("apr-2", false)]);
 }
 
 #[test]

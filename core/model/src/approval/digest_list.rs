@@ -42,10 +42,11 @@ impl<'de> Deserialize<'de> for DigestList {
         let (pairs, rest) = text.as_bytes().as_chunks::<2>();
         let bytes = pairs.iter().map(|[high, low]| Some(digit(*high)? << 4 | digit(*low)?));
         let bytes: Option<Vec<u8>> = bytes.collect();
-        bytes
-            .filter(|_| rest.is_empty())
-            .and_then(|bytes| Self::from_bytes(&bytes))
-            .ok_or_else(|| D::Error::custom("digests have 64 hexadecimal digits each"))
+        let digests = match bytes {
+            Some(bytes) if rest.is_empty() => Self::from_bytes(&bytes),
+            _ => None,
+        };
+        digests.ok_or_else(|| D::Error::custom("digests have 64 hexadecimal digits each"))
     }
 }
 

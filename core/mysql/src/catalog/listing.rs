@@ -52,12 +52,14 @@ impl CatalogListing {
             for row in rows.iter().filter(|row| is_code || !is_of_view(row)) {
                 let Some((path, details)) = row.split_at_checked(length) else { continue };
                 let name = format!("{kind} {}", path.join("."));
-                let table = path.get(..2).filter(|_| length == 3 && !is_code);
+                let table = if length == 3 && !is_code { path.get(..2) } else { None };
                 let entry = objects.entry(name.clone()).or_insert_with(|| {
                     let owner =
                         table.map(|it| format!("table {}", it.join("."))).unwrap_or_default();
-                    let shown =
-                        details.first().filter(|_| kind == "column").cloned().unwrap_or_default();
+                    let shown = match details.first() {
+                        Some(detail) if kind == "column" => detail.clone(),
+                        _ => String::new(),
+                    };
                     [
                         name.clone(),
                         name,

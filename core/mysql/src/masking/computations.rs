@@ -84,7 +84,8 @@ impl RowComparisons {
                 }
                 (_, "union") if tokens.keyword(at + 1) == "all" => found.has_set_operator = true,
                 (_, "union" | "except" | "intersect") => {
-                    (found.has_set_operator, found.has_comparing_set_operator) = (true, true)
+                    found.has_set_operator = true;
+                    found.has_comparing_set_operator = true;
                 }
                 (_, "natural") => found.has_natural_join = true,
                 _ => {}

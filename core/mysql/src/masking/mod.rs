@@ -161,8 +161,8 @@ impl<'m> StatementMasker<'m, '_> {
         let is_unknown = |it: &&OpaqueReason| {
             !matches!(it, OpaqueReason::UntrustedFunction(_) | OpaqueReason::StoredCode(_))
         };
-        if let Some(reason) =
-            analyzer.facts.opaque.iter().find(is_unknown).filter(|_| masks_user_data(self.masks))
+        if let Some(reason) = analyzer.facts.opaque.iter().find(is_unknown)
+            && masks_user_data(self.masks)
         {
             return Err(reason.clone());
         }
@@ -222,15 +222,16 @@ impl<'m> StatementMasker<'m, '_> {
                 "{source} can show masked values or the SQL of other sessions"
             )));
         }
-        if let Some(source) =
-            analyzer.server_counters.as_ref().filter(|_| self.hides(SERVER_COUNTERS_COLUMN))
+        if let Some(source) = analyzer.server_counters.as_ref()
+            && self.hides(SERVER_COUNTERS_COLUMN)
         {
-            let Some(words) =
-                analyzer.plain_status_words.clone().filter(|_| !self.hides_statistics())
-            else {
-                return Err(OpaqueReason::Rewrite(format!(
-                    "{source} has counters that can reveal masked values"
-                )));
+            let words = match analyzer.plain_status_words.clone() {
+                Some(words) if !self.hides_statistics() => words,
+                _ => {
+                    return Err(OpaqueReason::Rewrite(format!(
+                        "{source} has counters that can reveal masked values"
+                    )));
+                }
             };
             let pattern = if words.len() > 1 { " AND Variable_name LIKE " } else { "" };
             self.edits.push((

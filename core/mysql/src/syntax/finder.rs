@@ -336,7 +336,8 @@ impl TableFinder<'_> {
         match self.frame.place.clause {
             // A clause after a query in parentheses belongs to that query.
             Clause::Start => {
-                (self.frame.place.query, self.frame.is_query) = (inner.place.query, inner.is_query)
+                self.frame.place.query = inner.place.query;
+                self.frame.is_query = inner.is_query;
             }
             Clause::TableList if inner.is_table && inner.is_query => {
                 let alias = tokens.skip_phrase(at + 1, &["as"]);
@@ -471,7 +472,7 @@ impl TableFinder<'_> {
     /// Advances past the name in `NEXT VALUE FOR name`. Another clause could start with the same words.
     fn read_sequence_name(&mut self, at: usize) -> Result<(), OpaqueReason> {
         let is_clause = matches!(self.tokens.keyword(at), "share" | "system_time" | "portion");
-        let name = self.tokens.object_name(at).filter(|_| !is_clause);
+        let name = if is_clause { None } else { self.tokens.object_name(at) };
         let name = name.ok_or_else(|| syntax_error("VALUE FOR needs the name of a sequence"))?;
 
         self.check_name(at)?;
@@ -485,7 +486,7 @@ impl TableFinder<'_> {
         let mut sql = tokens.text(at..end).into_owned();
         let mut aliases = Vec::new();
         let mut has_more = tokens.keyword(end) == "of";
-        while let Some(name) = tokens.object_name(end + 1).filter(|_| has_more) {
+        while has_more && let Some(name) = tokens.object_name(end + 1) {
             self.check_name(end + 1)?;
             aliases.push(name.name.to_ascii_lowercase());
             end = name.tokens.end;
@@ -511,11 +512,11 @@ impl TableFinder<'_> {
     fn read_assignment_target(&mut self, at: usize) {
         self.enter(Clause::Assignments, at);
         let column = self.tokens.skip_qualifiers(at);
-        let Some(change) =
-            self.scan.change.as_mut().filter(|_| self.tokens.identifier(column).is_some())
-        else {
+        if self.tokens.identifier(column).is_none() {
             return;
-        };
+        }
+
+        let Some(change) = self.scan.change.as_mut() else { return };
         if change.verb == ChangeVerb::Update || change.is_upsert {
             change.assigned.push(column);
         } else {

@@ -49,7 +49,10 @@ impl Tokens {
 
     /// Returns a word that can be a keyword, in lowercase, or an empty string for any other token.
     pub(crate) fn keyword(&self, at: usize) -> &str {
-        self.identifier(at).filter(|_| self.kind(at) == TokenKind::Word).unwrap_or_default()
+        match self.identifier(at) {
+            Some(word) if self.kind(at) == TokenKind::Word => word,
+            _ => "",
+        }
     }
 
     /// Returns true if these keywords start at `at`.
@@ -89,10 +92,12 @@ impl Tokens {
     /// Reads `name` or `schema.name`.
     pub(crate) fn object_name(&self, at: usize) -> Option<ObjectName> {
         let first = self.exact_identifier(at)?;
-        Some(match self.exact_identifier(at + 2).filter(|_| self.is_symbol(at + 1, b'.')) {
-            Some(name) => ObjectName { schema: Some(first), name, tokens: at..at + 3 },
-            None => ObjectName { schema: None, name: first, tokens: at..at + 1 },
-        })
+        if self.is_symbol(at + 1, b'.')
+            && let Some(name) = self.exact_identifier(at + 2)
+        {
+            return Some(ObjectName { schema: Some(first), name, tokens: at..at + 3 });
+        }
+        Some(ObjectName { schema: None, name: first, tokens: at..at + 1 })
     }
 
     /// Returns the position after the token at `at`, or after its `)` if it is a `(`.

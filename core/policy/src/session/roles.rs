@@ -63,7 +63,7 @@ pub fn mapped_role(
     if delegated.is_some_and(|it| it.delegation.deployment.is_some()) {
         return Ok(None);
     }
-    let person = actor.chain.split_first().filter(|_| delegated.is_some());
+    let person = if delegated.is_some() { actor.chain.split_first() } else { None };
     let person = person.map(|(it, chain)| Actor { principal: it.clone(), chain: chain.to_vec() });
     let actor = person.as_ref().unwrap_or(actor);
     match resolve_role(&database.roles, actor) {

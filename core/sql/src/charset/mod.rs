@@ -274,7 +274,10 @@ impl EncodingSpec {
         }
         let text = by.decode_without_bom_handling_and_without_replacement(bytes)?;
         let mut characters = text.chars();
-        let character = characters.next().filter(|_| characters.next().is_none())?;
+        let character = characters.next()?;
+        if characters.next().is_some() {
+            return None;
+        }
         // The WHATWG code pages have control characters where Microsoft's and PostgreSQL's have
         // gaps.
         let control = self.name.starts_with("WIN")

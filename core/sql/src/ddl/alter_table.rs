@@ -136,8 +136,9 @@ impl DdlAnalyzer<'_, '_> {
             self.record_subcommand_change(command);
         }
 
-        if let Some(relation) =
-            relation.filter(|_| alter.missing_ok && alter.cmds.iter().all(is_independent_of_rows))
+        if let Some(relation) = relation
+            && alter.missing_ok
+            && alter.cmds.iter().all(is_independent_of_rows)
         {
             self.accept_missing_table(&relation);
         }
@@ -242,16 +243,16 @@ impl DdlAnalyzer<'_, '_> {
         if reads_no_row_values(command.subtype()) {
             return;
         }
-        let is_type = command.subtype() == T::AtAlterColumnType;
-        let column = found.and_then(|f| Some((f, f.column(&command.name)?))).filter(|_| is_type);
-        if column.is_some_and(|(of, c)| {
-            self.analyzer.script.is_widening_type_change(
-                of,
-                c,
-                command.def.as_deref(),
-                &self.analyzer.resolver,
-            )
-        }) {
+        let is_widening = command.subtype() == T::AtAlterColumnType
+            && found.and_then(|f| Some((f, f.column(&command.name)?))).is_some_and(|(of, c)| {
+                self.analyzer.script.is_widening_type_change(
+                    of,
+                    c,
+                    command.def.as_deref(),
+                    &self.analyzer.resolver,
+                )
+            });
+        if is_widening {
             // The USING expression is only the column itself, so it does not count as a read.
             if let Some(NodeEnum::ColumnDef(to)) =
                 command.def.as_deref_mut().and_then(|d| d.node.as_mut())

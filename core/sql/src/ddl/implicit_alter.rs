@@ -320,5 +320,6 @@ pub(crate) fn is_infallible_expression(node: &Node) -> bool {
 /// Returns a name without its schema, unless it is qualified with a schema other than `pg_catalog`.
 fn built_in_name(parts: &[Node]) -> Option<String> {
     let mut parts = parse::strings(parts);
-    parts.pop().filter(|_| parts.iter().all(|schema| schema == "pg_catalog"))
+    let name = parts.pop()?;
+    parts.iter().all(|schema| schema == "pg_catalog").then_some(name)
 }

@@ -580,9 +580,10 @@ impl FactCollector {
         relation: Option<&pb::RangeVar>,
         resolver: &NameResolver<'_>,
     ) -> bool {
-        let Some(relation) = relation.filter(|_| kind == pb::ObjectType::ObjectIndex) else {
+        if kind != pb::ObjectType::ObjectIndex {
             return false;
-        };
+        }
+        let Some(relation) = relation else { return false };
         self.facts.defines.insert(relation.relname.clone());
         // ALTER INDEX … RENAME takes any relation. An index's name cannot be qualified, so it must not
         // be that of a relation in any schema.

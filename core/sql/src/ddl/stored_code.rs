@@ -38,11 +38,10 @@ pub(super) fn analyze_and_record_stored_code<'a>(
     analyse: impl FnOnce(&mut Analyzer<'a>, &mut Node),
 ) {
     // The facts come from the pass without masks.
-    let Some(statement) =
-        node.node.as_mut().filter(|_| !walk.clause.is_plan_only && walk.rewriter.masks.is_none())
-    else {
+    if walk.clause.is_plan_only || walk.rewriter.masks.is_some() {
         return analyse(walk, node);
-    };
+    }
+    let Some(statement) = node.node.as_mut() else { return analyse(walk, node) };
     let relation = match classify_stored_code(walk.resolver.catalog, statement) {
         StoredContent::Nothing => return analyse(walk, node),
         StoredContent::Code(code) => {
@@ -249,8 +248,8 @@ fn functions_copied_to_new_table(
 ) -> BTreeSet<String> {
     let NodeEnum::CreateStmt(create) = statement else { return BTreeSet::new() };
     let catalog = resolver.catalog;
-    let parents = create.inh_relations.iter().filter(|_| create.partbound.is_none());
-    let sources = parents.chain(&create.table_elts).filter_map(|node| match &node.node {
+    let parents: &[Node] = if create.partbound.is_none() { &create.inh_relations } else { &[] };
+    let sources = parents.iter().chain(&create.table_elts).filter_map(|node| match &node.node {
         Some(NodeEnum::RangeVar(parent)) => Some(parent),
         Some(NodeEnum::TableLikeClause(like)) if like.options != 0 => like.relation.as_ref(),
         _ => None,
@@ -348,6 +347,8 @@ fn nextval_argument<'n>(catalog: &Catalog, node: &'n Node) -> Option<&'n str> {
         }
         _ => argument,
     };
+    if !is_built_in || !matches!(argument.node, Some(NodeEnum::AConst(_))) {
+        return None;
+    }
     parse::string_constant(argument)
-        .filter(|_| is_built_in && matches!(argument.node, Some(NodeEnum::AConst(_))))
 }

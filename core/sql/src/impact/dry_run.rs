@@ -117,9 +117,13 @@ pub fn dry_run_scope(
         let ImpactContext { catalog, names, masks, .. } = context;
         let mut check = RollbackCheck::new(CodeContext { catalog, names, masks }, true);
         check.scope.reads.extend(facts.writes.iter().cloned());
-        let targets =
-            facts.writes.iter().flat_map(|it| relation_and_descendants(context.catalog, it.oid));
-        check.scope.default_tables.extend(targets.filter(|_| uses_defaults));
+        if uses_defaults {
+            let targets = facts
+                .writes
+                .iter()
+                .flat_map(|it| relation_and_descendants(context.catalog, it.oid));
+            check.scope.default_tables.extend(targets);
+        }
         let result = check.check_statement(facts, None).map(|()| check.scope);
         Ok((!check.is_too_deep).then_some(result))
     };
@@ -350,7 +354,10 @@ impl<'c> RollbackCheck<'c> {
         }
         let unknown =
             || format!("Writ cannot analyze the function {}", function_display_name(function));
-        let text = body.filter(|_| self.seen.len() < CHECKED_OBJECTS_MAX).ok_or_else(unknown)?;
+        if self.seen.len() >= CHECKED_OBJECTS_MAX {
+            return Err(unknown());
+        }
+        let text = body.ok_or_else(unknown)?;
         self.is_too_deep |=
             !parse::fits_on_stack(limits::check_and_estimate_depth(text).map_err(|_| unknown())?);
         let analyzed = (!self.is_too_deep).then(|| analyze_body(function, text, catalog, names));

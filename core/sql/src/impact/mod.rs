@@ -95,9 +95,10 @@ fn written_tables<'c>(facts: &StatementFacts, context: ImpactContext<'c>) -> Vec
         let family = relation_and_descendants(catalog, table.oid);
         seen.extend(&family);
         for oid in family {
-            let keys =
-                catalog.constraints(oid).filter(|key| key.has_action && key.referenced == oid);
-            let keys = keys.filter(|_| cascades || cause != WriteCause::Direct);
+            let follows_keys = cascades || cause != WriteCause::Direct;
+            let keys = catalog
+                .constraints(oid)
+                .filter(|key| follows_keys && key.has_action && key.referenced == oid);
             let keys = keys
                 .filter(|key| oid != table.oid || key.referenced_columns.iter().any(is_written));
             let children = keys.map(|key| (key.relation, WriteCause::ForeignKey));
@@ -130,7 +131,9 @@ fn dependent_views<'c>(
     let views: Vec<_> = views.filter_map(|it| Some((it, it.definition.as_deref()?))).collect();
     let mut found = BTreeSet::new();
     let mut seen = BTreeSet::new();
-    while let Some(table) = tables.pop().filter(|_| found.len() <= ENTRIES_MAX) {
+    while let Some(table) = tables.pop()
+        && found.len() <= ENTRIES_MAX
+    {
         if !seen.insert(table.oid) {
             continue;
         }

@@ -137,7 +137,11 @@ impl NameCollector {
 impl Visitor for NameCollector {
     fn node(&mut self, node: &mut Node) {
         self.visits += 1;
-        match node.node.as_mut().filter(|_| self.visits < NODE_VISITS_MAX) {
+        if self.visits >= NODE_VISITS_MAX {
+            return;
+        }
+
+        match node.node.as_mut() {
             None => {}
             Some(NodeEnum::ColumnRef(it)) => self.columns.extend(parse::strings(&it.fields).pop()),
             Some(NodeEnum::ResTarget(it)) => {

@@ -244,9 +244,10 @@ impl<'a> LineagePass<'a> {
         }
         // The columns that filter the subquery's rows also determine its value.
         let afford = self.charge_budget(self.lineage.uses.len() - before);
-        let decided = self.lineage.uses.get(before..).filter(|_| afford).unwrap_or_default();
         sum.unknown |= !afford;
-        sum.sources.extend(decided.iter().map(|(_, source)| *source));
+        if afford && let Some(decided) = self.lineage.uses.get(before..) {
+            sum.sources.extend(decided.iter().map(|(_, source)| *source));
+        }
     }
 
     fn trace_call(

@@ -308,7 +308,7 @@ pub(super) fn trace_cte_write<'a>(
     write: Option<&'a Node>,
     scope: &LineageScope<'a, '_>,
 ) -> Option<Vec<TracedColumn>> {
-    pass.trace_write(write.filter(|_| pass.masks.is_some())?, Some(scope))
+    if pass.masks.is_some() { pass.trace_write(write?, Some(scope)) } else { None }
 }
 
 /// Returns the columns that a recursive query starts with.
@@ -319,11 +319,10 @@ pub(super) fn trace_non_recursive_term<'a>(
 ) -> Option<Vec<TracedColumn>> {
     let Some(NodeEnum::SelectStmt(query)) = &cte.ctequery.as_deref()?.node else { return None };
     // The term is analysed twice, which would take exponential time if queries could nest.
-    let first = query
-        .larg
-        .as_deref()
-        .filter(|_| pass.masks.is_some() && pass.depth <= RECURSION_DEPTH_MAX)?;
-    pass.trace_select(first, Some(scope))
+    if pass.masks.is_none() || pass.depth > RECURSION_DEPTH_MAX {
+        return None;
+    }
+    pass.trace_select(query.larg.as_deref()?, Some(scope))
 }
 
 /// Returns true if the masks stay visible in an operator's result. A comparison or arithmetic hides them.

@@ -311,9 +311,10 @@ impl<'a> LineagePass<'a> {
     ) {
         match &node.node {
             Some(NodeEnum::AConst(_)) => {
-                let columns = masked::output_at_position(node, columns)
-                    .filter(|_| self.masks.is_some())
-                    .map_or(columns, std::slice::from_ref);
+                let columns = match masked::output_at_position(node, columns) {
+                    Some(output) if self.masks.is_some() => std::slice::from_ref(output),
+                    _ => columns,
+                };
                 columns.iter().for_each(|c| self.record_indirect_value_uses(place, &c.value));
             }
             Some(NodeEnum::ColumnRef(column)) => {
@@ -501,8 +502,11 @@ impl<'a> LineagePass<'a> {
         if join.is_natural || join.alias.is_some() || join.join_using_alias.is_some() {
             self.lineage.partial = true;
             let mut columns = Vec::new();
-            let joined = scope.items.iter().skip(start).filter(|_| self.masks.is_some());
-            joined.for_each(|item| expression::push_from_item_columns(item, &mut columns));
+            if self.masks.is_some() {
+                for item in scope.items.iter().skip(start) {
+                    expression::push_from_item_columns(item, &mut columns);
+                }
+            }
             let is_known = !columns.is_empty() && self.charge_budget(columns_budget_cost(&columns));
             scope.items.truncate(if join.alias.is_some() { start } else { usize::MAX });
             if join.alias.is_some() || join.join_using_alias.is_some() {
@@ -547,8 +551,9 @@ impl<'a> LineagePass<'a> {
             ViewExpansion::Views => found.kind == writ_model::RelationKind::View,
             ViewExpansion::All => true,
         };
-        let Some(definition) = found.definition.as_deref().filter(|_| follows) else {
-            return FromItemColumns::Relation(found);
+        let definition = match found.definition.as_deref() {
+            Some(definition) if follows => definition,
+            _ => return FromItemColumns::Relation(found),
         };
         if self.depth >= QUERY_DEPTH_MAX || !self.charge_budget(definition.len()) {
             return FromItemColumns::Any;

@@ -91,10 +91,12 @@ pub(crate) fn computed_mask_sql(column: &Column, mask: &ColumnMask, name: &str) 
 
 /// Returns a mask that does not read the column. `table` is the quoted, qualified name of the column's relation.
 pub(crate) fn constant_mask_sql(column: &Column, mask: &ColumnMask, table: &str) -> String {
-    match redacted_text(column, mask).filter(|_| mask.kind != MaskKind::Null) {
-        Some(text) => format!("{}::{}", quote_literal(&text), qualified_type(&column.type_name)),
+    match redacted_text(column, mask) {
+        Some(text) if mask.kind != MaskKind::Null => {
+            format!("{}::{}", quote_literal(&text), qualified_type(&column.type_name))
+        }
         // A field of a NULL row has the column's type, and a domain does not check it.
-        None => format!("(NULL::{table}).{}", crate::mask_sql::mask::quote_ident(&column.name)),
+        _ => format!("(NULL::{table}).{}", crate::mask_sql::mask::quote_ident(&column.name)),
     }
 }
 

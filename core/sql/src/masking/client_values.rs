@@ -255,7 +255,10 @@ pub(crate) fn as_select_from_values(
             && select.larg.is_none()
     };
     let is_list = !list.values_lists.is_empty() && is_plain(list) && is_plain(select);
-    from.alias.as_ref().filter(|_| is_list).map(|alias| (alias, &**list))
+    if !is_list {
+        return None;
+    }
+    from.alias.as_ref().map(|alias| (alias, &**list))
 }
 
 /// Returns the expressions of a query's select list and ORDER BY clause.

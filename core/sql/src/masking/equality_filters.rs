@@ -392,14 +392,14 @@ fn find_non_nullable_subselect<'n>(
             }
         }
         NodeEnum::JoinExpr(join) if join.alias.is_none() => {
-            let (left, right) = match join.jointype() {
+            let (keeps_left, keeps_right) = match join.jointype() {
                 pb::JoinType::JoinInner => (true, true),
                 pb::JoinType::JoinLeft => (true, false),
                 pb::JoinType::JoinRight => (false, true),
                 _ => (false, false),
             };
-            let left = join.larg.as_deref_mut().filter(|_| left);
-            let right = join.rarg.as_deref_mut().filter(|_| right);
+            let left = if keeps_left { join.larg.as_deref_mut() } else { None };
+            let right = if keeps_right { join.rarg.as_deref_mut() } else { None };
             left.and_then(|side| find_non_nullable_subselect(side, alias))
                 .or_else(|| right.and_then(|side| find_non_nullable_subselect(side, alias)))
         }

@@ -196,7 +196,10 @@ fn aggregate_ungroupable_column(
 ) {
     let source = format!("{}.{}", quote_ident(&entry.alias), quote_ident(shown));
     let first = mask::parse_expression(&format!("(pg_catalog.array_agg({source}))[1]"));
-    let Some(first) = first.filter(|_| !column.type_name.ends_with(']')) else { return };
+    let Some(first) = first else { return };
+    if column.type_name.ends_with(']') {
+        return;
+    }
     for target in targets {
         let Some(NodeEnum::ResTarget(target)) = target.node.as_mut() else { continue };
         let mut operands: Vec<&mut Node> = target.val.as_deref_mut().into_iter().collect();

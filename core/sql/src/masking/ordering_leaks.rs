@@ -152,17 +152,17 @@ pub(crate) fn find_leaks(
     masks: &ColumnMasks,
     facts: &StatementFacts,
 ) -> BTreeSet<OpaqueReason> {
-    let masked = |told: &&RelationUse| match catalog.relation_by_oid(told.oid) {
+    let masked = |used: &&RelationUse| match catalog.relation_by_oid(used.oid) {
         Some(relation) => {
             let masked = mask::effective_column_masks(catalog, masks, relation, false);
-            told.columns.iter().any(|column| masked.contains_key(column))
+            used.columns.iter().any(|column| masked.contains_key(column))
         }
         // Any relation, or one that the snapshot does not have.
         None => masks.masks_non_system_column(),
     };
-    let named = |told: &RelationUse| match told.oid {
+    let named = |used: &RelationUse| match used.oid {
         0 => OpaqueReason::Comparison("all tables".to_owned()),
-        _ => OpaqueReason::Comparison(format!("{}.{}", told.schema, told.name)),
+        _ => OpaqueReason::Comparison(format!("{}.{}", used.schema, used.name)),
     };
     facts.compares.iter().filter(masked).map(named).collect()
 }

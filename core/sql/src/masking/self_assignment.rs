@@ -44,7 +44,8 @@ impl DmlAnalyzer<'_, '_> {
     }
 
     fn analyze_assignment(&mut self, assignment: &mut pb::ResTarget, entry: &RangeEntry) {
-        let value = assignment.val.as_deref().filter(|_| assignment.indirection.is_empty());
+        let value =
+            if assignment.indirection.is_empty() { assignment.val.as_deref() } else { None };
         if value.is_some_and(|value| is_target_column(value, &assignment.name, entry)) {
             return;
         }

@@ -72,8 +72,9 @@ impl DmlAnalyzer<'_, '_> {
         condition: Option<&mut Node>,
     ) {
         let mut asked = SystemColumnFinder::default();
-        if let Some(condition) =
-            condition.filter(|_| self.analyzer.rewriter.masks.is_some() && !items.is_empty())
+        if let Some(condition) = condition
+            && self.analyzer.rewriter.masks.is_some()
+            && !items.is_empty()
         {
             asked.node(condition);
         }
@@ -111,12 +112,17 @@ impl MaskRewriter<'_> {
         let merged = select.from_clause.iter().any(has_merged_join_columns);
         let mut list = Vec::new();
         for target in std::mem::take(&mut select.target_list) {
-            let covered = match star_qualifier(&target)
-                .filter(|_| resolver.charge_budget_for_lookup(collector, self))
-            {
-                None => Vec::new(),
-                Some(None) => entries.iter().filter(|e| e.unqualified).cloned().collect(),
-                Some(Some(alias)) => entries.iter().filter(|e| e.alias == alias).cloned().collect(),
+            let qualifier = star_qualifier(&target);
+            let can_expand =
+                qualifier.is_some() && resolver.charge_budget_for_lookup(collector, self);
+            let covered = match qualifier {
+                Some(None) if can_expand => {
+                    entries.iter().filter(|e| e.unqualified).cloned().collect()
+                }
+                Some(Some(alias)) if can_expand => {
+                    entries.iter().filter(|e| e.alias == alias).cloned().collect()
+                }
+                _ => Vec::new(),
             };
             if covered.iter().all(|entry: &Rc<RangeEntry>| entry.system_columns.is_empty()) {
                 list.push(target);
@@ -132,9 +138,9 @@ impl MaskRewriter<'_> {
             }
             let columns: Option<Vec<Vec<Node>>> =
                 covered.iter().map(|entry| entry_output_columns(entry)).collect();
-            match columns.filter(|_| !merged) {
-                Some(columns) => list.extend(columns.into_iter().flatten()),
-                None => {
+            match columns {
+                Some(columns) if !merged => list.extend(columns.into_iter().flatten()),
+                _ => {
                     self.refuse_rewrite("system columns cannot be combined with `*` over this join; list the columns instead");
                     list.push(target);
                 }

@@ -150,7 +150,7 @@ impl Analyzer<'_> {
         let lacks = |name: &&str| {
             entries.candidates.iter().all(|entry| entry.look_up_column(name) == ColumnLookup::None)
         };
-        if let Some(name) = name.filter(lacks).filter(|_| !is_function) {
+        if !is_function && let Some(name) = name.filter(lacks) {
             self.collector
                 .mark_opaque(OpaqueReason::UnknownColumn(format!("{}.{name}", nearest.alias)));
         }
@@ -225,8 +225,11 @@ impl Analyzer<'_> {
         let counts_shadowed = self.resolver.reads_all_scopes
             || (exposes_target && !self.bind_to_inner_entry(reference, &columns, name));
         let counted = |matches: &EntryMatches| -> Vec<Rc<RangeEntry>> {
-            let shadowed = matches.shadowed.iter().filter(|_| counts_shadowed);
-            matches.candidates.iter().chain(shadowed).cloned().collect()
+            if counts_shadowed {
+                matches.candidates.iter().chain(&matches.shadowed).cloned().collect()
+            } else {
+                matches.candidates.clone()
+            }
         };
         for (at, entry) in counted(&columns.entries).iter().enumerate() {
             match entry.look_up_column(name) {
@@ -426,7 +429,10 @@ impl NameResolver<'_> {
     pub(crate) fn resolve_whole_row_reference(&mut self, name: &str) -> Option<Rc<RangeEntry>> {
         let is_column = self.columns_named(name).entries.all().next().is_some();
         let rows = self.find_entries_and_mark_correlated(None, name);
-        rows.candidates.first().filter(|_| !is_column && rows.all().count() == 1).cloned()
+        if is_column || rows.all().count() != 1 {
+            return None;
+        }
+        rows.candidates.first().cloned()
     }
 
     /// Returns the nearest entry of that name.

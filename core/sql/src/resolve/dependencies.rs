@@ -88,9 +88,9 @@ pub fn named_relations<'c>(
         let full = format!("{}.{}", relation.schema, relation.name).to_lowercase();
         path.contains(&relation.schema.as_str()) || plain.contains(&full)
     };
-    let mut said: BTreeSet<String> = split_words(text).flat_map(case_variants).collect();
-    said.extend(MultiWordNames::from_catalog(catalog).names_in_text(text));
-    let named = said.iter().flat_map(|name| catalog.relations_named(name));
+    let mut words: BTreeSet<String> = split_words(text).flat_map(case_variants).collect();
+    words.extend(MultiWordNames::from_catalog(catalog).names_in_text(text));
+    let named = words.iter().flat_map(|name| catalog.relations_named(name));
     let of_users = named.filter(|relation| relation.oid >= FIRST_USER_OID);
     of_users.filter(has_rows).filter(is_meant).collect()
 }
@@ -209,10 +209,10 @@ impl<'c> DependencySearch<'c> {
         let catalog = self.catalog;
         let mut next = vec![oid];
         while let Some(oid) = next.pop() {
-            let Some(relation) = catalog.relation_by_oid(oid).filter(|_| oid >= FIRST_USER_OID)
-            else {
+            if oid < FIRST_USER_OID {
                 continue;
-            };
+            }
+            let Some(relation) = catalog.relation_by_oid(oid) else { continue };
             if self.dependencies.relations.insert(oid, relation).is_some() {
                 continue;
             }
@@ -230,10 +230,12 @@ impl<'c> DependencySearch<'c> {
     }
 
     fn add_function(&mut self, oid: u32) {
-        let catalog = self.catalog;
-        let Some(function) = catalog.function_by_oid(oid).filter(|_| oid >= FIRST_USER_OID) else {
+        if oid < FIRST_USER_OID {
             return;
-        };
+        }
+
+        let catalog = self.catalog;
+        let Some(function) = catalog.function_by_oid(oid) else { return };
         if self.dependencies.functions.insert(oid, function).is_some() {
             return;
         }

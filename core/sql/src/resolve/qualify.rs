@@ -177,7 +177,10 @@ pub(crate) fn qualify_drop_or_comment_target(
         first if is_elsewhere => Some(first.to_owned()),
         _ => resolved_schema(name, found, script),
     };
-    let schema = schema.filter(|_| can_qualify(resolver, script, clause))?;
+    let schema = schema?;
+    if !can_qualify(resolver, script, clause) {
+        return None;
+    }
     resolver.qualifiers.by_list_index.insert((collector.facts.statements, index), schema.clone());
     Some(schema)
 }
@@ -292,9 +295,10 @@ impl PendingQualifiers {
         for ((constant, offset), schema) in self.in_blocks {
             // Only between dollar quotes is the value the same as its text.
             let tag = text.get(constant..).and_then(|it| it.strip_prefix('$')?.find('$'));
-            let tag = tag.filter(|_| !schema.contains('$'));
-            let tag =
-                tag.ok_or_else(|| unplaced("an unqualified name in a DO block without $$"))?;
+            let tag = match tag {
+                Some(tag) if !schema.contains('$') => tag,
+                _ => return Err(unplaced("an unqualified name in a DO block without $$")),
+            };
             places.insert(constant + tag + 2 + offset, schema);
         }
         Ok(places)

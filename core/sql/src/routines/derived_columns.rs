@@ -156,7 +156,8 @@ fn add_trigger_sources(
         let mut sources = sources_of(source_tokens);
         sources.retain(|from| from.relation == relation.oid);
         for column in columns.iter().filter(|column| column.relation != relation.oid) {
-            let namesake = same_named_column(catalog, *column, relation).filter(|_| by_name);
+            let namesake =
+                if by_name { same_named_column(catalog, *column, relation) } else { None };
             let is_source = |from: &&SourceColumn| namesake.is_none_or(|only| **from == only);
             let pairs = sources.iter().filter(is_source);
             found.extend(pairs.map(|from| DerivedColumn { column: *column, from: *from }));

@@ -225,7 +225,8 @@ impl ListPosition {
             "into" if matches!(previous, "insert" | "merge") => self.expects_name = true,
             "update" => self.expects_name = true,
             _ if RELATION_LIST_START_WORDS.contains(&word) => {
-                (self.in_list, self.expects_name) = (true, true)
+                self.in_list = true;
+                self.expects_name = true;
             }
             _ if RELATION_LIST_END_WORDS.contains(&word) => self.in_list = false,
             _ => {}

@@ -109,8 +109,10 @@ pub(crate) fn parse(text: &str, arguments: Option<&[String]>) -> Option<PlpgsqlB
             "CREATE FUNCTION f({given}) RETURNS {returns} LANGUAGE plpgsql AS {tag}{text}{tag}"
         );
         let parsed = pg_query::parse_plpgsql(&create).ok()?;
-        let mut body =
-            body_from_json(&parsed).filter(|_| refcursors::uses_only_own_cursors(&parsed))?;
+        let mut body = body_from_json(&parsed)?;
+        if !refcursors::uses_only_own_cursors(&parsed) {
+            return None;
+        }
         body.fragments.extend(declared.iter().cloned());
         Some(body)
     })
@@ -168,8 +170,8 @@ fn variable_initializers(text: &str) -> Option<Vec<SqlFragment>> {
             let is_cursor = is(word(from + 1), "cursor")
                 || is(word(from + 1), "scroll") && is(word(from + 2), "cursor")
                 || is(word(from + 1), "no") && is(word(from + 2), "scroll");
-            let value = part.get(from..)?.iter().find(sets).filter(|_| !is_cursor);
-            if let (Some((_, start, _)), Some((_, end, _))) = (value, part.last()) {
+            let value = part.get(from..)?.iter().find(sets);
+            if !is_cursor && let (Some((_, start, _)), Some((_, end, _))) = (value, part.last()) {
                 found.push(SqlFragment::Value(text.get(*start..*end)?.to_owned()));
             }
         }

@@ -92,8 +92,11 @@ fn scan_token(text: &[u8]) -> Option<(usize, Option<LiteralClass>)> {
             let length = word(0);
             // `E'…'`, `B'…'` and the like have other rules.
             let is_prefix = text.get(length) == Some(&b'\'');
-            let class =
-                text.get(..length).filter(|_| first.is_ascii_digit()).and_then(classify_number);
+            let class = if first.is_ascii_digit() {
+                text.get(..length).and_then(classify_number)
+            } else {
+                None
+            };
             (!is_prefix).then_some((length, class))
         }
         [b'\'', ..] => Some((quoted_length(text)?, Some(LiteralClass::String))),

@@ -84,7 +84,8 @@ pub fn may_use_date_or_time(text: &str, facts: &StatementFacts, catalog: &Catalo
     let is_named = |token: &SqlToken| {
         token.kind != Token::Sconst && token.kind != Token::Update && is_of_time(&token.word)
     };
-    facts.reads.iter().chain(facts.writes.iter().filter(|_| stores)).any(has_time_column)
+    facts.reads.iter().any(has_time_column)
+        || (stores && facts.writes.iter().any(has_time_column))
         || tokenize(text).is_none_or(|tokens| tokens.iter().any(is_named))
         || facts.functions.iter().any(|name| !name.starts_with("pg_catalog.") || is_of_time(name))
 }
@@ -132,7 +133,8 @@ pub fn matches_template(template: &str, statement: &str) -> bool {
                     .filter(|it| (it.kind, &it.word) == (token.kind, &token.word))
                     .map(|_| 1)?,
             };
-            (expected, rest) = (after, rest.get(taken..)?);
+            rest = rest.get(taken..)?;
+            expected = after;
         }
         rest.is_empty().then_some(())
     };

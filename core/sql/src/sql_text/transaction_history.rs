@@ -77,7 +77,10 @@ pub fn annotate_uncommitted_queries<'r>(
                     let commits = matches!(verb, "commit" | "end")
                         && query.sqlstate.is_empty()
                         && query.command_tag != "ROLLBACK";
-                    undone.extend(std::mem::take(own).queries.into_iter().filter(|_| !commits));
+                    let ended = std::mem::take(own);
+                    if !commits {
+                        undone.extend(ended.queries);
+                    }
                     if !words.ends_with(&["and", "chain"]) {
                         open.remove(query.session);
                     }

@@ -433,10 +433,11 @@ impl Analyzer<'_> {
             .filter(|(column, mask)| !is_constant(mask) && rewriter.is_column_read(column))
             .map(|(column, _)| column)
             .collect();
-        let named = rewriter
-            .named_columns
-            .as_ref()
-            .filter(|_| !resolver.is_inside_view() && !found.is_system());
+        let named = if resolver.is_inside_view() || found.is_system() {
+            None
+        } else {
+            rewriter.named_columns.as_ref()
+        };
         let source = MaskedSource {
             selected: named.and_then(|it| it.columns_needed_from(relation, found)),
             relation: found,

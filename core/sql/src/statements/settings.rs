@@ -103,7 +103,10 @@ pub(crate) fn constant_setting_name(node: &Node) -> Option<String> {
             let plain = of.typmods.is_empty() && of.array_bounds.is_empty() && !of.setof;
             let names = parse::strings(&of.names);
             let text = matches!(names.last()?.as_str(), "text" | "varchar" | "name");
-            cast.arg.as_deref().filter(|_| plain && text)?
+            if !plain || !text {
+                return None;
+            }
+            cast.arg.as_deref()?
         }
         _ => node,
     };

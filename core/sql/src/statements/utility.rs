@@ -330,12 +330,11 @@ impl Analyzer<'_> {
                 self.collector.add_kind(Kind::Maintenance, &self.clause);
                 self.code.record_ddl_event();
                 let of_table = reindex.kind() == pb::ReindexObjectType::ReindexObjectTable;
-                match reindex.relation.as_ref().filter(|_| of_table) {
-                    Some(relation) => {
-                        let Self { resolver, script, collector, clause, .. } = self;
-                        collector.record_relation_use(relation, resolver, script, clause);
-                    }
-                    None => self.implicit().record_global_reindex(),
+                if of_table && let Some(relation) = reindex.relation.as_ref() {
+                    let Self { resolver, script, collector, clause, .. } = self;
+                    collector.record_relation_use(relation, resolver, script, clause);
+                } else {
+                    self.implicit().record_global_reindex();
                 }
             }
             Some(NodeEnum::RefreshMatViewStmt(refresh)) => self.analyze_refresh_matview(refresh),

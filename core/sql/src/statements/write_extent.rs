@@ -328,9 +328,11 @@ fn max_matching_rows(key: &RelationConstraint, pinned: &[ColumnRestriction]) -> 
         });
         of_column.min()
     };
-    let rows =
-        key.columns.iter().try_fold(1_usize, |rows, column| rows.checked_mul(values(column)?));
-    rows.filter(|_| !key.columns.is_empty())
+
+    if key.columns.is_empty() {
+        return None;
+    }
+    key.columns.iter().try_fold(1_usize, |rows, column| rows.checked_mul(values(column)?))
 }
 
 /// Returns the conjuncts of a condition.

@@ -87,9 +87,9 @@ pub(crate) fn strip_insert_statements(text: &str) -> String {
                 is_insert.or_else(|| Some(text.get(at..scan.at)?.eq_ignore_ascii_case("insert")));
         }
         if (byte == b';' && scan.outer_groups.is_empty()) || scan.peek(0).is_none() {
-            kept.extend(
-                text.get(start..scan.at.min(text.len())).filter(|_| is_insert != Some(true)),
-            );
+            if is_insert != Some(true) {
+                kept.extend(text.get(start..scan.at.min(text.len())));
+            }
             start = scan.at;
             is_insert = None;
         }

@@ -39,14 +39,14 @@ fn decode_hex(hex: &str) -> Vec<u8> {
 #[test]
 fn slow_every_character_decodes_as_in_postgres() {
     let server = PostgresServer::start();
-    let told = server.run_script(&conversion_script());
+    let output = server.run_script(&conversion_script());
     let mut compared = 0;
-    for line in told.lines() {
+    for line in output.lines() {
         let words: Vec<_> = line.split(' ').collect();
         let [encoding, sequence, character] = words.as_slice() else { continue };
         let charset = Charset::from_name(encoding).expect("one that the server has");
         let read = charset.decode(&decode_hex(sequence)).ok().map(|text| text.into_owned());
-        let server = Some(decode_hex(character)).filter(|_| *character != "-");
+        let server = (*character != "-").then(|| decode_hex(character));
         assert_eq!(read, server, "{encoding} {sequence}");
         compared += 1;
     }
@@ -79,8 +79,8 @@ fn ascii_escaped_sql_gives_the_same_result_in_every_client_encoding() {
     assert!(expected.starts_with("c3a9"), "{expected}");
     let written = to_ascii_sql(text).expect("a text");
     for encoding in ["UTF8", "SJIS", "BIG5", "GBK", "LATIN1", "EUC_JP"] {
-        let told = server.run_script(&format!("SET client_encoding = '{encoding}'; {written}"));
-        assert!(told.ends_with(&expected), "{encoding}: {told}");
+        let output = server.run_script(&format!("SET client_encoding = '{encoding}'; {written}"));
+        assert!(output.ends_with(&expected), "{encoding}: {output}");
     }
 }
 

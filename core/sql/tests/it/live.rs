@@ -124,8 +124,8 @@ fn rewritten_leak_attempts_give_results_independent_of_masked_data() {
     }
     // Without the rewrite, most of them tell the worlds apart.
     let [one, two] = WORLDS.map(|world| run_on_dataset(&server, world, &originals));
-    let told = one.iter().zip(&two).filter(|(a, b)| a != b).count();
-    assert!(told * 2 > originals.len(), "only {told} of {} leak unmasked", originals.len());
+    let leaks = one.iter().zip(&two).filter(|(a, b)| a != b).count();
+    assert!(leaks * 2 > originals.len(), "only {leaks} of {} leak unmasked", originals.len());
 }
 
 /// The environment variable and default for the number of generated statements. `SEED` does the

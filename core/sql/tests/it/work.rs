@@ -186,7 +186,7 @@ fn server_activity_does_not_reveal_a_correct_guess_of_a_masked_value() {
         let change = format!("UPDATE customers SET email = '{}' WHERE id = 4", guess(4));
         server.run_script(&format!("BEGIN;\n{change};\n{text};\nROLLBACK;\nVACUUM customers;"))
     };
-    let mut told = 0;
+    let mut leaks = 0;
     for text in LOOKS {
         let [right, wrong] =
             [true, false].map(|right| look(&forwarded_sql(text, &catalog, &masks), right));
@@ -194,9 +194,9 @@ fn server_activity_does_not_reveal_a_correct_guess_of_a_masked_value() {
         assert!(!right.contains("ERROR") && !right.is_empty(), "{text}\n{right}");
         // Without the edge they do not.
         let [right, wrong] = [true, false].map(|right| look(text, right));
-        told += u32::from(right != wrong);
+        leaks += u32::from(right != wrong);
     }
-    assert_eq!(told, 5, "ways that tell without the edge");
+    assert_eq!(leaks, 5, "ways that tell without the edge");
 }
 
 #[test]

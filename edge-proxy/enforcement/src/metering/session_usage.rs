@@ -196,9 +196,12 @@ impl<S: Default> SessionUsage<S> {
     ) {
         let facts = &run.decision.facts;
         let mut limits = run.decision.policy.limits.clone();
-        let check = approved
-            .filter(|_| facts.changes_rows())
-            .map(|it| RowCheck { statement: Arc::clone(it), is_within_limit: false });
+        let check = match approved {
+            Some(statement) if facts.changes_rows() => {
+                Some(RowCheck { statement: Arc::clone(statement), is_within_limit: false })
+            }
+            _ => None,
+        };
         if let Some(RowLimit::Template(template)) = approved.map(|it| &it.limit) {
             limits.rows_max = tighter_limit(limits.rows_max, Some(template.terms.rows_max));
             portal.into_iter().for_each(|portal| self.open_cursor(portal, &limits, false));

@@ -133,7 +133,11 @@ impl Budgets for UsageAccounts {
     }
 
     fn charge_changed(&self, rows: u64, now: Timestamp) -> bool {
-        self.delegation().filter(|_| rows > 0).is_none_or(|(delegation, account)| {
+        if rows == 0 {
+            return true;
+        }
+
+        self.delegation().is_none_or(|(delegation, account)| {
             let meter = (&delegation.id, DelegationMeter::RowsChanged);
             account.try_charge_delegation(meter, (rows, delegation.budget.rows_changed), now)
         })

@@ -80,13 +80,13 @@ impl UsageLedger {
     /// Replaces the usage reported by other edges.
     pub fn set_remote_usage(
         &self,
-        mut told: BTreeMap<PrincipalId, BTreeMap<UsageCounter, UsageByStep>>,
+        mut remote: BTreeMap<PrincipalId, BTreeMap<UsageCounter, UsageByStep>>,
         now: Timestamp,
     ) {
         for (principal, account) in lock(&self.accounts).iter() {
-            account.set_remote_counters(told.remove(principal).unwrap_or_default());
+            account.set_remote_counters(remote.remove(principal).unwrap_or_default());
         }
-        for (principal, counts) in told {
+        for (principal, counts) in remote {
             self.account(&principal, now).set_remote_counters(counts);
         }
     }
@@ -198,12 +198,12 @@ impl UsageAccount {
         lock(&self.shared_counters).get_mut(of).map(|window| window.sum(now)).unwrap_or_default()
     }
 
-    fn set_remote_counters(&self, mut told: BTreeMap<UsageCounter, UsageByStep>) {
+    fn set_remote_counters(&self, mut remote: BTreeMap<UsageCounter, UsageByStep>) {
         let mut counts = lock(&self.shared_counters);
         for (of, window) in counts.iter_mut() {
-            window.remote_steps = told.remove(of).unwrap_or_default();
+            window.remote_steps = remote.remove(of).unwrap_or_default();
         }
-        for (of, elsewhere) in told {
+        for (of, elsewhere) in remote {
             counts.entry(of).or_insert_with_key(SlidingWindow::for_counter).remote_steps =
                 elsewhere;
         }
@@ -344,12 +344,12 @@ mod tests {
     fn usage_reported_by_other_edges_counts_for_an_hour() {
         let ledger = UsageLedger::default();
         let who: PrincipalId = "user:a".parse().expect("id");
-        let told = |bits| Usage { bits, ..Usage::default() };
+        let usage_of = |bits| Usage { bits, ..Usage::default() };
         ledger.account(&who, at(0)).charge_leaked_bits(at(0), 3);
-        let own = (who.clone(), UsageCounter::Bits, UsageByStep::from([(0, told(3))]));
+        let own = (who.clone(), UsageCounter::Bits, UsageByStep::from([(0, usage_of(3))]));
         assert_eq!(ledger.local_usage(at(0)), [own]);
         let elsewhere = |minute| {
-            let steps = UsageByStep::from([(minute, told(5))]);
+            let steps = UsageByStep::from([(minute, usage_of(5))]);
             BTreeMap::from([(who.clone(), BTreeMap::from([(UsageCounter::Bits, steps)]))])
         };
         ledger.set_remote_usage(elsewhere(1), at(60));

@@ -210,12 +210,13 @@ impl MysqlGate {
         let rows_undone = undone.map(|it| it.rows);
         let context = RequestContext { rows_undone, ..self.authorization.request_context(now) };
         let request = self.request(&context, names);
+        let is_cacheable = rows_undone.is_none();
         let mut details = FactDetails::default();
         let mut added = None;
         let mut outcome = request.decide(text, |facts| {
             let corrected = undone.and_then(|it| it.correct_facts(facts));
             let facts = corrected.as_ref().unwrap_or(facts);
-            let known = self.by_facts.get(facts).filter(|_| rows_undone.is_none()).cloned();
+            let known = if is_cacheable { self.by_facts.get(facts).cloned() } else { None };
             let entry =
                 known.unwrap_or_else(|| added.insert(self.evaluate(&request, facts)).clone());
             details = entry.1;
@@ -229,7 +230,7 @@ impl MysqlGate {
         let scope = || DisclosureScope::new(&self.state.config, actor, sensitive, &self.masks);
         let indexed = self.disclosures.get_or_init(|| scope().map(Box::new)).as_deref();
         let decision = Arc::new(MysqlDecision::new(text, outcome, details, (&request, indexed)));
-        if let Some(entry) = added.filter(|_| rows_undone.is_none()) {
+        if is_cacheable && let Some(entry) = added {
             if self.by_facts.len() == CACHED_DECISIONS_MAX {
                 self.by_facts.clear();
             }

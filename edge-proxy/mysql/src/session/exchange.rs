@@ -284,12 +284,11 @@ impl MysqlSession {
         cx: &mut MysqlStep<'_>,
     ) -> Result<(), SessionFailure> {
         // C4: no statement starts and nothing commits after the session has lost its access.
-        if let Some(closing) = self.closing.as_deref().filter(|_| {
-            matches!(
-                step,
-                ExchangeStep::Statement | ExchangeStep::EnableAutocommit | ExchangeStep::Commit
-            )
-        }) {
+        let needs_access = matches!(
+            step,
+            ExchangeStep::Statement | ExchangeStep::EnableAutocommit | ExchangeStep::Commit
+        );
+        if needs_access && let Some(closing) = self.closing.as_deref() {
             return Err(closing.clone());
         }
         let query = |sql: &[u8]| [&[command::QUERY], sql].concat();
@@ -403,7 +402,7 @@ impl MysqlSession {
         let Exchange {
             request, run, last_packet, undo, is_cancelled, runs_again, own_status, ..
         } = exchange;
-        let request = request.filter(|_| runs_again && self.closing.is_none());
+        let request = if runs_again && self.closing.is_none() { request } else { None };
         match (run.as_ref().and_then(|it| it.refusal.as_deref()), last_packet) {
             _ if request.is_some() => {}
             (Some(error), _) => self.send_error(error, cx),
@@ -425,7 +424,9 @@ impl MysqlSession {
             }
             self.record_outcome(&run, is_cancelled, cx);
             // The statement's own record has policy's decision, which was made before the new values were known.
-            if let Some(error) = run.refusal.as_deref().filter(|_| exchange.has_restored_settings) {
+            if exchange.has_restored_settings
+                && let Some(error) = run.refusal.as_deref()
+            {
                 self.record_denial("SET", error, cx);
             }
         }

@@ -53,11 +53,10 @@ fn classify_rows(decision: &MysqlDecision, affected: u64, summary: &[u8]) -> Row
     let mut first_words =
         decision.sql.split(|it| !it.is_ascii_alphabetic()).filter(|it| !it.is_empty()).take(4);
     let may_ignore = first_words.any(|word| word.eq_ignore_ascii_case(b"ignore"));
-    let reported = duplicate_count(summary).filter(|_| !may_ignore);
-    let duplicates = match (reported, has(StatementKind::Delete)) {
-        (Some(duplicates), _) => duplicates.min(affected),
-        (None, true) => affected.saturating_sub(1),
-        (None, false) => affected / 2,
+    let duplicates = match (duplicate_count(summary), has(StatementKind::Delete)) {
+        (Some(duplicates), _) if !may_ignore => duplicates.min(affected),
+        (_, true) => affected.saturating_sub(1),
+        (_, false) => affected / 2,
     };
     let stored = affected - duplicates;
     match has(StatementKind::Delete) {

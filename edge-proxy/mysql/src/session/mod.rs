@@ -366,7 +366,9 @@ impl MysqlSession {
             now,
         );
         request.decided = Some((version, Arc::clone(&decision)));
-        if let Some(prepared) = prepared.filter(|_| request.undone.is_none()) {
+        if request.undone.is_none()
+            && let Some(prepared) = prepared
+        {
             prepared.decided.clone_from(&request.decided);
         }
         decision

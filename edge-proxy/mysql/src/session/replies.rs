@@ -297,7 +297,7 @@ impl MysqlSession {
         }
 
         exchange.steps.extend(exchange.own_status.map(|_| ExchangeStep::LeaveMainLogin));
-        if let Some(has_locks) = decision.session.has_table_locks.filter(|_| !has_failed) {
+        if !has_failed && let Some(has_locks) = decision.session.has_table_locks {
             self.server.has_table_locks = has_locks;
         }
         exchange.steps.extend(match exchange.undo {
@@ -330,7 +330,9 @@ impl MysqlSession {
             let temporary = &mut self.server.names.temporary_tables;
             // A DROP that fails can still have dropped some of its tables.
             temporary.retain(|it| !decision.session.drops.contains(it));
-            temporary.extend(decision.session.creates.clone().filter(|_| !has_failed));
+            if !has_failed {
+                temporary.extend(decision.session.creates.clone());
+            }
             self.gate.note_names_changed();
         }
     }

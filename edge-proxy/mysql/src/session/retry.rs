@@ -50,11 +50,10 @@ pub(super) fn explain_retry(
     error: &mut DiagnosticMessage,
     decision: &MysqlDecision,
 ) {
-    let id = error
-        .decision
-        .as_ref()
-        .and_then(|it| it.request.as_ref())
-        .filter(|_| error.code == sqlstate::REFUSED);
+    if error.code != sqlstate::REFUSED {
+        return;
+    }
+    let id = error.decision.as_ref().and_then(|it| it.request.as_ref());
     let (Some(id), Verdict::Hold(terms)) = (id, &decision.policy.verdict) else { return };
     let details = latest_request.filter(|it| it.id == id.as_str());
     let link = details.and_then(|it| it.link.clone());

@@ -26,9 +26,9 @@ pub fn document_packets(mut document: &str, status: u16) -> Vec<Vec<u8>> {
     let end = [&[0xfe, 0, 0][..], &(status & TRANSACTION_FLAGS).to_le_bytes()].concat();
     let mut packets = vec![vec![1], column.to_vec(), end.clone()];
     while !document.is_empty() {
-        let (part, mut row);
-        ((part, document), row) =
-            (document.split_at(document.floor_char_boundary(PART_BYTES)), Vec::new());
+        let (part, rest) = document.split_at(document.floor_char_boundary(PART_BYTES));
+        document = rest;
+        let mut row = Vec::new();
         super::packet::put_counted(&mut row, part.as_bytes());
         packets.push(row);
     }
@@ -167,10 +167,13 @@ impl ReplyReader {
             Self::Done => return None,
             _ if first == 0xff => (ReplyPart::Error, Self::Done),
             Self::Result if first == 0 => Self::read_end(payload)?,
-            Self::Result => (
-                ReplyPart::ColumnCount,
-                Self::Columns(fields.count().filter(|_| fields.0.is_empty())?),
-            ),
+            Self::Result => {
+                let count = fields.count()?;
+                if !fields.0.is_empty() {
+                    return None;
+                }
+                (ReplyPart::ColumnCount, Self::Columns(count))
+            }
             Self::Columns(0) => is_eof.then_some((ReplyPart::Metadata, Self::Rows))?,
             Self::Columns(left) => (ReplyPart::Column, Self::Columns(left - 1)),
             Self::Rows if is_eof => Self::read_end(payload)?,

@@ -130,7 +130,7 @@ mod tests {
     #[test]
     fn empty_token_gets_the_issuer_discovery_response_and_then_fails() {
         assert_eq!(parse_client_first(b"n,,\x01auth=\x01\x01"), Ok(None));
-        let told: serde_json::Value =
+        let response: serde_json::Value =
             serde_json::from_str(&failure_response(&issuer())).expect("JSON");
         let configuration = "https://id.example/.well-known/openid-configuration";
         let expected = json!({
@@ -138,7 +138,7 @@ mod tests {
             "openid-configuration": configuration,
             "scope": "openid postgres",
         });
-        assert_eq!(told, expected);
+        assert_eq!(response, expected);
         let refused = error_after_failure_ack("user:dana", b"\x01");
         assert_eq!(refused.code, sqlstate::AUTHENTICATION);
         assert_eq!(refused.message, "OAuth bearer authentication failed for user \"user:dana\"");

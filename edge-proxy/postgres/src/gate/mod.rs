@@ -123,8 +123,11 @@ impl PostgresDecision {
     /// Copies this decision for different SQL with identical facts, whose qualified form is `sent`. Returns
     /// `None` if more than the SQL would differ: the statement was rewritten, or its record is redacted.
     pub(crate) fn reuse_for_sql(&self, text: &str, sent: Option<Box<[u8]>>) -> Option<Self> {
-        self.reuse_for_secret_free_sql(text, sent)
-            .filter(|_| !secrets::may_contain_secret(text.as_bytes()))
+        let reused = self.reuse_for_secret_free_sql(text, sent)?;
+        if secrets::may_contain_secret(text.as_bytes()) {
+            return None;
+        }
+        Some(reused)
     }
 
     /// Like `reuse_for_sql`, for SQL that is known to contain no secret.
@@ -230,9 +233,10 @@ impl PostgresDecision {
         if self.ascii_sql.0.get().is_some() {
             return ErrorPositions::LeftOut;
         }
-        let told = frame::error_field(error, b'P').and_then(|told| std::str::from_utf8(told).ok());
-        let told = told.and_then(|told| told.parse().ok());
-        let (Some(sent), Some(told)) = (self.changed_sql(), told) else {
+        let position =
+            frame::error_field(error, b'P').and_then(|position| std::str::from_utf8(position).ok());
+        let position = position.and_then(|position| position.parse().ok());
+        let (Some(sent), Some(position)) = (self.changed_sql(), position) else {
             return ErrorPositions::Kept;
         };
         let before = if self.rewritten.is_some() {
@@ -242,7 +246,7 @@ impl PostgresDecision {
         };
         let texts = std::str::from_utf8(&self.text).ok().zip(std::str::from_utf8(sent).ok());
         texts
-            .and_then(|(text, sent)| before(text, sent, told))
+            .and_then(|(text, sent)| before(text, sent, position))
             .map_or(ErrorPositions::LeftOut, ErrorPositions::At)
     }
 }

@@ -309,11 +309,11 @@ impl MessageRedactor<'_> {
                     // A detector may recognize a value only together with its key, as in `"card":
                     // 4111…`.
                     let pair = key.start..node.range.end;
-                    let told = node.is_scalar()
+                    let is_detected = node.is_scalar()
                         && self
                             .find_sensitive_ranges(text, pair)
                             .any(|found| found.end > node.range.start);
-                    self.redact_node(text, node, all || told, places);
+                    self.redact_node(text, node, all || is_detected, places);
                 }
             }
         }

@@ -101,8 +101,8 @@ mod tests {
         {
             assert!(looks_like_non_personal_data(plain), "{plain}");
         }
-        for told in ["Ann", "123-45-6789", "123456789", "1987-04-12", "a@b", "\"Ann Lee\""] {
-            assert!(!looks_like_non_personal_data(told), "{told}");
+        for personal in ["Ann", "123-45-6789", "123456789", "1987-04-12", "a@b", "\"Ann Lee\""] {
+            assert!(!looks_like_non_personal_data(personal), "{personal}");
         }
     }
 }

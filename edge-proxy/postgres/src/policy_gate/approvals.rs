@@ -62,9 +62,11 @@ impl ApprovalSupport for PolicyGate {
 
     fn destroyed_data(&self, decision: &PostgresDecision) -> Option<writ_sql::DestroyedData> {
         let allowance = &self.evaluator.authorization.deployment()?.deployment.as_ref()?.allowance;
-        let text = std::str::from_utf8(&decision.text).ok().filter(|_| {
-            decision.joined_rule_ids() == writ_policy::session::deployment::DROP_RULE
-        })?;
+        let text = std::str::from_utf8(&decision.text).ok()?;
+        if decision.joined_rule_ids() != writ_policy::session::deployment::DROP_RULE {
+            return None;
+        }
+
         let effects = writ_sql::guarded_effects(
             text,
             self.evaluator.catalog(),

@@ -190,7 +190,8 @@ impl StatementEvaluator {
         let RequestContext { rows_expected, rows_undone, .. } = question.policy.context;
         // A different estimate or rolled-back row count can change the decision for the same facts.
         let of_text = rows_expected.is_some() || rows_undone.is_some();
-        match self.scope.get_by_facts(facts).filter(|_| !of_text) {
+        let cached = if of_text { None } else { self.scope.get_by_facts(facts) };
+        match cached {
             Some(known) => (
                 Decision::clone(&known.policy),
                 DecisionSource { inputs: known.inputs.clone(), cached: Some(known) },
@@ -218,12 +219,13 @@ impl StatementEvaluator {
     ) -> PostgresDecision {
         let (answer, answered) = self.evaluate_policy(question, text, &facts);
         // A deployment's guard has read the SQL, which the facts do not replace.
-        let guarded = outer.filter(|_| {
-            question.policy.context.deployment().is_some()
-                && !matches!(answer.verdict, Verdict::Deny(_))
-        });
-        let (policy, sqlstate) = question
-            .apply_session_rules(&facts, guarded.map_or(answer, |it| Decision::clone(&it.policy)));
+        let is_guarded = question.policy.context.deployment().is_some()
+            && !matches!(answer.verdict, Verdict::Deny(_));
+        let answer = match outer {
+            Some(outer) if is_guarded => Decision::clone(&outer.policy),
+            _ => answer,
+        };
+        let (policy, sqlstate) = question.apply_session_rules(&facts, answer);
         let mut decided = DecisionOutcome::new(facts, policy, sqlstate);
         if let Some(PostgresDecision { rewritten: Some(sql), masking, .. }) = outer {
             decided.rewritten = Some(String::from_utf8_lossy(sql).into_owned());

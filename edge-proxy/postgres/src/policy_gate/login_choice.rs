@@ -85,13 +85,15 @@ impl StatementEvaluator {
             (&self.state.database, self.catalog()),
             self.login,
             facts,
-        );
-        let moves = || {
-            is_maintenance(facts)
-                || (needs_main_login(facts)
-                    && question.evaluate_policy(facts).verdict != Verdict::Allow)
-        };
-        let denial = denial.filter(|_| !moves())?;
+        )?;
+
+        let moves_to_main_login = is_maintenance(facts)
+            || (needs_main_login(facts)
+                && question.evaluate_policy(facts).verdict != Verdict::Allow);
+        if moves_to_main_login {
+            return None;
+        }
+
         Some(writ_decision::builtin_denial(ROLE_RULE, denial, self.state.config.epoch))
     }
 }

@@ -545,11 +545,11 @@ impl Gate for PolicyGate {
     fn find_type_with_code(&self, types: &mut dyn Iterator<Item = u32>) -> Option<String> {
         let domains = &self.evaluator.catalog().implicit_code().domains;
         let of = |oid: u32| domains.iter().find(|domain| domain.types.contains(&oid));
-        types
-            .filter_map(of)
-            .next()
-            .filter(|_| self.evaluator.authorization.deployment().is_none())
-            .map(|domain| domain.name.clone())
+        let domain = types.filter_map(of).next()?;
+        if self.evaluator.authorization.deployment().is_some() {
+            return None;
+        }
+        Some(domain.name.clone())
     }
 
     fn has_unclassified_tables(&self) -> bool {

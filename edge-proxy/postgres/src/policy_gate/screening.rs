@@ -89,7 +89,10 @@ pub(super) fn screened_columns_updated_by(
 ) -> Option<Arc<Vec<ColumnRef>>> {
     let updates =
         [StatementKind::Update, StatementKind::Merge].iter().any(|kind| facts.kinds.contains(kind));
-    let detect = evaluator.detector.as_deref().filter(|_| updates || facts.rows.upserts)?;
+    if !updates && !facts.rows.upserts {
+        return None;
+    }
+    let detect = evaluator.detector.as_deref()?;
     let mut columns = Vec::new();
     for write in &facts.writes {
         let Some(relation) = evaluator.catalog().relation(&write.schema, &write.name) else {

@@ -120,10 +120,11 @@ fn sql_without_literals(text: &[u8], facts: &StatementFacts) -> Option<String> {
     // Where a literal ends can depend on a session setting.
     let unsure = text.contains(&b'\\')
         && facts.opaque.iter().any(|why| matches!(why, OpaqueReason::Session(_)));
-    std::str::from_utf8(text).ok().filter(|_| !unsure).and_then(writ_sql::redact_literals).map(
-        |shown| {
-            let hide = |shown: String, name| shown.replace(&format!("\"{name}\""), "\"…\"");
-            identifiers_resembling_values(facts).fold(shown, hide)
-        },
-    )
+    if unsure {
+        return None;
+    }
+
+    let shown = writ_sql::redact_literals(std::str::from_utf8(text).ok()?)?;
+    let hide = |shown: String, name| shown.replace(&format!("\"{name}\""), "\"…\"");
+    Some(identifiers_resembling_values(facts).fold(shown, hide))
 }

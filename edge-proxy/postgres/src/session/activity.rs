@@ -88,9 +88,11 @@ fn redacted_sql_to_show(decision: &PostgresDecision) -> Option<&[u8]> {
 
 /// Truncates `text` to `bytes_max` bytes, and appends an ellipsis if it was longer.
 fn truncate_text(text: &[u8], bytes_max: usize) -> String {
-    let Some(head) = text.get(..bytes_max).filter(|_| text.len() > bytes_max) else {
+    if text.len() <= bytes_max {
         return String::from_utf8_lossy(text).into_owned();
-    };
+    }
+
+    let head = text.get(..bytes_max).unwrap_or_default();
     // Drop a character that the cut would split.
     let whole = match std::str::from_utf8(head) {
         Err(error) if error.error_len().is_none() => {

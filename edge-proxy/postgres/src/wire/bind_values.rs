@@ -20,8 +20,10 @@ impl BindValues for BindParameters<'_> {
     fn for_each(&self, mut visit: impl FnMut(BindValueRef<'_>)) {
         let mut index = 0;
         frame::for_each_bind_value(self.tail, |binary, value| {
-            let readable = |bytes| binary::to_text(self.type_at(index), bytes);
-            let readable = value.filter(|_| binary).and_then(readable);
+            let readable = match value {
+                Some(bytes) if binary => binary::to_text(self.type_at(index), bytes),
+                _ => None,
+            };
             index += 1;
             let value = match value {
                 None => BindValueRef::Null,

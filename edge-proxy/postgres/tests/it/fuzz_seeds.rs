@@ -164,9 +164,10 @@ fn slow_statements_target_passes_seeds_and_mutants() {
 
 #[test]
 fn order_check_detects_duplicated_or_reordered_statements() {
-    let said = [query("select 12"), parse("", "select 11"), query("select 13")].concat();
-    let is_right =
-        |texts: &[&str]| catch_unwind(|| fuzzing::assert_forward_order(&said, texts)).is_ok();
+    let client_bytes = [query("select 12"), parse("", "select 11"), query("select 13")].concat();
+    let is_right = |texts: &[&str]| {
+        catch_unwind(|| fuzzing::assert_forward_order(&client_bytes, texts)).is_ok()
+    };
     for right in [&["select 12", "select 11", "select 13"][..], &["select 12", "select 13"]] {
         assert!(is_right(right), "{right:?}");
     }

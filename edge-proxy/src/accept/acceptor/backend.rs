@@ -80,7 +80,8 @@ pub(super) async fn open_upstream_link(
     (principal, is_pooled): (&PrincipalId, bool),
     parameters: Vec<(String, String)>,
 ) -> Result<(UpstreamLink, ServerGreeting), ClientRefusal> {
-    let Some(pool) = served.pool().filter(|_| is_pooled) else {
+    let pool = if is_pooled { served.pool() } else { None };
+    let Some(pool) = pool else {
         let (upstream, names) = connect(served, &parameters).await?;
         let UpstreamConnection { stream, leftover, parameters, cancel_key } = upstream;
         let greeting = ServerGreeting { parameters: Arc::new(parameters), names: Arc::new(names) };

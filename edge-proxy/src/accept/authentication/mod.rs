@@ -216,8 +216,10 @@ impl AuthExchange<'_> {
     /// Returns the OAuth issuer, if one is configured and the connection uses TLS.
     fn oauth_issuer(&self) -> Result<Option<OauthIssuer>, ClientRefusal> {
         let config = self.attempt.config()?;
-        let issuer = login_options(&config).and_then(|logins| logins.oauth.clone());
-        Ok(issuer.filter(|_| self.stream.is_tls()))
+        if !self.stream.is_tls() {
+            return Ok(None);
+        }
+        Ok(login_options(&config).and_then(|logins| logins.oauth.clone()))
     }
 
     async fn authenticate_token(&mut self) -> Result<VerifiedIdentity, ClientRefusal> {

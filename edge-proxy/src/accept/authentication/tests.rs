@@ -258,9 +258,9 @@ async fn invalid_bearer_token_gets_an_oauth_error_challenge() {
             client.read_auth_request(10).await.expect("SASL");
             let first = format!("n,,\x01{auth}\x01\x01");
             client.begin_sasl(oauthbearer::OAUTHBEARER, first.as_bytes()).await;
-            let told = client.read_auth_request(11).await.expect("a failure");
-            let told: serde_json::Value = serde_json::from_slice(&told).expect("JSON");
-            assert_eq!(told["status"], "invalid_token");
+            let failure = client.read_auth_request(11).await.expect("a failure");
+            let failure: serde_json::Value = serde_json::from_slice(&failure).expect("JSON");
+            assert_eq!(failure["status"], "invalid_token");
             client.send_response(b"\x01").await;
         };
         let refused = summarize(tokio::join!(edge.log_in(), client).0).expect_err("refused");
@@ -272,7 +272,7 @@ async fn invalid_bearer_token_gets_an_oauth_error_challenge() {
 #[tokio::test]
 async fn unoffered_or_malformed_sasl_mechanism_is_a_protocol_violation() {
     let edge = Edge::start().await;
-    for (user, said) in [
+    for (user, response) in [
         ("user:dana", &b"SCRAM-SHA-256\0\0\0\0\x0bn,,n=,r=abc"[..]),
         ("service:robot", b"PLAIN\0\0\0\0\0"),
         ("service:robot", b"SCRAM-SHA-256"),
@@ -281,10 +281,10 @@ async fn unoffered_or_malformed_sasl_mechanism_is_a_protocol_violation() {
         let client = async {
             let mut client = edge.client(user).await;
             client.read_auth_request(10).await.expect("SASL");
-            client.send_response(said).await;
+            client.send_response(response).await;
         };
         let refused = summarize(tokio::join!(edge.log_in(), client).0).expect_err("refused");
-        assert_eq!(refused.0, "08P01", "{said:?}");
+        assert_eq!(refused.0, "08P01", "{response:?}");
     }
 }
 

@@ -102,7 +102,7 @@ fn error_code(answer: &[u8]) -> String {
 
 #[tokio::test]
 async fn every_protocol_version_works_over_plain_negotiated_and_direct_tls() {
-    for (minor, told) in [(0, false), (1, false), (2, false), (9, true)] {
+    for (minor, is_negotiated) in [(0, false), (1, false), (2, false), (9, true)] {
         for link in ["plain", "asked", "direct"] {
             let edge = Edge::start().await;
             let mut client: Box<dyn Both> = match link {
@@ -123,7 +123,7 @@ async fn every_protocol_version_works_over_plain_negotiated_and_direct_tls() {
             stream.shutdown().await.expect("closed");
             let mut heard = Vec::new();
             client.read_to_end(&mut heard).await.expect("heard");
-            let expected = [if told { NEGOTIATED } else { b"" }, b"R"].concat();
+            let expected = [if is_negotiated { NEGOTIATED } else { b"" }, b"R"].concat();
             assert_eq!(heard, expected, "3.{minor} over {link}");
         }
     }
@@ -223,21 +223,21 @@ async fn cancel_requests_accept_4_and_32_byte_keys() {
 
 #[tokio::test]
 async fn tls_cancel_connection_closes_with_close_notify() {
-    for said in [true, false] {
+    for sends_close_notify in [true, false] {
         let edge = Edge::start().await;
         let mut client = edge.negotiate_tls(&[]).await.expect("TLS");
         client.write_all(&packet(1_234, 5_678, &[0, 0, 0, 7, 9, 9, 9, 9])).await.expect("sent");
         let HandshakeOutcome::Cancel(stream, _) = edge.outcome().await.expect("opened") else {
             panic!("no cancel request");
         };
-        if said {
+        if sends_close_notify {
             close_gracefully(stream).await;
         } else {
             drop(stream);
         }
         let end = client.read(&mut [0; 1]).await.map_err(|error| error.kind());
         // Without `close_notify`, the client assumes a truncation attack.
-        assert_eq!(end, if said { Ok(0) } else { Err(io::ErrorKind::UnexpectedEof) });
+        assert_eq!(end, if sends_close_notify { Ok(0) } else { Err(io::ErrorKind::UnexpectedEof) });
     }
 }
 
@@ -288,11 +288,11 @@ async fn startup_errors_and_negotiation_match_postgres() {
     let mut ours = edge.tcp().await;
     ours.write_all(&options).await.expect("sent");
     let (_, startup) = edge.session().await;
-    let mut said = [0; 27];
+    let mut reply = [0; 27];
     let mut expected = [0; 27];
-    ours.read_exact(&mut said).await.expect("an answer");
+    ours.read_exact(&mut reply).await.expect("an answer");
     theirs.read_exact(&mut expected).await.expect("an answer");
-    assert_eq!(said, expected);
-    assert_eq!(said.first(), Some(&b'v'));
+    assert_eq!(reply, expected);
+    assert_eq!(reply.first(), Some(&b'v'));
     assert_eq!(startup.unknown_options, ["_pq_.a", "_pq_.b"]);
 }

@@ -48,8 +48,8 @@ async fn the_servers_log_names_the_person_and_the_session() {
     let mut upstream = connect_labelled(&server, LabelMode::Session, "psql").await;
     assert_eq!(logged_name(&server, &mut upstream, "a").await, NAME);
     // The client, the views and the log are told the same.
-    let told = upstream.parameters.iter().find(|(name, _)| name == "application_name");
-    assert_eq!(told.map(|(_, value)| value.as_str()), Some(NAME));
+    let reported = upstream.parameters.iter().find(|(name, _)| name == "application_name");
+    assert_eq!(reported.map(|(_, value)| value.as_str()), Some(NAME));
     assert_eq!(query_one(&mut upstream, "SHOW application_name").await, NAME);
     let active = "SELECT application_name FROM pg_stat_activity WHERE pid = pg_backend_pid()";
     assert_eq!(query_one(&mut upstream, active).await, NAME);

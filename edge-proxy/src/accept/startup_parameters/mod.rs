@@ -282,7 +282,7 @@ mod tests {
 
     #[test]
     fn application_name_follows_postgres_case_and_precedence_rules() {
-        for (said, expected) in [
+        for (parameters, expected) in [
             (&[("application_name", "a")][..], "a"),
             (&[("Application_Name", "a")], "a"),
             (&[("APPLICATION_NAME", "a"), ("application_name", "b")], "b"),
@@ -296,27 +296,26 @@ mod tests {
             (&[("application_name", "é")], "??"),
             (&[], ""),
         ] {
-            let asked = read_parameters(said).expect("known settings");
-            assert_eq!(asked.application_name(), expected, "{said:?}");
+            let asked = read_parameters(parameters).expect("known settings");
+            assert_eq!(asked.application_name(), expected, "{parameters:?}");
             let sent = asked.into_upstream_parameters(&ada(), None, None, false);
             let sent: Vec<_> = sent.iter().filter(|(name, _)| name == APPLICATION_NAME).collect();
             let sent: Vec<_> = sent.iter().map(|(_, value)| value.as_str()).collect();
-            let expected: Vec<_> =
-                Some(expected).filter(|_| !said.is_empty()).into_iter().collect();
-            assert_eq!(sent, expected, "{said:?}");
+            let expected = if parameters.is_empty() { Vec::new() } else { vec![expected] };
+            assert_eq!(sent, expected, "{parameters:?}");
         }
     }
 
     #[test]
     fn label_prefixes_application_name_upstream_but_not_for_policy() {
         let label = LabelMode::Principal.label_for(&ada(), None);
-        for (said, expected) in [
+        for (parameters, expected) in [
             (&[("options", "-c application_name=psql")][..], "writ:user:ada psql"),
             (&[], "writ:user:ada"),
             // A client that imitates another principal's label still gets its own label first.
             (&[("application_name", "writ:user:bob")], "writ:user:ada writ:user:bob"),
         ] {
-            let asked = read_parameters(said).expect("known settings");
+            let asked = read_parameters(parameters).expect("known settings");
             assert!(!asked.application_name().contains("ada"));
             let sent = asked.into_upstream_parameters(&ada(), None, label.as_ref(), false);
             assert!(sent.contains(&pairs(&[("application_name", expected)])[0]), "{sent:?}");

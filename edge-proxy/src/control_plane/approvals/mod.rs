@@ -433,13 +433,13 @@ impl ApprovalClient {
             let id = followed.id.to_string();
             let idempotency_key = followed.key.clone();
             let request = v1::FinishApprovalRequest { id, idempotency_key };
-            let told = match self.client() {
+            let result = match self.client() {
                 Ok(mut client) => {
                     call_with_timeout(client.finish_approval(request)).await.map(|_| ())
                 }
                 Err(reason) => Err(Status::unavailable(reason)),
             };
-            match told.map_err(|status| status.code()) {
+            match result.map_err(|status| status.code()) {
                 // The control plane does not know the request, this edge or this call, so it has
                 // nothing to release.
                 Ok(()) | Err(Code::NotFound | Code::PermissionDenied | Code::Unimplemented) => {
@@ -495,13 +495,13 @@ impl ApprovalClient {
             reason: reason.to_owned(),
             idempotency_key: key.to_owned(),
         };
-        let told = match self.client() {
+        let result = match self.client() {
             Ok(mut client) => {
                 call_rpc_with_text_error(client.cancel_approval(request)).await.map(|_| ())
             }
             Err(reason) => Err(reason),
         };
-        if let Err(reason) = told {
+        if let Err(reason) = result {
             // The request will expire. Until then, no session on this edge would use its grant.
             tracing::warn!(approval = id, %reason, "could not cancel an approval request");
         }

@@ -61,5 +61,8 @@ pub(super) async fn sample_empty_columns(
 
 /// Replaces all values of a row with NULL, except those at these positions.
 pub(in crate::database) fn keep_only_columns(row: ResultRow, kept: &[usize]) -> ResultRow {
-    row.into_iter().enumerate().map(|(at, value)| value.filter(|_| kept.contains(&at))).collect()
+    row.into_iter()
+        .enumerate()
+        .map(|(at, value)| if kept.contains(&at) { value } else { None })
+        .collect()
 }

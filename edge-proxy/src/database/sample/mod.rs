@@ -358,7 +358,9 @@ impl DatabaseFindings {
         let mut outgrown: Vec<_> =
             outgrown.map(|(oid, it)| (it.schedule.sampled_at(), *oid)).collect();
         outgrown.sort_unstable();
-        self.maybe_grown.extend(outgrown.iter().filter(|_| was_away).map(|it| it.1));
+        if was_away {
+            self.maybe_grown.extend(outgrown.iter().map(|it| it.1));
+        }
         self.to_resample.extend(
             outgrown
                 .into_iter()

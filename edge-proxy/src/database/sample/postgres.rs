@@ -74,7 +74,7 @@ async fn read_sample(
             }
             Err(DatabaseReadError::Query(error)) if error.connection_is_usable() => {
                 let code = match &error {
-                    QueryError::Server(said) => said.sqlstate.as_str(),
+                    QueryError::Server(server_error) => server_error.sqlstate.as_str(),
                     _ => "too large",
                 };
                 if code == STATEMENT_TIMEOUT_SQLSTATE && !scatter.is_empty() {

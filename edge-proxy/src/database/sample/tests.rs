@@ -31,7 +31,10 @@ fn table(oid: u32, name: &str, columns: &[(&str, char)]) -> Relation {
 
 fn table_findings(relation: &Relation, outcome: SampleOutcome, tag: Option<&str>) -> TableFindings {
     let finding = |column| ColumnClassification {
-        tag: tag.filter(|_| column == &relation.columns[0]).map(|t| t.parse().expect("a tag")),
+        tag: match tag {
+            Some(tag) if column == &relation.columns[0] => Some(tag.parse().expect("a tag")),
+            _ => None,
+        },
         confidence_percent: 90,
         ..classify_unsampled_column(relation, column, false)
     };

@@ -56,7 +56,7 @@ async fn catalog_read_skips_locked_definitions_and_updates_the_rest() {
         .expect("replaced");
     other.query("BEGIN; LOCK TABLE people IN ACCESS EXCLUSIVE MODE").await.expect("locked");
     let waits = edge.query(CATALOG_QUERY).await.expect_err("control: the whole catalog waits");
-    assert!(matches!(&waits, QueryError::Server(said) if said.sqlstate == "55P03"), "{waits}");
+    assert!(matches!(&waits, QueryError::Server(error) if error.sqlstate == "55P03"), "{waits}");
 
     let now = read_after(&mut edge, &before).await;
     assert_eq!(body(&now.catalog, "f"), "SELECT 2");

@@ -141,8 +141,8 @@ async fn session_reads_its_own_ddl_despite_other_sessions_locks() {
     )
     .await
     .expect("defined");
-    let told = query_one(&mut own, &LOCAL_CATALOG_QUERY).await;
-    let now = parse_partial_catalog(&told, Some(&before)).expect("a catalog").catalog;
+    let output = query_one(&mut own, &LOCAL_CATALOG_QUERY).await;
+    let now = parse_partial_catalog(&output, Some(&before)).expect("a catalog").catalog;
     let view = |catalog: &Catalog, name: &str| {
         let found = catalog.relations().iter().find(|relation| relation.name == name);
         found.and_then(|found| found.definition.clone()).unwrap_or_default()

@@ -58,11 +58,15 @@ fn certificate_must_be_valid_trusted_and_name_the_user() {
     // rcgen's certificates hold from 1975 to 4096 where nothing else is said.
     let now = 1_700_000_000;
     let good = issue_cert(&params("writ://principal/service:batch"), &ours);
-    let said = |chain: &[CertificateDer<'_>], user| verify_at(chain, &ours, user, now);
+    let verify_chain = |chain: &[CertificateDer<'_>], user| verify_at(chain, &ours, user, now);
     for user in ["batch", "service:batch"] {
-        assert_eq!(said(std::slice::from_ref(&good), user), Ok("service:batch".into()), "control");
+        assert_eq!(
+            verify_chain(std::slice::from_ref(&good), user),
+            Ok("service:batch".into()),
+            "control"
+        );
     }
-    let refusal = |chain: &[_], user| said(chain, user).expect_err("refused");
+    let refusal = |chain: &[_], user| verify_chain(chain, user).expect_err("refused");
     assert_eq!(
         refusal(std::slice::from_ref(&good), "dana"),
         "the client certificate belongs to service:batch, not to \"dana\""
@@ -82,12 +86,16 @@ fn certificate_must_be_valid_trusted_and_name_the_user() {
     short.not_before = rcgen::date_time_ymd(2023, 11, 1);
     short.not_after = rcgen::date_time_ymd(2023, 12, 1);
     let short = issue_cert(&short, &ours);
-    assert_eq!(said(std::slice::from_ref(&short), "batch"), Ok("service:batch".into()), "control");
+    assert_eq!(
+        verify_chain(std::slice::from_ref(&short), "batch"),
+        Ok("service:batch".into()),
+        "control"
+    );
     let at = |days: i64| verify_at(std::slice::from_ref(&short), &ours, "batch", now + days * DAY);
     assert_eq!(at(60), Err("the client certificate has expired".into()));
     assert_eq!(at(-60), Err("the client certificate is not valid yet".into()));
     assert_eq!(refusal(&[], "batch"), "the client certificate is missing");
-    assert!(said(&[CertificateDer::from(vec![1, 2, 3])], "batch").is_err());
+    assert!(verify_chain(&[CertificateDer::from(vec![1, 2, 3])], "batch").is_err());
     let nobody = issue_cert(&params("writ://edge/e1"), &ours);
     assert_eq!(refusal(&[nobody], "e1").split(" names").next(), Some("the client certificate"));
 }
@@ -101,9 +109,10 @@ fn chain_with_an_intermediate_ca_is_accepted() {
     let key = KeyPair::generate().expect("a key");
     let between = CertifiedIssuer::signed_by(params_of_ca, key, &root).expect("a CA");
     let own = issue_cert(&params("writ://principal/user:dana"), &between);
-    let said = |chain: &[CertificateDer<'_>]| verify_at(chain, &root, "dana", 1_700_000_000);
-    assert_eq!(said(&[own.clone(), between.der().clone()]), Ok("user:dana".into()));
-    assert!(said(&[own]).is_err(), "negative control");
+    let verify_chain =
+        |chain: &[CertificateDer<'_>]| verify_at(chain, &root, "dana", 1_700_000_000);
+    assert_eq!(verify_chain(&[own.clone(), between.der().clone()]), Ok("user:dana".into()));
+    assert!(verify_chain(&[own]).is_err(), "negative control");
 }
 
 #[test]
@@ -112,6 +121,6 @@ fn a_common_name_is_read_from_the_subject() {
     let mut params = CertificateParams::default();
     params.distinguished_name = rcgen::DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, "service:batch");
-    let said = verify_at(&[issue_cert(&params, &ours)], &ours, "batch", 1_700_000_000);
-    assert_eq!(said, Ok("service:batch".into()));
+    let principal = verify_at(&[issue_cert(&params, &ours)], &ours, "batch", 1_700_000_000);
+    assert_eq!(principal, Ok("service:batch".into()));
 }

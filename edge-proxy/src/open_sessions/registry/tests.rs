@@ -61,12 +61,12 @@ fn a_flood_of_cancel_requests_reaches_the_database_at_a_bounded_rate() {
         let request = CancelRequest { process_id: place.process_id, key: key(&[7; 4]) };
         sessions.cancel(&request, now)
     };
-    let told = |place, now| matches!(cancel(place, now), CancelDelivery::Told(_));
-    assert_eq!((0..1_000).filter(|_| told(&flooded, NOW)).count(), 10);
+    let is_delivered = |place, now| matches!(cancel(place, now), CancelDelivery::Told(_));
+    assert_eq!((0..1_000).filter(|_| is_delivered(&flooded, NOW)).count(), 10);
     assert_eq!(std::iter::from_fn(|| incoming.try_recv()).count(), 10);
     assert!(matches!(cancel(&flooded, NOW), CancelDelivery::TooMany));
-    assert!(told(&other, NOW), "control: another session");
-    assert!(told(&flooded, Timestamp(NOW.0 + 1_000_000)), "later");
+    assert!(is_delivered(&other, NOW), "control: another session");
+    assert!(is_delivered(&flooded, Timestamp(NOW.0 + 1_000_000)), "later");
 }
 
 #[test]

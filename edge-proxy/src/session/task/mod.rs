@@ -179,8 +179,11 @@ impl SessionTask {
 
     /// Waits for a mailbox event, a pooled connection, a durable record or socket I/O.
     fn next_wakeup(&mut self) -> impl Future<Output = SessionWakeup> {
-        let recorded =
-            self.session.awaited_record_seq().filter(|_| self.supervisor.closing.is_none());
+        let recorded = if self.supervisor.closing.is_none() {
+            self.session.awaited_record_seq()
+        } else {
+            None
+        };
         std::future::poll_fn(move |cx| {
             // Check the mailbox first. A busy session always has I/O ready, which must not delay a
             // revocation.
@@ -313,15 +316,16 @@ impl SessionTask {
         self.release_connection();
         let last = self.outbox.to_client.split();
         let client = &mut self.client.stream;
-        let told = async {
+        let flush_client = async {
             client.write_all(&last).await?;
             client.shutdown().await
         };
-        let told = tokio::time::timeout(self.supervisor.client_flush_timeout(), told);
+        let flush_client =
+            tokio::time::timeout(self.supervisor.client_flush_timeout(), flush_client);
         let parted = self.link.terminate();
         // Run both concurrently, so that a client that does not read cannot keep the server
         // connection open.
-        let _ = tokio::join!(told, tokio::time::timeout(FINAL_FLUSH_TIMEOUT, parted));
+        let _ = tokio::join!(flush_client, tokio::time::timeout(FINAL_FLUSH_TIMEOUT, parted));
     }
 }
 

@@ -27,8 +27,10 @@ fn credential_allow_list_name(credential: &CredentialRef) -> Option<String> {
 }
 
 fn parse_allowed_host_pattern(text: &str) -> Option<ServerAddress> {
-    let (host, port) =
-        text.rsplit_once(':').filter(|_| !text.ends_with(']')).unwrap_or((text, "5432"));
+    let (host, port) = match text.rsplit_once(':') {
+        Some(parts) if !text.ends_with(']') => parts,
+        _ => (text, "5432"),
+    };
     let name = host.strip_prefix("*.").unwrap_or(host);
     let address = ServerAddress {
         host: host.trim_matches(['[', ']']).to_ascii_lowercase(),

@@ -124,7 +124,11 @@ impl AwsIdentity {
     ) -> Result<StoredLogin, String> {
         let host = database.host.to_ascii_lowercase();
         let region = resolve_region(named.or_else(|| {
-            host.rsplit('.').find(|it| is_aws_region(it)).filter(|_| host.contains(".amazonaws."))
+            if host.contains(".amazonaws.") {
+                host.rsplit('.').find(|it| is_aws_region(it))
+            } else {
+                None
+            }
         }))?;
         let keys = self.load_access_keys().await?;
         let signer = RequestSigner::new(&keys, &region, "rds-db", OffsetDateTime::now_utc());
@@ -167,10 +171,8 @@ impl AwsIdentity {
         let request =
             headers.into_iter().fold(request, |request, (name, value)| request.header(name, value));
         let (status, answer) = store::fetch_json(request).await?;
-        let text = answer["SecretString"]
-            .as_str()
-            .filter(|_| status.is_success())
-            .ok_or_else(|| store::provider_error(status, &answer["__type"]))?;
+        let secret = if status.is_success() { answer["SecretString"].as_str() } else { None };
+        let text = secret.ok_or_else(|| store::provider_error(status, &answer["__type"]))?;
         if !text.is_empty() && !text.trim_start().starts_with('{') {
             return Ok((StoredLogin::new(None, text), SecretLifetime::Unlimited));
         }

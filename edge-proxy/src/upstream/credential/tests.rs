@@ -183,11 +183,11 @@ async fn arbitrary_files_and_variables_cannot_be_used_as_credentials() {
         CredentialSources { dir: dir.path().to_owned(), vault: None, ..Default::default() };
     let file = CredentialRef::File(server.certificate_or_key_path("password"));
     let variable = CredentialRef::Variable("HOME".into());
-    for (credential, said) in [(file, "credentials_dir"), (variable, "WRIT_CREDENTIAL_")] {
+    for (credential, expected) in [(file, "credentials_dir"), (variable, "WRIT_CREDENTIAL_")] {
         let database = Database { credential, ..server.database() };
         let target = ConnectTarget { database: &database, credentials: &credentials };
         let error = try_connect(target).await.expect_err("not there").to_string();
-        assert!(error.contains(said), "{error}");
+        assert!(error.contains(expected), "{error}");
     }
     // The same restriction applies to client certificates.
     let [own, _] = ROLES_WITH_CERTIFICATES;

@@ -119,7 +119,7 @@ impl PermitQueue {
         let near =
             |place: &Arc<PoolWaiter>| place.thread == home && self.can_acquire(&place.permits);
         let near = self.waiting.iter().take(SCANNED_WAITERS_MAX).position(near);
-        let at = near.filter(|_| skips < SKIPS_MAX).unwrap_or(first);
+        let at = if skips < SKIPS_MAX { near.unwrap_or(first) } else { first };
         let next = self.waiting.remove(at)?;
         self.try_acquire(&next.permits);
         self.departed_count += 1;

@@ -102,16 +102,16 @@ async fn waiters_are_served_in_order_and_aborted_ones_leak_no_permit() {
     let pool = pool(1);
     let key = key(&pool, "user:dana");
     let only = leased(&pool, &server, &key).await;
-    let (told, mut order) = tokio::sync::mpsc::unbounded_channel();
+    let (sender, mut order) = tokio::sync::mpsc::unbounded_channel();
     let mut sessions = Vec::new();
     for number in 0..4 {
         let pool_here = Arc::clone(&pool);
         let key = key.clone();
-        let told = told.clone();
+        let sender = sender.clone();
         sessions.push(tokio::spawn(async move {
             let connect = || async { Err(()) };
             let leased = pool_here.acquire(&key, connect).await.expect("the one there is");
-            let _ = told.send(number);
+            let _ = sender.send(number);
             pool_here.release(&key, leased);
         }));
         wait_for_waiters(&pool, number + 1).await;

@@ -72,7 +72,10 @@ pub fn decisions(data: &[u8]) {
         // A cache is used only when a shape comes again, so the shape mostly stays.
         match choices.below(8) {
             _ if choices.is_empty() => return,
-            0 => (statement, classes) = (choices.below(STATEMENTS.len()), choices.byte().into()),
+            0 => {
+statement = choices.below(STATEMENTS.len());
+classes = choices.byte().into();
+}
             1 => statement = (statement + 1) % STATEMENTS.len(),
             _ => {}
         }

@@ -43,11 +43,11 @@ pub(crate) struct RawSubscription {
     received: BytesMut,
 }
 
-fn encode_grpc_frame(said: v1::edge_to_control::Message) -> Bytes {
-    let message = v1::EdgeToControl { message: Some(said) }.encode_to_vec();
+fn encode_grpc_frame(message: v1::edge_to_control::Message) -> Bytes {
+    let encoded = v1::EdgeToControl { message: Some(message) }.encode_to_vec();
     let mut frame = vec![0];
-    frame.put_uint(message.len() as u64, HEADER_BYTES - 1);
-    frame.extend(message);
+    frame.put_uint(encoded.len() as u64, HEADER_BYTES - 1);
+    frame.extend(encoded);
     frame.into()
 }
 
@@ -88,8 +88,8 @@ impl SubscriptionConnector {
 
 impl RawSubscription {
     /// Queues a message. It is sent while `next_message` waits for the next one.
-    pub(crate) fn queue_message(&mut self, said: v1::edge_to_control::Message) -> Result<()> {
-        Ok(self.send.send_data(encode_grpc_frame(said), false)?)
+    pub(crate) fn queue_message(&mut self, message: v1::edge_to_control::Message) -> Result<()> {
+        Ok(self.send.send_data(encode_grpc_frame(message), false)?)
     }
 
     /// Returns the next message, or `None` if the control plane ended the subscription. This method

@@ -151,7 +151,8 @@ impl AuditFilter {
         if !person.is_empty() {
             let ids = ["", "user:", "service:", "agent:"].map(|kind| format!("{kind}{person}"));
             let is_one = |id: &String| {
-                let (id, listed) = (sql_literal(id), sql_literal(&format!(",{id},")));
+                let listed = sql_literal(&format!(",{id},"));
+                let id = sql_literal(id);
                 format!("actor_user = {id} OR strpos(',' || on_behalf_of || ',', {listed}) > 0")
             };
             conditions.push(format!("({})", ids.each_ref().map(is_one).join(" OR ")));

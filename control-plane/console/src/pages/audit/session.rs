@@ -49,7 +49,8 @@ pub(crate) async fn show_timeline(
                     ol.timeline {
                         @if from == 0 { li { small { (time::render_optional_time(session.time("time"))) } p { "Connected" } } }
                         @for row in statements.iter().take(STATEMENTS_MAX) { (render_statement(row)) }
-                        @if let Some(at) = ended_at.filter(|_| next.is_none()) {
+                        @let disconnected_at = if next.is_none() { ended_at } else { None };
+                        @if let Some(at) = disconnected_at {
                             li { small { (time::render_time(at)) } p { "Disconnected. " span.muted { (Message(session.text("end_reason"))) } } }
                         }
                     }

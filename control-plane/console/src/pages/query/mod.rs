@@ -234,9 +234,8 @@ async fn render_page(
         .clone()
         .or_else(|| user.session.queries.lock().runs().first().map(|it| it.database.clone()));
     let chosen = databases.iter().find(|(it, _)| Some(DatabaseRef::from(it)) == wanted);
-    let Some((entry, is_protected)) =
-        chosen.or(databases.first().filter(|_| query.database.is_none()))
-    else {
+    let fallback = if query.database.is_none() { databases.first() } else { None };
+    let Some((entry, is_protected)) = chosen.or(fallback) else {
         let advice = "The page is off unless an administrator sets `console_query: true` for an environment, and it needs a database that you may use.";
         let title = if query.database.is_some() {
             "You cannot query this database here"

@@ -83,8 +83,8 @@ pub(super) fn render_report_and_statements(
         @match statements {
             Some(Ok(rows)) if rows.is_empty() => p { "The audit records that you can read have none, or not yet." },
             Some(Ok(rows)) => (table("Statements", &["Statement", "Result"], &html! {
-                @let history = rows.iter().filter(|_| approval.has_transactional_history());
-                @let remarks = writ_sql::annotate_uncommitted_queries(history.map(to_recorded_query));
+                @let history = if approval.has_transactional_history() { rows.as_slice() } else { &[] };
+                @let remarks = writ_sql::annotate_uncommitted_queries(history.iter().map(to_recorded_query));
                 @for (position, row) in rows.iter().enumerate() {
                     tr {
                         td.name { a href={ "/audit/statements/" (row.number("lake_index")) } { code { (Excerpt(row.text("statement_text"), 160)) } } }

@@ -41,7 +41,8 @@ pub(super) async fn load_executed_statements(
         approval.deployment_statements_query(deployment::STATEMENTS_MAX)
     };
     // The task outlives the wait, so that the next update finds an open connection.
-    let (user, now) = (user.clone(), user.now());
+    let user = user.clone();
+    let now = user.now();
     let task = tokio::spawn(async move { user.lake_session().await?.query_rows(query).await });
     let is_reported = approval.deployment_run().is_some_and(|run| run.report.is_some());
     let age = Duration::from_micros((now - decided_at(approval)).try_into().unwrap_or(0));
@@ -170,10 +171,12 @@ pub(super) fn render_outcome(
     html! {
         div class={ "notice outcome " (tone.css_class()) } {
             p { strong { (title) } " " (Message(detail)) (approval.script_outcome().unwrap_or_default()) }
-            @for vote in approval.votes.iter().filter(|_| approval.status() != ApprovalStatus::Pending) {
-                p {
-                    (PrincipalName(&vote.approver)) @if vote.approve { " approved it on " } @else { " denied it on " } (time::render_time(vote.at_micros))
-                    @if vote.reason.is_empty() { "." } @else { ": " q { (Untrusted(&vote.reason)) } }
+            @if approval.status() != ApprovalStatus::Pending {
+                @for vote in &approval.votes {
+                    p {
+                        (PrincipalName(&vote.approver)) @if vote.approve { " approved it on " } @else { " denied it on " } (time::render_time(vote.at_micros))
+                        @if vote.reason.is_empty() { "." } @else { ": " q { (Untrusted(&vote.reason)) } }
+                    }
                 }
             }
             @match runs {

@@ -119,9 +119,9 @@ pub(super) fn wrap_text(
     for word in letters.split_inclusive(Letter::is_blank) {
         for (at, letter) in word.iter().enumerate() {
             let needs = if at == 0 { word.iter().map(seen).sum() } else { seen(letter) };
-            match lines.last_mut().filter(|_| x + needs <= room) {
-                Some(last) => last.push(*letter),
-                None => {
+            match lines.last_mut() {
+                Some(last) if x + needs <= room => last.push(*letter),
+                _ => {
                     lines.push(vec![*letter]);
                     x = 0;
                 }

@@ -131,9 +131,10 @@ fn build_mask_row_insert_guard(
             relation,
             keeps_on_null: false,
         };
-        let shown =
-            mask_expressions::redacted_text(column, mask).filter(|_| mask.kind == MaskKind::Redact);
-        let (Some(shown), false) = (shown, back.could_mask_be_real_value()) else { continue };
+        if mask.kind != MaskKind::Redact || back.could_mask_be_real_value() {
+            continue;
+        }
+        let Some(shown) = mask_expressions::redacted_text(column, mask) else { continue };
         let may_be = match strip_casts(cell) {
             Some(NodeEnum::ParamRef(_) | NodeEnum::ColumnRef(_)) => true,
             _ => constant_text(cell).is_some_and(|text| may_equal_mask(&text, &shown)),

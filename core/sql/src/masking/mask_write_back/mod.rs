@@ -110,8 +110,11 @@ impl MaskedAssignment<'_> {
     fn differs_from_mask(&self, value: &Node) -> bool {
         let is_text =
             mask_expressions::is_text(&self.column.type_name) && self.mask.kind == MaskKind::Redact;
-        let given = constant_text(value).filter(|_| is_text);
-        given.is_some_and(|given| {
+        if !is_text {
+            return false;
+        }
+
+        constant_text(value).is_some_and(|given| {
             mask_expressions::redacted_text(&self.column, self.mask).as_deref()
                 != Some(mask_expressions::trim_padding(&given))
         })
@@ -264,12 +267,15 @@ impl DmlAnalyzer<'_, '_> {
                     rows.entry(first).or_default().insert(column, text);
                 }
             }
-            let value = values.get(n).filter(|_| !mask_expressions::is_constant(back.mask));
-            let written = value.and_then(|value| back.as_possible_write_back(value));
-            rewriter.write_backs.extend(written.map(|it| MaskWriteBack {
-                is_ordinary_value: it.is_ordinary_value && !is_saved_row,
-                ..it
-            }));
+            if let Some(value) = values.get(n)
+                && !mask_expressions::is_constant(back.mask)
+            {
+                let written = back.as_possible_write_back(value);
+                rewriter.write_backs.extend(written.map(|it| MaskWriteBack {
+                    is_ordinary_value: it.is_ordinary_value && !is_saved_row,
+                    ..it
+                }));
+            }
         }
         for (first, texts) in rows {
             rewriter.guard_multi_column_assignment(targets, first, &texts, &values);
@@ -440,7 +446,10 @@ fn masked_assignments<'m>(
         let Some(NodeEnum::ResTarget(target)) = target.node.as_mut() else { return None };
         let mask = masked.get(&target.name)?;
         let column = relation.column(&target.name)?.clone();
-        let value = target.val.as_deref_mut().filter(|_| target.indirection.is_empty())?;
+        if !target.indirection.is_empty() {
+            return None;
+        }
+        let value = target.val.as_deref_mut()?;
 
         let coalesced = coalesced_value(value, &column.name, entry).cloned();
         let keeps_on_null = coalesced.is_some();

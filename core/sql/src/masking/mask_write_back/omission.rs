@@ -91,10 +91,10 @@ pub(crate) fn omit_mask_assignments(
         else {
             continue;
         };
-        let Some(value) = target.val.as_deref_mut().filter(|_| target.indirection.is_empty())
-        else {
+        if !target.indirection.is_empty() {
             continue;
-        };
+        }
+        let Some(value) = target.val.as_deref_mut() else { continue };
         if is_target_column(value, &column.name, entry) {
             omitted.push(index);
         } else if mask_expressions::is_constant(mask) {
@@ -174,8 +174,11 @@ fn prepare_omission_candidate(
         Some(NodeEnum::CoalesceExpr(coalesce)) if keeps_on_null => coalesce.args.first()?,
         _ => Some(&*value).filter(|it| is_plain(it))?,
     };
-    let text =
-        mask_expressions::redacted_text(column, mask).filter(|_| mask.kind != MaskKind::Null);
+    let text = if mask.kind == MaskKind::Null {
+        None
+    } else {
+        mask_expressions::redacted_text(column, mask)
+    };
     let parameter = match strip_casts(given) {
         Some(NodeEnum::ParamRef(parameter)) => Some(u32::try_from(parameter.number).ok()?),
         _ => None,
@@ -269,11 +272,11 @@ pub(crate) fn inline_excluded_values(
         let cell = cell.filter(|it| {
             matches!(strip_casts(it), Some(NodeEnum::AConst(_) | NodeEnum::ParamRef(_)))
         });
-        if let Some(cell) = cell.filter(|_| {
-            is_excluded
-                && masked.get(&target.name).is_some_and(mask_expressions::is_constant)
-                && !trigger_may_change_column(&walk.resolver, relation, &target.name)
-        }) {
+        if let Some(cell) = cell
+            && is_excluded
+            && masked.get(&target.name).is_some_and(mask_expressions::is_constant)
+            && !trigger_may_change_column(&walk.resolver, relation, &target.name)
+        {
             target.val = Some(Box::new(cell.clone()));
             walk.rewriter.is_changed = true;
         }

@@ -93,14 +93,19 @@ impl ScramVerifier {
 
     /// Returns the server key of the password that `proof` matches. Every slot is checked,
     /// including empty ones, so that timing reveals nothing.
-    fn matching_server_key(&self, proof: &ScramKey, said: &[&[u8]]) -> Option<ScramKey> {
+    fn matching_server_key(&self, proof: &ScramKey, auth_message: &[&[u8]]) -> Option<ScramKey> {
         let mut proven = None;
         for keys in &self.keys {
             let stored_key = keys.map_or([0; KEY_BYTES], |keys| keys.stored_key);
             let mut client_key = *proof;
-            client_key.iter_mut().zip(hmac(&stored_key, said)).for_each(|(key, s)| *key ^= s);
+            client_key
+                .iter_mut()
+                .zip(hmac(&stored_key, auth_message))
+                .for_each(|(key, s)| *key ^= s);
             let known = constant_time_eq(&Sha256::digest(client_key), &stored_key);
-            if let Some(keys) = keys.filter(|_| known) {
+            if let Some(keys) = keys
+                && known
+            {
                 proven = Some(keys.server_key);
             }
         }
@@ -261,12 +266,12 @@ impl ExpectClientFinal {
                 "Nonce does not match.",
             ));
         }
-        let said = [self.auth_message_prefix.as_bytes(), b",", unproven.as_bytes()];
-        let Some(server_key) = verifier.matching_server_key(&proof, &said) else {
+        let auth_message = [self.auth_message_prefix.as_bytes(), b",", unproven.as_bytes()];
+        let Some(server_key) = verifier.matching_server_key(&proof, &auth_message) else {
             let text = format!("password authentication failed for user \"{user}\"");
             return Err(fatal_error(sqlstate::BAD_PASSWORD, text, ""));
         };
-        Ok(ScramSuccess(format!("v={}", STANDARD.encode(hmac(&server_key, &said)))))
+        Ok(ScramSuccess(format!("v={}", STANDARD.encode(hmac(&server_key, &auth_message)))))
     }
 }
 

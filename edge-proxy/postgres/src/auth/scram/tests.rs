@@ -108,23 +108,30 @@ fn real_client_logs_in_only_with_the_right_password() {
 
 #[test]
 fn channel_binding_mismatch_and_downgrade_are_rejected() {
-    let said = |link, mechanism, binding| {
+    let refusal_of = |link, mechanism, binding| {
         let refused = log_in(&verifier(), link, mechanism, binding, PASSWORD).expect_err("refused");
         (refused.code.0, refused.message)
     };
     let check = ("28000", "SCRAM channel binding check failed".to_owned());
-    assert_eq!(said(end_point(), SCRAM_PLUS, tls_binding(&[8; 32])), check, "somebody between");
-    assert_eq!(said(end_point(), SCRAM_PLUS, tls_binding(&[7; 31])), check);
+    assert_eq!(
+        refusal_of(end_point(), SCRAM_PLUS, tls_binding(&[8; 32])),
+        check,
+        "somebody between"
+    );
+    assert_eq!(refusal_of(end_point(), SCRAM_PLUS, tls_binding(&[7; 31])), check);
     let negotiation = ("28000", "SCRAM channel binding negotiation error".to_owned());
-    assert_eq!(said(end_point(), SCRAM, ChannelBinding::unrequested()), negotiation);
+    assert_eq!(refusal_of(end_point(), SCRAM, ChannelBinding::unrequested()), negotiation);
     let malformed = ("08P01", "malformed SCRAM message".to_owned());
-    assert_eq!(said(end_point(), SCRAM, tls_binding(CERTIFICATE)), malformed);
-    assert_eq!(said(end_point(), SCRAM_PLUS, ChannelBinding::unsupported()), malformed);
-    assert_eq!(said(end_point(), SCRAM_PLUS, ChannelBinding::unrequested()), malformed);
+    assert_eq!(refusal_of(end_point(), SCRAM, tls_binding(CERTIFICATE)), malformed);
+    assert_eq!(refusal_of(end_point(), SCRAM_PLUS, ChannelBinding::unsupported()), malformed);
+    assert_eq!(refusal_of(end_point(), SCRAM_PLUS, ChannelBinding::unrequested()), malformed);
     let mechanism =
         ("08P01", "client selected an invalid SASL authentication mechanism".to_owned());
-    assert_eq!(said(ChannelBindingData::Unbound, SCRAM_PLUS, tls_binding(CERTIFICATE)), mechanism);
-    assert_eq!(said(end_point(), "SCRAM-SHA-1", tls_binding(CERTIFICATE)), mechanism);
+    assert_eq!(
+        refusal_of(ChannelBindingData::Unbound, SCRAM_PLUS, tls_binding(CERTIFICATE)),
+        mechanism
+    );
+    assert_eq!(refusal_of(end_point(), "SCRAM-SHA-1", tls_binding(CERTIFICATE)), mechanism);
     assert_eq!(ChannelBindingData::Unbound.mechanisms(), [SCRAM]);
     assert_eq!(end_point().mechanisms(), [SCRAM_PLUS, SCRAM]);
 }
@@ -156,7 +163,7 @@ fn unknown_user_is_indistinguishable_from_a_wrong_password() {
 fn either_of_two_passwords_is_accepted_until_it_is_removed() {
     let mut passwords = derive_verifier(b"the old one", [5; SALT_BYTES]);
     passwords.keys.extend(derive_verifier(b"the new one", [5; SALT_BYTES]).keys);
-    let said = |passwords: &PasswordVerifiers, password: &[u8]| {
+    let log_in_with = |passwords: &PasswordVerifiers, password: &[u8]| {
         let binding = ChannelBinding::unsupported();
         log_in(
             &ScramVerifier::from_passwords(passwords),
@@ -166,14 +173,14 @@ fn either_of_two_passwords_is_accepted_until_it_is_removed() {
             password,
         )
     };
-    said(&passwords, b"the old one").expect("let in");
-    said(&passwords, b"the new one").expect("let in");
-    said(&passwords, b"another one").expect_err("neither");
+    log_in_with(&passwords, b"the old one").expect("let in");
+    log_in_with(&passwords, b"the new one").expect("let in");
+    log_in_with(&passwords, b"another one").expect_err("neither");
     // Also where it is removed while the client has not answered yet.
     let before = ScramVerifier::from_passwords(&passwords);
     passwords.keys.remove(0);
-    said(&passwords, b"the old one").expect_err("removed");
-    said(&passwords, b"the new one").expect("let in");
+    log_in_with(&passwords, b"the old one").expect_err("removed");
+    log_in_with(&passwords, b"the new one").expect("let in");
     let after = ScramVerifier::from_passwords(&passwords);
     for (password, is_right) in [(&b"the old one"[..], false), (b"the new one", true)] {
         let mut client = ScramSha256::new(password, ChannelBinding::unsupported());

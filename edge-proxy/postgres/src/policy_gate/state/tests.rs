@@ -84,7 +84,8 @@ fn decision_cache_stays_bounded_under_unique_statements() {
         let kept = decisions.by_text.values().chain(decisions.by_facts.values());
         let bytes: usize = kept.map(|decision| estimated_bytes(decision)).sum();
         let noted: usize = decisions.facts_index.texts.keys().map(|text| text.len()).sum();
-        (most, most_noted) = (most.max(bytes), most_noted.max(noted));
+        most = most.max(bytes);
+        most_noted = most_noted.max(noted);
     }
     assert!((CACHE_BYTES_MAX / 2..=CACHE_BYTES_MAX).contains(&most), "{most} bytes of decisions");
     assert!((1..=FACTS_INDEX_BYTES_MAX).contains(&most_noted), "{most_noted} bytes of texts");

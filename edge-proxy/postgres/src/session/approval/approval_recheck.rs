@@ -238,8 +238,8 @@ impl FreshnessTracker {
         enforcer: &mut PostgresEnforcer,
         cx: &mut StepContext<'_>,
     ) {
-        let said = frame::error_field(body, b'M').unwrap_or_default();
-        let reason = format!("the database reported: {}", String::from_utf8_lossy(said));
+        let message = frame::error_field(body, b'M').unwrap_or_default();
+        let reason = format!("the database reported: {}", String::from_utf8_lossy(message));
         if let Some(seal) = self.recheck_state(enforcer) {
             *seal = RecheckState::Failed(reason);
         }

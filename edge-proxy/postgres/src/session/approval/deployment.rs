@@ -44,7 +44,9 @@ pub(in crate::session) fn poll_destroys_no_data<G: Gate>(
         return Some(false);
     }
     let check = std::mem::take(&mut changes.data_check);
-    if let Some(is_empty) = check.is_empty.filter(|_| check.query == query) {
+    if let Some(is_empty) = check.is_empty
+        && check.query == query
+    {
         return Some(is_empty);
     }
     probe::start_data_loss_probe(freshness, &query, &mut protocol.replies, enforcer, cx);

@@ -281,11 +281,12 @@ impl MeaningfulSettings {
             let is_plain = facts.statements == 1 && facts.kinds.iter().eq([&StatementKind::Set]);
             let text = String::from_utf8_lossy(text);
             let changed = facts.settings.iter().filter(|name| can_change_sql_meaning(name));
-            let change = changed
-                .map(|name| SettingChange::from_statement(name, &text))
-                .max()
-                .filter(|_| !facts.may_run_user_code());
-            self.largest_change = self.largest_change.max(change.unwrap_or(SettingChange::Any));
+            let change = match changed.map(|name| SettingChange::from_statement(name, &text)).max()
+            {
+                Some(change) if !facts.may_run_user_code() => change,
+                _ => SettingChange::Any,
+            };
+            self.largest_change = self.largest_change.max(change);
             self.push_statement(&text, is_plain && text.len() <= TEXT_BYTES_MAX);
         }
     }

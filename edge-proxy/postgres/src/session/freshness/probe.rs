@@ -417,8 +417,12 @@ impl FreshnessTracker {
     pub(crate) fn schedule_probe_retry(&mut self, code: &[u8], replies: &mut ReplyTracker) -> bool {
         let to_sync =
             replies.pending.iter().any(|pending| matches!(pending, PendingReply::OwnSync));
+        if !to_sync {
+            return false;
+        }
+        let Some(probe) = self.probe.as_mut() else { return false };
+
         let idle = replies.transaction == TransactionStatus::Idle;
-        let Some(probe) = self.probe.as_mut().filter(|_| to_sync) else { return false };
         let again = match idle {
             true => code == CANCELLED_SQLSTATE,
             false => {

@@ -198,8 +198,9 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
         cx: &mut StepContext<'_>,
     ) -> Option<Result<RevalidatedStatement, Arc<PostgresDecision>>> {
         let names = &session.protocol.prepared;
-        let known = names.statements.get(self.statement);
-        match known.filter(|_| !names.by_sql.contains_key(self.statement)).cloned() {
+        let is_prepared_by_sql = names.by_sql.contains_key(self.statement);
+        let known = if is_prepared_by_sql { None } else { names.statements.get(self.statement) };
+        match known.cloned() {
             Some(prepared) => {
                 Some(session.decider().revalidate_prepared(self.statement, prepared, cx)?.map(
                     |mut renewed| {

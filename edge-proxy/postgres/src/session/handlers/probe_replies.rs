@@ -23,7 +23,9 @@ impl<G: Gate> ReplyHandler<'_, G> {
                     protocol.replies.pending.pop_front(),
                     Some(PendingReply::Own { last: true })
                 );
-                if let Some(probe) = freshness.probe.as_mut().filter(|_| tag == b'C') {
+                if tag == b'C'
+                    && let Some(probe) = freshness.probe.as_mut()
+                {
                     probe.count_completed_statement();
                 }
                 if last {

@@ -23,8 +23,10 @@ pub(crate) fn truncate_error_fields(
     meter.filter(|it| it.limits.needs_output_counting() && body.len() > FIELD_BYTES_MAX)?;
     let mut rest = body;
     let mut out = Vec::new();
-    while let Some([code]) = frame::take_array(&mut rest) {
-        let Some(value) = frame::take_cstr(&mut rest).filter(|_| code != 0) else { break };
+    while let Some([code]) = frame::take_array(&mut rest)
+        && code != 0
+    {
+        let Some(value) = frame::take_cstr(&mut rest) else { break };
         out.push(code);
         match value.get(..FIELD_BYTES_MAX).filter(|start| start.len() < value.len()) {
             None => out.extend_from_slice(value),

@@ -323,7 +323,7 @@ impl ReplyTracker {
         if meter.stage == MeterStage::Cut && !failed {
             // The record must not claim a rollback if no transaction is left to roll back.
             let has_committed = body == b"I" && run.decision.facts.changes_rows();
-            if let Some(refusal) = run.refusal.as_mut().filter(|_| has_committed) {
+            if has_committed && let Some(refusal) = run.refusal.as_mut() {
                 refusal.code = sqlstate::OUTCOME_UNKNOWN;
                 refusal.hint =
                     "the change may have committed; check before you run it again".to_owned();

@@ -77,10 +77,15 @@ impl LimitedSession {
     /// Returns the body of an error with a hint added, if the role's privileges caused it.
     pub(crate) fn add_privilege_hint_to_error(&self, body: &[u8]) -> Option<Vec<u8>> {
         // The main login cannot read the protected system catalogs either.
-        let is_of_catalog = |said: &[u8]| said.starts_with(b"permission denied for table pg_");
+        let is_of_catalog =
+            |message: &[u8]| message.starts_with(b"permission denied for table pg_");
         let is_denied = frame::error_field(body, b'C') == Some(b"42501")
             && !frame::error_field(body, b'M').is_some_and(is_of_catalog);
-        let fields = body.strip_suffix(b"\0").filter(|_| is_denied && self.main_login.is_none())?;
+        if !is_denied || self.main_login.is_some() {
+            return None;
+        }
+
+        let fields = body.strip_suffix(b"\0")?;
         frame::error_field(body, b'H')
             .is_none()
             .then(|| [fields, b"H", self.hint.as_bytes(), b"\0\0"].concat())

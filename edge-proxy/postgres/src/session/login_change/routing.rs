@@ -180,10 +180,10 @@ fn refuse_if_approval_cannot_help(
     if !replies.check_all_answered_or_flush(cx) {
         return Ok(true);
     }
-    let Some(login) = writer_session(login_state).filter(|_| !replies.is_transaction_failed())
-    else {
+    let Some(login) = writer_session(login_state) else { return Ok(false) };
+    if replies.is_transaction_failed() {
         return Ok(false);
-    };
+    }
     if !can_change_login(replies, login) {
         return Err((IN_TRANSACTION_MESSAGE.to_owned(), OUTSIDE_TRANSACTION_HINT));
     }

@@ -104,15 +104,12 @@ impl MaskingState {
         usage: &mut PostgresUsage,
         cx: &mut StepContext<'_>,
     ) {
+        let Some(columns) = decision.masking.computed_on.as_deref() else { return };
         // Writes already get a notice every time.
-        let Some(columns) = decision
-            .masking
-            .computed_on
-            .as_deref()
-            .filter(|_| !write_depends_on_masked_values(decision))
-        else {
+        if write_depends_on_masked_values(decision) {
             return;
-        };
+        }
+
         for column in columns {
             let warned = &mut self.on_demand.get_or_insert_default().warned_columns;
             if warned.contains(column) {

@@ -74,8 +74,10 @@ impl ScreeningState {
         }
         let fetches = |cursor: &CursorUse| matches!(cursor, CursorUse::Fetch(_));
         let kept = self.retained.as_deref()?;
-        let fetched = kept.cursors.as_ref().filter(|_| decision.facts.cursors.iter().any(fetches));
-        fetched.or(kept.stored.as_ref()).map(Arc::clone)
+        match &kept.cursors {
+            Some(rules) if decision.facts.cursors.iter().any(fetches) => Some(Arc::clone(rules)),
+            _ => kept.stored.clone(),
+        }
     }
 
     /// Returns the screening for the next server message, which has this tag.

@@ -218,8 +218,10 @@ pub(crate) fn redact_diagnostic_fields(
     let mut rest = body;
     let mut out = Vec::with_capacity(body.len());
     let mut changed = false;
-    while let Some([code]) = frame::take_array(&mut rest) {
-        let Some(value) = frame::take_cstr(&mut rest).filter(|_| code != 0) else { break };
+    while let Some([code]) = frame::take_array(&mut rest)
+        && code != 0
+    {
+        let Some(value) = frame::take_cstr(&mut rest) else { break };
         let seen = match code {
             // The detail of a violated constraint has the row that the code built.
             b'D' if is_of_server && field(b'C').starts_with(b"23") => {

@@ -150,9 +150,9 @@ impl<G: Gate> RequestHandler<'_, G> {
             cx.out.effects.push(Effect::StopAcquiring);
         }
         let held = self.session.abandon_admission("cancelled by the client", cx);
-        let told = held.or_else(|| self.session.record_statement_not_run(tag, whole, code, cx));
+        let error = held.or_else(|| self.session.record_statement_not_run(tag, whole, code, cx));
         let Session { enforcer, protocol, freshness, lease, .. } = self.session;
-        if let Some(message) = told {
+        if let Some(message) = error {
             let before = cx.out.to_client.len();
             cx.out.send_diagnostic(&message, protocol.charset, b'E');
             enforcer.usage.bytes_to_client += (cx.out.to_client.len() - before) as u64;

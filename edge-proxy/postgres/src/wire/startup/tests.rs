@@ -80,7 +80,7 @@ fn protocol_versions_are_negotiated_as_in_postgres() {
         ((3, 9_999), (3, 2), true, 32),
         ((3, u16::MAX), (3, 2), true, 32),
     ];
-    for (asked, spoken, told, key) in table {
+    for (asked, spoken, is_negotiated, key) in table {
         let startup = accepted_startup(version(asked.0, asked.1), DANA);
         assert_eq!(
             startup.version(),
@@ -88,7 +88,7 @@ fn protocol_versions_are_negotiated_as_in_postgres() {
             "{asked:?}"
         );
         assert_eq!(startup.cancel_key_bytes(), key, "{asked:?}");
-        let expected = told.then_some(&b"v\0\0\0\x0c\0\x03\0\x02\0\0\0\0"[..]);
+        let expected = is_negotiated.then_some(&b"v\0\0\0\x0c\0\x03\0\x02\0\0\0\0"[..]);
         assert_eq!(startup.negotiation_message().as_deref(), expected, "{asked:?}");
     }
 }
@@ -97,9 +97,10 @@ fn protocol_versions_are_negotiated_as_in_postgres() {
 fn unknown_protocol_options_are_listed_in_the_negotiation_reply() {
     let options = b"user\0dana\0_pq_.a\0on\0_pq_.bc\0\0\0";
     // The version told is the one asked for, where it is spoken.
-    for (minor, told) in [(0, 0), (1, 1), (2, 2), (7, 2)] {
+    for (minor, reported_minor) in [(0, 0), (1, 1), (2, 2), (7, 2)] {
         let startup = accepted_startup(version(3, minor), options);
-        let expected = [b"v\0\0\0\x1b\0\x03\0", &[told][..], b"\0\0\0\x02_pq_.a\0_pq_.bc\0"];
+        let expected =
+            [b"v\0\0\0\x1b\0\x03\0", &[reported_minor][..], b"\0\0\0\x02_pq_.a\0_pq_.bc\0"];
         assert_eq!(
             startup.negotiation_message().as_deref(),
             Some(&expected.concat()[..]),

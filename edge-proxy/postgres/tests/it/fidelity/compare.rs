@@ -79,18 +79,18 @@ fn column_names(relation: &Relation, numbers: &BTreeSet<i64>) -> Vec<String> {
 fn report_missing(
     what: &str,
     wanted: &Columns,
-    said: &BTreeSet<RelationUse>,
+    reported: &BTreeSet<RelationUse>,
     catalog: &Catalog,
     out: &mut Vec<String>,
 ) {
     for (oid, columns) in wanted {
         let Some(relation) = catalog.relation_by_oid(*oid) else { continue };
-        match said.iter().find(|u| u.oid == *oid) {
+        match reported.iter().find(|u| u.oid == *oid) {
             None => out.push(format!("{what} {} {columns:?}", relation.name)),
-            Some(said) => {
-                let unsaid: Vec<_> = columns.difference(&said.columns).collect();
-                if !unsaid.is_empty() {
-                    out.push(format!("{what} {} {unsaid:?}", relation.name));
+            Some(usage) => {
+                let missing: Vec<_> = columns.difference(&usage.columns).collect();
+                if !missing.is_empty() {
+                    out.push(format!("{what} {} {missing:?}", relation.name));
                 }
             }
         }
@@ -100,7 +100,7 @@ fn report_missing(
 fn report_surplus(
     what: &str,
     wanted: &Columns,
-    said: &BTreeSet<RelationUse>,
+    reported: &BTreeSet<RelationUse>,
     catalog: &Catalog,
     out: &mut Vec<String>,
 ) {
@@ -110,13 +110,13 @@ fn report_surplus(
             allowed.entry(member).or_default().extend(columns.iter().cloned());
         }
     }
-    for said in said {
-        match allowed.get(&said.oid) {
-            None => out.push(format!("{what} {} {:?}", said.name, said.columns)),
+    for usage in reported {
+        match allowed.get(&usage.oid) {
+            None => out.push(format!("{what} {} {:?}", usage.name, usage.columns)),
             Some(allowed) => {
-                let more: Vec<_> = said.columns.difference(allowed).collect();
+                let more: Vec<_> = usage.columns.difference(allowed).collect();
                 if !more.is_empty() {
-                    out.push(format!("{what} {} {more:?}", said.name));
+                    out.push(format!("{what} {} {more:?}", usage.name));
                 }
             }
         }

@@ -135,11 +135,11 @@ fn schema_rename_that_would_unmask_columns_is_refused() {
 #[test]
 fn rename_that_would_gain_or_lose_a_classification_override_is_refused() {
     let before = state();
-    let said = |relation: &str, tag: Option<&str>| ColumnClassification {
+    let override_of = |relation: &str, tag: Option<&str>| ColumnClassification {
         source: ClassificationSource::Override,
         ..classified(relation, "ssn", tag)
     };
-    let to = |said: &[ColumnClassification], name: &str| {
+    let to = |overrides: &[ColumnClassification], name: &str| {
         let found = [
             classified("customers", "id", None),
             classified("customers", "ssn", Some("pii.national_id")),
@@ -149,14 +149,14 @@ fn rename_that_would_gain_or_lose_a_classification_override_is_refused() {
             Arc::clone(&before.policies),
             before.database.clone(),
             Arc::clone(&before.catalog),
-            KnownColumns::new(said, &found),
+            KnownColumns::new(overrides, &found),
         );
         let mut dana = gate_on(Arc::new(state), "user:dana", NOW).expect("may connect");
         refusal(&mut dana, &format!("ALTER TABLE customers RENAME TO {name}"))
     };
-    assert!(to(&[said("test_numbers", None)], "test_numbers").contains("as harmless"));
-    assert!(to(&[said("customers", Some("pii.tax"))], "people").contains("--ahead"));
-    assert_eq!(to(&[said("test_numbers", None)], "people"), "hold", "control");
+    assert!(to(&[override_of("test_numbers", None)], "test_numbers").contains("as harmless"));
+    assert!(to(&[override_of("customers", Some("pii.tax"))], "people").contains("--ahead"));
+    assert_eq!(to(&[override_of("test_numbers", None)], "people"), "hold", "control");
 }
 
 #[test]

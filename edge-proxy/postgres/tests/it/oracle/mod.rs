@@ -112,7 +112,11 @@ impl World {
                 .chain(analysis.mask_oracle_reasons(catalog, &self.masks))
                 .next()
                 .is_some();
-        let sql = match rewrite.filter(|_| !is_opaque)? {
+        if is_opaque {
+            return None;
+        }
+
+        let sql = match rewrite? {
             Rewrite::Unchanged => analysis.qualified_sql(text).unwrap_or_else(|| text.to_owned()),
             Rewrite::Text(sql) => sql,
         };

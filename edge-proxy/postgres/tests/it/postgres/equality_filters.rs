@@ -272,15 +272,16 @@ fn comparison_errors_never_quote_a_masked_value() {
         "SELECT id FROM cards WHERE card = 1::oid",
         "SELECT id FROM cards WHERE amount = 1::float8",
     ] {
-        let told = world.run(text);
-        assert!(!told.contains("100-") && !told.contains("range"), "{text}: {told}");
+        let output = world.run(text);
+        assert!(!output.contains("100-") && !output.contains("range"), "{text}: {output}");
     }
     // Without a mask the first quotes a value: that is what must not come back.
     let first = "SELECT id FROM customers WHERE ssn = '00000000-0000-0000-0000-000000000000'::uuid";
     assert!(world.server.run_script(first).contains("100-"), "control");
     let typed = "PREPARE p (uuid) AS SELECT id FROM customers WHERE ssn = $1";
-    let told = world.run_between("", typed, "EXECUTE p ('00000000-0000-0000-0000-000000000000');");
-    assert!(!told.contains("100-"), "{told}");
+    let output =
+        world.run_between("", typed, "EXECUTE p ('00000000-0000-0000-0000-000000000000');");
+    assert!(!output.contains("100-"), "{output}");
     assert_eq!(world.run("SELECT id FROM cards WHERE card = -5"), "1\n");
     assert_eq!(world.run("SELECT id FROM cards WHERE card = 5.4"), "");
 }

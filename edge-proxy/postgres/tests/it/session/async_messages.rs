@@ -114,7 +114,7 @@ fn errors_of_screened_statements_are_redacted() {
     for (text, seen) in [("select screened", "\"ask ***\""), ("select it", "\"ask SECRETS\"")] {
         let mut rig = masked_session();
         rig.client(&query(text)).server(&[frame(b'E', failed.as_bytes()), ready(b'I')].concat());
-        let said = field(&rig.to_client(), b'M').expect("an error");
-        assert!(said.ends_with(seen), "{text}: {said}");
+        let message = field(&rig.to_client(), b'M').expect("an error");
+        assert!(message.ends_with(seen), "{text}: {message}");
     }
 }

@@ -164,12 +164,12 @@ fn another_sessions_prepared_statement_is_not_accessible() {
         assert_eq!(tags(&sent), "PS", "{what} is refused in its place");
         rig.server(&[error("42601"), ready(b'I')].concat());
         // In the server's words, by which drivers prepare again, and nothing more.
-        let told = rig.to_client();
-        assert_eq!(field(&told, b'C').as_deref(), Some("26000"), "{what}");
-        let words = field(&told, b'M');
+        let reply = rig.to_client();
+        assert_eq!(field(&reply, b'C').as_deref(), Some("26000"), "{what}");
+        let words = field(&reply, b'M');
         assert_eq!(words.as_deref(), Some("prepared statement \"s\" does not exist"), "{what}");
-        assert_eq!((field(&told, b'D'), field(&told, b'H')), (None, None), "{what}");
-        assert_eq!(field(&told, b'R').as_deref(), Some("FetchPreparedStatement"), "{what}");
+        assert_eq!((field(&reply, b'D'), field(&reply, b'H')), (None, None), "{what}");
+        assert_eq!(field(&reply, b'R').as_deref(), Some("FetchPreparedStatement"), "{what}");
     }
     // EXECUTE by its name in SQL is decided as something unknown.
     let mut rig = attached(backend_with("s", "select 1"));
@@ -302,9 +302,9 @@ fn a_query_drops_the_unnamed_statement() {
         rig.to_client();
         rig.client(&[bind("", ""), sync()].concat());
         rig.server(&[error("42601"), ready(b'I')].concat());
-        let told = rig.to_client();
-        assert_eq!(field(&told, b'C').as_deref(), Some("26000"), "{text}");
-        let words = field(&told, b'M');
+        let reply = rig.to_client();
+        assert_eq!(field(&reply, b'C').as_deref(), Some("26000"), "{text}");
+        let words = field(&reply, b'M');
         assert_eq!(words.as_deref(), Some("unnamed prepared statement does not exist"), "{text}");
         let backend = rig.session.detach_pooled_connection().expect("nothing is left in it");
         // Nor does the connection have it for anyone else.

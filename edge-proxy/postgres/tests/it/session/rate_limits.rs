@@ -90,9 +90,9 @@ fn statement_is_refused_after_the_maximum_rate_limit_delay() {
     advance_clock(&mut rig, DELAY_MAX_US);
     assert_eq!(rig.to_server(), query("writ_refused"), "E4: the server refuses");
     rig.server(&[error("42601"), ready(b'I')].concat());
-    let told = rig.to_client();
-    assert_eq!(field(&told, b'C').as_deref(), Some("53400"));
-    assert!(field(&told, b'M').expect("a message").contains("1 statements a second"));
+    let reply = rig.to_client();
+    assert_eq!(field(&reply, b'C').as_deref(), Some("53400"));
+    assert!(field(&reply, b'M').expect("a message").contains("1 statements a second"));
     assert!(rig.journal.lines[0].ends_with("withheld"), "{:?}", rig.journal.lines);
     // The bucket has one again by then: the session goes on.
     rig.client(&query("select 3"));

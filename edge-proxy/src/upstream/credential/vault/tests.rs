@@ -158,7 +158,7 @@ async fn a_lease_bounds_how_long_a_secret_is_used() {
 
 #[tokio::test]
 async fn cached_secret_is_dropped_when_vault_refuses_it() {
-    for (status, body, said) in [
+    for (status, body, expected) in [
         (403, "{}", "token"),
         (404, r#"{"errors":[]}"#, "no such secret"),
         (307, "", "redirection"),
@@ -174,7 +174,7 @@ async fn cached_secret_is_dropped_when_vault_refuses_it() {
         assert_eq!(get(&vault, false).await.as_deref(), Ok("one"), "control");
         fake.set_response(status, body);
         let why = get(&vault, true).await.expect_err("no secret");
-        assert!(why.contains(said), "{status} {body}: {why}");
+        assert!(why.contains(expected), "{status} {body}: {why}");
         assert!(!why.contains(TOKEN) && !why.contains("one"), "{why}");
         // Not from memory either.
         assert!(get(&vault, false).await.is_err(), "{status} {body}");

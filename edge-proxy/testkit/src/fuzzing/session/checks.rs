@@ -134,7 +134,7 @@ impl Checks {
     pub fn check_sent_statements(
         &mut self,
         gate: &FuzzGate,
-        said: &[u8],
+        client_bytes: &[u8],
         sent: &[u8],
         durable: u64,
     ) {
@@ -160,7 +160,7 @@ impl Checks {
                 _ => gate.verdicts[original] == Said::Deny,
             };
             assert!(!refused, "E1: {} is refused", lossy_text(text));
-            self.check_forward_order(said, original, tag);
+            self.check_forward_order(client_bytes, original, tag);
             if tag == b'Q' {
                 let count = self.query_counts.entry(original.clone()).or_default();
                 *count += 1;
@@ -172,12 +172,12 @@ impl Checks {
     }
 
     /// Checks that client statements are forwarded at most once, and in order.
-    fn check_forward_order(&mut self, said: &[u8], text: &[u8], tag: u8) {
+    fn check_forward_order(&mut self, client_bytes: &[u8], text: &[u8], tag: u8) {
         // Smaller numbers are of texts that come again.
         if statement_number(&lossy_text(text)) < 10 {
             return;
         }
-        let (before, rest) = said.split_at(self.matched_offset);
+        let (before, rest) = client_bytes.split_at(self.matched_offset);
         if tag == b'P' && self.renewals && statement_end_offset(before, text).is_some() {
             return;
         }
@@ -196,7 +196,7 @@ impl Checks {
     }
 
     /// Checks that each statement that the server ran was decided and recorded.
-    pub fn check_executed(&mut self, gate: &FuzzGate, said: &[u8], executed: &[Executed]) {
+    pub fn check_executed(&mut self, gate: &FuzzGate, client_bytes: &[u8], executed: &[Executed]) {
         for Executed { text, at, indirect, name } in executed {
             if is_internal_statement(text) || text == b"cursor" {
                 continue;
@@ -206,8 +206,10 @@ impl Checks {
                 continue;
             }
             let original = gate.originals.get(&ascii_escaped(text)).expect("E1: decided");
-            if let Some(name) = name.as_ref().filter(|_| self.is_pooled) {
-                assert_client_prepared(said, name, original);
+            if self.is_pooled
+                && let Some(name) = name.as_ref()
+            {
+                assert_client_prepared(client_bytes, name, original);
             }
             let nth = {
                 let count = self.run_counts.entry(original.clone()).or_default();
@@ -244,10 +246,10 @@ impl Checks {
 }
 
 /// Returns the end offset of the first Query or Parse of `text` in the client's bytes.
-fn statement_end_offset(said: &[u8], text: &[u8]) -> Option<usize> {
+fn statement_end_offset(client_bytes: &[u8], text: &[u8]) -> Option<usize> {
     let mut end = 0;
     loop {
-        let (tag, body) = wire::first_frame(&said[end..])?;
+        let (tag, body) = wire::first_frame(&client_bytes[end..])?;
         end += body.len() + 5;
         let at = match tag {
             b'Q' => 0,
@@ -255,9 +257,9 @@ fn statement_end_offset(said: &[u8], text: &[u8]) -> Option<usize> {
             _ => continue,
         };
         // What the client said in its own encoding is told by its number.
-        let same = |said: &[u8]| {
-            statement_number(&lossy_text(said)) == statement_number(&lossy_text(text))
-                && first_word(&lossy_text(said)) == first_word(&lossy_text(text))
+        let same = |client_text: &[u8]| {
+            statement_number(&lossy_text(client_text)) == statement_number(&lossy_text(text))
+                && first_word(&lossy_text(client_text)) == first_word(&lossy_text(text))
         };
         if body.split(|byte| *byte == 0).nth(at).is_some_and(same) {
             return Some(end);
@@ -266,14 +268,14 @@ fn statement_end_offset(said: &[u8], text: &[u8]) -> Option<usize> {
 }
 
 /// E1: checks that this client prepared `text` under `name`.
-fn assert_client_prepared(said: &[u8], name: &[u8], text: &[u8]) {
-    let (frames, _) = wire::split_complete_frames(said);
+fn assert_client_prepared(client_bytes: &[u8], name: &[u8], text: &[u8]) {
+    let (frames, _) = wire::split_complete_frames(client_bytes);
     let prepares = |body: &[u8]| {
         let (named, rest) = wire::split_cstr(body);
-        let said = lossy_text(wire::split_cstr(rest).0);
+        let client_text = lossy_text(wire::split_cstr(rest).0);
         named == name
-            && statement_number(&said) == statement_number(&lossy_text(text))
-            && first_word(&said) == first_word(&lossy_text(text))
+            && statement_number(&client_text) == statement_number(&lossy_text(text))
+            && first_word(&client_text) == first_word(&lossy_text(text))
     };
     let prepared = frames.iter().any(|(tag, body)| *tag == b'P' && prepares(body));
     assert!(prepared, "E1: {} ran as {}, which is another's", lossy_text(text), lossy_text(name));

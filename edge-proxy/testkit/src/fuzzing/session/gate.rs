@@ -105,12 +105,12 @@ impl FuzzGate {
                 facts.session.insert(SessionEffect::TransactionEnd);
             }
             policy.strict |= decision.policy.strict;
-            let said = match &decision.policy.verdict {
+            let part_verdict = match &decision.policy.verdict {
                 Verdict::Allow => self.verdict_of(part),
                 other => other.clone(),
             };
-            if Said::of(&said) as u8 > Said::of(&policy.verdict) as u8 {
-                policy.verdict = said;
+            if Said::of(&part_verdict) as u8 > Said::of(&policy.verdict) as u8 {
+                policy.verdict = part_verdict;
             }
             is_rewritten |= decision.rewritten.is_some();
             let id = part.split(' ').nth(1).unwrap_or_default();

@@ -150,7 +150,7 @@ impl World {
         }
         let Some(lease) = &mut self.lease else { return };
         lease.connected = false;
-        let told = |(tag, _): &(u8, &[u8])| *tag == b'S';
+        let is_parameter_status = |(tag, _): &(u8, &[u8])| *tag == b'S';
         let server = std::mem::replace(&mut self.server, closed_server());
         self.server_gone = true;
         self.upstream_inbox = bytes::BytesMut::new();
@@ -159,7 +159,7 @@ impl World {
             Some(backend) => {
                 assert_eq!(server.leftover_state(), None, "given back");
                 let seen = &self.client_received[lease.received_at_start..];
-                let news = wire::split_frames(seen).iter().any(told);
+                let news = wire::split_frames(seen).iter().any(is_parameter_status);
                 assert!(!news, "given back after a setting changed");
                 pool.idle.push(Idle { server, backend });
             }
