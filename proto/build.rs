@@ -2,6 +2,7 @@
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=writ/v1");
+
     let files = [
         "config",
         "edge",
@@ -16,11 +17,13 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "cluster",
     ]
     .map(|f| format!("writ/v1/{f}.proto"));
+
     let mut compiler = protox::Compiler::new(["."])?;
     compiler.include_source_info(true).include_imports(true).open_files(files)?;
     let out = std::path::PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("descriptors.bin"), compiler.encode_file_descriptor_set())?;
     let descriptors = compiler.file_descriptor_set();
+
     // Keep secrets out of `Debug` output. `src/passwords.rs` and `src/disclosures.rs` have the redacting implementations.
     let secret = [
         ".writ.v1.PasswordKeys",
@@ -35,6 +38,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         // Many nodes receive the same bytes, so share them.
         .bytes(".writ.v1.Part.bytes")
         .compile_fds(descriptors)?;
+
     println!("cargo:rerun-if-changed=otlp");
     let traces = protox::compile(["otlp/trace.proto"], ["."])?;
     tonic_prost_build::configure().compile_fds(traces)?;

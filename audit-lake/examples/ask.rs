@@ -90,9 +90,11 @@ async fn main() -> Result<(), Error> {
             _ => return Err("only --times N and --sql FILE are known".into()),
         }
     }
+
     let config =
         StorageConfig::new(directory.join("tables"), directory.join("keys/checkpoint.key"));
     let lake = Lake::open(&config, Arc::new(now)).await?;
+
     if let Some(own) = own {
         for sql in own.split_terminator(";\n") {
             let (best, rows) = time_query(&lake, sql, times).await?;
@@ -100,6 +102,7 @@ async fn main() -> Result<(), Error> {
         }
         return Ok(lake.close().await?);
     }
+
     let begin = Instant::now();
     let mut before = u64::MAX;
     // A merge between two steps may take longer than is waited here.
@@ -112,6 +115,7 @@ async fn main() -> Result<(), Error> {
         lake.status().records,
         begin.elapsed()
     );
+
     println!("{:>2}  {:<18} {:>10} {:>8} {:>12}", "", "question", "time", "rows", "memory");
     let mut logarithms = 0.0;
     let mut asked = Vec::new();
@@ -120,6 +124,7 @@ async fn main() -> Result<(), Error> {
             question.parameters.iter().filter_map(required_argument).collect();
         values.push(("since", SINCE));
         let sql = question.render_sql(&values)?;
+
         let (best, rows) = time_query(&lake, &sql, times).await?;
         let rows: usize = rows.iter().map(RecordBatch::num_rows).sum();
         let name = question.name;
@@ -128,6 +133,7 @@ async fn main() -> Result<(), Error> {
             serde_json::json!({ "name": name, "sql": sql, "seconds": seconds, "rows": rows }),
         );
         logarithms += best.as_secs_f64().ln();
+
         println!(
             "{:>2}  {:<18} {best:>10.1?} {rows:>8} {:>12}",
             place + 1,
@@ -137,6 +143,7 @@ async fn main() -> Result<(), Error> {
     }
     let mean = Duration::from_secs_f64((logarithms / QUESTIONS.len() as f64).exp());
     println!("geometric mean {mean:.1?}");
+
     let asked = serde_json::json!({ "questions": asked, "events": EVENTS, "views": VIEWS });
     std::fs::write(directory.join("asked.json"), serde_json::to_vec(&asked)?)?;
     for table in SMALL {
@@ -144,6 +151,7 @@ async fn main() -> Result<(), Error> {
         let copy = format!("COPY {table} TO '{}'", file.display());
         lake.engine().unrestricted_session().await?.sql(&copy).await?.collect().await?;
     }
+
     lake.close().await?;
     Ok(())
 }

@@ -85,6 +85,7 @@ impl Wanted {
             derives_tables: true,
             disclosed: 0,
         };
+
         while let Some(option) = arguments.next() {
             let value: u64 = arguments.next().ok_or(format!("{option} needs a number"))?.parse()?;
             match option.as_str() {
@@ -99,6 +100,7 @@ impl Wanted {
                 _ => return Err(format!("{option} is not known").into()),
             }
         }
+
         Ok(wanted)
     }
 }
@@ -125,6 +127,7 @@ impl Source {
         let at = BEGIN_US + n * STEP_US;
         let id = format!("st-{n:016}");
         let mut framed = Vec::new();
+
         if n.is_multiple_of(SESSION) {
             let opened = SessionOpened {
                 controls: None,
@@ -135,12 +138,14 @@ impl Source {
             };
             framed.push(self.chain_record(at, RecordBody::SessionOpened(opened))?);
         }
+
         framed.push(self.chain_record(at, intent_body(&id, n, wanted.text)?)?);
         let any = pseudo_random(n);
         if wanted.disclosed > 0 && any.is_multiple_of(PERSONAL) && !any.is_multiple_of(2) {
             framed.push(self.chain_record(at + 800, disclosure_body(&id, n, wanted.disclosed)?)?);
         }
         framed.push(self.chain_record(at + 900, outcome_body(&id, n)?)?);
+
         if n % SESSION == SESSION - 1 {
             let session = session_profile(n)?.session;
             let closed = SessionClosed {
@@ -151,6 +156,7 @@ impl Source {
             };
             framed.push(self.chain_record(at + 1_000, RecordBody::SessionClosed(closed))?);
         }
+
         if n.is_multiple_of(FAILED_LOGIN) {
             let refused = ConnectionRefused {
                 client_address: format!("10.9.0.{}:50000", pseudo_random(n) % 250),
@@ -161,6 +167,7 @@ impl Source {
             };
             framed.push(self.chain_record(at + 1_100, RecordBody::ConnectionRefused(refused))?);
         }
+
         Ok(framed)
     }
 }
@@ -173,6 +180,7 @@ fn control_events(control: &mut Source, end: u64) -> Result<Vec<ChainedRecord>, 
         let payload = format!(r#"{{"principal":{{"id":"user:u{n}","groups":["dev"]}}}}"#);
         events.push((BEGIN_US, "principal_added", payload));
     }
+
     for n in (0..end).step_by(usize::try_from(APPROVAL)?) {
         let at = BEGIN_US + n * STEP_US;
         let any = pseudo_random(n);
@@ -189,6 +197,7 @@ fn control_events(control: &mut Source, end: u64) -> Result<Vec<ChainedRecord>, 
         events.push((at + 30_000_000, "approval_voted", vote));
         events.push((at + 30_000_000, "approval_granted", format!(r#"{{"id":"apr-{n}"}}"#)));
     }
+
     let framed = (1..).zip(events).map(|(event_seq, (at, kind, payload))| {
         let kind = kind.to_owned();
         let actor = "user:u0".to_owned();
@@ -232,6 +241,7 @@ fn intent_body(id: &str, n: u64, text: usize) -> Result<RecordBody, Error> {
     let any = pseudo_random(n);
     let table = any % 40;
     let is_refused = any.is_multiple_of(REFUSED);
+
     let column = |name: &str, tag: Option<&str>| -> Result<ColumnUse, Error> {
         let tag = tag.map(str::parse).transpose()?;
         Ok(ColumnUse { name: name.to_owned(), tag, masked: any.is_multiple_of(2) })
@@ -241,6 +251,7 @@ fn intent_body(id: &str, n: u64, text: usize) -> Result<RecordBody, Error> {
         columns.push(column("email", Some("pii.email"))?);
     }
     let relation = RelationUse { schema: "public".into(), relation: format!("t{table}"), columns };
+
     let (kind, sql) = if any.is_multiple_of(ALTERS) {
         (StatementKind::Alter, format!("ALTER TABLE t{table} ADD COLUMN c{n} text"))
     } else if any.is_multiple_of(CHANGES) {
@@ -254,6 +265,7 @@ fn intent_body(id: &str, n: u64, text: usize) -> Result<RecordBody, Error> {
             format!("SELECT id, status FROM t{table} WHERE id = {}", any % 1_000_000),
         )
     };
+
     let is_read = kind == StatementKind::Select;
     let (reads, writes) = if is_read { (vec![relation], vec![]) } else { (vec![], vec![relation]) };
     let profile = StatementProfile {
@@ -270,6 +282,7 @@ fn intent_body(id: &str, n: u64, text: usize) -> Result<RecordBody, Error> {
         masked_columns: vec![],
         rewritten: false,
     };
+
     Ok(RecordBody::Intent(Intent {
         statement: id.parse()?,
         session: session_profile(n)?,
@@ -318,11 +331,13 @@ async fn fill_lake(ingest: &IngestHandle, wanted: &Wanted) -> Result<(), Error> 
     for source in &mut sources {
         source.chain = ingest.resume(&source.name).await?;
     }
+
     let mut control = Source { name: "control-plane:1".into(), chain: ChainState::default() };
     control.chain = ingest.resume(&control.name).await?;
     for framed in control_events(&mut control, wanted.statements)?.chunks(1_000) {
         ingest.append(&control.name, framed.to_vec()).await?;
     }
+
     let mut next = 0;
     let mut waiting = std::collections::VecDeque::new();
     while next < wanted.statements {
@@ -335,6 +350,7 @@ async fn fill_lake(ingest: &IngestHandle, wanted: &Wanted) -> Result<(), Error> 
             if framed.is_empty() {
                 break;
             }
+
             waiting.push_back(ingest.submit(&source.name, None, framed).await?);
             if waiting.len() > wanted.pending_batches_max
                 && let Some(first) = waiting.pop_front()
@@ -343,6 +359,7 @@ async fn fill_lake(ingest: &IngestHandle, wanted: &Wanted) -> Result<(), Error> 
             }
         }
     }
+
     for last in waiting {
         last.wait_for_commit().await?;
     }
@@ -404,6 +421,7 @@ async fn main() -> Result<(), Error> {
     if wanted.pending_batches_max == 0 {
         config.intervals.commit = Duration::ZERO;
     }
+
     let begin = Instant::now();
     let lake = Lake::open(&config, Arc::new(now)).await?;
     if wanted.statements == 0 {
@@ -418,12 +436,14 @@ async fn main() -> Result<(), Error> {
         );
         return Ok(lake.close().await?);
     }
+
     fill_lake(&lake.ingest(), &wanted).await?;
     // This thread has made the records, which is the edges' work.
     let took = begin.elapsed();
     let own = cpu_seconds("self")? - cpu_seconds("thread-self")?;
     let status = lake.status();
     lake.close().await?;
+
     let records = status.records as f64;
     println!(
         "{records} records in {took:.1?}: {:.0} a second, {:.0} for each second of the lake's processor time, with merges and {:.0} % of them derived",
@@ -438,6 +458,7 @@ async fn main() -> Result<(), Error> {
         "{files} files, {bytes} bytes, {times:.1} times as many written with footers and log; peak memory {}",
         peak_memory()
     );
+
     // In a process of its own, which has no memory from before.
     let again = std::process::Command::new(std::env::current_exe()?)
         .arg(&wanted.directory)

@@ -131,27 +131,32 @@ async fn start_services(config: LakeConfig, ports: LakePorts) -> Result<RunningL
     let _installed = rustls::crypto::aws_lc_rs::default_provider().install_default();
     ensure_private_directory(&config.data_dir)
         .map_err(|source| StoreError::File { path: config.data_dir.clone(), source })?;
+
     let ingest_listener = listen::bind(config.ingest_listen, "ingest_listen").await?;
     let sql_listener = listen::bind(config.sql_listen, "sql_listen").await?;
     let metrics_listener = match config.metrics_listen {
         Some(address) => Some(listen::bind(address, "metrics_listen").await?),
         None => None,
     };
+
     let node = node_config(&config);
     let identity = enroll_or_load(&node).await?;
     let lake = Lake::open(&config.storage_config(), Arc::clone(&ports.clock)).await?;
     let configs = tls::build_configs(&identity)?;
+
     let tables = config.data_dir.join(TABLES_DIRECTORY);
     let (connector, supervisor) = ports.sql.clone().into_connector_and_supervisors(
         &lake.engine(),
         &config.data_dir,
         &tables,
     )?;
+
     let clock = Arc::clone(&ports.clock);
     let rule = lake.retention().to_recorded_rule();
     let chain_end_file = OwnChainEndFile::read(&config.data_dir.join(KEYS_DIRECTORY));
     let recorder = LakeRecorder::new(lake.ingest(), (&config.name, &chain_end_file), clock, rule);
     let begun = recorder.record_startup().await;
+
     let follower = start_follower(node, identity, config_follower_ports(&ports.clock))?;
     let engine = lake.engine();
     let shared = lake.lake_state();
@@ -160,6 +165,7 @@ async fn start_services(config: LakeConfig, ports: LakePorts) -> Result<RunningL
         follower.config.clone(),
         config.worker_share_bytes,
     );
+
     let mut running = RunningLake {
         ingest_address: bound_address(&ingest_listener, "ingest_listen")?,
         sql_address: bound_address(&sql_listener, "sql_listen")?,
@@ -172,6 +178,7 @@ async fn start_services(config: LakeConfig, ports: LakePorts) -> Result<RunningL
         stop: CancellationToken::new(),
         tasks: TaskTracker::new(),
     };
+
     running.supervise_sql_and_workers(&engine, supervisor, &workers);
     if let Some(listener) = metrics_listener {
         running.serve_metrics(listener, shared, workers.watch_pool());
@@ -183,6 +190,7 @@ async fn start_services(config: LakeConfig, ports: LakePorts) -> Result<RunningL
         configs,
         (connector, recorder, ports.clock),
     );
+
     Ok(running)
 }
 
@@ -251,6 +259,7 @@ impl RunningLake {
     ) {
         let (rosters, roster) = watch::channel(WorkerRoster::default());
         let here = supervisor.is_none().then(|| Arc::clone(engine.workers()));
+
         self.spawn_until_stopped(Arc::clone(workers).expire_periodically());
         self.spawn_until_stopped(WorkerRoster::watch_updates(
             workers.watch_pool(),
@@ -266,6 +275,7 @@ impl RunningLake {
                 }
             },
         ));
+
         if let Some(supervisor) = supervisor {
             self.tasks.spawn(supervisor.run(roster, self.stop.clone()));
         }
@@ -280,9 +290,11 @@ impl RunningLake {
     ) {
         let (ingest_tls, ingest_tls_seen) = watch::channel(configs.ingest);
         let (sql_tls, sql_tls_seen) = watch::channel(configs.sql);
+
         let (revocations, _) = broadcast::channel(END_SESSION_QUEUE_MAX);
         let commands = std::mem::replace(&mut self.follower.commands, mpsc::channel(1).1);
         self.spawn_until_stopped(end_sessions_on_command(commands, revocations.clone()));
+
         let identity = self.follower.identity.clone();
         self.tasks.spawn(tls::apply_certificate_renewals(
             identity,
@@ -290,6 +302,7 @@ impl RunningLake {
             sql_tls,
             self.stop.clone(),
         ));
+
         if let Some(lake) = &self.lake {
             let config = self.follower.config.clone();
             let stop = self.stop.clone();
@@ -302,6 +315,7 @@ impl RunningLake {
             );
             self.tasks.spawn(serving);
         }
+
         let authenticator = Arc::new(TokenAuthenticator::from_follower(
             &self.follower,
             self.lake.as_ref().and_then(Lake::mirror),
@@ -312,6 +326,7 @@ impl RunningLake {
         let usage = Arc::clone(&self.usage);
         let ports =
             PgPorts { connector, authenticator, recorder, clock, tls, revocations, stop, usage };
+
         self.tasks.spawn(writ_lake_pg_server::serve(sql_listener, ports));
         self.tasks.close();
     }

@@ -54,12 +54,14 @@ impl TokenAuthenticator {
             );
             return Err(AuthError::NotAllowed(text));
         }
+
         let config = Arc::clone(&self.config.borrow());
         if config.epoch.0 == 0 {
             let text = "the lake has no configuration yet and cannot check tokens; \
                         check its connection to the control plane";
             return Err(AuthError::NotAllowed(text.to_owned()));
         }
+
         let age = now.since(self.last_contact.borrow().effective_time(now));
         if age > CONFIGURATION_AGE_MAX {
             let text = format!(
@@ -68,6 +70,7 @@ impl TokenAuthenticator {
             );
             return Err(AuthError::NotAllowed(text));
         }
+
         Ok(config)
     }
 }
@@ -82,6 +85,7 @@ impl Authenticator for TokenAuthenticator {
         let config = self.require_fresh_config(now)?;
         let token = TokenVerifier::from(&*config).verify(password, &Audience::Lake, now);
         let token = token.map_err(to_auth_error)?;
+
         let id = token.principal();
         if user != id.to_string() && user != id.name() {
             // Truncate the user name: it may be the token, passed in the wrong field.
@@ -91,6 +95,7 @@ impl Authenticator for TokenAuthenticator {
             );
             return Err(AuthError::BadToken(text));
         }
+
         // A client that knows several lakes takes the one that accepts its login.
         if self.mirror.as_ref().is_some_and(|it| !it.is_term_confirmed()) {
             return Err(AuthError::NotAllowed(
@@ -98,6 +103,7 @@ impl Authenticator for TokenAuthenticator {
                     .to_owned(),
             ));
         }
+
         let scope = readable_scope_for_actor(token.actor(), &config)?;
         Ok(AuditorIdentity { token, scope })
     }

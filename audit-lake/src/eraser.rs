@@ -109,6 +109,7 @@ impl Eraser {
         if !config.directory.join(table::DIRECTORY).is_dir() {
             return refused(format!("{} holds no lake", config.directory.display()));
         }
+
         // The lake could not read files that another user writes.
         let owner =
             std::fs::metadata(&config.directory).map_err(file_error(&config.directory))?.uid();
@@ -117,6 +118,7 @@ impl Eraser {
                 "the lake's files are owned by user {owner}; run the command as that user"
             ));
         }
+
         let storage = LockedStorage::open(config, now).await?;
         let mut eraser = Self {
             storage,
@@ -129,6 +131,7 @@ impl Eraser {
             first_derived: None,
             first_received_at: None,
         };
+
         run_blocking(|| eraser.scan_for_erasable(progress))?;
         Ok(eraser)
     }
@@ -156,6 +159,7 @@ impl Eraser {
                     if !self.filter.matches(&record) || record.without_detachable() == record {
                         continue;
                     }
+
                     let waited =
                         matches!(&record.body, RecordBody::Intent(it) if it.approval.is_some());
                     self.counts.approvals += u64::from(waited);
@@ -169,12 +173,14 @@ impl Eraser {
                     }
                 }
             }
+
             self.files.extend((self.counts.erasable > before).then(|| listed.clone()));
             progress(listed.file.end_index(), opened.position.frontier.size());
         }
         if let Some(hold) = hold {
             return Err(StoreError::NotErased(active_holds_message(&hold)));
         }
+
         // Statements that were running when retention deleted older records exist only in the
         // derived tables.
         for part in derived::initial_open_records(directory, key.public_key())? {
@@ -189,6 +195,7 @@ impl Eraser {
                 }
             }
         }
+
         Ok(())
     }
 
@@ -204,11 +211,13 @@ impl Eraser {
             .map(|it| it.file.first)
             .filter(|it| Some(*it) != oldest)
             .unwrap_or(0);
+
         let bucket = self.bucket.clone();
         let indexes = self.indexes.clone();
         let since_ms = self
             .first_received_at
             .map(|at| u64::try_from(at / 1_000).unwrap_or(0).saturating_sub(CLOCK_SKEW_MS_MAX));
+
         move || {
             bucket.zip(since_ms).map_or(Ok(RemainingVersions::default()), |(it, since_ms)| {
                 it.find_remaining_versions((first, &indexes), since_ms)
@@ -225,6 +234,7 @@ impl Eraser {
         let mut table = opened.table;
         let position = opened.position;
         let Some(first_derived) = first_derived else { return Ok(()) };
+
         let lake = table.id().to_owned();
         let records = position.frontier.size();
         let erasure = ErasureOrder {
@@ -236,22 +246,27 @@ impl Eraser {
             at: now,
         }
         .sign(&key);
+
         derived::truncate_tables_from_index(&directory, first_derived, &key)?;
         publisher.map_or(Ok(()), |it| it.publish_after_erasure(now))?;
+
         for CommittedFile { file, sha256: committed } in files {
             // Rewriting a tampered file would make it look authentic.
             let path = table.directory().join(&file.path);
             if sha256_hex(&std::fs::read(&path).map_err(file_error(&path))?) != committed {
                 return Err(damaged_lake_error(&format!("{} was altered", file.path)));
             }
+
             let parts = data_files::read_batches(table.directory(), std::slice::from_ref(&file));
             let parts = parts.map(|part| erase_from_batch(&part?, &erasure.order));
             let added = data_files::write(table.directory(), (file.first, file.count), parts)?;
             progress(file.end_index(), records);
+
             let change = TableChange::Erase { erasure: erasure.clone(), added, replaced: file };
             table.commit(change, checkpoint.as_ref().map_or(0, |last| last.number), now)?;
             table.remove_all_replaced_files();
         }
+
         let Some(mirror) = mirror else { return Ok(()) };
         let files = table.visible_files().map(|listed| listed.file.clone()).collect();
         let left =

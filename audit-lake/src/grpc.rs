@@ -166,11 +166,13 @@ async fn receive_and_submit_batches(
             () = stop.cancelled() => return,
             batch = batches.message() => batch,
         };
+
         let next = match batch {
             Ok(Some(batch)) => submit_batch(&ingest, &shipper, batch).await,
             Ok(None) => return,
             Err(error) => Err(error),
         };
+
         let failed = next.is_err();
         if pending.send(next).await.is_err() || failed {
             return;
@@ -202,10 +204,7 @@ impl IngestService for IngestHandler {
         request: Request<v1::ResumeRequest>,
     ) -> Result<Response<v1::ResumeReply>, Status> {
         let claimed = &request.get_ref().source;
-        check_source_matches_cert(
-            &IngestPeer::from_request(&request, &self.config)?.source,
-            claimed,
-        )?;
+        check_source_matches_cert(&IngestPeer::from_request(&request, &self.config)?.source, claimed)?;
 
         if let Some(mirror) = self.mirror.clone() {
             // A former writer would answer with an old position, which the source would report as a rollback.
@@ -217,6 +216,7 @@ impl IngestService for IngestHandler {
                 .unwrap_or(Err(IngestError::Stopping))
                 .map_err(|error| to_grpc_status(&error))?;
         }
+
         let state = self.ingest.resume(claimed).await.map_err(|error| to_grpc_status(&error))?;
         Ok(Response::new(v1::ResumeReply {
             seq: state.seq,
@@ -262,16 +262,19 @@ pub(crate) async fn serve(
         IngestHandler { ingest, mirror, config, stop: stop.clone(), tasks: tasks.clone() };
     let service =
         IngestServiceServer::new(service).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
+
     let (accepting, incoming) = incoming_connections(listener, tls, stop.clone());
     let serving = tonic::transport::Server::builder()
         .add_service(service)
         .add_service(read_back)
         .add_service(WorkerRegistryServiceServer::from_arc(workers))
         .serve_with_incoming_shutdown(incoming, stop.cancelled_owned());
+
     let (served, ()) = tokio::join!(serving, accepting);
     if let Err(error) = served {
         tracing::error!(%error, "the ingest server ended");
     }
+
     tasks.close();
     tasks.wait().await;
 }
@@ -308,6 +311,7 @@ async fn accept_connections(
             () = stop.cancelled() => return,
             next = listen::accept(&listener) => next,
         };
+
         let mut renewed = tls.clone();
         let acceptor = TlsAcceptor::from(Arc::clone(&renewed.borrow_and_update()));
         let accepted = accepted.clone();
@@ -316,6 +320,7 @@ async fn accept_connections(
             stop.cancelled().await;
             tokio::time::sleep(SHUTDOWN_GRACE_MAX).await;
         };
+
         let handshake = handshakes.run_handshake(acceptor.accept(socket));
         // Ends by itself within the handshake's limit.
         tokio::spawn(async move {

@@ -44,11 +44,13 @@ pub(crate) async fn resolve_retention_and_holds(
         (None, Some(records)) => last_recorded_holds(records).await?,
         _ => kept.clone(),
     };
+
     let holds = add_and_lift_holds(before.as_deref(), options)?;
     if kept.as_ref() != Some(&holds) {
         atomic_file::write(&file, holds.as_bytes(), FileAccess::Shared)
             .map_err(file_error(&file))?;
     }
+
     let legal_hold = Some(holds).filter(|holds| !holds.is_empty());
     legal_hold.as_ref().inspect(|holds| tracing::info!("{}", active_holds_message(holds)));
     Ok(RetentionConfig { legal_hold, ..options.clone() })

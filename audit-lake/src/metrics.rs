@@ -53,6 +53,7 @@ pub fn render_lake(status: &LakeStatus, sql: &PortUsage, workers: usize) -> Stri
         written_records,
         sources,
     } = status;
+
     let gauges = [
         ("records", "Committed records", *records),
         ("files", "Data files in the records table", *files),
@@ -64,6 +65,7 @@ pub fn render_lake(status: &LakeStatus, sql: &PortUsage, workers: usize) -> Stri
         ("sql_sessions", "Open SQL sessions", sql.session_count()),
         ("workers", "Workers that have announced themselves", workers as u64),
     ];
+
     let counters = [
         ("failed_commits", "Commits that failed", *failed_commits),
         ("duplicates", "Records that were shipped again and dropped", *duplicates),
@@ -75,6 +77,7 @@ pub fn render_lake(status: &LakeStatus, sql: &PortUsage, workers: usize) -> Stri
         ("sql_questions", "SQL queries that were recorded", sql.query_count()),
         ("sql_refused", "Refused SQL connections", sql.refused_connection_count()),
     ];
+
     render(&gauges, &counters)
 }
 

@@ -103,8 +103,10 @@ impl ControlLogService for ControlLogHandler {
     ) -> Result<Response<Self::ReadBackStream>, Status> {
         let v1::ReadBackRequest { source, after } = request.get_ref().clone();
         self.authorize_control_plane(&request, &source)?;
+
         let head = fs::read(self.log_head_path(&source)).ok();
         let head = head.and_then(|bytes| v1::LogHead::decode(bytes.as_slice()).ok());
+
         let (replies, stream) = mpsc::channel(1);
         let shared = Arc::clone(&self.shared);
         tokio::task::spawn_blocking(move || {
@@ -118,6 +120,7 @@ impl ControlLogService for ControlLogHandler {
                 let _ = tell(Err(internal_error(&error)));
             }
         });
+
         Ok(Response::new(ReceiverStream::new(stream)))
     }
 }
@@ -210,6 +213,7 @@ fn stream_source_records(
     if shared.source_chain_head(source).seq <= after {
         return Ok(());
     }
+
     let directory = shared.directory.join(table::DIRECTORY);
     let files = shared.files();
     // Search the newest files first, because the requested records are recent.
@@ -223,6 +227,7 @@ fn stream_source_records(
             break;
         }
     }
+
     let mut records = Vec::new();
     let mut bytes = 0;
     for file in from {
@@ -239,6 +244,7 @@ fn stream_source_records(
             }
         }
     }
+
     if !records.is_empty() {
         give(records);
     }

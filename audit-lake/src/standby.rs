@@ -136,6 +136,7 @@ pub async fn follow_until_promoted(config: &LakeConfig, clock: &Clock) -> Result
         .clone()
         .ok_or_else(|| StoreError::State("a standby needs a `bucket`".to_owned()))?;
     let (directory, directory_lock, key) = storage::lock_and_claim(&config.storage_config())?;
+
     let name = config.name.clone();
     let records = AtomicU64::new(0);
     let copied_at = Mutex::default();
@@ -148,13 +149,16 @@ pub async fn follow_until_promoted(config: &LakeConfig, clock: &Clock) -> Result
         copied_at,
         _lock: directory_lock,
     });
+
     let control = StandbyControl::new(&config.data_dir);
     // The command that left a request has given up by now.
     control.clear_request();
     let lock = control.lock()?;
+
     let node = app::node_config(config);
     let identity = enroll_or_load(&node).await?;
     let _follower = start_follower(node, identity, app::config_follower_ports(clock))?;
+
     let mut serving = None;
     if let Some(address) = config.metrics_listen {
         // Requests must not keep the directory locked.
@@ -169,12 +173,14 @@ pub async fn follow_until_promoted(config: &LakeConfig, clock: &Clock) -> Result
             });
         serving = Some(AbortOnDropHandle::new(tokio::spawn(server)));
     }
+
     copy_until_promoted(&copy, &control).await;
     if let Some(serving) = serving {
         // The writer listens on the same port.
         serving.abort();
         let _aborted = serving.await;
     }
+
     control.clear_request();
     Ok(lock)
 }

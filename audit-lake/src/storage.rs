@@ -135,9 +135,11 @@ impl BackgroundTasks {
                 stop.clone().run_until_cancelled_owned(mirror.confirm_term_periodically()),
             );
         }
+
         let tidying =
             mirror.map(|it| tokio::spawn(it.sync_periodically(Arc::clone(shared), stop.clone())));
         let submitting = submitter.map(|it| tokio::spawn(it.run(stop.clone())));
+
         Self {
             tasks: [tidying, deriving, submitting].into_iter().flatten().collect(),
             stop: stop.drop_guard(),
@@ -209,6 +211,7 @@ fn attach_as_writer(
         atomic_file::write(&term_file, text.as_bytes(), FileAccess::Shared)
             .map_err(file_error(&term_file))
     };
+
     // A standby's copy may lack acknowledged records, so only a promotion gives it an empty bucket.
     let term = if last == STANDBY_TERM {
         bucket.current_term(key.public_key())?
@@ -224,6 +227,7 @@ fn attach_as_writer(
             ));
         }
     };
+
     if last != term.number.to_string() {
         copy_from_bucket(bucket, directory, key)?;
         if last == STANDBY_TERM || term.number > 1 {
@@ -231,6 +235,7 @@ fn attach_as_writer(
         }
         store(&term.number.to_string())?;
     }
+
     let mirror = BucketMirror::attach(
         Arc::clone(bucket),
         directory.to_owned(),
@@ -241,6 +246,7 @@ fn attach_as_writer(
         // The directory may be a copy from before an erasure.
         replace_local_tables(bucket, directory, key.public_key(), u64::MAX)?;
     }
+
     Ok(mirror)
 }
 
@@ -274,13 +280,16 @@ impl Lake {
             checkpoint,
         );
         let shared = Arc::new(shared.with_erasures(opened.table.erasures().to_vec()));
+
         let engine = SqlEngine::new(Arc::<LakeState>::clone(&shared))?;
         let sources = load_source_cache(&opened.table, &engine).await?;
+
         let status = shared.status();
         let received = match status.unsealed_records {
             0 => None,
             _ => engine.last_receive_time(status.records).await?,
         };
+
         let now = clock();
         let uptime = config.uptime.clone();
         let sealed = shared.latest_checkpoint().map(|last| last.at);
@@ -292,6 +301,7 @@ impl Lake {
             (status.records > 0).then_some(&engine),
         )
         .await?;
+
         let derive = config.derive_task((&shared, &key), &clock, publisher);
         let submitter = CheckpointSubmitter::open(
             config.witnesses.as_ref(),
@@ -299,6 +309,7 @@ impl Lake {
             mirror.clone(),
             Arc::clone(&clock),
         )?;
+
         let (ingest, writer, queue) = create_writer(WriterParts {
             checkpoints: CheckpointWriter::new(
                 opened.table.id().to_owned(),
@@ -314,8 +325,10 @@ impl Lake {
             received_at: received.unwrap_or(now),
             retention: RetentionScheduler::new(retention.clone(), calendar, uptime),
         });
+
         let writer = tokio::spawn(writer.run(queue));
         let background = BackgroundTasks::start(&shared, derive, mirror.clone(), submitter);
+
         Ok(Self {
             ingest,
             shared,

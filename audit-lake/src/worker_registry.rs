@@ -84,6 +84,7 @@ impl WorkerRegistryService for WorkerRegistry {
     ) -> Result<Response<v1::WorkerAnnouncementReply>, Status> {
         let name = require_enrolled_lake(&request, &self.config.borrow())?;
         let v1::WorkerAnnouncement { address, checkpoint_key } = request.into_inner();
+
         let own = self.bucket_key.ok_or_else(|| {
             Status::failed_precondition("the lake has no `bucket`, and workers read only a bucket")
         })?;
@@ -92,11 +93,13 @@ impl WorkerRegistryService for WorkerRegistry {
                 "the worker's `bucket` belongs to another lake; use the value in lake.toml",
             ));
         }
+
         if worker_url(&address).is_none() {
             return Err(Status::invalid_argument(format!(
                 "`{address:.100}` is not a valid address; write HOST:PORT"
             )));
         }
+
         self.update_pool(Some((name, address)));
         Ok(Response::new(v1::WorkerAnnouncementReply {}))
     }

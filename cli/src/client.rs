@@ -51,6 +51,7 @@ impl BearerInterceptor {
         let mut token = settings.session_token().await?;
         let settings = settings.clone();
         let (current, receiver) = watch::channel(bearer_header(&token)?);
+
         tokio::spawn(async move {
             let mut pause = RENEWAL_CHECK_INTERVAL;
             while tokio::time::timeout(pause, current.closed()).await.is_err() {
@@ -67,6 +68,7 @@ impl BearerInterceptor {
                 }
             }
         });
+
         Ok(Self(receiver))
     }
 }
@@ -281,8 +283,10 @@ pub(crate) async fn wait_for_approval(
     let Some(id) = pending_approval_id(&status) else {
         return Err(status.into());
     };
+
     print_note(&format!("This change needs a second administrator: writ approvals approve {id}"));
     let approval = wait_for_decision(admin, id).await?;
+
     match approval.status() {
         v1::ApprovalStatus::Granted | v1::ApprovalStatus::Used => Ok(approval),
         _ => Err(Failure::other(format!(

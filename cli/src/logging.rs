@@ -19,6 +19,7 @@ impl<W: Write> Write for SingleLineWriter<W> {
             [line @ .., b'\n'] => (line, &b"\n"[..]),
             line => (line, &b""[..]),
         };
+
         let mut written = Vec::with_capacity(event.len());
         for (at, byte) in line.iter().enumerate() {
             let is_plain = match byte {
@@ -33,6 +34,7 @@ impl<W: Write> Write for SingleLineWriter<W> {
             }
         }
         written.extend(end);
+
         // Drop the line if the write fails. The subscriber would report the error to the same
         // stream, and panic in the task that logged.
         let _ = self.inner.write_all(&written);

@@ -51,14 +51,17 @@ fn main() -> ExitCode {
         eprintln!("writ: {failure}");
         return ExitCode::from(failure.exit_code());
     }
+
     #[cfg(feature = "server")]
     set_server_limits_and_umask(&cli.command);
     // An error means that another library has already installed the provider, which is fine.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+
     let outcome = match runtime_builder(&cli.command).build() {
         Ok(runtime) => runtime.block_on(run(cli)),
         Err(error) => Err(Failure::other(format!("cannot start the runtime: {error}"))),
     };
+
     match outcome {
         Ok(CommandOutcome::Done) => ExitCode::SUCCESS,
         Ok(CommandOutcome::No) => ExitCode::from(1),
@@ -101,6 +104,7 @@ async fn run(cli: Cli) -> Result<CommandOutcome> {
     if let Command::Completions { shell } = cli.command {
         return Ok(commands::completions::run(shell));
     }
+
     let settings = ClientSettings::resolve(&cli.connection)?;
     let outcome = match cli.command {
         Command::ControlPlane(server) => planes::run_control_plane(server.config.as_deref()).await,
@@ -150,6 +154,7 @@ async fn run(cli: Cli) -> Result<CommandOutcome> {
         Command::Evidence { command } => commands::evidence::run(&settings, command).await,
         Command::Completions { shell } => Ok(commands::completions::run(shell)),
     };
+
     settings.stop_token_renewal().await;
     outcome
 }

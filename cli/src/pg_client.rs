@@ -41,10 +41,12 @@ impl PgTarget {
                 "the URL {what}; use postgresql://USER:PASSWORD@HOST:PORT/DB?sslmode=verify-full&sslrootcert=FILE"
             ))
         };
+
         let url = url::Url::parse(text).map_err(|_| bad("cannot be parsed"))?;
         if !matches!(url.scheme(), "postgresql" | "postgres") {
             return Err(bad("is not for PostgreSQL"));
         }
+
         let query = |name: &str| {
             url.query_pairs().find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
         };

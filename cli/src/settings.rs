@@ -252,6 +252,7 @@ impl ClientSettings {
             let file = self.token_file.as_deref().filter(|path| path.is_file());
             return file.map_or_else(|| Ok(token.clone()), read_private_file);
         }
+
         if let Some(workload) = &self.workload {
             let mut session = self.workload_session.lock().await;
             let known = session.clone().and_then(|token| Some((decode_claims(&token)?, token)));
@@ -268,14 +269,17 @@ impl ClientSettings {
                     .ok_or(failure),
             };
         }
+
         if self.saved_login.refresh_token.is_some() {
             return federated_login::current_token(self, &self.saved_login).await;
         }
+
         let kept = self.saved_login.token.as_ref();
         let Some((principal, key)) = self.principal_and_key() else {
             let nobody = || missing_setting_error("token", "WRIT_TOKEN", "--token-file");
             return kept.cloned().ok_or_else(nobody);
         };
+
         let lasts = |token: &&String| {
             let ends = decode_claims(token).map_or(0, |claimed| claimed.exp);
             ends.saturating_mul(1_000_000) > now_micros().saturating_add(TOKEN_REMAINING_MICROS_MIN)
@@ -283,6 +287,7 @@ impl ClientSettings {
         if let Some(kept) = kept.filter(lasts) {
             return Ok(kept.clone());
         }
+
         let reply = login_key::log_in(self, principal, &LoginKey::from_hex(key)?).await?;
         SavedLogin { token: Some(reply.token.clone()), ..self.saved_login.clone() }.save()?;
         Ok(reply.token)

@@ -283,6 +283,7 @@ impl AppComponents {
             preface,
             self.stop.clone(),
         );
+
         let edges = self.build_edge_handler();
         let admin = self.build_admin_handler(&edges, ca_file);
         let cluster = self.build_cluster_handler(admission);
@@ -296,8 +297,10 @@ impl AppComponents {
             caught_up_term: AtomicU64::default(),
             stop: self.stop.clone(),
         });
+
         let process = self.ids.new_secret("process").into_bytes();
         self.spawn_clone_detection(process.clone());
+
         let authenticator =
             Authenticator { leader: Arc::clone(&self.leader), keys: Arc::clone(&self.keys) };
         let handlers = Arc::new(GuardedHandlers {
@@ -314,12 +317,14 @@ impl AppComponents {
             unauthenticated: strangers,
         })
         .prepare();
+
         if let Some(http) = http {
             let routes = scim::router(services.clone(), Arc::clone(&self.leader), http.scheme());
             let api =
                 crate::http::api::router(&services, &authenticator).map_err(StartError::Route)?;
             self.serve_http(http, routes.merge(api));
         }
+
         let server = Server::builder()
             .http2_keepalive_interval(Some(keep_alive))
             .add_routes(services.clone());
@@ -331,6 +336,7 @@ impl AppComponents {
             }
             stop.cancel();
         });
+
         Ok(services)
     }
 
@@ -338,6 +344,7 @@ impl AppComponents {
     fn build_admin_handler(&self, edges: &EdgeHandler, ca_file: &Path) -> AdminHandler {
         let fleet = Arc::clone(&edges.fleet);
         let connections = Arc::clone(&edges.connections);
+
         let notifier = Arc::new(Notifier {
             leader: Arc::clone(&self.leader),
             keys: Arc::clone(&self.keys),
@@ -348,8 +355,10 @@ impl AppComponents {
             slack: Default::default(),
         });
         self.spawn(Arc::clone(&notifier).run(Arc::clone(&fleet)));
+
         let leases = Arc::new(crate::deployment_leases::DeploymentLeases::default());
         self.spawn(Arc::clone(&leases).run_expiry_loop(Arc::clone(&self.leader)));
+
         AdminHandler {
             leases,
             queries: Arc::clone(&edges.queries),
@@ -416,6 +425,7 @@ impl AppComponents {
         let fleet = Arc::clone(&self.fleet);
         let connections =
             Arc::new(EdgeConnections::new(u64::try_from((self.clock)().0).unwrap_or(0)));
+
         let publisher = Arc::new(ConfigPublisher::new(Arc::clone(&self.keys)));
         self.spawn(Arc::clone(&publisher).run(self.leader.watch_state()));
         self.spawn(revocations::push_revocations(
@@ -423,6 +433,7 @@ impl AppComponents {
             Arc::clone(&fleet),
             Arc::clone(&connections),
         ));
+
         EdgeHandler {
             leader: Arc::clone(&self.leader),
             keys: Arc::clone(&self.keys),
@@ -544,6 +555,7 @@ impl AppComponents {
     fn spawn_background_tasks(&self) {
         let leader = Arc::clone(&self.leader);
         self.spawn(expire_when_due(leader));
+
         let raft = self.leader.raft().clone();
         let stop = self.stop.clone();
         self.spawn(async move {
@@ -561,6 +573,7 @@ impl AppComponents {
                 }
             }
         });
+
         let Some(lake) = self.config.lake_ingest.clone() else { return };
         let shipper = EventShipper {
             connector: self.connector.clone(),

@@ -15,15 +15,18 @@ pub(crate) async fn expire_when_due(leader: Arc<LeaderHandle>) {
     let mut state = leader.watch_state();
     let mut looked_at = Arc::clone(&state.borrow());
     let mut next = looked_at.next_approval_expiry();
+
     loop {
         // Only the leader does this.
         leader.wait_until_leader().await;
+
         let newest = Arc::clone(&state.borrow_and_update());
         // Most events are about something else, and there may be thousands of approvals.
         if !newest.approvals.ptr_eq(&looked_at.approvals) {
             next = newest.next_approval_expiry();
         }
         looked_at = newest;
+
         let now = leader.log_time();
         match next {
             None => {

@@ -70,12 +70,14 @@ pub(crate) async fn bootstrap(
     if let Some(command) = provider {
         leader.submit(ActorName::System, command.into()).await?;
     }
+
     // A node that has just joined has no log yet.
     let state = leader.state();
     if state.last.0 > 0 && !keys.has_token_key_in_log(&state) {
         return Err(StartError::ForeignKeys(config.data_dir.join("keys")));
     }
     keys.apply_rotations(&state)?;
+
     // C8: with several nodes, `writ cluster finalize` stores it.
     if state.last.0 > 0
         && state.user_history.rule.is_none()
@@ -83,6 +85,7 @@ pub(crate) async fn bootstrap(
     {
         leader.submit(ActorName::System, ClusterCommand::StoreAdministratorRule.into()).await?;
     }
+
     let admin_token_file = config.data_dir.join("admin.token");
     // C6: the first administrator's credential. Later administrators are invited, which the log
     // records.
@@ -91,6 +94,7 @@ pub(crate) async fn bootstrap(
         let token = sign((keys, ids), &admin, Audience::ControlPlane, times)?;
         write_owner_only_file(&admin_token_file, token.as_bytes())?;
     }
+
     let ca_file = config.data_dir.join("ca.pem");
     rotation::write_ca_file_if_changed(keys, &ca_file)?;
     Ok((ca_file, admin_token_file))

@@ -306,6 +306,7 @@ fn parse_tag_override(wire: v1::OverrideClassification) -> Result<Command, Statu
         allow_missing_column: allow_unknown,
         allow_unknown_tag,
     } = wire;
+
     let column = parse_column_ref(schema, relation, column)?;
     let tag = if tag.is_empty() { None } else { Some(parse_id("tag", &tag)?) };
     Ok(Command::Databases(DatabaseCommand::OverrideClassification {

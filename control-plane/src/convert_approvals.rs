@@ -57,6 +57,7 @@ pub(crate) fn parse_approval_request(wire: v1::ApprovalRequest) -> Result<Approv
     let delegation = (!wire.delegation.is_empty())
         .then(|| parse_id("delegation", &wire.delegation))
         .transpose()?;
+
     Ok(ApprovalRequest {
         idempotency_key: wire.idempotency_key,
         principal: parse_id("principal", &wire.principal)?,
@@ -108,6 +109,7 @@ fn request_to_proto(request: &ApprovalRequest) -> v1::ApprovalRequest {
         tag: c.tag.clone(),
         written: c.written,
     });
+
     v1::ApprovalRequest {
         idempotency_key: request.idempotency_key.clone(),
         principal: request.principal.to_string(),
@@ -208,8 +210,10 @@ pub(crate) fn approval_to_proto(approval: &Approval) -> v1::Approval {
             slack_user: slack.as_ref().map(|it| it.user.clone()).unwrap_or_default(),
         }
     });
+
     let mut request = request_to_proto(&approval.request);
     request.rows_estimate = approval.waiters.max_row_estimate().map(rows_to_f64);
+
     v1::Approval {
         id: approval.id.to_string(),
         request: Some(request),
@@ -278,6 +282,7 @@ pub(crate) fn approval_with_sessions_to_proto(approval: &Approval) -> v1::Approv
         status: status_to_proto(seat.status).into(),
         requested_at_micros: seat.requested_at.0,
     });
+
     let wire = approval_to_proto(approval);
     let config = approval.request.config().map(|it| config_change_to_proto(approval, it));
     let request = wire.request.map(|it| v1::ApprovalRequest {
@@ -285,6 +290,7 @@ pub(crate) fn approval_with_sessions_to_proto(approval: &Approval) -> v1::Approv
         deployment_json: json_or_empty(approval.request.deployment()),
         ..it.with_impact(approval.request.impact.as_deref())
     });
+
     v1::Approval {
         sessions: sessions.collect(),
         request,

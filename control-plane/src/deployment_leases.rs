@@ -61,8 +61,10 @@ impl DeploymentLeases {
         let is_open = |it: &Approval| {
             it.is_deploying() || (it.request.deployment().is_some() && it.status.can_expire())
         };
+
         let mut heard = self.0.lock();
         heard.retain(|id, _| state.approvals.get(id).is_some_and(is_open));
+
         let mut reason = |approval: &Approval| match &approval.run {
             Some(run) if run.until <= now => Some("it reached its time limit"),
             Some(_) if active_deployment_delegation(state, approval, now).is_none() => {
@@ -72,6 +74,7 @@ impl DeploymentLeases {
                 > LEASE_DURATION)
                 .then_some("`writ migrate` was killed, or lost the control plane"),
         };
+
         state
             .approvals
             .values()

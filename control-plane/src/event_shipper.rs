@@ -157,6 +157,7 @@ impl EventShipper {
             // L1: only the leader ships, so each event is recorded once.
             self.leader.wait_until_leader().await;
             let before = self.cursor.chain.seq;
+
             let leader = Arc::clone(&self.leader);
             let shipped = tokio::select! {
                 shipped = self.connect_and_ship() => shipped,
@@ -168,6 +169,7 @@ impl EventShipper {
                     format!("could not ship events to the lake at {}: {reason}", self.lake);
                 self.shipping.send_modify(|recording| recording.error = trouble);
             }
+
             // Progress shows that the lake was reachable, so reset the backoff.
             if self.cursor.chain.seq > before {
                 backoff.reset();
@@ -181,6 +183,7 @@ impl EventShipper {
         let mut heads = ControlLogServiceClient::new(channel.clone());
         let mut lake = IngestServiceClient::new(channel);
         self.find_lake_stream_to_resume(&mut lake).await?;
+
         let (batches, outgoing) = mpsc::channel(1);
         let ship = lake.ship(ReceiverStream::new(outgoing));
         let mut state = self.leader.watch_state();
@@ -188,6 +191,7 @@ impl EventShipper {
         // events together.
         let mut acks = None;
         tokio::pin!(ship);
+
         loop {
             let end = state.borrow_and_update().last;
             let next = EventSeq(self.cursor.chain.seq.saturating_add(1));
@@ -195,6 +199,7 @@ impl EventShipper {
             let mut events = events.map_err(|e| e.to_string())?;
             // Later events have not been applied yet.
             events.retain(|event| event.seq <= end);
+
             if events.is_empty() {
                 tokio::select! {
                     changed = state.changed() => changed.map_err(|e| e.to_string())?,
@@ -204,16 +209,19 @@ impl EventShipper {
                 }
                 continue;
             }
+
             let last = events.last().map(|last| (last.seq, last.hash())).unwrap_or_default();
             let ShippingCursor { source, mut chain } = self.cursor.clone();
             let records = events.iter().map(|e| frame_record(&mut chain, &source, e)).collect();
             let batch = v1::ShipBatch { source, records };
             batches.send(batch).await.map_err(|_| "the lake closed the stream".to_owned())?;
+
             if acks.is_none() {
                 let answer = tokio::time::timeout(COMMIT_TIMEOUT, &mut ship).await;
                 let answer = answer.map_err(|_| "the lake does not answer".to_owned())?;
                 acks = Some(answer.map_err(|e| e.message().to_owned())?.into_inner());
             }
+
             let Some(acks) = &mut acks else { continue };
             while self.cursor.chain.seq < chain.seq {
                 let ack = tokio::time::timeout(COMMIT_TIMEOUT, acks.next()).await;
@@ -225,6 +233,7 @@ impl EventShipper {
                     self.save_progress();
                 }
             }
+
             let head = log_head::sign(
                 &self.cursor.source,
                 last,
@@ -260,6 +269,7 @@ impl EventShipper {
         let own = base_stream_name(self.connector.identity.founder_id);
         let mut other = None;
         let mut found = false;
+
         for number in 1..=STREAMS_MAX {
             let source = stream_name(&own, number);
             let resume = v1::ResumeRequest { source: source.clone() };
@@ -268,6 +278,7 @@ impl EventShipper {
                 Err(refused) if found && refused.code() == Code::PermissionDenied => break,
                 reply => reply.map_err(|e| e.message().to_owned())?.into_inner(),
             };
+
             if found {
                 // The stream after ours is empty, unless another copy of the log wrote to it.
                 other = (reply.seq > 0).then_some((source, reply.seq)).or(other);
@@ -278,6 +289,7 @@ impl EventShipper {
                 other = Some((source, reply.seq));
             }
         }
+
         if let Some((source, seq)) = other {
             let reason = format!(
                 "the lake has {seq} events under {source} that another copy of the control plane's log wrote"
@@ -287,11 +299,13 @@ impl EventShipper {
             let command = Command::Fleet(fleet::FleetCommand::ReportLogDiverged { source, reason });
             self.leader.submit(ActorName::System, command).await.map_err(|e| e.to_string())?;
         }
+
         if !found {
             return Err(format!(
                 "the lake has {STREAMS_MAX} other logs under the name {own}; give this control plane another `node_id` or a new lake"
             ));
         }
+
         self.save_progress();
         Ok(())
     }
@@ -304,11 +318,13 @@ impl EventShipper {
         if self.foreign_streams.get(source) == Some(there) {
             return Ok(false);
         }
+
         let v1::ResumeReply { seq, chain, record_version: _ } = there;
         if self.cursor.source != source || *seq < self.cursor.chain.seq {
             self.cursor =
                 ShippingCursor { source: source.to_owned(), chain: ChainState::default() };
         }
+
         let own = &mut self.cursor.chain;
         while own.seq < *seq {
             let next = EventSeq(own.seq.saturating_add(1));
@@ -321,6 +337,7 @@ impl EventShipper {
                 frame_record(own, source, envelope);
             }
         }
+
         let is_ours = own.seq == *seq && (*seq == 0 || own.chain.0 == chain[..]);
         if !is_ours {
             self.cursor = ShippingCursor::default();

@@ -72,6 +72,7 @@ impl NodeMonitor {
     fn render_metrics(&self) -> String {
         let state = self.leader.state();
         let view = self.leader.cluster_view().borrow().clone();
+
         let mut registry = Registry::with_prefix("writ_control_plane");
         let all = &mut registry;
         add_gauge(all, "has_leader", "1 if this node knows a leader", view.leader.is_some());
@@ -82,6 +83,7 @@ impl NodeMonitor {
         add_gauge(all, "epoch", "The configuration's epoch", state.epoch.0);
         let backup = self.local.last_backup_micros(&self.leader) / MICROS_PER_SECOND;
         add_gauge(all, "last_backup_timestamp_seconds", "Time of the newest backup, or 0", backup);
+
         if view.is_leader() {
             let silent = view
                 .voters
@@ -93,6 +95,7 @@ impl NodeMonitor {
             self.add_approval_metrics(all, &state);
             self.add_fleet_metrics(all, &state);
         }
+
         let mut text = String::new();
         // Writing to a string cannot fail.
         let _ = prometheus_client::encoding::text::encode(&mut text, &registry);
@@ -135,6 +138,7 @@ impl NodeMonitor {
             }
         }
         all.register("nodes", "Enrolled edges and lakes", counts);
+
         let connected = || nodes.iter().filter(|node| node.connected);
         let unreached: usize = connected().map(|node| node.unreachable_databases.len()).sum();
         add_gauge(
@@ -143,6 +147,7 @@ impl NodeMonitor {
             "Pairs of an edge and a database that it has not reached",
             unreached,
         );
+
         let lag = connected().map(|node| node.audit_lag_ms).max().unwrap_or(0) / 1_000;
         add_gauge(all, "audit_lag_seconds", "Longest wait of an edge's record for the lake", lag);
         if let Some(first) = connected().map(|node| node.certificate_expires_at_micros).min() {

@@ -82,6 +82,7 @@ impl KeyRotator {
         if keys.current_key_set().current.ca.limits_path_length() && !force {
             return Err(RotationError::LimitedCa);
         }
+
         let needed = || self.leader.state().min_overlap_covering_tokens(now, self.token_valid);
         let stored = keys.generate_next_keys(now)?;
         let new = keys.parse_key_generation(stored.expose())?;
@@ -90,6 +91,7 @@ impl KeyRotator {
             ca: new.ca_digest(),
             overlap: overlap.unwrap_or_else(needed),
         };
+
         // A repeated request receives the results of its earlier attempts first, in order. That is
         // routine: the activation closes the connection on which a follower forwarded the request.
         let staged = loop {
@@ -104,9 +106,11 @@ impl KeyRotator {
                 _ => break outcome,
             }
         };
+
         self.distribute_keys(stored.expose()).await?;
         // Edges must know the key before it signs a token.
         self.fleet.wait_for_epoch(staged.epoch).await;
+
         let overlap = overlap.unwrap_or_else(needed);
         self.submit_and_wait(by, KeyCommand::Activate { token_key_id: new.token.id, overlap }).await
     }
@@ -190,6 +194,7 @@ pub(crate) fn key_status(
     let state = leader.state();
     let members = leader.cluster_view().borrow().nodes.clone();
     let rotation = &state.log.keys;
+
     let outdated_nodes = if rotation.version > 0 {
         let enrolled = state.nodes.iter().map(|(name, _)| name);
         let outdated = enrolled.filter(|name| !fleet.has_key_version(name, rotation.version));
@@ -197,6 +202,7 @@ pub(crate) fn key_status(
     } else {
         Vec::new()
     };
+
     v1::KeyStatus {
         rotated_at_micros: rotation.rotated_at.unwrap_or_default().0,
         overlap_ends_micros: rotation.overlap_ends.unwrap_or_default().0,

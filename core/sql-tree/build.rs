@@ -62,6 +62,7 @@ fn generate_bindings(library: &Path, out: &Path) {
     let target = env::var("TARGET").expect("cargo sets TARGET");
     includes.extend(target.contains("windows").then_some("src/postgres/include/port/win32"));
     includes.extend(target.contains("msvc").then_some("src/postgres/include/port/win32_msvc"));
+
     let text: String = HEADERS.iter().map(|h| format!("#include \"{h}\"\n")).collect();
     bindgen::Builder::default()
         .header_contents("tree.h", &text)

@@ -49,10 +49,12 @@ impl Bench {
                 }
                 done
             };
+
             let began = Instant::now();
             let running: Vec<_> = (0..threads).map(|_| scope.spawn(work)).collect();
             thread::sleep(self.time);
             stop.store(true, Ordering::Relaxed);
+
             let done =
                 running.into_iter().map(|t| f64::from(t.join().expect("it ends"))).sum::<f64>();
             (done, began.elapsed())
@@ -71,6 +73,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let [rounds, seconds] = args.as_slice() else { return Err(USAGE.into()) };
     let rounds = rounds.parse::<usize>()?;
     let time = Duration::from_secs_f64(seconds.parse()?);
+
     let dir = tempfile::tempdir()?;
     let (spool, _) = Spool::open(SpoolConfig {
         dir: dir.path().join("spool"),
@@ -78,6 +81,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         bytes_max: SPOOL_BYTES,
         segment_bytes: SEGMENT_BYTES,
     })?;
+
     let shipped = spool.clone();
     thread::spawn(move || {
         loop {
@@ -85,8 +89,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             shipped.acknowledge(shipped.last_seq());
         }
     });
+
     let journal = SpoolJournal::new(spool, Arc::new(EdgeMetrics::default()), None);
     let bench = Bench { journal, state: writ_edge_testkit::gates::state(), time };
+
     println!(
         "| mode | one thread | two threads | ratio, smallest / median / largest |\n|---|---|---|---|"
     );
@@ -100,5 +106,6 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             min_median_max(rounds.iter().map(|(one, two)| two / one).collect());
         println!("| {mode:?} | {one:.0} | {two:.0} | {least:.2} / {middle:.2} / {most:.2} |");
     }
+
     Ok(())
 }

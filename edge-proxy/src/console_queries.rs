@@ -85,6 +85,7 @@ impl RelayCall {
                 () = tokio::time::sleep_until(deadline) => return StopReason::TimeLimit,
                 Ok(()) = progress.changed() => {}
             }
+
             let Progress { request, is_full } = progress.borrow_and_update().clone();
             if is_full && is_read {
                 return StopReason::ResultFull;
@@ -252,8 +253,10 @@ impl QueryRunner {
             true => (SessionChannel::ConsoleExport, ResultLimits::EXPORT),
             false => (SessionChannel::Console, ResultLimits::GRID),
         };
+
         let session = (self.connector.acceptor.login.new_session_id)();
         call.send(Update::Session(session.to_string())).await;
+
         let (report, masked_columns) = watch::channel(Vec::new());
         let login = LocalLogin {
             user: user.verified.principal().name().to_owned(),
@@ -270,10 +273,12 @@ impl QueryRunner {
             rows_max: Some(limits.rows + 1),
             masked_columns: Some(report),
         };
+
         let client = self.connector.connect(&user.database, login, &[]).await;
         let mut client =
             client.map_err(|error| StatementError { kind: FailureKind::Rejected, ..error })?;
         let result = run_until_stopped(&mut client, call, (&sql, is_export), limits).await?;
+
         let is_partial = result.has_more_rows
             || result.rows.iter().flat_map(|it| &it.values).any(|it| it.is_truncated);
         // E10: a file that lacks rows would look complete.
@@ -287,6 +292,7 @@ impl QueryRunner {
                 "select fewer rows or columns, or export with a database client".to_owned(),
             ));
         }
+
         let masked_columns = masked_columns.borrow().clone();
         Ok(v1::QueryResult { masked_columns, ..result })
     }
@@ -328,10 +334,12 @@ async fn run_until_stopped(
     // A change that stopped at a limit would not report how many rows it changed.
     let rows_max =
         if is_read || keyword == "WITH" { i32::try_from(limits.rows + 1).unwrap_or(0) } else { 0 };
+
     let (progress, seen) = watch::channel(Progress::default());
     let mut collector = ResultCollector::new(limits, progress);
     let mut stopped = None;
     let cancel = client.cancel_handle();
+
     let running = async {
         match client.run(sql, rows_max, &mut collector).await {
             // The first run was rolled back. The second one waits for approval.
@@ -341,6 +349,7 @@ async fn run_until_stopped(
             outcome => outcome,
         }
     };
+
     let cancelling = async {
         stopped = Some(call.wait_for_stop(seen, is_read).await);
         loop {
@@ -352,6 +361,7 @@ async fn run_until_stopped(
             tokio::time::sleep(CANCEL_RETRY_INTERVAL).await;
         }
     };
+
     let outcome = tokio::select! { outcome = running => outcome, never = cancelling => never };
     let is_cancelled =
         |it: &StatementError| it.sqlstate == "57014" && it.kind == FailureKind::Rejected;

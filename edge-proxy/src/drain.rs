@@ -84,10 +84,12 @@ impl DrainController {
         if let Some(timer) = self.deadline.lock().take() {
             timer.abort();
         }
+
         let order = draining.then_some(DrainDirective { ordered_by, reason });
         if let Err(error) = self.save_directive(order.as_ref()) {
             tracing::error!(%error, "could not save the drain state; the change will be lost on restart");
         }
+
         let before = self.state.borrow().directive.is_some();
         self.state.send_modify(|state| state.directive = order);
         match (before, draining) {

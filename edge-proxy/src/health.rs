@@ -71,6 +71,7 @@ impl HealthSource for EdgeHealth {
         let epoch = self.databases.config().map_or(0, |c| c.epoch.0);
         let now = (self.clock)();
         let behind = now.since(self.databases.last_control_plane_contact(now)).0;
+
         vec![
             ("epoch", "The configuration's epoch", epoch),
             ("behind_milliseconds", "Time since the last contact with the control plane", behind),

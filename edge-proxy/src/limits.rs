@@ -159,6 +159,7 @@ impl ResourceLimiter {
         if self.buffers.is_full() {
             return Err((LimitKind::Buffers, self.buffers.exhausted_refusal()));
         }
+
         let (max, per_second) = match principal.kind() {
             PrincipalKind::Agent => {
                 (self.config.sessions_per_agent_max, self.config.statements_per_second_of_agents)
@@ -168,6 +169,7 @@ impl ResourceLimiter {
                 (max, self.config.statements_per_second)
             }
         };
+
         let mut principals = self.principals.lock();
         if principals.len() >= TRACKED_PRINCIPALS_MAX {
             principals.retain(|_, account| account.sessions.load(Ordering::Relaxed) > 0);
@@ -180,6 +182,7 @@ impl ResourceLimiter {
                 rate,
             })
         });
+
         // The count only increases while the map is locked, so this check cannot race.
         if max > 0 && account.sessions.load(Ordering::Relaxed) >= max {
             let refused = ClientRefusal::new(
@@ -189,6 +192,7 @@ impl ResourceLimiter {
             );
             return Err((LimitKind::PrincipalSessions, refused));
         }
+
         account.sessions.fetch_add(1, Ordering::Relaxed);
         Ok(SessionSlot(Arc::clone(account), None))
     }
@@ -205,6 +209,7 @@ impl ResourceLimiter {
         if self.config.sessions_per_principal_max.is_some() {
             return Ok(());
         }
+
         let max = (available - available.div_ceil(4)).max(1);
         let mut by_database = seat.0.by_database.lock();
         let sessions = by_database.entry(database.clone()).or_default();
@@ -218,6 +223,7 @@ impl ResourceLimiter {
             );
             return Err((LimitKind::PrincipalSessions, refused));
         }
+
         *sessions += 1;
         seat.1 = Some(database.clone());
         Ok(())

@@ -89,6 +89,7 @@ fn run_benchmarks(args: &Args, report: &mut BenchmarkReport) -> Result<()> {
             }
         }
     }
+
     if args.stream_rows > 0 {
         for kind in [
             stream::StreamingMode::Select,
@@ -105,5 +106,6 @@ fn run_benchmarks(args: &Args, report: &mut BenchmarkReport) -> Result<()> {
             }
         }
     }
+
     Ok(())
 }

@@ -71,17 +71,21 @@ pub(crate) fn run(
         .args(["-n", "-c", &clients.to_string(), "-j", &thread_count(mode, clients).to_string()])
         .args(["-T", &seconds.to_string()])
         .current_dir(scratch.path());
+
     let logged = clients <= LOG_LATENCY_CLIENTS_MAX;
     if logged {
         command.args(["-l", "--log-prefix", "latency"]);
     }
+
     let before = target.pid.map(cpu::process_time_micros).transpose()?;
     let output = command.arg(&target.url).output().context("pgbench does not start")?;
     let after = target.pid.map(cpu::process_time_micros).transpose()?;
+
     let text = String::from_utf8_lossy(&output.stdout);
     if !output.status.success() {
         bail!("pgbench failed: {}{}", text, String::from_utf8_lossy(&output.stderr));
     }
+
     let transactions =
         parse_number_after_label(&text, "number of transactions actually processed: ")?;
     let per_second = parse_number_after_label(&text, "tps = ")?;

@@ -100,12 +100,14 @@ impl BenchmarkReport {
         let number =
             |figure: Option<f64>| figure.map_or("–".to_owned(), |figure| format!("{figure:.0}"));
         let first = targets.first().map_or("", |target| target.name.as_str());
+
         for case in self.case_names() {
             for target in targets {
                 let name = target.name.as_str();
                 let Some(speed) = self.metric_summary(case, name, |r| Some(r.per_second)) else {
                     continue;
                 };
+
                 let figure = |pick: fn(&RunResult) -> Option<f64>| {
                     self.metric_summary(case, name, pick).map(|spread| spread.median)
                 };
@@ -114,6 +116,7 @@ impl BenchmarkReport {
                     base.and_then(|base| self.per_round_ratios(case, name, base, pick))
                         .map_or("–".to_owned(), |spread| spread.format(2))
                 };
+
                 let _ = writeln!(
                     text,
                     "| {case} | {name} | {} | {} | {} | {} | {} | {} | {} |",
@@ -127,6 +130,7 @@ impl BenchmarkReport {
                 );
             }
         }
+
         text
     }
 

@@ -61,6 +61,7 @@ pub(crate) fn run(
         StreamingMode::CopyIn => generate_copy_rows(rows),
         StreamingMode::Select | StreamingMode::CopyOut => String::new(),
     };
+
     let before = target.pid.map(cpu::process_time_micros).transpose()?;
     let started = Instant::now();
     let mut child = Command::new(bin_dir.join("psql"))
@@ -69,6 +70,7 @@ pub(crate) fn run(
         .stdout(Stdio::piped())
         .spawn()
         .context("psql does not start")?;
+
     let mut bytes = input.len();
     child.stdin.take().context("no input")?.write_all(input.as_bytes())?;
     let mut output = child.stdout.take().context("no output")?;
@@ -79,9 +81,11 @@ pub(crate) fn run(
             count => bytes += count,
         }
     }
+
     ensure!(child.wait()?.success(), "psql failed");
     let seconds = started.elapsed().as_secs_f64();
     let after = target.pid.map(cpu::process_time_micros).transpose()?;
+
     let megabytes = bytes as f64 / 1e6;
     let cpu_micros = before.zip(after).map(|(before, after)| (after - before) as f64 / megabytes);
     Ok(RunResult {

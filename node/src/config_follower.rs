@@ -164,12 +164,14 @@ pub fn start_follower(
     let last_known_good = node.data_dir.join("last-known-good.pb");
     let contact_file = LastContactFile::new(node.data_dir.join("heard.pb"));
     let renew_at = identity.renewal_due_at();
+
     let (config, config_seen) = watch::channel(Arc::new(EdgeConfig::default()));
     let (identity, identity_seen) = watch::channel(Arc::new(identity));
     let (last_heard, last_heard_seen) = watch::channel(LastContact::never());
     let (removed, removed_seen) = watch::channel(None);
     let (commands, commands_seen) = mpsc::channel(QUEUED_COMMANDS_MAX);
     let (give, answers) = mpsc::channel(QUEUED_REPLIES_MAX);
+
     let mut follower = ConfigFollower {
         node,
         ports,
@@ -186,6 +188,7 @@ pub fn start_follower(
         replies: answers,
         renew_at,
     };
+
     follower.restore_saved_state()?;
     let task = tokio::spawn(async move { follower.run().await });
     Ok(FollowerHandle {
@@ -209,6 +212,7 @@ impl ConfigFollower {
             Some(_) => NodeRemoval::delete_saved(&self.node.data_dir)?,
             None => {}
         }
+
         let Some(bytes) = files::read(&self.last_known_good)? else { return Ok(()) };
         let loaded = v1::Snapshot::decode(bytes.as_slice())
             .map_err(|e| StoreError::Decode(e.to_string()).to_string())
@@ -217,6 +221,7 @@ impl ConfigFollower {
                 self.verify_and_apply_config(|store| store.accept_snapshot(snapshot))
                     .map(|()| issued_at)
             });
+
         match loaded {
             Ok(issued_at) => {
                 let now = (self.ports.clock)();
@@ -303,9 +308,11 @@ impl ConfigFollower {
         if self.is_removed() {
             return Ok(());
         }
+
         let channel =
             self.identity.borrow().channel(&self.node.control_plane, PeerRole::ControlPlane);
         let channel = channel.map_err(|e| e.to_string())?;
+
         let (send, outgoing) = mpsc::channel(OUTGOING_MESSAGES_MAX);
         let hello = v1::EdgeHello {
             software_version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -315,6 +322,7 @@ impl ConfigFollower {
             key_version: self.identity.borrow().key_version,
         };
         send_to_control(&send, ToControl::Hello(hello)).await?;
+
         let mut incoming = EdgeServiceClient::new(channel)
             .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
             .subscribe(ReceiverStream::new(outgoing))
@@ -322,11 +330,13 @@ impl ConfigFollower {
             .inspect_err(|status| self.handle_removal_status(status))
             .map_err(|status| format_error_chain(&status))?
             .into_inner();
+
         self.has_sent_config = false;
         let mut beat = tokio::time::interval(HEARTBEAT_INTERVAL);
         let mut joined = ChunkAssembler::default();
         // Discard replies to requests from the previous connection.
         while self.replies.try_recv().is_ok() {}
+
         loop {
             tokio::select! {
                 message = incoming.next() => match message {
@@ -362,6 +372,7 @@ impl ConfigFollower {
         send: &mpsc::Sender<v1::EdgeToControl>,
     ) -> Result<(), String> {
         self.fail_if_signing_key_changed(message.as_ref())?;
+
         let mut is_newest = false;
         let answer = match message {
             Some(FromControl::Snapshot(snapshot)) => {
@@ -402,6 +413,7 @@ impl ConfigFollower {
                 );
             }
         };
+
         self.ack_or_reject_epoch(answer, is_newest, send).await
     }
 
@@ -452,6 +464,7 @@ impl ConfigFollower {
             self.last_contact.send_replace(heard);
             self.contact_file.save_if_due(self.store.epoch(), heard);
         }
+
         match answer {
             None => Ok(()),
             Some((epoch, Ok(()))) => {
@@ -546,6 +559,7 @@ impl ConfigFollower {
         if now < self.renew_at {
             return false;
         }
+
         let identity = Arc::clone(&self.identity.borrow());
         match renew_certificate(&self.node, &identity, now).await {
             Ok(fresh) => {

@@ -305,6 +305,7 @@ impl ConfigStore {
     ) -> Result<EdgeConfig, StoreError> {
         let signed = signed.ok_or_else(|| StoreError::Signature("none".to_owned()))?;
         let statement = self.verify_for_environment(&signed)?;
+
         // E5: an edge never goes back to an older epoch.
         if statement.epoch < self.epoch.0 {
             return Err(StoreError::Older { found: statement.epoch, current: self.epoch.0 });
@@ -314,8 +315,10 @@ impl ConfigStore {
         {
             return Err(StoreError::Root(statement.epoch));
         }
+
         let mut config = config_from_resources(Epoch(statement.epoch), &resources)?;
         config.lists_lakes = statement.names_lakes;
+
         self.epoch = Epoch(statement.epoch);
         self.resources = Arc::new(resources);
         self.signed = Some(signed);
@@ -403,6 +406,7 @@ fn add_resource(config: &mut EdgeConfig, resource: v1::Resource) -> Result<(), C
             config.nodes.insert(name, EnrolledNode { key: parse_node_key(&key)?, environment });
         }
     }
+
     Ok(())
 }
 

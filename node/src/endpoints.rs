@@ -55,12 +55,14 @@ where
             })
         });
     }
+
     while let Some(result) = running.next().await {
         match result {
             Ok(answer) => return Ok(answer),
             Err(reason) => reasons.push(reason),
         }
     }
+
     Err(if reasons.is_empty() {
         "the list of addresses is empty".to_owned()
     } else {

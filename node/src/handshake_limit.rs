@@ -52,6 +52,7 @@ impl HandshakeLimiter {
             oldest.notify_one();
         }
         self.in_progress.push_back(Arc::downgrade(&give_way));
+
         async move {
             let done = tokio::select! {
                 done = tokio::time::timeout(HANDSHAKE_DURATION_MAX, handshake) => done.ok(),

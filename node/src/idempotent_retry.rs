@@ -70,11 +70,13 @@ impl RetryingChannel {
         let Self { channel: preferred, channel_factory: others } = self;
         let mut channel = preferred.lock().clone();
         let Some(others) = others else { return send_once(&mut channel, request).await };
+
         let (mut parts, body) = request.into_parts();
         let body = body.collect().await?.to_bytes();
         parts
             .headers
             .insert(REQUEST_ID_HEADER, http::HeaderValue::from_str(&random_request_id()?)?);
+
         let give_up = Instant::now() + RETRY_WINDOW;
         let mut fate = RetryOutcome::default();
         loop {
@@ -86,10 +88,12 @@ impl RetryingChannel {
                 *preferred.lock() = channel;
                 return Ok(answer);
             }
+
             fate.record_failure(&answer);
             if Instant::now() >= give_up {
                 return Ok(fate.final_response(answer));
             }
+
             tokio::time::sleep(RETRY_DELAY).await;
             channel = others().unwrap_or(channel);
         }

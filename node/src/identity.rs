@@ -208,6 +208,7 @@ fn lazy_tls_channel(
     let unreachable = |reason: String| NodeError::Unreachable { url: list.to_owned(), reason };
     let first = endpoints::split_urls(list).next().unwrap_or_default().to_owned();
     let endpoint = Endpoint::from_shared(first).map_err(|e| unreachable(e.to_string()))?;
+
     let failed = |error: PeerTlsError| NodeError::Certificate(format_error_chain(&error));
     let endpoint = peer::configure_tls(
         endpoint,
@@ -220,6 +221,7 @@ fn lazy_tls_channel(
     .tcp_nodelay(true)
     .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
     .keep_alive_while_idle(true);
+
     Ok(endpoints::connect_lazily(&endpoint, list, places))
 }
 
@@ -287,6 +289,7 @@ async fn enroll(config: &NodeConfig, key: &KeyPair) -> Result<NodeIdentity, Node
     let join_token =
         config.join_token.as_deref().map(|token| crate::token_secret(token).to_owned());
     let join_token = join_token.ok_or_else(|| NodeError::NotEnrolled(config.name.clone()))?;
+
     let ca_pem = std::fs::read(&config.ca_file)
         .map_err(|source| NodeError::File { path: config.ca_file.clone(), source })?;
     let channel = lazy_tls_channel(
@@ -295,6 +298,7 @@ async fn enroll(config: &NodeConfig, key: &KeyPair) -> Result<NodeIdentity, Node
         PeerRole::ControlPlane,
         None,
     )?;
+
     let request = v1::EnrollRequest {
         join_token,
         csr_pem: build_csr_pem(config, key)?,
@@ -303,6 +307,7 @@ async fn enroll(config: &NodeConfig, key: &KeyPair) -> Result<NodeIdentity, Node
         environment: config.environment.as_ref().map(ToString::to_string).unwrap_or_default(),
         host_names: config.host_names.clone(),
     };
+
     let certificate = EdgeServiceClient::new(channel)
         .enroll(request)
         .await

@@ -79,19 +79,23 @@ pub fn verified_subject(
     if proof.len() > TOKEN_BYTES_MAX {
         return Err(TokenError::Malformed);
     }
+
     let header = jsonwebtoken::decode_header(proof).map_err(|_| TokenError::Malformed)?;
     let key = keys.iter().find(|key| header.kid.as_ref() == Some(&key.id));
     let key = key.ok_or(TokenError::Signature)?;
+
     let mut rules = Validation::new(Algorithm::EdDSA);
     rules.validate_exp = false;
     rules.validate_aud = false;
     rules.required_spec_claims.clear();
+
     let key = DecodingKey::from_ed_der(&key.ed25519_public);
     let claims = jsonwebtoken::decode::<ProofClaims>(proof, &key, &rules);
     let claims = claims.map_err(|_| TokenError::Signature)?.claims;
     if claims.purpose != purpose {
         return Err(TokenError::Signature);
     }
+
     let age = now.seconds().saturating_sub(claims.iat);
     if age >= PROOF_LIFETIME_SECONDS {
         return Err(TokenError::Expired(age.saturating_sub(PROOF_LIFETIME_SECONDS)));
@@ -99,6 +103,7 @@ pub fn verified_subject(
     if age < -CLOCK_SKEW_SECONDS_MAX {
         return Err(TokenError::NotYet);
     }
+
     Ok(claims.sub)
 }
 

@@ -82,12 +82,14 @@ impl<S: AsyncRead + Unpin> AsyncRead for PrefaceTimeout<S> {
         let Some((deadline, missing)) = pending_preface else {
             return Pin::new(stream).poll_read(cx, buffer);
         };
+
         if deadline.as_mut().poll(cx).is_ready() {
             return Poll::Ready(Err(io::Error::new(
                 io::ErrorKind::TimedOut,
                 "the client did not send the HTTP/2 preface in time",
             )));
         }
+
         let before = buffer.filled().len();
         ready!(Pin::new(stream).poll_read(cx, buffer))?;
         *missing = missing.saturating_sub(buffer.filled().len() - before);

@@ -68,10 +68,12 @@ impl UnauthenticatedConnections {
             // The connection may already be closed.
             let _ = oldest.evict.send(());
         }
+
         open.last_id = open.last_id.wrapping_add(1);
         let id = open.last_id;
         open.connections.insert(id, RegisteredConnection { address, evict });
         drop(open);
+
         let timer = Box::pin(tokio::time::sleep(self.timeout));
         let renewed = (self.timeout_start == TimeoutStart::LastAnswer).then_some(self.timeout);
         let place = RegistrationGuard { connections: Arc::clone(self), id };

@@ -176,6 +176,7 @@ impl UsageTable {
                 *of_node += 1;
             }
         }
+
         self.last_change += 1;
         self.changes.insert(self.last_change, count.clone());
         let before = known.map(|(usage, _)| usage).unwrap_or_default();

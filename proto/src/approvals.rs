@@ -93,6 +93,7 @@ impl TryFrom<v1::Template> for Template {
             search_path,
             definitions_digest: definitions,
         } = wire;
+
         let definitions = DigestList::from_bytes(&definitions).filter(|it| it.0.len() == 1);
         Ok(Self {
             name,
@@ -123,6 +124,7 @@ impl From<&Template> for v1::Template {
             search_path,
             definitions,
         } = model.clone();
+
         Self {
             name,
             description,

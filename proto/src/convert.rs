@@ -108,6 +108,7 @@ impl TryFrom<v1::Principal> for Principal {
             token_generation,
             temporary,
         } = wire;
+
         Ok(Self {
             id: parse_id("principal.id", &name)?,
             display_name,
@@ -217,6 +218,7 @@ impl TryFrom<v1::Database> for Database {
             writer,
             engine,
         } = wire;
+
         Ok(Self {
             name: parse_id("database.name", &name)?,
             environment: parse_id("database.environment", &environment)?,
@@ -290,6 +292,7 @@ impl From<&Database> for v1::Database {
             writer,
             engine,
         } = model;
+
         Self {
             name: name.to_string(),
             environment: environment.to_string(),
@@ -399,6 +402,7 @@ impl TryFrom<v1::Environment> for Environment {
             console_connect,
             console_query,
         } = wire;
+
         Ok(Self {
             protected,
             console: writ_model::login::ConsoleFeatures {

@@ -35,6 +35,7 @@ impl LakeReader {
                     .map(|previous| decode_hash(previous, "previous").map(CheckpointHash))
                     .transpose()?,
             };
+
             let key = KeyId(required_column_text(row, "key")?.to_owned());
             let signature = required_column_text(row, "signature")?;
             let signed =
@@ -42,6 +43,7 @@ impl LakeReader {
             found = Some((signed, row.try_get("public_key").ok().flatten().map(str::to_owned)));
             Ok::<_, LakeError>(())
         };
+
         self.for_each_row(&format!("{SELECT_CHECKPOINTS_SQL} {condition} LIMIT 1"), take).await?;
         Ok(found)
     }
@@ -98,11 +100,13 @@ impl LakeReader {
             Ok::<_, LakeError>(())
         };
         self.for_each_row(&query, take).await?;
+
         for head in gone.into_iter().flat_map(|gone| &gone.heads) {
             if !heads.iter().any(|later| later.source == head.source) {
                 heads.push(head.clone());
             }
         }
+
         heads.sort_by(|one, other| one.source.cmp(&other.source));
         Ok(heads)
     }

@@ -47,6 +47,7 @@ impl LakeReader {
         let failed = |error: tokio_postgres::Error| LakeError(format_error(&error));
         let query = rule.query_for_records(records);
         let mut answer = pin!(self.client.simple_query_raw(&query).await.map_err(failed)?);
+
         let mut findings = FindingCollector::new(rule);
         while let Some(message) = answer.try_next().await.map_err(failed)? {
             match message {
@@ -65,6 +66,7 @@ impl LakeReader {
                 return Err(RunError::TooManyRows);
             }
         }
+
         Ok(findings.finish())
     }
 }

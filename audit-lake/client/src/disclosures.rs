@@ -166,9 +166,11 @@ impl LakeReader {
             [] => "true".to_owned(),
             tags => format!("tag IN ({})", sql_list(tags.iter().map(String::as_str))),
         };
+
         // A statement is listed once, also if it returned one column certainly and another possibly.
         let is_either = format!("(possible IS NOT NULL AND {of_tags}) OR {is_certain}");
         let is_never_certain = format!("bool_or({is_certain}) IS NOT TRUE");
+
         Ok(DisclosedReport {
             certain: self.list_statements((&is_certain, "true"), range).await?,
             possible: self.list_statements((&is_either, &is_never_certain), range).await?,
@@ -188,6 +190,7 @@ impl LakeReader {
             format!("(actor_user = {name} OR strpos(',' || on_behalf_of || ',', {listed}) > 0)");
         let has_values = format!("{is_theirs} AND (digests IS NOT NULL OR possible IS NOT NULL)");
         let rows = format!("disclosures WHERE {has_values} AND {}", range.period);
+
         let query = format!(
             "SELECT environment, tag, coalesce(v.n, 0) AS distinct_values, s.n AS statements, s.possible \
              FROM (SELECT environment, tag, count(DISTINCT statement_id) AS n, \
@@ -196,6 +199,7 @@ impl LakeReader {
                    FROM (SELECT environment, tag, unnest(string_to_array(digests, ',')) AS digest FROM {rows}) d GROUP BY 1, 2) v \
              USING (environment, tag) ORDER BY 1, 2"
         );
+
         let exposure = |row: &SimpleQueryRow| {
             Ok(TagExposure {
                 environment: text(row, "environment").to_owned(),
@@ -205,6 +209,7 @@ impl LakeReader {
                 possible_statements: columns::parse_u64(row, "possible")?,
             })
         };
+
         Ok(ExposureReport {
             tags: self.query_rows(&query).await?.iter().map(exposure).collect::<Result<_>>()?,
             statements: self.list_statements((&has_values, "true"), range).await?,
@@ -223,6 +228,7 @@ impl LakeReader {
         let gaps = format!("SELECT count(*) FROM gaps WHERE kind = 'gap' AND {period}");
         let erased = self.query_number(&erased).await?;
         let gaps = self.query_number(&gaps).await?;
+
         let erased = erased.filter(|count| *count > 0).map(|count| {
             format!(
                 "The disclosures of {} were erased, and cannot be searched.",
@@ -235,6 +241,7 @@ impl LakeReader {
                 pluralize(count, "gap")
             )
         });
+
         Ok(erased.into_iter().chain(gaps).collect())
     }
 
@@ -254,6 +261,7 @@ impl LakeReader {
              GROUP BY 1, 2, 3, 4, 5, 6, 7 HAVING {having} ORDER BY min(time) DESC, statement_id DESC LIMIT {limit}"
         );
         let rows = self.query_rows(&query).await?;
+
         let statement = |row: &SimpleQueryRow| {
             Ok(DisclosingStatement {
                 time_micros: columns::parse_timestamp(row, "time")?.0,
@@ -272,6 +280,7 @@ impl LakeReader {
             })
         };
         let mut statements: Vec<_> = rows.iter().map(statement).collect::<Result<_>>()?;
+
         let Some(first) = rows.first() else { return Ok(StatementList::default()) };
         self.add_temporary_access(&mut statements).await?;
         self.add_sql_and_approvals(&mut statements).await?;
@@ -290,12 +299,14 @@ impl LakeReader {
              LEFT JOIN approvals a ON a.approval_id = g.request WHERE g.member IN ({}) ORDER BY g.time DESC",
             sql_list(people)
         );
+
         for grant in &self.query_rows(&query).await? {
             let start = columns::parse_timestamp(grant, "time")?.0;
             let period = start..text(grant, "until").parse().unwrap_or(start);
             let member = text(grant, "member");
             let group = text(grant, "name");
             let kind = if text(grant, "emergency") == "true" { "break-glass" } else { "temporary" };
+
             for statement in statements.iter_mut().filter(|it| period.contains(&it.time_micros)) {
                 let is_member = statement.principal == member
                     || statement.on_behalf_of.split(',').any(|it| it == member);
@@ -307,6 +318,7 @@ impl LakeReader {
                 }
             }
         }
+
         Ok(())
     }
 
@@ -321,6 +333,7 @@ impl LakeReader {
              WHERE s.time >= timestamptz '{first}' - INTERVAL '1 day' AND s.time <= '{last}' AND s.statement_id IN ({})",
             sql_list(statements.iter().map(|it| &*it.statement_id))
         );
+
         for row in &self.query_rows(&query).await? {
             let id = text(row, "statement_id");
             let approval = text(row, "approval_id");
@@ -333,6 +346,7 @@ impl LakeReader {
                 statement.why.extend(describe_request(row));
             }
         }
+
         Ok(())
     }
 }

@@ -77,11 +77,13 @@ impl LakeReader {
         let key = key
             .and_then(|key| key.parse().ok())
             .ok_or_else(|| invalid_column_error("public_key"))?;
+
         let size = checkpoint.content.tree_size;
         let retired = self.fetch_retention_proof().await?;
         checkpoint.content.heads = self.fetch_source_heads(size, retired.as_ref()).await?;
         let removed = retired.map(|it| MerkleFrontier::from_bytes(&it.frontier)).transpose();
         let removed = removed.map_err(|_| invalid_column_error("proof"))?.unwrap_or_default();
+
         let rows = self
             .query_rows(&format!("SELECT record FROM records WHERE lake_index = {index}"))
             .await?;
@@ -92,6 +94,7 @@ impl LakeReader {
             )?,
             "record",
         )?;
+
         let path = self.compute_inclusion_path((index, size), &removed, cache).await?;
         let mut proof = RecordProof { index, record, path, checkpoint, key };
         if proof.verify().is_err() {
@@ -99,6 +102,7 @@ impl LakeReader {
             cache.0.lock().clear();
             proof.path = self.compute_inclusion_path((index, size), &removed, cache).await?;
         }
+
         Ok(Some(proof))
     }
 
@@ -114,6 +118,7 @@ impl LakeReader {
         for (_, level, root) in removed.subtrees() {
             tree.push(level, root).ok_or_else(misaligned)?;
         }
+
         let is_opaque = |block| block != index / BLOCK_LEAVES && (block + 1) * BLOCK_LEAVES <= size;
         let cached = |block: u64| {
             if is_opaque(block) { cache.0.lock().get(&block).copied() } else { None }
@@ -126,6 +131,7 @@ impl LakeReader {
                 tree.push(BLOCK_LEVEL, root).ok_or_else(misaligned)?;
                 continue;
             }
+
             let last = block + if is_aligned { BLOCKS_PER_QUERY } else { 1 };
             let end = (block + 1..last).find(|next| cached(*next).is_some()).unwrap_or(last);
             let leaves = self.fetch_leaf_hashes(from, size.min(end * BLOCK_LEAVES)).await?;
@@ -136,6 +142,7 @@ impl LakeReader {
                 leaves.iter().try_for_each(|leaf| tree.push(0, *leaf)).ok_or_else(misaligned)?;
             }
         }
+
         Ok(tree.into_proofs().pop().ok_or_else(misaligned)?.path)
     }
 

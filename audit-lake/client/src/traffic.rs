@@ -78,6 +78,7 @@ impl LakeReader {
             positions.join(", "),
         );
         let groups: Vec<_> = self.query_rows(&query).await?.iter().map(parse_group).collect();
+
         let wanted: BTreeSet<&str> = groups.iter().map(|it| it.inputs.facts.as_str()).collect();
         let query = format!(
             "SELECT facts, content FROM facts WHERE {}",
@@ -90,6 +91,7 @@ impl LakeReader {
             Ok::<_, LakeError>(())
         })
         .await?;
+
         Ok(RecordedTraffic { groups, facts })
     }
 
@@ -115,6 +117,7 @@ impl LakeReader {
 fn parse_group(row: &SimpleQueryRow) -> StatementGroup {
     let text = |column: &str| row.try_get(column).ok().flatten().unwrap_or_default().to_owned();
     let time = |column| Timestamp(text(column).parse().unwrap_or_default());
+
     StatementGroup {
         inputs: DecisionInputs {
             facts: text("facts"),

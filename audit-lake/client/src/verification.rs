@@ -73,6 +73,7 @@ impl RecordVerifier {
                 {
                     report("its text and values were removed without an erasure order".to_owned());
                 }
+
                 let head = self.heads.entry(record.source.clone()).or_default();
                 if let Err(error) =
                     head.verify_and_advance(ChainedRecordRef { seq: record.seq, bytes, chain })
@@ -81,11 +82,13 @@ impl RecordVerifier {
                     // One altered record must not make all later ones findings.
                     *head = ChainState { seq: record.seq, chain };
                 }
+
                 if let RecordBody::Gap(gap) = &record.body {
                     self.report.gaps.push(format!("{}: {gap}", record.source));
                 }
             }
         }
+
         self.add_leaf(leaf_hash(bytes));
     }
 
@@ -132,12 +135,14 @@ impl RecordVerifier {
         let number = signed.content.number;
         let sealed = signed.content.tree_size;
         let found = self.tree.size();
+
         let head = |(source, it): (&String, &ChainState)| SourceHead {
             source: source.clone(),
             seq: it.seq,
             chain: it.chain,
         };
         signed.content.heads = self.heads.iter().map(head).collect();
+
         let problem = if found != sealed {
             Some(format!(
                 "checkpoint {number} seals {sealed} records, but the lake's answers end at {found}"
@@ -150,6 +155,7 @@ impl RecordVerifier {
             signed.verify(&[key]).err().map(|error| format!("checkpoint {number}: {error}"))
         };
         self.report.findings.extend(problem);
+
         let sources = self.heads.into_iter().map(|(source, it)| (source, it.seq)).collect();
         RemoteReport { checkpoint: number, sealed, sources, ..self.report }
     }
@@ -184,6 +190,7 @@ impl LakeReader {
             ..RecordVerifier::default()
         };
         self.load_deletion_proofs(&mut verifier, key).await?;
+
         while verifier.tree.size() < end && verifier.report.findings.len() < FINDINGS_MAX {
             let from = verifier.tree.size();
             let to = end.min(from + RECORDS_PER_QUERY);
@@ -196,6 +203,7 @@ impl LakeReader {
                 break;
             }
         }
+
         Ok(verifier.finish(signed, key))
     }
 
@@ -215,6 +223,7 @@ impl LakeReader {
                 .map(|it| (it.source.clone(), ChainState { seq: it.seq, chain: it.chain }))
                 .collect();
             verifier.keep_root_if_requested();
+
             let report = &mut verifier.report;
             let removed = verifier.tree.size();
             match signed.verify(&[key]).is_ok_and(|it| it.lake == report.lake) {
@@ -224,6 +233,7 @@ impl LakeReader {
                 )),
             }
         }
+
         for row in self.query_rows("SELECT proof FROM erasures").await? {
             let signed: SignedErasure = serde_json::from_str(required_column_text(&row, "proof")?)
                 .map_err(|_| invalid_column_error("proof"))?;
@@ -237,6 +247,7 @@ impl LakeReader {
                 ));
             }
         }
+
         Ok(())
     }
 }

@@ -84,6 +84,7 @@ impl PgError {
         {
             return own.clone();
         }
+
         let text = super::strip_internal_name_suffixes(&root.message());
         if text.contains("used disk space during the spilling") {
             let text = "your statements and cursors exceed their temporary disk space limit; query a shorter period or fewer columns";
@@ -96,6 +97,7 @@ impl PgError {
         {
             return Self { state: DISK_FULL, text: DISK_NEARLY_FULL_MESSAGE.to_owned() };
         }
+
         let is_about_names =
             matches!(root, DataFusionError::Plan(_) | DataFusionError::SchemaError(..));
         let text = if is_about_names {
@@ -104,6 +106,7 @@ impl PgError {
         } else {
             text
         };
+
         match infer_sqlstate(root, &text) {
             NOT_SUPPORTED if text.contains("Physical plan does not support") => {
                 let text = "the lake cannot run this subquery once for each row; write it as a join, or use only = comparisons in it";

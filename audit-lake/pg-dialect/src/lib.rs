@@ -161,6 +161,7 @@ pub fn plan_read_only_query(
 ) -> BoxFuture<'static, Result<PlannedQuery>> {
     Box::pin(async move {
         syntax::rewrite_for_datafusion(&mut query)?;
+
         let typing = Arc::new(TypeResolver::new(state.clone(), scene, parameters));
         let builder = SessionStateBuilder::new_from_existing(state)
             .with_expr_planners(vec![Arc::<TypeResolver>::clone(&typing)])
@@ -170,11 +171,13 @@ pub fn plan_read_only_query(
             &mut state,
             typing::unresolved_call_udf(),
         )?;
+
         let statement = parser::Statement::Statement(Box::new(Statement::Query(Box::new(query))));
         let plan = subqueries::rewrite_subqueries_as_joins(
             state.statement_to_plan(statement).await?,
             &typing,
         )?;
+
         // The syntax tree was already checked for writes. This is DataFusion's own check of the
         // plan.
         SQLOptions::new()
@@ -182,6 +185,7 @@ pub fn plan_read_only_query(
             .with_allow_dml(false)
             .with_allow_statements(false)
             .verify_plan(&plan)?;
+
         Ok(typing.build_planned_query(plan))
     })
 }

@@ -42,6 +42,7 @@ pub fn split_statements(text: &str) -> Result<Vec<StatementTokens<'_>>> {
     let all = Tokenizer::new(&PostgreSqlDialect {}, text)
         .tokenize_with_location()
         .map_err(|error| syntax_error(error.into()))?;
+
     let mut pieces = Vec::new();
     let mut tokens = Vec::new();
     let mut begin = 0;
@@ -68,6 +69,7 @@ pub fn split_statements(text: &str) -> Result<Vec<StatementTokens<'_>>> {
             token => push_normalized_token(token, &mut tokens, std::mem::take(&mut is_new_line)),
         }
     }
+
     if let [alone] = &mut pieces[..] {
         alone.text = text;
     }
@@ -98,6 +100,7 @@ fn push_normalized_token(token: Token, tokens: &mut Vec<Token>, is_new_line: boo
             tokens.last(),
             &[Keyword::UNION, Keyword::INTERSECT, Keyword::EXCEPT, Keyword::ALL, Keyword::FOR],
         );
+
     match (token, tokens.last_mut()) {
         // A string literal continues on the next line.
         (Token::SingleQuotedString(rest), Some(Token::SingleQuotedString(text))) if is_new_line => {

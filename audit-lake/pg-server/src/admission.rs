@@ -111,6 +111,7 @@ impl SessionAdmission {
         let alike = sessions.iter().filter(|((is_auditor, _), _)| *is_auditor == audits);
         let all: usize = alike.map(|(_, count)| count).sum();
         let theirs = sessions.get(&whose).copied().unwrap_or(0);
+
         let is_crowded = all + SESSIONS_RESERVED >= SESSIONS_MAX;
         if theirs >= if is_crowded { SESSIONS_PER_CLIENT_TOOL } else { SESSIONS_PER_PERSON_MAX } {
             let text = format!(
@@ -124,6 +125,7 @@ impl SessionAdmission {
             );
             return Err(FatalError::new(TOO_MANY_CONNECTIONS, text));
         }
+
         sessions.insert(whose.clone(), theirs + 1);
         Ok(SqlSessionSlot { admission: Arc::clone(self), person: whose })
     }

@@ -108,6 +108,7 @@ impl ProcessLauncher {
     ) -> io::Result<SqlChild> {
         let (alive, watched) = std::os::unix::net::UnixStream::pair()?;
         alive.set_nonblocking(true)?;
+
         let mut command = Command::new(&self.program.program);
         command
             .args(&self.program.arguments)
@@ -126,6 +127,7 @@ impl ProcessLauncher {
             // Only the lake should receive Ctrl-C. It then stops this process.
             .process_group(0)
             .arg0("writ");
+
         let child = tokio::process::Command::from(command).kill_on_drop(true).spawn()?;
         Ok(SqlChild {
             id: child.id().unwrap_or_default(),

@@ -166,6 +166,7 @@ async fn accept_connections(listener: TcpListener, ports: &PgPorts) {
             () = ports.stop.cancelled() => break,
             accepted = listen::accept(&listener) => accepted,
         };
+
         let ports = ports.clone();
         let login = ports.usage.admission.admit_login_evicting_oldest();
         tasks.spawn(async move {
@@ -182,6 +183,7 @@ async fn accept_connections(listener: TcpListener, ports: &PgPorts) {
             }
         });
     }
+
     tasks.close();
     tasks.wait().await;
 }
@@ -197,6 +199,7 @@ async fn handle_connection(
         opened = tokio::time::timeout(LOGIN_TIME_MAX, login::run_login_handshake(socket, peer, ports)) => opened??,
         () = login.evicted.cancelled() => return Err(io::Error::other("evicted before login by newer connections")),
     };
+
     match opened {
         LoginResult::Cancel(packet, client) => {
             // Cancel requests are unauthenticated, so the connection keeps its pending-login slot.
@@ -246,6 +249,7 @@ async fn run_session(
     let AuthenticatedClient { mut client, identity, startup, application } = logged_in;
     let principal = identity.token.principal();
     let responsible = identity.principal_chain().last().unwrap_or(principal);
+
     let admission = &ports.usage.admission;
     let _place = match admission.admit_session(responsible, identity.scope.is_auditor()) {
         Ok(place) => place,
@@ -253,11 +257,13 @@ async fn run_session(
             return Err(login::send_refusal_and_close(&mut client, &refusal, ports).await);
         }
     };
+
     tracing::info!(%principal, %peer, "auditor connected");
     let logouts = ports.revocations.subscribe().into();
     let watcher = SessionWatcher { ports, identity: &identity, peer, application, logouts };
     let mut session = ports.connector.connect(&identity.scope).await?;
     AuditorHeader::from_identity(&identity).write(&mut session).await?;
+
     // Watch for a disconnect separately, because the relay stops reading from the client under
     // backpressure.
     let same = listen::DisconnectDetector::from_socket(client.get_ref().0)?;
@@ -265,6 +271,7 @@ async fn run_session(
         () = same.wait_closed() => None,
         refusal = relay::relay(client, session, &startup, &watcher) => refusal?,
     };
+
     if let Some(refusal) = refusal {
         tracing::info!(%principal, %peer, reason = %refusal.text, "session ended");
     }

@@ -95,6 +95,7 @@ async fn log_in_over_tls(
     if packet.code == CANCEL_REQUEST {
         return Ok(LoginResult::Cancel(packet.bytes, Some(Box::new(client))));
     }
+
     let startup = match StartupRequest::parse(&packet) {
         Ok(startup) => startup,
         Err(refusal) => return Err(send_refusal_and_close(&mut client, &refusal, ports).await),
@@ -102,6 +103,7 @@ async fn log_in_over_tls(
     if let Some(negotiation) = startup.version_negotiation_message(&packet) {
         client.write_all(&negotiation).await?;
     }
+
     let cleartext_password = 3_u32;
     client.write_all(&encode_message(b'R', &cleartext_password.to_be_bytes())).await?;
     client.flush().await?;
@@ -109,6 +111,7 @@ async fn log_in_over_tls(
         Ok(password) => password,
         Err(refusal) => return Err(send_refusal_and_close(&mut client, &refusal, ports).await),
     };
+
     let user = startup.parameter("user").unwrap_or("");
     match ports.authenticator.authenticate(user, &password, (ports.clock)()) {
         Ok(identity) => {
@@ -132,6 +135,7 @@ async fn log_in_over_tls(
                 ports,
             )
             .await;
+
             Ok(LoginResult::Refused(ConnectionRefused {
                 client_address: peer.to_string(),
                 user: user.to_owned(),
@@ -216,6 +220,7 @@ impl StartupRequest {
             );
             return Err(FatalError::new(NOT_SUPPORTED, text));
         }
+
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let mut fields = packet.bytes[PACKET_HEADER_BYTES..].split(|byte| *byte == 0);
         let mut parameters = Vec::new();
@@ -230,6 +235,7 @@ impl StartupRequest {
                 parameters.push((name, text(value)));
             }
         }
+
         let minor = if minor < MINOR_VERSION { 0 } else { MINOR_VERSION };
         Ok(Self { minor, parameters, unsupported_options })
     }

@@ -138,6 +138,7 @@ impl LakeRecorder {
         let head = Mutex::default();
         let quotas = Lock::default();
         let chain_end_file = Arc::clone(chain_end_file);
+
         Arc::new(Self {
             ingest,
             source,
@@ -235,12 +236,14 @@ impl LakeRecorder {
                 state
             }
         };
+
         bodies.extend(body);
         let at = (self.clock)();
         let framed = bodies
             .into_iter()
             .map(|body| self.append_record_to_hash_chain(&mut state, at, body))
             .collect();
+
         // Advance the head only once the records are queued.
         *head = None;
         let pending = self.ingest.submit_urgent(&self.source, framed).await?;
@@ -254,6 +257,7 @@ impl LakeRecorder {
         if state.seq > *self.start_seq.get_or_init(|| state.seq) {
             return Vec::new();
         }
+
         let version = env!("CARGO_PKG_VERSION").to_owned();
         let environment = String::new();
         // A chain that was written on another machine is not known to have ended cleanly.
@@ -264,6 +268,7 @@ impl LakeRecorder {
             environment,
             was_clean_shutdown,
         })];
+
         let mut end = self.chain_end_file.last.lock();
         if let Some(gap) = end.missing_record_range(state) {
             tracing::error!(%gap, "some of the lake's own records are missing from its tables");
@@ -271,6 +276,7 @@ impl LakeRecorder {
             // Continue the chain from the lake's state.
             *end = OwnChainEnd::from_state(state);
         }
+
         bodies.push(RecordBody::Retention(self.rule.clone()));
         bodies
     }

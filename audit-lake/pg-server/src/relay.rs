@@ -64,6 +64,7 @@ pub(super) async fn relay<C: AsyncRead + AsyncWrite>(
     let (mut from_client, mut to_client) = split(client);
     let mut answers = ResponseForwarder::default();
     let signs = RelayFlags::default();
+
     let passing = async {
         if let Err(refusal) = start_session(&mut session, startup).await {
             return Ok(Some(refusal));
@@ -74,10 +75,12 @@ pub(super) async fn relay<C: AsyncRead + AsyncWrite>(
             refusal = answers.forward_responses(&mut from_session, &mut to_client, watch, &signs) => refusal,
         }
     };
+
     let refusal = tokio::select! {
         refusal = passing => refusal?,
         refusal = watch.wait_for_end() => Some(refusal),
     };
+
     if let Some(refusal) = &refusal {
         let _unheard = tokio::time::timeout(
             FINAL_ERROR_SEND_TIME_MAX,
@@ -118,11 +121,13 @@ async fn forward_requests<C: AsyncRead>(
         if bytes.is_empty() {
             return Ok(None);
         }
+
         // Check in the middle of a message too: a statement that was started while authorized may
         // be completed much later.
         if let Err(refusal) = watch.check_authorized() {
             return Ok(Some(refusal));
         }
+
         let longest = frames.advance(bytes);
         if longest > MESSAGE_BYTES_MAX {
             let text = format!(
@@ -130,6 +135,7 @@ async fn forward_requests<C: AsyncRead>(
             );
             return Ok(Some(FatalError::new(TOO_LARGE, text)));
         }
+
         signs.sent_terminate.store(frames.last_message_type() == TERMINATE_TYPE, Ordering::Relaxed);
         signs.is_backpressured.store(true, Ordering::Relaxed);
         to_session.write_all(bytes).await?;
@@ -167,6 +173,7 @@ impl ResponseForwarder {
                 }
                 continue;
             };
+
             // A process that dies may cause a connection reset.
             let read = read.unwrap_or(0);
             if read == 0 {
@@ -175,11 +182,13 @@ impl ResponseForwarder {
                 let text = "the lake's SQL process exited unexpectedly, perhaps because this statement needs too many resources; connect again, and query less data at a time";
                 return Ok((!in_order).then(|| FatalError::new(CONNECTION_FAILURE, text)));
             }
+
             // Results may come long after the request: a query string can have many statements, and
             // a client may read slowly.
             if let Err(refusal) = watch.check_authorized() {
                 return Ok(Some(refusal));
             }
+
             for output in self.frames.split_query_reports_from_output(&chunk[..read]) {
                 match output {
                     SessionOutput::Question(question) => {

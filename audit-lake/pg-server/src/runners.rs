@@ -152,17 +152,20 @@ impl RunnerPool {
                 first(&|place| place.is_alive_and_unleased() && place.runner.started.is_cancelled())
             })
             .or_else(|| first(&RunnerSlot::is_alive_and_unleased));
+
         let at = known.map(Ok).or_else(|| self.spawn_runner(&mut *places)).transpose()?;
         let place = match at {
             Some(at) => places[at].as_mut(),
             None => places.iter_mut().flatten().min_by_key(|it| (!it.is_alive(), it.people.len())),
         };
         let place = place.ok_or(io::ErrorKind::NotFound)?;
+
         if place.people.is_empty() {
             place.changed_at = Instant::now();
         }
         *place.people.entry(person.to_owned()).or_default() += 1;
         self.lease_signal.notify_one();
+
         Ok(RunnerLease {
             pool: Arc::clone(self),
             runner: Arc::clone(&place.runner),
@@ -181,12 +184,14 @@ impl RunnerPool {
             let spill = self.spill.join(at.to_string());
             // On a full disk, the runner can still answer queries that fit in memory.
             let _none = ensure_private_directory(&spill);
+
             let account = (RUNNER_SLOT_ENV_VAR, self.ledger.slot_name(at));
             let process = self.launcher.start(listener, &spill, account)?;
             let id = process.id;
             let (started, kill, exited, sizes, cause) = Default::default();
             let runner = RunnerProcess { id, socket, started, kill, exited, sizes, cause };
             let runner = Arc::new(runner);
+
             tokio::spawn(Arc::clone(self).supervise_runner(
                 at,
                 Arc::clone(&runner),
@@ -215,12 +220,14 @@ impl RunnerPool {
             probe.shutdown().await?;
             probe.read_to_end(&mut Vec::new()).await
         };
+
         if let (Err(error), _) = tokio::join!(
             process.supervise_and_send_rosters(self.roster.clone(), &runner.kill),
             started
         ) {
             tracing::error!(%error, "a query runner has stopped");
         }
+
         runner.kill.cancel();
         self.ledger.clear_slot(at);
         let _removed = tokio::task::spawn_blocking(|| std::fs::remove_dir_all(spill)).await;
@@ -268,9 +275,11 @@ impl RunnerPool {
             .map(|it| (resident_memory::resident_bytes(it.runner.id).unwrap_or_default(), it))
             .collect();
         sizes.sort_by_key(|(bytes, _)| *bytes);
+
         let here = resident_memory::resident_bytes(std::process::id()).unwrap_or_default()
             + sizes.iter().map(|it| it.0).sum::<u64>();
         account.set_usage(SharedResource::Resident, here);
+
         let mut all = match account.index() {
             AUDITOR_PROCESS_SLOT => here,
             _ => {
@@ -279,6 +288,7 @@ impl RunnerPool {
                     .saturating_sub(NON_AUDITOR_EXTRA_BYTES)
             }
         };
+
         while all > RESIDENT_BYTES_MAX
             && let Some(at) = sizes.iter().rposition(|(_, place)| place.is_alive_and_unleased())
         {
@@ -286,11 +296,13 @@ impl RunnerPool {
             free.runner.kill.cancel();
             all -= bytes;
         }
+
         for (at, (own, place)) in sizes.iter().enumerate() {
             let is_largest = at + 1 == sizes.len();
             *place.runner.sizes.lock() =
                 ResidentSizes { runner: *own, total: if is_largest { all } else { 0 } };
         }
+
         match sizes
             .last()
             .filter(|(bytes, _)| all > RESIDENT_BYTES_MAX && *bytes > ABORT_GROWTH_BYTES_MIN)
@@ -304,6 +316,7 @@ impl RunnerPool {
             Some((_, largest)) => largest.kill(KillReason::TooLarge),
             None => {}
         }
+
         *had_room = Instant::now();
         all
     }

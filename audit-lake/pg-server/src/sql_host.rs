@@ -131,6 +131,7 @@ impl SqlHost {
                 None,
             ));
         };
+
         let ledger = Arc::new(ResourceLedger::new().map_err(LakeError::SqlProcess)?);
         let [auditors, others] = [AUDITOR_PROCESS_SLOT, AUDITOR_PROCESS_SLOT + 1].map(|place| {
             let (socket, listener) =
@@ -143,6 +144,7 @@ impl SqlHost {
             let supervisor = ProcessSupervisor { launcher, spill, ledger, listener };
             Ok::<_, LakeError>((SessionEndpoint::There(socket), supervisor))
         });
+
         let (auditors, of_auditors) = auditors?;
         let (others, of_others) = others?;
         let supervisors = SessionSupervisors {
@@ -196,6 +198,7 @@ impl ProcessSupervisor {
             }
             stop.run_until_cancelled(tokio::time::sleep_until(next)).await;
         }
+
         // Spill files hold record contents in cleartext. Runners outlive their sessions briefly,
         // and may still create one.
         for _ in 0..SPILL_REMOVAL_ATTEMPTS_MAX {

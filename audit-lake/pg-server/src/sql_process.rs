@@ -102,6 +102,7 @@ async fn serve_sessions(listener: UnixListener, tables: &Path, key: PublicKey) -
         move |roster| drop(tell.send_replace(roster)),
         move || looked_at.exit_if_unhealthy(),
     )?;
+
     // Run this same executable, even if it was upgraded on disk. The last argument is the tables
     // directory.
     let mut arguments: Vec<_> =
@@ -109,6 +110,7 @@ async fn serve_sessions(listener: UnixListener, tables: &Path, key: PublicKey) -
     arguments.pop();
     let program = SqlProgram { program: "/proc/self/exe".into(), arguments, nice: 0 };
     let launch = ProcessLauncher { program, tables: tables.to_owned(), key };
+
     let account =
         LedgerSlot::open(&std::env::var(SESSION_SLOT_ENV_VAR).map_err(io::Error::other)?)?;
     let runners = RunnerPool::start(launch, std::env::temp_dir(), roster)?;
@@ -117,6 +119,7 @@ async fn serve_sessions(listener: UnixListener, tables: &Path, key: PublicKey) -
         let sessions = sessions.clone();
         async move { sessions.serve_connection(stream).await }
     };
+
     tokio::select! {
         () = pulse.run_heartbeat() => Ok(()),
         () = runners.run_limits_and_resize_loop(&account) => Ok(()),
@@ -135,6 +138,7 @@ async fn serve_as_query_runner(
     let engine = SqlEngine::with_memory_pool(Arc::<LogFollower>::clone(&follower), shares)?;
     let spill = engine.spill_manager().clone();
     let engine = engine.with_workers(Arc::clone(&workers));
+
     let share_the_disk = move || {
         account.set_usage(
             SharedResource::Disk,
@@ -145,15 +149,18 @@ async fn serve_as_query_runner(
     };
     start_watchdog(move |roster| workers.set_roster(roster), share_the_disk)
         .map_err(LakeError::SqlProcess)?;
+
     // Warm up: the first session is slow to create.
     drop(engine.unrestricted_session().await?);
     let runner = QueryExecutor::new(engine);
+
     // Use a dedicated thread, so that cancellation is received while all other threads compute.
     let calls = tokio::task::spawn_blocking(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime
             .block_on(accept_connections(listener, |stream| runner.clone().serve_one_query(stream)))
     });
+
     tokio::select! {
         () = poll_lake_log_forever(follower) => Ok(()),
         failed = calls => failed.map_err(io::Error::other).flatten().map_err(LakeError::SqlProcess),
@@ -226,6 +233,7 @@ fn start_watchdog(
     parent.set_read_timeout(Some(WATCHDOG_INTERVAL))?;
     let mut parent = BufReader::new(parent);
     let mut line = Vec::new();
+
     // The parent sends only worker rosters.
     let mut hear = move || match parent.read_until(b'\n', &mut line) {
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => false,
@@ -236,6 +244,7 @@ fn start_watchdog(
         }
     };
     while !hear() {}
+
     let runtime = tokio::runtime::Handle::current();
     let watch = move || {
         loop {

@@ -95,8 +95,10 @@ impl RelayHooks for SessionWatcher<'_> {
             );
             FatalError::new(UNAVAILABLE, text)
         };
+
         let asked = QueryReport::decode(question)
             .ok_or_else(|| refusal("the query could not be decoded"))?;
+
         let recorder = &self.ports.recorder;
         if !recorder.try_charge_quota(
             &self.identity.token.actor().principal.id,
@@ -105,6 +107,7 @@ impl RelayHooks for SessionWatcher<'_> {
             let text = "your queries in the last hour exceed the size limit for the audit log; send shorter queries, or try again in an hour";
             return Err(FatalError::new(LIMIT_REACHED, text.to_owned()));
         }
+
         recorder
             .record_query(self.build_query_audit_record(&asked))
             .await

@@ -87,11 +87,13 @@ impl FrameTracker {
                 self.remaining -= inside;
                 part(self.kind, &bytes[..inside], self.remaining == 0);
             }
+
             let (head, later) = bytes[inside..]
                 .split_at_checked(HEADER_BYTES - self.header.len())
                 .unwrap_or((&bytes[inside..], &[]));
             self.header.extend(head);
             bytes = later;
+
             if let [kind, a, b, c, d] = self.header[..] {
                 self.kind = kind;
                 let length = u32::from_be_bytes([a, b, c, d]) as usize;
@@ -101,6 +103,7 @@ impl FrameTracker {
                 self.header.clear();
             }
         }
+
         longest
     }
 

@@ -135,6 +135,7 @@ pub(crate) fn build_table_providers(
     };
     let number = |name| Field::new(name, DataType::Int64, true);
     let text = |name| Field::new(name, DataType::Utf8, true);
+
     let proof = || vec![time("time"), number("records"), text("rule"), text("proof")];
     let witness = vec![
         text("witness"),
@@ -151,12 +152,14 @@ pub(crate) fn build_table_providers(
         Field::new("has_quorum", DataType::Boolean, true),
         text("note"),
     ];
+
     let tables: [(_, _, ColumnLoader); 4] = [
         ("retirement", proof(), |lake| Ok(proof_columns(&retirement_proof_rows(lake)?))),
         ("erasures", proof(), |lake| Ok(proof_columns(&erasure_proof_rows(lake)?))),
         ("witnesses", witness, |lake| Ok(witness_columns(lake))),
         ("witnessed_checkpoints", note, witnessed_checkpoint_columns),
     ];
+
     let table = |(name, fields, loader): (&'static str, Vec<Field>, ColumnLoader)| {
         let schema = Arc::new(Schema::new(fields));
         let stream =

@@ -133,6 +133,7 @@ fn dictionary_filterable_columns(filter: &Expr) -> Result<BTreeSet<&str>> {
     use Operator::{Eq, NotEq, RegexMatch, RegexNotMatch};
     let mut columns: BTreeSet<&str> = filter.column_refs().iter().map(|it| &*it.name).collect();
     columns.retain(|name| LOW_CARDINALITY_COLUMNS.contains(name));
+
     filter.apply(|expr| {
         let compared = match expr {
             Expr::BinaryExpr(BinaryExpr {
@@ -155,6 +156,7 @@ fn dictionary_filterable_columns(filter: &Expr) -> Result<BTreeSet<&str>> {
             None => TreeNodeRecursion::Continue,
         })
     })?;
+
     Ok(columns)
 }
 
@@ -181,6 +183,7 @@ impl ScanRequest<'_> {
         let Some(filter) = self.filter else {
             return self.parquet_source_plan(state, self.schema, files);
         };
+
         let packed = dictionary_filterable_columns(filter)?;
         let fields =
             self.schema.fields().iter().map(|field| match packed.contains(field.name().as_str()) {
@@ -197,6 +200,7 @@ impl ScanRequest<'_> {
             &Arc::new(Schema::new(fields.collect::<Vec<_>>())),
             files,
         )?;
+
         // Bypass the session, which would decode the dictionaries first.
         let schema = DFSchema::try_from(all.schema())?;
         let planning = PhysicalPlanningContext::default();
@@ -205,6 +209,7 @@ impl ScanRequest<'_> {
         let gathered = state.config().batch_size().min(FILTER_BUFFER_ROWS_MAX);
         let kept = FilterExecBuilder::new(physical(filter)?, all).with_batch_size(gathered);
         let kept = kept.apply_projection(Some((0..self.columns.len()).collect()))?.build()?;
+
         let wanted =
             self.columns.iter().map(|column| self.schema.field(*column).name()).map(|name| {
                 let column = match packed.contains(name.as_str()) {
@@ -229,6 +234,7 @@ impl ScanRequest<'_> {
         let reader = CachedParquetFileReaderFactory::new(runtime.object_store(&url)?, known);
         let source = ParquetSource::new(Arc::clone(schema))
             .with_parquet_file_reader_factory(Arc::new(reader));
+
         let file = |file: &ScanFile| {
             let its = match file.columns < schema.fields().len() {
                 true => Arc::new(schema.project(&(0..file.columns).collect::<Vec<_>>())?),
@@ -239,6 +245,7 @@ impl ScanRequest<'_> {
         // As many groups as there are cores to read them, each in the order of the files.
         let each = files.len().div_ceil(state.config().target_partitions().max(1)).max(1);
         let groups = files.chunks(each).map(|chunk| chunk.iter().map(file).collect());
+
         let columns = self.columns_to_read();
         let config = FileScanConfigBuilder::new(url, Arc::new(source))
             .with_file_groups(groups.collect::<Result<Vec<FileGroup>>>()?)

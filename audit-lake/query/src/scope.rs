@@ -142,11 +142,13 @@ impl ReadScope {
         if *self == Self::ALL {
             return Ok(Arc::new(ViewAsTable(table.into_view())));
         }
+
         let schema = table.schema().clone();
         let of_all = |is: fn(&PrincipalReach, &DFSchema) -> Expr| {
             self.0.iter().map(|reach| is(reach, &schema)).fold(lit(true), Expr::and)
         };
         let is_of_requests = schema.has_column_with_unqualified_name(APPROVERS_COLUMN);
+
         let shown = |name: &str| {
             let is_shown = match name {
                 _ if AUDITOR_ONLY_COLUMNS.contains(&name) => of_all(audited_environments_filter),
@@ -158,6 +160,7 @@ impl ReadScope {
             };
             Ok(when(is_shown, ident(name)).end()?.alias(name))
         };
+
         let columns: Result<Vec<_>> = schema.fields().iter().map(|it| shown(it.name())).collect();
         let theirs = table.filter(of_all(readable_rows_filter))?.select(columns?)?;
         Ok(Arc::new(SecurityBarrier::new(theirs.into_unoptimized_plan())))

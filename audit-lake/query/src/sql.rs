@@ -161,6 +161,7 @@ impl SqlEngine {
     async fn session_template(&self, scope: &ReadScope) -> Result<SessionTemplate> {
         let context =
             SessionContext::new_with_config_rt(session_config(), Arc::clone(&self.runtime));
+
         let records =
             context.read_table(self.table_provider(RowSubset::Records, columns::schema()))?;
         // Include the leaves of redacted records too: a reader with all leaves can verify that none
@@ -171,11 +172,13 @@ impl SqlEngine {
             "records",
             scope.restrict_table(redact_addresses_and_credentials(records)?)?,
         )?;
+
         let checkpoints = context.read_table(checkpoints_table(Arc::clone(&self.lake))?)?;
         context.register_table("checkpoints", scope.restrict_table(checkpoints)?)?;
         for (name, proofs) in proof_tables::build_table_providers(&self.lake)? {
             context.register_table(name, scope.restrict_table(context.read_table(proofs)?)?)?;
         }
+
         context.register_table(EVENTS_TABLE, self.events_table().await?)?;
         for (name, definition) in VIEWS {
             let view = match *name {
@@ -200,6 +203,7 @@ impl SqlEngine {
                     .with_column("event", internal_udfs::ocsf_event_expr())?,
                 _ => context.sql(definition).await?,
             };
+
             let is_of_others = definition.contains("FROM statements");
             let table = if is_of_others {
                 ReadScope::ALL.restrict_table(view)
@@ -209,8 +213,10 @@ impl SqlEngine {
             context.register_table(*name, table?)?;
         }
         context.deregister_table(EVENTS_TABLE)?;
+
         internal_udfs::register_named_udfs(&context);
         register_pg_catalog(&context).await?;
+
         let mut builder = SessionStateBuilder::new_from_existing(context.state());
         if let Some(analyzer) = builder.analyzer() {
             analyzer.rules.insert(0, Arc::new(PinSnapshot));
@@ -301,6 +307,7 @@ impl SqlEngine {
             settings: Vec::new(),
             identity: SessionIdentity::default(),
         };
+
         let planned = writ_lake_pg_dialect::plan_read_only_query(
             tokens::parse_query(sql)?,
             session.state(),
@@ -308,6 +315,7 @@ impl SqlEngine {
             Vec::new(),
         )
         .await?;
+
         let rows = session.execute_logical_plan(planned.plan.clone()).await?.collect().await?;
         let named = |batch: RecordBatch| {
             let columns = planned.result_columns().into_iter().zip(batch.columns());
@@ -407,12 +415,14 @@ impl CheckpointsPartition {
         let integer = |get: fn(&CheckpointsTableRow) -> u64| {
             Arc::new(all.iter().map(|shown| Some(to_bigint(get(shown)))).collect::<Int64Array>())
         };
+
         let times: TimestampMicrosecondArray = all.iter().map(|shown| Some(shown.at)).collect();
         // The lake knows only its current key, not earlier ones.
         let key = self.lake.key().to_string();
         let id = self.lake.key().id();
         let keys = all.iter().map(|shown| (shown.key == id.0).then_some(key.as_str()));
         let keys: StringArray = keys.collect();
+
         let batch = RecordBatch::try_new(
             Arc::clone(&self.schema),
             vec![
@@ -486,6 +496,7 @@ impl PartitionStream for CheckpointsPartition {
                 Some(shown.map_err(from_store_error).and_then(|shown| this.to_batch(&shown)))
             }))
         };
+
         let batches: Box<dyn Iterator<Item = _> + Send> = match read() {
             Ok(batches) => Box::new(batches),
             Err(error) => Box::new(std::iter::once(Err(error))),

@@ -107,11 +107,13 @@ pub async fn start(config: WorkerConfig, clock: Clock) -> Result<RunningWorker, 
         config;
     let key = run_blocking(|| bucket.read_checkpoint_key())?;
     let files = Arc::new(BucketReader::new(bucket));
+
     ensure_private_directory(&node.data_dir).map_err(file_error(&node.data_dir))?;
     // A killed worker leaves its spill files behind.
     let spill = node.data_dir.join(SPILL_DIRECTORY);
     let _none = std::fs::remove_dir_all(&spill);
     ensure_private_directory(&spill).map_err(file_error(&spill))?;
+
     let listener = listen::bind(listen, "listen").await?;
     let address = app::bound_address(&listener, "listen")?;
     let host = node.host_names.first().map_or("localhost", String::as_str);
@@ -120,10 +122,12 @@ pub async fn start(config: WorkerConfig, clock: Clock) -> Result<RunningWorker, 
             SocketAddr::new(ip, address.port()).to_string()
         })
     });
+
     let identity = enroll_or_load(&node).await?;
     let configs = tls::build_configs(&identity)?;
     let followed = start_follower(node, identity, app::config_follower_ports(&clock))?;
     let stop = CancellationToken::new();
+
     let others = Arc::new(WorkerPool::default());
     let pool = Arc::clone(&others);
     let roster = WorkerRoster::watch_updates(
@@ -132,6 +136,7 @@ pub async fn start(config: WorkerConfig, clock: Clock) -> Result<RunningWorker, 
         move |roster| pool.set_roster(roster),
     );
     tokio::spawn(stop.clone().run_until_cancelled_owned(roster));
+
     let (own_tls, tls) = watch::channel(configs.ingest);
     let unused = watch::channel(configs.sql).0;
     tokio::spawn(tls::apply_certificate_renewals(
@@ -140,11 +145,13 @@ pub async fn start(config: WorkerConfig, clock: Clock) -> Result<RunningWorker, 
         unused,
         stop.clone(),
     ));
+
     let known = Arc::new(TokenAuthenticator::from_follower(&followed, None));
     let admit = move |request| admit_enrolled_lake(request, &known, &clock);
     let worker = build_worker(&files, spill, others)?;
     let stuck_work = StuckWorkDetector::default();
     tokio::spawn(serve(listener, tls, (worker, admit, stuck_work.clone()), stop.clone()));
+
     let (accepted_at, last_accepted) = watch::channel(None);
     if let Some(address) = metrics_listen {
         let serving = serve_metrics(
@@ -154,6 +161,7 @@ pub async fn start(config: WorkerConfig, clock: Clock) -> Result<RunningWorker, 
         );
         tokio::spawn(stop.clone().run_until_cancelled_owned(serving));
     }
+
     let identity = followed.identity.clone();
     let config = followed.config.clone();
     let announcer = WorkerAnnouncer {
@@ -166,6 +174,7 @@ pub async fn start(config: WorkerConfig, clock: Clock) -> Result<RunningWorker, 
         accepted_at,
     };
     tokio::spawn(stop.clone().run_until_cancelled_owned(announcer.run()));
+
     Ok(RunningWorker { address, stuck_work, _follower: followed, _stop: stop.drop_guard() })
 }
 
@@ -184,12 +193,14 @@ async fn serve_metrics(
             )],
         )
     };
+
     let not_ready = move || {
         last_accepted
             .borrow()
             .is_none_or(|at| at.elapsed() > ANNOUNCEMENT_TTL)
             .then_some("no lake has accepted this worker; see its log")
     };
+
     metrics::serve(listener, render, not_ready).await;
 }
 
@@ -200,6 +211,7 @@ fn build_worker(
 ) -> Result<Worker, LakeError> {
     let runtime = build_worker_runtime(files, spill)?;
     let functions = internal_udfs::all_udfs();
+
     let session = move |WorkerQueryContext { builder, headers }| {
         let builder =
             builder.with_distributed_channel_resolver(WorkerChannelResolver(Arc::clone(&others)));
@@ -214,6 +226,7 @@ fn build_worker(
                 .and_then(|it| it.build_worker_session(builder, &functions)),
         )
     };
+
     Ok(Worker::from_session_builder(session).with_runtime_env(runtime).with_version(VERSION))
 }
 
@@ -249,6 +262,7 @@ async fn serve(
             admit,
         ))
         .serve_with_incoming_shutdown(incoming, stop.cancelled_owned());
+
     if let (Err(error), ()) = tokio::join!(serving, accepting) {
         tracing::error!(%error, "the worker's server ended");
     }

@@ -138,6 +138,7 @@ impl LakeState {
         self.is_failing.store(false, Ordering::Relaxed);
         self.written
             .fetch_add(change.added_file().map_or(0, |added| added.file.count), Ordering::Relaxed);
+
         let mut files = self.files.write();
         let files = Arc::make_mut(&mut files);
         match change {

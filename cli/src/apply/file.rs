@@ -330,6 +330,7 @@ impl DatabaseSpec {
 
     pub(super) fn to_model(&self, environment: &str, name: &str) -> Result<Database> {
         self.password.check_single_source()?;
+
         let roles =
             self.roles.iter().filter_map(|rule| parse_optional("role", Some(rule)).transpose());
         let options = AddDatabase {
@@ -362,6 +363,7 @@ impl DatabaseSpec {
             roles: roles.collect::<Result<_>>()?,
             tags: self.tags.iter().map(|(tag, value)| format!("{tag}={value}")).collect(),
         };
+
         Database::try_from(crate::commands::databases::database_from_args(options)?)
             .map_err(|error| Failure::usage(error.to_string()))
     }
@@ -379,6 +381,7 @@ impl ProviderSpec {
             std::fs::read_to_string(directory.join(path)).map_err(|error| file_error(path, error))
         };
         let ca_pem = self.issuer_ca_file.as_ref().map(read).transpose()?.unwrap_or_default();
+
         let provider = v1::IdentityProvider {
             name: name.to_owned(),
             issuer: Some(v1::TokenIssuer { url: self.issuer.clone(), ca_pem }),
@@ -400,6 +403,7 @@ impl ProviderSpec {
             omitted_scopes: self.omitted_scopes.clone(),
             authorization_parameters: self.authorization_parameters.clone(),
         };
+
         Ok(crate::commands::identity_providers::apply_preset_defaults(provider, self.preset))
     }
 }
@@ -439,11 +443,13 @@ impl ChannelSpec {
             })?;
             targets.push(Target::Webhook(v1::WebhookTarget { url: url.clone(), secret }));
         }
+
         let mut url = |it: &SecretUrlSpec| secrets.read_from_env(&it.url_env, "https://127.0.0.1/");
         let slack = self.slack.as_ref().map(&mut url).transpose()?;
         let teams = self.teams.as_ref().map(&mut url).transpose()?;
         targets.extend(slack.map(|url| Target::Slack(v1::SlackTarget { url })));
         targets.extend(teams.map(|url| Target::Teams(v1::TeamsTarget { url })));
+
         if let Some(app) = &self.slack_app {
             targets.push(Target::SlackApp(v1::SlackAppTarget {
                 conversation: app.channel.clone(),
@@ -452,6 +458,7 @@ impl ChannelSpec {
                 api_url: app.api_url.clone().unwrap_or_default(),
             }));
         }
+
         if let Some(PagerDutySpec { key_env, api_url }) = &self.pagerduty {
             let routing_key = secrets.read_from_env(key_env, &"0".repeat(32))?;
             targets.push(Target::Pagerduty(v1::PagerDutyTarget {
@@ -459,6 +466,7 @@ impl ChannelSpec {
                 url: api_url.clone().unwrap_or_default(),
             }));
         }
+
         if let Some(email) = &self.email {
             let password =
                 email.password_env.as_deref().map(|it| secrets.read_from_env(it, "unset"));
@@ -470,6 +478,7 @@ impl ChannelSpec {
                 to: email.to.clone(),
             }));
         }
+
         Ok(targets)
     }
 
@@ -483,6 +492,7 @@ impl ChannelSpec {
                 "set exactly one of webhook, slack, slack_app, teams, pagerduty and email",
             )
         })?;
+
         let has_secret_url = self.slack.is_some() || self.teams.is_some();
         let environments = self.environments.clone();
         let groups = self.groups.clone();

@@ -44,8 +44,10 @@ pub(crate) async fn run(settings: &ClientSettings, args: &ApplyArgs) -> Result<C
         .and_then(|text| Manifest::parse(&text))
         .map_err(|problem| Failure::usage(format!("{path}: {problem}")))?;
     let manifest = Manifest { is_dry_run: args.dry_run, ..manifest };
+
     let mut admin = client::connect(settings).await?;
     let planned = build_plan((settings, &mut admin), &manifest, args).await?;
+
     let shown = planned.steps.iter().map(|(step, result)| ShownChange::from_step(step, *result));
     let shown: Vec<_> =
         shown.chain(planned.templates.iter().map(ShownChange::from_template)).collect();
@@ -53,6 +55,7 @@ pub(crate) async fn run(settings: &ClientSettings, args: &ApplyArgs) -> Result<C
     if settings.format == OutputFormat::Table && !is_markdown {
         shown.iter().for_each(|it| say!("{}", it.to_text()));
     }
+
     let count = |action| shown.iter().filter(|it| it.action == action).count();
     let [added, changed, removed] = [Action::Add, Action::Change, Action::Remove].map(count);
     let mut value = json!({ "changes": shown.iter().map(ShownChange::to_json).collect::<Value>(), "applied": false });
@@ -71,6 +74,7 @@ pub(crate) async fn run(settings: &ClientSettings, args: &ApplyArgs) -> Result<C
         print_result(settings.format, &text, &value);
         return Ok(CommandOutcome::Done);
     }
+
     if removed > 0 && !args.prune {
         let labels: Vec<&str> =
             shown.iter().filter(|it| it.action == Action::Remove).map(|it| &*it.label).collect();
@@ -79,11 +83,14 @@ pub(crate) async fn run(settings: &ClientSettings, args: &ApplyArgs) -> Result<C
             labels.join(", ")
         )));
     }
+
     if !args.yes && !prompt_to_confirm() {
         return Err(Failure::other("nothing was applied"));
     }
+
     propose_templates_early(settings, &planned, args).await;
     let more = execute_plan((settings, &mut admin), planned, args, &mut value).await?;
+
     let epoch = &value["epoch"];
     let text = format!(
         "\nApplied: {added} added, {changed} changed, {removed} removed (epoch {epoch}).{more}"
@@ -139,6 +146,7 @@ async fn execute_plan(
                 policy::plan::plan_text_for_approver((settings, &args.approval.lake), &files).await;
         }
     }
+
     let changes = build_apply_request(steps.iter().map(|(step, _)| step), false);
     let applied = client::submit_with_approval(admin, args.approval.wait, async |admin| {
         Ok(admin
@@ -149,6 +157,7 @@ async fn execute_plan(
     .await?;
     value["applied"] = json!(true);
     value["epoch"] = json!(applied.epoch);
+
     let mut text = String::new();
     for Step { label, change: (database, proposal), .. } in templates {
         let id = templates::submit_proposal(settings, (&database, None), &proposal).await.map_err(
@@ -161,6 +170,7 @@ async fn execute_plan(
         text += &format!("\nThe {label} waits for approval: writ approvals show {id}");
         value["requests"][label] = json!(id);
     }
+
     if args.invite {
         for user in steps.iter().filter_map(|(step, _)| added_user_id(step)) {
             match admin.invite(v1::InviteRequest { principal: user.to_owned(), valid_ms: 0 }).await
@@ -187,6 +197,7 @@ async fn execute_plan(
             }
         }
     }
+
     Ok(text)
 }
 
@@ -198,6 +209,7 @@ async fn build_plan(
 ) -> Result<ApplyPlan> {
     let directory = args.file.parent().unwrap_or(Path::new("."));
     let current = fetch_current_state(admin).await?;
+
     let listed = manifest.environments.as_ref();
     for environment in current
         .environments
@@ -212,10 +224,12 @@ async fn build_plan(
     for doubt in plan::typo_warnings(manifest, &current) {
         print_note(&format!("note: {doubt}"));
     }
+
     let mut more = rules::column_tag_steps(admin, manifest).await?;
     if let Some(spec) = &manifest.two_administrators {
         more.push(rules::two_admin_options_step(admin, spec).await?);
     }
+
     if let Some(path) = &manifest.policies {
         let declared = rules::declared_names(manifest);
         let files = policy::read_and_validate_policies(
@@ -227,11 +241,13 @@ async fn build_plan(
         .await?;
         more.push(rules::policy_step(admin, &files).await?);
     }
+
     let (templates, mut steps) = match &manifest.templates {
         Some(path) => rules::template_steps(admin, &directory.join(path)).await?,
         None => Default::default(),
     };
     steps.extend(plan::plan_steps(manifest, &current, directory, more)?);
+
     let results = admin.apply(build_apply_request(steps.iter(), true)).await?.into_inner().results;
     let effective = steps.into_iter().zip(results).filter(|(_, result)| result.has_effect);
     Ok(ApplyPlan { steps: effective.collect(), templates })
@@ -240,11 +256,13 @@ async fn build_plan(
 async fn fetch_current_state(admin: &mut AdminClient) -> Result<CurrentState> {
     // Only an administrator receives every setting of a database, and may make this call.
     admin.apply(build_apply_request([].iter(), true)).await?;
+
     let databases = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
     let databases = databases
         .into_iter()
         .map(TryInto::try_into)
         .collect::<std::result::Result<_, writ_proto::convert::ConvertError>>();
+
     let mut current = CurrentState {
         databases: databases.map_err(|error| {
             Failure::other(format!("could not decode a database: {error}; upgrade this program"))
@@ -254,6 +272,7 @@ async fn fetch_current_state(admin: &mut AdminClient) -> Result<CurrentState> {
         channels: admin.list_channels(v1::Empty {}).await?.into_inner().channels,
         ..CurrentState::default()
     };
+
     for trust in admin.list_trusts(v1::Empty {}).await?.into_inner().settings {
         match trust.kind {
             Some(Kind::Provider(provider)) => current.providers.push(provider),
@@ -261,6 +280,7 @@ async fn fetch_current_state(admin: &mut AdminClient) -> Result<CurrentState> {
             _ => {}
         }
     }
+
     Ok(current)
 }
 

@@ -118,6 +118,7 @@ pub(super) fn plan_steps(
                 current,
             )?);
         }
+
         let is_listed = |it: &&Database| {
             let environment = environments.get(it.environment.as_str()).and_then(Option::as_ref);
             environment.is_some_and(|spec| spec.databases.contains_key(it.name.as_str()))
@@ -130,6 +131,7 @@ pub(super) fn plan_steps(
             ));
         }
     }
+
     steps.extend(more);
     let (additions, reductions) = principal_and_membership_steps(manifest, current)?;
     steps.extend(additions);
@@ -139,6 +141,7 @@ pub(super) fn plan_steps(
     if let Some(specs) = &manifest.channels {
         steps.extend(channel_steps(specs, current, manifest.is_dry_run)?);
     }
+
     // These come last, because callers may remove themselves from `admins`.
     steps.extend(reductions);
     Ok(steps)
@@ -152,6 +155,7 @@ fn environment_steps(
     let label = format!("environment {name}");
     let old = current.environments.iter().find(|it| it.name == name);
     let staleness = spec.staleness_max.as_deref().map_or(Ok(STALENESS_MAX_MS), parse_duration_ms);
+
     // An environment that is older than the setting keeps its behavior until the file names one.
     let is_older = old.is_some_and(|old| old.protected.is_none());
     let protected = if is_older { spec.protected } else { spec.protected.or(Some(true)) };
@@ -165,6 +169,7 @@ fn environment_steps(
         // `writ environments add` manages client authentication.
         logins: old.and_then(|old| old.logins.clone()),
     };
+
     let settings = |it: &v1::Environment| {
         let when_stale = it
             .when_stale()
@@ -178,6 +183,7 @@ fn environment_steps(
             "console_connect": it.console_connect.unwrap_or(true), "console_query": it.console_query,
         })
     };
+
     let mut steps = Vec::new();
     if old != Some(&new) {
         let change = change_from_command(Command::AddEnvironment(v1::AddEnvironment {
@@ -190,6 +196,7 @@ fn environment_steps(
             change,
         ));
     }
+
     for (database, spec) in &spec.databases {
         let label = format!("database {}", qualified_name(name, database));
         let new = spec.to_model(name, database).map_err(prefix_error_with(&label))?;
@@ -197,6 +204,7 @@ fn environment_steps(
             .databases
             .iter()
             .find(|it| it.environment == new.environment && it.name == new.name);
+
         if old != Some(&new) {
             let change = change_from_command(Command::AddDatabase(v1::AddDatabase {
                 database: Some((&new).into()),
@@ -209,6 +217,7 @@ fn environment_steps(
             ));
         }
     }
+
     Ok(steps)
 }
 
@@ -227,20 +236,24 @@ pub(super) fn typo_warnings(manifest: &Manifest, current: &CurrentState) -> Vec<
         .map(|(name, _)| name)
         .chain(mapped)
         .collect();
+
     let is_near = |new: &str, old: &str| new.trim_end_matches('s') == old.trim_end_matches('s');
     let new = listed.difference(&existing).filter_map(|new| {
         let old = existing.iter().find(|old| is_near(new, old))?;
         Some(format!("{new} is a new group, and differs from the existing group {old}."))
     });
+
     let environments = manifest.environments.iter().flatten().filter_map(|(_, it)| it.as_ref());
     let owners =
         environments.flat_map(|it| &it.databases).filter(|(_, it)| !it.owner.contains(':'));
     let empty =
         owners.filter(|(_, it)| !existing.contains(&it.owner) && !listed.contains(&it.owner));
+
     let named = declared_principals(manifest);
     let disabled = current.principals.iter().filter(|it| it.disabled && named.contains_key(&it.id));
     let disabled = disabled
         .map(|it| format!("{0} stays disabled until you run `writ identities enable {0}`.", it.id));
+
     new.chain(disabled)
         .chain(
             empty.map(|(name, it)| {
@@ -286,6 +299,7 @@ fn steps_to_disable_unlisted(manifest: &Manifest, current: &CurrentState) -> Res
                 "{id} has on_behalf_of {on_behalf_of:?}, which cannot change; give the new agent another name"
             )));
         }
+
         let has_section = (id.starts_with("service:") && manifest.services.is_some())
             || (id.starts_with("agent:") && manifest.agents.is_some());
         if has_section && !disabled && !wanted.contains_key(id) {
@@ -297,6 +311,7 @@ fn steps_to_disable_unlisted(manifest: &Manifest, current: &CurrentState) -> Res
             ));
         }
     }
+
     Ok(steps)
 }
 
@@ -315,6 +330,7 @@ fn principal_and_membership_steps(
     let set = |id: &String, groups: Vec<String>| {
         change_from_command(Command::SetGroups(v1::SetGroups { id: id.clone(), groups }))
     };
+
     let mut additions = Vec::new();
     let mut reductions = steps_to_disable_unlisted(manifest, current)?;
     for v1::Principal { id, groups: old, .. } in &current.principals {
@@ -323,6 +339,7 @@ fn principal_and_membership_steps(
         let all = [old.clone(), gained.clone()].concat();
         let (lost, kept): (Vec<_>, Vec<_>) =
             all.iter().cloned().partition(|it| is_managed(it) && !listed.contains(it));
+
         if !gained.is_empty() {
             let label = format!("{id} to {}", list(&gained));
             additions.push(Step {
@@ -336,6 +353,7 @@ fn principal_and_membership_steps(
             reductions.push(Step::remove(format!("{id} from {}", list(&lost)), set(id, kept)));
         }
     }
+
     // An agent comes after the principal for which it acts.
     let (agents, others): (Vec<_>, Vec<_>) =
         wanted.into_iter().partition(|it| it.0.starts_with("agent:"));
@@ -344,11 +362,13 @@ fn principal_and_membership_steps(
             agent_delegator_id(manifest, &id).or((!id.starts_with("agent:")).then(String::new));
         let on_behalf_of = on_behalf_of
             .ok_or_else(|| Failure::usage(format!("{id} does not exist; add it to `agents`")))?;
+
         let groups: Vec<String> = groups.into_iter().collect();
         let part = |word, text: &str| {
             if text.is_empty() { String::new() } else { format!(", {word} {text}") }
         };
         let label = format!("{id}{}{}", part("for", &on_behalf_of), part("in", &list(&groups)));
+
         let principal = v1::Principal {
             display_name: id.clone(),
             id,
@@ -361,6 +381,7 @@ fn principal_and_membership_steps(
         }));
         additions.push(Step { action: Action::Add, label, details: Vec::new(), change });
     }
+
     Ok((additions, reductions))
 }
 
@@ -379,6 +400,7 @@ fn provider_steps(
             "subject_claim": if it.subject_is_oid { "oid" } else { "sub" }, "required_claims": it.required_claims,
         })
     };
+
     let mut steps = Vec::new();
     // Removals come first, because a renamed provider has the same issuer.
     for name in
@@ -389,12 +411,14 @@ fn provider_steps(
             change_from_trust(TrustChange::RemoveProvider(name.clone())),
         ));
     }
+
     for (name, spec) in specs {
         let label = format!("identity provider {name}");
         let mut secrets = SecretReader::new(is_dry_run);
         let new =
             spec.to_proto(name, directory, &mut secrets).map_err(prefix_error_with(&label))?;
         let old = current.providers.iter().find(|it| it.name == *name).map(settings);
+
         let new_settings = settings(&new);
         let change =
             change_from_trust(identity_providers::build_add_trust_change(Kind::Provider(new)));
@@ -404,6 +428,7 @@ fn provider_steps(
         );
         steps.extend(group_mapping_steps(name, spec, current));
     }
+
     Ok(steps)
 }
 
@@ -412,6 +437,7 @@ fn group_mapping_steps(name: &str, spec: &ProviderSpec, current: &CurrentState) 
     let describe = |it: &v1::GroupMapping| {
         format!("mapping of {} group {:?} to {}", it.provider, it.provider_group, it.group)
     };
+
     let mut steps = Vec::new();
     let pairs = spec
         .groups
@@ -424,6 +450,7 @@ fn group_mapping_steps(name: &str, spec: &ProviderSpec, current: &CurrentState) 
             group,
         })
         .collect();
+
     for mapping in wanted.iter().filter(|it| !current.mappings.contains(it)) {
         steps.push(Step::create_or_update(
             describe(mapping),
@@ -434,6 +461,7 @@ fn group_mapping_steps(name: &str, spec: &ProviderSpec, current: &CurrentState) 
             ))),
         ));
     }
+
     for mapping in current.mappings.iter().filter(|it| it.provider == name && !wanted.contains(it))
     {
         steps.push(Step::remove(
@@ -441,6 +469,7 @@ fn group_mapping_steps(name: &str, spec: &ProviderSpec, current: &CurrentState) 
             change_from_trust(TrustChange::RemoveMapping(mapping.clone())),
         ));
     }
+
     steps
 }
 
@@ -455,6 +484,7 @@ fn channel_steps(
             [environments, groups, events].map(BTreeSet::from_iter);
         json!({ "environments": environments, "groups": groups, "events": events })
     };
+
     let mut steps = Vec::new();
     for (name, spec) in specs {
         let label = format!("channel {name}");
@@ -463,6 +493,7 @@ fn channel_steps(
             spec.to_add_channel_request(name, &mut secrets).map_err(prefix_error_with(&label))?;
         let old =
             current.channels.iter().find(|it| it.name == *name).map(|it| settings(&it.filter));
+
         let mut step = Step::create_or_update(
             label,
             old.as_ref(),
@@ -473,6 +504,7 @@ fn channel_steps(
         step.details.push(format!("sends to {}", spec.describe_destination()));
         steps.push(step);
     }
+
     for name in current.channels.iter().map(|it| &it.name).filter(|name| !specs.contains_key(*name))
     {
         steps.push(Step::remove(
@@ -480,6 +512,7 @@ fn channel_steps(
             Change::RemoveChannel(v1::ChannelRequest { name: name.clone() }),
         ));
     }
+
     Ok(steps)
 }
 

@@ -62,18 +62,21 @@ pub(super) async fn column_tag_steps(
         let known = fetch_classifications(admin, &database).await?;
         let path =
             |it: &v1::ColumnClassification| format!("{}.{}.{}", it.schema, it.relation, it.column);
+
         for (name, tag) in &spec.columns {
             if tag.is_empty() {
                 return Err(Failure::usage(format!(
                     "{name} has an empty tag; to unmask it, write {HARMLESS_TAG}"
                 )));
             }
+
             let old = known.iter().find(|it| path(it) == *name).map_or("unclassified", |it| {
                 if it.tag.is_empty() { HARMLESS_TAG } else { &it.tag }
             });
             let label = format!("tag of {name} in {database}");
             let pinned = (old == tag).then(|| format!("{tag}, now set by hand"));
             let details = vec![pinned.unwrap_or_else(|| format!("{old} → {tag}"))];
+
             let [schema, relation, column] = split_column_path(name)?;
             let database = database.clone();
             let tag = if tag == HARMLESS_TAG { String::new() } else { tag.clone() };
@@ -94,6 +97,7 @@ pub(super) async fn column_tag_steps(
                 change: change_from_command(Command::OverrideClassification(set)),
             });
         }
+
         for old in known
             .into_iter()
             .filter(|it| it.reason == TAG_REASON && !spec.columns.contains_key(&path(it)))
@@ -108,6 +112,7 @@ pub(super) async fn column_tag_steps(
             ));
         }
     }
+
     Ok(steps)
 }
 
@@ -165,6 +170,7 @@ pub(super) async fn two_admin_options_step(
             .or_else(|| old.open_groups.clone()),
         step_up: spec.step_up.or(old.step_up),
     };
+
     let [before, after] = [&old, &new].map(crate::commands::cluster::two_admin_options_json);
     Ok(Step::create_or_update(
         "two-administrator rule".to_owned(),
@@ -194,16 +200,19 @@ pub(super) async fn template_steps(
             open.push((listed.id, template, whole.into_inner().request.unwrap_or_default()));
         }
     }
+
     let settings = |template: &v1::Template, sql: &str| {
         let mut value = templates::template_terms_json(template);
         value["sql"] = json!(sql);
         value
     };
+
     let mut proposals = Vec::new();
     for path in files::files_with_suffix(directory, &[".yaml", ".yml"])? {
         let (database, proposal) = templates::read_proposal(&path)?;
         let name = &proposal.template.name;
         let new = settings(&(&proposal.template).into(), &proposal.sql);
+
         let versions = open.extract_if(.., |(_, template, it)| {
             template.name == *name
                 && (it.database == database
@@ -211,6 +220,7 @@ pub(super) async fn template_steps(
         });
         let versions: Vec<_> =
             versions.map(|(_, template, it)| settings(&template, &it.statement_text)).collect();
+
         if !versions.contains(&new) {
             proposals.push(Step::create_or_update(
                 format!("template {name} in {database}"),
@@ -220,6 +230,7 @@ pub(super) async fn template_steps(
             ));
         }
     }
+
     let revoked = open.into_iter().map(|(id, template, request)| {
         let revoke = v1::RevokeApproval { id, reason: "it is not in writ.yaml".to_owned() };
         Step::remove(

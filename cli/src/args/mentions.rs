@@ -49,6 +49,7 @@ fn mentioned_commands(text: &str, is_page: bool) -> Vec<String> {
             None => whole.extend([line, " "]),
         }
     }
+
     let mut found = Vec::new();
     for (opened, closed) in
         [("`writ ", "`"), ("list: \"writ ", "\""), (", \"writ ", "\""), (": writ ", "\";")]
@@ -59,6 +60,7 @@ fn mentioned_commands(text: &str, is_page: bool) -> Vec<String> {
             .filter_map(|rest| rest.split(|c| closed.contains(c)).next());
         found.extend(named.map(str::to_owned));
     }
+
     if is_page {
         let text = text.replace("\\\n", " ");
         let example = |line: &&str| line.starts_with("    ") || !line.starts_with(' ');
@@ -68,6 +70,7 @@ fn mentioned_commands(text: &str, is_page: bool) -> Vec<String> {
             text.lines().filter_map(|line| line.split("$(writ ").nth(1)?.split(')').next());
         found.extend(started.chain(within).map(str::to_owned));
     }
+
     found
 }
 
@@ -93,6 +96,7 @@ fn split_command_line(line: &str) -> Vec<String> {
 fn find_unknown_argument(line: &str) -> Option<String> {
     let mut cli = Cli::command();
     cli.build();
+
     // A message about any service names it with a placeholder.
     let line = &line.replace("{name} --config", "edge --config");
     let mut command: &Command = &cli;
@@ -118,6 +122,7 @@ fn find_unknown_argument(line: &str) -> Option<String> {
             return Some(format!("no `{word}`"));
         }
     }
+
     None
 }
 

@@ -33,16 +33,19 @@ fn parse_answers(text: &str) -> Result<BTreeMap<String, ReviewAnswer>> {
     let mut answers = BTreeMap::new();
     let text = text.trim_start_matches('\u{feff}');
     let has_groups = text.starts_with(CSV_HEADER);
+
     for (number, line) in (1..).zip(text.lines()) {
         let mut cells = line.splitn(3, ',').map(str::trim);
         let id = cells.next().unwrap_or_default();
         let answer = cells.next().unwrap_or_default();
         let rest = cells.next().unwrap_or_default();
+
         let note = match rest.rsplit_once(',') {
             Some((note, _)) if has_groups => note,
             _ => rest,
         };
         let note = note.trim().trim_matches('"').to_owned();
+
         let keep = match answer {
             "keep" => true,
             "disable" => false,
@@ -53,10 +56,12 @@ fn parse_answers(text: &str) -> Result<BTreeMap<String, ReviewAnswer>> {
                 )));
             }
         };
+
         if answers.insert(id.to_owned(), ReviewAnswer { keep, note }).is_some() {
             return Err(Failure::usage(format!("{id} has two answers")));
         }
     }
+
     Ok(answers)
 }
 
@@ -116,16 +121,19 @@ fn prompt_for_answers(accounts: &[v1::Principal]) -> Result<BTreeMap<String, Rev
                 _ => {}
             }
         };
+
         if let Some(keep) = keep {
             let note = if keep { String::new() } else { prompt_line("  why?")? };
             answers.insert(account.id.clone(), ReviewAnswer { keep, note });
         }
     }
+
     let gone = answers.values().filter(|answer| !answer.keep).count();
     let sure = format!("Sign off on {} accounts, {gone} of them disabled? [yes/no]", answers.len());
     if answers.is_empty() || prompt_line(&sure)? != "yes" {
         return Err(Failure::other("nothing was signed"));
     }
+
     Ok(answers)
 }
 
@@ -135,6 +143,7 @@ pub(crate) async fn run(settings: &ClientSettings, given: Option<&Path>) -> Resu
     let me = admin.who_am_i(v1::Empty {}).await?.into_inner().principal.unwrap_or_default().id;
     let everyone = admin.list_identities(v1::Empty {}).await?.into_inner().principals;
     let accounts = reviewable_accounts(&everyone, &me);
+
     let mut answers = match given {
         Some(path) => {
             parse_answers(&std::fs::read_to_string(path).map_err(|error| file_error(path, error))?)?
@@ -146,6 +155,7 @@ pub(crate) async fn run(settings: &ClientSettings, given: Option<&Path>) -> Resu
             return Ok(CommandOutcome::Done);
         }
     };
+
     let mut reviewed = Vec::new();
     for account in accounts {
         let v1::Principal { id, groups, on_behalf_of, .. } = account;
@@ -156,11 +166,13 @@ pub(crate) async fn run(settings: &ClientSettings, given: Option<&Path>) -> Resu
             None => print_note(&format!("{id} has no answer yet")),
         }
     }
+
     if let Some(id) = answers.keys().next() {
         return Err(Failure::usage(format!(
             "you cannot review {id}: it does not exist, is disabled, or is you or in your delegation chain"
         )));
     }
+
     let count = reviewed.len();
     // The token may have expired during the review.
     let mut admin = client::connect(settings).await?;
@@ -169,6 +181,7 @@ pub(crate) async fn run(settings: &ClientSettings, given: Option<&Path>) -> Resu
         let review = v1::ReviewAccess { accounts: accounts.to_vec() };
         last = Some(client::submit(&mut admin, Command::ReviewAccess(review)).await?);
     }
+
     match last {
         Some(reply) => {
             print_submit_result(settings, &format!("you signed off on {count} accounts"), reply)

@@ -72,6 +72,7 @@ async fn resolve_lake_targets(
     if let Some(url) = lake.lake_url.as_deref().filter(|url| !url.is_empty()) {
         return Ok(vec![PgTarget::parse(url)?]);
     }
+
     let address = match lake.lake.clone().filter(|it| !it.is_empty()) {
         Some(given) => given,
         None if crate::settings::decode_claims(&settings.session_token().await?)
@@ -90,17 +91,20 @@ async fn resolve_lake_targets(
                 .lake_address
         }
     };
+
     if address.is_empty() {
         return Err(Failure::usage(
             "the control plane does not know the lake's address; set lake_sql in its configuration, or pass --lake HOST:PORT",
         ));
     }
+
     let split = |address| {
         endpoints::split_host_and_port(address).ok_or_else(|| {
             Failure::usage(format!("invalid lake address `{address}`; use HOST:PORT"))
         })
     };
     let addresses = endpoints::split_urls(&address).map(split).collect::<Result<Vec<_>>>()?;
+
     let login = token_exchange::for_lake(settings).await?;
     let ca = settings.ca_path()?;
     let target = |(host, port): (&str, u16)| PgTarget {
@@ -254,6 +258,7 @@ async fn run_predefined_question(
             .await?;
     let more = rows.rows.len() > limit;
     rows.rows.truncate(limit);
+
     match settings.format {
         OutputFormat::Json => crate::output::print_json(
             &json!({ "question": question.title, "sql": query, "rows": rows.into_json_objects(), "more": more }),
@@ -268,6 +273,7 @@ async fn run_predefined_question(
             crate::output::say!("\n{query};");
         }
     }
+
     Ok(CommandOutcome::Done)
 }
 
@@ -333,12 +339,14 @@ impl LakeCursor {
             if self.is_caught_up {
                 tokio::time::sleep(TAIL_POLL_INTERVAL).await;
             }
+
             let rows = &self.query;
             let last = self.last.index;
             let newer = format!(
                 "{rows} WHERE lake_index > {last} ORDER BY lake_index LIMIT {TAIL_ROWS_MAX}"
             );
             let found = run_query(client, &newer).await?;
+
             self.is_caught_up = found.rows.len() < TAIL_ROWS_MAX;
             if let Some(index) = found.rows.last().and_then(|row| first_column_as_i64(row)) {
                 self.last = LakePosition {
@@ -357,6 +365,7 @@ async fn tail(settings: &ClientSettings, lake: &LakeAddress) -> Result<CommandOu
     let mut place = LakePosition { index: i64::MAX, ingested_by_us: None };
     let mut first = Some(client);
     let mut pauses = ReconnectBackoff::default();
+
     loop {
         let before = place.index;
         let follow = async {
@@ -374,6 +383,7 @@ async fn tail(settings: &ClientSettings, lake: &LakeAddress) -> Result<CommandOu
                     .for_each(|row| print_statement(settings.format, row));
             }
         };
+
         let Err(failure): Result<Infallible> = follow.await;
         pauses.print_failure_and_sleep(&failure, place.index != before).await;
     }

@@ -24,6 +24,7 @@ pub(crate) async fn login(settings: &ClientSettings, login: &LoginArgs) -> Resul
     if login.forget {
         return logout(settings).await;
     }
+
     let invitation = match login.invitation.as_deref() {
         Some("") => Some(read_secret_from_stdin("invitation")?),
         given => given.map(str::to_owned),
@@ -32,11 +33,13 @@ pub(crate) async fn login(settings: &ClientSettings, login: &LoginArgs) -> Resul
         Some(text) => ClusterToken::parse(text)?.settings_for_user(settings).await?,
         None => settings.clone(),
     };
+
     let ca = settings.ca_path()?;
     let ca = std::path::absolute(ca).map_err(|error| file_error(ca, error))?;
     let control_plane = settings.control_plane_url()?.to_owned();
     let place =
         SavedLogin { control_plane: Some(control_plane), ca: Some(ca), ..SavedLogin::default() };
+
     let is_default = !federated_login::has_sso_option(login);
     let (stored, name, ends) = if let Some(invitation) = invitation {
         let key = LoginKey::generate()?;
@@ -59,14 +62,17 @@ pub(crate) async fn login(settings: &ClientSettings, login: &LoginArgs) -> Resul
         print_note("Single sign-on is not set up. Give a token, or run `writ login --invitation`.");
         saved_login_from_token(settings, place, read_secret_from_stdin("token")?).await?
     };
+
     let _lock = federated_login::lock_saved_login().await?;
     if let Some(path) = SavedLogin::back_up_if_key_replaced(&stored)? {
         let path = path.display();
         print_note(&format!("Your previous login and its key are in {path} until you log out."));
     }
     stored.save()?;
+
     // This connection saves the addresses of all nodes.
     let _ = client::connect_anonymous(&ClientSettings::from_login(stored.clone())).await;
+
     match stored.refresh_token {
         Some(_) => crate::output::say!("You are {name}."),
         None if stored.key.is_some() => crate::output::say!(
@@ -125,6 +131,7 @@ fn saved_login_from_key(
 pub(crate) async fn logout(settings: &ClientSettings) -> Result<CommandOutcome> {
     let _lock = federated_login::lock_saved_login().await?;
     let SavedLogin { control_plane, ca, refresh_token, .. } = SavedLogin::load()?;
+
     let mut is_revoked = false;
     if let (Some(control_plane), Some(ca), Some(refresh_token)) = (control_plane, ca, refresh_token)
     {
@@ -138,7 +145,9 @@ pub(crate) async fn logout(settings: &ClientSettings) -> Result<CommandOutcome> 
             |error: &Failure| print_note(&format!("Your login could not be revoked: {error}"));
         is_revoked = revoke.await.inspect_err(failed).is_ok();
     }
+
     delete_saved_logins()?;
+
     let text = match is_revoked {
         true => "You are logged out, and the sessions of this login have ended.",
         false => "You are logged out on this machine.",
@@ -203,6 +212,7 @@ pub(crate) async fn whoami(
     let me = client::connect(settings).await?.who_am_i(v1::Empty {}).await?.into_inner();
     let principal = me.principal.unwrap_or_default();
     let ends = me.token_expires_at_micros;
+
     let mut value = json!({
         "principal": principal.id,
         "display_name": principal.display_name,
@@ -214,6 +224,7 @@ pub(crate) async fn whoami(
         value["token_expires_at"] =
             json!(format!("{} ({})", format_time(ends), format_relative(ends, now_micros())));
     }
+
     let mut fields = vec![
         ("You are", "principal"),
         ("Name", "display_name"),
@@ -221,6 +232,7 @@ pub(crate) async fn whoami(
         ("Groups", "groups"),
         ("Token expires", "token_expires_at"),
     ];
+
     if let Some(database) = database {
         let (role, barrier) =
             super::harden::query_session_role_and_masking(settings, &database).await?;
@@ -228,6 +240,7 @@ pub(crate) async fn whoami(
         value["barrier"] = json!(barrier);
         fields.extend([("Database role", "database_role"), ("Barrier", "barrier")]);
     }
+
     print_object(settings.format, &fields, &value);
     Ok(CommandOutcome::Done)
 }
@@ -312,6 +325,7 @@ pub(crate) async fn run_token_command(
 
 async fn list_tokens(settings: &ClientSettings) -> Result<CommandOutcome> {
     let reply = client::connect(settings).await?.list_tokens(v1::Empty {}).await?.into_inner();
+
     let row = |token: v1::IssuedToken| {
         let v1::IssuedToken {
             id,
@@ -327,6 +341,7 @@ async fn list_tokens(settings: &ClientSettings) -> Result<CommandOutcome> {
         })
     };
     let list: Vec<Value> = reply.tokens.into_iter().map(row).collect();
+
     let columns = [
         ("ID", "id"),
         ("WHOSE", "principal"),

@@ -51,6 +51,7 @@ async fn add(settings: &ClientSettings, admin: &mut AdminClient, args: AddChanne
     let url = |text: String| if text == "-" { read_secret_from_stdin("URL") } else { Ok(text) };
     let is_webhook = args.webhook.is_some();
     let token = |variable, what| std::env::var(variable).or_else(|_| read_secret_from_stdin(what));
+
     let target = match (args.webhook, args.slack, args.slack_app, args.teams, args.pagerduty) {
         (Some(text), ..) => {
             Target::Webhook(v1::WebhookTarget { url: url(text)?, secret: Vec::new() })
@@ -75,6 +76,7 @@ async fn add(settings: &ClientSettings, admin: &mut AdminClient, args: AddChanne
             to: args.email,
         }),
     };
+
     let name = args.name;
     let environments = args.environment;
     let groups = args.group;
@@ -86,6 +88,7 @@ async fn add(settings: &ClientSettings, admin: &mut AdminClient, args: AddChanne
         allow_private: args.allow_private,
         replace: args.replace,
     };
+
     if let Err(status) = admin.add_channel(request).await {
         if is_webhook && client::pending_approval_id(&status).is_some() {
             print_note(&format!(
@@ -94,6 +97,7 @@ async fn add(settings: &ClientSettings, admin: &mut AdminClient, args: AddChanne
         }
         client::wait_for_approval(admin, false, status).await?;
     }
+
     let secret = if is_webhook { Some(fetch_webhook_secret(admin, &name).await?) } else { None };
     let shown = secret
         .as_ref()

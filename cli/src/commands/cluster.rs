@@ -170,9 +170,11 @@ async fn invite_for_recovery(
             config.bootstrap.first_admin.as_deref().unwrap_or("admin").to_lowercase()
         )
     });
+
     let machine = planes::key_access_client_settings(&config, id)?;
     let request = v1::InviteRequest { principal: id.to_owned(), valid_ms: 0 };
     let reply = client::connect(&machine).await?.invite(request).await?.into_inner();
+
     // `--control-plane` adds a URL to the invitation, for a user who cannot reach the nodes' own names.
     identities::print_invitation(
         settings.format,
@@ -192,6 +194,7 @@ fn member_status_row(member: &v1::Member, is_led: bool) -> Value {
         clock_ahead_ms,
         level,
     } = member;
+
     let role = if *voter { "voter" } else { "learner" };
     let state = match (silent, behind) {
         _ if !is_led => "not known".to_owned(),
@@ -204,6 +207,7 @@ fn member_status_row(member: &v1::Member, is_led: bool) -> Value {
         (false, 0) => "up to date".to_owned(),
         (false, _) => "catching up".to_owned(),
     };
+
     json!({
         "id": id, "address": address, "role": role, "state": state, "behind": behind,
         "clock_ahead_ms": clock_ahead_ms, "level": level,
@@ -231,6 +235,7 @@ async fn print_status(settings: &ClientSettings) -> Result<CommandOutcome> {
     );
     let upgrade = if is_led { describe_upgrade(&reply) } else { "" };
     let members: Vec<Value> = reply.members.iter().map(|m| member_status_row(m, is_led)).collect();
+
     let value = json!({
         "node": reply.node, "leader": reply.leader, "unled": if is_led { "" } else { &unled }, "term": reply.term, "epoch": reply.epoch,
         "last_applied": reply.last_applied, "last_event": reply.last_event,
@@ -241,6 +246,7 @@ async fn print_status(settings: &ClientSettings) -> Result<CommandOutcome> {
         "keys": reply.keys.as_ref().map(key_rotation::to_json),
         "keys_summary": reply.keys.as_ref().map(key_rotation::describe_keys).unwrap_or_default(),
     });
+
     let fields = [
         ("Node", "node"),
         ("Leader", "leader"),
@@ -262,6 +268,7 @@ async fn print_status(settings: &ClientSettings) -> Result<CommandOutcome> {
     let shown = |(_, key): &&(&str, &str)| value[*key].as_str() != Some("");
     let fields: Vec<_> = fields.iter().filter(shown).copied().collect();
     print_object(settings.format, &fields, &value);
+
     if settings.format == OutputFormat::Table {
         crate::output::say!("");
         print_rows(
@@ -277,6 +284,7 @@ async fn print_status(settings: &ClientSettings) -> Result<CommandOutcome> {
             "no members",
         );
     }
+
     // Exit with 1 if the cluster has no leader, or if its events do not reach the lake.
     let is_well = is_led && reply.lake_problem.is_empty();
     Ok(if is_well { CommandOutcome::Done } else { CommandOutcome::No })
@@ -290,6 +298,7 @@ async fn print_events(
 ) -> Result<CommandOutcome> {
     let request = v1::ListEventsRequest { from, follow };
     let mut events = client::connect(settings).await?.list_events(request).await?.into_inner();
+
     while let Some(event) = events.next().await {
         let event = event_row(event?);
         match settings.format {

@@ -96,8 +96,10 @@ async fn add_database(settings: &ClientSettings, add: AddDatabase) -> Result<Com
     let engine = add.engine;
     let command =
         Command::AddDatabase(v1::AddDatabase { database: Some(database_from_args(add)?) });
+
     let mut admin = client::connect(settings).await?;
     let reply = client::submit(&mut admin, command).await?;
+
     let reach = poll_reachability(&mut admin, &name, &environment, reply.epoch).await?;
     if reach == DatabaseReachability::Pooler {
         return Err(Failure::other(format!(
@@ -105,12 +107,14 @@ async fn add_database(settings: &ClientSettings, add: AddDatabase) -> Result<Com
                      (Writ pools with --pooling transaction), or run `writ databases remove {name}`"
         )));
     }
+
     let value = json!({
         "first_event": reply.first_event, "last_event": reply.last_event,
         "epoch": reply.epoch, "reached_by": reach.edge_that_connected(),
     });
     let text = format!("{name} is added (epoch {}); {}", reply.epoch, reach.describe(&environment));
     print_result(settings.format, &text, &value);
+
     if engine == DatabaseEngine::Mysql
         && !client::has_edge_port(&mut admin, &environment, &name).await?
     {
@@ -124,6 +128,7 @@ async fn add_database(settings: &ClientSettings, add: AddDatabase) -> Result<Com
             "note: {name} is the same database as {other}. Classification overrides and policies for {other} do not apply to {name}"
         ));
     }
+
     Ok(reach.command_outcome())
 }
 
@@ -212,6 +217,7 @@ impl DatabaseReachability {
             edge.kind() == v1::NodeKind::Edge && edge.connected && edge.environment == environment
         };
         let edges: Vec<v1::EdgeStatus> = edges.into_iter().filter(serves).collect();
+
         let reached = |edge: &&v1::EdgeStatus| {
             edge.served_epoch >= epoch
                 && !edge.unreachable_databases.iter().any(|unreached| unreached == name)
@@ -219,6 +225,7 @@ impl DatabaseReachability {
         let met_pooler = |edge: &v1::EdgeStatus| {
             edge.served_epoch >= epoch && edge.behind_pooler.iter().any(|behind| behind == name)
         };
+
         match edges.iter().find(reached) {
             Some(edge) => Self::By(edge.id.clone()),
             None if edges.is_empty() => Self::NoEdge,
@@ -285,6 +292,7 @@ fn database_row(database: v1::Database) -> Value {
         // Only administrators receive the TLS mode.
         v1::UpstreamTls::Unspecified => "",
     };
+
     let v1::Database {
         name,
         environment,
@@ -305,6 +313,7 @@ fn database_row(database: v1::Database) -> Value {
         writer,
         engine: _,
     } = database;
+
     let pooling = if pool_connections_max == 0 { "session" } else { "transaction" };
     json!({
         "name": name, "environment": environment, "engine": engine, "owner": owner, "tags": tags, "host": host,
@@ -351,6 +360,7 @@ impl LoginOptions {
                 credential: is_given.then(|| credential_ref_from_options(file, variable, source)),
             }
         };
+
         [
             of(
                 all.restricted_username,
@@ -391,6 +401,7 @@ pub(crate) fn database_from_args(add: AddDatabase) -> Result<v1::Database> {
         TlsMode::VerifyCa => v1::UpstreamTls::VerifyCa,
         TlsMode::VerifyFull => v1::UpstreamTls::VerifyFull,
     };
+
     Ok(v1::Database {
         dbname: add.dbname.unwrap_or_else(|| add.name.clone()),
         name: add.name,
@@ -444,6 +455,7 @@ async fn show_classifications(
 ) -> Result<CommandOutcome> {
     let request = v1::ShowClassificationRequest { database: name };
     let reply = client::connect(settings).await?.show_classification(request).await?.into_inner();
+
     let known = !reply.columns.is_empty();
     let wanted = |value: &Value| match &only {
         Some(column) => value["column"] == json!(column),
@@ -451,6 +463,7 @@ async fn show_classifications(
     };
     let list: Vec<Value> =
         reply.columns.into_iter().map(classification_row).filter(wanted).collect();
+
     let columns = [
         ("COLUMN", "column"),
         ("HOLDS", "holds"),
@@ -466,6 +479,7 @@ async fn show_classifications(
         }
     };
     print_rows(settings.format, &columns, &list, none);
+
     let found = only.is_none() || !list.is_empty();
     Ok(if found { CommandOutcome::Done } else { CommandOutcome::No })
 }
@@ -475,6 +489,7 @@ fn classification_row(column: v1::ColumnClassification) -> Value {
         v1::ClassificationSource::Override => "a person",
         _ => "detection",
     };
+
     let v1::ColumnClassification {
         schema,
         relation,
@@ -486,6 +501,7 @@ fn classification_row(column: v1::ColumnClassification) -> Value {
         other_tags,
         source: _,
     } = column;
+
     json!({
         "column": format!("{schema}.{relation}.{column}"),
         "holds": if tag.is_empty() { "harmless" } else { tag.as_str() },

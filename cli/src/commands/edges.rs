@@ -35,6 +35,7 @@ async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
     let now = now_micros();
     let list: Vec<Value> =
         reply.edges.into_iter().map(|edge| edge_row(&edge, reply.epoch, now)).collect();
+
     let columns = [
         ("NODE", "id"),
         ("KIND", "kind"),
@@ -69,6 +70,7 @@ async fn drain(
     let mut admin = client::connect(settings).await?;
     let drain = v1::DrainEdge { id: edge.clone(), deadline_ms: deadline.unwrap_or(0), reason };
     let reply = client::submit(&mut admin, Command::DrainEdge(drain)).await?;
+
     if wait {
         // An earlier heartbeat may describe a previous drain, or miss the newest session.
         let said_before = draining_edge_status(&mut admin, &edge).await?.last_seen_micros;
@@ -76,6 +78,7 @@ async fn drain(
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
+
     let done = if wait { "is drained and has no sessions" } else { "accepts no new sessions" };
     let text = format!("{edge} {done} (event {})", reply.last_event);
     print_result(settings.format, &text, &json!({"edge": edge, "event": reply.last_event}));
@@ -147,6 +150,7 @@ pub(crate) async fn poll_for_lagging_nodes(
                 format!("{name}: {}", state.as_str().unwrap_or_default())
             })
             .collect();
+
         if late.is_empty() || tokio::time::Instant::now() >= until {
             return Ok(late);
         }
@@ -177,6 +181,7 @@ fn edge_row(edge: &v1::EdgeStatus, epoch: u64, now: i64) -> Value {
         v1::NodeKind::Lake => "lake",
         v1::NodeKind::Unspecified => "unknown",
     };
+
     let state = if !edge.connected {
         "away".to_owned()
     } else if !edge.diverged.is_empty() {
@@ -194,6 +199,7 @@ fn edge_row(edge: &v1::EdgeStatus, epoch: u64, now: i64) -> Value {
     } else {
         "up to date".to_owned()
     };
+
     json!({
         "id": edge.id, "kind": kind, "environment": edge.environment, "state": state,
         "connected": edge.connected, "epoch_acknowledged": edge.epoch_acknowledged,

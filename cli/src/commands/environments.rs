@@ -51,6 +51,7 @@ fn environment_row(environment: v1::Environment) -> Value {
         v1::WhenStale::GoOn => "go-on",
         v1::WhenStale::Unspecified => "unknown",
     };
+
     let v1::Environment {
         name,
         staleness_max_ms,
@@ -60,10 +61,12 @@ fn environment_row(environment: v1::Environment) -> Value {
         console_connect,
         console_query,
     } = environment;
+
     let features = [("connect", console_connect.unwrap_or(true)), ("query", console_query)];
     let features: Vec<&str> = features.iter().filter(|it| it.1).map(|it| it.0).collect();
     let v1::Logins { certificates, oauth } = logins.unwrap_or_default();
     let names = certificates.as_ref().map(cert_identity_field_label);
+
     json!({
         "protected": is_environment_protected(&name, protected),
         "console": features,
@@ -97,6 +100,7 @@ async fn add_or_replace_environment(
         oauth_issuer,
         oauth_scope,
     } = add;
+
     let what = format!("environment {name} is added");
     let logins = v1::Logins {
         certificates: client_ca.map(|path| read_client_ca(&path, client_names)).transpose()?,
@@ -111,6 +115,7 @@ async fn add_or_replace_environment(
         console_connect,
         console_query: console_query.unwrap_or(false),
     });
+
     let mut admin = client::connect(settings).await?;
     let reply = client::submit(&mut admin, environment).await?;
     print_submit_result(settings, &what, reply)

@@ -40,6 +40,7 @@ pub(crate) async fn run(
         IdentitiesCommand::List => {
             let reply = admin.list_identities(v1::Empty {}).await?.into_inner();
             let list: Vec<Value> = reply.principals.into_iter().map(principal_row).collect();
+
             let columns = [
                 ("WHO", "id"),
                 ("NAME", "display_name"),
@@ -48,6 +49,7 @@ pub(crate) async fn run(
                 ("DISABLED", "disabled"),
             ];
             print_rows(settings.format, &columns, &list, "no identities yet");
+
             for v1::WithheldMembership { user, group } in reply.withheld {
                 crate::output::print_note(&format!(
                     "note: only SCIM lists {user} in {group}. That takes effect when a login confirms it, or with `writ identities groups`."
@@ -90,6 +92,7 @@ pub(crate) async fn run(
         }
         IdentitiesCommand::Password { command } => return passwords::run(settings, command).await,
     };
+
     print_submit_result(settings, &what, client::submit(&mut admin, command).await?)
 }
 

@@ -60,6 +60,7 @@ pub(crate) async fn run(
             (format!("workload rule {name} is removed"), Change::RemoveWorkload(name))
         }
     };
+
     let reply = submit_federation_change(&mut client::connect(settings).await?, change).await?;
     print_submit_result(settings, &what, reply)
 }
@@ -228,6 +229,7 @@ fn federation_setting_row(trust: v1::FederationSetting) -> Value {
         }
         None => ("unknown", String::new(), "upgrade writ to see this entry".to_owned()),
     };
+
     json!({ "kind": kind, "name": name, "details": details })
 }
 

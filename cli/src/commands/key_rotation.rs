@@ -37,6 +37,7 @@ Next steps:
 pub(super) async fn end_overlap(settings: &ClientSettings) -> Result<CommandOutcome> {
     let keys =
         client::connect_cluster(settings).await?.retire_keys(v1::Empty {}).await?.into_inner();
+
     // Somebody who believes that this command replaces the keys must not be reassured.
     let is_safe = keys.rotated_at_micros != 0 && keys.exposed_to_nodes.is_empty();
     let retired = match keys.rotated_at_micros {
@@ -52,6 +53,7 @@ pub(super) async fn end_overlap(settings: &ClientSettings) -> Result<CommandOutc
         }
         false => "The current keys still need replacing: run `writ cluster rotate-keys`.",
     };
+
     print_result(
         settings.format,
         &format!("{retired}{}\n{next}", describe_nodes_with_old_keys(&keys)),

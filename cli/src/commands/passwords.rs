@@ -80,6 +80,7 @@ async fn set(
     let mut admin = client::connect(settings).await?;
     let request = v1::ListPasswordsRequest { id: id.clone() };
     let known = admin.list_passwords(request).await?.into_inner();
+
     // A service's passwords share one salt, because SCRAM sends the salt before the client proves
     // which password it knows.
     let salt = match known.salt.as_slice() {
@@ -88,9 +89,11 @@ async fn set(
             .try_into()
             .map_err(|_| Failure::other("unsupported salt length; upgrade `writ`"))?,
     };
+
     let (password, made) =
         if stdin { (read_password()?, false) } else { (generate_password(), true) };
     let keys = derive_scram_keys(password.expose(), &salt);
+
     let wire = v1::SetPassword {
         id: id.clone(),
         salt: salt.to_vec(),
@@ -101,6 +104,7 @@ async fn set(
         environments,
     };
     let reply = client::submit(&mut admin, Command::SetPassword(wire)).await?;
+
     let how =
         format!("the password of {id} is set (epoch {}); connect with user={id}", reply.epoch);
     let mut value = json!({ "id": id, "epoch": reply.epoch });
@@ -108,6 +112,7 @@ async fn set(
         print_result(settings.format, &how, &value);
         return Ok(CommandOutcome::Done);
     }
+
     value["password"] = json!(password.expose());
     if settings.format == OutputFormat::Json {
         print_result(settings.format, &how, &value);

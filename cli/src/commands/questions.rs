@@ -30,6 +30,7 @@ pub(super) struct PreparedQuestion {
 pub(super) fn prepare_question(which: &str, values: &[String]) -> Result<PreparedQuestion> {
     let usage = |error: questions::QuestionError| Failure::usage(error.to_string());
     let question = questions::find(which).map_err(usage)?;
+
     let mut pairs = Vec::new();
     for value in values {
         let pair = value.split_once('=');
@@ -37,12 +38,14 @@ pub(super) fn prepare_question(which: &str, values: &[String]) -> Result<Prepare
             Failure::usage(format!("`{value}` is not NAME=VALUE, such as since=30d"))
         })?);
     }
+
     // The default period (the last 30 days) may start after `until`, which would give a misleading
     // empty result.
     let is_given = |name: &str| pairs.iter().any(|(given, _)| *given == name);
     if is_given("until") && !is_given("since") && question.render_sql(&pairs).is_ok() {
         pairs.push(("since", EARLIEST_DATE));
     }
+
     let query = question.render_sql(&pairs).map_err(usage)?;
     let Some(limit) = question.row_limit(&pairs) else {
         return Ok(PreparedQuestion {
@@ -52,6 +55,7 @@ pub(super) fn prepare_question(which: &str, values: &[String]) -> Result<Prepare
             limit: usize::MAX,
         });
     };
+
     let more = limit.saturating_add(1).to_string();
     pairs.push((LIMIT_PARAMETER, &more));
     let one_more = question.render_sql(&pairs).map_err(usage)?;
@@ -103,6 +107,7 @@ fn format_question_list() -> String {
     };
     let names = width(|question| question.name);
     let titles = width(|question| question.title);
+
     let mut lines = Vec::new();
     let mut group = "";
     for (place, question) in QUESTIONS.iter().enumerate() {
@@ -110,6 +115,7 @@ fn format_question_list() -> String {
             group = question.group;
             lines.push(format!("\n{group}"));
         }
+
         let AuditQuestion { name, title, parameters, .. } = question;
         let line = format!(
             "{:>4}  {name:names$}  {title:titles$}  {}",
@@ -118,6 +124,7 @@ fn format_question_list() -> String {
         );
         lines.push(line.trim_end().to_owned());
     }
+
     lines.push(
         "\nAsk by name or number:  writ audit ask readers table=customers column=ssn since=90d\n\
          Nearly all questions accept since, until and limit. Parameters in brackets are optional."

@@ -30,6 +30,7 @@ pub(crate) async fn print_live_sessions(
 ) -> Result<CommandOutcome> {
     let request = v1::ListSessionsRequest { edge: edge.clone().unwrap_or_default() };
     let reply = client::connect(settings).await?.list_sessions(request).await?.into_inner();
+
     let now = now_micros();
     let list: Vec<Value> = reply
         .edges
@@ -37,6 +38,7 @@ pub(crate) async fn print_live_sessions(
         .flat_map(|of| of.sessions.iter().map(|session| session_row(&of.edge, session, now)))
         .collect();
     let notes: Vec<String> = reply.edges.iter().filter_map(incomplete_list_note).collect();
+
     match settings.format {
         OutputFormat::Table => {
             print_rows(settings.format, &COLUMNS, &list, "no sessions");
@@ -48,6 +50,7 @@ pub(crate) async fn print_live_sessions(
             print_object(settings.format, &[], &all);
         }
     }
+
     // Exit with 1 if the requested edge did not answer.
     let silent = edge.is_some() && reply.edges.iter().any(|of| !of.problem.is_empty());
     Ok(if silent { CommandOutcome::No } else { CommandOutcome::Done })
@@ -62,6 +65,7 @@ pub(crate) async fn kill(
     let request = v1::KillSessionRequest { session: session.to_owned(), reason: reason.to_owned() };
     let reply = client::connect(settings).await?.kill_session(request).await?.into_inner();
     let live = reply.session.unwrap_or_default();
+
     let value = json!({
         "session": live.session, "edge": reply.edge, "principal": live.principal,
         "database": live.database, "event": reply.event,

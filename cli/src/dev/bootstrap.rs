@@ -71,6 +71,7 @@ pub(super) async fn run(
         databases.push(build_database_entry(dir, choices).await?);
     }
     let name = databases.first().map(|it| it.name.clone());
+
     if let Some(found) = super::mysql::find_database(dir, choices)? {
         let entry = super::mysql::build_entry(dir, found).await?;
         // Accounts are created only in the private MariaDB.
@@ -84,23 +85,27 @@ pub(super) async fn run(
             ..entry
         });
     }
+
     let known = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
     if known.iter().all(|d| d.environment != ENVIRONMENT) {
         let environment =
             v1::Environment { console_query: true, ..default_environment(ENVIRONMENT) };
         submit_ignoring_conflict(admin, set_environment_command(environment)).await?;
     }
+
     let people = admin.list_identities(v1::Empty {}).await?.into_inner().principals;
     for sample in &SAMPLE_PRINCIPALS {
         if people.iter().all(|p| p.id != sample.id) {
             submit(admin, add_principal_command(sample)).await?;
         }
     }
+
     for database in databases {
         let known =
             known.iter().find(|it| it.name == database.name && it.environment == ENVIRONMENT);
         add_or_update_database(dir, known.cloned(), database).await?;
     }
+
     Ok(name)
 }
 
@@ -129,6 +134,7 @@ async fn add_or_update_database(
         }
         None => Some(database),
     };
+
     if wanted.is_some() {
         let add = v1::Command {
             command: Some(Command::AddDatabase(v1::AddDatabase { database: wanted })),
@@ -136,6 +142,7 @@ async fn add_or_update_database(
         super::sample_logins::call_and_approve(dir, async |admin| admin.submit(add.clone()).await)
             .await?;
     }
+
     Ok(())
 }
 
@@ -190,6 +197,7 @@ async fn build_database_entry(dir: &Path, choices: &DevSettings) -> Result<v1::D
             (target, password_file, tls)
         }
     };
+
     let in_file = |path: &Path| v1::CredentialRef {
         from: Some(v1::credential_ref::From::File(path.display().to_string())),
     };
@@ -202,6 +210,7 @@ async fn build_database_entry(dir: &Path, choices: &DevSettings) -> Result<v1::D
             .is_none()
             .then(|| v1::LimitedLogin { username: role.to_owned(), credential })
     });
+
     Ok(v1::Database {
         name: target.dbname.clone(),
         environment: ENVIRONMENT.to_owned(),
@@ -234,10 +243,12 @@ pub(super) fn parse_external_url(url: &str) -> Result<(PgTarget, Option<v1::Upst
     let mut url = url::Url::parse(url).map_err(|_| {
         Failure::usage("invalid --database-url; use postgresql://USER:PASSWORD@HOST:PORT/DB")
     })?;
+
     let option =
         |name| url.query_pairs().find(|(key, _)| key == name).map(|(_, it)| it.into_owned());
     let mode = option("sslmode");
     let root = option("sslrootcert");
+
     let tls = match (mode.as_deref(), root.as_deref()) {
         (Some("disable"), _) => Some(v1::UpstreamTls::Disable),
         (Some("verify-full"), _) | (None, Some("system")) => Some(v1::UpstreamTls::VerifyFull),
@@ -260,6 +271,7 @@ pub(super) fn parse_external_url(url: &str) -> Result<(PgTarget, Option<v1::Upst
             )));
         }
     };
+
     url.set_query(Some("sslmode=disable"));
     let root = root.filter(|root| root != "system" && tls != Some(v1::UpstreamTls::Disable));
     let ca = root
@@ -296,6 +308,7 @@ pub(super) async fn join_token_if_needed(
     if is_enrolled && has_certificate {
         return Ok(None);
     }
+
     let environment =
         if kind == v1::NodeKind::Edge { ENVIRONMENT.to_owned() } else { String::new() };
     let request = v1::IssueJoinTokenRequest {
@@ -304,6 +317,7 @@ pub(super) async fn join_token_if_needed(
         valid_ms: JOIN_TOKEN_LIFETIME_MS,
         replaces: if is_enrolled { name.to_owned() } else { String::new() },
     };
+
     Ok(Some(
         super::sample_logins::call_and_approve(dir, async |admin| {
             admin.issue_join_token(request.clone()).await

@@ -140,10 +140,12 @@ pub(super) async fn run(dir: &Path) -> Result<CommandOutcome> {
         ready::poll_until("writ dev", || Ok(()), || async { user("DEVELOPER") }).await?;
     let mut admin = sample_logins::admin_client(dir).await?;
     let dir: Arc<Path> = dir.into();
+
     for service in &SERVICES {
         bootstrap::submit_ignoring_conflict(&mut admin, bootstrap::add_principal_command(service))
             .await?;
     }
+
     for client in &CLIENTS {
         let target = match client.role.contains(':') {
             false => user(client.role)?,
@@ -164,6 +166,7 @@ pub(super) async fn run(dir: &Path) -> Result<CommandOutcome> {
             run_random_statements(client, target.clone())
         }));
     }
+
     tokio::spawn(run_incident(Arc::clone(&dir), developer.clone()));
     for (sql, verdict) in HELD_STATEMENTS {
         let dir = Arc::clone(&dir);
@@ -172,6 +175,7 @@ pub(super) async fn run(dir: &Path) -> Result<CommandOutcome> {
             run_held_statement(Arc::clone(&dir), target.clone(), sql, verdict)
         }));
     }
+
     while dir.join("dev.env").exists() {
         sleep_with_jitter(RETRY_MS).await;
     }
@@ -221,15 +225,18 @@ async fn run_incident(dir: Arc<Path>, developer: PgTarget) {
             valid_ms: INCIDENT_DELEGATION_MS,
             ..Default::default()
         };
+
         let password = dana.start_delegation(request).await?.into_inner().token;
         let target = PgTarget { user: "copilot".to_owned(), password, ..developer.clone() };
         let session = pg_client::connect_with_app_name(&target, PeerRole::Edge, "copilot").await?;
+
         for sql in INCIDENT_STATEMENTS {
             // The changes are meant to be refused.
             let _ = session.simple_query(sql).await;
         }
         Ok::<_, Failure>(session)
     };
+
     loop {
         match play().await {
             Ok(_session) => {
@@ -252,6 +259,7 @@ async fn run_held_statement(
         let Some(approve) = verdict else { return Ok(()) };
         sleep_with_jitter(DECISION_DELAY_MS).await;
         let (mut dba, _) = sample_logins::log_in(&dir, APPROVER).await?;
+
         let pending =
             dba.list_approvals(v1::ListApprovalsRequest::default()).await?.into_inner().approvals;
         let is_ours =
@@ -259,11 +267,13 @@ async fn run_held_statement(
         let Some(v1::Approval { id, .. }) = pending.into_iter().find(is_ours) else {
             return Ok(());
         };
+
         let reason =
             if approve { "" } else { "Prices change through the catalog service" }.to_owned();
         let vote = v1::VoteApproval { id, approve, reason, sessions: 0 };
         dba.submit(v1::Command { command: Some(v1::command::Command::VoteApproval(vote)) }).await?;
         Ok(())
     };
+
     tokio::join!(session.simple_query(sql), decide).1
 }

@@ -162,14 +162,17 @@ pub(super) async fn restart(dir: &Path, plane: Plane) -> Result<CommandOutcome> 
             plane.name()
         )));
     };
+
     if process::is_writ_process_for_dir(old, dir) {
         println!("{} is already running as process {old}", plane.name());
         return Ok(CommandOutcome::Done);
     }
+
     let mut child = spawn(dir, plane)?;
     *run.pid_mut(plane) = Some(child.id());
     run.save(dir)?;
     env::update_variable(dir, env::pid_variable_name(plane), &child.id().to_string())?;
+
     let check = || check_child_running(dir, plane, &mut child);
     super::ready::wait_for_restart(dir, &choices, plane, check).await?;
     println!("{} was restarted as process {}", plane.name(), child.id());

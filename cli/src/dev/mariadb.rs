@@ -102,10 +102,12 @@ impl PrivateMariadb<'_> {
         if self.running_pid().is_some() {
             return Ok(());
         }
+
         let address = self.settings.mariadb_addr();
         let log = self.dir.join("log/mariadb.log");
         check_port_free(address)?;
         print_progress(&format!("MariaDB: starting on port {}", address.port()));
+
         let mut command = mariadb_command("mariadbd", &self.data_dir())?;
         // The relative paths are in the data directory.
         command.args([
@@ -118,9 +120,11 @@ impl PrivateMariadb<'_> {
             format!("--bind-address={}", address.ip()),
             format!("--port={}", address.port()),
         ]);
+
         launch::detach_from_terminal(&mut command, &log)?;
         let mut server =
             command.spawn().map_err(|error| Failure::other(format!("mariadbd: {error}")))?;
+
         let is_alive = || match server.try_wait() {
             Ok(None) => Ok(()),
             Ok(Some(_)) | Err(_) => Err(launch::early_exit_error("MariaDB", &log)),
@@ -136,9 +140,11 @@ impl PrivateMariadb<'_> {
         let _ = std::fs::remove_dir_all(&fresh);
         create_server_directory(&self.home())?;
         create_server_directory(&fresh)?;
+
         let mut install = mariadb_command("mariadb-install-db", &fresh)?;
         install.arg("--skip-test-db");
         run_checked_command(install, "mariadb-install-db")?;
+
         let MysqlTarget { user, host, password, .. } = self.app_target()?;
         let account = format!("{user}@'{host}'");
         let mut grant = format!(
@@ -154,11 +160,13 @@ impl PrivateMariadb<'_> {
             grant.extend(statements.into_iter().chain([unlock]).map(|it| it + ";\n"));
         }
         write_private(&script, &format!("{SHOP_SQL}{grant}"))?;
+
         let mut load = mariadb_command("mariadbd", &fresh)?;
         load.arg("--bootstrap")
             .stdin(File::open(&script).map_err(|error| file_error(&script, error))?);
         let _ = std::fs::remove_file(&script);
         run_checked_command(load, "loading the sample shop")?;
+
         std::fs::rename(&fresh, self.data_dir()).map_err(|error| file_error(&fresh, error))
     }
 

@@ -48,6 +48,7 @@ impl MysqlTarget {
                 "--database-url {what}; use mysql://USER:PASSWORD@HOST:PORT/DB?ssl-mode=VERIFY_IDENTITY&ssl-ca=FILE"
             ))
         };
+
         let url = url::Url::parse(text).map_err(|_| invalid("cannot be parsed"))?;
         let mut mode = None;
         let mut ca = None;
@@ -71,6 +72,7 @@ impl MysqlTarget {
                 _ => return Err(invalid(&format!("has the unknown option {name}"))),
             }
         }
+
         let decode = |part: &str, what: &str| {
             percent_decode(part).ok_or_else(|| invalid(&format!("has an invalid {what}")))
         };
@@ -83,6 +85,7 @@ impl MysqlTarget {
             tls: mode.flatten().or(ca.as_ref().map(|_| UpstreamTls::VerifyCa)),
             ca,
         };
+
         if target.dbname.is_empty() { Err(invalid("names no database")) } else { Ok(target) }
     }
 
@@ -146,12 +149,14 @@ pub(super) async fn build_entry(
         }
         None => UpstreamTls::Disable,
     };
+
     let file = dir.join(SECRETS_DIRECTORY).join("mysql.password");
     write_private(&file, &target.password)?;
     let from = match target.password.is_empty() {
         true => v1::credential_ref::From::None(true),
         false => v1::credential_ref::From::File(file.display().to_string()),
     };
+
     Ok(v1::Database {
         name,
         engine: DatabaseEngine::Mysql.as_str().to_owned(),

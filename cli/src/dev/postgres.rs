@@ -238,10 +238,12 @@ impl<'a> PrivatePostgres<'a> {
             .await?;
             return self.load_sample_data().await;
         }
+
         if !self.pgdata_dir().join("PG_VERSION").exists() {
             print_progress("PostgreSQL: initializing a private server");
             self.run_initdb()?;
         }
+
         if !self.is_running()? {
             check_port_free(self.settings.postgres_addr())?;
             print_progress(&format!(
@@ -250,6 +252,7 @@ impl<'a> PrivatePostgres<'a> {
             ));
             self.pg_ctl_start()?;
         }
+
         self.load_sample_data().await
     }
 
@@ -260,6 +263,7 @@ impl<'a> PrivatePostgres<'a> {
         let fresh = home.join("new");
         let _ = std::fs::remove_dir_all(&fresh);
         create_server_directory(&fresh)?;
+
         let password = home.join("initial.password");
         let text =
             read_or_create_secret(&self.dir.join(SECRETS_DIRECTORY).join("postgres.password"))?;
@@ -270,6 +274,7 @@ impl<'a> PrivatePostgres<'a> {
                     .map_err(|error| file_error(path, error))?;
             }
         }
+
         let mut initdb = postgres_command("initdb")?;
         initdb
             .arg("--pgdata")
@@ -289,6 +294,7 @@ impl<'a> PrivatePostgres<'a> {
         let made = run_checked_command(initdb, "initdb");
         let _ = std::fs::remove_file(&password);
         made?;
+
         std::fs::rename(&fresh, self.pgdata_dir()).map_err(|error| file_error(&fresh, error))
     }
 
@@ -346,6 +352,7 @@ impl<'a> PrivatePostgres<'a> {
                 root.query(query, &[]).await.map(|rows| rows.len()).map_err(|e| sample_db_error(&e))
             }
         };
+
         let password = read_or_create_secret(&self.password_file())?;
         if count("SELECT 1 FROM pg_roles WHERE rolname = 'shop_app'").await? == 0 {
             let create = format!(
@@ -354,6 +361,7 @@ impl<'a> PrivatePostgres<'a> {
             );
             root.batch_execute(&create).await.map_err(|e| sample_db_error(&e))?;
         }
+
         if count("SELECT 1 FROM pg_database WHERE datname = 'shop'").await? == 0 {
             let create = format!("CREATE DATABASE {SHOP_DATABASE} OWNER {APP_ROLE}");
             root.batch_execute(&create).await.map_err(|e| sample_db_error(&e))?;
@@ -362,6 +370,7 @@ impl<'a> PrivatePostgres<'a> {
             let own = format!("ALTER SCHEMA public OWNER TO {APP_ROLE}");
             shop.batch_execute(&own).await.map_err(|e| sample_db_error(&e))?;
         }
+
         let shop = pg_client::connect_without_tls(&self.app_role_target()?).await?;
         let there = shop.query("SELECT 1 FROM pg_tables WHERE tablename = 'customers'", &[]).await;
         if there.map_err(|e| sample_db_error(&e))?.is_empty() {
@@ -369,6 +378,7 @@ impl<'a> PrivatePostgres<'a> {
             shop.batch_execute(SHOP_SQL).await.map_err(|e| sample_db_error(&e))?;
             shop.batch_execute("ANALYZE").await.map_err(|e| sample_db_error(&e))?;
         }
+
         Ok(())
     }
 }

@@ -128,11 +128,13 @@ pub(super) async fn wait_for_restart(
         Plane::Edge => (Some(v1::NodeKind::Edge), choices.edge_addr()),
         Plane::Lake => (Some(v1::NodeKind::Lake), choices.lake_sql_addr()),
     };
+
     let listens = || async move {
         let connected = tokio::net::TcpStream::connect(address).await;
         connected.map(drop).map_err(|error| Failure::other(format!("{address}: {error}")))
     };
     poll_until(plane.name(), &mut alive, listens).await?;
+
     match kind {
         None => poll_until("the control plane", &mut alive, || sample_logins::admin_client(dir))
             .await

@@ -36,6 +36,7 @@ const DETACHED_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(180
 pub(super) async fn run(args: &DevStartArgs) -> Result<CommandOutcome> {
     let dir = super::absolute_path(&args.dir.data_dir)?;
     state_files::create_private_directory(&dir, postgres::runs_as_other_user()?)?;
+
     let running = RunFile::load(&dir)?.unwrap_or_default();
     if let Some(pid) = running.pids().find(|pid| process::is_writ_process_for_dir(*pid, &dir)) {
         return Err(Failure::other(format!(
@@ -44,18 +45,22 @@ pub(super) async fn run(args: &DevStartArgs) -> Result<CommandOutcome> {
             dir.display()
         )));
     }
+
     let choices = prepare_settings(&dir, args)?;
     let _ = std::fs::remove_file(dir.join("dev.env"));
     if args.detach && !args.separate {
         return run_in_background(&dir, args.demo).await;
     }
+
     // `process::is_writ_process_for_dir` recognizes this process by the open directory.
     let _held_open = std::fs::File::open(&dir).map_err(|error| file_error(&dir, error))?;
     eprintln!("Starting Writ in {}", dir.display());
+
     let mut planes = StartedPlanes::new(args.separate);
     let mut provider = choices.oidc.then(|| oidc::spawn(&dir, &choices)).transpose()?;
     let provider_pid = provider.as_ref().map(Child::id);
     let stop_provider = || provider_pid.into_iter().for_each(|pid| process::terminate(pid, &dir));
+
     let up = tokio::select! {
         up = start_services(&mut planes, provider.as_mut(), &dir, &choices, args) => up,
         ended = planes::wait_for_stop_signal() => ended.and(Err(Failure::other("interrupted before everything was ready"))),
@@ -66,12 +71,15 @@ pub(super) async fn run(args: &DevStartArgs) -> Result<CommandOutcome> {
         let _ = launch::stop_database_servers(&dir, &choices);
         return Err(failure);
     }
+
     print!("{}", getting_started_text(&dir, &choices));
     if args.detach {
         return Ok(CommandOutcome::Done);
     }
+
     println!("\nPress Ctrl-C to stop.");
     planes::wait_for_stop_signal().await?;
+
     eprintln!("\nStopping");
     RunFile::load(&dir)?
         .and_then(|run| run.demo)
@@ -80,6 +88,7 @@ pub(super) async fn run(args: &DevStartArgs) -> Result<CommandOutcome> {
     planes.stop(&dir).await;
     stop_provider();
     launch::stop_database_servers(&dir, &choices)?;
+
     let _ = std::fs::remove_file(dir.join("dev.env"));
     let _ = std::fs::remove_file(dir.join("run.toml"));
     Ok(CommandOutcome::Done)
@@ -93,21 +102,25 @@ fn prepare_settings(dir: &Path, args: &DevStartArgs) -> Result<DevSettings> {
         Some(url) => drop(bootstrap::parse_external_url(url)?),
         None => {}
     }
+
     let mut choices = resolve_settings(dir, args.port_base, args.database_url.as_deref())?;
     choices.oidc |= args.oidc;
     choices.mysql |= args.mysql;
     choices.in_container |= args.in_container;
     choices.sample_server = args.sample_server.clone().or(choices.sample_server);
+
     if (args.demo || args.mysql) && choices.database_url.is_some() {
         let option = if args.demo { "--demo" } else { "--mysql" };
         return Err(Failure::usage(format!(
             "{option} needs the sample database; use another --data-dir"
         )));
     }
+
     choices.check_ports_free()?;
     if choices.oidc {
         oidc::install(dir)?;
     }
+
     state_files::write_toml(&dir.join("dev.toml"), &choices)?;
     Ok(choices)
 }
@@ -122,9 +135,11 @@ async fn run_in_background(dir: &Path, demo: bool) -> Result<CommandOutcome> {
         // The output goes to a log file, so use the servers' log level.
         command.env("WRIT_LOG", logging::DEFAULT_SERVER_FILTER);
     }
+
     // The database URL, which may contain a password, and the ports are passed in `dev.toml`.
     launch::detach_from_terminal(&mut command, &log)?;
     let mut child = command.spawn().map_err(|error| file_error(Path::new("writ"), error))?;
+
     let deadline = std::time::Instant::now() + DETACHED_TIMEOUT;
     while !dir.join("dev.env").exists() {
         if !matches!(child.try_wait(), Ok(None)) {
@@ -136,6 +151,7 @@ async fn run_in_background(dir: &Path, demo: bool) -> Result<CommandOutcome> {
         }
         tokio::time::sleep(std::time::Duration::from_millis(100)).await;
     }
+
     print!("{}", getting_started_text(dir, &state_files::load_settings(dir)?));
     Ok(CommandOutcome::Done)
 }
@@ -196,6 +212,7 @@ async fn start_edge(
     let is_sample = settings.database_url.is_none();
     let mysql = mysql::find_database(dir, settings)?.map(|it| it.0);
     let names: Vec<String> = postgres.map(str::to_owned).into_iter().chain(mysql.clone()).collect();
+
     let edge = EdgeFile {
         mysql_listen: mysql
             .iter()
@@ -207,9 +224,11 @@ async fn start_edge(
         ..edge_config(dir, settings, join_token_for(admin, dir, Plane::Edge).await?)
     };
     state_files::write_toml(&config_path(dir, Plane::Edge), &edge)?;
+
     let sample = PrivatePostgres::new(dir, settings);
     let setup = if is_sample { Some(sample.open_setup_session().await?) } else { None };
     planes.start(dir, Plane::Edge).await?;
+
     print_progress(&format!("edge: classifying the columns of {}", names.join(" and ")));
     let mut alive = || planes.check_running(dir);
     if let Some(name) = &mysql {
@@ -218,6 +237,7 @@ async fn start_edge(
         })
         .await?;
     }
+
     // The roles of the other sample principals may not exist yet.
     let administrator = targets.edge_target("ADMIN")?;
     if is_sample
@@ -232,6 +252,7 @@ async fn start_edge(
             .await?;
         }
     }
+
     ready::poll_until("the edge", &mut alive, || {
         ready::check_node_has_latest_epoch(admin.clone(), v1::NodeKind::Edge)
     })
@@ -242,6 +263,7 @@ async fn start_edge(
         })
         .await?;
     }
+
     if let Some(setup) = setup {
         set_up_limited_roles(&sample, &setup, &administrator).await?;
     }
@@ -296,6 +318,7 @@ async fn start_control_plane(
             ..Default::default()
         },
     };
+
     state_files::write_toml(&config_path(dir, Plane::ControlPlane), &config)?;
     planes.start(dir, Plane::ControlPlane).await?;
     ready::poll_until(

@@ -150,6 +150,7 @@ pub(super) fn resolve_settings(
             dir.display()
         )));
     }
+
     let mut choices = match kept {
         Some(kept) => DevSettings {
             database_url: database_url.map(str::to_owned).or(kept.database_url),
@@ -165,6 +166,7 @@ pub(super) fn resolve_settings(
             in_container: false,
         },
     };
+
     choices.port_base = port_base.unwrap_or(choices.port_base);
     if choices.port_base > u16::MAX - PORT_COUNT {
         return Err(Failure::usage(format!(
@@ -172,6 +174,7 @@ pub(super) fn resolve_settings(
             u16::MAX - PORT_COUNT
         )));
     }
+
     write_toml(&path, &choices)?;
     Ok(choices)
 }

@@ -116,6 +116,7 @@ impl SampleTargets<'_> {
                 env.set(format!("WRIT_URL_{}", sample.role), self.edge_target(sample.role)?.url());
             }
         }
+
         if let Some((_, direct)) = mysql::find_database(dir, settings)? {
             env.set(
                 "WRIT_MYSQL_DIRECT_URL",
@@ -137,6 +138,7 @@ impl SampleTargets<'_> {
                 env.set(format!("WRIT_MYSQL_URL_{}", sample.role), target.url());
             }
         }
+
         Ok(())
     }
 
@@ -150,11 +152,13 @@ impl SampleTargets<'_> {
         env.set("WRIT_EDGE", format!("{HOST}:{}", settings.edge_addr().port()));
         env.set("WRIT_LAKE", format!("{HOST}:{}", settings.lake_sql_addr().port()));
         env.set("WRIT_CA", ca_file(dir).display());
+
         self.set_database_urls(&mut env)?;
         env.set("PGSERVICEFILE", pg_service_file_path(dir).display());
         for (sample, tokens) in SAMPLE_PRINCIPALS.iter().zip(self.tokens) {
             env.set(format!("WRIT_TOKEN_{}", sample.role), &tokens.control_plane);
         }
+
         env.set("WRIT_LAKE_URL", self.lake_target("AUDITOR")?.url());
         env.set("WRIT_LAKE_DIR", dir.join("lake").display());
         env.set("WRIT_DATA_DIR", dir.display());
@@ -162,18 +166,21 @@ impl SampleTargets<'_> {
             "WRIT_METRICS",
             Plane::ALL.map(|plane| settings.metrics_addr(plane).to_string()).join(","),
         );
+
         if let Some(pid) = run.identity_provider {
             env.set("WRIT_OIDC_ISSUER", oidc::issuer_url(settings));
             env.set("WRIT_SCIM_URL", format!("http://{}/scim/v2", settings.http_addr()));
             env.set("WRIT_SCIM_TOKEN", oidc::scim_secret(dir)?);
             env.set("WRIT_PID_OIDC", pid);
         }
+
         let mut run = run;
         for plane in [Plane::ControlPlane, Plane::Edge, Plane::Lake] {
             if let Some(pid) = *run.pid_mut(plane) {
                 env.set(pid_variable_name(plane), pid);
             }
         }
+
         Ok(env)
     }
 }

@@ -22,6 +22,7 @@ pub(super) fn check_control_plane_members(report: &mut Report, status: &v1::Clus
             "Start the stopped nodes; `writ cluster status` lists all nodes.",
         );
     }
+
     for v1::Member { id, address, voter, unresponsive: silent, .. } in &status.members {
         if *silent {
             let fix = format!(
@@ -36,6 +37,7 @@ pub(super) fn check_control_plane_members(report: &mut Report, status: &v1::Clus
             );
         }
     }
+
     let voters = status.members.iter().filter(|member| member.voter).count();
     if voters < 3 && status.members.len() < 3 {
         report.warn(
@@ -44,6 +46,7 @@ pub(super) fn check_control_plane_members(report: &mut Report, status: &v1::Clus
             "For production, add nodes with `writ join-token control-plane`.",
         );
     }
+
     if status.members.len() > 1 && status.members.iter().all(|member| member.level > status.level) {
         report.warn(
             CHECK,
@@ -51,6 +54,7 @@ pub(super) fn check_control_plane_members(report: &mut Report, status: &v1::Clus
             "When you no longer need to roll back, run `writ cluster finalize`.",
         );
     }
+
     report.pass_if_no_findings(
         CHECK,
         format!("{voters} voters; node {} is the leader", status.leader),
@@ -71,6 +75,7 @@ pub(super) fn check_edges_and_lakes(report: &mut Report, reply: &v1::ListEdgesRe
             );
         }
     }
+
     for node in &reply.edges {
         let id = &node.id;
         if !node.connected {
@@ -92,6 +97,7 @@ pub(super) fn check_edges_and_lakes(report: &mut Report, reply: &v1::ListEdgesRe
             );
         }
     }
+
     report.pass_if_no_findings(CHECK, format!("all {} are connected", reply.edges.len()));
 }
 
@@ -104,6 +110,7 @@ pub(super) fn check_certificates(
 ) {
     const CHECK: &str = "certificates";
     let now = status.now_micros;
+
     // A node renews its certificate while more than two days are left.
     for node in
         nodes.iter().filter(|node| node.certificate_expires_at_micros < now + 2 * DAY_MICROS)
@@ -115,6 +122,7 @@ pub(super) fn check_certificates(
         );
         report.fail(CHECK, message, "Start the node, and look for renewal errors in its log.");
     }
+
     if let Some(expiry) = ca_expiry.filter(|expiry| *expiry < now + 90 * DAY_MICROS) {
         report.warn(
             CHECK,
@@ -122,6 +130,7 @@ pub(super) fn check_certificates(
             "Run `writ cluster rotate-keys`, and distribute the new ca.pem.",
         );
     }
+
     if status.keys.as_ref().is_some_and(|keys| !keys.exposed_to_nodes.is_empty()) {
         report.warn(
             CHECK,
@@ -129,6 +138,7 @@ pub(super) fn check_certificates(
             "Unless you have erased that disk, run `writ cluster rotate-keys`.",
         );
     }
+
     report.pass_if_no_findings(CHECK, "those of the CA, the edges and the lake are valid");
 }
 
@@ -142,6 +152,7 @@ pub(super) fn check_clock_skew(
     let local = ("this machine".to_owned(), (local_now - status.now_micros) / 1_000);
     let members = status.members.iter().map(|it| (format!("node {}", it.id), it.clock_ahead_ms));
     let nodes = nodes.iter().filter(|it| it.connected).map(|it| (it.id.clone(), it.clock_ahead_ms));
+
     for (name, ahead_ms) in
         members.chain(nodes).chain([local]).filter(|(_, ms)| ms.unsigned_abs() > SKEW_WARNING_MS)
     {
@@ -162,6 +173,7 @@ pub(super) fn check_clock_skew(
             "Enable time synchronization on both machines: `timedatectl set-ntp true`.",
         );
     }
+
     report.pass_if_no_findings(CHECK, "all agree with the leader's");
 }
 
@@ -187,6 +199,7 @@ pub(super) fn check_audit_delivery(
             format!("Check that the lake runs, and that the leader can reach {lake}."),
         );
     }
+
     for node in nodes.iter().filter(|node| node.connected) {
         if !node.diverged.is_empty() {
             let message = format!("the lake refuses the records of {}: {}", node.id, node.diverged);
@@ -208,6 +221,7 @@ pub(super) fn check_audit_delivery(
             );
         }
     }
+
     report.pass_if_no_findings(
         CHECK,
         format!("no record has waited longer than {}", format_duration(AUDIT_LAG_MS_MAX)),
@@ -242,6 +256,7 @@ pub(super) fn check_manual_recovery_needed(report: &mut Report, status: &v1::Clu
             fix,
         );
     }
+
     if status.two_administrators && status.administrators < 2 {
         let fix = "On a control plane machine, run `writ cluster recover USER` to invite the other one again, or `writ cluster recover --single-administrator`.";
         report.fail(
@@ -250,6 +265,7 @@ pub(super) fn check_manual_recovery_needed(report: &mut Report, status: &v1::Clu
             fix,
         );
     }
+
     report.pass_if_no_findings(
         "administrators",
         crate::commands::cluster::describe_two_admin_rule(status.two_administrators),

@@ -47,6 +47,7 @@ pub(super) fn check_environments_protected(report: &mut Report, environments: &[
         };
         environments.iter().filter(is_listed).map(|it| it.name.clone()).collect()
     };
+
     let undeclared = names(None);
     let declared = names(Some(false));
     if !declared.is_empty() {
@@ -59,6 +60,7 @@ pub(super) fn check_environments_protected(report: &mut Report, environments: &[
             "Set `protected` to true or false for each, in writ.yaml or with `writ environments add`.",
         );
     }
+
     report.pass_if_no_findings(CHECK, "every environment is protected");
 }
 
@@ -75,6 +77,7 @@ pub(super) async fn check_reachability_and_roles(
             "Add one with `writ apply -f writ.yaml`.",
         );
     }
+
     let served: Vec<_> = databases
         .iter()
         .filter_map(|it| Some((it, check_edges_reach_database(report, it, nodes)?)))
@@ -83,6 +86,7 @@ pub(super) async fn check_reachability_and_roles(
         REACHABILITY_CHECK,
         "every edge reaches the databases of its environment",
     );
+
     let mut is_complete = served.len() == databases.len();
     for (database, edge) in &served {
         let name = qualified_name(&database.environment, &database.name);
@@ -97,6 +101,7 @@ pub(super) async fn check_reachability_and_roles(
             report.warn(ROLE, format!("{name} was not checked: {failure}"), fix);
         }
     }
+
     if is_complete
         && databases.iter().any(|it| client::engine_of(it).is_ok_and(|it| it.is_postgresql()))
     {
@@ -127,6 +132,7 @@ fn check_edges_reach_database<'a>(
         );
         report.fail(REACHABILITY_CHECK, format!("no edge serves {name}"), fix);
     }
+
     for edge in edges().filter(|it| it.unreachable_databases.contains(&database.name)) {
         let fix = match edge.behind_pooler.contains(&database.name) {
             true => format!("Use the address of PostgreSQL itself: {BEHIND_POOLER_REASON}."),
@@ -139,6 +145,7 @@ fn check_edges_reach_database<'a>(
             .unwrap_or_default();
         report.fail(REACHABILITY_CHECK, format!("{} has not reached {name}{cause}", edge.id), fix);
     }
+
     edges()
         .find(|it| !it.draining && !it.unreachable_databases.contains(&database.name))
         .map(|it| it.address.as_str())
@@ -160,6 +167,7 @@ async fn check_mysql_database(
         return Ok(());
     }
     report.pass_if_no_findings("MySQL ports", "every MySQL database has a port on an edge");
+
     let AccountReport { main, limited, .. } =
         read_account_report(settings, (&reference, None)).await?;
     let list = |problems: &[AccountProblem]| {
@@ -169,6 +177,7 @@ async fn check_mysql_database(
             .collect();
         format!("{reference}: {}", abbreviate_list(&lines, "; "))
     };
+
     if !main.is_empty() {
         report.warn(
             ROLE,
@@ -176,6 +185,7 @@ async fn check_mysql_database(
             format!("Give {username} all privileges on your own databases, and none ON *.*."),
         );
     }
+
     let check = LoginKind::Writer.as_str();
     let fix = format!("Run `writ databases harden {reference} --apply`.");
     if !limited.is_empty() {
@@ -187,6 +197,7 @@ async fn check_mysql_database(
             fix,
         );
     }
+
     Ok(())
 }
 
@@ -199,6 +210,7 @@ async fn check_roles(
     let name = qualified_name(&database.environment, &database.name);
     let session = connect_to_edge(settings, edge, &name).await?;
     check_login_role_privileges(report, &session, &name, &database.username).await?;
+
     for (kind, login) in
         [(LoginKind::Restricted, &database.restricted), (LoginKind::Writer, &database.writer)]
     {
@@ -215,6 +227,7 @@ async fn check_roles(
             }
             continue;
         };
+
         let problems = RoleState::read(&session, kind, &login.username).await?.privilege_problems();
         let problems: Vec<String> =
             problems.iter().map(|it| format!("{}: {}", it.object, it.description)).collect();
@@ -229,6 +242,7 @@ async fn check_roles(
             );
         }
     }
+
     Ok(())
 }
 
@@ -251,6 +265,7 @@ async fn check_login_role_privileges(
             report.add(severity, ROLE, format!("{role} on {name} has {attribute}"), fix);
         }
     }
+
     let tables: Vec<String> = pg_client::query_rows(session, UNREADABLE_TABLES_QUERY)
         .await?
         .iter()
@@ -266,5 +281,6 @@ async fn check_login_role_privileges(
             fix,
         );
     }
+
     Ok(())
 }

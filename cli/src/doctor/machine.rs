@@ -65,6 +65,7 @@ pub(super) async fn check_local_services(report: &mut Report) -> bool {
     const CHECK: &str = "this machine";
     let planes: Vec<Plane> =
         Plane::ALL.into_iter().filter(|it| layout::config_file(it.name()).exists()).collect();
+
     for plane in &planes {
         let name = plane.name();
         let (data_dir, metrics) = match data_dir_and_health_addr(*plane, &layout::config_file(name))
@@ -79,6 +80,7 @@ pub(super) async fn check_local_services(report: &mut Report) -> bool {
                 continue;
             }
         };
+
         if let Some(free) = writ_node::platform::free_bytes(&data_dir)
             .ok()
             .filter(|free| *free < 4 * FREE_BYTES_MIN)
@@ -89,6 +91,7 @@ pub(super) async fn check_local_services(report: &mut Report) -> bool {
                 "Free some space, or enlarge the disk.",
             );
         }
+
         if let Some(address) = metrics
             && let Some(reason) = not_ready_reason(address, "/readyz").await
         {
@@ -99,6 +102,7 @@ pub(super) async fn check_local_services(report: &mut Report) -> bool {
             );
         }
     }
+
     if !planes.is_empty() {
         let names: Vec<&str> = planes.iter().map(|plane| plane.name()).collect();
         report.pass_if_no_findings(CHECK, format!("ready: {}", names.join(", ")));
@@ -120,6 +124,7 @@ pub(super) async fn check_client_ports_reachable(
         .map(|it| (format!("node {}", it.id), &it.address));
     let edges = nodes.iter().filter(|it| it.connected).map(|it| (it.id.clone(), &it.address));
     let lake = status.cluster.iter().map(|it| ("the lake's SQL port".to_owned(), &it.lake_sql));
+
     let probe = async |(name, address): (String, &String)| {
         let connect = async |address: &str| {
             let connected = tokio::time::timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await;
@@ -133,10 +138,12 @@ pub(super) async fn check_client_ports_reachable(
         .err()?;
         Some(format!("this machine cannot reach {name} at {address}: {error}"))
     };
+
     let results = join_all(
         members.chain(edges).chain(lake).filter(|(_, address)| !address.is_empty()).map(probe),
     )
     .await;
+
     for message in results.iter().flatten() {
         report.warn(CHECK, message, "If clients here need it, check that the name resolves and that the firewall allows the port.");
     }

@@ -70,10 +70,12 @@ impl Report {
             Severity::Warning => "warn",
             Severity::Failure => "fail",
         };
+
         if format == OutputFormat::Json {
             let row = |it: &Finding| json!({ "status": status(it), "check": it.check, "message": it.message, "fix": it.fix });
             return print_json(&self.0.iter().map(row).collect::<Value>());
         }
+
         for finding in &self.0 {
             say!(
                 "{:<5} {:<16} {}",
@@ -85,6 +87,7 @@ impl Report {
                 say!("{:22} → {}", "", finding.fix);
             }
         }
+
         match (
             self.count_with_severity(Severity::Failure),
             self.count_with_severity(Severity::Warning),
@@ -111,6 +114,7 @@ pub(crate) async fn run(settings: &ClientSettings) -> CommandOutcome {
         let fix = "Only an administrator can check the cluster. If you are one, see `journalctl -u writ-control-plane`.";
         report.fail("control plane", failure.to_string(), fix);
     }
+
     report.print(settings.format);
     if report.count_with_severity(Severity::Failure) == 0 {
         CommandOutcome::Done
@@ -127,6 +131,7 @@ async fn check_cluster(report: &mut Report, settings: &ClientSettings) -> Result
     if status.leader == 0 {
         return Ok(());
     }
+
     let nodes = admin.list_edges(v1::Empty {}).await?.into_inner();
     cluster::check_edges_and_lakes(report, &nodes);
     machine::check_client_ports_reachable(report, &status, &nodes.edges).await;
@@ -136,12 +141,15 @@ async fn check_cluster(report: &mut Report, settings: &ClientSettings) -> Result
         &nodes.edges,
         machine::ca_expiry(settings.ca_path()?),
     );
+
     let mcp_servers = admin.list_delegations(v1::Empty {}).await?.into_inner().endpoints;
     web::check_certificates(report, &status, &mcp_servers).await;
+
     cluster::check_clock_skew(report, &status, &nodes.edges, local_now);
     cluster::check_audit_delivery(report, &status, &nodes.edges);
     cluster::check_backup(report, &status);
     cluster::check_manual_recovery_needed(report, &status);
+
     let environments = admin.list_environments(v1::Empty {}).await?.into_inner().environments;
     databases::check_environments_protected(report, &environments);
     let databases = admin.list_databases(v1::Empty {}).await?.into_inner().databases;

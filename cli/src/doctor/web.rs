@@ -46,6 +46,7 @@ pub(super) async fn check_certificates(
     let servers: BTreeSet<_> = all.filter(|(_, url)| url.starts_with("https://")).collect();
     let expiries =
         futures::future::join_all(servers.iter().map(|(_, url)| fetch_cert_expiry(url))).await;
+
     let now = status.now_micros;
     let fix = "Renew it. Writ reloads http_cert_file and mcp_cert_file within seconds.";
     for ((name, url), expiry) in servers.iter().zip(expiries) {
@@ -68,6 +69,7 @@ pub(super) async fn check_certificates(
             ),
         }
     }
+
     if !servers.is_empty() {
         report.pass_if_no_findings(
             CHECK,

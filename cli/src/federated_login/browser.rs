@@ -62,6 +62,7 @@ impl Callback {
                 "Port {CALLBACK_PORT} is in use. If your provider rejects the redirect URI, free that port or run `writ login --device`."
             ));
         }
+
         let (sender, mut redirects) = mpsc::channel(1);
         let router =
             Router::new().route("/callback", get(handle_redirect)).with_state((state, sender));
@@ -69,6 +70,7 @@ impl Callback {
         let server = axum::serve(self.listener, router);
         let server = server.with_graceful_shutdown(stop.clone().cancelled_owned());
         let server = tokio::spawn(server.into_future());
+
         print_note(&format!(
             "Log in with your browser. If it does not open, go to:\n\n    {url}\n"
         ));
@@ -76,9 +78,11 @@ impl Callback {
             "Without a browser on this machine, press Ctrl-C and run `writ login --device`.",
         );
         open_url(&url);
+
         let redirect = tokio::time::timeout(LOGIN_TIMEOUT, redirects.recv()).await.ok().flatten();
         let (mut parameters, succeeded) = redirect
             .ok_or_else(|| Failure::other("the login timed out; run `writ login` again"))?;
+
         let mut take = |name: &str| parameters.remove(name).unwrap_or_default();
         let result = match take("error").as_str() {
             "" => {
@@ -92,6 +96,7 @@ impl Callback {
                 take("error_description")
             ))),
         };
+
         let _ = succeeded.send(result.is_ok());
         stop.cancel();
         let _ = tokio::time::timeout(PAGE_TIMEOUT, server).await;
@@ -111,6 +116,7 @@ async fn handle_redirect(
             render_page("This page belongs to another login", advice),
         );
     }
+
     let (sender, succeeded) = oneshot::channel();
     let _ = redirects.send((parameters, sender)).await;
     match succeeded.await {

@@ -50,6 +50,7 @@ impl JobTokenSource {
         if let Some(given) = self.static_token.as_ref().map(Secret::expose).filter(lasts) {
             return Ok(given.clone());
         }
+
         let fetch = async {
             let client = http_client::builder(self.url.as_str(), None, ProxyUse::ForHttps)?
                 .timeout(TIMEOUT)
@@ -63,6 +64,7 @@ impl JobTokenSource {
                 .await
                 .and_then(reqwest::Response::error_for_status)
                 .map_err(http_client::describe_error)?;
+
             let body: Value =
                 serde_json::from_slice(&http_client::read_body(reply, REPLY_BYTES_MAX).await?)
                     .unwrap_or_default();
@@ -71,6 +73,7 @@ impl JobTokenSource {
                 .map(str::to_owned)
                 .ok_or_else(|| "the reply has no token".to_owned())
         };
+
         fetch.await.map_err(|why: String| {
             Failure::other(format!(
                 "could not get the job's token from GitHub: {why}; the job needs `id-token: write`"

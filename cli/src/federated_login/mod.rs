@@ -33,6 +33,7 @@ pub(crate) async fn log_in(
         fresh: args.fresh,
         console: String::new(),
     };
+
     let start = match client::connect_anonymous(settings).await?.start_login(request).await {
         Err(status)
             if status.code() == tonic::Code::FailedPrecondition && !has_sso_option(args) =>
@@ -41,6 +42,7 @@ pub(crate) async fn log_in(
         }
         started => started?.into_inner(),
     };
+
     match callback {
         Some(callback) => callback.log_in(settings, start).await.map(Some),
         None => log_in_with_device_code(settings, start).await.map(Some),

@@ -36,6 +36,7 @@ pub(crate) async fn current_token(
 ) -> Result<String> {
     let _lock = lock_saved_login().await?;
     let mut saved = SavedLogin::load()?;
+
     let is_same =
         (&saved.principal, &saved.control_plane) == (&original.principal, &original.control_plane);
     let login = if is_same { saved.token.clone().zip(saved.refresh_token.clone()) } else { None };
@@ -44,6 +45,7 @@ pub(crate) async fn current_token(
     if decode_claims(&token).is_some_and(|claims| claims.is_before_half_lifetime()) {
         return Ok(token);
     }
+
     let problem = match redeem_refresh_token(settings, refresh_token).await {
         Ok(Ok(reply)) if !reply.token.is_empty() => {
             saved.token = Some(reply.token.clone());
@@ -61,6 +63,7 @@ pub(crate) async fn current_token(
         Ok(Err(status)) => status.into(),
         Err(unreachable) => unreachable,
     };
+
     let still_valid =
         decode_claims(&token).is_some_and(|claims| claims.is_unexpired()).then_some(token);
     still_valid.ok_or_else(|| {

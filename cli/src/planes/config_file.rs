@@ -112,6 +112,7 @@ fn parse<T: ConfigFile>(
             .map_or(0, |at| text.bytes().take(at.start).filter(|it| *it == b'\n').count());
         format!("line {}: {}", line + 1, error.message())
     })?;
+
     let prefix = format!("WRIT_{}_", T::NAME.to_uppercase().replace('-', "_"));
     let mut other_readings = Vec::new();
     for (variable, value) in variables {
@@ -129,11 +130,13 @@ fn parse<T: ConfigFile>(
             ));
         }
     }
+
     loop {
         let problem = match T::from_table(table.clone()) {
             Ok(config) => return Ok(config),
             Err(error) => error.to_string().split_whitespace().collect::<Vec<_>>().join(" "),
         };
+
         let culprit = other_readings
             .iter_mut()
             .find(|(option, _)| problem.ends_with(&format!("in `{option}`")));
@@ -170,6 +173,7 @@ fn struct_field_names<T: DeserializeOwned>() -> &'static [&'static str] {
         ) -> std::result::Result<V::Value, ValueError> {
             Err(ValueError::custom("only the field names are read"))
         }
+
         fn deserialize_struct<V: Visitor<'de>>(
             self,
             _: &'static str,
@@ -179,11 +183,13 @@ fn struct_field_names<T: DeserializeOwned>() -> &'static [&'static str] {
             *self.0 = fields;
             self.deserialize_any(visitor)
         }
+
         serde::forward_to_deserialize_any! {
             bool i8 i16 i32 i64 u8 u16 u32 u64 f32 f64 char str string bytes byte_buf option unit
             unit_struct newtype_struct seq tuple tuple_struct map enum identifier ignored_any
         }
     }
+
     let mut names: &[&str] = &[];
     let _ = T::deserialize(FieldRecorder(&mut names));
     names

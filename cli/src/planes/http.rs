@@ -22,10 +22,12 @@ pub(super) fn scim_and_console_configs(
         is_plaintext: file.http_plaintext,
         trusted_proxies: file.trusted_proxies.clone(),
     };
+
     let scim = file
         .http_listen
         .map(|listen| options.listener_config("http_listen", listen))
         .transpose()?;
+
     let console = match (file.console_listen, &file.console_url) {
         (None, None) => None,
         (None, Some(_)) => return Err(Failure::usage("console_url needs console_listen")),
@@ -35,6 +37,7 @@ pub(super) fn scim_and_console_configs(
             Some(ConsoleConfig { http, url })
         }
     };
+
     Ok((scim, console))
 }
 
@@ -48,8 +51,10 @@ pub(super) fn console_factory(config: &ControlPlaneFile) -> Result<ConsoleFactor
     {
         return Err(Failure::usage(format!("invalid lake_sql `{text}`; use HOST:PORT")));
     }
+
     let program = std::env::current_exe().map_err(|error| file_error(Path::new("writ"), error))?;
     let export_dir = config.data_dir.join("console-exports");
+
     Ok(Arc::new(move |backend| {
         let ConsoleBackend { url, control_plane_url, admin_service, proof, ca_file } = backend;
         let lake = lake.clone();

@@ -151,6 +151,7 @@ pub(super) async fn promote(settings: &ClientSettings, file: &LakeFile) -> Resul
     let started = Instant::now();
     let is_standby = || control.is_running().map_err(lake_failure);
     let is_serving = async || TcpStream::connect(file.ingest_listen).await.is_ok();
+
     if !is_standby()? {
         if !is_serving().await {
             return Err(Failure::other(format!(
@@ -164,10 +165,12 @@ pub(super) async fn promote(settings: &ClientSettings, file: &LakeFile) -> Resul
         );
         return Ok(CommandOutcome::Done);
     }
+
     control.request_promotion().map_err(lake_failure)?;
     print_note(&format!(
         "Promoting {name}: it stops the former writer and copies the newest files."
     ));
+
     let stopped = wait_for_stop_signal();
     tokio::pin!(stopped);
     while is_standby()? {
@@ -182,9 +185,11 @@ pub(super) async fn promote(settings: &ClientSettings, file: &LakeFile) -> Resul
             )));
         }
     }
+
     if !is_serving().await {
         return Err(Failure::other(format!("{name} has stopped; its log says why")));
     }
+
     let seconds = started.elapsed().as_secs_f64();
     let text = format!(
         "{name} is the writer now ({seconds:.1} s). The former writer becomes a standby when it reaches the bucket."
@@ -221,6 +226,7 @@ pub(super) async fn run_worker(file: WorkerFile) -> Result<CommandOutcome> {
         join_token,
         workload_token_file: _,
     } = file;
+
     let kind = NodeKind::Lake;
     let environment = None;
     let node = NodeConfig {
@@ -233,9 +239,11 @@ pub(super) async fn run_worker(file: WorkerFile) -> Result<CommandOutcome> {
         join_token,
         data_dir,
     };
+
     let failed = |error: &dyn std::fmt::Display| Failure::other(format!("worker: {error}"));
     sql_process::set_process_name("writ");
     sql_process::set_rlimits_and_oom_score().map_err(|error| failed(&error))?;
+
     let config = worker::WorkerConfig {
         node,
         listen,
@@ -247,6 +255,7 @@ pub(super) async fn run_worker(file: WorkerFile) -> Result<CommandOutcome> {
     let running = worker::start(config, clock()).await;
     let running = running.map_err(|error| failed(&error))?;
     running.on_stuck(restart_stuck_worker).map_err(|error| failed(&error))?;
+
     tracing::info!(address = %running.address(), "the worker is ready");
     sd_notify::notify_ready();
     wait_for_stop_signal().await.map(|()| CommandOutcome::Done)
@@ -281,6 +290,7 @@ pub(super) async fn erase(settings: &ClientSettings, erase: &EraseArgs) -> Resul
             "--reason must not be empty or longer than {REASON_BYTES_MAX} bytes"
         )));
     }
+
     let file: LakeFile = load_given_or_default_path(file.as_deref())?;
     check_root_may_write(&file.data_dir)?;
     let of = ErasureFilter {
@@ -289,12 +299,14 @@ pub(super) async fn erase(settings: &ClientSettings, erase: &EraseArgs) -> Resul
         statement: parse_optional(statement.as_ref())?,
         before: parse_optional(before.as_ref())?.map(|at: Moment| Timestamp(at.micros())),
     };
+
     let storage = config_from_file(file)?.storage_config();
     let progress = ProgressReporter::new();
     let looked = |done, all| progress.report("scanned up to record", done, all);
     let eraser = Eraser::open_and_find_records(&storage, (of, now()), &looked).await;
     let eraser = eraser.map_err(|error| Failure::other(error.to_string()))?;
     let tally = eraser.counts();
+
     let mut remaining = Ok(RemainingVersions::default());
     if *yes {
         let find_remaining_versions = eraser.remaining_versions_finder();
@@ -305,6 +317,7 @@ pub(super) async fn erase(settings: &ClientSettings, erase: &EraseArgs) -> Resul
         })?;
         remaining = tokio::task::block_in_place(find_remaining_versions);
     }
+
     let ErasureCounts { erasable, legacy, approvals } = tally;
     let versions = remaining.as_ref().ok().map(|it| json!({ "count": it.count, "derived": it.derived, "locked": it.locked, "locked_until": it.locked_until, "held": it.held }));
     let json = json!({ "erased": yes, "records": erasable, "earlier": legacy, "approvals": approvals, "old_versions": versions });
@@ -330,6 +343,7 @@ fn describe_erasure(
             "Erased the SQL text and values of {records}; start the lake again.\nNames quoted in a refusal remain in `reason` and `facts`. Copies may remain in backups, evidence packs with SQL text, a SIEM, edge spools and replicas of the bucket."
         ),
     };
+
     if legacy > 0 {
         text += &format!(
             "\nRecords written by older versions of Writ ({legacy}) cannot be erased; only `retention_days` deletes them."
@@ -340,6 +354,7 @@ fn describe_erasure(
             "\n{approvals} of them had an approval request, which quotes the SQL and is not erased: see the table `approvals`."
         );
     }
+
     text
 }
 
@@ -355,6 +370,7 @@ fn describe_remaining_versions(
             );
         }
     };
+
     let mut text = format!(
         "\nOld object versions in the bucket that may still hold the text: {count} ({} of the records, {derived} of the derived tables).",
         count - derived
@@ -365,5 +381,6 @@ fn describe_remaining_versions(
     if *held > 0 {
         text += &format!(" A legal hold of the bucket keeps {held} of them.");
     }
+
     text + " A lifecycle rule for noncurrent versions deletes each one once it is unlocked."
 }

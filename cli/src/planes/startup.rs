@@ -85,11 +85,13 @@ pub(super) async fn start_control_plane(file: ControlPlaneFile) -> Result<Runnin
     use writ_control_plane::app::{
         ControlPlaneConfig, ControlPlanePorts, FEDERATED_TOKEN_LIFETIME, FirstLogin, start,
     };
+
     let (http, console) = super::http::scim_and_console_configs(&file)?;
     let ports = ControlPlanePorts {
         console: super::http::console_factory(&file)?,
         ..ControlPlanePorts::production()
     };
+
     let first_login = match (
         file.bootstrap.oidc_issuer,
         file.bootstrap.oidc_client_id,
@@ -104,6 +106,7 @@ pub(super) async fn start_control_plane(file: ControlPlaneFile) -> Result<Runnin
             return Err(Failure::usage("set oidc_issuer, oidc_client_id and first_admin together"));
         }
     };
+
     let federated_token_valid =
         file.sso_token_valid_seconds.map(writ_model::DurationMs::from_seconds);
     let config = ControlPlaneConfig {
@@ -137,6 +140,7 @@ pub(super) async fn start_control_plane(file: ControlPlaneFile) -> Result<Runnin
         timeouts: writ_control_plane::app::ConnectionTimeouts::default(),
         election_timeout: parse_election_timeout(file.election_timeout_ms)?,
     };
+
     let running =
         start(config, ports).await.map_err(|e| Failure::other(format!("control plane: {e}")))?;
     Ok(RunningPlane::ControlPlane(Box::new(running)))

@@ -34,6 +34,7 @@ async fn with_retries<T>(attempt: impl AsyncFn() -> Result<T>) -> Result<T> {
             tokio::time::sleep(RETRY_AFTER).await;
         }
     };
+
     tokio::select! {
         result = attempts => result,
         ended = super::wait_for_stop_signal() => ended.and(Err(Failure::other("stopped before this node had enrolled"))),
@@ -73,6 +74,7 @@ pub(super) async fn join_cluster(config: &ControlPlaneFile) -> Result<()> {
     if creates || writ_control_plane::has_cluster_data(&config.data_dir) {
         return Ok(());
     }
+
     let cluster = ClientSettings::from_parts(
         options.control_plane.clone(),
         options.ca_file.clone(),
@@ -82,6 +84,7 @@ pub(super) async fn join_cluster(config: &ControlPlaneFile) -> Result<()> {
         let token = exchange_for_join_token(&cluster, &options.workload_token_file).await?;
         super::members::join_as_voter(&cluster, config, &token).await
     };
+
     with_retries(join).await.map(drop).map_err(|failure| match is_first {
         true => Failure::other(format!(
             "{failure}. This node has no data, and {} shows that a cluster exists. If the whole cluster is lost, restore a backup, or delete the CA's ConfigMap to create an empty one",

@@ -40,6 +40,7 @@ impl NewConfig {
             "# All options are described in /usr/share/doc/writ/configuration.md.\n# After a change, run: systemctl {} writ-{name}\n\n",
             if plane == Plane::Edge { "reload" } else { "restart" }
         );
+
         let mut config = Self {
             host_names: [&[host.to_owned()], &machine.alt_names[..]].concat(),
             plane,
@@ -49,6 +50,7 @@ impl NewConfig {
         };
         config.set("data_dir", layout::data_dir(name).display().to_string());
         config.set("host_names", config.host_names.clone());
+
         let metrics_port = match plane {
             Plane::Edge => {
                 config.add_listener(
@@ -84,6 +86,7 @@ impl NewConfig {
                 port(7)
             }
         };
+
         config.text +=
             "# For Prometheus on another machine, use 0.0.0.0. This port has no authentication.\n";
         config.add_listener("metrics_listen", metrics_port, Ipv4Addr::LOCALHOST);

@@ -28,9 +28,11 @@ pub(crate) async fn run(settings: &ClientSettings, args: &InitArgs) -> Result<Co
             return join::set_up_node(settings, plane, &token, &args.machine).await;
         }
     };
+
     if args.machine.name.is_some() {
         return Err(Failure::usage("--name is only for `writ init edge` and `writ init lake`"));
     }
+
     let host = machine::public_host_name(&args.machine)?;
     let credentials = machine::ask_for_credentials(&args.machine, args.plane.is_none())?;
     let (mut config, shares_host) = control_plane_config(&host, args)?;
@@ -39,6 +41,7 @@ pub(crate) async fn run(settings: &ClientSettings, args: &InitArgs) -> Result<Co
     if shares_host {
         config.set("shares_host", true);
     }
+
     let others: Vec<NewConfig> =
         others.iter().map(|plane| NewConfig::new(*plane, &host, &args.machine)).collect();
     if args.machine.edge_port.is_some_and(|edge| {
@@ -54,10 +57,12 @@ pub(crate) async fn run(settings: &ClientSettings, args: &InitArgs) -> Result<Co
             "--edge-port is the port of another service; choose one outside the nine ports from --port-base",
         ));
     }
+
     std::iter::once(&config).chain(&others).try_for_each(|config| setup.claim_data_dir(config))?;
     if args.plane.is_none() {
         setup.store_credentials(&credentials)?;
     }
+
     // The control plane runs in this process until the other planes have enrolled.
     let path = setup.write_config(&config)?;
     let running = planes::start(Plane::ControlPlane, &path).await?;
@@ -70,13 +75,16 @@ pub(crate) async fn run(settings: &ClientSettings, args: &InitArgs) -> Result<Co
     .await;
     running.shutdown().await;
     let login = populated?;
+
     if args.plane.is_none() {
         // C6: this machine's edge and lake have enrolled. No later node may take its name.
         std::fs::write(&path, without_sharing).map_err(|error| file_error(&path, error))?;
     }
+
     back_up_saved_login()?;
     login.save()?;
     setup.commit_and_start_services(&args.machine)?;
+
     let url = login.control_plane.unwrap_or_default();
     let admin = login.principal.unwrap_or_default();
     let next = match args.plane {
@@ -128,12 +136,14 @@ async fn enroll_admin_and_planes(
     let token_file = config.data_dir.join("admin.token");
     let token =
         std::fs::read_to_string(&token_file).map_err(|error| file_error(&token_file, error))?;
+
     let settings = ClientSettings::from_parts(url.clone(), ca.clone(), token);
     let mut admin = client::connect(&settings).await.map_err(|_| {
         Failure::other(format!(
             "this machine cannot reach itself at {url}; pass --host with a name that resolves to it"
         ))
     })?;
+
     let principal =
         admin.who_am_i(v1::Empty {}).await?.into_inner().principal.unwrap_or_default().id;
     let invitation =
@@ -142,10 +152,12 @@ async fn enroll_admin_and_planes(
     let token = login_key::redeem_invitation(&settings, &invitation.into_inner().invitation, &key)
         .await?
         .token;
+
     for config in others {
         let token = issue_join_token(&settings, config.plane, &args.environment).await?;
         join::write_config_and_enroll(setup, config, &token, (host, None)).await?;
     }
+
     // The login key replaces this token.
     std::fs::remove_file(&token_file).map_err(|error| file_error(&token_file, error))?;
     Ok(SavedLogin {

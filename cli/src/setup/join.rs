@@ -33,17 +33,20 @@ pub(super) async fn set_up_node(
             "{host} does not resolve; give --host a name at which all nodes, including this one, reach this machine"
         )));
     }
+
     let port_base =
         args.port_base.or(first_lake
             .and_then(|(_, port)| port.checked_sub(super::configs::LAKE_INGEST_PORT_OFFSET)));
     let args = &MachineArgs { port_base, ..args.clone() };
     let credentials = machine::ask_for_credentials(args, plane == Plane::Edge)?;
+
     let config = NewConfig::new(plane, &host, args);
     let mut setup = PendingSetup::default();
     setup.claim_data_dir(&config)?;
     if plane == Plane::Edge {
         setup.store_credentials(&credentials)?;
     }
+
     let name = machine::run_interruptible(write_config_and_enroll(
         &mut setup,
         config,
@@ -52,6 +55,7 @@ pub(super) async fn set_up_node(
     ))
     .await?;
     setup.commit_and_start_services(args)?;
+
     let text = match plane {
         Plane::ControlPlane => format!(
             "{host} has joined the control plane as node {name}. It becomes a voter when it has caught up."
@@ -94,9 +98,11 @@ pub(super) async fn write_config_and_enroll(
     let name = name.or(Some(token.replaces.as_str()).filter(|name| !name.is_empty()));
     let host_names = config.host_names.clone();
     let name = name.map_or_else(|| default_node_name(plane, host), str::to_owned);
+
     let ca_pem = token.download_ca().await?;
     config.set_options_from_join_token(token, &name);
     let path = setup.write_config(&config)?;
+
     let kind = match plane {
         Plane::Edge => v1::NodeKind::Edge,
         Plane::Lake => v1::NodeKind::Lake,
@@ -112,6 +118,7 @@ pub(super) async fn write_config_and_enroll(
                 .to_string());
         }
     };
+
     let data_dir = layout::data_dir(plane.name());
     let node = NodeConfig {
         kind,
@@ -123,6 +130,7 @@ pub(super) async fn write_config_and_enroll(
         join_token: Some(token.secret.clone()),
         data_dir,
     };
+
     setup.create_file(&node.ca_file, &ca_pem, 0o644)?;
     writ_node::enroll_or_load(&node).await.map_err(|error| Failure::other(error.to_string()))?;
     Ok(node.name)

@@ -103,12 +103,14 @@ impl PendingSetup {
                 data_dir.display()
             )));
         }
+
         for address in &config.listeners {
             TcpListener::bind(address).map_err(|error| {
                 let port = address.port();
                 Failure::other(format!("cannot listen on {address}: {error}; stop the program that uses the port (`ss -ltnp sport = {port}` names it), or choose other ports with --port-base"))
             })?;
         }
+
         self.create_directory(&data_dir, 0o700)?;
         tempfile::tempfile_in(&data_dir).map_err(|error| write_error(&data_dir, &error))?;
         if writ_node::platform::free_bytes(&data_dir).is_ok_and(|free| free < FREE_BYTES_MIN) {
@@ -118,6 +120,7 @@ impl PendingSetup {
                 FREE_BYTES_MIN >> 20
             )));
         }
+
         self.claimed_data_dirs.push(data_dir);
         self.planes.push(config.plane);
         Ok(())
@@ -163,6 +166,7 @@ impl PendingSetup {
         (self.created, self.claimed_data_dirs) = Default::default();
         let has_units =
             layout::root_dir_from_env().is_none() && try_systemctl(&["cat", "writ-edge.service"]);
+
         for name in self.planes.iter().map(|plane| plane.name()) {
             let unit = format!("writ-{name}");
             let config = layout::config_file(name);
@@ -184,6 +188,7 @@ impl PendingSetup {
                 }
             }
         }
+
         Ok(())
     }
 }

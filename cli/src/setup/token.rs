@@ -100,6 +100,7 @@ impl IssuedToken {
             Plane::Edge => (v1::NodeKind::Edge, args.environment.clone()),
             Plane::Lake => (v1::NodeKind::Lake, String::new()),
         };
+
         let request = v1::IssueJoinTokenRequest {
             kind: kind.into(),
             environment: environment.clone(),
@@ -111,6 +112,7 @@ impl IssuedToken {
             admin.issue_join_token(request.clone()).await
         })
         .await?;
+
         let details = v1::TokenDetails {
             cluster: reply.cluster,
             kind: plane.name().to_owned(),
@@ -137,6 +139,7 @@ pub(crate) async fn print_join_tokens(
     if !args.replace.is_empty() && !matches!(args.kinds[..], [Plane::Edge | Plane::Lake]) {
         return Err(Failure::usage("--replace needs exactly one kind, edge or lake"));
     }
+
     // Each token may need its own approval, so a failure must not lose the earlier ones.
     let mut tokens = Vec::new();
     let mut outcome = Ok(());
@@ -150,6 +153,7 @@ pub(crate) async fn print_join_tokens(
             _ => crate::output::say!("# {}\n{}\n", plane.name(), token.text),
         }
     }
+
     if is_json_list && !tokens.is_empty() {
         print_result(settings.format, "", &tokens.iter().map(IssuedToken::to_json).collect());
     }
@@ -161,6 +165,7 @@ pub(crate) async fn print_join_tokens(
         ));
     }
     outcome?;
+
     let until = tokens.first().map(IssuedToken::expires_at).unwrap_or_default();
     print_note(&format!(
         "Run `writ join TOKEN` on the new machine. A token works once, until {until}."

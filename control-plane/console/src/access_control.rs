@@ -69,6 +69,7 @@ async fn check_csrf(console: &Console, request: Request) -> PageResult<Request> 
     if matches!(*request.method(), Method::GET | Method::HEAD) {
         return Ok(request);
     }
+
     let (head, body) = request.into_parts();
     let forged = || {
         PageError::forbidden(
@@ -79,6 +80,7 @@ async fn check_csrf(console: &Console, request: Request) -> PageResult<Request> 
         return Err(forged());
     }
     let session = console.session_from_cookie(&head.headers).ok_or_else(session_ended_error)?;
+
     let body = axum::body::to_bytes(body, FORM_BYTES_MAX).await;
     let body = body.map_err(|_| PageError::invalid("The form is too large; shorten its text."))?;
     let token = url::form_urlencoded::parse(&body).find(|(name, _)| name == CSRF_FIELD);
@@ -86,6 +88,7 @@ async fn check_csrf(console: &Console, request: Request) -> PageResult<Request> 
     if token.map(|(_, token)| Sha256::digest(&*token)) != Some(Sha256::digest(&session.csrf)) {
         return Err(forged());
     }
+
     Ok(Request::from_parts(head, Body::from(body)))
 }
 
@@ -114,14 +117,17 @@ pub(crate) async fn require_signed_in_user(
             return login::redirect(&console, &query_url("/login", &[("next", wanted)]));
         }
     };
+
     let path = request.uri().path().to_owned();
     request.extensions_mut().insert(user.clone());
     let mut response = next.run(request).await;
+
     if response.status().is_client_error() && response.extensions().get::<Page>().is_none() {
         // An extractor or the router rejected the request, in plain text.
         let message = "The address or the form is incomplete or has an invalid value.";
         response = PageError::new(response.status(), "Invalid request", message).into_response();
     }
+
     if let Some(page) = response.extensions_mut().remove::<Page>() {
         *response.body_mut() =
             layout::render_signed_in(&page, &user, &path).await.into_string().into();

@@ -89,10 +89,12 @@ async fn sign_in(
     let refusal = |status: StatusCode, message: &str| {
         (status, Json(json!({ "error": message }))).into_response()
     };
+
     // Another site must not sign this browser in to an account of its choice.
     if headers.get(header::ORIGIN).is_none_or(|it| *it != *console.settings.url) {
         return refusal(StatusCode::FORBIDDEN, &format!("Sign in at {}.", console.settings.url));
     }
+
     let mut client = console.control_plane_client("");
     let (reply, if_unknown) = match credential {
         BrowserCredential::Invitation { invitation, public_key } => {
@@ -107,6 +109,7 @@ async fn sign_in(
             "This browser can no longer sign in to that account.",
         ),
     };
+
     match reply.map(tonic::Response::into_inner) {
         Ok(login) => {
             let body = Json(json!({ "principal": login.principal }));

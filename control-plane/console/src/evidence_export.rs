@@ -119,6 +119,7 @@ impl EvidenceExport {
             Some(to) => to,
             None => latest_counter_coverage_time(user, options.from, started_at).await?,
         };
+
         let mut command = Command::new(&console.settings.program);
         command.env_clear().env("WRIT_LAKE_URL", url.unwrap_or_default());
         command.args(["evidence", "export", "--json", "--framework", options.framework]);
@@ -127,12 +128,14 @@ impl EvidenceExport {
         command.arg(format!("--leaver-hours={}", options.leaver_hours));
         command.arg(format!("--review-days={}", options.review_days));
         command.arg(format!("--alert-days={}", options.alert_days));
+
         let name = format!(
             "writ-{}-{}-to-{}",
             options.framework,
             options.from.start_of_day().short(),
             to.start_of_day().short()
         );
+
         let (sender, outcome) = watch::channel(None);
         let session: Weak<BrowserSession> = Arc::downgrade(&user.session);
         let task = tokio::spawn(async move {
@@ -150,6 +153,7 @@ impl EvidenceExport {
             // A later export would have stopped this task, so the session's export is this one.
             drop(session.upgrade().and_then(|session| session.export.lock().take()));
         });
+
         let id = user.console.random_secret();
         let _task = AbortOnDropHandle::new(task);
         let export = Arc::new(Self { id, options, started_at, end: to, outcome, _task });
@@ -190,6 +194,7 @@ async fn run_export_command(
     std::fs::create_dir_all(export_dir)?;
     let scratch = tempfile::tempdir_in(export_dir)?;
     let pack = scratch.path().join(&name);
+
     let output =
         command.arg("--out").arg(&pack).stdin(Stdio::null()).kill_on_drop(true).output().await?;
     // The command also fails if it wrote a pack whose records do not verify. The page shows that.
@@ -201,6 +206,7 @@ async fn run_export_command(
                 .map_or_else(|| format!("the export ended with {}", output.status), str::to_owned),
         ));
     };
+
     let finish = move || {
         let results =
             serde_json::from_reader(BufReader::new(File::open(pack.join(RESULTS_FILE))?))?;

@@ -111,6 +111,7 @@ impl SignedInUser {
                 && it.groups == self.principal.groups
                 && it.token_expires_at > self.now() + TOKEN_MARGIN_MICROS
         };
+
         let idle = std::iter::from_fn(|| pool.lock().pop()).map(|(_, it)| it).find(is_usable);
         let connection = match idle {
             Some(connection) => connection,
@@ -121,6 +122,7 @@ impl SignedInUser {
                     .map_err(|_| PageError::lake_failure("the lake did not answer in time"))??
             }
         };
+
         Ok(LakeSession {
             scope: connection.scope.clone(),
             connection: Some(connection),

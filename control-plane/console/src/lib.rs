@@ -97,6 +97,7 @@ impl Console {
 pub fn router(settings: ConsoleSettings, ports: ConsolePorts) -> Router {
     // A crash may have left an unfinished export. Usually the directory does not exist.
     let _ = std::fs::remove_dir_all(&settings.export_dir);
+
     let console = Arc::new(Console {
         settings,
         ports,
@@ -106,6 +107,7 @@ pub fn router(settings: ConsoleSettings, ports: ConsolePorts) -> Router {
         doctor_runs: Semaphore::new(1),
         result_memory: Arc::default(),
     });
+
     let signed_in = pages::routes()
         .route(
             oauth::consent::AUTHORIZE_PATH,
@@ -116,6 +118,7 @@ pub fn router(settings: ConsoleSettings, ports: ConsolePorts) -> Router {
             Arc::clone(&console),
             access_control::require_signed_in_user,
         ));
+
     Router::new()
         .route("/login", get(login::show_sign_in))
         .route("/login/link", get(login::redeem_sign_in_link))

@@ -120,11 +120,13 @@ pub(crate) async fn show_sign_in(
     if console.session_from_cookie(&headers).is_some() {
         return Ok(redirect(&console, &query.next));
     }
+
     let providers =
         console.control_plane_client("").list_providers(v1::Empty {}).await?.into_inner().names;
     let start = |name| {
         query_url("/login/sso", &[("provider", name), ("next", local_path_or_root(&query.next))])
     };
+
     let content = html! {
         .card.sign-in {
             h1 { "Sign in to Writ" }
@@ -233,6 +235,7 @@ pub(crate) async fn handle_callback(
             return finish_step_up(&console, &headers, pending, query).await;
         }
     }
+
     let name = login_cookie_name(&query.state);
     let fields: Vec<&str> =
         console.read_cookie(&headers, &name).unwrap_or_default().split('.').collect();
@@ -240,10 +243,12 @@ pub(crate) async fn handle_callback(
     if state != query.state {
         return Err(unknown_login_error());
     }
+
     let decode = |text| {
         String::from_utf8(URL_SAFE_NO_PAD.decode(text).unwrap_or_default()).unwrap_or_default()
     };
     let login = finish_login(&console, attempt, query).await?;
+
     let cookies = [
         console.start_session(&headers, login, decode(provider)),
         console.set_cookie_header(&name, "", DurationMs(0)),
@@ -258,6 +263,7 @@ pub(crate) async fn start_step_up_login(
     action: StepUpAction,
 ) -> PageResult<Response> {
     let login = start_login(&user.console, &user.session.provider, true).await?;
+
     let content = html! {
         .empty.card {
             h1 { "Confirm that it is you" }
@@ -269,6 +275,7 @@ pub(crate) async fn start_step_up_login(
             p { a.button.primary href=(login.url) { "Continue to your identity provider" } }
         }
     };
+
     // The content security policy does not let a form redirect to another site.
     let refresh = (header::REFRESH, format!("0; url={}", login.url));
     let step_up_cookie = user.console.random_secret();
@@ -277,6 +284,7 @@ pub(crate) async fn start_step_up_login(
         user.console.set_cookie_header(STEP_UP_COOKIE, &step_up_cookie, LOGIN_COOKIE_LIFETIME),
     );
     *user.session.step_up.lock() = Some(PendingStepUp { login, step_up_cookie, action });
+
     Ok(([refresh, cookie], Page::new("Confirm that it is you", content)).into_response())
 }
 
@@ -298,6 +306,7 @@ async fn finish_step_up(
         );
         return Err(PageError::new(StatusCode::FORBIDDEN, "That is another account", message));
     }
+
     let (secret, next) = match action {
         StepUpAction::Vote(id, command) => {
             console
@@ -318,6 +327,7 @@ async fn finish_step_up(
             (code.map(IssuedSecret::SlackCode), "/slack".to_owned())
         }
     };
+
     let secret = secret.ok_or_else(|| {
         PageError::forbidden(
             "Your identity provider did not report a recent login, so nothing was issued.",

@@ -172,12 +172,14 @@ pub(crate) async fn load_schema(
         target,
         Work::Schema(v1::QuerySchemaSearch { text: search.to_owned() }),
     );
+
     let ended = CancellationToken::new();
     let mut client = user.console_client();
     let _end_call = ended.clone().drop_guard();
     let call = async {
         client.run_query(request_stream(request, ended)).await?.into_inner().message().await
     };
+
     let no_answer =
         || tonic::Status::aborted("the edge did not answer; reload the page to try again");
     match tokio::time::timeout(SCHEMA_TIMEOUT, call)
@@ -230,18 +232,21 @@ fn start_work(
             "The statement is longer than 64 kB. Run it with a database client.",
         ));
     }
+
     let digest = Sha256::digest(format!("{:?}", (nonce, &database, &statement)));
     let key: [u8; 12] = digest.first_chunk().copied().unwrap_or_default();
     let mut history = user.session.queries.lock();
     if !history.started.insert(key) {
         return Ok(hex::encode(key));
     }
+
     let state = watch::Sender::default();
     let cancelled = CancellationToken::new();
     let script = match &work {
         Work::Script(script) => Some(script.approval.clone()),
         Work::Statement(_) | Work::Schema(_) => None,
     };
+
     let request = query_request(&user.console, (&database, address), work);
     let mut client = user.console_client();
     let clock = Arc::clone(&user.console.ports.clock);
@@ -251,6 +256,7 @@ fn start_work(
     let requests = request_stream(request, cancelled.clone());
     let ended = cancelled.clone();
     let principal = user.principal.id.clone();
+
     // The task has no reference to the session, so that it ends with the session.
     let task = tokio::spawn(async move {
         let _end_call = ended.drop_guard();
@@ -261,6 +267,7 @@ fn start_work(
         tokio::time::sleep(RESULT_RETENTION).await;
         own_state.send_modify(|it| it.data = None);
     });
+
     history.add(QueryRun {
         id: hex::encode(key),
         database,
@@ -285,6 +292,7 @@ async fn follow_updates(
         is_outcome_unknown,
         ..v1::QueryError::default()
     };
+
     let mut updates = call.map(tonic::Response::into_inner).map_err(|status| {
         use tonic::Code;
         // After these refusals, no edge has received the statement.
@@ -298,6 +306,7 @@ async fn follow_updates(
         ];
         failure(status.message(), !refusals.contains(&status.code()))
     })?;
+
     loop {
         match updates.message().await.ok().flatten().and_then(|it| it.update) {
             Some(Update::Session(id)) => state.send_modify(|it| it.session = id),

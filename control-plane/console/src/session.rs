@@ -73,6 +73,7 @@ impl BrowserSession {
         if tokens.refresh_token.is_empty() || console.now() < tokens.refresh_at {
             return Ok(tokens.token.clone());
         }
+
         let console = Arc::clone(console);
         // A refresh token works only once. A browser that disconnects must not lose its successor.
         let renewal = tokio::spawn(async move {
@@ -123,6 +124,7 @@ impl Console {
     ) -> String {
         let id = self.random_secret();
         let now = self.now();
+
         // The forms in the same user's other tabs must keep working.
         let replaced = self.end_session(headers).filter(|it| it.principal == login.principal);
         let session = BrowserSession {
@@ -139,6 +141,7 @@ impl Console {
             doctor: Mutex::default(),
             export: Mutex::default(),
         };
+
         let mut sessions = self.sessions.0.lock();
         sessions.retain(|_, other| other.is_unexpired(now));
         let own = || sessions.iter().filter(|(_, other)| other.principal == session.principal);
@@ -148,6 +151,7 @@ impl Console {
         {
             sessions.remove(&oldest);
         }
+
         sessions.insert(Sha256::digest(&id).into(), Arc::new(session));
         self.set_cookie_header(SESSION_COOKIE, &id, SESSION_LIFETIME)
     }

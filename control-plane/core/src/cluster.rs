@@ -102,6 +102,7 @@ pub(crate) fn decide(
                     "a node's invitation is valid for at most 24 hours".to_owned(),
                 ));
             }
+
             // A cluster starts at this version's log level. Raising it later requires an
             // administrator.
             let raised =
@@ -116,12 +117,14 @@ pub(crate) fn decide(
             if *ends <= at {
                 return Err(Refusal::JoinToken("has expired"));
             }
+
             let port = address.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
             if port.is_none() || address.len() > ADDRESS_BYTES_MAX {
                 return Err(Refusal::Invalid(format!(
                     "invalid address `{address}`; expected host:port"
                 )));
             }
+
             let id = nodes.last.max(*highest_node_id).saturating_add(1);
             Ok(vec![Event::ControlNodeJoined { hash: *hash, id, address: address.clone() }])
         }

@@ -50,6 +50,7 @@ impl ControlState {
             lists_lakes: true,
             ..EdgeConfig::default()
         };
+
         let Some(environment) = environment else {
             config.principals.extend(detection_principal().map(|it| (it.id.clone(), it)));
             for database in self.databases.values() {
@@ -62,6 +63,7 @@ impl ControlState {
             }
             return config;
         };
+
         config.environment = self.environments.get(environment).cloned();
         config.policies.clone_from(&self.policies);
         let databases = self.databases.values().filter(|it| it.environment == *environment);

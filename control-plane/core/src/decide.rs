@@ -153,6 +153,7 @@ pub fn chain_events(
     };
     let raised = (level > allowed).then(|| level_raised_event(level));
     let events: Vec<Event> = raised.into_iter().chain(events).collect();
+
     let changes = events.iter().any(Event::changes_configuration);
     let passed = events.iter().filter_map(|event| match event {
         Event::EpochPassed { node_epoch, .. } => Some(*node_epoch),
@@ -160,6 +161,7 @@ pub fn chain_events(
     });
     let before = passed.fold(state.epoch, Epoch::max);
     let epoch = Epoch(before.0.saturating_add(u64::from(changes)));
+
     let mut seq = state.last;
     let mut previous_hash = state.last_hash;
     let mut sealed = Vec::with_capacity(events.len());
@@ -171,6 +173,7 @@ pub fn chain_events(
         {
             actor = ActorName::Principal(change.request.principal.clone());
         }
+
         seq = EventSeq(seq.0.saturating_add(1));
         let at = submission.at;
         let actor = actor.clone();
@@ -179,5 +182,6 @@ pub fn chain_events(
         previous_hash = envelope.hash();
         sealed.push(envelope);
     }
+
     Ok(sealed)
 }

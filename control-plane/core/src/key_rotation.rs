@@ -120,6 +120,7 @@ pub(crate) fn decide(
     if !(*command == KeyCommand::Retire && *actor == ActorName::System && is_due) {
         require_group_member(state, actor, &[GROUP_ADMINS])?;
     }
+
     match command {
         KeyCommand::Stage { token_key, ca, overlap } => {
             check_overlap(*overlap)?;
@@ -132,6 +133,7 @@ pub(crate) fn decide(
                     "another rotation started or the control plane's nodes changed; run `writ cluster rotate-keys` again".to_owned(),
                 ));
             }
+
             let token_key_id = token_key_id.clone();
             let overlap_ends = at.plus(*overlap);
             Ok(vec![Event::KeysRotated { token_key_id, overlap_ends }])

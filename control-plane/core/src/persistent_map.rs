@@ -130,6 +130,7 @@ impl<K: Ord + Clone, V: Clone> PersistentMap<K, V> {
             pieces.push(Arc::new(vec![(key, Arc::new(value))]));
             return;
         };
+
         let piece = Arc::make_mut(piece);
         match at {
             Ok(at) => {
@@ -142,6 +143,7 @@ impl<K: Ord + Clone, V: Clone> PersistentMap<K, V> {
                 piece.insert(at, (key, Arc::new(value)));
             }
         }
+
         if piece.len() > CHUNK_ENTRIES_MAX {
             let second = piece.split_off(CHUNK_ENTRIES_MAX / 2);
             pieces.insert(number.saturating_add(1), Arc::new(second));

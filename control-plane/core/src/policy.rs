@@ -73,6 +73,7 @@ fn replace_policies(
             files.len()
         )));
     }
+
     // It ends a Cedar comment, but no line of a diff, and so could hide a rule from the approver.
     if let Some(file) = files.iter().find(|it| it.text.lines().any(|line| line.contains('\r'))) {
         return Err(Refusal::Invalid(format!(
@@ -80,6 +81,7 @@ fn replace_policies(
             file.name
         )));
     }
+
     check(files).map_err(Refusal::Policy)?;
     if *state.policies == files {
         return Ok(Vec::new());

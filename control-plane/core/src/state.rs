@@ -150,6 +150,7 @@ impl ControlState {
             let required_version = required_version.clone();
             return Err(ChainError::Newer(NewerLogError::Level { event, required_version }));
         }
+
         evolve(self, envelope);
         self.last = envelope.seq;
         self.last_hash = envelope.hash();

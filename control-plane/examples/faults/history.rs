@@ -31,11 +31,13 @@ pub(crate) fn find_violations(history: &[Told], log: &BTreeMap<String, Vec<u64>>
                 .push(format!("{added} was acknowledged as event {} and is lost", reply.event)),
         }
     }
+
     // A request sent after a reply was received must see at least that reply's event and epoch.
     let mut by_heard: Vec<&Told> = history.iter().collect();
     by_heard.sort_by_key(|reply| reply.answered_at);
     let mut by_asked = by_heard.clone();
     by_asked.sort_by_key(|reply| reply.sent_at);
+
     let mut event = 0;
     let mut epoch = 0;
     let mut heard = by_heard.into_iter().peekable();
@@ -50,5 +52,6 @@ pub(crate) fn find_violations(history: &[Told], log: &BTreeMap<String, Vec<u64>>
             ));
         }
     }
+
     faults
 }

@@ -88,6 +88,7 @@ impl ClusterUnderTest {
         let mut nodes = vec![NodeProcess::new(1, root, &links, small_disks).await?];
         nodes[0].start(&links, Durability::Synced)?;
         let clients = ClientFactory::from_first_node(&nodes[0]).await?;
+
         for id in 2..=3 {
             let mut node = NodeProcess::new(id, root, &links, small_disks).await?;
             clients.join(&nodes[0], &node).await?;
@@ -95,10 +96,12 @@ impl ClusterUnderTest {
             clients.promote(id).await?;
             nodes.push(node);
         }
+
         for node in &mut nodes {
             node.kill()?;
             node.start(&links, durability)?;
         }
+
         let clients = clients.with_nodes(&nodes);
         let history = Arc::default();
         let applied_twice = Arc::default();
@@ -106,6 +109,7 @@ impl ClusterUnderTest {
         let started_at = Instant::now();
         let cluster =
             Self { nodes, links, clients, durability, started_at, history, applied_twice, refused };
+
         cluster.wait_for_recovery().await?;
         Ok(cluster)
     }
@@ -120,6 +124,7 @@ impl ClusterUnderTest {
             let twice = Arc::clone(&self.applied_twice);
             let refused = Arc::clone(&self.refused);
             let stop = Arc::clone(stop);
+
             work.spawn(async move {
                 for number in 0.. {
                     if stop.load(Ordering::Relaxed) {
@@ -127,6 +132,7 @@ impl ClusterUnderTest {
                     }
                     let pause = rand::random_range(0..=PAUSE_MS_MAX);
                     tokio::time::sleep(Duration::from_millis(pause)).await;
+
                     let name = (number % 4 != 3).then(|| format!("user:c{client}n{number}"));
                     let sent_at = begun.elapsed();
                     let reply = match &name {
@@ -134,6 +140,7 @@ impl ClusterUnderTest {
                         None => clients::read_log_position(&mut admin).await,
                     };
                     let answered_at = begun.elapsed();
+
                     match reply {
                         Ok((event, epoch)) => {
                             history.lock().push(Told {
@@ -163,6 +170,7 @@ impl ClusterUnderTest {
                 }
             });
         }
+
         work
     }
 
@@ -209,6 +217,7 @@ impl ClusterUnderTest {
         let leaves = others.iter().map(|id| (leader, *id));
         let links = self.links.clone();
         let durability = self.durability;
+
         let answered = match fault {
             InjectedFault::KillLeader => {
                 self.nodes[place].kill()?;
@@ -249,6 +258,7 @@ impl ClusterUnderTest {
                 None
             }
         };
+
         self.time_next_write().await?;
         self.wait_for_recovery().await?;
         Ok(answered)
@@ -356,9 +366,11 @@ async fn run(rounds: &[InjectedFault], durability: Durability) -> Result<Vec<Str
     let small_disks = rounds.contains(&InjectedFault::FullDisk);
     let mut cluster =
         ClusterUnderTest::new(root.path(), durability, Duration::ZERO, small_disks).await?;
+
     let stop = Arc::new(AtomicBool::new(false));
     let mut work = cluster.start_load(CLIENTS, &stop);
     cluster.time_next_write().await?;
+
     let mut answered: BTreeMap<String, Vec<Duration>> = BTreeMap::new();
     let mut found = Vec::new();
     for (round, fault) in rounds.iter().enumerate() {
@@ -377,8 +389,10 @@ async fn run(rounds: &[InjectedFault], durability: Durability) -> Result<Vec<Str
             }
         }
     }
+
     stop.store(true, Ordering::Relaxed);
     while work.join_next().await.is_some() {}
+
     let log = cluster.clients.principal_add_events().await?;
     let history = std::mem::take(&mut *cluster.history.lock());
     found.extend(find_violations(&history, &log));
@@ -389,6 +403,7 @@ async fn run(rounds: &[InjectedFault], durability: Durability) -> Result<Vec<Str
     if durability == Durability::Synced {
         cluster.compare_logs()?;
     }
+
     let seconds = cluster.started_at.elapsed().as_secs_f64();
     println!(
         "{} answers in {seconds:.0} s and {} rounds; {} faults",
@@ -400,6 +415,7 @@ async fn run(rounds: &[InjectedFault], durability: Durability) -> Result<Vec<Str
     for (fault, times) in answered {
         println!("| {fault} | {} |", format_latencies(times));
     }
+
     Ok(found)
 }
 
@@ -408,16 +424,19 @@ async fn measure_with_delay(takes: Duration, clients: usize, lasts: Duration) ->
     let root = tempfile::tempdir()?;
     let cluster = ClusterUnderTest::new(root.path(), Durability::Synced, takes, false).await?;
     let term = cluster.clients.term().await?;
+
     let stop = Arc::new(AtomicBool::new(false));
     let mut work = cluster.start_load(clients, &stop);
     tokio::time::sleep(lasts).await;
     stop.store(true, Ordering::Relaxed);
     while work.join_next().await.is_some() {}
+
     let elections = cluster.clients.term().await? - term;
     println!(
         "{} ms between nodes, there and back; {elections} elections in {lasts:?}\n",
         2 * takes.as_millis()
     );
+
     println!("| | answers | median | 99 % | longest |\n|---|---|---|---|---|");
     let history = std::mem::take(&mut *cluster.history.lock());
     for (name, writes) in [("writes of all clients", true), ("their reads", false)] {
@@ -427,6 +446,7 @@ async fn measure_with_delay(takes: Duration, clients: usize, lasts: Duration) ->
             format_latencies(replies.map(|reply| reply.answered_at - reply.sent_at).collect())
         );
     }
+
     let leader = cluster.clients.leader().await?;
     for (place, node) in cluster.nodes.iter().enumerate() {
         let mut admin = cluster.clients.admin(place);
@@ -440,6 +460,7 @@ async fn measure_with_delay(takes: Duration, clients: usize, lasts: Duration) ->
         let asked = if node.id == leader { "the leader" } else { "another node" };
         println!("| one write after the other, at {asked} | {} |", format_latencies(times));
     }
+
     Ok(())
 }
 
@@ -473,6 +494,7 @@ async fn main() -> Result<()> {
             wanted.extend(only.contains(&"FullDisk").then_some(InjectedFault::FullDisk));
             let rounds: Vec<InjectedFault> =
                 wanted.into_iter().cycle().take(rounds.parse()?).collect();
+
             match &run(&rounds, Durability::Synced).await?[..] {
                 [] => Ok(()),
                 found => Err(found[..found.len().min(20)].join("\n").into()),

@@ -63,6 +63,7 @@ impl SimulatedNetwork {
     ) -> Result<()> {
         let listener = TcpListener::bind(from).await?;
         let links = self.clone();
+
         tokio::spawn(async move {
             while let Ok((there, peer)) = listener.accept().await {
                 let links = links.clone();
@@ -75,6 +76,7 @@ impl SimulatedNetwork {
                     // Drop a connection of unknown source, which could not be blocked. The node
                     // will retry.
                     let Ok(Some(caller)) = caller else { return };
+
                     let _ = (there.set_nodelay(true), here.set_nodelay(true));
                     let (from_caller, to_caller) = there.into_split();
                     let (from_node, to_node) = here.into_split();
@@ -86,6 +88,7 @@ impl SimulatedNetwork {
                 });
             }
         });
+
         Ok(())
     }
 
@@ -97,6 +100,7 @@ impl SimulatedNetwork {
     ) {
         let (on_the_way, mut arriving) = mpsc::channel(CHUNKS_ON_THE_WAY);
         let takes = self.delay;
+
         let send = async move {
             let mut chunk = vec![0; CHUNK_BYTES];
             while let Ok(read @ 1..) = from.read(&mut chunk).await {
@@ -106,6 +110,7 @@ impl SimulatedNetwork {
                 }
             }
         };
+
         let mut cut = self.blocked_links.subscribe();
         let arrive = async move {
             while let Some((at, bytes)) = arriving.recv().await {
@@ -117,6 +122,7 @@ impl SimulatedNetwork {
                 }
             }
         };
+
         // Deliver the data that is still in flight after the sender closes.
         tokio::select! {
             () = arrive => {}

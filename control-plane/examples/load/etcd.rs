@@ -76,6 +76,7 @@ async fn start_etcd(root: &Path) -> Result<(Vec<EtcdProcess>, Grpc<Channel>)> {
     let urls = (0..3).map(|_| Ok((url()?, url()?))).collect::<Result<Vec<_>>>()?;
     let all = urls.iter().enumerate().map(|(name, (peer, _))| format!("m{name}={peer}"));
     let all = all.collect::<Vec<_>>().join(",");
+
     let start = |(name, (peer, client)): (usize, &(String, String))| {
         let mut etcd = Command::new("etcd");
         etcd.args(["--name", &format!("m{name}"), "--initial-cluster", &all]);
@@ -85,6 +86,7 @@ async fn start_etcd(root: &Path) -> Result<(Vec<EtcdProcess>, Grpc<Channel>)> {
         etcd.stdout(Stdio::null()).stderr(Stdio::null()).spawn().map(EtcdProcess)
     };
     let members = urls.iter().enumerate().map(start).collect::<std::io::Result<_>>()?;
+
     let begun = Instant::now();
     for (_, client) in urls.iter().cycle().take_while(|_| begun.elapsed() < READY_WITHIN) {
         let mut etcd = Grpc::new(Endpoint::from_shared(client.clone())?.connect_lazy());
@@ -96,6 +98,7 @@ async fn start_etcd(root: &Path) -> Result<(Vec<EtcdProcess>, Grpc<Channel>)> {
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
+
     Err("etcd has no leader".into())
 }
 
@@ -136,6 +139,7 @@ pub(crate) async fn compare_write_latency() -> Result<()> {
     let root = tempfile::tempdir()?;
     let (planes, mut ours) = start_control_plane(root.path()).await?;
     let (_members, mut etcd) = start_etcd(root.path()).await?;
+
     println!("| round | etcd, median ms | Writ | to etcd |\n|---|---|---|---|");
     let mut ratios = Vec::new();
     for number in 0..ROUNDS {
@@ -151,6 +155,7 @@ pub(crate) async fn compare_write_latency() -> Result<()> {
         println!("| {} | {theirs:.2} | {own:.2} | {:.2} |", number + 1, own / theirs);
         ratios.push(own / theirs);
     }
+
     println!("\nThe median round: {:.2} times etcd's.", median(ratios));
     planes.into_iter().try_for_each(ControlPlaneProcess::stop)
 }

@@ -198,6 +198,7 @@ async fn populate_edge(
             environment: Some(environment),
         }))
         .await?;
+
     let database = v1::Database {
         name: "shop".into(),
         environment: "prod".into(),
@@ -209,6 +210,7 @@ async fn populate_edge(
         ..v1::Database::default()
     };
     client.submit_command(Order::AddDatabase(v1::AddDatabase { database: Some(database) })).await?;
+
     let request = client.request(v1::IssueJoinTokenRequest {
         kind: v1::NodeKind::Edge.into(),
         environment: "prod".into(),
@@ -225,8 +227,10 @@ async fn populate_edge(
         join_token: Some(join_token),
         data_dir: dir.join("edge-1"),
     };
+
     let channel = enroll_or_load(&node).await?.channel(url, PeerRole::ControlPlane)?;
     let mut edge = EdgeServiceClient::new(channel).max_encoding_message_size(usize::MAX);
+
     let column = |number: u64| v1::ColumnClassification {
         untrusted: false,
         schema: "public".into(),
@@ -241,6 +245,7 @@ async fn populate_edge(
     let columns = (0..COLUMNS).map(column).collect();
     let classification = Some(v1::DatabaseClassification { database: "shop".into(), columns });
     edge.report_classification(v1::ReportClassificationRequest { classification }).await?;
+
     Ok(edge)
 }
 
@@ -262,6 +267,7 @@ async fn populate_approvals(edge: &mut EdgeServiceClient<Channel>) -> Result<()>
             binding_digest: vec![3; 32],
             ..v1::ApprovalRequest::default()
         });
+
         let id = ticket.await?.into_inner().id;
         if number < ENDED {
             let reason = "given up".to_owned();
@@ -283,6 +289,7 @@ async fn measure(
     let events = observer.last_event().await?;
     let cpu = plane.cpu_time()?;
     let begun = Instant::now();
+
     let number = &number;
     let order = &order;
     let work = clients.iter().cloned().map(|mut client| async move {
@@ -292,6 +299,7 @@ async fn measure(
         Result::Ok(())
     });
     try_join_all(work).await?;
+
     let took = begun.elapsed().as_secs_f64();
     let cpu = plane.cpu_time()? - cpu;
     let events = (observer.last_event().await? - events) as f64;
@@ -309,6 +317,7 @@ async fn grow_log(dir: &Path) -> Result<()> {
     let settings = Arc::new(openraft::Config::default().validate()?);
     let raft = Raft::new(1, settings, SingleNodeNetwork, LogStore::new(store), machine).await?;
     raft.wait(Some(Duration::from_secs(60))).current_leader(1, "leads").await?;
+
     let submission = Submission {
         actor: ActorName::System,
         at: Timestamp(1),
@@ -326,6 +335,7 @@ async fn grow_log(dir: &Path) -> Result<()> {
         raft.client_write(EventBatch { after: now.last, events, dedup_entries: Vec::new() })
             .await?;
     }
+
     raft.shutdown().await?;
     Ok(())
 }
@@ -345,6 +355,7 @@ async fn run() -> Result<()> {
     let dir = dir.path();
     let plane = ControlPlaneProcess::start(dir, 0)?;
     let clients = populate_state(dir, &plane).await?;
+
     println!("| commands | events a second | ms of CPU an event |\n|---|---|---|");
     let change = |number: u64| match number / PRINCIPALS % 2 {
         0 => set_groups(number % PRINCIPALS, &["developers", "dba"]),
@@ -354,11 +365,13 @@ async fn run() -> Result<()> {
     measure("groups of people", &plane, &clients[..1], auditor).await?;
     measure("groups of people", &plane, &clients, change).await?;
     measure("new people", &plane, &clients, |number| add_user(PRINCIPALS + number)).await?;
+
     let cpu = plane.cpu_time()?;
     tokio::time::sleep(MEASURED).await;
     let idle = (plane.cpu_time()? - cpu).as_secs_f64() / MEASURED.as_secs_f64();
     println!("\nIdle: {:.1} % of a processor.", idle * 100.0);
     plane.stop()?;
+
     grow_log(dir).await?;
     for start in ["the first", "the second"] {
         let plane = ControlPlaneProcess::start(dir, 0)?;

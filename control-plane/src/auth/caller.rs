@@ -79,6 +79,7 @@ impl Caller {
         let verifier = TokenVerifier { keys: &state.token_keys, principals: state };
         let verify =
             |asked| verifier.verify_cached(text, asked, leader.now(), leader.signature_cache());
+
         let own = verify(&Audience::ControlPlane);
         let token = match &own {
             Err(TokenError::Audience { found: edge @ Audience::Edge(_), .. }) => match verify(edge)
@@ -90,6 +91,7 @@ impl Caller {
             },
             _ => own.clone(),
         };
+
         let token = token.map_err(|e| Status::unauthenticated(e.to_string()))?;
         let key_id = token::key_id(text).map_err(|e| Status::unauthenticated(e.to_string()))?;
         Ok(Self { token, key_id })

@@ -35,12 +35,14 @@ impl LoginCallLimit {
             IpAddr::V6(address) => Ipv6Addr::from(u128::from(address) >> 64 << 64).into(),
             address @ IpAddr::V4(_) => address,
         };
+
         let mut all = self.0.lock();
         if all.len() >= COUNTERS_MAX {
             let mut times: Vec<_> = all.values().copied().collect();
             let median = *times.select_nth_unstable(COUNTERS_MAX / 2).1;
             all.retain(|_, full_at| *full_at > median);
         }
+
         let full_at = all.entry((network, operation.method)).or_insert(now);
         if *full_at >= now + interval * BURST {
             return Err(Status::resource_exhausted(format!(

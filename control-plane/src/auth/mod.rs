@@ -71,12 +71,14 @@ impl Authenticator {
         let state = self.leader.state();
         let metadata = &presented.metadata;
         let certificate = presented.certificate.as_ref();
+
         let principal = |caller| RequestSender::Principal(Box::new(caller));
         let token = || Caller::authenticate(metadata, &state, &self.leader).map(principal);
         let machine = |purpose| {
             machine_proofs::verify(metadata, purpose, &self.keys, self.leader.now())
                 .map(RequestSender::Machine)
         };
+
         match operation.credential {
             Credential::Public | Credential::InMessage => Ok(RequestSender::Anonymous),
             Credential::Token => token(),
@@ -109,6 +111,7 @@ impl Authenticator {
         if let (Err(refusal), Credential::ScimToken) = (&sender, operation.credential) {
             self.leader.record_anonymous_refusal("provision".to_owned(), refusal.message()).await;
         }
+
         if let (Ok(RequestSender::Principal(caller)), Some(groups)) = (&sender, operation.groups)
             && let Err(refusal) = require_member(&self.leader.state(), caller.id(), groups)
         {
@@ -123,6 +126,7 @@ impl Authenticator {
             }
             return Err(refusal);
         }
+
         sender
     }
 

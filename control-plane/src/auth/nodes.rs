@@ -37,6 +37,7 @@ impl CallingNode {
                 "the certificate does not belong to an edge or a lake",
             ));
         };
+
         let key = EventHash(peer::public_key_digest(certificate).map_err(invalid_argument)?);
         match state.nodes.get(&name) {
             // C6: an unexpired certificate is not enough once the name has been bound to another key.

@@ -204,10 +204,12 @@ pub(super) async fn recover_events(
     let mut streams = IngestServiceClient::new(channel.clone());
     let mut logs =
         ControlLogServiceClient::new(channel).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
+
     let own = event_shipper::base_stream_name(lake.node_id);
     let first = end.links.seq().0.saturating_add(1);
     let mut unproven = None;
     let mut doubtful = None;
+
     // The highest-numbered stream that continues this log is the most recent history.
     for number in (1..=STREAMS_MAX).rev() {
         let source = stream_name(&own, number);
@@ -216,6 +218,7 @@ pub(super) async fn recover_events(
         if there < first {
             continue;
         }
+
         let mut later = LakeEventReader::open_stream(&mut logs, &source, end, &nodes.keys).await?;
         let is_doubtful = later.head.0 < EventSeq(first) && later.is_continuation_of_log().await?;
         if is_doubtful
@@ -226,6 +229,7 @@ pub(super) async fn recover_events(
         {
             return Err("the keys were rotated after this backup; restore a backup that was made after the rotation".to_owned());
         }
+
         let mut last = end.links;
         loop {
             match later.next_proven_events().await {
@@ -237,6 +241,7 @@ pub(super) async fn recover_events(
                 Err(stop) => return Err(stop.into()),
             }
         }
+
         let left = last.seq().0.saturating_add(1);
         let rest = (left <= there).then_some(UnprovenEvents { source, first: left, last: there });
         if left > first {
@@ -249,5 +254,6 @@ pub(super) async fn recover_events(
         }
         unproven = unproven.or(rest);
     }
+
     Ok(unproven)
 }

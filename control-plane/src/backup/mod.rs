@@ -153,11 +153,13 @@ fn read_key_files(
         let path = path.to_owned();
         move |source| KeysError::File { path, source }
     };
+
     let recipient = KeyFile {
         name: RECOVERY_PUBLIC_KEY_FILE.to_owned(),
         bytes: recipient.to_hex().into_bytes(),
     };
     let mut files = vec![recipient];
+
     for entry in fs::read_dir(&dir).map_err(failed(&dir))? {
         let path = entry.map_err(failed(&dir))?.path();
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
@@ -166,6 +168,7 @@ fn read_key_files(
             files.push(KeyFile { name: name.to_owned(), bytes });
         }
     }
+
     Ok(files)
 }
 
@@ -207,6 +210,7 @@ impl BackupWriter {
         if path.symlink_metadata().is_ok() {
             return Err(BackupError::Exists(path.to_owned()));
         }
+
         let failed = |source| BackupError::Backup { path: path.to_owned(), source };
         let previous = if renewed { None } else { load_recovery_public_key(data_dir) };
         let (recipient, recovery_key) = match previous {
@@ -216,10 +220,12 @@ impl BackupWriter {
                 (key.public_key(), Some(key))
             }
         };
+
         let keys = read_key_files(data_dir, &recipient)?;
         let file = PendingFile::create(atomic_file::directory_of(path), FileAccess::Private);
         let file = file.map_err(|error| failed(error.into()))?;
         let sealer = PartSealer::new(BufWriter::new(file), &recipient).map_err(failed)?;
+
         let path = path.to_owned();
         let last = ChainLinks::default();
         let mut backup = Self { path, sealer, recovery_key, last };

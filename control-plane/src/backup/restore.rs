@@ -82,6 +82,7 @@ impl ClaimedDataDir {
     /// Claims `dir`, which must be empty or hold an unfinished restore.
     pub(crate) fn claim(dir: &Path) -> Result<Self, BackupError> {
         ensure_private_directory(dir).map_err(io_error_at(dir))?;
+
         let known = [RESTORE_MARKER_FILE, LOST_AND_FOUND];
         let is_empty = || -> io::Result<bool> {
             let names = fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name()));
@@ -92,6 +93,7 @@ impl ClaimedDataDir {
         if !resumes && !is_empty().map_err(io_error_at(dir))? {
             return Err(BackupError::NotEmpty(dir.to_owned()));
         }
+
         let path = dir.join(RESTORE_MARKER_FILE);
         let marker = OpenOptions::new().write(true).create_new(!resumes).open(&path);
         let marker = marker.map_err(io_error_at(&path))?;
@@ -103,6 +105,7 @@ impl ClaimedDataDir {
             }
             Err(TryLockError::Error(error)) => return Err(io_error_at(&path)(error)),
         }
+
         let target = Self { dir: dir.to_owned(), marker };
         if resumes {
             // Discard the files of a restore that was killed.
@@ -194,8 +197,10 @@ pub async fn restore(
     let file = File::open(path).map_err(|error| refused(error.into()))?;
     let mut backup = PartOpener::new(BufReader::new(file), key).map_err(refused)?;
     let BackupPart { keys, .. } = backup.read_part().map_err(refused)?;
+
     let target = ClaimedDataDir::claim(data_dir)?;
     target.write_keys(&keys)?;
+
     let log = data_dir.join(LOG_DIR);
     let store = Arc::new(RaftStore::open(&log, Durability::Synced)?);
     let mut last = ChainLinks::default();
@@ -210,16 +215,19 @@ pub async fn restore(
         }
     }
     store.sync().map_err(io_error_at(&log))?;
+
     let mut state = replay_log(&store, &log)?;
     // The backup has no time of its own, and is at least as new as its last event.
     let made_at = UNIX_EPOCH + Duration::from_micros(state.log.at.0.try_into().unwrap_or_default());
     let mut unproven = None;
+
     let now = (ports.clock)();
     let keys =
         Arc::new(ControlPlaneKeys::load_or_generate(&data_dir.join(KEYS_DIR), now, &ports.random)?);
     if !keys.has_token_key_in_log(&state) {
         return Err(BackupError::ForeignKeys(path.to_owned()));
     }
+
     if let Some(lake) = lake {
         let end = LogEnd { links: last, epoch: state.epoch };
         let identity =
@@ -231,17 +239,20 @@ pub async fn restore(
         store.sync().map_err(self::io_error_at(&log))?;
         state = replay_log(&store, &log)?;
     }
+
     // This fails if the keys were rotated after the backup.
     keys.apply_rotations(&state)?;
     if lake.is_none() || unproven.is_some() {
         revoke_stale_access(&store, &state, now).map_err(io_error_at(&log))?;
     }
+
     drop(store);
     target.finish()?;
     // The restore is complete. Without this file, `writ doctor` only asks for a backup.
     let _ = crate::marker_files::record_backup_at(data_dir, made_at);
     // The lake may lack the last events. Without this file, `writ cluster status` asks for it.
     let _ = crate::marker_files::declare_restore(data_dir);
+
     let cluster = state.cluster.clone();
     let at = state.log.at;
     let recovered_events = state.last.0 - last.seq().0;

@@ -180,6 +180,7 @@ async fn read_position(
             "SELECT kind, max(lake_index) AS newest FROM records WHERE lake_index >= {last} GROUP BY kind"
         );
         let rows = lake.query_rows(&query).await?;
+
         for row in &rows {
             let newest = columns::parse_u64(row, "newest")?;
             position.newest.insert(columns::required_column_text(row, "kind")?.to_owned(), newest);
@@ -189,6 +190,7 @@ async fn read_position(
             return Ok(position);
         }
     }
+
     let end = lake.query_number("SELECT max(lake_index) + 1 FROM records").await?.unwrap_or(0);
     Ok(LakePosition { end, kinds_known_from: end, newest: BTreeMap::new() })
 }

@@ -79,18 +79,21 @@ impl RuleTask {
     ) -> Result<(), LakeError> {
         let position = lake.position().await?;
         let mut first = self.find_first_record(lake, &position, known_end).await?;
+
         while first < position.end {
             if !position.may_have_records(&self.rule.record_kinds, first)
                 && self.failures_in_a_row == 0
             {
                 break;
             }
+
             let end = position.end.min(first.saturating_add(self.records_per_run));
             let ran =
                 lake.run_rule(&self.rule, &(first..=end - 1), self.failures_in_a_row > 0).await;
             if let Err(RunError::TooManyRows | RunError::TimedOut(_)) = ran {
                 self.records_per_run = ((end - first) / SHRINK_FACTOR).max(1);
             }
+
             let reported = match ran {
                 Ok(findings) => self.report_run(findings, end).await,
                 Err(RunError::TooManyRows) if end - first > 1 => continue,
@@ -107,10 +110,12 @@ impl RuleTask {
                 });
                 return Ok(());
             }
+
             first = end;
             self.failures_in_a_row = 0;
             self.records_per_run = self.records_per_run.saturating_mul(2).min(RECORDS_PER_RUN_MAX);
         }
+
         let now = self.detector.leader.now();
         self.update_status(|it| {
             it.progress.next_record = position.end;
@@ -131,6 +136,7 @@ impl RuleTask {
         let logged = &state.log.monitoring.progress;
         let running = self.detector.statuses.lock().get(name).map(|it| it.progress.clone());
         let known = running.or_else(|| logged.get(name).cloned());
+
         let is_new = known.is_none();
         let mut progress = known.unwrap_or_default();
         if is_new {
@@ -139,6 +145,7 @@ impl RuleTask {
                 None => lake.first_recent_record().await?.unwrap_or(position.end),
             };
         }
+
         let has_lost_records = !is_new && progress.next_record > position.end;
         if has_lost_records {
             let summary = "The lake has fewer records than the detection rules have already examined. It was restored from a copy, or records were removed.";
@@ -146,6 +153,7 @@ impl RuleTask {
                 .report_problem((LAKE_ALERTS, "Lake rolled back"), summary.to_owned())
                 .await;
         }
+
         let first = progress.next_record.min(position.end);
         // The counts of a logged report are not counted again.
         self.update_status(|it| {
@@ -155,6 +163,7 @@ impl RuleTask {
         if is_new || has_lost_records {
             self.detector.log_progress(|it| it == name).await;
         }
+
         Ok(first)
     }
 

@@ -51,6 +51,7 @@ pub(crate) fn verify(
     if !claims.claim_as_strings("aud").iter().any(|audience| audience == expected.audience) {
         return Err(JwtError::Audience);
     }
+
     // RFC 7519 allows fractions of a second.
     let time = |claim: &str| claims.0.get(claim)?.as_f64().map(|seconds| seconds as i64);
     if time("exp").is_none_or(|expiry| expiry <= now.seconds()) {
@@ -60,6 +61,7 @@ pub(crate) fn verify(
     if [time("nbf"), time("iat")].into_iter().flatten().any(|start| start > latest) {
         return Err(JwtError::NotYet);
     }
+
     Ok(claims)
 }
 

@@ -74,6 +74,7 @@ impl NodeAdmission {
         let issuer = claimed.string_claim("iss").unwrap_or_default();
         let subject = claimed.subject()?;
         let account = subject.strip_prefix("system:serviceaccount:");
+
         // Only the issuer of a matching rule is contacted, never a URL from the token.
         let matches = |(rule, client): &&(EnrollmentRule, Arc<IssuerClient>)| {
             client.url() == issuer && account == Some(&rule.service_account)
@@ -83,6 +84,7 @@ impl NodeAdmission {
                 "no enrollment rule matches {subject} from {issuer}; add one to the control plane's configuration"
             ))
         })?;
+
         let claims = client.verify_token(token, AUDIENCE, now).await?;
         let name =
             pod_name(&claims).and_then(|pod| format!("{}{pod}", rule.name_prefix).parse().ok());
@@ -91,6 +93,7 @@ impl NodeAdmission {
                 "the token is not bound to a pod; use a projected service account token".to_owned(),
             )
         })?;
+
         let issuer = issuer.to_owned();
         let subject = subject.to_owned();
         let issued_at = claims.0.get("iat").and_then(serde_json::Value::as_i64);

@@ -83,11 +83,13 @@ impl OidcClient {
         let (authorize, token) =
             endpoints.ok_or_else(|| issuer.unavailable_error("it has no login for users"))?;
         issuer.check_endpoint_is_secure(&authorize)?;
+
         let device = found.device_authorization_endpoint.clone();
         let mut oauth = oauth2::Client::new(ClientId::new(provider.settings.client_id.clone()))
             .set_auth_uri(AuthUrl::from_url(authorize))
             .set_token_uri(TokenUrl::from_url(token))
             .set_device_authorization_url_option(device.map(DeviceAuthorizationUrl::from_url));
+
         if let Some(secret) = secret {
             let methods = &found.token_endpoint_auth_methods_supported;
             let has_basic =
@@ -95,6 +97,7 @@ impl OidcClient {
             let method = if has_basic { AuthType::BasicAuth } else { AuthType::RequestBody };
             oauth = oauth.set_client_secret(ClientSecret::new(secret)).set_auth_type(method);
         }
+
         Ok(Self { provider, issuer, metadata, oauth })
     }
 
@@ -128,6 +131,7 @@ impl OidcClient {
             .set_pkce_challenge(PkceCodeChallenge::from_code_verifier_sha256(&flow.verifier))
             .set_redirect_uri(std::borrow::Cow::Owned(flow.redirect.clone()))
             .add_extra_param("nonce", flow.nonce.clone());
+
         let mut parameters = self.provider.settings.authorization_parameters.clone();
         if fresh {
             parameters.extend(
@@ -138,6 +142,7 @@ impl OidcClient {
         for (name, value) in parameters {
             request = request.add_extra_param(name, value);
         }
+
         (request.url().0.into(), flow)
     }
 
@@ -250,6 +255,7 @@ impl OidcClient {
         if !self.provider.lacks_login_claims(&claims) {
             return Ok(claims);
         }
+
         let bearer = Some(tokens.access_token().secret().as_str());
         let mut all: Claims = self.issuer.fetch_json(url.as_str(), bearer).await?;
         if all.subject()? != claims.subject()? {
@@ -257,6 +263,7 @@ impl OidcClient {
                 .issuer
                 .unavailable_error("its UserInfo endpoint described another user"));
         }
+
         // Only the signed ID token may say who the user is and how they authenticated.
         all.0.retain(|claim, _| !["auth_time", "acr", "amr", "oid"].contains(&claim.as_str()));
         all.0.extend(claims.0);

@@ -86,6 +86,7 @@ impl FederationService {
             .client_values
             .open(GRANT_SEALING_PURPOSE, refresh_token)
             .ok_or_else(login_ended_error)?;
+
         let state = self.leader.state();
         let via = format!("{} as {}", grant.provider, grant.principal);
         let generation =
@@ -93,6 +94,7 @@ impl FederationService {
         if generation != Ok(grant.generation) || state.is_revoked(&grant.login) {
             return self.record_if_login_refused(&via, Err(login_ended_error())).await;
         }
+
         let renewed = self.refresh_at_provider(&mut grant).await;
         match self.record_if_login_refused(&via, renewed).await {
             Ok(token) => {

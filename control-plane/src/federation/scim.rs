@@ -95,12 +95,14 @@ impl FederationService {
             .federation
             .find_provider_by_scim_token(token)
             .map(|(name, _)| name.clone());
+
         let (command, result) = match provider {
             Some(name) => {
                 (format!("provision from {name}"), self.route_scim_request(token, request).await)
             }
             None => ("provision".to_owned(), Err(ScimError::unauthorized())),
         };
+
         if let Err(ScimError { status: 400 | 401 | 409, detail, .. }) = &result {
             self.leader.record_anonymous_refusal(command, detail).await;
         }
@@ -117,14 +119,17 @@ impl FederationService {
             serde_json::from_slice::<Value>(&body)
                 .map_err(|e| scim_refusal("invalidSyntax", e.to_string()))
         };
+
         let parameters = url::form_urlencoded::parse(query.as_bytes());
         let query =
             parse_query(&parameters.map(|(name, value)| (name, value.into_owned())).collect());
         let path = path.trim_matches('/');
         let (endpoint, id) = path.split_once('/').unwrap_or((path, ""));
+
         let read = |kinds: &[ResourceKind], id: &str, query| {
             self.read_resources(token, &base_url, (kinds.to_vec(), id.to_owned()), query)
         };
+
         let kind =
             ResourceKind::ALL.into_iter().find(|kind| endpoint == format!("{}s", kind.name()));
         let Some(kind) = kind else {
@@ -138,6 +143,7 @@ impl FederationService {
                 },
             ));
         };
+
         let (status, id, write) = match (method.as_str(), id) {
             ("GET", _) => return Ok(response(200, &read(&[kind], id, query).await?)),
             ("POST", ".search") => {
@@ -154,10 +160,12 @@ impl FederationService {
             ("DELETE", _) => (204, id.to_owned(), ScimWrite::Delete),
             _ => return Err(method_not_allowed_error()),
         };
+
         let request = ScimCommand { token, kind, id: id.clone(), write };
         self.leader
             .submit(ActorName::System, FederationCommand::Provision { request }.into())
             .await?;
+
         let body = if status == 204 { Value::Null } else { read(&[kind], &id, query).await? };
         Ok(response(status, &body))
     }
@@ -173,6 +181,7 @@ impl FederationService {
     ) -> Result<Value, ScimError> {
         let state = self.leader.state();
         let base_url = base_url.to_owned();
+
         let read = move || {
             let (_, provider) = state
                 .credentials
@@ -190,6 +199,7 @@ impl FederationService {
                 _ => reader.list(&kinds, &query)?,
             })
         };
+
         tokio::task::spawn_blocking(read).await.map_err(|e| ScimError::new(500, e.to_string()))?
     }
 }
@@ -247,6 +257,7 @@ fn serve_discovery(
     };
     let all = ResourceKind::ALL.map(describe);
     let no = json!({ "supported": false });
+
     match (endpoint, id) {
         ("ServiceProviderConfig" | "Schemas" | "ResourceTypes", _) if method != "GET" => {
             Err(method_not_allowed_error())

@@ -121,6 +121,7 @@ impl FederationService {
         flow: LoginFlow,
     ) -> Result<(LoginStart, FlowState), LoginError> {
         let client = self.oidc_client(provider).await?;
+
         let LoginFlow::Browser { redirect, fresh } = flow else {
             let device = client.start_device_flow().await?;
             let complete = device.verification_uri_complete().map(|url| url.secret().clone());
@@ -132,6 +133,7 @@ impl FederationService {
             };
             return Ok((start, FlowState::Device(device)));
         };
+
         let redirect =
             RedirectUrl::new(redirect).map_err(|error| LoginError::Internal(error.to_string()))?;
         let secret = || self.ids.new_secret("writ");
@@ -173,6 +175,7 @@ impl FederationService {
         if !redirect_issuer.is_empty() && redirect_issuer != issuer {
             return Err(LoginError::Refused(format!("the redirect did not come from {provider}")));
         }
+
         let client = self.client_for_issuer(&provider, &issuer).await?;
         let (tokens, nonce) = match flow {
             FlowState::Browser(flow) => {
@@ -186,12 +189,14 @@ impl FederationService {
                 }
             },
         };
+
         let claims = client.verified_id_token_claims(&tokens, self.leader.now()).await?;
         let claims = claims
             .filter(|claims| nonce.is_none() || claims.string_claim("nonce") == nonce.as_deref());
         let claims = claims.ok_or_else(|| {
             LoginError::Refused(format!("{provider} sent no ID token for this login"))
         })?;
+
         let login = self.new_retry_stable_id("login");
         let authentication = claims.authentication_facts();
         // The request for a fresh login passes through the browser, which can remove it.
@@ -200,12 +205,14 @@ impl FederationService {
                 "{provider} did not authenticate you again; check that it supports max_age, and that its clock is right"
             )));
         }
+
         let subject = claims.subject()?.to_owned();
         let actor =
             self.upsert_user((&provider, &client), claims, &tokens, Some(login.clone())).await?;
         let account = (provider, issuer, subject);
         let refresh_token =
             self.issue_initial_refresh_token(account, &actor, (&login, &authentication), &tokens)?;
+
         Ok(LoginProgress::Done {
             token: self.sign_login_token(&actor, login, authentication)?,
             refresh_token,
@@ -237,6 +244,7 @@ impl FederationService {
         let claims = client.add_userinfo_claims(claims, tokens).await?;
         let issuer = claims.string_claim("iss").unwrap_or_default().to_owned();
         let subject = client.provider.subject(&claims)?.to_owned();
+
         let before = self.leader.state();
         if let Some(id) = before
             .credentials
@@ -258,8 +266,10 @@ impl FederationService {
                 return Err(refusal.into());
             }
         }
+
         let command = FederationCommand::LogInUser { provider: provider.clone(), claims, login };
         self.submit(command).await?;
+
         // The provider or the link may have been removed since the command was decided.
         let state = self.leader.state();
         state.credentials.federation.provider(provider)?;

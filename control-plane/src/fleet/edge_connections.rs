@@ -159,6 +159,7 @@ impl EdgeConnections {
             let problem = "is not connected to this node of the control plane".to_owned();
             return EdgeReplies { answers: Vec::new(), problem };
         }
+
         let asked = waiting.len();
         let deadline = tokio::time::Instant::now() + REPLY_TIMEOUT;
         let mut answers = Vec::with_capacity(asked);
@@ -167,6 +168,7 @@ impl EdgeConnections {
                 answers.push(answer);
             }
         }
+
         let silent = asked - answers.len();
         let within = REPLY_TIMEOUT.as_millis();
         let problem = match silent {

@@ -83,6 +83,7 @@ impl ProcessReport {
         } = newer.heartbeat.clone();
         let this = self.heartbeat;
         let rejects = newer.rejected_epoch >= self.rejected_epoch;
+
         Self {
             acknowledged_epoch: self.acknowledged_epoch.min(newer.acknowledged_epoch),
             rejected_epoch: self.rejected_epoch.max(newer.rejected_epoch),
@@ -343,6 +344,7 @@ impl FleetTracker {
         let mut all = self.reports.lock();
         // Removed nodes are forgotten here too.
         all.retain(|name, live| !live.connections.is_empty() || state.nodes.contains_key(name));
+
         let nodes = state.nodes.iter().map(|(name, node)| {
             let live = all.get(name);
             let report = live.map(NodeReports::merged_report).unwrap_or_default();

@@ -70,6 +70,7 @@ impl QueryRelay {
         let (claim, mut claimed) = oneshot::channel();
         let query = OpenQuery { user: user.clone(), edges: edges.clone(), claim: Some(claim) };
         let registration = self.register(id.clone(), query)?;
+
         let offer = ToEdge::QueryOffer(v1::QueryOffer { id });
         for (number, edge) in (1..).zip(&edges) {
             connections.send_to_edge(edge, &offer);
@@ -79,6 +80,7 @@ impl QueryRelay {
                 return Ok(ClaimedQuery { call, registration });
             }
         }
+
         Err(Status::aborted(
             "no edge of this environment is available; try again, or ask an operator",
         ))
@@ -135,6 +137,7 @@ impl ClaimedQuery {
     ) -> ReceiverStream<Result<v1::QueryUpdate, Status>> {
         let Self { call: (mut updates, jobs), registration } = self;
         let (console, stream) = mpsc::channel(1);
+
         tokio::spawn(async move {
             let _registration = registration;
             let instruct = async {
@@ -151,6 +154,7 @@ impl ClaimedQuery {
             };
             tokio::select! { () = instruct => {}, () = forward => {}, () = stop.cancelled() => {} }
         });
+
         ReceiverStream::new(stream)
     }
 }

@@ -144,6 +144,7 @@ impl Subscription {
         let (_line, mut messages) = self.connections.register(&name);
         let mut silence = pin!(tokio::time::sleep(Duration::ZERO));
         self.feed.mark_changed();
+
         loop {
             let done = tokio::select! {
                 message = incoming.next() => match message {
@@ -202,6 +203,7 @@ impl Subscription {
         self.progress.hello_received = true;
         let proven = held.as_ref().and_then(|held| self.publisher.verify_signed_epoch(held).ok());
         self.progress.held_version = proven.map(ConfigSetVersion::from);
+
         let node = &self.subscriber.name;
         let known = self.leader.state().epoch;
         let Some(proven) = proven else {
@@ -210,6 +212,7 @@ impl Subscription {
             }
             return;
         };
+
         let Some(ahead) = self.version_ahead_of_log(&proven) else { return };
         self.progress.min_epoch =
             self.progress.min_epoch.max(Epoch(ahead.epoch.0.saturating_add(1)));
@@ -218,10 +221,12 @@ impl Subscription {
             self.progress.awaits_declaration = true;
             return;
         }
+
         if !says_all {
             self.advance_epoch_past(ahead, None).await;
             return;
         }
+
         self.progress.ahead_version = Some(ahead);
         // Epoch 0 prompts the node to upload its configuration.
         let _ = self.send_keepalive(Epoch(0)).await;
@@ -273,6 +278,7 @@ impl Subscription {
             &signer.id,
             &signer.public_key(),
         );
+
         // Verify that this control plane signed it. That is slow for a large configuration.
         let known = tokio::task::spawn_blocking(move || store.accept_snapshot(known)).await;
         let node = &self.subscriber.name;
@@ -285,6 +291,7 @@ impl Subscription {
                 return tracing::error!(%node, %error, "could not read the configuration uploaded by a node");
             }
         };
+
         let state = self.leader.state();
         // The upload must be the epoch that the node proved in its hello.
         let Some(ahead) =
@@ -292,12 +299,14 @@ impl Subscription {
         else {
             return;
         };
+
         let missing = missing_object_names(&state, &known);
         // Only the first node reports what is missing: a later one may hold items that have since
         // been removed.
         if !self.advance_epoch_past(ahead, Some(known)).await || missing.is_empty() {
             return;
         }
+
         let node = &self.subscriber.name;
         let reason = format!(
             "{node} has configuration that is missing from this log; add it again: {}",
@@ -318,6 +327,7 @@ impl Subscription {
             tracing::warn!(node = %name, "ignoring a message from a lake that only edges may send");
             return;
         }
+
         match message {
             // Handled in `handle_message`.
             FromEdge::Hello(_) | FromEdge::Known(_) => {}
@@ -388,16 +398,19 @@ impl Subscription {
             })
             .await?;
         }
+
         if self.progress.awaits_declaration
             && is_restore_declared(&self.data_dir, self.leader.now())
         {
             // The node connects again, and repeats its hello.
             return None;
         }
+
         if self.progress.offer_again_at.is_some_and(|at| at <= self.leader.now()) {
             self.progress.offer_again_at = None;
             self.push_updates().await?;
         }
+
         let Some(environment) = &self.subscriber.environment else { return Some(()) };
         let Some((usage, last)) = self.fleet.usage_since(environment, self.progress.sent_usage)
         else {
@@ -467,17 +480,20 @@ impl Subscription {
             let _ = self.sender.send(Err(refused)).await;
             return None;
         }
+
         self.push_drain_status(&state).await?;
         let ConfigFeed { set, changes, .. } = self.feed.borrow_and_update().clone();
         let Some(set) = set.filter(|set| set.version().epoch >= self.progress.min_epoch) else {
             return Some(());
         };
+
         self.push_approved_templates(changes).await?;
         let is_told =
             self.progress.config_sent && self.progress.held_version == Some(set.version());
         if is_told || !self.progress.hello_received || self.progress.ahead_version.is_some() {
             return Some(());
         }
+
         // A node that reconnects with the newest set gets a fresh signature, which confirms that it
         // is current.
         let held = self.progress.held_version.replace(set.version());
@@ -489,6 +505,7 @@ impl Subscription {
             let principal = principal.to_string();
             self.send_message(ToEdge::EndSessions(v1::EndSessions { principal })).await?;
         }
+
         Some(())
     }
 

@@ -46,6 +46,7 @@ impl AdminHandler {
     ) -> Result<v1::DescribeAccessReply, Status> {
         let state = self.leader.state();
         let now = self.leader.now();
+
         let id = match request.principal.as_str() {
             "" => caller.id().clone(),
             name => parse_id("principal", name)?,
@@ -54,6 +55,7 @@ impl AdminHandler {
         if !is_own {
             require_member(&state, caller.id(), &APPROVAL_READERS)?;
         }
+
         let actor = state
             .resolve_actor_chain(&id)
             .map_err(|it| Status::failed_precondition(it.to_string()))?;
@@ -63,6 +65,7 @@ impl AdminHandler {
             delegated: default_agent_delegation(&actor).map(Arc::new),
             ..RequestContext::at_time(now)
         };
+
         let policies = self.visibility.compiled_policies(&state)?;
         let evaluator = AccessEvaluator { policies, actor: actor.with_groups_at(now), context };
         let reply = tokio::task::spawn_blocking(move || evaluator.describe(&state, &request)).await;
@@ -123,6 +126,7 @@ impl AccessEvaluator {
             })
             .collect();
         found.sort_by_key(|(_, environment, it)| (&environment.name, it.entry.name.clone()));
+
         let database_count = u32::try_from(found.len()).unwrap_or(u32::MAX);
         let page = found.into_iter().skip(request.skip as usize).take(DATABASES_MAX);
         let page: Vec<OpenDatabase<'_>> = page
@@ -132,6 +136,7 @@ impl AccessEvaluator {
                 OpenDatabase { database, environment, columns: columns.unwrap_or_default() }
             })
             .collect();
+
         v1::DescribeAccessReply {
             databases: page
                 .iter()
@@ -149,6 +154,7 @@ impl AccessEvaluator {
     ) -> Option<v1::DatabaseAccess> {
         let OpenDatabase { database, environment, columns } = open;
         let session = self.connect(&self.actor, database)?;
+
         // An edge refuses every statement of a session whose masks cannot be determined.
         let views = column_views(&session, columns);
         let permission = |activity| match permission_for(&session, columns, activity) {
@@ -159,6 +165,7 @@ impl AccessEvaluator {
             Some(Permission::NeedsApproval) => v1::Permission::NeedsApproval,
             Some(Permission::Denied) => v1::Permission::Denied,
         };
+
         let views = || views.iter().flatten();
         let is_listed = |it: &&ColumnView<'_>| {
             with_columns && (it.found.tag.is_some() || it.sees != UNMASKED_LABEL)
@@ -169,6 +176,7 @@ impl AccessEvaluator {
             sees: it.sees.to_owned(),
             reason: it.reason.clone(),
         };
+
         Some(v1::DatabaseAccess {
             environment: environment.name.to_string(),
             name: database.entry.name.to_string(),
@@ -212,6 +220,7 @@ impl AccessEvaluator {
         let mut member = self.actor.clone();
         outsider.principal.groups.remove(group);
         member.principal.groups.insert(group.clone());
+
         let mut tags = BTreeSet::new();
         for (key, entry) in state.databases.iter() {
             let known = state
@@ -221,6 +230,7 @@ impl AccessEvaluator {
                 .unwrap_or_default();
             let mut columns = tagged_columns(&known);
             columns.retain(|it| !tags.contains(it.tag.as_str()));
+
             let is_protected =
                 state.environments.get(&entry.environment).is_none_or(Environment::is_protected);
             let database = SimulatedDatabase { entry: entry.clone(), is_protected };
@@ -232,6 +242,7 @@ impl AccessEvaluator {
                     masked.is_none_or(|masked| !masked.contains_key(&it.column))
                 })
             };
+
             let before = masks(&outsider);
             let after = masks(&member);
             let lifted = columns
@@ -239,6 +250,7 @@ impl AccessEvaluator {
                 .filter(|it| is_unmasked(&after, &it.column) && !is_unmasked(&before, &it.column));
             tags.extend(lifted.map(|it| it.tag.to_string()));
         }
+
         tags.into_iter().collect()
     }
 }

@@ -46,6 +46,7 @@ impl AdminService for AdminRpcs {
                 self.keys.current_key_set().password_sealer.seal(id, salt, keys, &self.ids.random);
             sealed.map_err(|_| Status::internal("could not encrypt the password keys"))
         };
+
         let fresh: ApprovalId = parse_id("id", &self.ids.new_id("apr", self.leader.now()))?;
         let plan = convert::policy_plan(request.get_ref());
         let command = convert::parse_command(
@@ -53,6 +54,7 @@ impl AdminService for AdminRpcs {
             (fresh, caller.authenticated_at()),
             &seal,
         )?;
+
         // Disabling a principal again repeats the reminders.
         let named = match &command {
             Command::Identity(identity::IdentityCommand::DisablePrincipal { id }) => {
@@ -60,6 +62,7 @@ impl AdminService for AdminRpcs {
             }
             _ => None,
         };
+
         let outcome = self.submit_or_request_approval(&caller, command, plan).await?;
         Ok(Response::new(v1::SubmitReply {
             next_steps: self.credential_rotation_reminders(&outcome, named.as_ref()),
@@ -436,6 +439,7 @@ impl AdminService for AdminRpcs {
             true => Vec::new(),
             false => self.visibility.visible_databases(&state, &caller, self.leader.now()),
         };
+
         let seen = |environment: &&Environment| {
             let name = environment.name.as_str();
             all || databases.iter().any(|database| database.environment == name)
@@ -449,11 +453,13 @@ impl AdminService for AdminRpcs {
                 ..it.into()
             })
             .collect();
+
         let databases = if all {
             state.databases.values().map(redacted_database).collect()
         } else {
             Vec::new()
         };
+
         Ok(Response::new(v1::ListEnvironmentsReply { environments, databases }))
     }
 

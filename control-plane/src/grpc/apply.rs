@@ -37,6 +37,7 @@ impl AdminHandler {
                 "more than {CHANGES_MAX} changes; apply them in parts"
             )));
         }
+
         let mut commands = Vec::new();
         let mut checks = Vec::new();
         let mut plan = String::new();
@@ -49,6 +50,7 @@ impl AdminHandler {
             commands.push(command);
             checks.push((label, target));
         }
+
         let state = self.leader.state();
         let by = (&caller.actor_name(), self.leader.log_time());
         let results = match batch::decide_commands_in_order(&state, by, &commands, &|_| Ok(())) {
@@ -66,12 +68,14 @@ impl AdminHandler {
             // This may be the retry of a request that succeeded. Submitting it finds that out.
             Err(_) => Vec::new(),
         };
+
         for ((command, (label, target)), result) in commands.iter().zip(&checks).zip(&results) {
             if result.has_effect {
                 let checked = self.probe_server_named_by_command(command, target.as_ref()).await;
                 checked.map_err(|error| prefix_error(label, &error))?;
             }
         }
+
         if dry_run {
             let submission = Submission {
                 actor: caller.actor_name(),
@@ -86,6 +90,7 @@ impl AdminHandler {
                 .map_err(invalid_argument)?;
             return Ok(v1::ApplyReply { results, epoch: state.epoch.0 });
         }
+
         let outcome =
             self.submit_or_request_approval(caller, Command::Batch(commands), plan).await?;
         Ok(v1::ApplyReply { results, epoch: outcome.epoch.0 })

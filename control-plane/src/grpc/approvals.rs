@@ -59,6 +59,7 @@ pub(crate) fn delegation_session_approvals(
     });
     let seats = of_delegation.flat_map(|it| it.waiters.iter().map(move |seat| (it, seat)));
     let seats = seats.filter(|(_, seat)| seat.session.session.as_str() == wanted.session);
+
     let mut found = Vec::new();
     for (approval, seat) in seats {
         let mut wire = session_approval_to_proto(approval, seat);
@@ -68,6 +69,7 @@ pub(crate) fn delegation_session_approvals(
             .push(v1::WaitingSession { edge: seat.session.edge.to_string(), ..Default::default() });
         found.push(wire);
     }
+
     found.sort_by_key(|approval| approval.requested_at_micros);
     found
 }
@@ -103,6 +105,7 @@ impl AdminHandler {
         let access = to_model(require_field("access", request.access)?)?;
         let state = self.leader.state();
         let now = self.leader.now();
+
         let user = state
             .resolve_actor_chain(caller.id())
             .map_err(|error| Status::permission_denied(error.to_string()))?
@@ -116,6 +119,7 @@ impl AdminHandler {
         );
         let (rule, terms) = permitted
             .map_err(|it| Status::permission_denied(format!("{}; {}", it.reason, it.next_step)))?;
+
         let reason = request.reason;
         let basis = state.policy_and_groups_digest(&user.id);
         let request = Box::new(PermittedAccess { access, reason, rule, terms, basis });
@@ -167,12 +171,14 @@ impl AdminHandler {
     ) -> Result<v1::Approval, Status> {
         let id: ApprovalId = parse_id("id", text)?;
         let state = self.leader.state();
+
         // The same error for a missing approval and a hidden one, so that its existence is not
         // leaked.
         let approval =
             state.approvals.get(&id).filter(|a| can_view_approval(&state, caller.actor(), a));
         let approval =
             approval.ok_or_else(|| not_found_error("approval", &id, "writ approvals list"))?;
+
         let mut wire = approval_with_sessions_to_proto(approval);
         wire.unmasks = self.tags_unmasked_by_request(&state, &approval.request).unwrap_or_default();
         let may_see_values = approval.request.principal == *caller.id()
@@ -191,6 +197,7 @@ impl AdminHandler {
                 })
                 .collect();
         }
+
         Ok(self.add_display_fields(&state, caller, approval, wire))
     }
 
@@ -205,12 +212,14 @@ impl AdminHandler {
     ) -> v1::Approval {
         let rows_estimate = approval.waiters.max_row_estimate();
         let request = ApprovalRequest { rows_estimate, ..approval.request.clone() };
+
         let check = || {
             state.check_voter_eligible(&caller.actor_name(), self.leader.log_time(), approval).err()
         };
         let confirms = approval.is_unconfirmed() && approval.is_confirmer(&caller.actor_name());
         let is_open = approval.status == ApprovalStatus::Pending && !confirms;
         let refusal = is_open.then(check).flatten();
+
         let at = self.leader.log_time();
         let step = is_open
             .then(|| state.first_incomplete_step(&request, &state.valid_approvers(approval, at)));
@@ -218,6 +227,7 @@ impl AdminHandler {
         let replacing =
             replaced.map(|old| format!(", replacing the template of that name ({})", old.id));
         let requesters = [&request.principal].into_iter().chain(&approval.excluded_voters);
+
         v1::Approval {
             credential_holders: requesters
                 .flat_map(|it| state.describe_credential_holders(it, at))

@@ -66,6 +66,7 @@ impl AdminHandler {
             replace,
         } = request;
         let name = parse_id("name", &name)?;
+
         let mut target = parse_target(require_field("target", wire)?);
         if let (ChannelTarget::Webhook { secret, issued_to, .. }, Some(author)) =
             (&mut target, author)
@@ -87,10 +88,12 @@ impl AdminHandler {
             *secret = proposed.unwrap_or_else(|| rand::random::<[u8; 32]>().to_vec());
             *issued_to = Some(author.clone());
         }
+
         let mut wire_filter = wire_filter.unwrap_or_default();
         if matches!(target, ChannelTarget::Pagerduty { .. }) && wire_filter.events.is_empty() {
             wire_filter.events = PAGERDUTY_DEFAULT_EVENTS.map(str::to_owned).into();
         }
+
         let channel = Channel {
             kind: target.kind(),
             destination: target.validate_and_describe(allow_private).map_err(invalid_argument)?,
@@ -156,6 +159,7 @@ impl AdminHandler {
                 }
             })
         };
+
         self.leader
             .state()
             .log

@@ -166,13 +166,16 @@ impl ClusterService for ClusterHandler {
             self.leader.record_anonymous_refusal(command, &error.to_string()).await;
         }
         let workload = verified?;
+
         let join_token = self.keys.derive_retry_stable_secret("writ-join", &self.ids);
         let hash = EventHash::digest(join_token.as_bytes());
+
         // A join that is in progress finishes first, so that its node is among the members.
         let _turn = self.membership_lock.lock().await;
         let members = self.leader.cluster_view().borrow().nodes.keys().copied().collect();
         let command = fleet::FleetCommand::AdmitWorkload { hash, workload, members };
         self.leader.submit(ActorName::System, command.into()).await.map_err(|e| to_status(&e))?;
+
         Ok(Response::new(v1::AdmitWorkloadReply { join_token }))
     }
 
@@ -184,6 +187,7 @@ impl ClusterService for ClusterHandler {
         let hash = EventHash::digest(join_token.trim().as_bytes());
         let nodes = self.leader.cluster_view().borrow().nodes.clone();
         let highest_node_id = nodes.keys().last().copied().unwrap_or(self.identity.id);
+
         let join = || {
             let join = cluster::ClusterCommand::JoinNode {
                 hash,
@@ -192,6 +196,7 @@ impl ClusterService for ClusterHandler {
             };
             self.leader.submit(ActorName::System, Command::Cluster(join))
         };
+
         // Without a valid token only a retry can succeed, so find that out before doing any work.
         let is_good = self.leader.state().log.nodes.invitations.contains_key(&hash);
         let again = if is_good { None } else { Some(join().await.map_err(|e| to_status(&e))?) };
@@ -202,10 +207,12 @@ impl ClusterService for ClusterHandler {
                 "this node was removed; invite it again with `writ cluster invite`",
             ));
         }
+
         // Encrypt the keys first, so that a failure here does not consume the token.
         let keys =
             backup::encrypt_keys(&self.local.data_dir, &recipient).map_err(invalid_argument)?;
         raft::snapshot_and_purge(self.leader.raft()).await.map_err(Status::unavailable)?;
+
         let taken = nodes.iter().find(|(_, known)| **known == address);
         if again.is_none()
             && let Some((id, _)) = taken
@@ -214,6 +221,7 @@ impl ClusterService for ClusterHandler {
                 "node {id} already uses the address {address}; choose another host name or port, or, if that node no longer exists, run `writ cluster remove {id}` first"
             )));
         }
+
         let joined = match again {
             Some(joined) => joined,
             None => join().await.map_err(|e| to_status(&e))?,
@@ -222,6 +230,7 @@ impl ClusterService for ClusterHandler {
             .ok_or_else(|| Status::internal("no id was assigned to the node"))?;
         let node = BasicNode { addr: address };
         self.change_membership(self.leader.raft().add_learner(id, node, false)).await?;
+
         let log = self.identity.log.clone();
         let recorded_as = self.identity.founder_id;
         Ok(Response::new(v1::JoinClusterReply { id, log, recorded_as, keys }))
@@ -252,6 +261,7 @@ impl ClusterService for ClusterHandler {
                 "node {id} is the leader; transfer leadership first with `writ cluster transfer`"
             )));
         }
+
         let one = BTreeSet::from([id]);
         let gone = match self.is_voter(id) {
             Ok(true) => {
@@ -266,6 +276,7 @@ impl ClusterService for ClusterHandler {
         if let Some(gone) = gone {
             self.change_membership(self.leader.raft().change_membership(gone, false)).await?;
         }
+
         // Last, because the change of membership may need this node's vote.
         let command = Command::Cluster(cluster::ClusterCommand::RemoveNode { id });
         self.leader.submit(caller.actor_name(), command).await.map_err(|e| to_status(&e))?;
@@ -310,6 +321,7 @@ impl ClusterService for ClusterHandler {
                 "node {id} is not a voter; promote it first with `writ cluster promote {id}`"
             )));
         }
+
         if id != self.identity.id {
             self.check_caught_up(id)?;
             if self.leader.peers().last_report(id).exceeds_clock_skew() {
@@ -317,11 +329,13 @@ impl ClusterService for ClusterHandler {
                     "the clock of node {id} differs from the leader's; correct it and try again"
                 )));
             }
+
             // Spawned so that it completes: this request is cancelled when the node stops leading,
             // and is then retried on the next leader.
             let over = tokio::spawn(raft::transfer_leadership(self.leader.raft().clone(), id));
             over.await.map_err(|e| e.to_string()).flatten().map_err(Status::unavailable)?;
         }
+
         Ok(Response::new(v1::Empty {}))
     }
 }

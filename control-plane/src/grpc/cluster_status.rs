@@ -16,6 +16,7 @@ impl AdminHandler {
         let metrics = self.leader.raft().metrics().borrow_watched().clone();
         let ShippingStatus { last_shipped: recorded, error: unrecorded } =
             self.shipping.borrow().clone();
+
         let voters: Vec<u64> = metrics.membership_config.voter_ids().collect();
         let members = metrics.membership_config.nodes().map(|(id, node)| {
             let ReplicationProgress { lag, is_silent } =
@@ -40,6 +41,7 @@ impl AdminHandler {
                 level,
             }
         });
+
         v1::ClusterStatusReply {
             node: metrics.id,
             rule_options: Some(v1::RuleOptions {

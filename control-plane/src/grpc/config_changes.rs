@@ -50,6 +50,7 @@ fn request_status_error(
         true => "the change then takes effect",
         false => "then run this command again to get the secret",
     };
+
     let may_vote = |id: &&writ_model::PrincipalId| {
         state.check_voter_eligible(&ActorName::Principal((*id).clone()), at, approval).is_ok()
     };
@@ -60,6 +61,7 @@ fn request_status_error(
         }
         false => "",
     };
+
     let message = format!(
         "nothing has changed yet: {who} must approve request {id} in the console or with `writ approvals approve {id}`; {next}{stuck}"
     );
@@ -76,6 +78,7 @@ impl AdminHandler {
         plan: String,
     ) -> Result<CommandOutcome, Status> {
         let command = self.attach_proposed_command_to_vote(command)?;
+
         // The diff must start from the set that the digest covers, which cannot be older than this one.
         let in_force = self.leader.state().policies.clone();
         let mut needed = loop {
@@ -89,6 +92,7 @@ impl AdminHandler {
                 }
             }
         };
+
         let requested =
             |it: &Approval| request_status_error(&self.leader.state(), self.leader.log_time(), it);
         if let Some(proposed) = needed.change.policies.clone() {
@@ -107,6 +111,7 @@ impl AdminHandler {
             needed.change.diff = self.policy_diff(in_force.to_vec(), proposed).await?;
             needed.change.plan = plan;
         }
+
         let id = self.request_change_approval(caller, command, needed).await?;
         let new = id.and_then(|id| self.leader.state().approvals.get(&id).map(requested));
         Err(new.unwrap_or_else(|| {
@@ -121,6 +126,7 @@ impl AdminHandler {
         outcome: CommandOutcome,
     ) -> Result<Option<CommandOutcome>, Status> {
         let Some(id) = &outcome.awaited_approval else { return Ok(Some(outcome)) };
+
         let state = self.leader.state();
         let ended = || {
             Status::failed_precondition(format!(
@@ -128,6 +134,7 @@ impl AdminHandler {
             ))
         };
         let approval = state.approvals.get(id).ok_or_else(ended)?;
+
         match approval.status {
             ApprovalStatus::Pending => {
                 Err(request_status_error(&state, self.leader.log_time(), approval))
@@ -191,6 +198,7 @@ impl AdminHandler {
                 .iter()
                 .flat_map(|it| self.describe_url_changes(&it.sealed_settings)),
         );
+
         let proposed = ProposedCommand { command, values };
         let sealed = self
             .keys
@@ -199,6 +207,7 @@ impl AdminHandler {
             .seal(&sealing_purpose(change.digest), &proposed);
         change.change.proposal.get_or_insert_default().sealed =
             sealed.map_err(|_| Status::internal("could not encrypt the change"))?;
+
         let request = ApprovalCommand::RequestChange {
             id: parse_id("id", &self.ids.new_id("apr", self.leader.now()))?,
             change,

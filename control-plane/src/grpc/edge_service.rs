@@ -69,10 +69,12 @@ impl EdgeHandler {
         let (sender, stream) = mpsc::channel(QUEUED_MESSAGES_MAX);
         let FleetNode { kind, environment, .. } = node;
         let who = Subscriber { name, key, kind, environment };
+
         let Self { leader, keys, fleet, connections, publisher, store, data_dir, .. } = self;
         let services =
             SubscriptionServices { leader, keys, fleet, connections, publisher, store, data_dir };
         let subscription = Subscription::new(&services, who, sender);
+
         let stop = self.stop.clone();
         let incoming = request.into_inner();
         tokio::spawn(async move {
@@ -81,6 +83,7 @@ impl EdgeHandler {
                 () = stop.cancelled() => {}
             }
         });
+
         Ok(frames::streaming_response(stream))
     }
 
@@ -97,6 +100,7 @@ impl EdgeHandler {
                 CallingNode::from_certificate(client_certificate(request), &self.leader.state())?;
             return Ok((name, node, read()?));
         }
+
         let name: EdgeId = parse_id("name", name)?;
         let state = self.leader.state();
         let signing = read()?;
@@ -181,14 +185,17 @@ impl EdgeService for EdgeHandler {
             request.into_inner();
         let now = self.leader.now();
         let token_hash = EventHash::digest(join_token.as_bytes());
+
         // Check the token before doing any work for an unauthenticated caller.
         self.leader
             .state()
             .require_valid_join_token(&token_hash, self.leader.log_time())
             .map_err(|e| to_status(&e.into()))?;
+
         let kind = convert::parse_node_kind(kind)?;
         let name: EdgeId = parse_id("name", &name)?;
         let host_names = self.validate_host_names(&host_names)?;
+
         // Signed first: a request that cannot be signed must not use up the token.
         let signing = SigningRequest::from_pem(&csr_pem).map_err(|e| certificate_error(&e))?;
         let subject = CertificateSubject::Node(kind, name.clone());
@@ -196,6 +203,7 @@ impl EdgeService for EdgeHandler {
         let signed = keys.current.ca.issue_certificate(&signing, &subject, &host_names, now);
         let signed = signed.map_err(|e| certificate_error(&e))?;
         let certificate_expires_at = now.plus(subject.certificate_lifetime());
+
         let command = Command::Fleet(fleet::FleetCommand::Enroll {
             token_hash,
             name: name.clone(),
@@ -206,6 +214,7 @@ impl EdgeService for EdgeHandler {
             key: signing.key_digest(),
         });
         let enrolled = self.submit(name, command).await?;
+
         Ok(Response::new(self.certificate_reply(
             &keys,
             signed,
@@ -224,15 +233,18 @@ impl EdgeService for EdgeHandler {
         // Earlier versions stored host names without canonicalizing them.
         let kept = node.host_names.iter().map(|name| host_names::canonicalize(name));
         let host_names: Vec<String> = kept.filter(|name| !self.is_own_host_name(name)).collect();
+
         let keys = self.keys.current_key_set();
         let signed = keys.current.ca.issue_certificate(&signing, &subject, &host_names, now);
         let signed = signed.map_err(|e| certificate_error(&e))?;
         let certificate_expires_at = now.plus(subject.certificate_lifetime());
+
         let command = Command::Fleet(fleet::FleetCommand::RenewNode {
             certificate_expires_at,
             key: signing.key_digest(),
         });
         let renewed = self.submit(name, command).await?;
+
         Ok(Response::new(self.certificate_reply(
             &keys,
             signed,
@@ -330,6 +342,7 @@ impl EdgeService for EdgeHandler {
             idempotency_key: key,
             end_is_told: reports_finish,
         } = using;
+
         let id = self.session_approval_id(&name, &id, &key)?;
         let binding_digest = convert::parse_digest(&binding_digest)?;
         let command = Command::Approvals(approvals::ApprovalCommand::UseGrant {
@@ -339,6 +352,7 @@ impl EdgeService for EdgeHandler {
             reports_finish,
         });
         self.submit(name, command).await?;
+
         let state = self.leader.state();
         let approval = state.approvals.get(&id);
         let approvers = approval.map(|a| state.valid_approvers(a, self.leader.log_time()));

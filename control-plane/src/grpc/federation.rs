@@ -174,6 +174,7 @@ impl AdminHandler {
             required_claims,
             subject_is_oid,
         } = wire;
+
         let issuer = parse_issuer(issuer)?;
         let defaults = ProviderSettings::new(issuer.url.clone(), client_id);
         let seal = |secret: String| self.sso.seal_client_secret(&defaults, &secret);
@@ -189,6 +190,7 @@ impl AdminHandler {
             required_claims: ClaimConditions(required_claims),
             client_id: defaults.client_id,
         };
+
         Ok(Trust::Provider { name: parse_id("name", &name)?, settings })
     }
 }
@@ -236,6 +238,7 @@ fn trust_to_proto(trust: Trust) -> v1::FederationSetting {
     let wire_issuer = |TokenIssuer { url, ca_pem }| {
         Some(v1::TokenIssuer { url, ca_pem: ca_pem.unwrap_or_default() })
     };
+
     let kind = match trust {
         Trust::Provider { name, settings } => Kind::Provider(v1::IdentityProvider {
             name: name.into(),

@@ -80,9 +80,11 @@ impl CallGuard {
         if !is_local {
             self.forwarder.identify_client(&mut request)?;
         }
+
         let sender = || authenticator.authenticate(operation, &presented_credentials(&request));
         let connection = request.extensions().get::<TlsConnectInfo<TcpConnectInfo>>();
         let peer = connection.and_then(|it| it.get_ref().remote_addr());
+
         // The node that received a forwarded call has counted it.
         let is_forwarded =
             request.extensions().get::<OriginalClient>().is_some_and(|it| it.relayed);
@@ -92,6 +94,7 @@ impl CallGuard {
         {
             self.login_limit.check_rate_limit(operation, client, std::time::Instant::now())?;
         }
+
         if let Some(address) = peer.filter(|it| self.unauthenticated.contains(*it)) {
             // Only an authenticated connection may stay open.
             match sender() {
@@ -102,12 +105,14 @@ impl CallGuard {
                 _ => {}
             }
         }
+
         // A local call is authorized before its body is read.
         let size = if is_local || operation.size == SizeLimit::Small {
             operation.size
         } else {
             authenticator.request_size_limit(operation, sender())?
         };
+
         let mut call = AuthorizingService { handlers: Arc::clone(&self.handlers), operation, size };
         Ok(match is_local {
             true => call.call(request),

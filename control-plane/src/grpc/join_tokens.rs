@@ -24,6 +24,7 @@ impl AdminHandler {
         let replaces =
             (!replaces.is_empty()).then(|| parse_id("replaces", &replaces)).transpose()?;
         let valid = if valid_ms == 0 { DEFAULT_JOIN_TOKEN_LIFETIME } else { DurationMs(valid_ms) };
+
         let join_token = self.keys.derive_retry_stable_secret("writ-join", &self.ids);
         let expires_at = self.leader.log_time().plus(valid);
         let command = FleetCommand::IssueJoinToken {
@@ -35,6 +36,7 @@ impl AdminHandler {
         };
         let outcome =
             self.submit_or_request_approval(caller, command.into(), String::new()).await?;
+
         let expires_at = outcome.invitation_or_token_expiry().unwrap_or(expires_at);
         let cluster = Some(self.local.cluster_address(&self.leader, &self.keys));
         Ok(v1::IssueJoinTokenReply { join_token, expires_at_micros: expires_at.0, cluster })

@@ -115,6 +115,7 @@ impl OriginalClient {
             Some(CertificateSubject::ControlPlane(_)) => true,
             _ => false,
         };
+
         let client = match passed_on {
             Some(header) if by_node => {
                 let text = header.to_str().unwrap_or_default();
@@ -130,6 +131,7 @@ impl OriginalClient {
             }
             _ => Self { certificate: own, relayed: false },
         };
+
         request.extensions_mut().insert(client);
         Ok(())
     }
@@ -262,6 +264,7 @@ impl LeaderForwarder {
                 answer.map(|answer| abort_response_when(answer, gone, Arc::default()))
             });
         }
+
         Box::pin(async move {
             let answer = relay.route_to_leader(service, request, (routing, bytes_max)).await;
             Ok(answer.unwrap_or_else(Status::into_http))
@@ -284,6 +287,7 @@ impl LeaderForwarder {
         } else {
             ForwardedBody::Whole(read_body(body, bytes_max).await?)
         };
+
         let is_status = routing == Routing::LeaderOrLocal && !client.relayed;
         let give_up = match request_id(&parts.headers) {
             _ if is_status => STATUS_LEADER_WAIT_TIMEOUT,
@@ -291,6 +295,7 @@ impl LeaderForwarder {
             None => LEADER_WAIT_TIMEOUT,
         };
         let give_up = Instant::now() + give_up;
+
         if request_id(&parts.headers).is_none() {
             let id = http::HeaderValue::from_str(&self.ids.new_secret("req"));
             parts.headers.insert(
@@ -305,12 +310,14 @@ impl LeaderForwarder {
                 RequestDigest::from_hasher(Sha256::new_with_prefix(self.ids.new_secret("stream")))
             }
         };
+
         let answer = self
             .retry_until_leader_replies(&mut service, (&parts, &mut asked, &id), &client, give_up)
             .await;
         if !is_status || !is_retryable(&answer) {
             return Ok(answer);
         }
+
         parts.extensions.insert(NoLeaderMarker);
         let request = http::Request::from_parts(parts, asked.clone_or_take_body());
         Ok(self.serve_locally(&mut service, request, &id).await)
@@ -333,6 +340,7 @@ impl LeaderForwarder {
                 Ok(leader) => leader,
                 Err(status) => return fate.final_response(status.into_http()),
             };
+
             let request = http::Request::from_parts(parts.clone(), asked.clone_or_take_body());
             let answer = async {
                 match leader == self.connector.identity.id {
@@ -344,6 +352,7 @@ impl LeaderForwarder {
                 answer = answer => answer.unwrap_or_else(Status::into_http),
                 () = self.wait_for_leader_change(leader) => unknown_outcome_status().into_http(),
             };
+
             if !is_retryable(&answer) {
                 let gone = self.wait_for_leader_change(leader);
                 let stop = self.stop.clone();
@@ -352,6 +361,7 @@ impl LeaderForwarder {
                 };
                 return abort_response_when(answer, ends, Arc::default());
             }
+
             fate.record_failure(&answer);
             if client.relayed
                 || matches!(asked, ForwardedBody::Stream(_))
@@ -394,6 +404,7 @@ impl LeaderForwarder {
             {
                 return Ok(leader);
             }
+
             // The forwarding node retries with its own view of the leader.
             if relayed || Instant::now() >= give_up {
                 return Err(no_leader_error(&now));
@@ -491,6 +502,7 @@ impl LeaderForwarder {
         let address = self.view.borrow().nodes.get(&id).cloned();
         let address =
             address.ok_or_else(|| Status::unavailable(format!("node {id} has no address")))?;
+
         let mut open = self.channels.lock();
         // Requests in flight keep using the connections that are dropped here.
         open.retain(|known| self.connector.is_certificate_stamp_current(&known.stamp));
@@ -501,6 +513,7 @@ impl LeaderForwarder {
         if let Some(known) = open.iter().find(has_room) {
             return Ok((known.channel.clone(), Arc::clone(&known.in_flight)));
         }
+
         let stamp = self.connector.current_certificate_stamp();
         let channel = self.connector.channel(id, &address).map_err(Status::unavailable)?;
         let in_flight = Arc::new(());
@@ -528,6 +541,7 @@ fn abort_response_when(
         if body.is_end_stream() {
             return body;
         }
+
         let frames = stream::unfold(begin(body), |open| async move {
             let (mut frames, mut gone, place) = open?;
             tokio::select! {

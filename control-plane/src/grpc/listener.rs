@@ -102,17 +102,20 @@ fn admit_connection(
 ) -> Option<AcceptedTlsStream> {
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
     let stream = PrefaceTimeout::new(stream, preface_timeout);
+
     if keys.current_key_set().is_chain_trusted(&chain) {
         return Some(EvictableConnection::new_authenticated(
             stream.with_shutdown(keys.wait_until_distrusted(chain)),
         ));
     }
+
     if let Some(CertificateSubject::ControlPlane(id)) =
         chain.first().and_then(CertificateSubject::from_certificate)
     {
         tracing::warn!(%address, "refused node {id}: its certificate is from a CA that has been replaced");
         return None;
     }
+
     // This includes an edge that missed a rotation. It has time to renew its certificate.
     Some(strangers.register(stream, address))
 }
@@ -130,6 +133,7 @@ pub(crate) fn accept_connections(
     let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     let room = (files / HANDSHAKE_FD_LIMIT_DIVISOR).min(CONCURRENT_HANDSHAKES_MAX);
     let mut handshakes = HandshakeLimiter::with_capacity(usize::try_from(room).unwrap_or_default());
+
     tokio::spawn(async move {
         loop {
             let socket = tokio::select! {
@@ -144,12 +148,14 @@ pub(crate) fn accept_connections(
                     continue;
                 }
             };
+
             let (socket, address) = socket;
             let _ = socket.set_nodelay(true);
             let handshake = handshakes.run_handshake(tls.acceptor().accept(socket));
             let sender = sender.clone();
             let strangers = Arc::clone(&strangers);
             let keys = Arc::clone(&tls.connector.keys);
+
             tokio::spawn(async move {
                 match handshake.await {
                     Some(Ok(stream)) => {
@@ -165,5 +171,6 @@ pub(crate) fn accept_connections(
             });
         }
     });
+
     ReceiverStream::new(accepted)
 }

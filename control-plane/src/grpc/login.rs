@@ -32,6 +32,7 @@ impl AdminHandler {
             Some(RequestSender::Machine(invited)) if *invited == principal => None,
             _ => Some(auth::caller(&request)?),
         };
+
         let invitation = self.keys.derive_retry_stable_secret("writ-invitation", &self.ids);
         let hash = EventHash::digest(invitation.as_bytes());
         let valid = if valid_ms == 0 { DEFAULT_INVITATION_LIFETIME } else { DurationMs(valid_ms) };
@@ -41,6 +42,7 @@ impl AdminHandler {
             principal: principal.clone(),
             expires_at,
         });
+
         let outcome = match caller {
             Some(caller) => {
                 self.submit_or_request_approval(&caller, command, String::new()).await?
@@ -49,6 +51,7 @@ impl AdminHandler {
                 self.leader.submit(ActorName::System, command).await.map_err(|e| to_status(&e))?
             }
         };
+
         Ok(v1::InviteReply {
             invitation,
             cluster: Some(self.local.cluster_address(&self.leader, &self.keys)),

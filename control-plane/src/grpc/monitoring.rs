@@ -48,6 +48,7 @@ impl MonitoringRpcs {
             records,
             sessions,
         } = finding;
+
         let state = self.0.leader.state();
         let context = (&caller.actor_name(), self.0.leader.log_time());
         let refusal = closed.is_none().then(|| state.check_may_close_alert(context, alert).err());
@@ -105,12 +106,15 @@ impl MonitoringService for MonitoringRpcs {
                 return Err(invalid_argument("search for values or for a principal, not for both"));
             }
         };
+
         if values.iter().any(|it| contains_value(&reason, it)) {
             return Err(invalid_argument(
                 "the reason is logged for ever, so it must not contain a searched value",
             ));
         }
+
         self.submit(&caller, MonitoringCommand::RecordSearch { search, reason }).await?;
+
         let state = self.0.leader.state();
         let keys = self.0.keys.current_key_set();
         let digest_in = |environment: &writ_model::EnvironmentName| {
@@ -123,6 +127,7 @@ impl MonitoringService for MonitoringRpcs {
             })?;
             Ok(v1::EnvironmentDigests { environment: environment.to_string(), digests })
         };
+
         let environments = state.searchable_environments(caller.id()).map(digest_in);
         Ok(Response::new(v1::DisclosureSearchReply {
             environments: environments.collect::<Result<_, Status>>()?,

@@ -26,12 +26,14 @@ pub(super) async fn list(
     let sees_all = state.is_member(caller.id(), &READERS);
     let is_visible =
         |group| sees_all || state.is_member(caller.id(), &[reviews.settings.reviewer_of(group)]);
+
     let is_open = |id, item| state.review_status(id, item).is_open();
     let mut listed: Vec<_> = reviews
         .items()
         .filter(|(id, group, item)| (all || is_open(id, item)) && is_visible(group))
         .collect();
     listed.sort_by_key(|(id, group, _)| (*group, *id));
+
     let needs_usage = with_usage && listed.iter().any(|(id, _, item)| is_open(id, item));
     let examination = if needs_usage { admin.reviews.examine().await } else { None };
     let usage_problem = match examination.as_ref().map(|it| &it.usage) {
@@ -39,6 +41,7 @@ pub(super) async fn list(
         None if needs_usage => "Writ is still replaying the members' statements".to_owned(),
         Some(Ok(_)) | None => String::new(),
     };
+
     let mut writer = ItemWriter {
         state: &state,
         caller: (caller.id(), admin.leader.log_time()),
@@ -92,6 +95,7 @@ impl<'a> ItemWriter<'a> {
         let status = state.review_status(id, item);
         let refusal =
             state.check_may_review((&ActorName::Principal(caller.clone()), at), id, group).err();
+
         let found = if status.is_open() {
             self.examination.and_then(|it| it.find(id, group))
         } else {
@@ -99,6 +103,7 @@ impl<'a> ItemWriter<'a> {
         };
         let usage = found.map(|it| it.usage).or_else(|| decision?.usage);
         let provider = state.provider_of_membership(id, group);
+
         v1::ReviewItem {
             principal: id.to_string(),
             group: group.to_string(),

@@ -75,6 +75,7 @@ fn merge_edge_replies(
 ) -> v1::EdgeSessions {
     let EdgeReplies { answers, problem } = heard;
     let mut all = v1::EdgeSessions { edge: edge.to_string(), problem, ..Default::default() };
+
     for answer in answers {
         if let FromEdge::LiveSessions(v1::LiveSessions {
             number: _,
@@ -90,6 +91,7 @@ fn merge_edge_replies(
             all.omitted_sessions = all.omitted_sessions.saturating_add(left_off);
         }
     }
+
     all
 }
 
@@ -144,6 +146,7 @@ impl AdminHandler {
         let of_edges =
             self.query_live_sessions(&edges_to_query(&state, "")?, &session, &sight).await;
         let claims = of_edges.iter().filter_map(|of| Some((&of.edge, of.sessions.first()?)));
+
         // A session is on one edge only. If two edges claim it, one is lying, so it is killed on
         // both.
         let mut ended = Err(session_not_found(&session, &of_edges));
@@ -171,12 +174,14 @@ impl AdminHandler {
             principal: parse_id("principal", &live.principal)?,
             database: parse_id("database", &live.database)?,
         };
+
         let at = target.edge.clone();
         let command =
             Command::Fleet(fleet::FleetCommand::KillSession { target, reason: reason.to_owned() });
         let outcome =
             self.leader.submit(caller.actor_name(), command).await.map_err(|e| to_status(&e))?;
         let event = outcome.last.0;
+
         let by = caller.id().to_string();
         let order = |number| {
             let session = session.to_owned();
@@ -185,6 +190,7 @@ impl AdminHandler {
             ToEdge::EndSession(v1::EndSession { number, session, by, reason, event })
         };
         let heard = self.connections.query_edge(&at, order).await;
+
         let ended = |answer: &FromEdge| {
             matches!(answer, FromEdge::SessionEnded(v1::SessionEnded { found: true, .. }))
         };

@@ -58,11 +58,13 @@ impl AdminHandler {
         } else {
             parse_id("principal", principal)?
         };
+
         let audience = parse_audience(&state, audience)?;
         let own = target == *caller.id();
         if own {
             check_token_exchange(caller, &audience)?;
         }
+
         let now = self.leader.now();
         // C6: only a token issued to a service may outlive its issuer's session.
         let lasting = !own && target.kind() == PrincipalKind::Service;
@@ -77,6 +79,7 @@ impl AdminHandler {
                 "this token can last {minutes} minutes at most; request a shorter lifetime, or run `writ login` for a new session first"
             )));
         }
+
         let issued = IssuedToken {
             id: self.ids.new_id("tok", now),
             principal: target,
@@ -86,6 +89,7 @@ impl AdminHandler {
         };
         let (issued, state) =
             if own { (issued, state) } else { self.record_token(caller, issued).await? };
+
         let IssuedToken { id: token_id, principal: target, audience, expires_at, .. } = issued;
         let audience: Audience = audience.parse().map_err(invalid_argument)?;
         let actor = state
@@ -98,6 +102,7 @@ impl AdminHandler {
             caller.token_id().clone_into(&mut claims.jti);
             claims.authentication = Some(authentication.clone());
         }
+
         let token =
             self.sign_for_caller(caller, &claims).map_err(|e| Status::internal(e.to_string()))?;
         Ok(v1::IssueTokenReply { token, expires_at_micros: expires_at.0 })
@@ -111,12 +116,14 @@ impl AdminHandler {
     ) -> Result<(IssuedToken, Arc<ControlState>), Status> {
         let command = Command::Identity(identity::IdentityCommand::IssueToken { token });
         let outcome = self.submit_or_request_approval(caller, command, String::new()).await?;
+
         // Sign the token as it was recorded in the log, which also holds for a retried request.
         let given = outcome.events.into_iter().find_map(|e| match e {
             Event::TokenIssued { token } => Some(token),
             _ => None,
         });
         let issued = given.ok_or_else(|| Status::internal("no token was issued"))?;
+
         // Use the current state, so that a retry cannot revive a token that has since been revoked.
         let state = self.leader.state();
         if !state.credentials.tokens.outstanding.contains_key(&issued.id) {

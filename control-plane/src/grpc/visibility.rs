@@ -36,6 +36,7 @@ impl DatabaseVisibility {
         if caller.delegation().is_none() && state.is_member(&actor.principal.id, &[GROUP_ADMINS]) {
             return all.map(Into::into).collect();
         }
+
         // C5: fail closed if the policies do not compile.
         let Ok(policies) = self.compiled_policies(state) else { return Vec::new() };
         let context = RequestContext {
@@ -49,6 +50,7 @@ impl DatabaseVisibility {
             rows_expected: None,
             rows_undone: None,
         };
+
         let may_connect = |database: &&Database| {
             let environment = state.environments.get(&database.environment);
             let is_protected = environment.is_none_or(|it| it.is_protected());
@@ -122,6 +124,7 @@ pub(crate) fn redacted_database(database: &Database) -> v1::Database {
         writer: _,
         engine,
     } = database.into();
+
     v1::Database {
         name,
         environment,

@@ -57,6 +57,7 @@ async fn wait_for_change<T>(
             None => std::future::pending().await,
         }
     };
+
     tokio::select! {
         changed = state.changed() => changed.is_ok(),
         () = sender.closed() => false,
@@ -96,6 +97,7 @@ pub(crate) fn stream_waiter_status(
             else {
                 return;
             };
+
             let mark = (approval.id.clone(), seat.status, count_votes_and_confirmations(approval));
             if sent.as_ref() != Some(&mark) {
                 if sender.send(Ok(session_approval_to_proto(approval, seat))).await.is_err()
@@ -106,11 +108,13 @@ pub(crate) fn stream_waiter_status(
                 place.id = approval.id.clone();
                 sent = Some(mark);
             }
+
             if !wait_for_change(&mut state, &sender, None, &stop).await {
                 return;
             }
         }
     });
+
     ReceiverStream::new(stream)
 }
 
@@ -131,6 +135,7 @@ pub(crate) fn stream_approvals(
                 let _ = sender.send(Err(gone)).await;
                 return;
             }
+
             let mut news = Vec::new();
             for approval in now.approvals.values().filter(|a| visible(&now, a)) {
                 let waiting = approval.waiters.count_with_status(ApprovalStatus::Pending);
@@ -143,11 +148,13 @@ pub(crate) fn stream_approvals(
                     news.push(approval_to_proto(approval));
                 }
             }
+
             for approval in news {
                 if sender.send(Ok(approval)).await.is_err() {
                     return;
                 }
             }
+
             seen.retain(|id, _| now.approvals.contains_key(id));
             first = false;
             if !wait_for_change(&mut state, &sender, Some(right.expires_at), &stop).await {
@@ -155,6 +162,7 @@ pub(crate) fn stream_approvals(
             }
         }
     });
+
     ReceiverStream::new(stream)
 }
 
@@ -188,6 +196,7 @@ pub(crate) fn stream_events(
                 let _ = sender.send(Err(gone)).await;
                 return;
             }
+
             let mut page = match store.read_events(next, PAGE_EVENTS) {
                 Ok(page) => page,
                 Err(error) => {
@@ -197,6 +206,7 @@ pub(crate) fn stream_events(
             };
             // Later events must be authorized against a later state.
             page.retain(|envelope| envelope.seq <= now.last);
+
             let administers = now.is_member(&reader, &[GROUP_ADMINS]);
             for envelope in &page {
                 let mut event = event_to_proto(envelope);
@@ -208,6 +218,7 @@ pub(crate) fn stream_events(
                 }
                 next = EventSeq(envelope.seq.0.saturating_add(1));
             }
+
             if page.is_empty()
                 && (!follow
                     || !wait_for_change(&mut state, &sender, Some(right.expires_at), &stop).await)
@@ -216,6 +227,7 @@ pub(crate) fn stream_events(
             }
         }
     });
+
     ReceiverStream::new(stream)
 }
 
@@ -234,6 +246,7 @@ pub(crate) fn stream_stored_events(
             let page = page.map(|events| v1::StoredEvents { events, end: end.0 });
             sent.0 += page.as_ref().map_or(0, |page| page.events.len() as u64);
             let is_last = page.as_ref().map_or(true, |page| page.events.is_empty());
+
             let is_sent = tokio::select! {
                 sent = sender.send(page) => sent.is_ok(),
                 () = stop.cancelled() => false,
@@ -243,6 +256,7 @@ pub(crate) fn stream_stored_events(
             }
         }
     });
+
     ReceiverStream::new(stream)
 }
 

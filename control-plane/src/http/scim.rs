@@ -59,6 +59,7 @@ impl ScimGateway {
         let metadata = MetadataMap::from_headers(
             token.map(|it| (header::AUTHORIZATION, it)).into_iter().collect(),
         );
+
         // Without a valid token the body is not read, and the call only records the refusal.
         let is_known = has_scim_token(&metadata, &self.leader.state());
         let mut message = v1::ScimRequest::default();
@@ -74,6 +75,7 @@ impl ScimGateway {
                 body: axum::body::to_bytes(body, BODY_BYTES_MAX).await.map_err(too_large)?.into(),
             };
         }
+
         let mut client =
             AdminServiceClient::new(self.admin).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
         let reply =

@@ -138,9 +138,11 @@ fn decide_one(
         true => Vec::new(),
         false => chain_events(head, &waiting.submission, events.clone())?,
     };
+
     if let Some(Event::LevelRaised { level, .. }) = sealed.first().map(|first| &first.event) {
         known_to_all.check_level_raise(*level, &waiting.submission.command)?;
     }
+
     // Apply to a copy that shares all unchanged data, so that an error leaves no partial command
     // behind.
     let mut next = Arc::clone(head);
@@ -148,6 +150,7 @@ fn decide_one(
         let next = Arc::make_mut(&mut next);
         sealed.iter().try_for_each(|envelope| next.apply(envelope))?;
     }
+
     let awaited_approval = match &waiting.submission.command {
         Command::Approvals(ApprovalCommand::RequestChange { change, .. }) => next
             .find_pending_config_change(change.digest, waiting.submission.at)
@@ -187,6 +190,7 @@ fn decide_batch(
     let batch = EventBatch { after: state.last, events: Vec::new(), dedup_entries: Vec::new() };
     let mut decided =
         DecidedBatch { batch, head: state, commands: Vec::new(), independent_count: 0 };
+
     let mut bytes = 0;
     while bytes < BATCH_BYTES_MAX
         && let Some(mut next) = waiting.pop_front()
@@ -199,6 +203,7 @@ fn decide_batch(
         {
             decided.independent_count += 1;
         }
+
         let request = next.dedup_key.clone();
         if let Some(known) =
             request.as_ref().and_then(|request| decided.previous_result(request, remembered))
@@ -207,6 +212,7 @@ fn decide_batch(
             decided.commands.push((next, answer));
             continue;
         }
+
         let answer =
             decide_one(&decided.head, &next, known_to_all).map(|(outcome, events, head)| {
                 bytes += events.iter().map(|event| event.stored_json().len()).sum::<usize>();
@@ -226,6 +232,7 @@ fn decide_batch(
             });
         decided.commands.push((next, answer));
     }
+
     decided
 }
 
@@ -242,6 +249,7 @@ impl BatchWriter {
                 }
                 waiting.extend(new);
             }
+
             let state = Arc::clone(&self.state.borrow());
             let clock = Arc::clone(&self.clock);
             let remembered = self.outcomes.clone();
@@ -251,6 +259,7 @@ impl BatchWriter {
             let work = move || {
                 (decide_batch(state, (&clock, &remembered, &known_to_all), &mut waiting), waiting)
             };
+
             // Deciding on a hundred thousand columns is slow, and Raft needs the runtime's threads.
             let done = match is_quick {
                 true => catch_unwind(AssertUnwindSafe(work)).ok(),
@@ -264,6 +273,7 @@ impl BatchWriter {
                 continue;
             };
             waiting = left;
+
             let Some(again) = self.commit_and_reply(decided, attempts == ATTEMPTS_MAX).await else {
                 attempts = 0;
                 continue;
@@ -288,6 +298,7 @@ impl BatchWriter {
                 self.propose(batch).await
             }
         };
+
         let failure = match written {
             Ok(ApplyOutcome::Done) => None,
             Ok(ApplyOutcome::Superseded) if !is_last => {
@@ -298,6 +309,7 @@ impl BatchWriter {
             )),
             Err(error) => Some(error),
         };
+
         for (number, (waiting, answer)) in commands.into_iter().enumerate() {
             let stands =
                 number < independent_count && answer.as_ref().map_or(true, |o| o.events.is_empty());

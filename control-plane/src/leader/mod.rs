@@ -60,6 +60,7 @@ impl LeaderHandle {
         let log_clock = Arc::new(LogClock::new(clock.clone()));
         let (queue, commands) = mpsc::channel(QUEUED_COMMANDS_MAX);
         let view = cluster_view::spawn_watcher(&raft, peers.clone());
+
         let writer = BatchWriter {
             peer_level,
             raft: raft.clone(),
@@ -69,6 +70,7 @@ impl LeaderHandle {
             outcomes: OutcomeLookup { dedup, store },
         };
         tokio::spawn(writer.run(commands));
+
         let compile_lock = tokio::sync::Mutex::default();
         let refusal_limiter = RefusalRateLimiter::default();
         Self {
@@ -261,6 +263,7 @@ impl LeaderHandle {
         let dedup_key = REQUEST.try_with(key).ok().flatten();
         let submission = Submission { actor, at: self.log_time(), command };
         let policy_check = self.compile_policies(&submission).await?;
+
         let (reply, answered) = oneshot::channel();
         let waiting = QueuedCommand { submission, policy_check, dedup_key, reply };
         self.queue.try_send(waiting).map_err(|refused| {
@@ -269,6 +272,7 @@ impl LeaderHandle {
                 TrySendError::Closed(_) => "it is stopping".to_owned(),
             })
         })?;
+
         let ended = || {
             SubmitError::Unknown("an internal error occurred while deciding the command".to_owned())
         };
@@ -298,11 +302,13 @@ impl LeaderHandle {
                 Refusal::Invalid("a batch can replace the policy only once".to_owned()).into()
             );
         }
+
         // Authorize first, so that an unauthorized caller cannot trigger a compilation.
         match decide(&self.state(), submission, &|_| Ok(())) {
             Ok(_) | Err(Refusal::NeedsApproval(_)) => {}
             Err(refusal) => return Err(refusal.into()),
         }
+
         let _turn = self.compile_lock.lock().await;
         let check = Arc::clone(&self.check_policies);
         let files = command.files().to_vec();

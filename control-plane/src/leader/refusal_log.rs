@@ -70,16 +70,19 @@ impl RefusalRateLimiter {
         all.retain(|_, lately| {
             lately.suppressed > 0 || lately.started_at.plus(RATE_LIMIT_WINDOW) > at
         });
+
         let new = || RefusalWindow { started_at: at, recorded_count: 0, suppressed: 0 };
         let lately = all.entry(who.to_owned()).or_insert_with(new);
         if lately.started_at.plus(RATE_LIMIT_WINDOW) <= at {
             lately.started_at = at;
             lately.recorded_count = 0;
         }
+
         if lately.recorded_count >= REFUSALS_PER_WINDOW_MAX {
             lately.suppressed += 1;
             return None;
         }
+
         lately.recorded_count += 1;
         let unnamed = std::mem::take(&mut lately.suppressed);
         Some(Command::Identity(identity::IdentityCommand::NoteRefused { command, reason, unnamed }))

@@ -25,6 +25,7 @@ pub(crate) async fn wait_for_duplicate_node(
 ) -> String {
     let mut standing = leader.cluster_view();
     let id = nodes.identity.id;
+
     loop {
         let now = standing.borrow_and_update().clone();
         let address = if now.is_single_node() { None } else { now.nodes.get(&id) };
@@ -32,6 +33,7 @@ pub(crate) async fn wait_for_duplicate_node(
             let _ = standing.changed().await;
             continue;
         };
+
         // Until this node's registered address changes.
         while standing.borrow().nodes.get(&id) == address {
             let held = v1::EventsHeldRequest { call: Some(nodes.call_header(id)) };

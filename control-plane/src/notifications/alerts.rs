@@ -22,6 +22,7 @@ pub(super) async fn watch_edges(leader: &LeaderHandle, fleet: &FleetTracker) {
     // Edges need time to find a new leader, and a new edge needs time to connect.
     let mut expected_since: HashMap<EdgeId, Timestamp> = HashMap::new();
     let mut gap_alerts: HashMap<EdgeId, Timestamp> = HashMap::new();
+
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let state = leader.state();
@@ -30,8 +31,10 @@ pub(super) async fn watch_edges(leader: &LeaderHandle, fleet: &FleetTracker) {
         if known.channels.is_empty() {
             continue;
         }
+
         expected_since.retain(|name, _| state.nodes.contains_key(name));
         gap_alerts.retain(|_, at| now.since(*at) < GAP_ALERT_INTERVAL_MIN);
+
         let mut commands = Vec::new();
         for (name, node) in state.nodes.iter().filter(|(_, node)| node.kind == NodeKind::Edge) {
             let edge = name.clone();
@@ -39,12 +42,14 @@ pub(super) async fn watch_edges(leader: &LeaderHandle, fleet: &FleetTracker) {
             let is_overdue = now.since(*expected_since.entry(edge.clone()).or_insert(now))
                 > EDGE_SILENCE_TIMEOUT;
             let is_heard = last_seen.is_some_and(|at| now.since(at) <= EDGE_SILENCE_TIMEOUT);
+
             if let Some(at) = gap.filter(|at| known.gaps.get(name) != Some(at))
                 && !gap_alerts.contains_key(name)
             {
                 gap_alerts.insert(edge.clone(), now);
                 commands.push(NotificationCommand::ReportGap { edge: edge.clone(), at });
             }
+
             match known.silent_edges.contains(name) {
                 true if is_heard => commands.push(NotificationCommand::ReportRecovery { edge }),
                 // A drained edge is expected to stop.
@@ -54,6 +59,7 @@ pub(super) async fn watch_edges(leader: &LeaderHandle, fleet: &FleetTracker) {
                 _ => {}
             }
         }
+
         for command in commands {
             if let Err(error) = leader.submit(ActorName::System, command.into()).await {
                 tracing::warn!(%error, "could not record an alert");

@@ -50,6 +50,7 @@ pub(super) async fn post(
         .send()
         .await
         .map_err(http_client::describe_error)?;
+
     let problem = format!("the target answered {}", response.status());
     let pause = response
         .headers()

@@ -83,9 +83,11 @@ impl MailTarget {
         if let Some((_, problem)) = problems.into_iter().find(|(applies, _)| *applies) {
             return Err(problem.to_owned());
         }
+
         self.to.iter().filter(|it| *it != REQUESTER_PLACEHOLDER).chain([&self.from]).try_for_each(
             |address| parse_mailbox(&address.replace(REQUESTER_PLACEHOLDER, "requester")).map(drop),
         )?;
+
         let security = if self.plaintext { " without TLS" } else { "" };
         Ok(format!("{} via {}{security}", self.to.join(", "), url.host_str().unwrap_or_default()))
     }
@@ -134,9 +136,11 @@ impl MailTarget {
             .map_err(|e| e.to_string())?;
         // Many networks have no IPv6 route.
         addresses.sort_by_key(std::net::SocketAddr::is_ipv6);
+
         let tls = || TlsParameters::new(url.host_str().unwrap_or_default().to_owned());
         // Relays refuse a loopback name, and a container's host name means nothing to them.
         let hello = ClientId::Domain(parse_mailbox(&self.from)?.email.domain().to_owned());
+
         let opened = async {
             let wrapper = is_implicit.then(tls).transpose()?;
             let mut server = AsyncSmtpConnection::connect_tokio1(
@@ -150,6 +154,7 @@ impl MailTarget {
             if !is_implicit && !self.plaintext {
                 server.starttls(tls()?, &hello).await?;
             }
+
             if !self.password.is_empty() {
                 let user = percent_encoding::percent_decode_str(url.username()).decode_utf8_lossy();
                 server
@@ -161,6 +166,7 @@ impl MailTarget {
             }
             Ok(server)
         };
+
         opened.await.map_err(|error| describe_error(&error))
     }
 }
@@ -196,6 +202,7 @@ async fn run_smtp_transaction(
         needs_utf8.then_some(MailParameter::SmtpUtfEight).into_iter().collect(),
     );
     server.command(start).await.map_err(|error| describe_error(&error))?;
+
     let mut accepted = FinishedRecipients::new();
     let mut deferred = None;
     for recipient in envelope.to() {
@@ -214,6 +221,7 @@ async fn run_smtp_transaction(
             Err(error) => deferred = Some(format!("{recipient}: {}", describe_error(&error))),
         }
     }
+
     if !accepted.is_empty() {
         let failed = |error: SmtpError| {
             if error.is_permanent() {
@@ -226,5 +234,6 @@ async fn run_smtp_transaction(
         server.message(&content).await.map_err(failed)?;
         finished.append(&mut accepted);
     }
+
     deferred.map_or(Ok(()), |problem| Err(problem.into()))
 }

@@ -143,6 +143,7 @@ impl Notifier {
         let target = self.decrypt_target(&channel.name, &channel.sealed_target);
         let target: ChannelTarget =
             target.ok_or("its settings cannot be decrypted; add the channel again".to_owned())?;
+
         let allow_private = channel.allow_private;
         let now = self.leader.now();
         let sending = async {
@@ -165,6 +166,7 @@ impl Notifier {
                 }
             }
         };
+
         let timed_out = |_| format!("no answer within {} s", timeout.as_secs());
         tokio::time::timeout(timeout, sending).await.map_err(timed_out)?
     }
@@ -231,10 +233,12 @@ impl Notifier {
         let mut changes = self.leader.watch_state();
         let mut saved = *delivered;
         let mut progress = Default::default();
+
         loop {
             let state =
                 changes.wait_for(|state| state.last > *delivered).await.map(|it| Arc::clone(&it));
             let state = state.map_err(|error| error.to_string())?;
+
             let store = Arc::clone(&self.store);
             let from = EventSeq(delivered.0 + 1);
             let page =
@@ -243,6 +247,7 @@ impl Notifier {
             if page.is_empty() {
                 return Err(format!("event {from} could not be read"));
             }
+
             let mut has_sent = false;
             for envelope in page.iter().take_while(|envelope| envelope.seq <= state.last) {
                 // The latest state has the messages that earlier events of this page have posted.
@@ -252,6 +257,7 @@ impl Notifier {
                 }
                 *delivered = envelope.seq;
             }
+
             if has_sent || delivered.0 - saved.0 >= CURSOR_LAG_EVENTS_MAX {
                 let name = channel.name.clone();
                 let delivered = *delivered;
@@ -275,6 +281,7 @@ impl Notifier {
         let name = &channel.name;
         let mut backoff = RETRY_BACKOFF;
         progress.0.clear();
+
         while let Err(error) = self.send((channel, delivery), progress, SEND_TIMEOUT).await {
             let problem = error.to_string();
             let is_late = self.leader.now().since(event.at) > MESSAGE_AGE_MAX;
@@ -283,12 +290,14 @@ impl Notifier {
                 self.failures.lock().insert(name.clone(), (event.at, problem));
                 return;
             };
+
             let before = self.failures.lock().insert(name.clone(), (event.at, problem.clone()));
             if before.is_none() {
                 tracing::warn!(channel = %name, problem, "could not deliver a notification; retrying");
             }
             tokio::join!(backoff.wait(), tokio::time::sleep(pause.min(RETRY_AFTER_MAX)));
         }
+
         self.failures.lock().remove(name);
     }
 }

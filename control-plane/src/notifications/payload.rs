@@ -82,6 +82,7 @@ pub(super) fn pagerduty_body(
     use NotificationKind as Kind;
     /// The longest summary that the API accepts, in characters.
     const SUMMARY_CHARS_MAX: usize = 1024;
+
     let facts = &message.facts;
     let kind = message.kind;
     let dedup_key = match (&facts.alert, &facts.edge, kind) {
@@ -91,9 +92,11 @@ pub(super) fn pagerduty_body(
         }
         _ => message.id.clone(),
     };
+
     if matches!(kind, Kind::AlertClosed | Kind::EdgeRecovered) {
         return json!({ "routing_key": routing_key, "event_action": "resolve", "dedup_key": dedup_key });
     }
+
     let severity = match (facts.alert.as_ref().map(|it| it.severity), kind) {
         (Some(Severity::High), _) => "critical",
         (None, Kind::EdgeSilent | Kind::AuditGap) => "error",
@@ -102,6 +105,7 @@ pub(super) fn pagerduty_body(
         }
         (Some(Severity::Low) | None, _) => "info",
     };
+
     let summary: String = headline(message).chars().take(SUMMARY_CHARS_MAX).collect();
     json!({
         "routing_key": routing_key, "event_action": "trigger", "dedup_key": dedup_key, "client": "Writ",

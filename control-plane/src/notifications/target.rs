@@ -146,6 +146,7 @@ impl ChannelTarget {
                 (body, headers)
             }
         };
+
         http::post((url, allow_private), headers, body, now).await.map(drop)
     }
 }

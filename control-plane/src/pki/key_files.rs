@@ -197,6 +197,7 @@ impl KeyGeneration {
             .mode(PRIVATE_DIRECTORY_MODE)
             .create(dir)
             .map_err(failed)?;
+
         let mut all = Vec::new();
         for entry in fs::read_dir(dir).map_err(failed)? {
             let path = entry.map_err(failed)?.path();
@@ -209,6 +210,7 @@ impl KeyGeneration {
                 )?);
             }
         }
+
         all.push(Self::load_or_create_first(dir, now, random)?);
         Ok(all)
     }
@@ -234,6 +236,7 @@ impl KeyGeneration {
                     (certificate, key)
                 }
             };
+
         Ok(Self {
             ca: CertificateAuthority::load(&certificate, &key, random.clone())?,
             vault_seed: Secret::new(load_or_create_seed(dir, "vault", random)?),

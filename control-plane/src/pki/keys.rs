@@ -74,9 +74,11 @@ impl KeySet {
         let current = in_use.current.as_ref().map_or(generations.last(), find);
         let missing = || KeysError::Missing(in_use.current.clone().unwrap_or_default());
         let current = current.ok_or_else(missing)?;
+
         let trusted = || std::iter::once(current).chain(in_use.overlapping.iter().filter_map(find));
         let every_seed = vault_seeds(std::iter::once(current).chain(&generations));
         let failed = |_| CaError::Authority("could not derive the encryption keys".to_owned());
+
         Ok(Self {
             current: Arc::clone(current),
             own_issuer: Arc::clone(in_use.staged.as_ref().and_then(find).unwrap_or(current)),

@@ -110,9 +110,11 @@ impl ConfigSet {
         let summaries = resources.iter().map(|(key, resource)| (&**key, resource.digest));
         let version =
             ConfigSetVersion { epoch: state.epoch, root: root_hash_from_digests(summaries) };
+
         let deltas =
             before.map(|before| before.next_delta_history(&state, &resources)).unwrap_or_default();
         let environment = environment.cloned();
+
         Self {
             version,
             state,
@@ -145,6 +147,7 @@ impl ConfigSet {
         let changed = new.chain(gone.map(|key| (Arc::clone(key), None))).collect();
         let revoked_principals = state.principals_revoked_since(&self.state).cloned().collect();
         let step = ConfigSetDelta { from: self.version, changed, revoked_principals };
+
         let mut steps: Vec<Arc<ConfigSetDelta>> =
             self.deltas.iter().cloned().chain([Arc::new(step)]).collect();
         let mut bytes: usize = steps.iter().map(|step| step.size_bytes()).sum();
@@ -154,6 +157,7 @@ impl ConfigSet {
             bytes -= steps.get(first).map_or(0, |step| step.size_bytes());
             first += 1;
         }
+
         steps.drain(..first);
         steps
     }
@@ -186,6 +190,7 @@ impl ConfigSet {
         now: Timestamp,
     ) -> Option<EncodedFrames> {
         let from = held.filter(|held| self.deltas_since(held).is_some());
+
         let mut issued = self.message_cache.lock().await;
         let signer = &keys.current_key_set().current.config;
         let young = issued.take().filter(|known| {
@@ -194,9 +199,11 @@ impl ConfigSet {
         let signed = || self.sign_epoch(signer, now);
         let new = || SignedMessageCache { at: now, signed: signed(), messages: HashMap::new() };
         let issued = issued.insert(young.unwrap_or_else(new));
+
         if let Some(known) = issued.messages.get(&from) {
             return Some(Arc::clone(known));
         }
+
         let set = Arc::clone(self);
         let signed = issued.signed.clone();
         // Encoding a large set is slow, and Raft needs the runtime's threads.
@@ -231,6 +238,7 @@ impl ConfigSet {
             key: key.to_owned(),
             resource: bytes.to_vec(),
         };
+
         let signed = Some(signed);
         let message = match from {
             None => {
@@ -256,6 +264,7 @@ impl ConfigSet {
                 ToEdge::Delta(delta)
             }
         };
+
         frames::encode(message).into()
     }
 }
@@ -310,6 +319,7 @@ fn encode_resources(
             |principal| Kind::Principal(principal.into()),
         );
     }
+
     let mut config = state.base_config(environment);
     if let Some(environment) = environment {
         for (database_key, name, columns) in state.classifications_of(environment) {
@@ -326,6 +336,7 @@ fn encode_resources(
                 },
             );
         }
+
         let vault = &keys.current_key_set().password_sealer;
         let here =
             |known: &ServicePasswords| known.list.iter().any(|p| p.is_for_environment(environment));
@@ -334,10 +345,12 @@ fn encode_resources(
             .map(|(id, known)| (id.clone(), vault.decrypt_verifiers(id, known, environment)))
             .collect();
         config.mock_salts = (!config.passwords.is_empty()).then(|| vault.mock_salt_secret());
+
         let settings = state.log.monitoring.disclosure_index.to_value();
         config.disclosure_index = (!settings.tags.is_empty())
             .then(|| DisclosureIndex { settings, key: vault.disclosure_key(environment) });
     }
+
     put_base_resources(&mut all, &config);
     all.resources
 }
@@ -360,12 +373,14 @@ fn put_base_resources(all: &mut ResourceEncoder<'_>, config: &EdgeConfig) {
     for (name, database) in &config.databases {
         all.put(format!("database/{name}"), Kind::Database(database.into()));
     }
+
     // Older nodes do not know this resource and reject the set. That fails closed, and only once a
     // token has been revoked.
     if !config.revoked_tokens.is_empty() {
         let ids = config.revoked_tokens.iter().cloned().collect();
         all.put("revoked_tokens".to_owned(), Kind::RevokedTokens(v1::RevokedTokens { ids }));
     }
+
     // Only edges check passwords; a lake has none.
     for (id, passwords) in &config.passwords {
         let passwords = writ_proto::passwords::to_wire(id, passwords);
@@ -375,6 +390,7 @@ fn put_base_resources(all: &mut ResourceEncoder<'_>, config: &EdgeConfig) {
         let secret = secret.expose().to_vec();
         all.put("mock_salts".to_owned(), Kind::MockSalts(v1::MockSalts { secret }));
     }
+
     for (name, EnrolledNode { key, environment }) in &config.nodes {
         let key = key.map(Vec::from).unwrap_or_default();
         let environment = environment.as_ref().map(ToString::to_string).unwrap_or_default();
@@ -393,6 +409,7 @@ fn put_base_resources(all: &mut ResourceEncoder<'_>, config: &EdgeConfig) {
         // support departures.
         all.put(format!("departure/{name}/{}", hex::encode(key)), Kind::Node(node));
     }
+
     // Only an environment's nodes decide statements; a lake has none.
     if let Some(environment) = &config.environment {
         all.put(format!("environment/{}", environment.name), Kind::Environment(environment.into()));

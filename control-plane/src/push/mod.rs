@@ -74,11 +74,13 @@ impl ConfigFeed {
             self.outdated |= !old_peers.eq(ControlState::allowed_peers(&state.nodes, environment));
             self.nodes = state.nodes.clone();
         }
+
         if !self.departed_nodes.ptr_eq(&state.departed_nodes) {
             self.outdated |= ControlState::recently_departed_nodes(&self.departed_nodes)
                 != ControlState::recently_departed_nodes(&state.departed_nodes);
             self.departed_nodes = state.departed_nodes.clone();
         }
+
         if !self.approvals.ptr_eq(&state.approvals) {
             if let Some(environment) = environment {
                 let changes = convert_approvals::approved_templates_to_proto(state, environment);
@@ -89,6 +91,7 @@ impl ConfigFeed {
             }
             self.approvals = state.approvals.clone();
         }
+
         is_news
     }
 
@@ -168,6 +171,7 @@ impl ConfigPublisher {
     pub(crate) async fn run(self: Arc<Self>, mut state: watch::Receiver<Arc<ControlState>>) {
         let mut making = None;
         let mut recent = VecDeque::<Arc<ControlState>>::new();
+
         loop {
             let now = Arc::clone(&state.borrow_and_update());
             recent.pop_back_if(|last| last.epoch == now.epoch);
@@ -175,6 +179,7 @@ impl ConfigPublisher {
                 recent.pop_front();
             }
             recent.push_back(Arc::clone(&now));
+
             let outdated = self.refresh_feeds(&now);
             // Build one set at a time. Later changes go into the next set, and a node's removal is
             // published without waiting for a build.
@@ -183,6 +188,7 @@ impl ConfigPublisher {
             {
                 making = Some(Box::pin(self.build_and_publish(environment, recent.clone())));
             }
+
             let made = async {
                 match making.as_mut() {
                     Some(making) => making.await,
@@ -206,9 +212,11 @@ impl ConfigPublisher {
         let feed = self.feeds.lock().get(&environment).map(|feed| feed.borrow().clone());
         let ConfigFeed { set: before, is_idle, .. } = feed.unwrap_or_default();
         let Some(state) = recent.pop_back() else { return };
+
         let made = before.as_ref().map(|set| set.version().epoch);
         recent.retain(|missed| is_idle && Some(missed.epoch) > made);
         let is_sync = before.as_ref().is_some_and(|set| has_scim_changes(set.state(), &state));
+
         let keys = Arc::clone(&self.keys);
         let of = environment.clone();
         // Encoding thousands of principals is slow, and Raft needs the runtime's threads.
@@ -228,9 +236,11 @@ impl ConfigPublisher {
                 return tokio::time::sleep(BUILD_RETRY_DELAY).await;
             }
         };
+
         if let Some(feed) = self.feeds.lock().get(&environment) {
             feed.send_modify(|feed| feed.replace_config_set(set, environment.as_ref()));
         }
+
         if is_sync {
             // The feeds take turns, so they share the pause.
             let feeds = u32::try_from(self.feeds.lock().len()).unwrap_or(u32::MAX);

@@ -109,11 +109,13 @@ pub(crate) fn spawn_watcher(raft: &Raft, contact: PeerTracker) -> watch::Receive
             // A single node needs no heartbeats or elections, so Raft's timer is disabled.
             raft.runtime_config().tick(!now.is_single_node() || !now.is_leader());
             let look = if now.is_single_node() { Duration::MAX } else { LEADER_CHECK_INTERVAL };
+
             sender.send_if_modified(|known| {
                 let is_news = *known != now;
                 *known = now;
                 is_news
             });
+
             tokio::select! {
                 changed = metrics.changed() => if changed.is_err() { return },
                 () = tokio::time::sleep(look) => {}
@@ -121,6 +123,7 @@ pub(crate) fn spawn_watcher(raft: &Raft, contact: PeerTracker) -> watch::Receive
             }
         }
     });
+
     standing
 }
 

@@ -33,6 +33,7 @@ pub(super) async fn monitor_leader(
             let found = members.nodes().find(|(id, _)| Some(**id) == leader);
             found.map(|(id, node)| (*id, node.addr.clone()))
         };
+
         let wait = match leader {
             None => Duration::MAX,
             Some((id, _)) if contact.time_since_leader_contact(id) < lease => {
@@ -48,6 +49,7 @@ pub(super) async fn monitor_leader(
                 ELECTION_RETRY_INTERVAL
             }
         };
+
         if let Ok(Err(_)) = tokio::time::timeout(wait, metrics.changed()).await {
             return;
         }

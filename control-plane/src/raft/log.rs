@@ -110,11 +110,13 @@ impl RaftLogReader<Types> for LogStore {
             Bound::Excluded(before) => before.saturating_add(1),
             Bound::Unbounded => 0,
         };
+
         if let Bound::Excluded(end) = range.end_bound()
             && let Some(entries) = self.tail.lock().get(start..*end)
         {
             return Ok(entries);
         }
+
         let mut entries = Vec::new();
         for row in self.store.iter_rows_from(LOG_FAMILY, start)? {
             let (index, bytes) = row?;
@@ -180,8 +182,10 @@ impl RaftLogStorage<Types> for LogStore {
             );
             written.push((entry, bytes.len()));
         }
+
         self.store.write(batch)?;
         written.into_iter().for_each(|(entry, bytes)| self.tail.lock().push(entry, bytes));
+
         // C3: acknowledged only once it is on the disk. Appends that wait together share one fsync.
         let store = Arc::clone(&self.store);
         tokio::task::spawn_blocking(move || callback.io_completed(store.sync()));

@@ -53,6 +53,7 @@ impl MemberIdentity {
     ) -> Result<Self, OpenError> {
         let path = data_dir.join(IDENTITY_FILE);
         let failed = |source: io::Error| OpenError::Identity(path.clone(), source);
+
         let stored = store.member_identity().map_err(failed)?;
         let is_there = path.exists();
         let own = match stored {
@@ -64,6 +65,7 @@ impl MemberIdentity {
                 own
             }
         };
+
         if !is_there {
             own.save_to_file(&path)?;
         }

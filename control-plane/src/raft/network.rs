@@ -193,6 +193,7 @@ impl PeerRaftClient {
                     request = next;
                     continue;
                 }
+
                 let node = self.clone();
                 let option = option.clone();
                 let notice =
@@ -208,6 +209,7 @@ impl PeerRaftClient {
             } else {
                 self.send_append_entries(request, &option).await
             };
+
             let reply = reply.map(|reply| reply.into_stream_result(previous, last));
             let is_whole = matches!(&reply, Ok(Ok(upto)) if *upto == last);
             return Some((reply, is_whole));
@@ -224,6 +226,7 @@ impl PeerRaftClient {
             true => (TrafficClass::Small, option.hard_ttl()),
             false => (TrafficClass::Large, APPEND_TIMEOUT),
         };
+
         let encoded = entries.iter().map(codec::encode_entry).collect::<Result<_, _>>();
         let mut client = self.client(load)?;
         let request = v1::AppendRequest {
@@ -233,6 +236,7 @@ impl PeerRaftClient {
             entries: encoded.map_err(unreachable_error)?,
             committed: leader_commit.map(wire::encode_log_id),
         };
+
         let reply = call_with_timeout(within, client.append(request)).await?;
         match reply.outcome() {
             Outcome::Whole => Ok(AppendEntriesResponse::Success),
@@ -282,6 +286,7 @@ impl PeerRaftClient {
         let held = v1::EventsHeldRequest { call: Some(call.clone()) };
         let v1::EventsHeldReply { event, hash, .. } = client.events_held(held).await?.into_inner();
         let internal = |error: std::io::Error| Status::internal(error.to_string());
+
         let held = EventSeq(event);
         if held.0 > 0 && held <= snapshot.last {
             // Committed events are identical on every node (C1).
@@ -292,6 +297,7 @@ impl PeerRaftClient {
                 return Err(Status::data_loss(reason));
             }
         }
+
         let last_hash =
             snapshot.store.event_hash(snapshot.last).map_err(internal)?.unwrap_or_default();
         let first = v1::InstallPart {
@@ -303,6 +309,7 @@ impl PeerRaftClient {
             answered: snapshot.dedup_entries.clone(),
             events: Vec::new(),
         };
+
         let (parts, stream) = mpsc::channel(2);
         tokio::task::spawn_blocking(move || {
             let mut after = held;
@@ -319,6 +326,7 @@ impl PeerRaftClient {
                 part = v1::InstallPart { events, ..v1::InstallPart::default() };
             }
         });
+
         let reply = client.install(ReceiverStream::new(stream)).await?.into_inner();
         wire::decode_vote(reply.vote)
     }

@@ -102,6 +102,7 @@ impl PeerConnector {
                 .http2_keep_alive_interval(LAKE_KEEP_ALIVE_INTERVAL)
                 .keep_alive_while_idle(true)
                 .connect_lazy();
+
             let request =
                 v1::ResumeRequest { source: format!("control-plane:{}", self.identity.founder_id) };
             attempts.push((address.to_owned(), async move {
@@ -114,6 +115,7 @@ impl PeerConnector {
                 Ok(channel)
             }));
         }
+
         endpoints::first_to_answer(attempts).await
     }
 
@@ -133,6 +135,7 @@ impl PeerConnector {
             .issue_own_certificate(&subject, &[], (self.clock)())
             .map_err(|e| e.to_string())?;
         let own = Identity::from_pem(own.certificate_pem, own.key_pem);
+
         let endpoint = Endpoint::from_shared(format!("https://{address}"))
             .map_err(|e| e.to_string())?
             .connect_timeout(CONNECT_TIMEOUT)

@@ -33,6 +33,7 @@ pub(super) async fn probe_peers(
         let mut answers: Vec<(u64, PeerReport)> =
             join_all(ask).await.into_iter().flatten().collect();
         answers.iter().for_each(|(id, greeting)| contact.record_report(*id, *greeting));
+
         // A node that does not reply counts as level 0: it may be rolling back to the previous
         // version.
         let level = |id: &u64| {
@@ -40,8 +41,10 @@ pub(super) async fn probe_peers(
         };
         let known = others().map(|(id, _)| level(id)).min();
         known_to_all.set(known.unwrap_or(SINGLE_NODE_LEVEL));
+
         answers.retain(|(id, _)| standing.voters.contains(id));
         block_leadership_if_clock_skewed(&raft, &contact, &standing, &answers).await;
+
         let wait = if known.is_none() { Duration::MAX } else { PROBE_INTERVAL };
         if let Ok(Err(_)) = tokio::time::timeout(wait, members.changed()).await {
             return;
@@ -67,6 +70,7 @@ async fn block_leadership_if_clock_skewed(
             );
         }
     }
+
     let next = voters.iter().find(|(_, greeting)| greeting.exceeds_clock_skew());
     if let Some((next, _)) = next
         && is_off

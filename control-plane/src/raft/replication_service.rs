@@ -61,6 +61,7 @@ impl ReplicationHandler {
         let call = call
             .ok_or_else(|| Status::invalid_argument("the request does not identify its caller"))?;
         let v1::NodeCall { log, from, to } = call;
+
         if subject != Some(&CertificateSubject::ControlPlane(*from)) {
             return Err(Status::permission_denied(format!(
                 "the client certificate does not belong to node {from}"
@@ -94,6 +95,7 @@ impl ReplicationHandler {
                 .map_err(error_status)?
                 .map_err(error_status)?;
         }
+
         let is_whole = links.seq() == last && links.hash().0[..] == last_hash[..];
         // This node may already be past the snapshot.
         if is_whole || last <= held {
@@ -115,6 +117,7 @@ impl ReplicationService for ReplicationHandler {
         self.authorize_peer(&request, request.get_ref().call.as_ref())?;
         let v1::AppendRequest { call, vote, previous, entries, committed } = request.into_inner();
         self.peers.record_leader_contact(call.map_or(0, |call| call.from));
+
         let rpc = AppendEntriesRequest {
             vote: wire::decode_vote(vote)?,
             prev_log_id: previous.map(wire::decode_log_id),
@@ -122,6 +125,7 @@ impl ReplicationService for ReplicationHandler {
             leader_commit: committed.map(wire::decode_log_id),
         };
         let done = self.raft.append_entries(rpc).await.map_err(error_status)?;
+
         let (outcome, upto, vote) = match done {
             AppendEntriesResponse::Success => (Outcome::Whole, None, None),
             AppendEntriesResponse::PartialSuccess(upto) => (Outcome::Part, upto, None),
@@ -141,6 +145,7 @@ impl ReplicationService for ReplicationHandler {
     ) -> Result<Response<v1::ElectReply>, Status> {
         self.authorize_peer(&request, request.get_ref().call.as_ref())?;
         let v1::ElectRequest { call: _, vote, last, handed_over, trial } = request.into_inner();
+
         let rpc = VoteRequest {
             vote: wire::decode_vote(vote)?,
             last_log_id: last.map(wire::decode_log_id),
@@ -151,6 +156,7 @@ impl ReplicationService for ReplicationHandler {
             false => self.raft.vote(rpc).await,
         };
         let reply = reply.map_err(error_status)?;
+
         Ok(Response::new(v1::ElectReply {
             vote: Some(wire::encode_vote(&reply.vote)),
             granted: reply.vote_granted,
@@ -208,17 +214,20 @@ impl ReplicationService for ReplicationHandler {
     ) -> Result<Response<v1::InstallReply>, Status> {
         let certificates = request.peer_certs().unwrap_or_default();
         let subject = certificates.first().and_then(CertificateSubject::from_certificate);
+
         let mut parts = request.into_inner();
         let first = parts.next().await.transpose()?;
         let first =
             first.ok_or_else(|| Status::invalid_argument("the snapshot stream is empty"))?;
         self.check_caller_identity(subject.as_ref(), first.call.as_ref())?;
+
         let v1::InstallPart { vote, position, last_event, last_hash, answered, .. } = first;
         let vote = wire::decode_vote(vote)?;
         let last = EventSeq(last_event);
         let (last_log_id, last_membership, _) =
             codec::decode_applied_position(&position).map_err(error_status)?;
         self.receive_snapshot_events(parts, (last, last_hash)).await?;
+
         let meta = SnapshotMeta { last_log_id, last_membership };
         let snapshot =
             SnapshotRef { store: Arc::clone(&self.store), last, dedup_entries: answered };

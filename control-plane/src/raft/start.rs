@@ -107,16 +107,19 @@ pub(crate) async fn start(
     let prepared = machine.prepared_state_slot();
     let last_unverified = machine.last_unverified_event();
     let dedup = machine.dedup_cache();
+
     let own = nodes.identity.clone();
     let log = LogStore::new(Arc::clone(&store));
     let settings = Arc::new(raft_config(election_timeout)?);
     let network = PeerNetwork::new(nodes);
     let raft = Raft::new(own.id, settings, network.clone(), log, machine);
     let raft = raft.await.map_err(open_error)?;
+
     if own.is_founding_node() && !raft.is_initialized().await.map_err(open_error)? {
         let members = BTreeMap::from([(own.id, BasicNode { addr: address.clone() })]);
         raft.initialize(members).await.map_err(open_error)?;
     }
+
     let peer_level = PeerFeatureLevel::default();
     // Query Raft's state directly, because its metrics lag.
     let voters =
@@ -130,6 +133,7 @@ pub(crate) async fn start(
         wait.current_leader(own.id, "this node leads").await.map_err(open_error)?;
         // After this, the state contains every write that was acknowledged before the restart.
         raft.ensure_linearizable(ReadPolicy::ReadIndex).await.map_err(open_error)?;
+
         // Register the current address, which joining nodes will connect to.
         let known = raft.metrics().borrow_watched().membership_config.clone();
         if !known.nodes().any(|(_, node)| node.addr == address) {
@@ -138,6 +142,7 @@ pub(crate) async fn start(
             moved.await.map_err(open_error)?;
         }
     }
+
     let peers = PeerTracker::default();
     tokio::spawn(fast_failover::monitor_leader(
         raft.clone(),
@@ -152,6 +157,7 @@ pub(crate) async fn start(
         peers.clone(),
         peer_level.clone(),
     ));
+
     Ok(RaftNode { raft, state, prepared, last_unverified, dedup, peer_level, peers, store })
 }
 

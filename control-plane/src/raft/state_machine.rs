@@ -80,10 +80,12 @@ impl EventStateMachine {
         };
         // Discard the events of a snapshot transfer that was interrupted.
         end.map_or(Ok(()), |end| store.delete_events_after(end))?;
+
         let dedup = DedupCache::default();
         if membership.nodes().count() > 1 {
             dedup.add(&read_dedup_entries(&store, applied)?);
         }
+
         let checkpoint = StateCheckpoint::new(store.path());
         let mut state =
             checkpoint.load().and_then(|state| validate_checkpoint(&store, state)).unwrap_or_else(|error| {
@@ -94,6 +96,7 @@ impl EventStateMachine {
             });
         let last_unverified = state.last;
         checkpoint.set_checkpointed_event(last_unverified);
+
         loop {
             let page = store.read_events(EventSeq(state.last.0.saturating_add(1)), PAGE_EVENTS)?;
             if page.is_empty() {
@@ -103,9 +106,11 @@ impl EventStateMachine {
                 state.apply(envelope).map_err(event_apply_error)?;
             }
         }
+
         if checkpoint.claim_write_if_due(state.last) {
             checkpoint.write_or_warn(&state);
         }
+
         let (state, _) = watch::channel(Arc::new(state));
         let prepared = PreparedStateSlot::default();
         Ok(Self { store, prepared, checkpoint, last_unverified, dedup, applied, membership, state })
@@ -153,6 +158,7 @@ impl EventStateMachine {
         if batch.after < state.last {
             return Ok(ApplyOutcome::Superseded);
         }
+
         match batch.events.last().and_then(|last| self.prepared.take_if_matches_event(last)) {
             Some(ready) => *state = ready,
             None => {
@@ -160,6 +166,7 @@ impl EventStateMachine {
                 batch.events.iter().try_for_each(|e| next.apply(e)).map_err(event_apply_error)?;
             }
         }
+
         batch.events.iter().try_for_each(|envelope| self.store.put_event(write, envelope))?;
         self.dedup.add(&batch.dedup_entries);
         Ok(ApplyOutcome::Done)
@@ -190,6 +197,7 @@ impl RaftStateMachine<Types> for EventStateMachine {
             let mut state = Arc::clone(&self.state.borrow());
             let mut write = WriteBatch::default();
             let mut answer = ApplyOutcome::Done;
+
             match &entry.payload {
                 EntryPayload::Blank => {}
                 EntryPayload::Normal(batch) => {
@@ -199,10 +207,12 @@ impl RaftStateMachine<Types> for EventStateMachine {
                     self.membership = StoredMembership::new(Some(entry.log_id), membership.clone());
                 }
             }
+
             self.applied = Some(entry.log_id);
             self.put_applied_position(&mut write, state.last)?;
             // Not synced: events and position are one write, and the Raft log can always repeat it.
             self.store.write(write)?;
+
             if state.last != self.state.borrow().last {
                 if self.checkpoint.claim_write_if_due(state.last) {
                     let checkpoint = self.checkpoint.clone();
@@ -211,6 +221,7 @@ impl RaftStateMachine<Types> for EventStateMachine {
                 }
                 self.state.send_replace(state);
             }
+
             if let Some(responder) = responder {
                 responder.send(answer);
             }
@@ -238,9 +249,11 @@ impl RaftStateMachine<Types> for EventStateMachine {
         let from = snapshot.clone();
         let take = move || apply_snapshot_events(&store, before, &from);
         let state = tokio::task::spawn_blocking(take).await.map_err(io::Error::other)??;
+
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
         self.dedup.merge_serialized(&snapshot.dedup_entries);
+
         // One atomic write: after a crash the node has either the old log or the new one.
         let mut write = WriteBatch::default();
         self.put_applied_position(&mut write, state.last)?;
@@ -252,6 +265,7 @@ impl RaftStateMachine<Types> for EventStateMachine {
         self.store.write(write)?;
         let store = Arc::clone(&self.store);
         tokio::task::spawn_blocking(move || store.sync()).await.map_err(io::Error::other)??;
+
         self.state.send_replace(state);
         Ok(())
     }
@@ -284,6 +298,7 @@ fn apply_snapshot_events(
         if page.is_empty() {
             return Err(io::Error::other("the snapshot is missing events"));
         }
+
         let mut write = WriteBatch::default();
         for envelope in page.iter().take_while(|e| e.seq <= snapshot.last) {
             Arc::make_mut(&mut state).apply(envelope).map_err(event_apply_error)?;
@@ -293,6 +308,7 @@ fn apply_snapshot_events(
             store.write(write)?;
         }
     }
+
     Ok(state)
 }
 

@@ -166,6 +166,7 @@ impl RaftStore {
                 _ => StoreError::Open { path: path.to_owned(), reason },
             }
         })?;
+
         let found = db.latest_sequence_number();
         if let Some(synced) = sync_watermark::read_watermark(path).filter(|synced| *synced > found)
         {
@@ -173,6 +174,7 @@ impl RaftStore {
                 "it ends at write {found}, but {synced} writes were synced"
             )));
         }
+
         let synced = SyncWatermark::open(path).map_err(|error| StoreError::Open {
             path: path.to_owned(),
             reason: error.to_string(),

@@ -68,6 +68,7 @@ impl LogActivity {
             let change = serde_json::from_str(envelope.payload_json())?;
             self.history.apply_event(change, envelope.epoch.0, (at.0, envelope.actor.to_string()));
         }
+
         if let (ActorName::Principal(actor), Some((groups, action))) =
             (&envelope.actor, self.groups_that_permit(event))
         {
@@ -80,6 +81,7 @@ impl LogActivity {
                 actions.extend(groups.iter().map(|group| (group.clone(), (at, action))));
             }
         }
+
         match event {
             Event::PrincipalAdded { principal } => {
                 self.set_groups(&principal.id, &principal.groups, at)
@@ -95,6 +97,7 @@ impl LogActivity {
             | Event::ApprovalExpired { id } => _ = self.approvers.remove(id),
             _ => {}
         }
+
         self.last = envelope.seq;
         Ok(())
     }
@@ -112,6 +115,7 @@ impl LogActivity {
             let groups = self.template_groups.entry(template.name.clone()).or_default();
             groups.extend(template.groups.iter().cloned());
         }
+
         let access = if request.is_for_observe_mode() { None } else { request.access().cloned() };
         let access = access.map(|it| PolicyRequest::Access {
             group: it.group,
@@ -123,6 +127,7 @@ impl LogActivity {
             database: request.database.clone(),
             duration: it.duration,
         });
+
         if let Some(asked) = access.or(deployment) {
             self.principals
                 .entry(request.principal.clone())
@@ -173,6 +178,7 @@ impl LogActivity {
             _ if event.approval_id().is_some() => return None,
             _ => (&[GROUP_ADMINS], "changed settings in Writ"),
         };
+
         Some((groups.iter().map(|it| (*it).to_owned()).collect(), action))
     }
 }

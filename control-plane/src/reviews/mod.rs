@@ -136,6 +136,7 @@ impl ReviewService {
             let next = self.next_start(&state);
             let mut pause =
                 next.map_or(Duration::MAX, |it| Duration::from_millis(it.since(now).0 + 1));
+
             if next.is_some_and(|it| it <= now) {
                 let command = Command::Review(ReviewCommand::Start);
                 if let Err(error) = self.leader.submit(ActorName::System, command).await {
@@ -143,6 +144,7 @@ impl ReviewService {
                     pause = SCHEDULE_CHECK_INTERVAL;
                 }
             }
+
             let changed = changes.wait_for(|it| self.next_start(it) != next);
             if let Ok(Err(_stopped)) =
                 tokio::time::timeout(pause.min(SCHEDULE_CHECK_INTERVAL), changed).await
@@ -156,6 +158,7 @@ impl ReviewService {
         let mut activity = Arc::default();
         loop {
             self.is_wanted.notified().await;
+
             let state = self.leader.state();
             let at = self.leader.now();
             let started = Instant::now();
@@ -164,6 +167,7 @@ impl ReviewService {
             let usage = tokio::time::timeout(EXAMINATION_TIMEOUT, finding).await;
             let usage =
                 usage.unwrap_or_else(|_| Err("the replay did not finish in time".to_owned()));
+
             let finished = Instant::now();
             let duration = started.elapsed();
             self.latest.send_replace(Some(Arc::new(Examination {

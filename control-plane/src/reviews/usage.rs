@@ -106,9 +106,11 @@ impl UsageInputs {
                 });
             }
         }
+
         for (id, usage) in &mut members {
             self.examine_log(replayer.current_policies(), id, usage);
         }
+
         for (id, at) in &self.lake_queries {
             let Some(usage) = members.get_mut(id) else { continue };
             for group in usage.since.clone().keys().filter(|it| self.grants_lake_access(it)) {
@@ -116,6 +118,7 @@ impl UsageInputs {
                 usage.record(group, *at, Some((Need::Needed, reason)));
             }
         }
+
         members.into_iter().map(|(id, it)| (id, it.findings)).collect()
     }
 
@@ -157,6 +160,7 @@ impl UsageInputs {
                 usage.record(group, *at, Some((Need::Needed, format!("The member {action}."))));
             }
         }
+
         // The log lacks the methods of the login.
         let methods = strings_in_rules_with_attributes(&self.state.policies, &["amr"]);
         let logins = [Vec::new(), methods.unwrap_or_default()];
@@ -169,6 +173,7 @@ impl UsageInputs {
                         .each_ref()
                         .map(|it| self.terms_of(policies, (id, &has_left), request, (*at, it)))
                 };
+
                 let what = match request {
                     PolicyRequest::Access { group, .. } => format!("temporary access to {group}"),
                     PolicyRequest::Deployment { database, .. } => {
@@ -191,6 +196,7 @@ impl UsageInputs {
     ) -> Option<(HoldTerms, bool)> {
         let mut actor = self.state.resolve_actor_chain(id).ok()?;
         actor.principal.groups.retain(|it| !has_left(it));
+
         match request.clone() {
             PolicyRequest::Access { group, duration, emergency } => {
                 let access = RequestedAccess { group, duration, emergency };
@@ -204,6 +210,7 @@ impl UsageInputs {
                 let actor = &actor;
                 let epoch = self.state.epoch;
                 let subject = PolicySubject { actor, database, is_protected: true, epoch };
+
                 // The requester must be able to see the database.
                 let connect = policies.decide_connect(&subject, &RequestContext::at_time(login.0));
                 let terms = policies.decide_deployment(&subject, duration, login).ok()?.1;
@@ -226,6 +233,7 @@ fn describe_replay(statements: &StatementGroup, result: ReplayResult) -> Effect 
         }
         Ok(changes) => changes.into_iter().min_by_key(|(it, _)| (it.widens_access(), *it))?,
     };
+
     let outcome = match change {
         C::Refused => "would have been refused".to_owned(),
         C::Held => "would have needed approval".to_owned(),
@@ -239,6 +247,7 @@ fn describe_replay(statements: &StatementGroup, result: ReplayResult) -> Effect 
         C::EasierApproval => "would have needed less approval".to_owned(),
         C::LooserLimits => "would have had looser limits".to_owned(),
     };
+
     let need = if change.widens_access() { Need::Restricting } else { Need::Needed };
     Some((need, format!("Without it, a statement on {place} {outcome}.")))
 }

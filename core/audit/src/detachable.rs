@@ -72,21 +72,25 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Record, DecodeError> {
     let inside = inside.len().checked_sub(DIGEST_BYTES).and_then(|end| inside.get(..end));
     let inside = inside.filter(|inside| inside.first() != Some(&DETACHABLE_VERSION));
     let mut record = Record::decode(inside.ok_or(DecodeError::Truncated("record"))?)?;
+
     let quotes = DetachableContent::from_record(&record)
         .ok_or(DecodeError::Apart("is of a kind that cannot have a detachable section"))?;
     if !quotes.is_empty() {
         return Err(DecodeError::Apart("has SQL or values outside its detachable section"));
     }
+
     if beside.is_empty() {
         return Ok(record);
     }
     if !is_detachable_digest_valid(bytes) {
         return Err(DecodeError::Apart("does not match the digest of its SQL and values"));
     }
+
     let mut reader = CanonicalReader::new(beside);
     reader.read_array::<SALT_BYTES>("salt")?;
     let quotes = quotes.decode_same_kind(&mut reader)?;
     reader.expect_end_of_input()?;
+
     // Each value has exactly one encoding.
     if quotes.is_empty() || !quotes.restore_into(&mut record) {
         return Err(DecodeError::Apart("has the SQL and values of another record"));

@@ -212,6 +212,7 @@ pub fn encode_disclosure(
     out: &mut Vec<u8>,
 ) {
     let DisclosureRef { statement, session, source, digests, possible } = *disclosure;
+
     let begun = detachable::begin_detachable_record(out);
     put_header(DISCLOSURE_VERSION, tag::DISCLOSURE, header.source, header.seq, header.at, out);
     put_blob(statement.as_bytes(), out);
@@ -220,11 +221,13 @@ pub fn encode_disclosure(
     put_varint(digests.len() as u64, out);
     DisclosedValues::default().put(out);
     detachable::patch_hashed_length(begun, out);
+
     let digest_at = out.len();
     out.extend_from_slice(&[0; DIGEST_BYTES]);
     out.extend_from_slice(&salt);
     put_list(digests, out);
     possible.put(out);
+
     let tail = out.get_mut(digest_at..).and_then(<[u8]>::split_first_chunk_mut::<DIGEST_BYTES>);
     if let Some((digest, section)) = tail {
         *digest = sha256(&[section]);

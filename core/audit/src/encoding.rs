@@ -338,6 +338,7 @@ impl Record {
                 $body.put(out);
             }};
         }
+
         match &self.body {
             RecordBody::SourceStarted(body) => put!(SOURCE_STARTED, body),
             RecordBody::Gap(body) => put!(GAP, body),
@@ -369,6 +370,7 @@ impl Record {
         if bytes.len() > RECORD_BYTES_MAX {
             return Err(DecodeError::TooLarge(bytes.len()));
         }
+
         let mut reader = CanonicalReader::new(bytes);
         let version = reader.read_byte("version")?;
         if !(1..=RECORD_VERSION).contains(&version) {
@@ -377,11 +379,13 @@ impl Record {
         if version == DETACHABLE_VERSION {
             return detachable::decode(bytes);
         }
+
         let kind = reader.read_byte("record kind")?;
         let source = String::take(&mut reader)?;
         let seq = reader.read_varint()?;
         let at = Timestamp::take(&mut reader)?;
         let mut body = decode_body(kind, &mut reader)?;
+
         // The version says whether the optional last field is present.
         match (&mut body, version) {
             (RecordBody::Intent(intent), FACTS_VERSION | DELEGATED_INPUTS_VERSION) => {
@@ -399,11 +403,13 @@ impl Record {
             }
             _ => {}
         }
+
         if version != body.min_format_version() {
             // Each value has exactly one encoding.
             return Err(DecodeError::Tag { item: "version of this kind", tag: u64::from(version) });
         }
         reader.expect_end_of_input()?;
+
         Ok(Self { source, seq, at, body })
     }
 }

@@ -183,6 +183,7 @@ impl RecordedFacts {
             cursors: _,
             compares: _,
         } = found;
+
         let uses = |relations: &BTreeSet<RelationUse>| {
             relations.iter().map(|relation| RelationFacts::new(relation, &tags_of)).collect()
         };
@@ -190,6 +191,7 @@ impl RecordedFacts {
             reason: why.as_str().to_owned(),
             detail: why.detail().to_owned(),
         });
+
         Self {
             kinds: kinds.iter().copied().collect(),
             statements: *statements,
@@ -218,6 +220,7 @@ impl RecordedFacts {
         };
         let opaque =
             self.opaque.iter().map(|part| OpaqueReason::from_name(&part.reason, &part.detail));
+
         Some(StatementFacts {
             kinds: self.kinds.iter().copied().collect(),
             statements: self.statements,

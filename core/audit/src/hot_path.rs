@@ -338,14 +338,17 @@ pub fn encode_detachable_intent(
     let Some(SaltedDigest { digest_and_salt }) = seal else {
         return put_intent_record(header, intent, (bare, intent.binds), out);
     };
+
     let binds = match intent.binds {
         BindValuesRef::Clear(count, _) => BindValuesRef::Redacted(count),
         BindValuesRef::Sealed(_) => BindValuesRef::Redacted(0),
         left => left,
     };
+
     let begun = detachable::begin_detachable_record(out);
     put_intent_record(header, intent, (bare, binds), out);
     detachable::patch_hashed_length(begun, out);
+
     out.extend_from_slice(digest_and_salt);
     out.extend_from_slice(&intent.profile.detachable);
     put_binds(intent.binds, out);
@@ -361,15 +364,18 @@ fn put_intent_record(
     // Inputs turn version 1 into 2, and 5 into 6.
     let version = version + u8::from(intent.inputs.is_some());
     put_header(version, tag::INTENT, header.source, header.seq, header.at, out);
+
     put_blob(intent.statement.as_bytes(), out);
     out.extend_from_slice(session);
     out.extend_from_slice(profile);
     intent.protocol.put(out);
     intent.effect.put(out);
+
     intent.approval.is_some().put(out);
     if let Some(approval) = intent.approval {
         put_blob(approval.as_str().as_bytes(), out);
     }
+
     put_binds(binds, out);
     if let Some(inputs) = intent.inputs {
         out.extend_from_slice(&inputs.inputs);

@@ -94,6 +94,7 @@ pub fn inclusion_proof(leaves: &[MerkleHash], index: u64) -> Result<Vec<MerkleHa
     if index >= size {
         return Err(MerkleError::OutOfRange { size, requested: index });
     }
+
     let mut leaves = leaves;
     let mut index = index;
     let mut proof = Vec::new();
@@ -109,6 +110,7 @@ pub fn inclusion_proof(leaves: &[MerkleHash], index: u64) -> Result<Vec<MerkleHa
             index -= middle;
         }
     }
+
     proof.reverse();
     Ok(proof)
 }
@@ -124,6 +126,7 @@ pub fn verify_inclusion(
     if index >= size {
         return Err(MerkleError::OutOfRange { size, requested: index });
     }
+
     let mut at = index;
     let mut last = size - 1;
     let mut hash = leaf;
@@ -137,6 +140,7 @@ pub fn verify_inclusion(
         at >>= 1;
         last >>= 1;
     }
+
     if proof.next().is_some() {
         return Err(MerkleError::Length);
     }
@@ -153,6 +157,7 @@ pub fn consistency_proof(leaves: &[MerkleHash], old: u64) -> Result<Vec<MerkleHa
     if old == 0 || old == size {
         return Ok(Vec::new());
     }
+
     let mut leaves = leaves;
     let mut old = old;
     let mut proof = Vec::new();
@@ -170,6 +175,7 @@ pub fn consistency_proof(leaves: &[MerkleHash], old: u64) -> Result<Vec<MerkleHa
             whole = false;
         }
     }
+
     if !whole {
         proof.push(root(leaves));
     }
@@ -196,6 +202,7 @@ pub fn verify_consistency(
         let expected = if old_size == 0 { empty_root() } else { new_root };
         return if old_root == expected { Ok(()) } else { Err(MerkleError::Root) };
     }
+
     let mut hashes = proof.iter().copied();
     let mut at = old_size - 1;
     let mut last = new_size - 1;
@@ -203,6 +210,7 @@ pub fn verify_consistency(
         at >>= 1;
         last >>= 1;
     }
+
     // Where the old tree is one whole subtree of the new one, its root is where the proof starts.
     let start = if at == 0 { old_root } else { hashes.next().ok_or(MerkleError::Length)? };
     let mut old = start;
@@ -218,6 +226,7 @@ pub fn verify_consistency(
         at >>= 1;
         last >>= 1;
     }
+
     if hashes.next().is_some() {
         return Err(MerkleError::Length);
     }

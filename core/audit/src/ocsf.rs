@@ -83,6 +83,7 @@ fn set_json_path(event: &mut Value, path: &str, value: impl Into<Value>) {
 pub fn event_from_row<'a>(row: impl Fn(&str) -> Option<&'a str>) -> Value {
     let text = |column: &str| row(column).filter(|text| !text.is_empty());
     let number = |column: &str| text(column)?.parse::<i64>().ok();
+
     let mut event = json!({
         "time": number(TIME_COLUMN),
         "metadata": {
@@ -93,16 +94,19 @@ pub fn event_from_row<'a>(row: impl Fn(&str) -> Option<&'a str>) -> Value {
         },
         "query_info": { "query_string": "", "bytes": number(SQL_LENGTH_COLUMN).unwrap_or_default() },
     });
+
     for (column, path) in NUMERIC_COLUMNS {
         number(column).into_iter().for_each(|number| set_json_path(&mut event, path, number));
     }
     for (column, path) in STRING_COLUMNS.into_iter().chain(TRUNCATED_COLUMNS) {
         text(column).into_iter().for_each(|text| set_json_path(&mut event, path, text));
     }
+
     let address = text(CLIENT_ADDRESS_COLUMN).unwrap_or("unknown");
     event["src_endpoint"] = match address.parse::<SocketAddr>() {
         Ok(address) => json!({ "ip": address.ip(), "port": address.port() }),
         Err(_) => json!({ "name": address }),
     };
+
     event
 }

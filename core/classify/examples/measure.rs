@@ -92,18 +92,22 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let directory = arguments.next().ok_or("usage: measure DIRECTORY [--misses]")?;
     let misses = arguments.any(|a| a == "--misses");
     let text = fs::read_to_string(format!("{directory}/columns.jsonl"))?;
+
     let mut scores: BTreeMap<(String, String), Score> = BTreeMap::new();
     let mut bytes = 0_usize;
     let mut columns = 0_usize;
     let mut seconds = 0.0;
+
     for line in text.lines() {
         let table: Value = serde_json::from_str(line)?;
         let labelled = parse_samples(&table).ok_or("a table without the expected fields")?;
         let plain: Vec<ColumnSample> = labelled.iter().map(|(s, _)| s.clone()).collect();
+
         let start = thread_cpu_seconds();
         let findings = classify_table(&plain);
         seconds += thread_cpu_seconds() - start;
         columns += plain.len();
+
         for ((sample, column), finding) in labelled.iter().zip(&findings) {
             bytes += sample.values.iter().map(String::len).sum::<usize>();
             let expected = column["label"].as_str();
@@ -121,6 +125,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             }
         }
     }
+
     print_scores(&scores);
     println!();
     println!(
@@ -128,6 +133,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         bytes as f64 / 1e6 / seconds,
         seconds * 1e3 / columns as f64
     );
+
     measure_free_text(&fs::read_to_string(format!("{directory}/texts.jsonl"))?, misses)?;
     measure_false_positives(&text, misses)
 }
@@ -138,11 +144,13 @@ fn measure_free_text(lines: &str, misses: bool) -> Result<(), Box<dyn std::error
     let mut scores: BTreeMap<String, Score> = BTreeMap::new();
     let mut clean = Vec::new();
     let mut dirty = Vec::new();
+
     for line in lines.lines() {
         let labelled: Value = serde_json::from_str(line)?;
         let text = labelled["text"].as_str().unwrap_or_default().to_owned();
         let expected = labelled["label"].as_str();
         let found = scanner.find(text.as_bytes()).next().map(|found| found.kind.as_str());
+
         scores
             .entry(expected.unwrap_or("clean").to_owned())
             .or_default()
@@ -153,6 +161,7 @@ fn measure_free_text(lines: &str, misses: bool) -> Result<(), Box<dyn std::error
         }
         if expected.is_none() { clean.push(text) } else { dirty.push(text) }
     }
+
     println!("\n| texts with | number | precision | recall | F1 |");
     println!("|---|---|---|---|---|");
     for (kind, score) in scores.iter().filter(|(kind, _)| *kind != "clean") {
@@ -164,11 +173,13 @@ fn measure_free_text(lines: &str, misses: bool) -> Result<(), Box<dyn std::error
             clean.false_cells, clean.cells
         );
     }
+
     let tenth: Vec<String> = clean
         .chunks(9)
         .zip(dirty.iter().cycle())
         .flat_map(|(nine, one)| nine.iter().chain([one]).cloned())
         .collect();
+
     println!("\n| scanned, text by text | MB/s on one core |");
     println!("|---|---|");
     let prose: Vec<String> =
@@ -179,6 +190,7 @@ fn measure_free_text(lines: &str, misses: bool) -> Result<(), Box<dyn std::error
         scan_mb_per_second(&scanner, &clean)
     );
     println!("| one text in ten with a find | {:.0} |", scan_mb_per_second(&scanner, &tenth));
+
     Ok(())
 }
 
@@ -216,6 +228,7 @@ fn measure_false_positives(tables: &str, misses: bool) -> Result<(), Box<dyn std
     let scanner = Scanner::new();
     let mut cells = 0_usize;
     let mut found = 0_usize;
+
     for line in tables.lines() {
         let table: Value = serde_json::from_str(line)?;
         for (sample, column) in
@@ -235,6 +248,7 @@ fn measure_false_positives(tables: &str, misses: bool) -> Result<(), Box<dyn std
             }
         }
     }
+
     println!(
         "\nThe scanner alone finds something in {found} of {cells} look-alike cells: {:.1} of 10,000.",
         found as f64 * 1e4 / cells as f64

@@ -197,6 +197,7 @@ fn classify_column_type(sample: &ColumnSample) -> TypeClass {
         _ if name.contains('.') => String::new(),
         _ => name,
     };
+
     match name.as_str() {
         "uuid" | "oid" | "money" | "interval" | "bit" | "varbit" => TypeClass::Nothing,
         "json" | "jsonb" | "xml" | "hstore" => TypeClass::Document,
@@ -304,6 +305,7 @@ fn assess_text(name: &str, hint: Option<DataCategory>, values: &[&str]) -> Colum
             None => ColumnAssessment::Unsure("no values were sampled"),
         };
     }
+
     detect_by_value(hint, values)
         .or_else(|| detect_by_column_name(hint, values))
         .or_else(|| detect_embedded_sensitive_data(values))
@@ -349,6 +351,7 @@ fn detect_by_column_name(hint: Option<DataCategory>, values: &[&str]) -> Option<
         DataCategory::Key => |v| v.chars().count() >= 8 && !v.contains(' '),
         _ => |v| !v.is_empty(),
     };
+
     let found = percent_matching(values, fits);
     (found >= HINTED_MATCH_PERCENT_MIN).then(|| {
         let confidence = u8::try_from(60 + found / 3).unwrap_or(93);
@@ -374,6 +377,7 @@ fn detect_embedded_sensitive_data(values: &[&str]) -> Option<ColumnAssessment> {
             "a sampled value contains a password, a key or a token",
         ));
     }
+
     // A single match could be a part number.
     let called = values.iter().filter(|v| formats::contains_national_phone(v)).count();
     let phrases: Vec<_> = values.iter().copied().filter(|it| may_embed_values(it)).collect();
@@ -397,6 +401,7 @@ fn detect_person_names(
     if name_hints::suggests_non_person(name) {
         return None; // cities, firms and streets are named after people
     }
+
     let distinct: BTreeSet<&str> = values.iter().copied().collect();
     let distinct: Vec<&str> = distinct.into_iter().collect();
     if distinct.len() < WORD_HEURISTIC_VALUES_MIN {
@@ -408,6 +413,7 @@ fn detect_person_names(
             assessment_from_match_rate(DataCategory::Name, known, "are common personal names", hint)
         });
     }
+
     let form = percent_matching(&distinct, person_names::has_full_name_format);
     let known = percent_matching(&distinct, person_names::is_known_full_name);
     let repeated = distinct.len() * 4 < values.len() && distinct.len() < 20;
@@ -419,6 +425,7 @@ fn detect_person_names(
             hint,
         ));
     }
+
     let east_asian = percent_matching(&distinct, person_names::is_east_asian_name);
     if east_asian >= 60 {
         return Some(assessment_from_match_rate(
@@ -428,6 +435,7 @@ fn detect_person_names(
             hint,
         ));
     }
+
     let single = percent_matching(&distinct, person_names::is_known_name);
     (single >= 50).then(|| {
         assessment_from_match_rate(DataCategory::Name, single, "are common personal names", hint)
@@ -450,12 +458,14 @@ fn assess_unmatched_text(name: &str, values: &[&str]) -> ColumnAssessment {
     if percent_matching(values, machine) >= MATCH_PERCENT_MIN {
         return ColumnAssessment::Harmless(70, "codes, ids, dates or links");
     }
+
     // User names can also contain one separator, so some values must be clearly machine-generated.
     if percent_matching(values, formats::is_slug) >= MATCH_PERCENT_MIN
         && percent_matching(values, formats::is_technical_identifier) >= 20
     {
         return ColumnAssessment::Harmless(60, "machine-readable identifiers");
     }
+
     if has_low_cardinality(values) {
         return ColumnAssessment::Harmless(75, "a small set of repeated values");
     }
@@ -465,11 +475,13 @@ fn assess_unmatched_text(name: &str, values: &[&str]) -> ColumnAssessment {
             "neither the column name nor the values suggest anything sensitive",
         );
     }
+
     let prose = name_hints::suggests_free_text(name)
         || percent_matching(values, |v| v.split_whitespace().count() >= 4) >= 50;
     if prose && values.len() >= FREE_TEXT_SAMPLES_MIN {
         return ColumnAssessment::Harmless(55, "text with no personal data in the sampled values");
     }
+
     ColumnAssessment::Unsure("unrecognized text")
 }
 
@@ -477,11 +489,13 @@ fn assess_numeric(hint: Option<DataCategory>, values: &[&str]) -> ColumnAssessme
     let fits = |test: fn(&str) -> bool| {
         values.is_empty() || percent_matching(values, test) >= HINTED_MATCH_PERCENT_MIN
     };
+
     let checked = detect_payment_cards(hint, values)
         .or_else(|| numbers::detect_numeric_national_ids(hint, values));
     if let Some(checked) = checked {
         return checked;
     }
+
     let digits =
         |least: usize| move |v: &str| v.len() >= least && v.bytes().all(|b| b.is_ascii_digit());
     let long = percent_matching(values, digits(6)) >= HINTED_MATCH_PERCENT_MIN || values.is_empty();

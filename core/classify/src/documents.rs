@@ -59,6 +59,7 @@ pub(crate) fn assess_documents(documents: &[&str]) -> Option<ColumnAssessment> {
     let has = |test: &dyn Fn(DocumentPart<'_>) -> bool| {
         documents.iter().any(|document| split_keys_and_values(document).into_iter().any(test))
     };
+
     let reason = if has(&names_field) || has(&is_field_name) {
         "a key in a sampled document suggests personal data"
     } else if percent_matching(documents, |it| split_keys_and_values(it).into_iter().any(is_person))
@@ -68,6 +69,7 @@ pub(crate) fn assess_documents(documents: &[&str]) -> Option<ColumnAssessment> {
     } else {
         return None;
     };
+
     Some(ColumnAssessment::Is(DataCategory::FreeText, 70, reason.to_owned()))
 }
 
@@ -75,6 +77,7 @@ fn split_keys_and_values(document: &str) -> Vec<DocumentPart<'_>> {
     if document.starts_with("---") {
         return document.lines().skip(1).flat_map(parse_yaml_line).collect();
     }
+
     let mut parts = Vec::new();
     if document.starts_with('<') {
         for (tag, text) in document.split('<').filter_map(|it| it.split_once('>')) {
@@ -82,6 +85,7 @@ fn split_keys_and_values(document: &str) -> Vec<DocumentPart<'_>> {
             parts.push(DocumentPart::Value(text.trim()));
         }
     }
+
     // A document can be inside a string of another, so the text between any two quotes may be a string.
     for quote in ['"', '\''] {
         let pieces = || document.split(quote).map(|piece| piece.trim_end_matches('\\'));
@@ -92,6 +96,7 @@ fn split_keys_and_values(document: &str) -> Vec<DocumentPart<'_>> {
             });
         }
     }
+
     parts
 }
 

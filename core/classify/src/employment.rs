@@ -52,6 +52,7 @@ pub(crate) fn employment_category(
     {
         return None;
     }
+
     let has_pay = match link {
         EmployeeLink::ForeignKey => !has_listed_word(&table, BUSINESS_TABLES),
         EmployeeLink::None | EmployeeLink::Salary => has_listed_word(&table, PAY_TABLES),
@@ -59,11 +60,13 @@ pub(crate) fn employment_category(
     let is_pay = has_listed_word(&name, COMPENSATION_WORDS)
         || has_pay && has_listed_word(&name, AMOUNT_WORDS)
         || has_listed_word(&table, PAY_TABLES) && has_listed_word(&name, PAY_CHANGE_WORDS);
+
     let is_assessment = has_listed_word(&name, APPRAISAL_WORDS)
         || has_listed_word(&name, TERMINATION_WORDS)
             && has_listed_word(&name, "reason cause notes")
         || has_listed_word(&table, APPRAISAL_TABLES)
             && has_listed_word(&name, APPRAISAL_RESULT_WORDS);
+
     if type_category == 'N' && is_pay {
         Some((DataCategory::Salary, "compensation in a table about employees"))
     } else if matches!(type_category, 'N' | 'S' | 'E' | 'B') && is_assessment {

@@ -28,6 +28,7 @@ pub fn propagate_tags(findings: &mut [ColumnClassification], catalog: &Catalog) 
         .collect();
     let places: HashMap<ColumnRef, usize> =
         findings.iter().enumerate().map(|(at, finding)| (finding.column.clone(), at)).collect();
+
     tag_pay_and_appraisal_columns(findings, &places, catalog);
     // Each round settles at least one column, and none twice.
     loop {
@@ -58,6 +59,7 @@ fn tag_pay_and_appraisal_columns(
     let salaries = findings.iter().filter(is_salary);
     let tables = salaries.filter_map(|it| catalog.relation(&it.column.schema, &it.column.relation));
     let employees: HashSet<u32> = tables.map(|it| it.oid).collect();
+
     let mut is_about_employees = BTreeMap::new();
     for key in
         catalog.implicit_code().keys.iter().filter(|it| it.kind == RelationConstraintKind::Foreign)
@@ -65,6 +67,7 @@ fn tag_pay_and_appraisal_columns(
         *is_about_employees.entry(key.relation).or_insert(true) &=
             employees.contains(&key.referenced);
     }
+
     let tables = is_about_employees.into_iter().filter(|(_, is)| *is);
     for table in tables.filter_map(|(oid, _)| catalog.relation_by_oid(oid)) {
         for column in &table.columns {
@@ -119,6 +122,7 @@ fn copy_tag_to_harmless_column(
     else {
         return false;
     };
+
     match findings.get_mut(to) {
         Some(target)
             if target.tag.is_none() && target.confidence_percent >= CONCLUSIVE_PERCENT_MIN =>

@@ -89,6 +89,7 @@ pub(crate) fn detect_by_format(
 ) -> Option<ColumnAssessment> {
     let different = distinct_count(values);
     let proven = |kind| hint == Some(kind) || different >= WEAK_CHECK_VALUES_MIN;
+
     let found = percent_matching(values, formats::is_mac_address);
     if found >= FORMAT_PERCENT_MIN {
         return Some(assessment_from_match_rate(
@@ -98,6 +99,7 @@ pub(crate) fn detect_by_format(
             hint,
         ));
     }
+
     let found = percent_matching(values, formats::is_lat_long);
     if found >= FORMAT_PERCENT_MIN
         && (hint == Some(DataCategory::Location) || different >= WEAK_CHECK_VALUES_MIN)
@@ -109,6 +111,7 @@ pub(crate) fn detect_by_format(
             hint,
         ));
     }
+
     let found = percent_matching(values, checksums::is_nhs_number);
     if found >= NHS_CHECKSUM_PERCENT_MIN && proven(DataCategory::HealthRecord) {
         return Some(assessment_from_match_rate(
@@ -118,6 +121,7 @@ pub(crate) fn detect_by_format(
             hint,
         ));
     }
+
     let found = percent_matching(values, formats::is_bic);
     (found >= CHECKSUM_PERCENT_MIN && proven(DataCategory::BankAccount)).then(|| {
         assessment_from_match_rate(

@@ -70,6 +70,7 @@ fn assessment_to_finding(
     let few =
         is_text_or_document(sample) && non_empty_values(sample).len() < REPRESENTATIVE_VALUES_MIN;
     let name_says = if few { person_name_or_id_hint(sample) } else { None };
+
     match judged {
         ColumnAssessment::Is(DataCategory::Location, ..)
             if !personal && has_few_distinct_locations(sample) =>

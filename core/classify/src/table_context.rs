@@ -61,12 +61,14 @@ pub(crate) fn category_from_context(
     let name = name_hints::split_words(&sample.column.column);
     let relation = name_hints::split_words(&sample.column.relation);
     let values = non_empty_values(sample);
+
     let of_people = table.is_personal || name_hints::suggests_people_table(&sample.column.relation);
     let is_word = |v: &str| has_listed_word(&[v.to_lowercase()], GENDER_VALUES);
     let has_salary = table.kinds.contains(&DataCategory::Salary);
     let link = if has_salary { EmployeeLink::Salary } else { EmployeeLink::None };
     let of_cards =
         table.kinds.contains(&DataCategory::Card) || has_listed_word(&relation, CARD_WORDS);
+
     if has_listed_word(&name, NATIONALITY_WORDS) && (of_people || !is_last_word_listed(&name, "id"))
     {
         Some((DataCategory::Nationality, "suggested by the column name"))
@@ -140,11 +142,13 @@ fn is_auth_token_column(
     if !of_api_keys && !is_last_word_listed(relation, TOKEN_TABLES) {
         return false;
     }
+
     let is_long = |v: &str| v.len() >= TOKEN_BYTES_MIN && !v.contains(' ');
     // `user_id` refers to something else, and a UUID named `id` is usually just a key.
     let is_own = name.len() == 1 || has_listed_word(name, "session refresh access");
     let is_text =
         sample.type_category == 'S' || (base_type_name(sample) == "uuid" && name != ["id"]);
+
     // A rotated token keeps its predecessor under any name, such as `parent`.
     let is_random = |v: &str| {
         v.len() >= RANDOM_TOKEN_BYTES_MIN
@@ -156,6 +160,7 @@ fn is_auth_token_column(
         && values.len() >= SAME_LENGTH_VALUES_MIN
         && values.iter().collect::<BTreeSet<_>>().len() == values.len()
         && percent_matching(values, is_random) >= 90;
+
     is_unnamed_token
         || is_own
             && is_text
@@ -203,6 +208,7 @@ fn could_be_national_id(sample: &ColumnSample, name: &[String], values: &[&str])
         return false;
     }
     let Some(first) = values.first() else { return false };
+
     let is_code = |v: &str| {
         let digits = v.bytes().filter(u8::is_ascii_digit).count();
         let letters = v.bytes().filter(u8::is_ascii_alphabetic).count();
@@ -211,14 +217,17 @@ fn could_be_national_id(sample: &ColumnSample, name: &[String], values: &[&str])
             && letters <= 4
             && !dates::is_date(v)
     };
+
     // A prefix such as `ORD-` marks a business's own numbers.
     let prefix = first.get(..2).filter(|prefix| prefix.bytes().all(|b| b.is_ascii_alphabetic()));
     let has_prefix = prefix.is_some_and(|prefix| values.iter().all(|v| v.starts_with(prefix)));
+
     let can_hold_one = match sample.type_category {
         'S' => name != ["id"],
         'N' => base_type_name(sample).contains("int") && !is_last_word_listed(name, "id"),
         _ => false,
     };
+
     can_hold_one
         && !has_prefix
         && !has_listed_word(name, BUSINESS_ID_WORDS)

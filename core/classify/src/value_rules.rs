@@ -60,6 +60,7 @@ pub(crate) fn detect_by_value(
     if checked.is_some() {
         return checked;
     }
+
     for (kind, test, least, what) in VALUE_RULES {
         let found = percent_matching(values, test);
         // The dashes of a social security number are distinctive. The other formats need enough
@@ -80,6 +81,7 @@ pub(crate) fn detect_by_value(
             return Some(assessment_from_match_rate(kind, found, what, hint));
         }
     }
+
     detect_mixed_format_phones(hint, values)
         .or_else(|| detect_national_phones(hint, values))
         .or_else(|| detect_postal_addresses(hint, values))

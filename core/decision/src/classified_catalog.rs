@@ -112,6 +112,7 @@ pub fn masks_for_principal(
     if masks.is_empty() {
         return Ok(masks);
     }
+
     let permits = |column, tag| {
         policies
             .masks(subject, context, &server_activity_columns(column, tag))
@@ -124,6 +125,7 @@ pub fn masks_for_principal(
     if !sees_all && masks.masks_non_system_column() {
         writ_sql::mask_server_activity(catalog, &mut masks);
     }
+
     Ok(masks)
 }
 

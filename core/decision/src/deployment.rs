@@ -66,6 +66,7 @@ pub(crate) fn hold_unapproved_effects(
                 "the deployment changes roles or grants, and was not requested with --may-grant";
             let unbounded =
                 "the deployment changes the server, or drops objects that Writ cannot list";
+
             holds.extend((!names.is_empty()).then_some((DROP_RULE, drops)));
             holds.extend(effects.changes_privileges.then(|| (GRANT_RULE, grants.to_owned())));
             holds.extend(effects.is_unbounded.then(|| (UNBOUNDED_RULE, unbounded.to_owned())));
@@ -74,6 +75,7 @@ pub(crate) fn hold_unapproved_effects(
     if holds.is_empty() {
         return allowed;
     }
+
     let (rules, reasons): (Vec<&str>, Vec<String>) = holds.into_iter().unzip();
     let approvers = terms.approvers.clone();
     let reason = reasons.join("; ");

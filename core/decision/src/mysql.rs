@@ -129,6 +129,7 @@ impl MysqlRequest<'_> {
         crate::wrong_analysis::falsify_in_test_build(&mut analysis.facts);
         self.policy.context.channel.amend_facts(&mut analysis.facts);
         self.make_calls_approvable(text, &mut analysis.facts);
+
         let mut decision = evaluate(&analysis.facts);
         let computed = analysis.computed_on.iter().find(|it| !self.masks.may_compute_on_mask(it));
         let mut code = sqlstate::REFUSED;
@@ -149,6 +150,7 @@ impl MysqlRequest<'_> {
             }
             (_, None) => {}
         }
+
         let data_check = self.apply_deployment_guard(&analysis, &mut decision);
         MysqlOutcome { analysis, decision, sqlstate: code, data_check }
     }
@@ -195,6 +197,7 @@ impl MysqlRequest<'_> {
         if decision.verdict != Verdict::Allow {
             return None;
         }
+
         let facts = &analysis.facts;
         let allowance = &terms.allowance;
         let discards = analysis.discards.iter();
@@ -209,6 +212,7 @@ impl MysqlRequest<'_> {
                 .collect::<Vec<_>>()
                 .join(".")
         };
+
         let only_uses_rows = facts
             .kinds
             .iter()
@@ -217,6 +221,7 @@ impl MysqlRequest<'_> {
             .opaque
             .iter()
             .find(|it| matches!(it, OpaqueReason::UnknownNode(_)) && !only_uses_rows);
+
         let effects = UnapprovedEffects {
             destroyed: discards.iter().map(name).collect(),
             changes_privileges: !allowance.may_grant
@@ -225,6 +230,7 @@ impl MysqlRequest<'_> {
         };
         let effects = unknown.map_or(Ok(effects), |why| Err(why.detail().to_string()));
         *decision = Arc::new(hold_unapproved_effects(terms, effects, Decision::clone(decision)));
+
         // A locking read sees the latest rows, also in a transaction that has an older snapshot.
         let has_data = |it: &&DiscardedData| {
             let condition =
@@ -236,6 +242,7 @@ impl MysqlRequest<'_> {
                 condition.collect::<String>()
             )
         };
+
         (decision.rules.iter().map(|it| it.as_str()).eq([DROP_RULE])).then(|| {
             format!(
                 "SELECT {} LIMIT 1",
@@ -297,6 +304,7 @@ impl MysqlRequest<'_> {
         if has_untrusted_call(facts) && self.policy.subject.actor.chain.is_empty() {
             suggest_approval_comment(decision);
         }
+
         match (is_denied_as_opaque(decision), facts.opaque.first(), &mut decision.verdict) {
             (true, Some(OpaqueReason::Syntax(_)), _) => sqlstate::SYNTAX_ERROR,
             (true, Some(OpaqueReason::UnknownRelation(name)), Verdict::Deny(denial)) => {

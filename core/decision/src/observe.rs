@@ -38,6 +38,7 @@ pub(crate) fn apply_observe_mode(
     {
         return decision;
     }
+
     // No mask applies inside a function, not even one on a system catalog.
     let only_calls = masks.is_empty()
         && !facts.opaque.is_empty()

@@ -45,6 +45,7 @@ impl OverrideBindings {
                 all.push(entry.clone());
                 continue;
             }
+
             let here = resolve_source_column(now, &entry.column);
             let before = self.0.get(&entry.column).copied();
             let gone_over = before.filter(|before| here.is_some_and(|here| here != *before));
@@ -56,9 +57,11 @@ impl OverrideBindings {
                 meant.insert(entry.column.clone(), gone);
                 continue;
             }
+
             if let Some(place) = if called.is_some() { before } else { here.or(before) } {
                 meant.insert(entry.column.clone(), place);
             }
+
             // The column that now has the name may hold the same data. At worst it is masked
             // needlessly.
             if called.is_none() || entry.tag.is_some() {
@@ -66,6 +69,7 @@ impl OverrideBindings {
             }
             all.extend(called.map(|column| ColumnClassification { column, ..entry.clone() }));
         }
+
         self.0 = meant;
         all
     }

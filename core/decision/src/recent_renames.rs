@@ -39,6 +39,7 @@ impl RecentRenames {
             |former: &&FormerRelation| at.since(former.detected_at) <= OLD_NAME_RETENTION;
         let mut all: Vec<FormerRelation> =
             before.renames.0.iter().filter(is_recent).cloned().collect();
+
         let gone = |relation: &&Relation| {
             !relation.is_system()
                 && now.relation(&relation.schema, &relation.name).is_none_or(|other| {
@@ -50,6 +51,7 @@ impl RecentRenames {
             sensitive: sensitive_columns_in(before.sensitive.list(), relation),
             detected_at: at,
         }));
+
         Self(all)
     }
 }
@@ -94,15 +96,18 @@ impl ClassifiedCatalog<'_> {
             };
             !same && !hides
         };
+
         let here = self.catalog.relation(&name.schema, &name.relation);
         let here = here
             .filter(|holder| shows(holder, &sensitive_columns_in(self.sensitive.list(), holder)));
+
         let is_called_so = |former: &&FormerRelation| {
             former.relation.schema == name.schema
                 && former.relation.name == name.relation
                 && now.since(former.detected_at) <= OLD_NAME_RETENTION
         };
         let mut former = self.renames.0.iter().filter(is_called_so);
+
         here.is_some() || former.any(|former| shows(&former.relation, &former.sensitive))
     }
 }

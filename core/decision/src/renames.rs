@@ -24,6 +24,7 @@ impl DecisionRequest<'_> {
         let name = relation.name.as_str();
         let masked =
             self.masks.masks_of_relation(schema, name).filter(|masked| !masked.is_empty())?;
+
         let is_masked = |found: &&ColumnSensitivity| {
             found.column.schema == schema
                 && found.column.relation == name
@@ -40,6 +41,7 @@ impl DecisionRequest<'_> {
             }
             then.push(ColumnSensitivity { column, tag: found.tag.clone() });
         }
+
         // Masks are evaluated independently of any statement.
         let PolicyContext { policies, subject, context, .. } = self.policy;
         let context = RequestContext { rows_expected: None, rows_undone: None, ..context.clone() };
@@ -47,6 +49,7 @@ impl DecisionRequest<'_> {
             Ok(then) => then,
             Err(denial) => return Some(denial.reason),
         };
+
         let then = then.masks_of_relation(&moved.schema, &moved.name);
         let hidden = |column: &str| then.is_some_and(|then| then.contains_key(column));
         let shown =

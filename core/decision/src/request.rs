@@ -272,6 +272,7 @@ impl DecisionRequest<'_> {
         let masks = self.masks;
         let mut facts = analysis.facts().clone();
         crate::wrong_analysis::falsify_in_test_build(&mut facts);
+
         facts.rows.probes_index_order =
             writ_sql::probes_index_order(catalog, self.names, masks, &facts);
         facts.opaque.extend(analysis.stored_code_reasons());
@@ -281,6 +282,7 @@ impl DecisionRequest<'_> {
             facts.opaque.extend(analysis.rare_sql().filter_map(RareSql::approvable_reason));
         }
         unverified_calls::make_opaque_reasons_approvable(self, text, &mut facts);
+
         let rewrite = analysis.rewrite_with_findings(catalog, self.names, masks);
         let mut masking = MaskingEffect::default();
         let (rewritten, mask_write_backs) = match rewrite {
@@ -307,6 +309,7 @@ impl DecisionRequest<'_> {
                 return self.refuse_unmaskable(analysis, facts, answer);
             }
         };
+
         let rewritten = match self.label_application_name_in_sql(analysis, rewritten) {
             Ok(rewritten) => rewritten,
             Err(denial) => {
@@ -315,6 +318,7 @@ impl DecisionRequest<'_> {
                 return DecisionOutcome::new(facts, decision, sqlstate::REFUSED);
             }
         };
+
         let (decision, sqlstate) = self.apply_session_rules(&facts, answer(&facts));
         let (rewritten, qualified) = self.sql_to_send(text, analysis, rewritten);
         DecisionOutcome {

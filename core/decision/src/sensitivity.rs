@@ -43,6 +43,7 @@ impl KnownColumns {
     pub fn new(configured: &[ColumnClassification], found: &[ColumnClassification]) -> Self {
         let detected = configured.iter().filter(|c| c.source == ClassificationSource::Detected);
         let overrides = configured.iter().filter(|c| c.source == ClassificationSource::Override);
+
         let mut known = Self::default();
         for entry in detected.chain(found).chain(overrides) {
             let ColumnRef { schema, relation, column } = &entry.column;
@@ -51,17 +52,20 @@ impl KnownColumns {
                 known.trust_markers.insert(entry.column.clone(), marker);
                 continue;
             }
+
             if entry.source == ClassificationSource::Override && entry.tag.is_none() {
                 known.harmless.insert(entry.column.clone());
             }
             if entry.source == ClassificationSource::Override && entry.tag.is_some() {
                 known.tagged_by_override.insert(entry.column.clone());
             }
+
             if is_conclusive(entry) {
                 known.low_confidence.remove(&entry.column);
             } else {
                 known.low_confidence.insert(entry.column.clone());
             }
+
             known
                 .tags
                 .entry(schema.clone())
@@ -73,6 +77,7 @@ impl KnownColumns {
                     entry.other_tags.iter().chain(&entry.tag).cloned().collect(),
                 );
         }
+
         known
     }
 
@@ -98,6 +103,7 @@ impl KnownColumns {
             let Some(table) = table.filter(|t| t.kind == RelationKind::PartitionedTable) else {
                 continue;
             };
+
             let mut parts = catalog.child_relation_oids(table.oid).to_vec();
             while let Some(oid) = parts.pop() {
                 parts.extend(catalog.child_relation_oids(oid));
@@ -113,6 +119,7 @@ impl KnownColumns {
                 }
             }
         }
+
         self
     }
 
@@ -143,22 +150,23 @@ impl KnownColumns {
     fn copy_classifications(&mut self, known: &Self, old: Option<&Relation>, relation: &Relation) {
         let mut columns = BTreeMap::new();
         let found = old.and_then(|old| known.column_tags_of_relation(&old.schema, &old.name));
+
         for column in &relation.columns {
             let here = column_ref(relation, &column.name);
             let before = old.and_then(|old| {
                 let same = old.columns.iter().find(|other| other.number == column.number)?;
                 Some((column_ref(old, &same.name), found?.get(&same.name)?.clone()))
             });
+
             // A "harmless" override applies only to the column that had the name.
             if before.as_ref().is_none_or(|(before, _)| *before != here) {
                 self.harmless.remove(&here);
             }
             self.low_confidence.remove(&here);
+
             let override_tags = known.column_tags_of_relation(&relation.schema, &relation.name);
             let override_tags =
-                override_tags.and_then(|override_tags| override_tags.get(&column.name).cloned());
-            let override_tags = override_tags
-                .filter(|tags| !tags.is_empty() && known.tagged_by_override.contains(&here));
+                override_tags.filter(|tags| !tags.is_empty() && known.tagged_by_override.contains(&here));
 
             match before {
                 Some((before, tags)) => {
@@ -172,6 +180,7 @@ impl KnownColumns {
                 None => columns.extend(override_tags.map(|tags| (column.name.clone(), tags))),
             }
         }
+
         let of_schema = self.tags.entry(relation.schema.clone()).or_default();
         if found.is_none() && columns.is_empty() {
             of_schema.remove(&relation.name);
@@ -198,6 +207,7 @@ impl KnownColumns {
             else {
                 continue;
             };
+
             let known: &mut Self = known.get_or_insert_with(|| self.clone());
             for column in columns.keys() {
                 if self.low_confidence.contains(&column_ref(old, column)) {
@@ -206,6 +216,7 @@ impl KnownColumns {
             }
             known.tags.entry(schema.clone()).or_default().insert(name.clone(), columns);
         }
+
         known
     }
 
@@ -275,12 +286,14 @@ pub(crate) fn add_derived_columns(
     if pairs.is_empty() {
         return found;
     }
+
     let mut tags: HashMap<SourceColumn, BTreeSet<Tag>> = HashMap::new();
     for ColumnSensitivity { column, tag } in &found {
         if let Some(at) = resolve_source_column(catalog, column) {
             tags.entry(at).or_default().insert(tag.clone());
         }
     }
+
     let mut more = Vec::new();
     loop {
         let before = more.len();
@@ -299,6 +312,7 @@ pub(crate) fn add_derived_columns(
             break;
         }
     }
+
     // Audit records use a column's last tag, so its own tag goes last.
     more.extend(found);
     more
@@ -378,6 +392,7 @@ fn collect_sensitive_columns(
 ) {
     let unclassified = UNCLASSIFIED.parse::<Tag>().ok();
     let personal = known.is_some_and(|columns| columns.values().any(|tags| !tags.is_empty()));
+
     for column in &relation.columns {
         let entry = known.and_then(|columns| columns.get(&column.name));
         let tags = match entry {
@@ -390,6 +405,7 @@ fn collect_sensitive_columns(
             }
             None => &[],
         };
+
         for tag in tags {
             found.push(column_sensitivity(&relation.schema, &relation.name, &column.name, tag));
         }

@@ -180,11 +180,13 @@ impl SimulatedCatalog {
             implicit_code,
             mysql,
         } = snapshot;
+
         if let Some(listing) = mysql {
             let estimate = |it: &Relation| {
                 vec![it.schema.clone(), it.name.clone(), format!("{:.0}", it.row_estimate)]
             };
             let estimates: Vec<TextRow> = relations.iter().map(estimate).collect();
+
             // Without a catalog, every table is unknown, and so every statement on one is refused.
             let catalog = Arc::new(listing.to_catalog(&estimates, None).unwrap_or_default());
             let tables =
@@ -193,14 +195,17 @@ impl SimulatedCatalog {
                 NameScope { database: search_path.into_iter().next(), ..NameScope::default() };
             return Self(EngineCatalog::Mysql(Box::new(tables), names));
         }
+
         let catalog =
             Catalog::new(server_version, relations, functions).with_implicit_code(implicit_code);
         let known =
             KnownColumns::new(classifications, &[]).extend_overrides_to_partitions(&catalog);
         let sensitive = SensitiveColumns::new(sensitive_columns(&catalog, &known, |_| false));
+
         let default_path =
             Arc::new(DefaultSearchPath { schemas: search_path.clone(), missing: Vec::new() });
         let names = NameContext { search_path, role, default_path, ..NameContext::default() };
+
         let renames = RecentRenames::default();
         Self(EngineCatalog::Postgresql(Box::new(PostgresCatalog {
             catalog,
@@ -375,6 +380,7 @@ impl<'a> SimulatedSession<'a> {
                 );
             }
         };
+
         let PostgresCatalog { catalog, known, sensitive, renames, names } = match &database.0 {
             EngineCatalog::Postgresql(database) => &**database,
             EngineCatalog::Mysql(database, names) => {
@@ -384,6 +390,7 @@ impl<'a> SimulatedSession<'a> {
                 );
             }
         };
+
         let names = &NameContext {
             role: self.role.clone().unwrap_or_else(|| names.role.clone()),
             ..names.clone()

@@ -24,6 +24,7 @@ pub(crate) fn refine_denial_and_get_sqlstate(
     if !decision.rules.iter().all(|r| r.as_str() == OPAQUE_DENIAL_RULE) {
         return sqlstate::REFUSED;
     }
+
     match facts.opaque.first() {
         Some(OpaqueReason::Syntax(_)) => sqlstate::SYNTAX_ERROR,
         Some(OpaqueReason::UnknownRelation(_)) => sqlstate::UNDEFINED_TABLE,

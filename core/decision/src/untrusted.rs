@@ -50,6 +50,7 @@ pub fn tags_read_by_statement(
             if mask.is_some_and(|it| matches!(it.kind, MaskKind::Redact | MaskKind::Null)) {
                 continue;
             }
+
             let schema = table.schema.clone();
             let relation = table.name.clone();
             let column = ColumnRef { schema, relation, column: name.clone() };
@@ -57,6 +58,7 @@ pub fn tags_read_by_statement(
             is_untrusted |= sensitive.holds_untrusted_text(&column);
         }
     }
+
     if is_untrusted {
         tags.extend(UNTRUSTED_TEXT.parse().ok());
     }

@@ -48,6 +48,7 @@ pub(crate) fn make_opaque_reasons_approvable(
         }
         _ => reason.clone(),
     };
+
     let proposed = facts.opaque.iter().map(replaced).collect();
     if proposed != facts.opaque && is_denied_as_opaque(&request.evaluate_policy(facts)) {
         facts.opaque = proposed;

@@ -36,6 +36,7 @@ pub fn visible_columns<'a>(
             Verdict::Deny(_)
         )
     };
+
     let visible = |column: &'a Column| {
         let schema = relation.schema.clone();
         let relation = relation.name.clone();
@@ -46,6 +47,7 @@ pub fn visible_columns<'a>(
             is_untrusted: sensitive.holds_untrusted_text(&place),
         }
     };
+
     let has_all = may_read(&relation.columns);
     let readable =
         relation.columns.iter().filter(|it| has_all || may_read(std::slice::from_ref(it)));

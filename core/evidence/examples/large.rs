@@ -72,12 +72,14 @@ fn write_pack(directory: &Path, count: u64) -> Result<(), Box<dyn Error>> {
     let last = lake.sign_checkpoint();
     let seals =
         CheckpointRange { first: None, last, key: Some(lake.key.public_key()), cosigned: None };
+
     let setup = lake::export_options(false);
     let create = |name: &str| {
         let path = directory.join(name);
         path.parent().map_or(Ok(()), fs::create_dir_all)?;
         Ok(Box::new(BufWriter::new(File::create(path)?)) as Box<dyn Write>)
     };
+
     let begun = Instant::now();
     let mut pack = PackWriter::new(&setup, &seals, [].into(), Box::new(create))?;
     let mut failure = None;
@@ -88,6 +90,7 @@ fn write_pack(directory: &Path, count: u64) -> Result<(), Box<dyn Error>> {
     });
     failure.map_or(Ok(()), Err)?;
     let evidence = pack.finish()?;
+
     println!(
         "written in {:?}, {} statements, {}",
         begun.elapsed(),

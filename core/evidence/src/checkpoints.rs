@@ -124,11 +124,13 @@ impl CheckpointRange {
                 doubts.push(IntegrityError::Root { checkpoint, records });
             }
         }
+
         if found != self.end_index() {
             let checkpoint = self.last.content.number;
             let signed = self.end_index();
             doubts.insert(0, IntegrityError::Size { checkpoint, signed, found });
         }
+
         doubts.extend(self.key.into_iter().flat_map(|key| self.check_signatures(&[key])));
         if let Some(first) = &self.first
             && first.content.lake != self.last.content.lake
@@ -136,6 +138,7 @@ impl CheckpointRange {
             let lakes = (first.content.lake.clone(), self.last.content.lake.clone());
             doubts.push(IntegrityError::Lakes(lakes.0, lakes.1));
         }
+
         doubts.extend(self.check_stream_counts(streams));
         doubts
     }
@@ -201,6 +204,7 @@ impl CheckpointRange {
                 found: count.records,
             })
         };
+
         let heads = &self.last.content.heads;
         let unsigned =
             found.iter().filter(|(source, _)| !heads.iter().any(|h| h.source == **source));
@@ -209,6 +213,7 @@ impl CheckpointRange {
             signed: 0,
             found: count.records,
         });
+
         heads.iter().filter_map(differs).chain(unsigned).collect()
     }
 }

@@ -193,6 +193,7 @@ impl DetailCollector<'_> {
     ) {
         let start = tables.settings.period_start;
         let end = tables.settings.period_end;
+
         match check.population {
             "accounts" => tables.accounts.iter().for_each(|row| {
                 let is_leaver_test = checks::LEAVER_TESTS.contains(&check.id);

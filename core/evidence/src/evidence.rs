@@ -87,6 +87,7 @@ impl TestResult {
             _ if findings.cases == 0 => TestStatus::NotTested,
             _ => TestStatus::NoExceptions,
         };
+
         let with_response = |(item, detail): (String, ItemDetail)| {
             let response = if check.kind == TestKind::Review {
                 None
@@ -97,6 +98,7 @@ impl TestResult {
         };
         let details = details::collect_item_details(tables, check, &findings.items);
         let details = details.into_iter().map(with_response).collect();
+
         let TestDefinition { id, kind, title, population, .. } = *check;
         Self {
             id,
@@ -220,9 +222,11 @@ impl Evidence {
             uncounted_databases,
             mysql_databases,
         } = folded;
+
         let can_run = |check: &&TestDefinition| {
             options.leavers.is_some() || !LEAVER_TESTS.contains(&check.id)
         };
+
         let integrity_errors =
             checkpoints.integrity_errors(&roots, size, &streams, &options.settings);
         let is_reconciled = uncounted_databases.is_empty()
@@ -231,6 +235,7 @@ impl Evidence {
                 .server_sessions
                 .iter()
                 .all(|row| checks::has_comparable_session_counts(row) && row.uncertain == 0);
+
         let outcome = |check: &TestDefinition| {
             let has_evidence = is_reconciled || !COUNTER_TESTS.contains(&check.id);
             TestResult::new(
@@ -246,8 +251,10 @@ impl Evidence {
             .filter(|it| checks::sessions::applies_to_framework(it, options.framework))
             .map(outcome)
             .collect();
+
         let skipped_tests =
             CHECKS.iter().filter(|check| !can_run(check)).map(SkippedTest::new).collect();
+
         Self {
             options,
             checkpoints,
@@ -329,13 +336,16 @@ impl Evidence {
         });
         let begins = self.first_record.filter(|at| self.checkpoints.first.is_none() && *at > start);
         let begins = begins.map(|at| format!("the audit log only starts at {}", at.short()));
+
         let list = |names: &BTreeSet<String>, gap: &str| {
             (!names.is_empty()).then(|| format!("{gap} ({})", join_first_few(names)))
         };
         let found = |id: &str, gap: &str| list(&self.result(id)?.findings.items, gap);
         let count = |count: u64, gap: &str| (count > 0).then(|| format!("{gap} ({count})"));
+
         let open = self.result("outcome-known").map_or(0, |test| test.findings.items.len() as u64);
         let unsure = self.connection_totals().map_or(0, |counts| counts.unreconciled);
+
         let missing = [
             gone,
             begins,
@@ -408,6 +418,7 @@ impl Evidence {
         if let Some((_, sql)) = DERIVATION_SQL_FILES.iter().find(|(its, _)| *its == name) {
             return out.write_all(sql.as_bytes());
         }
+
         let table = name.strip_prefix("populations/").and_then(|n| n.strip_suffix(".jsonl.gz"));
         let query = name.strip_prefix("queries/").and_then(|name| name.strip_suffix(".sql"));
         match (name, table, query) {

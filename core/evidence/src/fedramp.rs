@@ -58,6 +58,7 @@ fn indicator_json(evidence: &Evidence, control: &Control) -> Value {
     let period = format!("{} to {}", settings.period_start.short(), settings.period_end.short());
     let outcomes: Vec<&TestResult> =
         control.tests.iter().filter_map(|id| evidence.result(id)).collect();
+
     let missing = control.tests.iter().filter(|id| evidence.result(id).is_none());
     let missing = missing.map(|id| format!("{id}: not tested in this export"));
     let doubts =
@@ -65,6 +66,7 @@ fn indicator_json(evidence: &Evidence, control: &Control) -> Value {
     let validation =
         doubts.chain(outcomes.iter().map(|outcome| format_test_result(outcome))).chain(missing);
     let validation: Vec<String> = validation.map(|what| format!("{period}: {what}")).collect();
+
     let limit = if control.limit.is_empty() {
         "applies only to databases accessed through Writ"
     } else {
@@ -76,6 +78,7 @@ fn indicator_json(evidence: &Evidence, control: &Control) -> Value {
             "{id}: {title}. Run over every row of {population}, for the period and for each day."
         )
     });
+
     json!({
         "ksiId": control.id,
         "ksiImplementation": [

@@ -55,6 +55,7 @@ pub fn parse(bytes: &[u8]) -> Result<Vec<Leaver>, LeaversError> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let first = text.lines().next().unwrap_or_default();
     let separator = [';', '\t'].into_iter().find(|c| first.contains(*c)).unwrap_or(',');
+
     let mut leavers = Vec::new();
     for (line, row) in (1..).zip(text.lines()).filter(|(_, row)| !row.trim().is_empty()) {
         let cells = split_csv_line(row, separator);
@@ -62,6 +63,7 @@ pub fn parse(bytes: &[u8]) -> Result<Vec<Leaver>, LeaversError> {
         let date = |text: &str, ends: bool| {
             parse_date(text, ends).ok_or_else(|| LeaversError::Date { line, text: text.to_owned() })
         };
+
         let (Some(person), Some(left_at)) = (cell(0), cell(1)) else {
             return Err(LeaversError::Line(line));
         };
@@ -69,6 +71,7 @@ pub fn parse(bytes: &[u8]) -> Result<Vec<Leaver>, LeaversError> {
         if line == 1 && !left_at.contains(|c: char| c.is_ascii_digit()) {
             continue;
         }
+
         let left_at = date(left_at, true)?;
         let returned = cell(2).map(|text| date(text, false)).transpose()?;
         if returned.is_some_and(|returned| returned < left_at) {
@@ -76,6 +79,7 @@ pub fn parse(bytes: &[u8]) -> Result<Vec<Leaver>, LeaversError> {
         }
         leavers.push(Leaver { person: person.to_owned(), left_at, returned });
     }
+
     Ok(leavers)
 }
 

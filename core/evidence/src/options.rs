@@ -112,6 +112,7 @@ impl ExportOptions {
             ..
         } = self.settings;
         let limits = [dormant_days, leaver_hours, review_days, refused_burst, bulk_rows];
+
         let is_version = |version: &str| {
             let is_its = |letter: char| letter.is_ascii_alphanumeric() || ".+-".contains(letter);
             (1..=VERSION_BYTES_MAX).contains(&version.len()) && version.chars().all(is_its)
@@ -124,6 +125,7 @@ impl ExportOptions {
         let is_name = |name: &String| {
             (1..=NAME_CHARS_MAX).contains(&name.chars().count()) && name.chars().all(|c| c >= ' ')
         };
+
         let names = [&self.organization, &self.system, &self.preparer];
         let faults = [
             (
@@ -160,6 +162,7 @@ impl ExportOptions {
                 "`made_by` is not a valid version of `writ`",
             ),
         ];
+
         faults.into_iter().find_map(|(is_so, fault)| is_so.then_some(fault))
     }
 

@@ -267,6 +267,7 @@ impl<'p> PackWriter<'p> {
             self.omitted.push(index, its);
             return Ok(());
         };
+
         let record = Record::decode(&bytes).map_err(|error| PackError::Record(index, error))?;
         let bare =
             detachable::strip_detachable_section(&bytes).filter(|bare| leaf_hash(bare) == its);
@@ -280,6 +281,7 @@ impl<'p> PackWriter<'p> {
             // The lake redacted this record.
             None => RecordLine::Partial { index, leaf: its, record: bytes },
         };
+
         self.flush_omitted_records()?;
         self.write_and_fold_line(line)
     }
@@ -300,6 +302,7 @@ impl<'p> PackWriter<'p> {
         let Self { options, checkpoints, create_file: mut create, records, fold, .. } = self;
         let mut files = vec![records.finish()?.finish(RECORDS_FILE)?];
         let evidence = Evidence::new(options.clone(), checkpoints.clone(), fold.finish());
+
         for name in evidence.file_names() {
             let mut file = HashingWriter::new(create(&name)?);
             if name.ends_with(".gz") {
@@ -311,6 +314,7 @@ impl<'p> PackWriter<'p> {
             }
             files.push(file.finish(&name)?);
         }
+
         let manifest = Manifest::new(options, checkpoints, files).render();
         // The manifest is written last, so an interrupted export is not a valid pack.
         for (name, text) in
@@ -320,6 +324,7 @@ impl<'p> PackWriter<'p> {
             file.write_all(text.as_bytes())?;
             file.flush()?;
         }
+
         Ok(evidence)
     }
 }

@@ -123,6 +123,7 @@ impl RecordLine {
                 record: None,
             },
         };
+
         let text = serde_json::to_string(&written)?;
         writeln!(out, "{text}")
     }

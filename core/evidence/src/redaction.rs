@@ -81,6 +81,7 @@ pub(crate) fn classify_redacted_record(left: &Record, with_text: bool) -> Option
         }
         _ => return None,
     };
+
     redact_record(left, with_text).is_none().then_some(kind)
 }
 
@@ -112,6 +113,7 @@ pub(crate) fn redact_record(record: &Record, with_text: bool) -> Option<Record> 
         | RecordBody::ServerSessions(_)
         | RecordBody::ServerRoles(_) => {}
     }
+
     (left != *record).then_some(left)
 }
 

@@ -58,11 +58,13 @@ pub fn parse(bytes: &[u8]) -> Result<Vec<Response>, ResponsesError> {
     let separator = [b';', b'\t'].into_iter().find(|it| first_line.contains(it)).unwrap_or(b',');
     let mut reader =
         csv::ReaderBuilder::new().delimiter(separator).flexible(true).from_reader(bytes);
+
     let headers = reader.headers()?;
     let place = |name: &str| headers.iter().position(|it| it.trim().eq_ignore_ascii_case(name));
     let [Some(test), Some(item), Some(text)] = HEADERS.map(place) else {
         return Err(ResponsesError::Header);
     };
+
     let mut responses: Vec<Response> = Vec::new();
     for (number, row) in (2..).zip(reader.records()) {
         let row = row?;
@@ -72,6 +74,7 @@ pub fn parse(bytes: &[u8]) -> Result<Vec<Response>, ResponsesError> {
         let response =
             response.replace(['‘', '’'], "'").replace(['“', '”'], "\"").replace('—', "–");
         let new = Response { test: cell(test).to_owned(), item: cell(item).to_owned(), response };
+
         if new.response.is_empty() {
             continue;
         } else if !new.is_valid() {
@@ -81,6 +84,7 @@ pub fn parse(bytes: &[u8]) -> Result<Vec<Response>, ResponsesError> {
         }
         responses.push(new);
     }
+
     Ok(responses)
 }
 

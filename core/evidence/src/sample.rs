@@ -119,6 +119,7 @@ pub fn draw_sample(
 ) -> Result<Sample, String> {
     let rows = evidence.tables.statements.iter().filter(|row| population.contains(row));
     let rows: BTreeMap<u64, &StatementRow> = rows.map(|row| (row.lake_index, row)).collect();
+
     let mut leaves = BTreeMap::new();
     let mut whole = BTreeSet::new();
     for_each_record(files, |line| {
@@ -129,6 +130,7 @@ pub fn draw_sample(
         }
         Ok(())
     })?;
+
     let drawn = draw_sample_indexes(&leaves, seed, size);
     let mut tree = MerkleTree::with_proofs_for(drawn.iter().copied().collect::<BTreeSet<u64>>());
     for_each_record(files, |line| {
@@ -138,6 +140,7 @@ pub fn draw_sample(
         };
         tree.push(level, hash).ok_or_else(|| "subtree is misaligned".to_owned())
     })?;
+
     let root = evidence.checkpoints.last.content.root;
     let records = tree.size();
     let proofs: BTreeMap<u64, _> = tree.into_proofs().into_iter().map(|p| (p.index, p)).collect();
@@ -154,6 +157,7 @@ pub fn draw_sample(
             is_content_proven: is_proven && whole.contains(&index),
         })
     };
+
     let papers = drawn.into_iter().filter_map(paper).collect();
     Ok(Sample { seed: seed.to_owned(), population: rows.len(), papers })
 }

@@ -150,6 +150,7 @@ impl Catalog {
         functions: Vec<Function>,
     ) -> Self {
         let mut catalog = Self { server_version_num, relations, functions, ..Self::default() };
+
         for (index, relation) in catalog.relations.iter().enumerate() {
             catalog
                 .relation_by_name
@@ -162,10 +163,12 @@ impl Catalog {
                 catalog.children.entry(*parent).or_default().push(relation.oid);
             }
         }
+
         for (index, function) in catalog.functions.iter().enumerate() {
             catalog.functions_by_name.entry(function.name.clone()).or_default().push(index);
             catalog.function_by_oid.insert(function.oid, index);
         }
+
         catalog
     }
 

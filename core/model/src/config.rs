@@ -491,6 +491,7 @@ pub fn resolve_actor(
         }
         Ok(found)
     };
+
     let principal = find(id)?.clone();
     let mut chain = Vec::new();
     let mut next = principal.on_behalf_of.clone();
@@ -502,6 +503,7 @@ pub fn resolve_actor(
         next = found.on_behalf_of.clone();
         chain.push(found);
     }
+
     Ok(Actor { principal, chain })
 }
 

@@ -66,6 +66,7 @@ impl FromStr for VaultRef {
                 "`{text}` {why}; write it as secret/data/PATH#FIELD or database/static-creds/ROLE"
             )
         };
+
         let rest = text.strip_prefix(VAULT_PREFIX).unwrap_or(text);
         let of_role =
             (vault_endpoint(rest) == Some(STATIC_ROLE_ENDPOINT)).then_some((rest, "password"));
@@ -74,6 +75,7 @@ impl FromStr for VaultRef {
         if text.len() > VAULT_REF_BYTES_MAX {
             return Err(format!("a reference has at most {VAULT_REF_BYTES_MAX} bytes"));
         }
+
         // The path goes into the HTTP request line, so it must not need escaping.
         let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.' | '/');
         let part = |part: &str| !matches!(part, "" | "." | "..");
@@ -86,6 +88,7 @@ impl FromStr for VaultRef {
         if field.is_empty() {
             return Err(wrong("names no field"));
         }
+
         Ok(Self { path: path.to_owned(), field: field.to_owned() })
     }
 }

@@ -93,11 +93,13 @@ impl HoldTerms {
             (_, 0) => self.approve_in_slack,
             _ => self.approve_in_slack && other.approve_in_slack,
         };
+
         for pattern in &other.ticket_patterns {
             if !self.ticket_patterns.contains(pattern) {
                 self.ticket_patterns.push(pattern.clone());
             }
         }
+
         let mut steps = self.steps();
         let mut first_free = 0;
         for step in other.steps() {
@@ -112,11 +114,13 @@ impl HoldTerms {
                 first_free = steps.len();
             }
         }
+
         if let Some(last) = steps.pop() {
             self.earlier_steps = steps;
             self.approvers = last.approvers;
             self.quorum = last.quorum;
         }
+
         self.step_up |= other.step_up;
         self.confirm |= other.confirm;
         self.confirm_each_run |= other.confirm_each_run;

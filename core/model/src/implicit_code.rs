@@ -326,6 +326,7 @@ impl crate::Catalog {
         };
         let mut setters: Vec<&FunctionBody> =
             others.extract_if(.., |it| has(it, &may_set_search_path)).collect();
+
         while !setters.is_empty() {
             if setters
                 .iter()
@@ -333,6 +334,7 @@ impl crate::Catalog {
             {
                 return true;
             }
+
             let names = setters.iter().filter_map(|it| self.function_by_oid(it.oid));
             let names: Vec<String> = names.map(|it| it.name.to_lowercase()).collect();
             let calls = |body: &str| {
@@ -341,6 +343,7 @@ impl crate::Catalog {
             };
             setters = others.extract_if(.., |it| has(it, &calls)).collect();
         }
+
         false
     }
 

@@ -62,12 +62,14 @@ impl LabelMode {
                 session.map(|s| format!(" {}", replace_unprintable(s.as_str()))).unwrap_or_default()
             }
         };
+
         let room = APPLICATION_NAME_BYTES_MAX.saturating_sub(PREFIX.len() + session.len());
         let mut who = replace_unprintable(&principal.to_string());
         if who.len() > room {
             who.truncate(room.saturating_sub(1));
             who.push(TRUNCATION_MARKER);
         }
+
         let mut text = format!("{PREFIX}{who}{session}");
         text.truncate(APPLICATION_NAME_BYTES_MAX);
         Some(LabelText(text))

@@ -172,6 +172,7 @@ impl FromStr for MaskKind {
                 (name.trim_end(), Some(inside))
             }
         };
+
         match (name, inside) {
             ("redact", None) => Ok(Self::Redact),
             ("null", None) => Ok(Self::Null),

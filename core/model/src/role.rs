@@ -61,6 +61,7 @@ impl FromStr for RoleRule {
         let wrong = |why: String| {
             format!("`{text}` {why}; write user:NAME=ROLE, group:NAME=ROLE or *=ROLE")
         };
+
         let (subject, role) = text.split_once('=').ok_or_else(|| wrong("names no role".into()))?;
         let subject = match subject.strip_prefix(GROUP_PREFIX) {
             _ if subject == WILDCARD => RoleRuleSubject::Anyone,
@@ -71,6 +72,7 @@ impl FromStr for RoleRule {
                 subject.parse().map_err(|e| wrong(format!("is invalid: {e}")))?,
             ),
         };
+
         // PostgreSQL reserves `none` to mean no role.
         let named = !role.is_empty() && role.len() <= ROLE_BYTES_MAX && !role.contains('\0');
         if !named || role.eq_ignore_ascii_case("none") {
@@ -78,6 +80,7 @@ impl FromStr for RoleRule {
                 "does not name a valid role of 1 to {ROLE_BYTES_MAX} bytes"
             )));
         }
+
         Ok(Self { subject, role: role.to_owned() })
     }
 }

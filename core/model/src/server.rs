@@ -41,12 +41,14 @@ impl ServerAddress {
                 _ => (text, None),
             },
         };
+
         let port = match own_port {
             None => port,
             Some(own) => {
                 own.parse().map_err(|_| format!("`{own}` in `{text}` is not a valid port"))?
             }
         };
+
         if host.is_empty() || port == 0 {
             return Err(format!("`{text}` lacks a host or a port"));
         }

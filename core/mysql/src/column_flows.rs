@@ -47,6 +47,7 @@ impl StatementAnalyzer<'_> {
         if !is_simple {
             return None;
         }
+
         let find = |word| tokens.top_level(0..tokens.len()).find(|at| tokens.keyword(*at) == word);
         let mut flows = ColumnFlows::default();
         match (tokens.keyword(0), self.scan.change.as_ref()) {
@@ -67,6 +68,7 @@ impl StatementAnalyzer<'_> {
             ("delete", Some(change)) if change.verb == ChangeVerb::Delete => {}
             _ => return None,
         }
+
         Some(flows)
     }
 

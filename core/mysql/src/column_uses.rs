@@ -200,12 +200,14 @@ impl<'a> StatementAnalyzer<'a> {
                 && self.scan.place(at).clause != Clause::TableName)
                 || tokens.keyword(at) == "natural";
             let Some(name) = self.column_token(at).or(is_all.then_some("*")) else { continue };
+
             // A `*` in an outer query selects only what a derived table has named.
             let is_bare_wildcard = is_all && qualifier(tokens, at).is_none();
             let query = is_bare_wildcard.then_some(self.scan.place(at).query);
             if !seen.insert((name, qualifier(tokens, at), query, is_all)) {
                 continue;
             }
+
             let is_owner = self.owners_of(at);
             for used in self
                 .tables
@@ -218,6 +220,7 @@ impl<'a> StatementAnalyzer<'a> {
                 }
             }
         }
+
         for used in self.tables.iter_mut().filter(|it| it.reference.is_table_statement) {
             used.columns = used.table.column_names();
         }
@@ -230,6 +233,7 @@ impl<'a> StatementAnalyzer<'a> {
             if tokens.has_keywords(at, &["next", "value", "for"]) {
                 self.facts.functions.insert(format!("{MYSQL_BUILT_IN_SCHEMA}.nextval"));
             }
+
             let Some(name) = tokens.identifier(at) else { continue };
             if !tokens.is_symbol(at + 1, b'(') {
                 continue;
@@ -238,6 +242,7 @@ impl<'a> StatementAnalyzer<'a> {
             {
                 continue;
             }
+
             let own_schema = qualifier(tokens, at).and_then(|_| tokens.exact_identifier(at - 2));
             let schema =
                 own_schema.as_deref().or(self.names.database.as_deref()).unwrap_or_default();
@@ -340,6 +345,7 @@ impl<'a> StatementAnalyzer<'a> {
         if !seen.insert(view.oid) {
             return;
         }
+
         let name = format!("{}.{}", view.schema, view.name);
         let tokens =
             crate::syntax::lexer::tokenize(definition.as_bytes(), self.catalog.version, false);
@@ -349,11 +355,13 @@ impl<'a> StatementAnalyzer<'a> {
             )));
             return;
         };
+
         let names =
             crate::NameScope { database: Some(view.schema.clone()), ..crate::NameScope::default() };
         let mut inner = StatementAnalyzer::new(&tokens, self.catalog, &names);
         inner.check_server_files();
         inner.read_query(0, seen);
+
         let has_statistics = inner.system_tables.iter().any(|(_, it)| {
             matches!(it.as_str(), "column_statistics" | "partitions") || is_activity_table(it)
         });
@@ -362,6 +370,7 @@ impl<'a> StatementAnalyzer<'a> {
         self.server_counters = self.server_counters.take().or(inner.server_counters);
         self.facts.opaque.extend(inner.facts.opaque);
         self.facts.functions.extend(inner.facts.functions);
+
         for read in inner.facts.reads {
             let table = self.catalog.table(&read.schema, &read.name);
             self.indirect
@@ -398,6 +407,7 @@ impl<'a> StatementAnalyzer<'a> {
                 .insert(OpaqueReason::Limit(format!("{REFERENCES_MAX} references to tables")));
             return;
         }
+
         let database = self.names.database.as_deref().unwrap_or_default();
         let mut cte_names = self.scan.ctes.iter().map(|it| &it.name);
         if let Some(name) = cte_names.find(|it| self.shadows_table((database, it))) {
@@ -405,6 +415,7 @@ impl<'a> StatementAnalyzer<'a> {
                 "a CTE with the name of a table, {name},"
             )));
         }
+
         for reference in self.scan.tables.clone() {
             match self.resolve(&reference.name) {
                 ResolvedName::Table(table) => self.tables.push(UsedTable {

@@ -55,6 +55,7 @@ impl ConditionReader<'_> {
         let mut start = range.start;
         let mut case_depth = 0_usize;
         let mut is_in_between = false;
+
         for at in tokens.top_level(range.clone()) {
             let is_doubled =
                 |symbol| tokens.is_symbol(at, symbol) && tokens.is_symbol(at + 1, symbol);
@@ -80,6 +81,7 @@ impl ConditionReader<'_> {
                 _ => {}
             }
         }
+
         terms.push(start..range.end);
         alternatives.push(terms);
         Some(alternatives)
@@ -134,12 +136,14 @@ impl ConditionReader<'_> {
         let tokens = self.tokens;
         let range = self.without_parentheses(range);
         let [terms] = <[_; 1]>::try_from(self.split(range.clone())?).ok()?;
+
         if terms.len() > 1 {
             for term in terms {
                 self.collect_fixed_columns(term, counts);
             }
             return Some(());
         }
+
         let (column, next) = self.column_at(range.start)?;
         let values = match tokens.keyword(next) {
             "in" if tokens.skip_group(next + 1) == range.end => {
@@ -148,6 +152,7 @@ impl ConditionReader<'_> {
             _ if tokens.is_symbol(next, b'=') => std::iter::once(next + 1..range.end).collect(),
             _ => return None,
         };
+
         if values.iter().all(|it| it.len() == 1 && self.is_single_value(column, it.start)) {
             counts.insert(&column.name, values.len());
         }

@@ -76,6 +76,7 @@ impl Policies {
             let next = "ask an administrator to change its groups";
             return Err(refused(format!("{} is not a user", user.id), next));
         }
+
         let ask = || {
             let entities = Entities::from_entities([principal_entity(user)?], None);
             let asker = PolicyEvaluator {
@@ -92,6 +93,7 @@ impl Policies {
                 &entity_uid("Group", group.as_str())?,
             ))
         };
+
         let what = format!("{} to {group}", if *emergency { "emergency access" } else { "access" });
         let rules = permitting_rules(ask(), user, (&what, "group"), *duration)?;
         let rule = rules.into_iter().min_by_key(|rule| rule.duration_max);
@@ -108,6 +110,7 @@ impl Policies {
     ) -> Vec<(RequestedAccess, HoldTerms)> {
         let rules = || self.access.policies().filter_map(|it| self.rules.get(it.id()));
         let durations: BTreeSet<DurationMs> = rules().map(|it| it.duration_max).collect();
+
         let named = rules().flat_map(|it| tokenize(&it.source)).filter_map(|(_, it)| match it {
             CedarToken::Text(name) => name.parse().ok(),
             CedarToken::Word(_) | CedarToken::Sign(_) => None,
@@ -117,6 +120,7 @@ impl Policies {
         groups.extend(named.filter(|it: &GroupName| {
             rules().any(|rule| rule.source.contains(&format!("Group::\"{it}\"")))
         }));
+
         let longest = |(group, emergency): (&GroupName, bool)| {
             let decide = |duration| {
                 let access = RequestedAccess { group: group.clone(), duration, emergency };
@@ -151,10 +155,12 @@ impl Policies {
                 &database_uid(subject)?,
             ))
         };
+
         let what = format!("a deployment to {}", subject.database.name);
         // A long run must not escape the approvers of a rule that permits only short ones.
         permitting_rules(ask(), requester, (&what, "database"), duration)?;
         let rules = permitting_rules(ask(), requester, (&what, "database"), DurationMs(0))?;
+
         let holds = rules.iter().filter_map(|rule| rule.hold.clone()).collect();
         let terms =
             holds::combine_holds(holds, &subject.database.owner, &StatementFacts::default())?;
@@ -195,6 +201,7 @@ fn permitting_rules<'p>(
             return Err(evaluation_error_denial(rule, &error).1);
         }
     };
+
     let longest = rules.iter().map(|rule| rule.duration_max).max().unwrap_or_default();
     rules.retain(|rule| duration <= rule.duration_max);
     Some(rules).filter(|rules| !rules.is_empty()).ok_or_else(|| Denial {

@@ -96,5 +96,6 @@ fn is_call_permitted(
             }
         }
     }
+
     Ok(all)
 }

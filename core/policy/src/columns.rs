@@ -55,6 +55,7 @@ impl Policies {
         for ColumnSensitivity { column, tag } in sensitive {
             tags.entry(column).or_default().insert(tag);
         }
+
         let mut rounds: Vec<ColumnRequests> = Vec::new();
         for (table, actions) in self.actions_with_column_rules(facts) {
             for name in &table.columns {
@@ -69,6 +70,7 @@ impl Policies {
                 let own = tags
                     .get(&column)
                     .map_or(vec![""], |own| own.iter().map(|tag| tag.as_str()).collect());
+
                 rounds.resize_with(rounds.len().max(own.len()), ColumnRequests::new);
                 for (round, tag) in rounds.iter_mut().zip(own) {
                     let resource = ColumnResource {
@@ -84,6 +86,7 @@ impl Policies {
                 }
             }
         }
+
         rounds
     }
 

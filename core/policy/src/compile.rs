@@ -221,6 +221,7 @@ impl Policies {
             counts_usage: false,
             depends_on_time: false,
         };
+
         let validators = match &*VALIDATORS {
             Ok(validators) => validators,
             Err(error) => {
@@ -233,12 +234,14 @@ impl Policies {
                 return Err(PolicyError { problems: vec![problem] });
             }
         };
+
         for file in files {
             policies.add_file(file, validators, &mut problems);
         }
         policies.masks_by_tag = policies.set.policies().all(depends_only_on_tags);
         policies.detect_used_features();
         policies.report_invalid_exemptions(files, &mut problems);
+
         // The validator reports an error once per action of a rule. Keep one per location.
         problems.sort_by(|a, b| a.location().cmp(&b.location()).then(a.message.cmp(&b.message)));
         problems.dedup_by(|a, b| a.location() == b.location());
@@ -344,6 +347,7 @@ impl Policies {
                 return;
             }
         };
+
         if parsed.templates().next().is_some() {
             problems.push(problem_at_offset(
                 file,
@@ -351,6 +355,7 @@ impl Policies {
                 "templates are not supported; write out the policy",
             ));
         }
+
         for (validator, of_access) in validators.iter().zip([false, true]) {
             let mut own = PolicySet::new();
             let policies =
@@ -359,6 +364,7 @@ impl Policies {
             policies.for_each(|policy| _ = own.add(policy.clone()));
             validate_against_schema(file, &own, validator, problems);
         }
+
         for policy in parsed.policies() {
             let source = policy.to_string();
             let offset = file.text.find(source.trim()).unwrap_or(0);
@@ -379,12 +385,14 @@ impl Policies {
         };
         let id: RuleId = name.parse().map_err(|e| format!("@id(\"{name}\"): {e}"))?;
         let rule = compile_rule(id, policy)?;
+
         let id = PolicyId::new(&name);
         let set =
             if access::is_temporary_access_rule(policy) { &mut self.access } else { &mut self.set };
         if self.rules.contains_key(&id) || set.add(policy.new_id(id.clone())).is_err() {
             return Err(format!("a rule with @id(\"{name}\") already exists; rename this one"));
         }
+
         // The id is new in `set`, and so in its subsets.
         if !access::is_temporary_access_rule(policy) && columns::is_column_rule(policy)? {
             _ = self.columns.add(policy.new_id(id.clone()));
@@ -393,6 +401,7 @@ impl Policies {
         if !rule.exempts.is_empty() {
             _ = self.exemptions.add(policy.new_id(id.clone()));
         }
+
         self.rules.insert(id, rule);
         Ok(())
     }
@@ -460,6 +469,7 @@ fn compile_rule(id: RuleId, policy: &Policy) -> Result<CompiledRule, String> {
         let all = known.join(", @");
         return Err(format!("@{unknown} is not known; write one of @{all}"));
     }
+
     let text = |key: &str| policy.annotation(key).map(str::to_owned);
     let strict = match policy.annotation("audit") {
         None => false,
@@ -471,6 +481,7 @@ fn compile_rule(id: RuleId, policy: &Policy) -> Result<CompiledRule, String> {
         Some("redact") => true,
         Some(other) => return Err(format!("@record(\"{other}\") is not known; write \"redact\"")),
     };
+
     Ok(CompiledRule {
         limits: RuleLimits::from_policy(policy)?,
         session: session_terms::parse_session_terms(policy)?,

@@ -72,12 +72,14 @@ impl Policies {
                 required_permissions(s, facts).map_err(|e| denial_from_build_error(&e))?;
             let held =
                 permissions_to_skip_approval(s, facts).map_err(|e| denial_from_build_error(&e))?;
+
             for (id, principal) in principals {
                 tally.current_principal = Some(id.clone());
                 for question in &questions {
                     require_permission(asker, principal, question, facts, tally)?;
                 }
             }
+
             self.evaluate_column_rules(asker, (s, c), (facts, sensitive), tally)?;
             for (id, principal) in principals {
                 tally.current_principal = Some(id.clone());
@@ -85,6 +87,7 @@ impl Policies {
                     check_approval_needed(asker, principal, question, facts, tally)?;
                 }
             }
+
             Ok(())
         })
     }
@@ -100,6 +103,7 @@ impl Policies {
         if self.actions_with_column_rules(facts).is_empty() {
             return Ok(());
         }
+
         // Masks are evaluated independently of any statement.
         let of_session = RequestContext { rows_expected: None, rows_undone: None, ..c.clone() };
         let masks = self.evaluate_masks(
@@ -107,6 +111,7 @@ impl Policies {
             &of_session,
             if self.reads_masked_flag { sensitive } else { &[] },
         )?;
+
         let principals = principal_chain_uids(s).map_err(|e| denial_from_build_error(&e))?;
         for round in self.column_requests(facts, sensitive, &masks) {
             let columns: Vec<_> = round.values().map(|(resource, _)| resource.clone()).collect();
@@ -120,6 +125,7 @@ impl Policies {
                 context: tables.context.clone(),
                 authorizer: Authorizer::new(),
             };
+
             for (column, (_, actions)) in &round {
                 let resource = column_uid(s, column).map_err(|e| denial_from_build_error(&e))?;
                 for (action, (id, principal)) in
@@ -145,6 +151,7 @@ impl Policies {
                 }
             }
         }
+
         Ok(())
     }
 
@@ -165,6 +172,7 @@ impl Policies {
             is_observed: s.actor.principal.is_in_observe_mode(),
             ..DecisionBuilder::default()
         };
+
         let outcome = self
             .build_evaluator(s, c, facts, sensitive)
             .map_err(|e| denial_from_build_error(&e))
@@ -173,6 +181,7 @@ impl Policies {
                     principal_chain_uids(s).map_err(|e| denial_from_build_error(&e))?;
                 ask(&asker, &principals, &mut tally)
             });
+
         let DecisionBuilder { rules, holds, strict, limits, .. } = tally;
         let (verdict, rules) =
             match (outcome, holds::combine_holds(holds, &s.database.owner, facts)) {
@@ -181,6 +190,7 @@ impl Policies {
                 (Ok(()), Ok(Some(terms))) => (Verdict::Hold(terms), rules),
                 (Ok(()), Ok(None)) => (Verdict::Allow, rules),
             };
+
         let strict = strict || matches!(verdict, Verdict::Hold(_));
         Decision { verdict, rules: rules.into_iter().collect(), epoch: s.epoch, strict, limits }
     }
@@ -198,6 +208,7 @@ impl Policies {
             .chain(&facts.writes)
             .map(|r| (r.schema.as_str(), r.name.as_str()))
             .collect();
+
         let schemas: Vec<&str> = facts.ddl.schemas.iter().filter_map(Option::as_deref).collect();
         let functions = calls::functions_to_authorize(facts, self.forbids_calls);
         let below = facts.reads.iter().filter(|read| read.through_view);
@@ -208,6 +219,7 @@ impl Policies {
             functions: &functions,
             through_views: &through_views,
         };
+
         Ok(PolicyEvaluator {
             policies: self,
             set: &self.set,
@@ -261,6 +273,7 @@ fn required_permissions(
     let database = database_uid(s)?;
     let has = |wanted: &[K]| facts.kinds.iter().any(|k| wanted.contains(k));
     let mut asked = Vec::new();
+
     if facts.kinds.iter().any(|k| is_administrative(*k)) {
         asked.push(RequiredPermission::new("Administer", database.clone()));
     }
@@ -268,6 +281,7 @@ fn required_permissions(
     if !facts.opaque.is_empty() || has(&[K::Unknown, K::Do, K::Call]) {
         asked.push(RequiredPermission::new("RunOpaque", database.clone()));
     }
+
     if has(&[K::Create, K::Alter, K::Drop, K::AlterNew, K::Maintenance]) {
         let place = |schema: &Option<String>| match schema {
             Some(schema) => schema_uid(s, schema),
@@ -280,6 +294,7 @@ fn required_permissions(
             asked.push(RequiredPermission::new("Define", database.clone()));
         }
     }
+
     let writes_kind = has(&[K::Insert, K::Update, K::Delete, K::Merge, K::Truncate, K::CopyIn])
         || !facts.are_writes_bounded();
     if writes_kind && facts.writes.is_empty() {
@@ -288,6 +303,7 @@ fn required_permissions(
     for table in &facts.writes {
         asked.push(RequiredPermission::new("Write", table_uid(s, &table.schema, &table.name)?));
     }
+
     let read = |action, table: &RelationUse| {
         let resource = table_uid(s, &table.schema, &table.name)?;
         Ok(RequiredPermission { action, resource, unless_forbidden: table.through_view })
@@ -295,6 +311,7 @@ fn required_permissions(
     for table in &facts.reads {
         asked.push(read("Read", table)?);
     }
+
     if has(&[K::CopyOut]) {
         for table in &facts.reads {
             asked.push(read("Export", table)?);
@@ -303,6 +320,7 @@ fn required_permissions(
             asked.push(RequiredPermission::new("Export", database.clone()));
         }
     }
+
     if asked.is_empty() {
         asked.push(RequiredPermission::new("Read", database));
     }
@@ -390,6 +408,7 @@ fn check_approval_needed(
                     return Err(evaluation_error_denial(rule, &error));
                 }
             };
+
             rules.retain(|rule| !exemptions.iter().any(|it| it.exempts.contains(&rule.id)));
             if rules.is_empty() {
                 record_matched_rules(&exemptions, tally);
@@ -397,6 +416,7 @@ fn check_approval_needed(
             if rules.is_empty() || tally.is_observed {
                 add_overridden_permit_limits(asker, principal, question, tally)?;
             }
+
             record_matched_rules(&rules, tally);
             for hold in rules.iter().filter_map(|r| r.hold.as_ref()) {
                 if !tally.holds.contains(hold) {

@@ -94,10 +94,12 @@ pub fn nesting_depth(text: &str) -> Result<usize, DepthExceeded> {
             | Word("in" | "is" | "has" | "like") => group.operators += 1,
             Sign(_) | Word(_) | Text(_) => {}
         }
+
         deepest = deepest.max(outer.len() + group.depth());
         if deepest > DEPTH_MAX {
             return Err(DepthExceeded(offset));
         }
     }
+
     Ok(deepest)
 }

@@ -228,6 +228,7 @@ pub(crate) fn build_entities(
             all.push(principal_entity(principal)?);
         }
     }
+
     let environment = entity_uid("Environment", database.environment.as_str())?;
     let attributes: HashMap<String, RestrictedExpression> = [
         ("name".to_owned(), cedar_string(database.name.as_str())),
@@ -244,6 +245,7 @@ pub(crate) fn build_entities(
         Entity::new_with_tags(database_uid(s)?, attributes, [environment], tags)
             .map_err(BuildError::from_error)?,
     );
+
     let of_functions = others.functions.iter().map(|f| f.schema.as_str());
     let schemas = tables.iter().map(|(schema, _)| *schema).chain(of_functions);
     for schema in schemas.chain(others.schemas.iter().copied()).collect::<BTreeSet<_>>() {
@@ -254,6 +256,7 @@ pub(crate) fn build_entities(
             [database_uid(s)?].into(),
         )?);
     }
+
     for (schema, name) in tables {
         let parent = schema_uid(s, schema)?;
         let through_view = others.through_views.contains(&(schema, name));
@@ -266,6 +269,7 @@ pub(crate) fn build_entities(
         ];
         all.push(build_entity(table_uid(s, schema, name)?, attributes, [parent].into())?);
     }
+
     for function in others.functions {
         let attributes = vec![
             ("name", cedar_string(&function.name)),
@@ -275,9 +279,11 @@ pub(crate) fn build_entities(
         let parent = schema_uid(s, &function.schema)?;
         all.push(build_entity(function_uid(s, function)?, attributes, [parent].into())?);
     }
+
     for resource in columns {
         all.push(column_entity(s, resource)?);
     }
+
     Entities::from_entities(all, None).map_err(BuildError::from_error)
 }
 
@@ -313,6 +319,7 @@ pub(crate) fn build_context(
     };
     let tags: BTreeSet<&str> =
         sensitive.iter().filter(|f| used(&f.column)).map(|f| f.tag.as_str()).collect();
+
     let columns = |r: &RelationUse| {
         let table = format!("{}.{}", r.schema, r.name);
         r.columns.iter().map(|c| format!("{table}.{c}")).collect::<Vec<_>>()
@@ -320,6 +327,7 @@ pub(crate) fn build_context(
     let locks_tables = facts.session.contains(&SessionEffect::TableLocks);
     let unknown = AuthenticationFacts::default();
     let login = c.authentication.as_deref().unwrap_or(&unknown);
+
     let mut pairs = vec![
         ("now", RestrictedExpression::new_long(c.now.seconds())),
         ("hour", RestrictedExpression::new_long(utc_hour(c.now))),
@@ -356,6 +364,7 @@ pub(crate) fn build_context(
         ("columns", string_set(uses().flat_map(columns))),
         ("tags", string_set(tags)),
     ];
+
     if let Some(address) = c.client_address {
         pairs.push(("client", RestrictedExpression::new_ip(address.to_string())));
     }
@@ -365,6 +374,7 @@ pub(crate) fn build_context(
     if let Some(rows) = c.rows_undone {
         pairs.push(("rows_undone", saturating_cedar_long(rows)));
     }
+
     Context::from_pairs(pairs.into_iter().map(|(k, v)| (k.to_owned(), v)))
         .map_err(BuildError::from_error)
 }

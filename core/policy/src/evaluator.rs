@@ -65,15 +65,18 @@ impl<'p> PolicyEvaluator<'p> {
         let request =
             Request::new(principal.clone(), action, resource.clone(), self.context.clone(), None)
                 .map_err(|e| BuildError(e.to_string()))?;
+
         let policies = self.policies;
         let authorize = || self.authorizer.is_authorized(&request, set, &self.entities);
         let response = depth::with_stack_for_depth(policies.depth, authorize);
+
         // C5: Cedar skips a rule that fails to evaluate, a `forbid` too. Any error is a deny here.
         if let Some(error) = response.diagnostics().errors().next() {
             let cedar_policy::AuthorizationError::PolicyEvaluationError(inner) = error;
             let rule = self.policies.rules.get(inner.policy_id()).map(|r| r.id.clone());
             return Ok(AuthorizationResult::Broken(rule, error.to_string()));
         }
+
         let mut rules: Vec<&CompiledRule> =
             response.diagnostics().reason().filter_map(|id| self.policies.rules.get(id)).collect();
         rules.sort_by(|a, b| a.id.cmp(&b.id));

@@ -69,6 +69,7 @@ impl MembershipEffect {
         let of = |it: &Value| Self::for_expression(it, group);
         // C9: any other operator can turn a change into its opposite.
         let opaque = |effect: Self| effect.union(effect.negated());
+
         let of_operator = |(operator, it): (&String, &Value)| match operator.as_str() {
             "!" => of(&it["arg"]).negated(),
             "&&" | "||" => of(&it["left"]).union(of(&it["right"])),
@@ -82,6 +83,7 @@ impl MembershipEffect {
             "." if it["attr"] == "groups" => Self::UNKNOWN,
             _ => opaque(of(it)),
         };
+
         match expression {
             Value::Object(fields) => {
                 fields.iter().map(of_operator).fold(Self::default(), Self::union)
@@ -122,11 +124,13 @@ impl Policies {
             let is_replaced_by_more = is_shipped_as(rule, "pack.analysts")
                 && self.set.policies().any(|it| is_shipped_as(it, "pack.people"));
             let may_become_false = may_become_false && !is_replaced_by_more;
+
             // A mask or an approval step can replace a stricter one. The default pack's do not.
             let is_own = !is_shipped(rule);
             let has = |names: &[&str]| names.iter().any(|it| rule.annotation(it).is_some());
             let has_terms =
                 is_own && rule.annotations().any(|(name, _)| !PLAIN_ANNOTATIONS.contains(&name));
+
             match rule.effect() {
                 Effect::Forbid => may_become_true || (may_become_false && is_own && has(&["mask"])),
                 Effect::Permit => {
@@ -139,6 +143,7 @@ impl Policies {
                 }
             }
         };
+
         crate::depth::with_stack_for_depth(self.depth, || {
             self.set.policies().chain(self.access.policies()).any(restricts)
         })

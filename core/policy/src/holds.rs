@@ -53,18 +53,21 @@ impl RuleHold {
                 ))
             });
         }
+
         if of_access
             && let Some(key) =
                 ["confirm", "dry_run", "row_margin", "approve_in_slack"].into_iter().find(has)
         {
             return Err(format!("@{key} has no effect on a request for access; remove it"));
         }
+
         let dry_run = match policy.annotation("dry_run") {
             None => None,
             Some("") => Some(true),
             Some("off") => Some(false),
             Some(_) => return Err("write @dry_run, or @dry_run(\"off\")".to_owned()),
         };
+
         let hold = Self { terms: parse_hold_terms(id, policy)?, dry_run };
         if of_access
             && hold.has_owner_approver()
@@ -72,6 +75,7 @@ impl RuleHold {
         {
             return Err("a group has no owner; name the approvers' group in @approvers".to_owned());
         }
+
         Ok(Some(hold))
     }
 
@@ -96,6 +100,7 @@ fn parse_hold_terms(id: &RuleId, policy: &Policy) -> Result<HoldTerms, String> {
     let later = parse_groups_annotation(policy, "then_approvers")?;
     let step_up = parse_flag_annotation(policy, "step_up")?;
     let confirm = parse_flag_annotation(policy, "confirm")?;
+
     let has = |key: &&str| policy.annotation(key).is_some();
     let wants_votes = ["approvers", "then_approvers", "quorum"].iter().any(has);
     if approvers.is_empty() && (wants_votes || !confirm) {
@@ -107,6 +112,7 @@ fn parse_hold_terms(id: &RuleId, policy: &Policy) -> Result<HoldTerms, String> {
     if later.is_empty() && has(&"then_approvers") {
         return Err("@then_approvers names no group; write @then_approvers(\"GROUP\")".to_owned());
     }
+
     let approve_in_slack = parse_flag_annotation(policy, "approve_in_slack")?;
     if approve_in_slack && (step_up || !wants_votes) {
         return Err(
@@ -114,6 +120,7 @@ fn parse_hold_terms(id: &RuleId, policy: &Policy) -> Result<HoldTerms, String> {
                 .to_owned(),
         );
     }
+
     let quorum = match policy.annotation("quorum") {
         None => u32::from(wants_votes),
         Some(n) => n.parse().ok().filter(|n| *n > 0).ok_or_else(|| {
@@ -126,6 +133,7 @@ fn parse_hold_terms(id: &RuleId, policy: &Policy) -> Result<HoldTerms, String> {
         true => (Vec::new(), approvers, quorum),
         false => (vec![ApprovalStep { approvers, quorum }], later, 1),
     };
+
     Ok(HoldTerms {
         expires: parse_duration_annotation(policy, "expires")?.unwrap_or(EXPIRES_DEFAULT),
         confirm_each_run: !wants_votes,
@@ -212,20 +220,24 @@ pub(crate) fn combine_holds(
                 next_step: "ask an administrator to set the database's owner to a group".to_owned(),
             })?;
         }
+
         match &mut all {
             Some(all) => all.merge(terms),
             None => all = Some(terms.clone()),
         }
     }
+
     let says = |value| holds.iter().any(|hold| hold.dry_run == Some(value));
     let by_default =
         [StatementKind::Update, StatementKind::Delete].iter().any(|it| facts.kinds.contains(it));
     let dry_run = !says(false) && (by_default || says(true) && facts.may_write());
+
     let smaller = |a: RowMargin, b: RowMargin| RowMargin {
         percent: a.percent.min(b.percent),
         rows_min: a.rows_min.min(b.rows_min),
     };
     let row_margin = holds.iter().filter_map(|hold| hold.terms.row_margin).reduce(smaller);
+
     Ok(all.map(|terms| HoldTerms { dry_run, row_margin, ..terms }))
 }
 

@@ -43,6 +43,7 @@ impl RuleLimits {
         else {
             return Ok(Self::default());
         };
+
         if policy.effect() == Effect::Forbid {
             return Err(format!(
                 "@{first} limits what a rule permits; write it on a `permit`, such as \
@@ -55,11 +56,13 @@ impl RuleLimits {
                  Read, Write, Export or WithoutApproval"
             ));
         }
+
         let count = |key: &str| {
             policy.annotation(key).map(|text| parse_positive_number(key, text)).transpose()
         };
         let size =
             |key: &str| policy.annotation(key).map(|text| parse_byte_size(key, text)).transpose();
+
         let read_only = match policy.annotation("access_mode") {
             None => false,
             Some("read_only") if applies_to_action(policy, "Connect") => true,
@@ -75,6 +78,7 @@ impl RuleLimits {
             }
         };
         let lifts_row_limit = policy.annotation("max_rows_affected") == Some("unlimited");
+
         Ok(Self {
             lifts_row_limit,
             limits: Limits {

@@ -37,6 +37,7 @@ impl Policies {
         if c.deployment().is_some() {
             return Ok(masks);
         }
+
         let principals = principal_chain_uids(s).map_err(|e| denial_from_build_error(&e))?;
         let mut by_tag: BTreeMap<&Tag, Option<MaskDecision>> = BTreeMap::new();
         for found in split_into_unique_column_batches(sensitive) {
@@ -55,6 +56,7 @@ impl Policies {
                     .map_err(|e| denial_from_build_error(&e))?,
                 authorizer: Authorizer::new(),
             };
+
             for ColumnSensitivity { column, tag } in found {
                 let hidden = match by_tag.get(tag) {
                     Some(hidden) if self.masks_by_tag => hidden.clone(),
@@ -71,6 +73,7 @@ impl Policies {
                 }
             }
         }
+
         Ok(masks)
     }
 
@@ -118,6 +121,7 @@ fn add_mask(masks: &mut ColumnMasks, column: &ColumnRef, tag: &Tag, hidden: Mask
                 masks.may_compute_on_mask(column),
             )
         });
+
     let MaskDecision { kind, may_match, may_compute } = hidden;
     let (kind, may_match, may_compute) = match before {
         Some((other, matched, computed)) => {
@@ -125,6 +129,7 @@ fn add_mask(masks: &mut ColumnMasks, column: &ColumnRef, tag: &Tag, hidden: Mask
         }
         None => (kind, may_match, may_compute),
     };
+
     masks.set_may_compute_on_mask(column, may_compute);
     let mask = ColumnMask { kind, tag: tag.clone() };
     masks.insert(&column.schema, &column.relation, &column.column, mask);
@@ -161,6 +166,7 @@ fn decide_column_mask(
         }
         Ok(true)
     };
+
     let may_match = asker.policies.permits_match && all_may(MATCH_ACTION)?;
     let may_compute = asker.policies.permits_computing && all_may(COMPUTE_ON_MASK_ACTION)?;
     Ok(Some(MaskDecision { kind, may_match, may_compute }))
@@ -189,5 +195,6 @@ fn combined_mask_kind(
             }
         }
     }
+
     Ok(strongest)
 }

@@ -57,6 +57,7 @@ pub fn find_references(file: &PolicyFile) -> Vec<PolicyReference> {
                 location: format!("{}:{line}:{column}", file.name),
             });
         };
+
         let name = unescape(content);
         match before {
             [.., Word(kind @ ("User" | "Service" | "Agent")), Sign("::")] => {
@@ -78,6 +79,7 @@ pub fn find_references(file: &PolicyFile) -> Vec<PolicyReference> {
             }
         }
     }
+
     found
 }
 
@@ -94,6 +96,7 @@ fn infer_reference_kind(
         "database" => Some(K::Database),
         _ => None,
     };
+
     match (before, after) {
         ([.., Word("resource"), Sign("==") | Word("in"), Word("Group"), Sign("::")], _) => {
             Some(K::RequestableGroup)
@@ -155,6 +158,7 @@ pub fn strings_in_rules_with_attributes(
             let is_effect =
                 |pair: &[CedarToken<'_>]| matches!(pair, [Word("permit" | "forbid"), Sign("(")]);
             let rule = &rule[rule.windows(2).position(is_effect).unwrap_or(0)..];
+
             if rule
                 .iter()
                 .any(|it| matches!(it, Word(name) | Text(name) if attributes.contains(name)))
@@ -170,5 +174,6 @@ pub fn strings_in_rules_with_attributes(
             }
         }
     }
+
     found
 }

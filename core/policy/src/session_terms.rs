@@ -39,6 +39,7 @@ pub(crate) fn parse_session_terms(policy: &Policy) -> Result<SessionTerms, Strin
             "@{key} applies to a whole session; write it on a rule that permits Action::\"Connect\""
         ));
     }
+
     let duration = |key: &str| {
         match policy.annotation(key) {
         None => Ok(None),
@@ -48,6 +49,7 @@ pub(crate) fn parse_session_terms(policy: &Policy) -> Result<SessionTerms, Strin
         }),
     }
     };
+
     let notice = policy.annotation("notice");
     if notice.is_some_and(|it| {
         it.trim().is_empty()
@@ -58,6 +60,7 @@ pub(crate) fn parse_session_terms(policy: &Policy) -> Result<SessionTerms, Strin
             "@notice must have 1 to {NOTICE_BYTES_MAX} bytes of text, without control characters"
         ));
     }
+
     Ok(SessionTerms {
         idle_timeout: duration("idle_timeout")?,
         max_session: duration("max_session")?,

@@ -40,6 +40,7 @@ impl Policies {
             let place =
                 files.iter().find_map(|it| Some((it, it.text.split_once(rule.source.trim())?.0)));
             let comment = || place.map(|(_, before)| last_comment(before));
+
             Some(RuleSummary {
                 description: rule.reason.clone().or_else(comment).unwrap_or_default(),
                 text: rule.source.trim().to_owned(),
@@ -50,6 +51,7 @@ impl Policies {
                     && (effect == "hold" || !access::is_temporary_access_rule(policy)),
             })
         };
+
         let all = self.set.policies().chain(self.access.policies());
         let mut rules: Vec<RuleSummary> = all.filter_map(summary).collect();
         rules.sort_by(|a, b| a.id.cmp(&b.id));

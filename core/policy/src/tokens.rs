@@ -16,6 +16,7 @@ pub(crate) fn tokenize(text: &str) -> Vec<(usize, CedarToken<'_>)> {
     let is_word = |c: char| c.is_alphanumeric() || c == '_';
     let mut found = Vec::new();
     let mut rest = text.trim_start();
+
     while let Some(first) = rest.chars().next() {
         let offset = text.len() - rest.len();
         let length = match first {
@@ -30,6 +31,7 @@ pub(crate) fn tokenize(text: &str) -> Vec<(usize, CedarToken<'_>)> {
             }
             _ => first.len_utf8(),
         };
+
         let (token, after) = rest.split_at(length);
         rest = after.trim_start();
         match token.strip_prefix('"') {
@@ -41,6 +43,7 @@ pub(crate) fn tokenize(text: &str) -> Vec<(usize, CedarToken<'_>)> {
             None => found.push((offset, CedarToken::Sign(token))),
         }
     }
+
     found
 }
 

@@ -59,6 +59,7 @@ pub(crate) fn read_schema(library: &Path) -> ParserSchema {
         let path = library.join(name);
         fs::read_to_string(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()))
     };
+
     let messages = parse_proto_messages(&file("protobuf/pg_query.proto"));
     let mut nodes = parse_node_specs(&file("src/include/pg_query_outfuncs_defs.c"));
     for node in &mut nodes {
@@ -70,6 +71,7 @@ pub(crate) fn read_schema(library: &Path) -> ParserSchema {
             }
         }
     }
+
     ParserSchema {
         nodes,
         messages,
@@ -130,6 +132,7 @@ fn parse_field(line: &str) -> FieldSpec {
     let (macro_name, _) = line.split_once('(').expect("a macro has arguments");
     let arguments = parse_macro_arguments(line);
     let argument = |at: usize| (*arguments.get(at).expect("an argument")).to_owned();
+
     // The message comes first, then what sort of thing it is, then three names of the field.
     let (name, kind) = match macro_name {
         "WRITE_INT_FIELD" => (1, FieldKind::Plain("i32")),
@@ -148,6 +151,7 @@ fn parse_field(line: &str) -> FieldSpec {
         "WRITE_BITMAPSET_FIELD" | "WRITE_NODE_FIELD" => (1, FieldKind::Unsupported),
         other => panic!("{other}: unknown field type in libpg_query's sources"),
     };
+
     FieldSpec { name: argument(name), c_name: argument(name + 2), kind }
 }
 

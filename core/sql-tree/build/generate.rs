@@ -62,10 +62,12 @@ fn write_node_converter(out: &mut String, node: &NodeSpec) {
         converter_name(&node.message),
         node.c_type
     );
+
     if odd {
         let _ = writeln!(out, "    let _ = node;\n    Err(Odd(\"{}\"))\n}}\n", node.message);
         return;
     }
+
     let _ = writeln!(
         out,
         "    let _ = node;\n    let _level = Level::enter()?;\n    // SAFETY: as promised to this function."
@@ -92,6 +94,7 @@ fn field_conversion_code(field: &FieldSpec) -> String {
         true => format!("node.{}_", field.c_name),
         false => format!("node.{}", field.c_name),
     };
+
     match &field.kind {
         FieldKind::Plain("bool") => name,
         FieldKind::Plain(sort) => format!("{name} as {sort}"),
@@ -128,6 +131,7 @@ fn write_dispatch_table(out: &mut String, library: &ParserSchema) {
             convert = converter_name(&arm.message),
         );
     }
+
     let _ = writeln!(out, "fn converter(tag: c::NodeTag) -> Option<Converter> {{");
     let _ = writeln!(out, "    Some(match tag {{");
     for arm in &library.arms {
@@ -152,6 +156,7 @@ pub(crate) fn generate_encoders(library: &ParserSchema) -> String {
         }
         let _ = writeln!(out, "    }}\n}}\n");
     }
+
     let _ =
         writeln!(out, "fn variant(node: &NodeEnum) -> (u32, &dyn Message) {{\n    match node {{");
     for (field, number) in &library.messages["Node"] {

@@ -231,6 +231,7 @@ unsafe fn node_a_const(node: *const c::Node, slot: &mut Slot) -> Result<(), Odd>
             _ => return Err(Odd("constant")),
         })
     };
+
     let location = constant.location;
     *slot = Some(NodeEnum::AConst(pb::AConst { isnull: constant.isnull, location, val }));
     Ok(())

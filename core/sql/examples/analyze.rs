@@ -67,6 +67,7 @@ fn relation(oid: u32, name: &str, columns: &[&str]) -> Relation {
         not_null: false,
         generated: false,
     };
+
     Relation {
         oid,
         schema: "public".to_owned(),
@@ -162,12 +163,14 @@ fn bench_directory(directory: &Path) {
         let (table, column) = line.split_once('\t').expect("a table and a column");
         tables.entry(table.to_owned()).or_default().push(column.to_owned());
     }
+
     let relations = (20_001..).zip(&tables).map(|(oid, (name, columns))| {
         let columns: Vec<&str> = columns.iter().map(String::as_str).collect();
         relation(oid, name, &columns)
     });
     let catalog = Catalog::new(150_000, relations.collect(), Vec::new());
     let names = NameContext::default();
+
     let mut times = Vec::new();
     let mut opaque = Vec::new();
     for entry in std::fs::read_dir(directory).expect("a directory") {
@@ -180,6 +183,7 @@ fn bench_directory(directory: &Path) {
         let (tree, facts) = measure(ROUNDS_OF_MANY, &text, &catalog, &names);
         times.push((facts, tree, text.len(), path));
     }
+
     times.sort_by(|a, b| a.0.total_cmp(&b.0));
     println!("{} texts, {} reasons for opaque: {opaque:?}", times.len(), opaque.len());
     for (what, percent) in [("least", 0), ("median", 50), ("90 %", 90), ("most", 100)] {

@@ -24,6 +24,7 @@ fn customers() -> Relation {
         not_null: false,
         generated: false,
     };
+
     Relation {
         oid: 20_000,
         schema: "public".to_owned(),

@@ -547,11 +547,13 @@ impl Analysis {
         if !names_masked && !expects && !tells && !filled && !self.reads_bound_setting {
             return Ok(RewriteOutcome::default());
         }
+
         // Policy decides on untrusted functions. Any other opaque part could hide a masked read.
         let unseen = |r: &&OpaqueReason| !matches!(r, OpaqueReason::UntrustedFunction(_));
         if let Some(reason) = self.facts.opaque.iter().find(unseen) {
             return Err(reason.clone());
         }
+
         let text = resolve::qualify::insert_qualifiers(&self.text, &self.qualifiers);
         parse::with_enough_stack(&self.text, REWRITE_EXTRA_DEPTH, || {
             let mut tree = parse::parse(&text)?;
@@ -559,6 +561,7 @@ impl Analysis {
                 true => lineage::find_computations_on_masks(&tree, catalog, names, masks),
                 false => Vec::new(),
             };
+
             let mut walk = Analyzer::new(catalog, names, Some(masks));
             walk.rewriter.known_reads = Some(&self.facts.reads);
             walk.rewriter.named_columns = NamedColumns::find(&mut tree);
@@ -566,6 +569,7 @@ impl Analysis {
             if walk.resolver.too_deep {
                 return Ok(None);
             }
+
             // Policy saw only the original facts, so the rewrite must add no opaque part.
             let added = walk.collector.facts.opaque.difference(&self.facts.opaque).next();
             if let Some(reason) = walk.rewriter.refusal.as_ref().or(added) {
@@ -576,16 +580,19 @@ impl Analysis {
                 let outcome = RewriteOutcome { masked_definitions, ..RewriteOutcome::default() };
                 return Ok(Some(outcome));
             }
+
             if !expects && !tells && !walk.rewriter.is_changed {
                 return Ok(Some(RewriteOutcome::default()));
             }
             if self.is_shortened {
                 return Err(OpaqueReason::Limit(TOO_LONG_TO_REWRITE.to_owned()));
             }
+
             let stripped = (tells, expects && !keeps_estimates);
             let costs_disabled = side_channels::strip_leaking_options(&mut tree, masks, stripped);
             let write_backs = std::mem::take(&mut walk.rewriter.write_backs);
             let is_precaution = !expects && !tells && !writes_masked_columns(masks, &self.facts);
+
             let spliced =
                 mask_sql::splice::apply(&text, std::mem::take(&mut walk.rewriter.splices), &tree);
             let rewrite = Rewrite::Text(spliced.map_or_else(|| parse::print(tree), Ok)?);

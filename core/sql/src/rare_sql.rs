@@ -63,6 +63,7 @@ impl RareSql {
             ),
             Self::TemporaryView(_) => return None,
         };
+
         Some(Denial { reason, next_step: next_step.to_owned() })
     }
 }

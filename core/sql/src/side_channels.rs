@@ -102,6 +102,7 @@ pub fn may_read_server_activity(facts: &writ_model::StatementFacts) -> bool {
 pub fn mask_server_activity(catalog: &Catalog, masks: &mut ColumnMasks) {
     masks.hide_activity_stats();
     let Ok(tag) = SERVER_ACTIVITY_TAG.parse::<Tag>() else { return };
+
     let of_server = |relation: &&Relation| relation.schema == "pg_catalog";
     for relation in catalog.relations().iter().filter(of_server) {
         let Some(mut shown) = allowed_system_columns(SYSTEM_RELATION_ALLOWLIST, &relation.name)
@@ -115,6 +116,7 @@ pub fn mask_server_activity(catalog: &Catalog, masks: &mut ColumnMasks) {
             };
             shown.extend(statistics);
         }
+
         for column in relation.columns.iter().filter(|c| !shown.contains(c.name.as_str())) {
             let mask = ColumnMask { kind: MaskKind::Null, tag: tag.clone() };
             masks.insert(&relation.schema, &relation.name, &column.name, mask);
@@ -146,6 +148,7 @@ pub(crate) fn masks_for_estimates(
         && facts.executes.is_empty()
         && facts.writes.is_empty()
         && !facts.may_write();
+
     let is_constant = |read: &writ_model::RelationUse| {
         let masked = masks.masks_of_relation(&read.schema, &read.name).into_iter().flatten();
         // A system relation's mask always refers to its column.
@@ -154,6 +157,7 @@ pub(crate) fn masks_for_estimates(
             .filter(|(column, _)| read.columns.contains(*column))
             .all(|(_, mask)| !is_system && matches!(mask.kind, MaskKind::Redact | MaskKind::Null))
     };
+
     let is_possible = masks.shows_activity_stats()
         && explains_one_read
         && !masks.may_match_any_column()
@@ -215,6 +219,7 @@ pub(crate) fn strip_leaking_options(
 ) -> bool {
     let is_alone = tree.stmts.len() == 1;
     let mut lost_costs = false;
+
     for statement in &mut tree.stmts {
         match statement.stmt.as_deref_mut().and_then(|node| node.node.as_mut()) {
             Some(NodeEnum::ExplainStmt(explain)) => {
@@ -229,6 +234,7 @@ pub(crate) fn strip_leaking_options(
                         .options
                         .extend((!shows_buffers).then(|| build_disabled_option("buffers")));
                 }
+
                 if costs {
                     let is_costs_off = |option: &Node| matches!(&option.node, Some(NodeEnum::DefElem(it)) if it.defname == "costs" && is_option_off(it));
                     lost_costs = is_alone && !explain.options.iter().any(is_costs_off);
@@ -243,6 +249,7 @@ pub(crate) fn strip_leaking_options(
             _ => {}
         }
     }
+
     lost_costs
 }
 

@@ -134,6 +134,7 @@ impl ApprovalSubmission {
             approver_view,
             impact,
         } = content;
+
         Self {
             number,
             statement_id,

@@ -215,6 +215,7 @@ impl DisclosureCollector {
             if digests.is_empty() && possible.is_none() {
                 continue;
             }
+
             // Sorting also hides which values of different columns belong to one row.
             digests.sort_unstable();
             digests.dedup();
@@ -222,6 +223,7 @@ impl DisclosureCollector {
             let source = &column.source;
             let disclosure = DisclosureRef { statement, session, source, digests, possible };
             journal.write_disclosure(now, &disclosure);
+
             digests.clear();
             digests.shrink_to(IDLE_DIGESTS_MAX);
         }

@@ -134,6 +134,7 @@ impl DisclosureScope {
         if !settings.covers_principal(&actor.principal.id) {
             return None;
         }
+
         let principals = std::iter::once(&actor.principal).chain(&actor.chain);
         let groups: BTreeSet<String> =
             principals.flat_map(|it| &it.groups).map(ToString::to_string).collect();
@@ -143,6 +144,7 @@ impl DisclosureScope {
             tags: BTreeSet::new(),
             unmasked: BTreeMap::new(),
         };
+
         for ColumnSensitivity { column, tag } in sensitive {
             if !settings.covers_tag(tag) {
                 continue;
@@ -154,6 +156,7 @@ impl DisclosureScope {
                 relation.insert(column.column.clone(), tag.clone());
             }
         }
+
         (!scope.tags.is_empty()).then_some(scope)
     }
 
@@ -172,6 +175,7 @@ impl DisclosureScope {
         if facts.statements == 1 && !facts.prepares.is_empty() {
             return None;
         }
+
         let mut columns = self.unknown_columns(facts, masks);
         let mut tables = BTreeSet::new();
         if !self.unmasked.is_empty() {
@@ -181,6 +185,7 @@ impl DisclosureScope {
                 if relation.definition.is_none() && !tables.insert(relation.oid) {
                     continue;
                 }
+
                 let is_same =
                     |it: &&RelationUse| it.schema == relation.schema && it.name == relation.name;
                 let relatives = relatives_of(relation);
@@ -199,6 +204,7 @@ impl DisclosureScope {
                 }
             }
         }
+
         let key = Arc::clone(&self.key);
         (!columns.is_empty()).then(|| Arc::new(DisclosurePlan { key, columns, tables }))
     }

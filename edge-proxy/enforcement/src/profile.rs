@@ -42,6 +42,7 @@ pub fn new_statement_profile(
         epoch: policy.epoch,
         rewritten: is_rewritten,
     };
+
     set_recorded_decision(policy, &mut profile);
     profile
 }
@@ -90,6 +91,7 @@ pub fn statement_text_for_record(
     if sets_secret && secrets::has_secret_keyword(text) {
         return TextValue::Redacted;
     }
+
     let hides_values = hides_values || secrets::may_contain_secret(text);
     if text.len() > RECORDED_TEXT_BYTES_MAX {
         return TextValue::Digest {
@@ -97,6 +99,7 @@ pub fn statement_text_for_record(
             length: text.len() as u64,
         };
     }
+
     if !hides_values {
         return TextValue::Clear(String::from_utf8_lossy(text).into_owned());
     }
@@ -118,6 +121,7 @@ pub fn encode_decision_inputs(
         // Facts are shared by statements with different values, so they must contain none.
         part.detail = redact(&part.detail);
     }
+
     let usage = policies.needs_usage_counters().then_some(context.usage);
     Arc::new(EncodedInputs::new(&recorded, |facts| DecisionInputs {
         facts,
@@ -148,6 +152,7 @@ pub fn relations_for_audit_record<'a>(
                     masked: masked.is_some_and(|columns| columns.contains_key(column)),
                 })
                 .collect();
+
             record::RelationUse {
                 schema: relation.schema.clone(),
                 relation: relation.name.clone(),

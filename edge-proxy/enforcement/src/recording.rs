@@ -259,6 +259,7 @@ impl StatementRecorder {
                 BindValuesRef::Clear(count, &self.values)
             }
         };
+
         let intent = IntentRef {
             statement: self.id.format(parts.number),
             session: &self.encoded,

@@ -49,12 +49,14 @@ pub fn redact_found_values(
     if value.len() < VALUE_BYTES_MIN {
         return false;
     }
+
     let mut finds: Vec<Range<usize>> = Vec::new();
     detect.find(value, &mut |tag, range| {
         if masked_tags.contains(&tag) {
             finds.push(range);
         }
     });
+
     for find in &finds {
         let found = value.get_mut(find.clone()).unwrap_or_default();
         match is_json {
@@ -62,6 +64,7 @@ pub fn redact_found_values(
             false => found.iter_mut().for_each(|byte| *byte = redact_byte(*byte, b'*')),
         }
     }
+
     !finds.is_empty()
 }
 

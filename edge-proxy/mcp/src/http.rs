@@ -113,6 +113,7 @@ fn routes(tools: &Arc<Tools>, settings: ServerSettings) -> Router {
         Arc::new(NeverSessionManager::default()),
         config,
     );
+
     let metadata = json!({
         "resource": settings.url,
         "resource_name": "Writ",
@@ -120,6 +121,7 @@ fn routes(tools: &Arc<Tools>, settings: ServerSettings) -> Router {
         "bearer_methods_supported": ["header"],
     });
     let metadata = get(async move || Json(metadata));
+
     let state = Arc::new((Arc::clone(&tools.gateway), settings));
     Router::new()
         .route_service(PATH, service)
@@ -140,6 +142,7 @@ async fn authenticate(
         return (StatusCode::FORBIDDEN, "requests from other web sites are not accepted")
             .into_response();
     }
+
     let authorization =
         request.headers().get(header::AUTHORIZATION).and_then(|it| it.to_str().ok());
     let token = authorization
@@ -150,6 +153,7 @@ async fn authenticate(
         let refusal = Refusal::invalid_token("the request has no bearer token");
         return unauthorized_response(settings, request, "", &refusal).await;
     };
+
     match gateway.authenticate(token.trim(), address) {
         Ok(caller) => {
             let is_behind_tls_proxy = request.extensions().get::<FromTrustedProxy>().is_some()

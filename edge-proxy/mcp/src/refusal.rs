@@ -47,6 +47,7 @@ impl Refusal {
             (_, "08" | "53" | "57" | "58") => ("unavailable", true, "try again in a few seconds"),
             _ => ("sql_error", false, "correct the SQL; describe shows the tables and columns"),
         };
+
         // The session's hints for these two name commands that an agent does not have.
         let next_step = match (code, hint.as_ref()) {
             ("unknown_database", _) => "call databases to see the names",
@@ -56,6 +57,7 @@ impl Refusal {
             (_, "") => usual_step,
             (_, hint) => hint,
         };
+
         Self {
             code: code.to_owned(),
             message: truncate_text(message.as_ref(), TEXT_CHARS_MAX).into(),

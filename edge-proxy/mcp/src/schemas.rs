@@ -127,6 +127,7 @@ pub(crate) fn template_tool(template: &crate::gateway::TemplateTool) -> Tool {
         terms.rows_max,
         crate::refusal::truncate_text(&template.sql, 1_000),
     );
+
     let parameter = |(number, name): (u32, &String)| {
         (
             name.clone(),
@@ -138,6 +139,7 @@ pub(crate) fn template_tool(template: &crate::gateway::TemplateTool) -> Tool {
         "idempotency_key".to_owned(),
         json!({ "type": "string", "description": "A new value runs it again" }),
     );
+
     let required: Vec<&str> = terms.parameters.iter().map(String::as_str).collect();
     Tool::new(
         terms.name.clone(),

@@ -56,9 +56,11 @@ impl ToolRunner for EdgeClient {
                 .into();
             }
         };
+
         if let Some(result) = reply.pointer_mut("/result/structuredContent") {
             return ToolOutput(result.take());
         }
+
         let refusal = ["/error/data", "/error"]
             .into_iter()
             .find_map(|at| serde_json::from_value(reply.pointer(at)?.clone()).ok());

@@ -145,10 +145,12 @@ impl Tools {
             }
             _ => self.dispatch(caller, tool, &arguments).await,
         };
+
         let refusal = match result {
             Ok(output) => return output,
             Err(refusal) => refusal,
         };
+
         // A flood leaves a bounded number of records each second, the last of which names it.
         if refusal.is_by_mcp_rule()
             && calls.unwrap_or_else(|| self.count_call_for_rate_limit(caller))
@@ -167,6 +169,7 @@ impl Tools {
                 ),
             });
         }
+
         refusal.into()
     }
 
@@ -238,6 +241,7 @@ impl Tools {
                 "list the tools",
             )
         })?;
+
         let mut names: Vec<&str> = template.terms.parameters.iter().map(String::as_str).collect();
         let values = names
             .iter()
@@ -245,6 +249,7 @@ impl Tools {
             .collect::<Result<Vec<_>, _>>()?;
         names.push("idempotency_key");
         arguments.reject_unknown(&names)?;
+
         let sql = self
             .gateway
             .fill_template(&template, &values)
@@ -296,6 +301,7 @@ impl Tools {
         arguments.reject_unknown(&["database", "search"])?;
         let database = self.resolve_database(caller, arguments)?;
         let search = arguments.optional_string("search")?;
+
         let (mut tables, mut has_more) =
             self.gateway.tables(caller, (&database, search), TABLES_MAX).await?;
         // The best match is always shown, if only in part.
@@ -305,6 +311,7 @@ impl Tools {
             first.columns.truncate(first.columns.len() * 9 / 10);
             has_more = true;
         }
+
         let (tables, is_cut) = truncate_to_fit(tables);
         let output = ToolOutput(
             json!({ "engine": self.gateway.engine(&database), "tables": tables, "truncated": has_more || is_cut }),
@@ -321,6 +328,7 @@ impl Tools {
         arguments.reject_unknown(&["database", "sql"])?;
         let sql = arguments.required_string("sql")?;
         let database = self.resolve_database(caller, arguments)?;
+
         let key = (caller.delegation.id.clone(), database, caller.address.ip());
         let mut connection = match self.take_idle_session(&key) {
             Some(connection) => connection,
@@ -332,8 +340,10 @@ impl Tools {
                     .await?
             }
         };
+
         // The budget is not charged for the other rows.
         let result = connection.run(sql, i32::try_from(QUERY_ROWS_MAX).unwrap_or(0), &|_| {}).await;
+
         // A session gives some notices only once, such as the one about a filter on a masked column.
         // Every call needs them.
         if !connection.had_notice() {
@@ -341,6 +351,7 @@ impl Tools {
             let own = idle.entry(key).or_default();
             own.extend((own.len() < IDLE_SESSIONS_MAX).then(|| (connection, self.gateway.now())));
         }
+
         let rows = result
             .map_err(|(Failed::Rejected(it) | Failed::NeedsApproval(it) | Failed::Lost(it))| it)?
             .rows;
@@ -378,12 +389,14 @@ impl Tools {
         );
         let (handle, is_repeated) =
             self.changes.propose(caller, key, (database, sql.to_owned())).await?;
+
         let patience = CALL_TIME_MAX.saturating_sub(began.elapsed());
         let output = self
             .wait_and_describe_change(caller, &handle, patience, |state| {
                 *state != ChangeState::Running
             })
             .await;
+
         let repeated = "this call started nothing, and reports the same earlier call; to run the SQL again, pass a new idempotency_key";
         Ok(if is_repeated { output.with_fields(json!({ "repeated": repeated })) } else { output })
     }

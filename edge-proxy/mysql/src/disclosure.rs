@@ -28,6 +28,7 @@ pub(crate) fn plan_disclosures(
     if analysis.shows_session_sql {
         return Some(scope.plan_for_server_data());
     }
+
     let may_store = facts.may_write()
         || facts.rows.retention != ValueRetention::No
         || facts.affects_other_sessions()
@@ -37,6 +38,7 @@ pub(crate) fn plan_disclosures(
             .any(|it| it.ends_with(".last_insert_id") || it.ends_with(".setval"));
     // Other DDL names columns without copying their values.
     let is_definition = !facts.ddl.kinds.is_empty() && facts.rows.retention == ValueRetention::No;
+
     let flow_of = |_: &Relation, column: &Column| match &analysis.column_flows {
         Some(flows) if !facts.affects_other_sessions() => {
             let is_computed = flows.computed.contains(&column.name);
@@ -52,6 +54,7 @@ pub(crate) fn plan_disclosures(
                 && !facts.kinds.contains(&StatementKind::Maintenance),
         },
     };
+
     let catalog = &*request.database.catalog.shared;
     scope.plan(facts, (catalog, request.masks), |relation| vec![relation], flow_of)
 }

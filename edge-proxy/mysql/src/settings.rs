@@ -92,9 +92,11 @@ impl ReaderSettings {
                 hint,
             ))
         };
+
         if let Some(mode) = self.sql_mode.split(',').find(|it| !SUPPORTED_SQL_MODES.contains(it)) {
             return refuse(format!("the SQL mode {mode}"), "remove it from sql_mode");
         }
+
         let is_supported = |name: &str| {
             UTF8_CHARACTER_SETS.contains(&name)
                 || (allows_latin1 && matches!(name, "latin1" | "ascii"))

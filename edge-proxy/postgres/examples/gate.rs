@@ -62,16 +62,19 @@ fn main() {
         // In quotes nothing is shared: each is analysed, decided and, where columns are masked, written anew.
         let quoted = |n: u32| pattern.replace("{}", &format!("'{n}'"));
         let plain = |n: u32| pattern.replace("{}", &n.to_string());
+
         let decision = gate.decide(quoted(0).as_bytes(), NOW);
         assert!(
             decision.facts.opaque.is_empty(),
             "{name} is understood: {:?}",
             decision.facts.opaque
         );
+
         time_distinct_statements(&mut gate, (1..NEW_TEXTS / 10).map(quoted));
         let never = time_distinct_statements(&mut gate, (NEW_TEXTS..2 * NEW_TEXTS).map(quoted));
         time_distinct_statements(&mut gate, (0..10).map(plain));
         let other = time_distinct_statements(&mut gate, (NEW_TEXTS..2 * NEW_TEXTS).map(plain));
+
         println!(
             "| {name} | {never:.1} | {other:.2} | {:.3} |",
             time_repeated_statement(&mut gate, &plain(1))

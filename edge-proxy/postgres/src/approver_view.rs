@@ -33,6 +33,7 @@ fn render_bind_values(bind: BindParameters<'_>, redacts: bool) -> String {
     if bind.tail.is_empty() {
         return String::new();
     }
+
     let mut shown = Vec::new();
     let mut index = 0;
     let count = frame::for_each_bind_value(bind.tail, |binary, value| {
@@ -48,6 +49,7 @@ fn render_bind_values(bind: BindParameters<'_>, redacts: bool) -> String {
         };
         shown.push(format!("${} = {value}", shown.len() + 1));
     });
+
     if redacts {
         let count = count.unwrap_or(0);
         return format!("{count} {}", writ_model::approval::HIDDEN_VALUES_NOTE);

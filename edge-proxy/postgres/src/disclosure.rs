@@ -39,6 +39,7 @@ pub(crate) fn plan_disclosures(
         let is_known = |it: &ValueLineage| it.derivation != Derivation::Unknown;
         (!lineage.partial && lineage.outputs.iter().all(is_known)).then_some(lineage)
     };
+
     let flow_of = |relation: &Relation, column: &Column| {
         let source = SourceColumn { relation: relation.oid, column: column.number };
         let mut flow = ValueFlow { is_stored: may_store_values(facts), ..ValueFlow::default() };
@@ -60,6 +61,7 @@ pub(crate) fn plan_disclosures(
         }
         flow
     };
+
     let relatives_of = |relation| writ_sql::relations_sharing_rows(catalog, relation);
     scope.plan(facts, (catalog, request.masks), relatives_of, flow_of)
 }
@@ -120,6 +122,7 @@ impl RowReader {
         let unknown =
             DescribedColumn { name: b"", table: 0, column: 0, type_oid: 0, is_binary: false };
         let described = frame::read_row_description(description).unwrap_or_else(|| vec![unknown]);
+
         self.formats.clear();
         let mut result = Vec::with_capacity(described.len());
         for column in described {
@@ -128,6 +131,7 @@ impl RowReader {
             let is_direct = column.column != 0 && plan.tables.contains(&column.table);
             let index = watched.position(|it| is_direct && it.origin == origin);
             let is_text = index.and_then(|it| plan.columns.get(it)).is_some_and(|it| it.is_text);
+
             self.formats.push(match column.type_oid {
                 oid if is_text || STRING_TYPES.contains(&oid) => ValueFormat::Text,
                 oid if !NUMBER_TYPES.contains(&oid) => ValueFormat::Unreadable,
@@ -139,6 +143,7 @@ impl RowReader {
                 false => ResultColumn::Unknown,
             });
         }
+
         collector.start_result(&result);
     }
 
@@ -158,6 +163,7 @@ impl RowReader {
             };
             let value;
             (value, rest) = rest.split_at_checked(length)?;
+
             if collector.is_digested(position) {
                 let text = || std::str::from_utf8(value).ok().filter(|it| is_utf8 || it.is_ascii());
                 let text = match *format {
@@ -171,6 +177,7 @@ impl RowReader {
                 }
             }
         }
+
         Some(())
     }
 }

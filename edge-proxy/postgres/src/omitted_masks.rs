@@ -25,6 +25,7 @@ pub(crate) fn find_parameters_holding_masks(
         let oid = bind.type_at(index);
         let number = index + 1;
         index = number;
+
         for back in assigned.iter().filter(|it| it.parameter == Some(number)) {
             let text = match (value, is_binary) {
                 (Some(_), true) if oid == 0 => Some(None),
@@ -44,6 +45,7 @@ pub(crate) fn find_parameters_holding_masks(
             }
         }
     });
+
     if kept.is_empty() { ParameterValues::Unknown } else { ParameterValues::KeepColumns(kept) }
 }
 

@@ -129,11 +129,13 @@ pub fn redact_row(
         .get(HEADER_BYTES..at)
         .and_then(|b| b.try_into().ok())
         .map_or(0, |bytes: [u8; 2]| u16::from_be_bytes(bytes));
+
     for column in 0..usize::from(count) {
         let Some(Ok(length)) = row.get(at..at + 4).map(<[u8; 4]>::try_from) else { break };
         at += 4;
         // -1: NULL.
         let Ok(length) = usize::try_from(i32::from_be_bytes(length)) else { continue };
+
         let look = plan.column_screening(column);
         if let Some(value) = row.get_mut(at..at.saturating_add(length))
             && look != ColumnScreening::Not
@@ -142,6 +144,7 @@ pub fn redact_row(
         }
         at = at.saturating_add(length);
     }
+
     changed
 }
 
@@ -181,6 +184,7 @@ fn redact_length_prefixed_values(
         at = start + 4;
         // -1: NULL.
         let Ok(length) = usize::try_from(i32::from_be_bytes(length)) else { continue };
+
         if let Some(part) = value.get_mut(at..at.saturating_add(length)) {
             changed += u64::from(redact_value(part, ColumnScreening::Text, screen, detect));
         }

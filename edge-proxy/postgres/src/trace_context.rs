@@ -22,9 +22,11 @@ pub fn from_sql_comment(text: &[u8]) -> Option<TraceContext> {
     let text = text.trim_ascii_end();
     let text = text.strip_suffix(b";").unwrap_or(text).trim_ascii_end();
     let text = text.strip_suffix(b"*/")?;
+
     let near = text.get(text.len().saturating_sub(COMMENT_BYTES_MAX)..)?;
     let begins = near.windows(2).rposition(|two| two == b"/*")?;
     let comment = std::str::from_utf8(near.get(begins + 2..)?).ok()?;
+
     let mut found = None;
     for pair in comment.split(',') {
         let (key, value) = pair.trim().split_once('=')?;
@@ -39,6 +41,7 @@ pub fn from_sql_comment(text: &[u8]) -> Option<TraceContext> {
             found = Some(parse_traceparent(value)?);
         }
     }
+
     found
 }
 

@@ -30,17 +30,20 @@ impl UsedColumns {
         let columns = |it: &RelationUse| {
             it.columns.iter().map(|name| (it.oid, name.clone())).collect::<Vec<_>>()
         };
+
         let may_assign = facts.rows.retention != ValueRetention::No
             || !facts.opaque.is_empty()
             || !facts.defines.is_empty();
         let assignments =
             may_assign.then(|| writ_sql::column_assignments(&String::from_utf8_lossy(text)));
+
         let mut uses = self.lock();
         for assignment in assignments.unwrap_or_default() {
             if uses.assignments.len() < ASSIGNMENTS_MAX && !uses.assignments.contains(&assignment) {
                 uses.assignments.push(assignment);
             }
         }
+
         uses.is_incomplete |=
             !facts.opaque.is_empty() || facts.may_run_user_code() || facts.kinds.contains(&K::Do);
         uses.read.extend(facts.reads.iter().flat_map(columns));

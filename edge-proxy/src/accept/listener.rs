@@ -45,6 +45,7 @@ impl ClientListener {
                 accepted = self.accept() => accepted,
                 _ = stopped.wait_for(|stopped| *stopped) => return,
             };
+
             let acceptor = Arc::clone(&acceptor);
             match accepted {
                 Ok((stream, address)) => workers.spawn(async move {

@@ -46,6 +46,7 @@ async fn read_header(tcp: &mut TcpStream, peer: SocketAddr) -> io::Result<Option
     // PostgreSQL's first message starts with a zero byte, and a TLS handshake with 0x16.
     let mut first = [0];
     tcp.peek(&mut first).await?;
+
     Ok(Some(match first {
         [b'P'] => {
             let mut line = Vec::new();
@@ -55,6 +56,7 @@ async fn read_header(tcp: &mut TcpStream, peer: SocketAddr) -> io::Result<Option
             if !line.is_ascii() || !line.ends_with(b"\r\n") {
                 return Err(io::Error::other("invalid PROXY header"));
             }
+
             match v1::Header::try_from(line.as_slice()).map_err(io::Error::other)?.addresses {
                 v1::Addresses::Tcp4(it) => (it.source_address, it.source_port).into(),
                 v1::Addresses::Tcp6(it) => {
@@ -70,6 +72,7 @@ async fn read_header(tcp: &mut TcpStream, peer: SocketAddr) -> io::Result<Option
             let mut rest =
                 vec![0; usize::from(u16::from_be_bytes([high, low])).min(V2_HEADER_BYTES_MAX)];
             tcp.read_exact(&mut rest).await?;
+
             let bytes = [&start[..], &rest].concat();
             let header = v2::Header::try_from(bytes.as_slice()).map_err(io::Error::other)?;
             match (header.command, header.addresses) {

@@ -81,6 +81,7 @@ impl EdgeComponents {
     ) -> Result<Self, StartError> {
         let clock = Arc::clone(&ports.clock);
         let metrics = Arc::new(EdgeMetrics::default());
+
         let spools = SpoolDirectories {
             data_dir: config.data_dir.clone(),
             source: config.name.to_string(),
@@ -88,6 +89,7 @@ impl EdgeComponents {
             segment_bytes: SEGMENT_BYTES.min(config.spool_bytes_max / 4),
         };
         let (spool, recovered) = spools.open_first_unlocked_spool()?;
+
         let (telemetry, traces) = start_trace_exporter(&config, &ports, &metrics)?;
         let journal = SpoolJournal::new(spool.clone(), Arc::clone(&metrics), telemetry);
         if recovered.torn_bytes > 0 {
@@ -96,11 +98,13 @@ impl EdgeComponents {
                 "truncated a partially written record at the end of the audit spool"
             );
         }
+
         let sessions = Arc::new(SessionRegistry::default());
         let drain = Arc::new(DrainController::open(&config.data_dir, Arc::clone(&sessions))?);
         let identity = watch::Sender::new(Arc::new(identity));
         let credentials =
             CredentialSources::new(config.credentials.clone()).map_err(StartError::Vault)?;
+
         let databases = Arc::new(DatabaseRegistry::new(
             classifier::column_classifier(),
             Arc::new(classifier::SensitiveValueDetector::default()),
@@ -110,6 +114,7 @@ impl EdgeComponents {
             Handle::current(),
             Arc::clone(&clock),
         ));
+
         databases.set_override_bindings_dir(&config.data_dir);
         databases.enable_session_census(
             CensusPorts {
@@ -119,6 +124,7 @@ impl EdgeComponents {
             },
             config.watch_settings.clone(),
         );
+
         Ok(Self {
             limits: Arc::new(ResourceLimiter::new(config.limits)),
             ship_status: watch::Sender::default(),
@@ -151,10 +157,12 @@ impl EdgeComponents {
         let followed = start_follower(node, identity, self.build_follower_ports(sockets))?;
         let config_seen = followed.config.clone();
         databases.note_control_plane_contact(*followed.last_contact.borrow());
+
         // Apply a known removal before any client is accepted. A later removal takes the same path.
         if let Some(removal) = *followed.removed.borrow() {
             drain.handle_removal_from_fleet(removal);
         }
+
         let process = process_name(config.name.as_str(), (ports.new_session_id)().as_str());
         let usage = SharedUsage::open(
             &config.data_dir,
@@ -162,6 +170,7 @@ impl EdgeComponents {
             databases.ledger(),
             Arc::clone(&ports.clock),
         );
+
         let commands = run_command_loop(
             followed,
             self.identity.clone(),
@@ -180,6 +189,7 @@ impl EdgeComponents {
         let mysql = sockets.mysql.iter();
         let mysql_ports: Vec<_> =
             mysql.map(|(database, _, port)| (database.to_string(), u32::from(*port))).collect();
+
         let Self { config, ports, databases, sessions, metrics, spool, drain, .. } = self;
         let mcp_url = config.mcp.as_ref().map(|mcp| mcp.settings.url.clone()).unwrap_or_default();
         let drain = Arc::clone(drain);
@@ -193,6 +203,7 @@ impl EdgeComponents {
         let last_gap = last_audit_gap_time_getter(Arc::clone(&metrics), Arc::clone(&ports.clock));
         let lag = backlog::LagMeter::default();
         let clock = Arc::clone(&ports.clock);
+
         FollowPorts {
             clock: Arc::clone(&ports.clock),
             apply: Arc::new(move |config| {
@@ -250,6 +261,7 @@ impl EdgeComponents {
             clock: Arc::clone(&ports.clock),
             background_runtime: Handle::current(),
         };
+
         LoginService {
             databases: Arc::clone(databases),
             sessions: Arc::clone(sessions),
@@ -302,6 +314,7 @@ impl EdgeComponents {
             // Assume that a future lake accepts the current record version.
             None => self.spool.set_lake_format_version(RECORD_VERSION),
         }
+
         self.journal.record_process_start(
             (self.ports.clock)(),
             self.config.environment.as_str(),
@@ -313,6 +326,7 @@ impl EdgeComponents {
     async fn start_shipping(&mut self, route: shipper::LakeRoute) -> Result<(), StartError> {
         let Self { tasks, spools, spool, stop_shipping: stop, .. } = self;
         tasks.spawn(directories::ship_orphaned_spools(spools.clone(), route.clone(), stop.clone()));
+
         let mut status = self.ship_status.subscribe();
         let ports = ShipPorts {
             route,
@@ -320,6 +334,7 @@ impl EdgeComponents {
             metrics: self.metrics.shipper.clone(),
         };
         tasks.spawn(shipper::run(spool.clone(), ports, stop.clone()));
+
         // Sequence numbers continue from the lake's last record, so a new spool must learn that number
         // before its first write.
         let contact = status.wait_for(|status| *status != ShipStatus::Connecting);

@@ -140,10 +140,12 @@ impl RunningEdge {
             backlog::wait_until_shipped(&self.spool),
         )
         .await;
+
         self.stop.send_replace(true);
         self.stop_shipping.cancel();
         self.tasks.abort_all();
         while self.tasks.join_next().await.is_some() {}
+
         // Dropping the workers ends any remaining sessions. This must happen before the spool
         // closes.
         drop(self.workers);
@@ -151,6 +153,7 @@ impl RunningEdge {
         if let Some(traces) = self.traces {
             traces.shut_down().await;
         }
+
         if let Err(error) = self.spool.close() {
             tracing::error!(%error, "could not close the audit spool cleanly");
         }
@@ -191,21 +194,25 @@ async fn start_services(
     let mask_key =
         MaskKey::open(config.mask_key_file.as_deref(), &config.data_dir, &*ports.random)?;
     let mut edge = EdgeComponents::open(config, ports, identity)?;
+
     let (offer, offers) = tokio::sync::mpsc::channel(QUEUED_QUERY_OFFERS_MAX);
     let pushed_config = edge.follow_control_plane(node, &sockets, offer)?;
     let login = edge.build_login_service(sockets.handover.offer.is_some());
     let acceptor = Arc::new(edge.build_postgres_acceptor(login, mask_key)?);
+
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let workers = Arc::new(SessionWorkers::start(cores).map_err(StartError::Threads)?);
     let approvals = acceptor.login.services.approvals.clone();
     edge.tasks.spawn(approvals.run_background_tasks(Arc::clone(&edge.databases)));
     edge.start_auditing(pushed_config).await?;
+
     let queries = QueryRunner {
         connector: LocalConnector::new(&acceptor, &workers),
         control_plane: edge.config.control_plane.clone(),
         identity: edge.identity.subscribe(),
     };
     edge.tasks.spawn(queries.run(offers));
+
     start_accepting_clients(edge, sockets, acceptor, workers).await
 }
 
@@ -220,12 +227,14 @@ async fn start_accepting_clients(
     let EdgeComponents { config, drain, mut tasks, .. } = edge;
     let (stop, stopped) = watch::channel(false);
     let metrics_address = sockets.metrics.as_ref().and_then(|l| l.local_addr().ok());
+
     if let Some(offered) = sockets.handover.offer
         && let Some(before) = offered.complete_takeover(|| health.takeover_readiness()).await?
     {
         let cancels = Arc::clone(&acceptor.cancels);
         tasks.spawn(async move { cancels.forward_cancels_to_predecessor(before).await });
     }
+
     if let Some(listener) = sockets.metrics {
         let router = metrics::router(edge.metrics, Arc::clone(&health) as Arc<dyn HealthSource>);
         tasks.spawn(metrics_port::serve(listener, router, stopped.clone()));
@@ -235,12 +244,14 @@ async fn start_accepting_clients(
         let connector = LocalConnector::new(&acceptor, &workers);
         tasks.spawn(listener.serve(edge, connector, stopped.clone()));
     }
+
     for (database, listener, _) in sockets.mysql {
         let mysql = Arc::new(MysqlAcceptor::new(Arc::clone(&acceptor), database));
         let serve = MysqlAcceptor::serve_connection;
         let workers = Arc::clone(&workers);
         tasks.spawn(listener.run(mysql, serve, workers, stopped.clone()));
     }
+
     let connector = Arc::new(LocalConnector::new(&acceptor, &workers));
     tasks.spawn(sockets.clients.run(
         connector,
@@ -248,6 +259,7 @@ async fn start_accepting_clients(
         Arc::clone(&workers),
         stopped,
     ));
+
     let (retired, retired_seen) = watch::channel(false);
     let retiring = RetirementTask {
         server: Arc::new(TakeoverServer::new(
@@ -265,6 +277,7 @@ async fn start_accepting_clients(
         retired,
     };
     tasks.spawn(retiring.run());
+
     Ok(RunningEdge {
         address: sockets.address,
         metrics_address,

@@ -43,6 +43,7 @@ pub(crate) async fn run_command_loop(
     let mut tell = tokio::time::interval(USAGE_REPORT_INTERVAL);
     let mut expiry = tokio::time::interval(EXPIRY_CHECK_INTERVAL);
     let mut checked_at = databases.now();
+
     loop {
         while asked.try_join_next().is_some() {}
         tokio::select! {

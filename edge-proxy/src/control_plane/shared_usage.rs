@@ -53,6 +53,7 @@ impl SharedUsage {
         ledger.set_urgent_report_callback(move || signal.notify_one());
         let shared =
             Self { process, path, ledger, clock, sync_state: Mutex::default(), urgent_signal };
+
         let before =
             files::read(&shared.path).map_err(|error| error.to_string()).and_then(|bytes| {
                 v1::UsageReport::decode(bytes.unwrap_or_default().as_slice())
@@ -64,6 +65,7 @@ impl SharedUsage {
                 tracing::warn!(%error, "could not load the budget usage that was saved before the restart");
             }
         }
+
         shared
     }
 
@@ -85,6 +87,7 @@ impl SharedUsage {
             steps.into_iter().map(wire).collect::<Vec<_>>()
         });
         let own = v1::UsageReport { counts: counts.collect() };
+
         let mut known = self.sync_state.lock();
         let is_new = known.table.merge(&own, now);
         let after = if known.report_count.is_multiple_of(REPORTS_PER_FULL_REPORT) {
@@ -97,6 +100,7 @@ impl SharedUsage {
             known.last_reported = last;
             report
         });
+
         if is_new
             && let Err(error) = files::write(&self.path, &known.table.to_report().encode_to_vec())
         {

@@ -261,6 +261,7 @@ impl DatabaseWatch {
             Arc::clone(&credentials),
             classifier,
         );
+
         Self::spawn(database.name.clone(), idle_after, |publish, observations| {
             PostgresCatalogSource {
                 census: census.map(|ports| {

@@ -88,6 +88,7 @@ impl ServerCensus {
             &self.database,
             &server_database_key(&upstream.cancel_key.server, &self.database.dbname),
         );
+
         let count = self.credentials.connection_counts.counter_for(&place.server);
         self.opened_history.push_back((now, count.opened_lower_bound()));
         while self
@@ -97,9 +98,11 @@ impl ServerCensus {
         {
             self.opened_history.pop_front();
         }
+
         if self.last_polled.is_some_and(|asked| !has_elapsed(asked, now, self.ports.interval)) {
             return Ok(());
         }
+
         let rows = run_query(upstream, SESSION_COUNT_QUERY).await?;
         let row = rows.first();
         let sessions = ServerSessions {
@@ -111,6 +114,7 @@ impl ServerCensus {
             opened_max: count.opened_upper_bound(),
             is_last: false,
         };
+
         if (self.ports.records)(RecordBody::ServerSessions(sessions)) {
             self.last_polled = Some(now);
             self.record_login_roles(upstream, place, now).await?;
@@ -144,6 +148,7 @@ impl ServerCensus {
             superuser: is(row, 2),
             valid_until: timestamp_column(row, 3),
         };
+
         let limited =
             LoginKind::LIMITED.into_iter().filter_map(|kind| self.database.limited_login(kind));
         let roles = ServerRoles {
@@ -156,6 +161,7 @@ impl ServerCensus {
             roles: rows.iter().take(LOGIN_ROLES_MAX).map(role).collect(),
             omitted_count: rows.len().saturating_sub(LOGIN_ROLES_MAX) as u64,
         };
+
         let is_told = |(at, recorded_roles): &(Timestamp, ServerRoles)| {
             *recorded_roles == roles && !has_elapsed(*at, now, ROLES_RECORD_INTERVAL)
         };

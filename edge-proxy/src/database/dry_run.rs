@@ -77,6 +77,7 @@ impl DryRuns {
         let Ok(mut recent) = tokio::time::timeout(QUEUE_WAIT_MAX, self.recent.lock()).await else {
             return DryRunResult::not_measured("too many dry runs are waiting for this database");
         };
+
         recent.retain(|(_, ended, _)| ended.elapsed() < BUDGET_WINDOW);
         let own = recent.iter().filter(|(who, ..)| who == principal);
         if own.map(|(.., took)| *took).sum::<Duration>() >= TIME_BUDGET_PER_PRINCIPAL {
@@ -84,6 +85,7 @@ impl DryRuns {
                 "the requester's dry runs have used up their time for this minute",
             );
         }
+
         let began = Instant::now();
         let work = async {
             let mut upstream =
@@ -98,6 +100,7 @@ impl DryRuns {
         let result = tokio::time::timeout(TOTAL_TIME_MAX, work)
             .await
             .unwrap_or(Err(DatabaseReadError::Silent));
+
         recent.push_back((principal.clone(), Instant::now(), began.elapsed()));
         result.unwrap_or_else(|error| DryRunResult::not_measured(failure_reason(&error)))
     }
@@ -130,10 +133,12 @@ async fn measure_impact(
             return Ok(DryRunResult::not_measured(obstacle.reason));
         }
     }
+
     for setting in settings {
         // It may have failed in the client's session too. As an extended query, it is one statement.
         let _ = upstream.query_with_parameters(setting, QueryParameters::default()).await;
     }
+
     let parameters = QueryParameters { types, bind_tail: bind };
     let session = EstimateRequest {
         search_path: &names.search_path,
@@ -149,6 +154,7 @@ async fn measure_impact(
         &format!("BEGIN READ WRITE; {}; {strings}", set_session_context_sql(session)),
     )
     .await?;
+
     let plan =
         upstream.query_with_parameters(&format!("EXPLAIN (FORMAT JSON) {sql}"), parameters).await?;
     if parse_explain_row_estimate(plan)? > f64::from(ROWS_MAX) {
@@ -156,16 +162,19 @@ async fn measure_impact(
             format!("the planner expects more than {} rows", format_thousands(ROWS_MAX.into()));
         return Ok(DryRunResult::not_measured(reason));
     }
+
     let Some(before) = read_row_counts(upstream, catalog).await? else {
         return Ok(DryRunResult::not_measured(
             "track_counts is off in the database, or it writes to a foreign table",
         ));
     };
+
     // EXPLAIN ANALYZE executes the statement, and discards the rows of RETURNING in the server.
     upstream
         .query_with_parameters(&format!("EXPLAIN (ANALYZE, TIMING OFF) {sql}"), parameters)
         .await?;
     run_query(upstream, RUN_DEFERRED_CONSTRAINTS_SQL).await?;
+
     let after = read_row_counts(upstream, catalog).await?.ok_or(DatabaseReadError::Shape)?;
     Ok(DryRunResult::Measured { tables: after.excess_over(&before) })
 }

@@ -116,12 +116,14 @@ impl GrantKeeper {
         {
             return None;
         }
+
         let needed = needed_privilege_repairs(state).await;
         let mut outcome = RepairOutcome::default();
         let keys: BTreeSet<_> = needed.iter().map(|(kind, it)| (*kind, it.oid)).collect();
         self.attempts
             .iter_mut()
             .for_each(|(key, attempt)| attempt.has_succeeded |= !keys.contains(key));
+
         let mut due = Repairs::new();
         for (kind, repair) in needed {
             let last = self.attempts.get(&(kind, repair.oid)).filter(|it| it.sql == repair.sql);
@@ -135,9 +137,11 @@ impl GrantKeeper {
                 due.push((kind, repair));
             }
         }
+
         self.attempts
             .retain(|key, attempt| keys.contains(key) || attempt.at.elapsed() < REPAIR_COOLDOWN);
         self.settled_state = (due.is_empty() && is_current).then(|| Arc::clone(state));
+
         if !due.is_empty() {
             match self.run_privilege_repairs(target, due).await {
                 Ok(has_run) => outcome.has_run = has_run,
@@ -172,10 +176,12 @@ impl GrantKeeper {
                 }
                 Err(error) => return Err(error),
             }
+
             has_run = true;
             self.attempts
                 .insert((kind, oid), Attempt { sql, at: Instant::now(), has_succeeded: false });
         }
+
         upstream.close().await;
         Ok(has_run)
     }

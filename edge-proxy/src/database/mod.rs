@@ -162,10 +162,12 @@ async fn open_internal_connection(
         ("writ.edge", "on"),
     ];
     let startup = startup.map(|(name, value)| (name.to_owned(), value.to_owned()));
+
     let mut upstream = match connect(target, &startup, limits).await {
         Err(error) if error.is_from_pooler() => return Err(DatabaseReadError::Pooler),
         connected => connected?,
     };
+
     let applied = "SELECT COALESCE(pg_catalog.current_setting('writ.edge', true), '')";
     if expect_single_text_value(run_query(&mut upstream, applied).await?)? != "on" {
         upstream.close().await;

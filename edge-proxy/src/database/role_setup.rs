@@ -48,6 +48,7 @@ pub async fn set_up_roles(
 ) -> Result<(), RoleSetupError> {
     let failed = |error: DatabaseReadError| RoleSetupError::Failed(error.to_string());
     let entries: Vec<Database> = logins.iter().map(|login| admin.with_login(login)).collect();
+
     let start = format!(
         "SET default_transaction_read_only = off; SET lock_timeout = '30s'; COMMIT; {script}"
     );
@@ -59,6 +60,7 @@ pub async fn set_up_roles(
         sql += &hashed;
         plain_sql += &plain;
     }
+
     let mut upstream = open_internal_connection(
         ConnectTarget { database: admin, credentials },
         &READER_CONNECT_LIMITS,
@@ -66,6 +68,7 @@ pub async fn set_up_roles(
     )
     .await
     .map_err(failed)?;
+
     let mut done = upstream.query(&sql).await;
     // Neon accepts no hashed password. Only a verified server gets the password itself.
     if admin.tls == UpstreamTls::VerifyFull
@@ -75,11 +78,13 @@ pub async fn set_up_roles(
         sql = plain_sql;
         done = upstream.query(&sql).await;
     }
+
     // An edge was correcting the same privileges at that moment.
     if matches!(&done, Err(QueryError::Server(error)) if error.message.contains("concurrently")) {
         let _ = upstream.query("ROLLBACK").await;
         done = upstream.query(&sql).await;
     }
+
     upstream.close().await;
     match done {
         Ok(_) => {}
@@ -88,6 +93,7 @@ pub async fn set_up_roles(
         }
         Err(error) => return Err(RoleSetupError::Failed(error.to_string())),
     }
+
     for database in &entries {
         let opened = open_internal_connection(
             ConnectTarget { database, credentials },

@@ -116,6 +116,7 @@ impl<C: SampleConnection> TableSamplerTask<C> {
         let mut ticks = tokio::time::interval(GROWTH_CHECK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut trouble = false;
+
         loop {
             let is_tick = tokio::select! {
                 _ = ticks.tick() => true,
@@ -124,6 +125,7 @@ impl<C: SampleConnection> TableSamplerTask<C> {
                     Err(_) => return,
                 },
             };
+
             let Some(catalog) = self.catalogs.borrow_and_update().clone() else {
                 self.done.send_if_modified(|it| it.take().is_some());
                 if let Some(upstream) = self.connection.take() {
@@ -132,6 +134,7 @@ impl<C: SampleConnection> TableSamplerTask<C> {
                 }
                 continue;
             };
+
             let is_tick = is_tick || self.done.borrow().is_none();
             // The connection may have been lost while idle, so retry once on a new one.
             let was_open = self.connection.is_some();
@@ -139,6 +142,7 @@ impl<C: SampleConnection> TableSamplerTask<C> {
             if looked.is_err() && was_open {
                 looked = self.run_sampling_round(&catalog, is_tick).await;
             }
+
             if let Err(error) = &looked
                 && !trouble
             {
@@ -162,6 +166,7 @@ impl<C: SampleConnection> TableSamplerTask<C> {
                 C::open(target).await?
             }
         };
+
         let before = self.findings.lock().revision();
         if is_tick {
             let counts = upstream.row_counts(catalog).await?;
@@ -171,16 +176,19 @@ impl<C: SampleConnection> TableSamplerTask<C> {
                 self.done.borrow().is_none(),
             );
         }
+
         if self.empty_sampled_at.elapsed() >= EMPTY_TABLE_RESAMPLE_INTERVAL {
             self.empty_sampled_at = Instant::now();
             self.findings.lock().schedule_empty_table_resampling();
         }
+
         let wanted = &self.catalogs;
         let is_over = || wanted.has_changed().unwrap_or(true);
         sample_due_tables(&self.findings, &mut upstream, catalog, &self.classifier, is_over)
             .await?;
         // Reuse the connection only after success: an error leaves it in an unknown state.
         self.connection = Some(upstream);
+
         if !self.catalogs.has_changed().unwrap_or(true) {
             let looks = self.findings.lock().revision();
             self.done.send_if_modified(|done| {

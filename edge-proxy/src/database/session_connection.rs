@@ -28,6 +28,7 @@ pub(crate) async fn connect(
         tracing::warn!(database = name, %reason, "could not connect a session to the database");
         unreachable_refusal(name)
     };
+
     let login = requested_login(parameters);
     let target = served
         .connect_target_for_login(login)
@@ -53,6 +54,7 @@ pub(crate) async fn connect(
             }
             other => failed(other.to_string()),
         })?;
+
     if login != LoginKind::Main {
         // E9: the edge checks the privileges of the configured role only.
         if let Some((_, user)) = upstream.parameters.iter().find(|(name, user)| {
@@ -66,6 +68,7 @@ pub(crate) async fn connect(
                 ),
             ));
         }
+
         let faults =
             upstream.query(&role_faults_query()).await.map_err(|e| failed(e.to_string()))?;
         if let Some([Some(kind), Some(object)]) = faults.first().map(Vec::as_slice) {
@@ -79,6 +82,7 @@ pub(crate) async fn connect(
             ));
         }
     }
+
     let rows = upstream.query(NAME_RESOLUTION_QUERY).await.map_err(|e| failed(e.to_string()))?;
     let row = rows.first().ok_or_else(|| failed("the search path query returned no row".into()))?;
     let columns: Vec<Option<&[u8]>> = row.iter().map(|c| c.as_deref()).collect();

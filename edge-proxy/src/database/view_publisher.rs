@@ -61,6 +61,7 @@ impl ViewPublisher {
         {
             return Arc::clone(view);
         }
+
         self.findings_revision = revision;
         let (mut findings, is_classified) = self.sampler.findings_for(&catalog);
         propagate_tags(&mut findings, &catalog);
@@ -71,6 +72,7 @@ impl ViewPublisher {
         {
             return view;
         }
+
         let version = known.map_or(0, |view| view.version) + 1;
         let view = Arc::new(DatabaseView {
             version,

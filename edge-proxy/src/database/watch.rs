@@ -186,6 +186,7 @@ impl<S: CatalogSource> WatchTask<S> {
     ) {
         let mut ticks = tokio::time::interval(POLL_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         loop {
             let mut waiting = Vec::new();
             tokio::select! {
@@ -196,17 +197,20 @@ impl<S: CatalogSource> WatchTask<S> {
                     None => return,
                 },
             }
+
             // Requests that arrive after this get the next read, because this one may miss their
             // change.
             while let Ok(reply) = requests.try_recv() {
                 waiting.push(reply);
             }
+
             let is_sampled = self.source.sampler().has_sampled_catalog();
             let answer = self.source.current_view().await;
             let pause = answer.as_ref().map(|view| self.source.pause_after_poll(&view.catalog));
             if let Some(pause) = pause.ok().filter(|it| *it > POLL_INTERVAL) {
                 ticks.reset_after(pause.min(POLL_INTERVAL_MAX));
             }
+
             let now = answer.as_ref().err().cloned();
             if now != std::mem::replace(&mut *self.observations.error.lock(), now.clone()) {
                 let database = self.database.as_str();
@@ -215,10 +219,12 @@ impl<S: CatalogSource> WatchTask<S> {
                     None => tracing::info!(database, "the database can be read again"),
                 }
             }
+
             for reply in waiting {
                 // Whoever no longer waits does not need the answer.
                 let _ = reply.send(answer.clone());
             }
+
             if let Ok(view) = answer
                 && is_sampled
                 && self.observations.activity.mark_caught_up_and_check_idle(idle_after)

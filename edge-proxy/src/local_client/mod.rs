@@ -96,6 +96,7 @@ impl LocalConnector {
         let stream = ClientStream::Local(theirs, report, login.masked_columns.clone());
         let acceptor = Arc::clone(&self.acceptor);
         let services = Arc::clone(&acceptor.login.services);
+
         if let Some(served) =
             self.find_database(database).filter(|it| it.database().engine == DatabaseEngine::Mysql)
         {
@@ -105,6 +106,7 @@ impl LocalConnector {
             let key = answered.await.map_err(|_| shutdown_error())??;
             return Ok(LocalClient::Mysql(MysqlClient::new((ours, reports), (services, key))));
         }
+
         let LocalLogin { user, token, application, origin, .. } = login;
         let own = [
             ("user", &*user),
@@ -121,6 +123,7 @@ impl LocalConnector {
             requested: ProtocolVersion::OLDEST,
             unknown_options: Vec::new(),
         };
+
         self.spawn_session(async move {
             let trace =
                 LoginTrace::begin(acceptor.login.services.journal.telemetry(), origin.address);

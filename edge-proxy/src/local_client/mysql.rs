@@ -54,6 +54,7 @@ impl MysqlClient {
     ) -> io::Result<Result<String, StatementError>> {
         self.packets.sequence = 0;
         self.packets.write(&[&[command::QUERY], sql.as_bytes()].concat()).await?;
+
         let mut reader = ReplyReader::Result;
         let mut columns = Vec::new();
         let mut count = 0;
@@ -72,6 +73,7 @@ impl MysqlClient {
                 }
                 payload = self.packets.read() => payload?,
             };
+
             match reader.advance(&payload).ok_or(io::ErrorKind::InvalidData)? {
                 ReplyPart::ColumnCount => (columns, count) = Default::default(),
                 ReplyPart::Column => {
@@ -90,6 +92,7 @@ impl MysqlClient {
                 ReplyPart::Prepared { .. } => return Err(io::ErrorKind::InvalidData.into()),
             }
         }
+
         let verb = super::first_keyword(sql);
         Ok(Ok(format!("{} {count}", if verb.is_empty() { "OK" } else { &verb })))
     }

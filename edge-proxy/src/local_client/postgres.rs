@@ -103,6 +103,7 @@ impl PostgresClient {
         sink: &mut dyn ResultSink,
     ) -> io::Result<Result<String, StatementError>> {
         self.stream.write_all(&messages?).await?;
+
         let mut command = String::new();
         let mut error = None;
         loop {

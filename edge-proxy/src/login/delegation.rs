@@ -120,6 +120,7 @@ impl LoginService {
             event: None,
             next_step,
         };
+
         AbortOnDropHandle::new(self.services.background_runtime.spawn(async move {
             tokio::time::sleep(left).await;
             // Sending fails only if the session has ended.

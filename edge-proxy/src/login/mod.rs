@@ -228,6 +228,7 @@ impl LoginService {
                 hint,
             ));
         }
+
         if served.wait_ready().await { Ok(served) } else { Err(not_ready_refusal(&served)) }
     }
 
@@ -257,6 +258,7 @@ impl LoginService {
         let mut cancel_key = vec![0; key_bytes];
         (self.random)(&mut cancel_key);
         let cancel_key = Secret::new(cancel_key);
+
         let opened_at = (self.services.clock)();
         let reach = SessionHandle {
             cancel_key: cancel_key.clone(),
@@ -267,6 +269,7 @@ impl LoginService {
         };
         let newest = || self.databases.config();
         let registration = self.sessions.register(reach, &newest).ok_or_else(revoked_refusal)?;
+
         if let Some(event) = self.drain.current_drain_or_removal_event() {
             let _ = events.send(event);
         }
@@ -284,6 +287,7 @@ impl LoginService {
     ) -> (RecordedSession, SessionSupervisor) {
         let AdmittedLogin { identity, slot, guards, .. } = admitted;
         let RegisteredSession { registration, opened_at, events, .. } = registered;
+
         // A client can claim the console's application name, but not this.
         let method = match channel {
             SessionChannel::Console
@@ -296,6 +300,7 @@ impl LoginService {
         };
         let authentication = method.to_owned();
         let controls = session_controls_for_audit(terms, &identity);
+
         trace.finish_successful_login(profile, &authentication, tls);
         self.services.journal.record_session_opened(
             opened_at,
@@ -304,11 +309,13 @@ impl LoginService {
         self.services.metrics.sessions.add(1);
         self.services.metrics.sessions_opened.add(1);
         self.services.metrics.login.observe_since(trace.started_at());
+
         let ending =
             identity.delegation().map(|it| self.spawn_delegation_expiry_task(it, events.0.clone()));
         let buffers = BufferShare::new(self.limits.buffer_budget());
         let mut supervisor = SessionSupervisor::new(Arc::clone(&self.services), events, buffers);
         supervisor.start_time_limits(terms, opened_at);
+
         (
             RecordedSession {
                 id: profile.session.clone(),

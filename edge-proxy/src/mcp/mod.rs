@@ -162,12 +162,14 @@ impl Gateway for EdgeGateway {
             .databases
             .config()
             .ok_or_else(|| to_mcp_refusal(no_config_refusal().into()))?;
+
         let verified = self.acceptor.authenticator.verify_token(&config, token);
         let verified = verified.map_err(|error| match error {
             TokenError::Ended => Refusal::invalid_token("the delegation has ended: it was stopped, or its person logged out or was disabled"),
             // The rest of the message tells a person how to log in.
             other => Refusal::invalid_token(other.to_string().split(';').next().unwrap_or_default()),
         })?;
+
         let delegation = verified.delegation().filter(|it| it.deployment.is_none()).cloned();
         Ok(Caller {
             delegation: delegation
@@ -262,6 +264,7 @@ impl Gateway for EdgeGateway {
             origin,
             rows_max: is_query.then_some(QUERY_ROWS_MAX),
         };
+
         let timeout = CALL_TIME_MAX.as_millis().to_string();
         let timeout = is_query.then_some(("statement_timeout", &*timeout));
         let client = self
@@ -269,6 +272,7 @@ impl Gateway for EdgeGateway {
             .connect(database, login, timeout.as_slice())
             .await
             .map_err(to_mcp_refusal)?;
+
         let time_limit =
             (is_query && matches!(client, LocalClient::Mysql(_))).then_some(CALL_TIME_MAX);
         Ok(Box::new(ToolSession { client, time_limit }))
@@ -316,6 +320,7 @@ fn describe_table(
         let key = keys.find(|key| key.referenced != 0 && key.columns.contains(&number))?;
         catalog.relation_by_oid(key.referenced).map(|it| format!("{}.{}", it.schema, it.name))
     };
+
     let column = |VisibleColumn { column, mask_tag: masked, is_untrusted }| ColumnDescription {
         name: column.name.clone(),
         r#type: column.type_name.clone(),
@@ -323,6 +328,7 @@ fn describe_table(
         masked: masked.map(String::from),
         untrusted: is_untrusted,
     };
+
     TableDescription {
         name: format!("{}.{}", relation.schema, relation.name),
         view: relation.definition.is_some(),

@@ -46,10 +46,12 @@ impl GatewaySession for ToolSession {
             }
             std::future::pending().await
         };
+
         let mut sink = JsonRows { rows: ResultRows::default(), kinds: Vec::new(), on_held };
         let running = self.client.run(sql, rows_max, &mut sink);
         let result =
             tokio::select! { result = running => result, never = cancel_when_late => never };
+
         result.map(|command| Completed { command, rows: sink.rows }).map_err(|error| {
             match error.kind {
                 FailureKind::Rejected => Failed::Rejected(to_mcp_refusal(error)),

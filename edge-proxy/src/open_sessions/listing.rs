@@ -87,6 +87,7 @@ fn to_live_session(
         opened_at_micros: opened_at.0,
         ..v1::LiveSession::default()
     };
+
     let Some(ActivityReport { session: _, activity, held_since }) = described else { return row };
     let ActivitySnapshot { state: doing, statement_count, text } = activity;
     let (state, forwarded_at, request) = match doing {
@@ -100,6 +101,7 @@ fn to_live_session(
         SessionState::Recording => (v1::SessionState::Recording, None, None),
         SessionState::WaitingForConnection => (v1::SessionState::WaitingForConnection, None, None),
     };
+
     row.set_state(state);
     row.since_micros = forwarded_at.unwrap_or_default().0;
     row.approval = request.map(ToString::to_string).unwrap_or_default();

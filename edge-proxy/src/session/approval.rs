@@ -22,6 +22,7 @@ impl SessionTask {
             self.database.database(),
             self.session.gate_mut().catalog(),
         );
+
         let served = Arc::clone(&self.database);
         let role = self.session.gate_mut().role().map(str::to_owned);
         let login = self.session.gate_mut().login_kind();
@@ -43,6 +44,7 @@ impl SessionTask {
             };
             estimate_rows(served.connect_target_for_login(login)?, request).await
         };
+
         self.supervisor.request_approval(ask, requester, rows);
     }
 

@@ -39,6 +39,7 @@ pub(crate) fn encode_login_success_messages(
         out.put_i32(process_id);
         out.put_slice(key.expose());
     });
+
     for text in notices {
         let notice = DiagnosticMessage {
             severity: "NOTICE",
@@ -50,6 +51,7 @@ pub(crate) fn encode_login_success_messages(
             &mut out,
         );
     }
+
     framed(b'Z', &mut out, |out| out.put_u8(b'I'));
     out
 }

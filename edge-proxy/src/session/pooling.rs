@@ -71,10 +71,12 @@ impl SessionTask {
             }
             sharing.reported_parameters = Arc::clone(&greeting.parameters);
         }
+
         if let Some(trace) = self.journal.trace() {
             let server = &leased.pooled.cancel_key.server;
             trace.set_server(&self.database.database().dbname, server);
         }
+
         let backend = std::mem::take(&mut leased.pooled.backend);
         self.session.attach_pooled_connection(
             backend,

@@ -82,6 +82,7 @@ impl SpoolJournal {
             facts: WrittenFacts::default(),
             has_started: AtomicBool::new(false),
         };
+
         let statement_metrics = Arc::default();
         let quota = SpoolQuota::default();
         Self {
@@ -155,16 +156,19 @@ impl SpoolJournal {
             at,
             RecordBody::SourceStarted(SourceStarted { version, environment, was_clean_shutdown }),
         );
+
         if torn_bytes > 0 {
             let text = format!("the last {torn_bytes} bytes of the spool were damaged");
             self.write_record(at, RecordBody::Gap(RecordGap::unnumbered(0, text)));
             self.shared.metrics.spool_losses.add(1);
         }
+
         if is_empty && (begins_at > 0 || is_unnumbered_stream(self.shared.spool.source_name())) {
             let text = "the edge began with an empty disk: what it had not shipped before, if there was any".to_owned();
             self.write_record(at, RecordBody::Gap(RecordGap::unnumbered(0, text)));
             self.shared.metrics.spool_losses.add(1);
         }
+
         self.shared.has_started.store(true, Ordering::Relaxed);
     }
 
@@ -198,12 +202,14 @@ impl SpoolJournal {
                 name.push('…');
             }
         }
+
         let unwritten = &self.shared.refusals_unwritten;
         if SpoolQuotas::are_enforced(&self.shared.spool) && !self.quota.has_room(&self.shared.spool)
         {
             unwritten.fetch_add(1, Ordering::Relaxed);
             return;
         }
+
         match unwritten.swap(0, Ordering::Relaxed) {
             0 => {}
             more => {
@@ -277,6 +283,7 @@ impl SpoolJournal {
                 intent
             }
         };
+
         let mut bytes = 0;
         let lies_apart = spool.lake_format_version() >= DETACHABLE_VERSION;
         // Compute the seal before the spool is locked.
@@ -289,6 +296,7 @@ impl SpoolJournal {
             }
             bytes = out.len() - before;
         };
+
         let seq = spool.append_leaving_free_bytes(reserve_bytes, at, encode)?;
         if counts {
             self.quota.charge(seq, bytes);
@@ -315,6 +323,7 @@ impl JournalState {
         if self.lost_since_gap.load(Ordering::Relaxed) == 0 {
             return;
         }
+
         let named_at = self.last_gap_at.load(Ordering::Relaxed);
         let is_due = at.0.saturating_sub(named_at) >= GAP_RECORD_INTERVAL_US;
         // Only one thread writes the gap record.
@@ -322,6 +331,7 @@ impl JournalState {
         if !is_due || self.last_gap_at.compare_exchange(named_at, at.0, relaxed, relaxed).is_err() {
             return;
         }
+
         let count = self.lost_since_gap.swap(0, Ordering::Relaxed);
         let text = "the spool had no room; statements among them were refused".to_owned();
         let body = RecordBody::Gap(RecordGap::unnumbered(count, text));
@@ -332,6 +342,7 @@ impl JournalState {
                 Record { source: header.source.to_owned(), seq: header.seq, at, body }.encode(out);
             },
         );
+
         if written.is_err() {
             self.lost_since_gap.fetch_add(count, Ordering::Relaxed);
             self.last_gap_at.store(named_at, Ordering::Relaxed);
@@ -354,6 +365,7 @@ impl Journal for SpoolJournal {
         if counts && !self.quota.has_room(&self.shared.spool) {
             return Err(self.shared.count_spool_full_refusal());
         }
+
         match self.append_intent(at, intent, reserve, counts) {
             Ok(seq) => {
                 self.shared.metrics.statements.add(1);
@@ -364,6 +376,7 @@ impl Journal for SpoolJournal {
                     _ => &self.statement_metrics.allowed,
                 };
                 decided.add(1);
+
                 if let Some(trace) = &mut self.trace {
                     trace.record_intent(at, intent);
                 }
@@ -395,6 +408,7 @@ impl Journal for SpoolJournal {
         if (1..DISCLOSURE_VERSION).contains(&spool.lake_format_version()) {
             return self.count_lost_record();
         }
+
         let counts = SpoolQuotas::are_enforced(spool);
         let salt = rand::random();
         let append = |disclosure: &DisclosureRef<'_>, reserve_bytes| {
@@ -409,6 +423,7 @@ impl Journal for SpoolJournal {
             }
             seq.is_ok()
         };
+
         let is_written = (!counts || self.quota.has_room(spool))
             && append(disclosure, self.shared.bytes_reserved_for_outcomes());
         let possible = disclosure.possible.or(Some(PossibleDisclosure::Limit));

@@ -56,9 +56,11 @@ pub(super) fn lock_and_recover(config: &SpoolConfig) -> Result<RecoveredSpool, S
     let lock = File::create(dir.join(LOCK_FILE)).map_err(io_error_mapper(dir))?;
     flock(&lock, FlockOperation::NonBlockingLockExclusive)
         .map_err(|_| SpoolError::Locked(dir.clone()))?;
+
     let (state, state_file, remembered) = StateFile::open(dir).map_err(io_error_mapper(dir))?;
     let files = segment_files(dir)?;
     let next_index = files.last().map_or(0, |(index, _)| index.saturating_add(1));
+
     let mut walk = RecoveryScan {
         source: &config.source,
         dir,
@@ -71,6 +73,7 @@ pub(super) fn lock_and_recover(config: &SpoolConfig) -> Result<RecoveredSpool, S
     for (_, path) in files {
         walk.scan_segment_file(path)?;
     }
+
     walk.finish(remembered).map(|found| RecoveredSpool {
         lock,
         state,
@@ -112,6 +115,7 @@ impl RecoveryScan<'_> {
         else {
             return fs::remove_file(&path).map_err(io_error_mapper(&path));
         };
+
         match blank.check_header(self.source) {
             SegmentHeaderCheck::Unused => blank.discard().map_err(io_error_mapper(&path)),
             SegmentHeaderCheck::OtherSource => {
@@ -159,11 +163,13 @@ impl RecoveryScan<'_> {
             (None, Some(before)) => before,
             (None, None) => ChainState::default(),
         };
+
         if let Some(before) = first.filter(|before| before.seq > acked.seq) {
             // L1: records that the lake never received are missing. Continuing would hide the loss.
             let dir = self.dir.to_owned();
             return Err(SpoolError::Hole { dir, acked: acked.seq, first: before.seq + 1 });
         }
+
         let last = match self.last {
             Some(last) if last.seq >= acked.seq => last,
             // The lake has every record that remains here, and more.
@@ -172,10 +178,12 @@ impl RecoveryScan<'_> {
                 acked
             }
         };
+
         let known = self.segments.iter().rev().find_map(|held| held.chain_hash_at(acked.seq));
         if known.is_some_and(|chain| chain != acked.chain) {
             return Err(SpoolError::Forked { dir: self.dir.to_owned(), seq: acked.seq });
         }
+
         let is_empty = last.seq == 0;
         let clean_at = remembered.and_then(|state| state.shutdown_seq);
         let report = SpoolRecoveryReport {

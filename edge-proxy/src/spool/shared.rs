@@ -104,9 +104,11 @@ impl SpoolCore {
             report,
         } = recover::lock_and_recover(&config)?;
         let SpoolConfig { dir, source, bytes_max, segment_bytes } = config;
+
         let used = segments.iter().map(|segments| segments.segment.bytes).sum();
         let allocator =
             SegmentAllocator::new(dir.clone(), segment_bytes, bytes_max, used, next_index);
+
         let active = match active {
             Some(active) => active,
             None => {
@@ -122,6 +124,7 @@ impl SpoolCore {
                 active
             }
         };
+
         let (durable, durable_receiver) = watch::channel(0);
         let lake_format_version = AtomicU8::new(state.lake_format_version());
         let inner =
@@ -144,6 +147,7 @@ impl SpoolCore {
             lake_format_version,
             _lock: lock,
         };
+
         shared.appended.set(last.seq);
         shared.inner.lock().persist();
         shared
@@ -205,17 +209,20 @@ impl SpoolCore {
     ) -> Result<u64, SpoolFull> {
         buffer.clear();
         buffer.shrink_to(RETAINED_BUFFER_BYTES_MAX);
+
         let mut guard = self.inner.lock();
         let inner = &mut *guard;
         if let Some(stopped) = &inner.stopped {
             return Err(stopped.clone());
         }
+
         let seq = inner.last.seq.saturating_add(1);
         encode(RecordHeader { source: self.source_name(), seq, at }, buffer);
         let bytes = buffer.len();
         if !inner.active.has_room_for(bytes) {
             self.roll_segment(inner, bytes)?;
         }
+
         let was_half_full = inner.active.is_half_full();
         let (seq, chain) = inner.last.append(buffer);
         let place = inner.active.push(seq, &chain, buffer);
@@ -226,6 +233,7 @@ impl SpoolCore {
         // Set under the lock, so that the value only increases.
         self.appended.set(seq);
         drop(guard);
+
         if now_half_full {
             self.maintenance_signal.notify();
         }
@@ -253,6 +261,7 @@ impl SpoolCore {
         limits: ReadLimits,
     ) -> Result<Vec<ChainedRecord>, SpoolError> {
         let (segments, mut at) = self.segments_after(seq, limits.bytes_max)?;
+
         let mut records = Vec::new();
         let mut bytes = 0_usize;
         for segment in segments {
@@ -290,6 +299,7 @@ impl SpoolCore {
         if seq < freed {
             return Err(SpoolError::Freed { freed });
         }
+
         let from = inner.segments.partition_point(|held| held.last_seq <= seq);
         let mut bytes = 0;
         let mut segments = Vec::new();
@@ -301,6 +311,7 @@ impl SpoolCore {
             }
             bytes = if segments.len() == 1 { 0 } else { bytes + held.segment.bytes };
         }
+
         let next = seq.saturating_add(1);
         let place =
             inner.segments.get(from).map_or(SEGMENT_HEADER_BYTES, |held| held.offset_of(next));
@@ -312,6 +323,7 @@ impl SpoolCore {
         if seq <= inner.acked.seq {
             return;
         }
+
         let chain = if seq <= inner.last.seq { inner.chain_hash_at(seq) } else { None };
         let Some(chain) = chain else {
             tracing::error!(
@@ -321,11 +333,13 @@ impl SpoolCore {
             );
             return;
         };
+
         inner.acked = ChainState { seq, chain };
         inner.persist();
         let frees =
             inner.segments.len() > 1 && inner.segments.front().is_some_and(|h| h.last_seq <= seq);
         drop(inner);
+
         if frees {
             self.maintenance_signal.notify();
         }
@@ -400,10 +414,12 @@ impl SpoolCore {
             .map(|segment| (Arc::clone(segment), segment.map.published_bytes().len()))
             .collect();
         drop(inner);
+
         for (segment, end) in dirty {
             self.sync.sync(&segment.file)?;
             segment.synced.fetch_max(end, Ordering::AcqRel);
         }
+
         // E6: only now, after every file up to `target` is on the disk.
         if let Some(durable) = &*self.durable.lock() {
             durable.send_if_modified(|seq| {
@@ -470,9 +486,11 @@ impl SpoolCore {
             .map(|held| Arc::clone(&held.segment))
             .collect();
         drop(inner);
+
         if freed.is_empty() {
             return Ok(());
         }
+
         // The acknowledged position must be durable before the records are deleted.
         self.sync.sync(&self.state_file)?;
         for segment in freed {

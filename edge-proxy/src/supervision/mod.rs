@@ -209,6 +209,7 @@ impl SessionSupervisor {
             }
             (true, Some(_)) | (false, None) => {}
         }
+
         let over = |number| !held && !runs_approved(number);
         if self.approval.as_ref().is_some_and(|asking| over(asking.number))
             && let Some(asking) = self.approval.take()

@@ -93,6 +93,7 @@ impl SessionTimer {
                 return None;
             }
         };
+
         Some(start.plus(duration))
     }
 }

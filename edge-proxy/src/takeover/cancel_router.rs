@@ -117,6 +117,7 @@ impl CancelRouter {
                     Err(_) => continue,
                 },
             };
+
             wire.send(&PredecessorMessage::Cancelled { number, outcome }, &[]).await?;
         }
     }
@@ -128,6 +129,7 @@ async fn relay_cancels(
 ) -> io::Result<()> {
     let mut waiting: HashMap<u64, oneshot::Sender<CancelRequestOutcome>> = HashMap::new();
     let mut number = 0;
+
     loop {
         tokio::select! {
             received = wire.receive::<PredecessorMessage>() => match received? {

@@ -48,11 +48,13 @@ impl RetirementTask {
             // Never return, so that the file descriptors and the serving lock stay open.
             return std::future::pending().await;
         };
+
         let wire = self.server.serve(socket).await;
         self.stop.send_replace(true);
         tracing::info!(
             "another process has taken over; this one exits when its sessions have ended"
         );
+
         let passed_on = Arc::clone(&self.cancels).serve_cancels_from_successor(wire);
         let drained = async {
             wait_for_logins_to_finish(&self.login).await;
@@ -66,6 +68,7 @@ impl RetirementTask {
             }
             std::future::pending::<()>().await;
         };
+
         tokio::select! {
             () = drained => {}
             () = cancelled => {}

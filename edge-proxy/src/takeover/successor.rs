@@ -49,11 +49,13 @@ pub(super) async fn request_takeover_as_uid(
     let Some(stream) = control_socket::connect(data_dir).await.map_err(failed)? else {
         return Ok(None);
     };
+
     let mut wire = TakeoverConnection::new(stream);
     let peer_uid = wire.peer_uid().map_err(failed)?;
     if own_uid != peer_uid {
         return Err(TakeOverError::Stranger { peer_uid, own_uid });
     }
+
     let hello = SuccessorMessage::TakeOver {
         oldest: *PROTOCOL_VERSIONS.start(),
         newest: *PROTOCOL_VERSIONS.end(),
@@ -61,6 +63,7 @@ pub(super) async fn request_takeover_as_uid(
         software: env!("CARGO_PKG_VERSION").to_owned(),
     };
     wire.send(&hello, &[]).await.map_err(|error| TakeOverError::Silent(error.to_string()))?;
+
     let answer = tokio::time::timeout(REPLY_TIMEOUT, wire.receive()).await;
     match answer {
         Ok(Ok(Some((PredecessorMessage::Handing { version, listeners, at }, descriptors))))
@@ -142,6 +145,7 @@ impl TakeoverOffer {
             let address = socket.local_addr().unwrap_or(listener.configured);
             tracing::warn!(%address, "this address will no longer be served: it is not in this process's configuration");
         }
+
         let deadline = Instant::now() + READINESS_TIMEOUT;
         while let Some(lacking) = position().why_not_ready_to_take_over(&self.predecessor_readiness)
         {
@@ -150,6 +154,7 @@ impl TakeoverOffer {
             }
             tokio::time::sleep(READINESS_POLL_INTERVAL).await;
         }
+
         // If sending fails, the old process is gone, which the next read detects.
         let _ = self.wire.send(&SuccessorMessage::Ready, &[]).await;
         match tokio::time::timeout(REPLY_TIMEOUT, self.wire.receive()).await {

@@ -141,6 +141,7 @@ impl SpanExportTask {
         let resource = Some(self.resource.clone());
         let resource_spans = vec![ResourceSpans { resource, scope_spans }];
         let message = ExportTraceServiceRequest { resource_spans };
+
         let mut backoff = RETRY_BACKOFF;
         for attempt in 1.. {
             match self.export_once(message.clone()).await {

@@ -288,6 +288,7 @@ impl EdgeMetrics {
             let labels = [database, kind, ("decision", decision.to_owned())];
             self.decisions.get_or_create(&labels).deref().clone()
         };
+
         StatementMetrics {
             allowed: decided("allow"),
             masked: decided("mask"),
@@ -308,6 +309,7 @@ impl EdgeMetrics {
         let mut add = |name: &str, help: &str, metric: &dyn RegisterMetric| {
             metric.add(&mut registry, name, help)
         };
+
         add("sessions", "Sessions open now", &self.sessions);
         add("held_statements", "Statements waiting for approval", &self.held);
         add("pool_connections", "Open pooled connections", &self.pool_connections);
@@ -334,6 +336,7 @@ impl EdgeMetrics {
             "Spans dropped by a full queue or a failed export",
             &self.spans_dropped,
         );
+
         let ShipMetrics {
             connections,
             failures,
@@ -350,12 +353,14 @@ impl EdgeMetrics {
         add("batches_acknowledged", "Batches that the lake acknowledged", acknowledged);
         add("records_shipped", "Audit records sent to the lake", records);
         add("shipped_bytes", "Bytes of audit records sent to the lake", bytes);
+
         add("decisions", "Statements by decision", &self.decisions);
         add("login", "Time from the first byte to an open session", &self.login);
         add("pool_wait", "Time spent waiting for a pooled connection", &self.pool_wait);
         add("approval_wait", "Time spent waiting for an approval", &self.approval_wait);
         add("statement", "Time from the decision to the last result byte", &self.statement);
         add("decide", "Time to decide and record a statement", &self.decide);
+
         registry
     }
 }

@@ -123,8 +123,10 @@ impl SessionTrace {
         if self.pending.len() >= PENDING_STATEMENTS_MAX {
             return self.telemetry.count_dropped_spans(1);
         }
+
         let context = trace_context::from_sql_comment(intent.text);
         let Some(ids) = self.telemetry.new_span_ids_if_sampled(context.as_ref()) else { return };
+
         phases.retain(|part| part.interval.to >= arrived_at);
         let decided = self.telemetry.now();
         phases.push(decision_phase_timing(
@@ -132,6 +134,7 @@ impl SessionTrace {
             decided,
             &phases,
         ));
+
         self.pending.push_back(PendingStatementSpan {
             ids,
             id: intent.statement.to_owned(),
@@ -153,10 +156,12 @@ impl SessionTrace {
             return;
         };
         let Some(mut open) = self.pending.remove(index) else { return };
+
         open.phases.append(&mut self.finished_waits);
         if open.effect == StatementEffect::Forwarded {
             add_execution_phases(&mut open, at, outcome.duration_us);
         }
+
         self.telemetry.queue_for_export(FinishedOperation::Statement(Box::new(
             StatementSpanData {
                 ids: open.ids,

@@ -73,6 +73,7 @@ impl TracingSettings {
             let own = non_empty(&format!("OTEL_EXPORTER_OTLP_TRACES_{what}"));
             own.or_else(|| non_empty(&format!("OTEL_EXPORTER_OTLP_{what}")))
         };
+
         let Some(endpoint) = endpoint.or_else(|| of_traces("ENDPOINT")) else { return Ok(None) };
         if non_empty("OTEL_SDK_DISABLED").is_some_and(|off| off.eq_ignore_ascii_case("true")) {
             return Ok(None);
@@ -84,10 +85,12 @@ impl TracingSettings {
                 return Err(invalid_value_message("OTEL_TRACES_EXPORTER", other, "otlp or none"));
             }
         }
+
         if let Some(other) = of_traces("PROTOCOL").filter(|protocol| protocol != "grpc") {
             let next = "grpc, with the collector's gRPC port (usually 4317)";
             return Err(invalid_value_message("OTEL_EXPORTER_OTLP_PROTOCOL", &other, next));
         }
+
         let mut resource = match non_empty("OTEL_RESOURCE_ATTRIBUTES") {
             Some(list) => parse_key_values("OTEL_RESOURCE_ATTRIBUTES", &list)?,
             None => Vec::new(),
@@ -96,10 +99,12 @@ impl TracingSettings {
             resource.retain(|(key, _)| key != "service.name");
             resource.push(("service.name".to_owned(), name));
         }
+
         let headers = match of_traces("HEADERS") {
             Some(list) => parse_key_values("OTEL_EXPORTER_OTLP_HEADERS", &list)?,
             None => Vec::new(),
         };
+
         let settings = Self {
             ca_file: of_traces("CERTIFICATE").map(PathBuf::from),
             headers: headers.into_iter().map(|(key, value)| (key, Secret::new(value))).collect(),
@@ -118,6 +123,7 @@ impl TracingSettings {
             include_identities,
             ..Self::new(endpoint)
         };
+
         settings.collector_endpoint()?;
         settings.grpc_metadata()?;
         Ok(Some(settings))
@@ -218,6 +224,7 @@ impl TraceSampler {
             Some(root) => (true, root),
             None => (false, name.as_str()),
         };
+
         let root = match root {
             "always_on" => RootSampler::Always,
             "always_off" => RootSampler::Never,
@@ -237,6 +244,7 @@ impl TraceSampler {
                 return Err(invalid_value_message("OTEL_TRACES_SAMPLER", &name, next));
             }
         };
+
         Ok(Self { root, parent_based })
     }
 

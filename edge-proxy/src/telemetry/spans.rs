@@ -204,6 +204,7 @@ fn statement_spans(
     attributes.extend(facts.cancelled.then(|| bool_attr("writ.cancelled", true)));
     let sqlstate = facts.sqlstate.as_deref();
     attributes.extend(error_attributes(sqlstate));
+
     let name = match operation {
         Some(operation) => format!("{operation} {}", facts.session.database),
         None => facts.session.database.clone(),
@@ -213,6 +214,7 @@ fn statement_spans(
         status: error_status(sqlstate),
         ..build_span(facts.ids, name, Kind::Server, facts.interval)
     };
+
     let mut spans = vec![whole];
     for part in facts.phases.iter().filter(|part| should_export_phase_as_span(part)) {
         let mut span = phase_span(facts.ids, *part, id());
@@ -226,6 +228,7 @@ fn statement_spans(
         }
         spans.push(span);
     }
+
     spans
 }
 

@@ -56,6 +56,7 @@ pub(super) async fn authenticate(
             return Err(unexpected_message_error(b'R'));
         }
     }
+
     match read_auth_request(upstream, database).await? {
         ServerAuthRequest::Nothing => Ok(()),
         _ => Err(unexpected_message_error(b'R')),
@@ -72,6 +73,7 @@ async fn authenticate_scram(
     let bad = |_| {
         auth_refused_error(database, "the server's SCRAM response does not prove that it knows the password; check the credential and that this is the right server".to_owned())
     };
+
     let offers = |name: &str| mechanisms.iter().any(|mechanism| mechanism == name);
     let end_point = match &upstream.stream {
         UpstreamStream::Tls(stream) => tls::server_channel_binding(stream),
@@ -84,6 +86,7 @@ async fn authenticate_scram(
         Some(_) => (SCRAM, ChannelBinding::unrequested()),
         None => (SCRAM, ChannelBinding::unsupported()),
     };
+
     if !offers(mechanism) {
         return Err(auth_refused_error(
             database,
@@ -92,22 +95,26 @@ async fn authenticate_scram(
             ),
         ));
     }
+
     let password = used.password(target).await?;
     let mut scram = ScramSha256::new(password.expose().as_bytes(), binding);
     let first = scram.message().to_vec();
     let length = u32::try_from(first.len()).unwrap_or(u32::MAX).to_be_bytes();
     send_auth_response(upstream, &[mechanism.as_bytes(), b"\0", &length, &first]).await?;
+
     let ServerAuthRequest::SaslContinue(data) = read_auth_request(upstream, database).await? else {
         return Err(unexpected_message_error(b'R'));
     };
     scram.update(&data).map_err(bad)?;
     let proof = scram.message().to_vec();
     send_auth_response(upstream, &[&proof]).await?;
+
     // Only a server that knows the password can sign: AuthenticationOk without that is not accepted.
     let ServerAuthRequest::SaslFinal(data) = read_auth_request(upstream, database).await? else {
         return Err(unexpected_message_error(b'R'));
     };
     scram.finish(&data).map_err(bad)?;
+
     match read_auth_request(upstream, database).await? {
         ServerAuthRequest::Nothing => Ok(()),
         _ => Err(unexpected_message_error(b'R')),

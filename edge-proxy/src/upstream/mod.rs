@@ -136,11 +136,13 @@ async fn connect_to_first_suitable_server(
         let attrs = database.session_attrs;
         return connect_to_server(target, server, startup, attrs, limits.connect, used).await;
     }
+
     let wait = limits.connect.min(MULTI_HOST_CONNECT_TIMEOUT);
     let mut passes = vec![database.session_attrs];
     if database.session_attrs == SessionAttrs::PreferStandby {
         passes.push(SessionAttrs::Any);
     }
+
     let mut reasons = Vec::new();
     for attrs in passes {
         for server in &servers {
@@ -202,6 +204,7 @@ async fn log_in_and_check_session_attrs(
             }
         }
     };
+
     // Even a single server must match `target_session_attrs`, if that is set.
     if !attrs.matches_server(&upstream.parameters) {
         let unsuitable = ConnectError::Unsuitable { address: server.to_string(), wanted: attrs };
@@ -253,12 +256,14 @@ pub async fn send_cancel_request(
         request.put_slice(secret);
         stream.write_all(&request).await.map_err(FrameIoError::Io)?;
         stream.flush().await.map_err(FrameIoError::Io)?;
+
         // The server closes the connection once it has forwarded the request. A reset counts as a
         // close.
         let mut nothing = [0_u8; 1];
         let _ = stream.read(&mut nothing).await;
         Ok(())
     };
+
     with_connect_timeout(database, ConnectLimits::default().connect, work).await
 }
 
@@ -312,6 +317,7 @@ async fn log_in(
     let hello = startup_message(database, startup)?;
     stream.write_all(&hello).await.map_err(FrameIoError::Io)?;
     stream.flush().await.map_err(FrameIoError::Io)?;
+
     let mut upstream = UpstreamConnection {
         stream,
         leftover: BytesMut::new(),
@@ -319,6 +325,7 @@ async fn log_in(
         cancel_key: CancelKey { server: server.clone(), process_id: 0, secret: Vec::new() },
     };
     auth::authenticate(&mut upstream, target, used).await?;
+
     for _ in 0..LOGIN_MESSAGES_MAX {
         let BackendFrame { tag, body } = upstream.read_login_message().await?;
         match tag {
@@ -340,6 +347,7 @@ async fn log_in(
             _ => return Err(unexpected_message_error(tag)),
         }
     }
+
     Err(ConnectError::Protocol("the server sent too many messages during login".to_owned()))
 }
 
@@ -354,6 +362,7 @@ fn startup_message(
     let own = [("user", &database.username), ("database", &database.dbname)];
     let more = startup_options::to_startup_parameters(startup);
     let more = more.iter().map(|(name, value)| (*name, value));
+
     let mut message = BytesMut::new();
     message.put_i32(0);
     message.put_i32(PROTOCOL_VERSION);
@@ -368,6 +377,7 @@ fn startup_message(
         }
     }
     message.put_u8(0);
+
     frames::fill_in_length_field(&mut message, 0)
         .ok_or_else(|| ConnectError::Protocol("the startup parameters are too long".to_owned()))?;
     Ok(message)

@@ -55,6 +55,7 @@ impl UpstreamConnection {
         let types: Vec<u8> = parameters.types.iter().flat_map(|oid| oid.to_be_bytes()).collect();
         let count = u16::try_from(parameters.types.len())
             .map_err(|_| QueryError::Unsendable("it has too many parameter types"))?;
+
         let mut out = BytesMut::new();
         let put = |out: &mut BytesMut, tag, parts: &[&[u8]]| frames::put_frame(out, tag, parts);
         put(&mut out, b'P', &[b"\0", sql, b"\0", &count.to_be_bytes(), &types])
@@ -62,12 +63,14 @@ impl UpstreamConnection {
         put(&mut out, b'B', &[b"\0\0", values, b"\0\0"]).ok_or(QUERY_TOO_LONG_ERROR)?;
         put(&mut out, b'E', &[b"\0", b"\0\0\0\0"]).ok_or(QUERY_TOO_LONG_ERROR)?;
         put(&mut out, b'S', &[]).ok_or(QUERY_TOO_LONG_ERROR)?;
+
         self.send_and_read_rows(&out).await
     }
 
     /// Sends `out` and reads until the server is ready again.
     async fn send_and_read_rows(&mut self, out: &[u8]) -> Result<Vec<ResultRow>, QueryError> {
         self.send(out).await?;
+
         let mut rows = Vec::new();
         let mut bytes = 0_usize;
         let mut failure = None;
@@ -83,6 +86,7 @@ impl UpstreamConnection {
                 (Err(_), Some(server_error)) => return Err(server_error),
                 (Err(error), None) => return Err(error.into()),
             };
+
             match tag {
                 b'Z' => return failure.map_or(Ok(rows), Err),
                 b'D' => {

@@ -151,12 +151,14 @@ fn check_chain(
 ) -> Result<(), CertificateError> {
     let sent: Vec<_> = sent.iter().flat_map(parse).collect();
     let roots: Vec<_> = roots.iter().flat_map(parse).collect();
+
     let mut current = own;
     for below in 0..=CHAIN_DEPTH_MAX {
         check_validity_and_extensions(current, now)?;
         if roots.contains(current) {
             return Ok(());
         }
+
         // Version 1 has no extensions, so only the CA file can make such a certificate a CA.
         let is_old_root = |it: &X509Certificate<'_>| {
             it.version() == X509Version::V1 && it.subject() == it.issuer() && roots.contains(it)
@@ -170,6 +172,7 @@ fn check_chain(
             .min_by_key(|it| check_validity_and_extensions(it, now).is_err())
             .ok_or(CertificateError::UnknownIssuer)?;
     }
+
     Err(CertificateError::UnknownIssuer)
 }
 
@@ -180,6 +183,7 @@ fn check_host_name(
 ) -> Result<(), CertificateError> {
     let host = expected.to_str();
     let is_address = host.parse::<IpAddr>().is_ok();
+
     let alternatives = own.subject_alternative_name().map_err(|_| CertificateError::BadEncoding)?;
     let mut names = Vec::new();
     let mut has_kind = false;
@@ -197,14 +201,14 @@ fn check_host_name(
         names.extend(own.subject().iter_common_name().next().and_then(|it| it.as_str().ok()));
     }
 
-    let parent =
-        if is_address { None } else { host.split_once('.').map(|it| format!("*.{}", it.1)) };
+    let parent = if is_address { None } else { host.split_once('.').map(|it| format!("*.{}", it.1)) };
     if names.iter().any(|it| {
         it.eq_ignore_ascii_case(&host)
             || parent.as_ref().is_some_and(|own| it.eq_ignore_ascii_case(own))
     }) {
         return Ok(());
     }
+
     Err(CertificateError::NotValidForNameContext {
         expected: expected.to_owned(),
         presented: names.iter().map(|it| format!("{it:?}")).collect(),
@@ -227,6 +231,7 @@ impl ServerCertVerifier for ServerVerifier {
                 Ok(())
             }
         };
+
         let as_on_the_web = |roots: &[CertificateDer<'static>]| {
             let mut store = RootCertStore::empty();
             store.add_parsable_certificates(roots.iter().cloned());
@@ -239,6 +244,7 @@ impl ServerCertVerifier for ServerVerifier {
             )?;
             has_name()
         };
+
         match &self.issuers {
             TrustedIssuers::Any => {}
             TrustedIssuers::System(roots) => as_on_the_web(roots)?,
@@ -255,6 +261,7 @@ impl ServerCertVerifier for ServerVerifier {
                 has_name().or_else(|_| check_host_name(&own, host))?;
             }
         }
+
         if !matches!(self.issuers, TrustedIssuers::Any) {
             check_key_usage(&parse(own)?)?;
         }

@@ -45,6 +45,7 @@ impl Postgres {
         for name in ["", "password", "server.crt", "server.key", "ca.crt"] {
             chown_to_postgres(&server.dir.path().join(name));
         }
+
         let data = server.data_dir();
         let data = data.to_str().expect("UTF-8");
         let pwfile = server.password_file();
@@ -56,6 +57,7 @@ impl Postgres {
             &[&["-D", data, "-U", "postgres", auth, &pwfile], &more[..]].concat(),
         );
         std::fs::write(server.data_dir().join("pg_hba.conf"), HBA).expect("written");
+
         server.boot();
         server
     }
@@ -138,16 +140,19 @@ impl Postgres {
         ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let key = KeyPair::generate().expect("a key");
         let ca = CertifiedIssuer::self_signed(ca, key).expect("a certificate");
+
         let names = vec!["localhost".to_owned()];
         let key = KeyPair::generate().expect("a key");
         let leaf = CertificateParams::new(names).expect("names");
         let leaf = leaf.signed_by(&key, &ca).expect("a certificate");
+
         let write = |name: &str, text: String| {
             std::fs::write(self.dir.path().join(name), text).expect("written");
         };
         write("ca.crt", ca.pem());
         write("server.crt", leaf.pem());
         write("server.key", key.serialize_pem());
+
         for role in ROLES_WITH_CERTIFICATES {
             let key = KeyPair::generate().expect("a key");
             let mut shown = CertificateParams::new(Vec::new()).expect("names");
@@ -156,6 +161,7 @@ impl Postgres {
             write(&format!("{role}.crt"), shown.pem());
             write(&format!("{role}.key"), key.serialize_pem());
         }
+
         let key = self.dir.path().join("server.key");
         let private = std::fs::Permissions::from_mode(0o600);
         std::fs::set_permissions(key, private).expect("permissions");

@@ -81,6 +81,7 @@ async fn build_client_config(
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?;
+
     let checks_name = database.tls == UpstreamTls::VerifyFull;
     let issuers = match database.tags.get(CA_FILE_TAG) {
         Some(file) => TrustedIssuers::Private(load_root_certificates(file).await?),
@@ -93,12 +94,14 @@ async fn build_client_config(
         None if database.tls == UpstreamTls::Require => TrustedIssuers::Any,
         None => return Err(CA_FILE_HINT.to_owned()),
     };
+
     let verifier = ServerVerifier {
         issuers,
         checks_name,
         algorithms: provider.signature_verification_algorithms,
     };
     let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
+
     let Some(shown) = &database.client_certificate else {
         return Ok(builder.with_no_client_auth());
     };
@@ -126,12 +129,15 @@ async fn load_client_certificate(
             .await
             .map_err(|reason| format!("{file} {reason}; {next}"))
     };
+
     let pem = read(certificate_file).await?;
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
     let chain = chain.ok().filter(|chain| !chain.is_empty());
     let chain = chain.ok_or_else(|| format!("{certificate_file} holds no certificate; {next}"))?;
+
     let key = PrivateKeyDer::from_pem_slice(&read(key_file).await?)
         .map_err(|_| format!("{key_file} holds no key; {next}"))?;
+
     if let Some(used) = used {
         used.certificate = Some(pem);
     }

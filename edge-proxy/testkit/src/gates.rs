@@ -117,12 +117,14 @@ pub fn state_with(files: &[PolicyFile]) -> Arc<DatabaseState> {
         keys: [20_000, 20_001].map(id_primary_key).into(),
         ..ImplicitCode::default()
     });
+
     let found = [
         classified("customers", "id", None),
         classified("customers", "ssn", Some("pii.national_id")),
         classified("orders", "id", None),
         classified("orders", "status", None),
     ];
+
     let database = writ_testkit::config::shop();
     let principals = [
         principal("user:dana", &["developers"], None),
@@ -131,6 +133,7 @@ pub fn state_with(files: &[PolicyFile]) -> Arc<DatabaseState> {
         principal("agent:copilot", &[], Some("user:dana")),
         principal("agent:helper", &[], Some("user:ada")),
     ];
+
     let config = EdgeConfig {
         epoch: Epoch(7),
         environment: Some(Environment {
@@ -146,6 +149,7 @@ pub fn state_with(files: &[PolicyFile]) -> Arc<DatabaseState> {
         databases: BTreeMap::from([(database.name.clone(), database.clone())]),
         ..EdgeConfig::default()
     };
+
     let policies = Policies::compile(&writ_policy::with_default_pack(files)).expect("policies");
     let known = KnownColumns::new(&[], &found);
     Arc::new(DatabaseState::new(
@@ -174,6 +178,7 @@ pub fn gate_on(
         channel: Default::default(),
         delegated: None,
     };
+
     let names = SessionNames {
         role: "app".into(),
         search_path: vec!["pg_catalog".into(), "public".into()],
@@ -182,6 +187,7 @@ pub fn gate_on(
         standard_conforming_strings: true,
         ..SessionNames::default()
     };
+
     PolicyGate::connect(Arc::new(Fixed(state, heard)), client, names, NOW)
 }
 

@@ -131,6 +131,7 @@ impl<J: Journal> Hot<J> {
         } else {
             Session::new(gate, profile, "UTF8")
         };
+
         let mut hot = Self {
             session,
             journal,
@@ -141,6 +142,7 @@ impl<J: Journal> Hot<J> {
             client: Vec::new(),
             number: 0,
         };
+
         if mode == Mode::Prepared {
             let mut parse = Vec::new();
             frame(b'P', format!("p1\0{TEXT}\0\0\0").as_bytes(), &mut parse);
@@ -154,6 +156,7 @@ impl<J: Journal> Hot<J> {
     pub fn run_transaction(&mut self) {
         let mut client = std::mem::take(&mut self.client);
         client.clear();
+
         match self.mode {
             Mode::Simple => frame(b'Q', b"SELECT status FROM orders WHERE id = 1\0", &mut client),
             Mode::Varied => {
@@ -182,6 +185,7 @@ impl<J: Journal> Hot<J> {
                 frame(b'S', b"", &mut client);
             }
         }
+
         self.exchange(&client, server_reply(self.mode));
         self.client = client;
     }
@@ -203,6 +207,7 @@ impl<J: Journal> Hot<J> {
             assert_eq!(used, client.len());
             assert_eq!(self.session.on_upstream_bytes(server, &mut cx), server.len());
         }
+
         assert!(!self.out.upstream_bytes_mut().is_empty(), "it goes on");
         assert!(!self.out.to_client.is_empty(), "and is answered");
         self.out.upstream_bytes_mut().clear();

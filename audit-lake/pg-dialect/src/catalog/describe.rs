@@ -48,6 +48,7 @@ pub(crate) fn split_qualified_name(name: &str) -> Result<Vec<String>> {
             _ => is_quoted |= !letter.is_whitespace() && letters.all(|_| true),
         }
     }
+
     parts.push(part);
     let is_one = !is_quoted && !parts.iter().any(String::is_empty);
     if is_one {
@@ -66,10 +67,12 @@ impl PgCatalog {
         let Some(kind) = self.row_by_oid("pg_type", number) else {
             return if number == 0 { "-" } else { "???" }.to_owned();
         };
+
         let own = kind.text("typname");
         if own.starts_with('_') && kind.int("typelem") != 0 {
             return format!("{}[]", self.format_type_name(kind.int("typelem"), modifier));
         }
+
         let name =
             SQL_TYPE_NAMES.iter().find(|(short, _)| *short == own).map_or(own, |(_, long)| long);
         // A type modifier includes the four-byte varlena header.
@@ -138,6 +141,7 @@ impl PgCatalog {
         if let Ok(number) = input.parse() {
             return Ok(number);
         }
+
         let named = |table, column, name: &str| {
             self.rows(table).find(|row| row.text(column) == name).map(|row| row.int("oid"))
         };
@@ -179,6 +183,7 @@ impl PgCatalog {
             }
             other => return Err(unsupported(format!("names as {other}"))),
         };
+
         found.ok_or_else(|| {
             pg_error(state, format!("{what} {} does not exist", quote_for_error(input)))
         })

@@ -61,6 +61,7 @@ impl PgCatalog {
         let number = |name: &PgValue<'static>| {
             numbers.get(name.text().trim_start_matches("pg_catalog.")).copied().unwrap_or(0).into()
         };
+
         for table in self.tables.values_mut() {
             for (column, _) in table.columns().to_vec() {
                 let is_among = |names: &str| names.split_whitespace().any(|name| name == column);
@@ -95,6 +96,7 @@ impl PgCatalog {
                 OWNER_ROLE.0, OWNER_ROLE.1
             ))?;
         }
+
         let numbers: HashMap<String, i64> = self
             .rows("pg_type")
             .map(|row| (row.text("typname").to_owned(), row.int("typrelid")))
@@ -113,23 +115,27 @@ impl PgCatalog {
                 self.table_mut(name)?.map_or_add_column("tableoid", PgType::Oid, |_| number.into());
             }
         }
+
         let is_of_relation = |kind: &str| {
             numbers.get(kind.trim_start_matches('_')).is_some_and(|relation| *relation != 0)
         };
         self.table_mut("pg_type")?.retain(|row| {
             row.int("typnamespace") == PG_CATALOG_OID && !is_of_relation(row.text("typname"))
         });
+
         // `\df` should list only functions that can be called.
         self.table_mut("pg_proc")?.retain(|row| {
             functions::has_function(row.text("proname"))
                 || typing::is_special_cased_function(row.text("proname"))
         });
         self.table_mut("pg_language")?.retain(|row| row.int("lanispl") == 0);
+
         // psql 15 and 16 expect this locale column.
         self.table_mut("pg_collation")?
             .map_or_add_column("colliculocale", PgType::Text, |_| PgValue::Null);
         self.table_mut("pg_collation")?
             .retain(|row| ["default", "C", "POSIX", "ucs_basic"].contains(&row.text("collname")));
+
         Ok(())
     }
 
@@ -143,10 +149,8 @@ impl PgCatalog {
             "relowner={} relpersistence=p relispopulated=t relreplident=d reltuples=-1 relacl={{=r/{}}}",
             OWNER_ROLE.0, OWNER_ROLE.1
         );
-        self.table_mut("pg_class")?.add_row_from_pairs(&format!(
-            "oid={number} relnatts={} {all} {pairs}",
-            columns.len()
-        ))?;
+        self.table_mut("pg_class")?
+            .add_row_from_pairs(&format!("oid={number} relnatts={} {all} {pairs}", columns.len()))?;
 
         for ((name, kind), place) in columns.iter().zip(1..) {
             let of_type = self.row_by_oid("pg_type", kind.to_wire().oid().into()).map(|it| {
@@ -159,6 +163,7 @@ impl PgCatalog {
                 of_type.unwrap_or_default()
             ))?;
         }
+
         Ok(())
     }
 
@@ -182,6 +187,7 @@ impl PgCatalog {
             self.add_relation(number, &format!("relname={name} relnamespace={PUBLIC_SCHEMA_OID} relkind=r relhasindex={has_key} relhastriggers={is_related}"), &columns)?;
             known.insert(name.as_str(), (number, schema));
         }
+
         let place = |table: &str, column: &str| {
             known
                 .get(table)
@@ -189,6 +195,7 @@ impl PgCatalog {
         };
         for (table, column) in PRIMARY_KEYS {
             let (Some((number, at)), index) = (place(table, column), next()) else { continue };
+
             // A B-tree of one text, in the default collation.
             self.add_relation(
                 index,
@@ -201,6 +208,7 @@ impl PgCatalog {
                 "indexrelid={index} indrelid={number} indkey={{{at}}} indnatts=1 indnkeyatts=1 indcollation={{100}} indclass={{3126}} indoption={{0}} \
                  indisunique=t indisprimary=t indimmediate=t indisvalid=t indisready=t indislive=t"
             ))?;
+
             let all = format!(
                 "connamespace={PUBLIC_SCHEMA_OID} conindid={index} conislocal=t connoinherit=t"
             );
@@ -215,6 +223,7 @@ impl PgCatalog {
                 ))?;
             }
         }
+
         Ok(())
     }
 }

@@ -68,6 +68,7 @@ impl CatalogTable {
         let columns =
             schema.fields().iter().map(|field| (field.name().clone(), kind(field))).collect();
         let mut table = Self { columns, ..Self::new("") };
+
         for batch in batches {
             let readers = batch
                 .columns()
@@ -83,6 +84,7 @@ impl CatalogTable {
                 );
             }
         }
+
         Ok(table)
     }
 

@@ -129,6 +129,7 @@ pub fn evaluate_call_on_batch(
     };
     let described = CallDescriptor::decode(descriptor).ok_or_else(unknown)?;
     let FunctionImpl::Rows(body) = described.function.entry.body else { return Err(unknown()) };
+
     if let [ColumnarValue::Scalar(first), ColumnarValue::Array(times)] = given
         && let Some(all) = first.try_as_str().flatten().and_then(|first_text| {
             time_parts::try_vectorized_fast_path(&described, first_text, times)
@@ -136,6 +137,7 @@ pub fn evaluate_call_on_batch(
     {
         return Ok(ColumnarValue::Array(all));
     }
+
     let is_constant = |value: &ColumnarValue| matches!(value, ColumnarValue::Scalar(_));
     let reader = |value: &ColumnarValue| match value {
         ColumnarValue::Scalar(value) => ValueReader::from_array(&value.to_array()?, described.zone),
@@ -144,6 +146,7 @@ pub fn evaluate_call_on_batch(
     let readers = given.iter().map(reader).collect::<Result<Vec<_>>>()?;
     let kinds: Vec<PgType> =
         given.iter().map(|value| PgType::from_arrow(&value.data_type())).collect();
+
     let is_one = given.iter().all(is_constant);
     let rows = if is_one { 1 } else { call.number_rows };
     let mut values = vec![PgValue::Null; given.len()];
@@ -151,12 +154,14 @@ pub fn evaluate_call_on_batch(
     let mut room = bytes_max;
     let pattern = RefCell::default();
     let stop = CancelFlag::from_options(&call.config_options);
+
     for row in 0..rows {
         for ((value, reader), given) in values.iter_mut().zip(&readers).zip(given) {
             if row == 0 || !is_constant(given) {
                 *value = reader.get(row)?;
             }
         }
+
         let call = CallArgs {
             values: &values,
             kinds: &kinds,
@@ -170,10 +175,12 @@ pub fn evaluate_call_on_batch(
         if value.bytes().len() > VALUE_BYTES_MAX {
             return Err(call.result_too_long_error());
         }
+
         let bytes = written.push(&value)?;
         call.check_size_and_cancel(bytes)?;
         room -= bytes;
     }
+
     let array = written.finish()?;
     Ok(if is_one {
         ColumnarValue::Scalar(ScalarValue::try_from_array(&array, 0)?)

@@ -307,6 +307,7 @@ fn format_key_value_pair(
             "key value must be scalar, not array, composite, or json",
         ));
     }
+
     let name = json::from_pg_value(name, of_name, a.zone())?;
     Ok(format!(
         "{}{colon}{}",
@@ -391,6 +392,7 @@ fn jsonb_contains(whole: &str, part: &str, is_top: bool) -> Result<bool> {
             Result::<_>::Ok(is_there || jsonb_contains(whole, part, false)?)
         })
     };
+
     match (ShallowJson::parse(whole)?, ShallowJson::parse(part)?) {
         (whole @ ShallowJson::Object(_), ShallowJson::Object(members)) => {
             members.iter().try_fold(true, |all, (name, part)| {

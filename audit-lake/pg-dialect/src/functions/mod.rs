@@ -153,6 +153,7 @@ impl FunctionEntry {
                 }
                 None => vec![self.signature.to_owned()],
             };
+
         let mut all = Vec::new();
         for signature in signatures {
             let (names, rest) = signature.split_once('(')?;
@@ -162,6 +163,7 @@ impl FunctionEntry {
                 .split_terminator(", ")
                 .map(SignatureType::from_name)
                 .collect::<Option<Vec<_>>>()?;
+
             let is_operator = !names.starts_with(char::is_alphabetic);
             for name in names.split(if is_operator { ' ' } else { '|' }) {
                 let param_types = param_types.clone();
@@ -179,6 +181,7 @@ impl FunctionEntry {
                 ));
             }
         }
+
         Some(all)
     }
 }
@@ -254,6 +257,7 @@ impl FunctionOverload {
         if given.len() + usize::from(self.is_variadic) < self.param_types.len() {
             return None;
         }
+
         let mut exact = 0;
         let mut liked = 0;
         for (at, kind) in given.iter().enumerate() {
@@ -270,6 +274,7 @@ impl FunctionOverload {
                 _ => {}
             }
         }
+
         Some((exact, liked))
     }
 }

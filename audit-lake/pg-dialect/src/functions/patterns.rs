@@ -109,12 +109,14 @@ impl CompiledRegex {
                 )),
             }
         };
+
         let is_lazy = ["*?", "+?", "??", "}?"].iter().any(|lazy| {
             pattern.replace("\\\\", "").replace("\\*", "").replace("\\+", "").contains(lazy)
         });
         let has_choices = pattern.contains('|')
             || [")?", ")*", "){"].iter().any(|choice| pattern.contains(choice));
         let longest_match = (has_choices && !is_lazy).then(|| build(MatchKind::All)).transpose()?;
+
         Ok(Self {
             pattern: pattern.to_owned(),
             flags: flags.to_owned(),
@@ -143,6 +145,7 @@ impl CompiledRegex {
                 &mut found,
             );
             let span = found.get_match()?.range();
+
             let here = Input::new(text).range(span.start..).anchored(Anchored::Yes);
             if let Some(longest) = &self.longest_match
                 && let Some(end) =
@@ -151,6 +154,7 @@ impl CompiledRegex {
                 found = longest.create_captures();
                 longest.search_captures(&here.range(span.start..end), &mut found);
             }
+
             let span = found.get_match()?.range();
             from = span.end
                 + if span.is_empty() {
@@ -175,6 +179,7 @@ fn translate_regex(pattern: &str, flags: &str) -> Result<String> {
             "regular expressions of more than {PATTERN_BYTES_MAX} bytes"
         )));
     }
+
     let own = pattern
         .strip_prefix("(?")
         .and_then(|rest| rest.split_once(')'))
@@ -182,6 +187,7 @@ fn translate_regex(pattern: &str, flags: &str) -> Result<String> {
     let (own, rest) = own
         .or(pattern.strip_prefix("***=").map(|rest| ("q", rest)))
         .unwrap_or(("", pattern.trim_start_matches("***:")));
+
     let mut any_case = false;
     let mut by_lines = false;
     let mut is_plain = false;
@@ -204,6 +210,7 @@ fn translate_regex(pattern: &str, flags: &str) -> Result<String> {
             }
         }
     }
+
     let mut out =
         format!("{}{}", if any_case { "(?i)" } else { "" }, if by_lines { "(?m)" } else { "" });
     let mut letters = rest.chars().peekable();
@@ -233,6 +240,7 @@ fn translate_regex(pattern: &str, flags: &str) -> Result<String> {
             _ => out.push(letter),
         }
     }
+
     Ok(out)
 }
 
@@ -253,6 +261,7 @@ fn translate_escape(
             .take(most)
             .collect::<String>()
     };
+
     Ok(match letter {
         'd' => "[0-9]".to_owned(),
         'D' => "[^0-9]".to_owned(),
@@ -307,6 +316,7 @@ fn translate_bracket_expr(
             letter => inside.push_str(&escape_regex_char(letter)),
         }
     }
+
     Ok(format!(
         "[{}{inside}]",
         if !is_negated {
@@ -379,6 +389,7 @@ fn regexp_replace<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
         for found in it.all_matches(a).take(most) {
             let span = found.get_match().map_or(done..done, |found| found.range());
             out.push_str(&text[done..span.start]);
+
             let mut letters = a.text(2).chars().peekable();
             while let Some(letter) = letters.next() {
                 match letters
@@ -395,6 +406,7 @@ fn regexp_replace<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
             }
             done = span.end;
         }
+
         ok(out + &text[done..])
     })
 }
@@ -493,6 +505,7 @@ fn similar_to_regex<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let mut letters = a.text(0).chars();
     let mut out = "^(?:".to_owned();
     let mut in_brackets = false;
+
     while let Some(letter) = letters.next() {
         match letter {
             _ if Some(letter) == escape => match letters.next() {
@@ -511,5 +524,6 @@ fn similar_to_regex<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
             _ => out.push(letter),
         }
     }
+
     ok(out + ")$")
 }

@@ -289,11 +289,13 @@ fn quote_literal(text: &str) -> String {
 fn format<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let Some(pattern) = a.non_null_value(0) else { return Ok(PgValue::Null) };
     let wrong = |text: &str| pg_error(INVALID_VALUE, format!("{text} for format()"));
+
     let mut rest = pattern.text();
     let mut out = String::new();
     let mut place = 0;
     while let Some((before, after)) = rest.split_once('%') {
         out.push_str(before);
+
         let end = after
             .find(|letter: char| !letter.is_ascii_digit() && !"$-".contains(letter))
             .ok_or_else(|| wrong("unterminated specifier"))?;
@@ -306,6 +308,7 @@ fn format<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
             out.push('%');
             continue;
         }
+
         place = position
             .map_or(Ok(place + 1), str::parse)
             .map_err(|_| wrong("invalid argument position"))?;
@@ -313,6 +316,7 @@ fn format<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
             Some(value) if place > 0 => value,
             _ => return Err(wrong("too few arguments")),
         };
+
         let text = text::format(value, a.arg_type(place), a.zone())?;
         let text = match (letter, value.is_null()) {
             ('s', _) => text.into_owned(),
@@ -328,6 +332,7 @@ fn format<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
             ('*', _) => return Err(unsupported("* in format()")),
             _ => return Err(wrong("unrecognized type specifier")),
         };
+
         let fill = format!("0{}", width.trim_start_matches('-'))
             .parse::<usize>()
             .map_err(|_| wrong("invalid width"))?;
@@ -335,6 +340,7 @@ fn format<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
         let fill = " ".repeat(fill.saturating_sub(text.chars().count()));
         out.extend(if width.starts_with('-') { [text, fill] } else { [fill, text] });
     }
+
     ok(out + rest)
 }
 

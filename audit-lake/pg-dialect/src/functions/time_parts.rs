@@ -64,6 +64,7 @@ pub(super) fn try_vectorized_fast_path(
 ) -> Option<ArrayRef> {
     let times = times.as_primitive_opt::<TimestampMicrosecondType>()?;
     let clocks = if times.timezone().is_some() { call.zone } else { PgTimeZone::UTC };
+
     let local = |zone: PgTimeZone| -> TimestampMicrosecondArray {
         match zone.utc_offset_if_constant_between(|| min(times).zip(max(times))) {
             Some(ahead) => times.unary(|moment| moment.saturating_add(ahead)),
@@ -71,6 +72,7 @@ pub(super) fn try_vectorized_fast_path(
         }
     };
     let numbers = |all: Decimal128Array| Arc::new(all.with_data_type(call.return_type.to_arrow()));
+
     Some(match (call.function.name.split('(').next()?, first_argument, &call.return_type) {
         ("timezone", _, PgType::Timestamp) => {
             Arc::new(local(PgTimeZone::parse(first_argument).ok()?))
@@ -107,6 +109,7 @@ fn invalid_unit_error(a: &CallArgs<'_>) -> DataFusionError {
         "timezone_hour",
         "timezone_minute",
     ];
+
     match parse_time_unit_arg(a).is_some() || others.contains(&a.text(0)) {
         true => unsupported(format!(
             "the unit {} for type {}",
@@ -142,12 +145,14 @@ fn extract_from_timestamp<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let unit = parse_time_unit_arg(a);
     let moment = if *kind == PgType::Date { a.int(1) * DAY } else { a.int(1) };
     let local = a.zone_for_arg(1).to_local(moment);
+
     let has_clock = *kind != PgType::Date || a.function_name() == "date_part";
     if has_clock
         && let Some(part) = unit.and_then(|unit| extract_from_time(unit, local.rem_euclid(DAY)))
     {
         return Ok(part);
     }
+
     let date = || time::to_datetime(local);
     let has_zone = *kind == PgType::Timestamptz;
     Ok(match (unit, a.text(0)) {

@@ -217,6 +217,7 @@ fn parse_datetime_with_template<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> 
     let mut text = text.trim_ascii();
     let mut rest = pattern.trim_ascii();
     let invalid = || template_mismatch_error(a);
+
     let mut parts = [1, 1, 1, 0, 0, 0, 0];
     let mut is_late = None;
     while !rest.is_empty() && !text.is_empty() {
@@ -266,9 +267,11 @@ fn parse_datetime_with_template<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> 
                 quote_for_error(a.text(1))
             )));
         };
+
         rest = &rest[read..];
         text = text[taken..].trim_ascii_start();
     }
+
     let [year, month, day, hour, minute, second, micros] = parts;
     let day = time::micros_from_ymd(year, month, day)?;
     let hour = is_late.map_or(hour, |is_late| hour % 12 + 12 * i64::from(is_late));
@@ -294,6 +297,7 @@ fn interval_to_char<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
         ("SS", micros % MINUTE / SECOND, 2),
         ("DD", days.into(), 2),
     ];
+
     while let Some(first) = rest.chars().next() {
         let known = words
             .into_iter()
@@ -324,6 +328,7 @@ fn interval_to_char<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
             }
         };
     }
+
     if a.text(1).is_empty() { Ok(PgValue::Null) } else { ok(out) }
 }
 

@@ -42,6 +42,7 @@ impl OptimizerRule for RewriteRule<LogicalPlan> {
 pub fn logical_optimizer_rules() -> Vec<LogicalRuleRef> {
     let own = |name, rewrite| -> LogicalRuleRef { Arc::new(RewriteRule(name, rewrite)) };
     let spell = || own("spell_out_null_keys", null_safe_keys_to_filters as fn(_) -> _);
+
     let mut rules = vec![spell()];
     for rule in Optimizer::new().rules {
         match rule.name() {
@@ -60,6 +61,7 @@ pub fn logical_optimizer_rules() -> Vec<LogicalRuleRef> {
             _ => rules.push(rule),
         }
     }
+
     rules.push(Arc::new(ExtractEquijoinPredicate::new()));
     rules.push(own("order_by_each_key_once", dedup_aggregate_order_by));
     rules
@@ -73,6 +75,7 @@ pub(super) fn clear_functional_deps(mut plan: LogicalPlan) -> RewriteResult {
     if plan.schema().functional_dependencies().is_empty() {
         return Ok(Transformed::no(plan));
     }
+
     let schema = match &mut plan {
         LogicalPlan::Aggregate(it) => &mut it.schema,
         LogicalPlan::Distinct(Distinct::On(it)) => &mut it.schema,
@@ -87,6 +90,7 @@ pub(super) fn clear_functional_deps(mut plan: LogicalPlan) -> RewriteResult {
         // Other nodes use the schema of their input.
         _ => return Ok(Transformed::no(plan)),
     };
+
     *schema = Arc::new(
         DFSchema::clone(schema).with_functional_dependencies(FunctionalDependencies::empty())?,
     );
@@ -120,6 +124,7 @@ impl OptimizerRule for NormalizingPushdown {
 fn normalize_comparisons(plan: LogicalPlan) -> RewriteResult {
     use Operator::{And, Eq, Gt, GtEq, Lt, LtEq};
     let LogicalPlan::Filter(mut filter) = plan else { return Ok(Transformed::no(plan)) };
+
     let turned = |part: &Expr| {
         let Expr::BinaryExpr(BinaryExpr { left, op: op @ (Eq | Gt | GtEq | Lt | LtEq), right }) =
             part
@@ -140,6 +145,7 @@ fn normalize_comparisons(plan: LogicalPlan) -> RewriteResult {
         };
         Some(binary_expr(column.clone(), op, value))
     };
+
     let each = |part: Expr| {
         if matches!(part, Expr::Alias(_) | Expr::BinaryExpr(BinaryExpr { op: And, .. })) {
             return Ok(Transformed::no(part));
@@ -148,6 +154,7 @@ fn normalize_comparisons(plan: LogicalPlan) -> RewriteResult {
         let is_other = other.is_some();
         Ok(Transformed::new(other.unwrap_or(part), is_other, TreeNodeRecursion::Jump))
     };
+
     let Transformed { data, transformed, .. } = filter.predicate.transform_down(each)?;
     filter.predicate = data;
     // DataFusion merges this filter with those directly below it.

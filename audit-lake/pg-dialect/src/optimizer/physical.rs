@@ -177,6 +177,7 @@ fn hide_window_orderings(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPl
 
 fn dedup_semi_join_input(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPlanRef>> {
     let Some(join) = plan.downcast_ref::<HashJoinExec>() else { return Ok(Transformed::no(plan)) };
+
     let read = |side, _: &PhysicalPlanRef| {
         let keys =
             join.on().iter().map(|(left, right)| if side == JoinSide::Left { left } else { right });
@@ -190,6 +191,7 @@ fn dedup_semi_join_input(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPl
             .chain(others.map(|it| it.index))
             .collect()
     };
+
     let sides = SemiJoinDedup::dedup_lookup_side(
         *join.join_type(),
         [join.left(), join.right()].map(Arc::clone),

@@ -96,6 +96,7 @@ impl Decorrelator<'_> {
         if read.is_empty() {
             return Builder::from(left).join_on(plan, how, [filter.unwrap_or(lit(true))])?.build();
         }
+
         let columns: Vec<(Column, Column)> =
             read.into_iter().map(|column| (column, self.new_unique_column())).collect();
         let values =
@@ -108,6 +109,7 @@ impl Decorrelator<'_> {
             columns,
             iteration: None,
         };
+
         let keys: (Vec<_>, Vec<_>) = domain.columns.iter().cloned().unzip();
         Builder::from(left)
             .join_detailed(
@@ -132,6 +134,7 @@ impl Decorrelator<'_> {
                 .cross_join(plan)?
                 .build();
         }
+
         let plan = optimizer::null_safe_keys_to_filters(plan)?.data;
         let names = NamePreserver::new(&plan);
         let own = column_exprs(&plan);
@@ -140,6 +143,7 @@ impl Decorrelator<'_> {
             .into_iter()
             .map(|expr| Ok(names.save(&expr).restore(domain.replace_outer_refs(expr)?)))
             .collect::<Result<Vec<_>>>()?;
+
         let mut below = |input: &Arc<LogicalPlan>| {
             self.decorrelate(LogicalPlan::clone(input), domain).map(Builder::from)
         };
@@ -211,6 +215,7 @@ impl Decorrelator<'_> {
             .reduce(Expr::and);
         let left = Builder::from(self.decorrelate(LogicalPlan::clone(&it.left), domain)?);
         let filter = filter.map(|filter| domain.replace_outer_refs(filter)).transpose()?;
+
         let both = match domain.is_read_by(&it.right)? {
             true => self.join_on_domain(
                 left,
@@ -268,6 +273,7 @@ impl Decorrelator<'_> {
         if !it.group_expr.is_empty() {
             return Ok(groups);
         }
+
         let counted = |(expr, (table, field)): (&Expr, (_, &Arc<_>))| {
             let column = Expr::from((table, field));
             let is_count = matches!(expr.clone().unalias(), Expr::AggregateFunction(call) if call.func.name().ends_with("count"));
@@ -286,6 +292,7 @@ impl Decorrelator<'_> {
             .map(counted)
             .chain(domain.key_exprs().map(Ok))
             .collect::<Result<Vec<_>>>()?;
+
         let each = Builder::from(self.types.clone_plan_within_budget(&domain.plan)?);
         self.join_on_domain(each, groups, domain, JoinType::Left, None, |_, groups, _| Ok(groups))?
             .project(all)?
@@ -302,6 +309,7 @@ impl Decorrelator<'_> {
                 .project(column_exprs(term).into_iter().chain(domain.key_exprs()))
         };
         let first = term(&it.static_term, domain)?;
+
         let last = Builder::scan(
             &it.name,
             provider_as_source(Arc::new(CteWorkTable::new(
@@ -310,6 +318,7 @@ impl Decorrelator<'_> {
             ))),
             None,
         )?;
+
         let is_key =
             |column: &Column| domain.columns.iter().any(|(_, own)| own.name == column.name);
         let shown = |column: Column| {
@@ -323,6 +332,7 @@ impl Decorrelator<'_> {
             it.name.clone(),
             last.clone().project(last.schema().columns().into_iter().map(shown))?.build()?,
         ));
+
         let later = term(
             &it.recursive_term,
             &CorrelationDomain {
@@ -353,6 +363,7 @@ impl Decorrelator<'_> {
         else {
             return Err(unsupported("a non-constant LIMIT in a correlated subquery"));
         };
+
         let (sorted, keys) = self
             .append_sort_key_columns(&it.input)?
             .unwrap_or_else(|| (LogicalPlan::clone(&it.input), Vec::new()));
@@ -361,6 +372,7 @@ impl Decorrelator<'_> {
         let number = if keys.is_empty() { number } else { number.order_by(keys) }.build()?;
         let rows =
             Builder::from(self.decorrelate(sorted, domain)?).window([number.alias(&name.name)])?;
+
         let last = fetch.map_or(u64::MAX, |fetch| skip.saturating_add(fetch) as u64);
         let within = Expr::Column(name.clone())
             .gt(lit(skip as u64))

@@ -64,6 +64,7 @@ pub(super) fn rewrite_subqueries_as_joins(
             Ok(TreeNodeRecursion::Continue)
         })?;
     }
+
     Ok(plan
         .transform_up_with_subqueries(|node| {
             joiner.rewrite_subqueries_in_node(node).map(Transformed::yes)
@@ -169,6 +170,7 @@ impl Decorrelator<'_> {
             LogicalPlan::Join(join) => return self.rewrite_subqueries_in_join(join),
             other => self.apply_datafusion_workarounds(other)?,
         };
+
         let is_host = matches!(
             node,
             LogicalPlan::Projection(_)
@@ -180,6 +182,7 @@ impl Decorrelator<'_> {
         if !is_host {
             return Ok(node);
         }
+
         let Some(rows) = node.inputs().first().map(|rows| LogicalPlan::clone(rows)) else {
             return Ok(node);
         };
@@ -190,6 +193,7 @@ impl Decorrelator<'_> {
         {
             return Ok(node);
         }
+
         let rows = plan_fixups::materialize_if_nondeterministic(rows, MaterializedRows::default())?;
         let mut wider = rows.clone();
         let names = NamePreserver::new(&node);
@@ -204,6 +208,7 @@ impl Decorrelator<'_> {
                 if is_filter { SubqueryPosition::Condition } else { SubqueryPosition::Value },
             )?));
         }
+
         if wider.schema().fields().len() == rows.schema().fields().len() {
             // No join was added, so the input is read only once.
             let rows = node.inputs().into_iter().cloned().collect();
@@ -225,6 +230,7 @@ impl Decorrelator<'_> {
         if !any_subexpr(&expr, |part| as_subquery(part).is_some()) {
             return Ok(expr);
         }
+
         let inner = match &expr {
             Expr::BinaryExpr(both) if matches!(both.op, Operator::And | Operator::Or) => place,
             _ => SubqueryPosition::Value,
@@ -234,6 +240,7 @@ impl Decorrelator<'_> {
                 self.replace_subqueries_with_columns(part, rows, wider, inner).map(Transformed::yes)
             })?
             .data;
+
         let Some(subquery) = as_subquery(&expr) else { return Ok(expr) };
         if can_datafusion_run_subquery(&expr, subquery, rows.schema(), place)? {
             // DataFusion considers two row values equal even if they contain a NULL.
@@ -247,6 +254,7 @@ impl Decorrelator<'_> {
                 .map(|field| field.clone().is_not_null())
                 .fold(expr.clone(), Expr::and));
         }
+
         let plan = LogicalPlan::clone(&subquery.subquery);
         match &expr {
             Expr::InSubquery(it)
@@ -270,6 +278,7 @@ impl Decorrelator<'_> {
         let own = self.new_unique_column();
         let found = self.new_unique_column();
         let any_null = self.new_unique_column();
+
         let rows = Builder::from(plan_fixups::materialize_if_nondeterministic(
             plan,
             MaterializedRows::default(),
@@ -279,12 +288,14 @@ impl Decorrelator<'_> {
         // NULL where there is no row.
         let any_null =
             scalar_subquery(rows.clone().aggregate(Vec::<Expr>::new(), any_null)?.build()?.into());
+
         let items = rows.project([item.alias(&found.name)])?.distinct()?.build()?;
         let with_value = column_exprs(wider).into_iter().chain([value.alias(&own.name)]);
         let own = Expr::Column(own);
         let found = Expr::Column(found);
         let around = Builder::from(wider.clone()).project(with_value)?;
         *wider = around.join_on(items, JoinType::Left, [own.clone().eq(found.clone())])?.build()?;
+
         let may_be = any_null.clone().is_not_null().and(any_null.or(own.is_null()));
         when(found.is_not_null(), lit(true)).when(may_be, Expr::default()).otherwise(lit(false))
     }
@@ -302,11 +313,13 @@ impl Decorrelator<'_> {
         let one = Expr::Column(first.clone());
         let other = Expr::Column(second.clone());
         let own = column_exprs(&plan);
+
         let decided = |is_any: bool| {
             when(one.clone(), lit(is_any))
                 .when(other.clone(), Expr::default())
                 .otherwise(lit(!is_any))
         };
+
         let (compared, operator, is_any) = match expr {
             Expr::InSubquery(it) => (
                 Some(&it.expr),
@@ -316,6 +329,7 @@ impl Decorrelator<'_> {
             Expr::SetComparison(it) => (Some(&it.expr), it.op, it.quantifier == SetQuantifier::Any),
             _ => (None, Operator::Eq, true),
         };
+
         let [aggregate, counted] = match compared {
             Some(value) => {
                 let holds =
@@ -337,6 +351,7 @@ impl Decorrelator<'_> {
                 [aggregate.alias(&first.name), counted.alias(&second.name)],
             )?
             .build()?;
+
         // The compared value may contain the result of another subquery.
         let from = if outer_refs(&plan)?.iter().any(|column| column.name.starts_with(SUFFIX_MARKER))
         {
@@ -350,6 +365,7 @@ impl Decorrelator<'_> {
         };
         *wider =
             self.join_with_correlated_plan(wider.clone(), &from, plan, JoinType::Left, None)?;
+
         match expr {
             Expr::ScalarSubquery(_) => {
                 let context = self.types.expr_context_for(wider.schema());
@@ -377,6 +393,7 @@ impl Decorrelator<'_> {
             other => Ok(Transformed::no(other)),
         };
         let value = value.clone().transform_up(outside)?.data;
+
         let row = row.into_iter().next().unwrap_or_default();
         let Some(values) = row_constructor_fields(&value) else {
             return Ok(binary_expr(value, operator, row));
@@ -384,6 +401,7 @@ impl Decorrelator<'_> {
         if !matches!(operator, Operator::Eq | Operator::NotEq) {
             return Err(unsupported(format!("{operator} between a row and a subquery")));
         }
+
         let each = values.iter().enumerate().map(|(at, value)| {
             binary_expr(value.clone(), operator, get_field(row.clone(), format!("c{at}")))
         });
@@ -403,11 +421,13 @@ impl Decorrelator<'_> {
             })
         };
         let right = LogicalPlan::clone(&join.right).transform_up(unwrapped)?.data;
+
         let Some(filter) =
             join.filter.clone().filter(|it| any_subexpr(it, |part| as_subquery(part).is_some()))
         else {
             return self.rewrite_lateral_join(Join { right: Arc::new(right), ..join });
         };
+
         let mut sides = [LogicalPlan::clone(&join.left), right];
         let mut is_left_over = false;
         let answered = |part: Expr| {
@@ -431,10 +451,12 @@ impl Decorrelator<'_> {
             self.replace_subqueries_with_columns(part, &side.clone(), side, SubqueryPosition::Value)
                 .map(Transformed::yes)
         };
+
         let filter = filter.transform_up(answered)?.data;
         if is_left_over && join.join_type != JoinType::Inner {
             return Err(unsupported("a subquery that reads both sides in the ON of an outer join"));
         }
+
         let (later, now): (Vec<_>, Vec<_>) = split_conjunction_owned(filter)
             .into_iter()
             .partition(|it| is_left_over && any_subexpr(it, |part| as_subquery(part).is_some()));
@@ -448,6 +470,7 @@ impl Decorrelator<'_> {
             schema,
             ..join
         })?;
+
         if let Some(later) = conjunction(later) {
             plan = self.rewrite_subqueries_in_node(Builder::from(plan).filter(later)?.build()?)?;
         }
@@ -458,6 +481,7 @@ impl Decorrelator<'_> {
         if !outer_refs(&join.right)?.iter().any(|column| join.left.schema().has_column(column)) {
             return Ok(LogicalPlan::Join(join));
         }
+
         let left = plan_fixups::materialize_if_nondeterministic(
             LogicalPlan::clone(&join.left),
             MaterializedRows::default(),
@@ -465,6 +489,7 @@ impl Decorrelator<'_> {
         if !matches!(join.join_type, JoinType::Inner | JoinType::Left) {
             return Err(unsupported(format!("LATERAL in a {} join", join.join_type)));
         }
+
         let all: Vec<Expr> = join.schema.iter().map(Expr::from).collect();
         let filter = join
             .on

@@ -40,6 +40,7 @@ pub(super) fn materialize_if_nondeterministic(
             other => other.is_volatile_node(),
         };
         may_differ |= node.expressions().iter().any(|expr| any_subexpr(expr, is_unsteady));
+
         match node {
             // A lake table, or an already materialized plan.
             LogicalPlan::SubqueryAlias(it) if it.alias.schema().is_some() => {
@@ -62,6 +63,7 @@ pub(super) fn materialize_if_nondeterministic(
         }
         Ok(TreeNodeRecursion::Continue)
     })?;
+
     // A correlated plan, or one that reads a recursion's previous iteration, is meant to return
     // different rows each time.
     Ok(if may_differ && !reads_round && outer_refs(&plan)?.is_empty() {
@@ -132,6 +134,7 @@ impl Decorrelator<'_> {
                 Ok(TreeNodeRecursion::Continue)
             })?;
         }
+
         let is_missing =
             |column: &Column| read.contains(column) && !shown.schema.has_column(column);
         let missing: Vec<_> = shown
@@ -145,6 +148,7 @@ impl Decorrelator<'_> {
         if missing.is_empty() {
             return Ok(LogicalPlan::Sort(sort));
         }
+
         let input = Builder::from(LogicalPlan::clone(&shown.input))
             .project(shown.expr.iter().cloned().chain(missing))?
             .build()?;
@@ -161,6 +165,7 @@ impl Decorrelator<'_> {
     fn precompute_distinct_on(&mut self, it: DistinctOn) -> Result<LogicalPlan> {
         let mut answers: Vec<(Expr, Column)> = Vec::new();
         let drawn: Vec<Expr> = it.on_expr.iter().filter(|key| key.is_volatile()).cloned().collect();
+
         let mut below = |part: Expr| {
             if as_subquery(&part).is_none() && !drawn.contains(&part) {
                 return Ok(Transformed::no(part));
@@ -171,11 +176,13 @@ impl Decorrelator<'_> {
             });
             Ok(Transformed::yes(Expr::Column(answers[at].1.clone())))
         };
+
         let node = LogicalPlan::Distinct(Distinct::On(it));
         let node = node.map_expressions(|expr| expr.transform_down(&mut below))?;
         if !node.transformed {
             return Ok(node.data);
         }
+
         let wider = |rows: LogicalPlan| {
             let answers = answers.iter().map(|(answer, name)| answer.clone().alias(&name.name));
             let all: Vec<Expr> = column_exprs(&rows).into_iter().chain(answers).collect();
@@ -234,6 +241,7 @@ impl Decorrelator<'_> {
             LogicalPlan::Limit(it) => &it.input,
             _ => return Ok(None),
         };
+
         let Some((input, keys)) = self.append_sort_key_columns(input)? else { return Ok(None) };
         let plan = match plan {
             LogicalPlan::Projection(it) => Builder::from(input)
@@ -246,6 +254,7 @@ impl Decorrelator<'_> {
             }
             other => other.with_new_exprs(other.expressions(), vec![input])?,
         };
+
         let here = |key: SortExpr| {
             let column = plan
                 .schema()

@@ -14,6 +14,7 @@ fn default_column_name(expr: &Expr) -> (String, bool) {
     let or = |inner: Option<&Expr>, own: String| {
         inner.map(default_column_name).filter(|(_, is_kept)| *is_kept).unwrap_or((own, false))
     };
+
     match expr {
         Expr::Identifier(name) => kept(&fold_ident(name)),
         Expr::CompoundIdentifier(parts) => kept(&parts.last().map(fold_ident).unwrap_or_default()),

@@ -64,6 +64,7 @@ impl CteScope {
         for table in &with.cte_tables {
             self.count += 1;
             check_limit(self.count, CTES_MAX, "WITH queries")?;
+
             let name = fold_ident(&table.alias.name);
             if self.in_scope[first..].iter().any(|earlier| earlier.name == name) {
                 let text =
@@ -75,6 +76,7 @@ impl CteScope {
                     "{name} as the name of a WITH query, because it is a system catalog name"
                 )));
             }
+
             let own = quoted_ident(format!("{name}{SUFFIX_MARKER}with{}", self.count));
             let alias = TableAlias { name: own, ..table.alias.clone() };
             self.in_scope.push(CteBinding {
@@ -84,6 +86,7 @@ impl CteScope {
                 is_recursive: with.recursive,
             });
         }
+
         Ok(())
     }
 }

@@ -178,6 +178,7 @@ fn rewrite_special_syntax_function(expr: Expr) -> Result<Expr> {
     let all = |first: Vec<Box<Expr>>, last: Option<Box<Expr>>| {
         first.into_iter().chain(last).map(|argument| *argument)
     };
+
     Ok(match expr {
         Expr::AtTimeZone { timestamp, time_zone } => call("timezone", [*time_zone, *timestamp]),
         Expr::Extract { field, expr, .. } => {
@@ -375,9 +376,11 @@ fn rewrite_function_call(mut function: Function) -> Result<Expr> {
     if makes_json && row_args_to_json(&mut function) && name == "row_to_json" {
         name = "to_json".to_owned();
     }
+
     if function.over.is_some() || typing::is_aggregate_or_window_function(&name) {
         return rewrite_aggregate_as_placeholder(function, &name);
     }
+
     let arguments = match &mut function.args {
         FunctionArguments::None => Vec::new(),
         FunctionArguments::List(list)
@@ -402,6 +405,7 @@ fn rewrite_function_call(mut function: Function) -> Result<Expr> {
             ));
         }
     };
+
     let list = |name: &str| {
         SET_RETURNING_FUNCTIONS.iter().find(|(known, _)| *known == name).map(|(_, list)| *list)
     };
@@ -432,6 +436,7 @@ fn rewrite_aggregate_as_placeholder(mut function: Function, name: &str) -> Resul
     if function.null_treatment.is_some() {
         return Err(unsupported("IGNORE NULLS"));
     }
+
     if let FunctionArguments::List(list) = &mut function.args {
         list.args.retain(|argument| {
             !matches!(argument, FunctionArg::Unnamed(FunctionArgExpr::Wildcard))
@@ -440,6 +445,7 @@ fn rewrite_aggregate_as_placeholder(mut function: Function, name: &str) -> Resul
             FunctionArg::Unnamed(FunctionArgExpr::Expr(_)) => Ok(()),
             other => Err(unsupported(format!("{other} as an argument; write a column"))),
         })?;
+
         let is_ordered_set = ["mode", "percentile_cont", "percentile_disc"].contains(&name);
         if is_ordered_set == function.within_group.is_empty() {
             return Err(pg_error(
@@ -454,6 +460,7 @@ fn rewrite_aggregate_as_placeholder(mut function: Function, name: &str) -> Resul
                 FunctionArgumentClause::OrderBy(std::mem::take(&mut function.within_group))
             }),
         );
+
         // A number here is a constant, not a column position.
         for clause in &mut list.clauses {
             if let FunctionArgumentClause::OrderBy(keys) = clause {
@@ -464,6 +471,7 @@ fn rewrite_aggregate_as_placeholder(mut function: Function, name: &str) -> Resul
     } else {
         function.args = build_function_node(name, []).args;
     }
+
     if let Some(WindowType::WindowSpec(window)) = &mut function.over {
         restore_window_frame_literals(window);
     }

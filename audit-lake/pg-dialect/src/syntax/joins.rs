@@ -83,6 +83,7 @@ impl SyntaxRewriter {
             } else {
                 self.with_scope(both.clone(), |this| this.rewrite_exprs(how))?;
             }
+
             if matches!(kind, JoinType::Right | JoinType::Full) {
                 left.mark_tables_nullable();
             }
@@ -91,6 +92,7 @@ impl SyntaxRewriter {
             }
             left = both;
         }
+
         Ok(left)
     }
 
@@ -115,10 +117,12 @@ impl SyntaxRewriter {
                     wrong(UNDEFINED_COLUMN, &format!("does not exist in the {side} table"))
                 })
             };
+
             let pair = vec![of(left, "left")?, of(right, "right")?];
             if names[..at].contains(name) {
                 return Err(wrong(SqlState("42701"), "appears more than once"));
             }
+
             keys.push(call("=", self.budget.clone_within_budget(&pair)?));
             let choice = match kind {
                 JoinType::Left => "left of",
@@ -128,6 +132,7 @@ impl SyntaxRewriter {
             };
             merged.push(Rc::new(ScopeColumn { name: name.clone(), value: call(choice, pair) }));
         }
+
         Ok((merged, keys.into_iter().reduce(and).unwrap_or(Expr::value(Value::Boolean(true)))))
     }
 
@@ -143,6 +148,7 @@ impl SyntaxRewriter {
             | TableFactor::UNNEST { .. } => TableOrigin::Function,
             _ => TableOrigin::Other,
         };
+
         relations::expand_table_function_or_view(table)?;
         let (columns, alias) = match table {
             TableFactor::NestedJoin { table_with_joins, alias } => {
@@ -169,6 +175,7 @@ impl SyntaxRewriter {
             }
             other => return Err(unsupported(format!("{other} in FROM"))),
         };
+
         let unnamed = || {
             relations::table_alias(&format!("subquery{SUFFIX_MARKER}{}", before.table_count()), &[])
         };
@@ -185,6 +192,7 @@ impl SyntaxRewriter {
         self.depth += 1;
         let inside = self.rewrite_joins(&mut all, before)?;
         self.depth -= 1;
+
         let lateral = relations::has_lateral(&all);
         let items =
             SelectList::new(self.budget.clone_columns_within_budget(&inside.columns)?, &inside);
@@ -195,6 +203,7 @@ impl SyntaxRewriter {
         if let SetExpr::Select(select) = subquery.body.as_mut() {
             select.projection = items.to_select_items(&inside, false);
         }
+
         let scope =
             NameScope::for_table(&mut alias, items.plan_names, TableOrigin::Other, self.depth)?;
         Ok((
@@ -218,6 +227,7 @@ impl SyntaxRewriter {
         let mut parts = name.0.iter().rev().filter_map(|part| part.as_ident().map(fold_ident));
         let own = parts.next().unwrap_or_default();
         let schema = parts.next();
+
         if schema.is_none()
             && let Some(named) = self.ctes.find(&own)
         {
@@ -226,8 +236,7 @@ impl SyntaxRewriter {
             return named.columns();
         }
 
-        let written_name =
-            schema.as_ref().map_or_else(|| own.clone(), |schema| format!("{schema}.{own}"));
+        let written_name = schema.as_ref().map_or_else(|| own.clone(), |schema| format!("{schema}.{own}"));
         let schema = schema.as_deref().unwrap_or("public");
         *name = ObjectName::from(vec![quoted_ident(schema), quoted_ident(&own)]);
         catalog::column_names(schema, &own)?.ok_or_else(|| {

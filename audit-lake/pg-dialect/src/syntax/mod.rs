@@ -65,6 +65,7 @@ impl SyntaxRewriter {
         let named = self.ctes.in_scope.len();
         self.depth += 1;
         query.with.iter_mut().try_for_each(|with| self.rewrite_with_clause(with))?;
+
         let columns = match query.body.as_mut() {
             SetExpr::Select(select) => self.rewrite_select(select, &mut query.order_by)?,
             _ if query.order_by.is_some() => {
@@ -72,11 +73,13 @@ impl SyntaxRewriter {
             }
             other => self.rewrite_query_body(other, recursion)?,
         };
+
         self.rewrite_exprs(&mut query.limit_clause)?;
         if let Some(LimitClause::LimitOffset { limit, offset, .. }) = &mut query.limit_clause {
             let counts = limit.iter_mut().chain(offset.iter_mut().map(|offset| &mut offset.value));
             counts.for_each(|count| *count = call("count of rows", [take_expr(count)]));
         }
+
         self.depth -= 1;
         self.ctes.in_scope.truncate(named);
         Ok(columns)
@@ -112,6 +115,7 @@ impl SyntaxRewriter {
                 }
             }
         };
+
         recursion
             .into_iter()
             .try_for_each(|at| self.ctes.in_scope[at].set_columns_once(&columns))?;
@@ -119,6 +123,7 @@ impl SyntaxRewriter {
             .into_iter()
             .rev()
             .try_for_each(|next| self.rewrite_query_body(next, None).map(drop))?;
+
         Ok(columns)
     }
 

@@ -88,6 +88,7 @@ pub(super) fn fix_parsed_expr(expr: &mut Expr) -> Result<()> {
         }
         _ => {}
     }
+
     Ok(())
 }
 
@@ -172,6 +173,7 @@ fn named_args_to_positional(call: &mut Function) -> Result<()> {
             FunctionArg::Unnamed(arg) => (Some(at), arg),
             FunctionArg::ExprNamed { arg, .. } => (None, arg),
         };
+
         let unknown = || {
             pg_error(
                 UNDEFINED_FUNCTION,
@@ -180,6 +182,7 @@ fn named_args_to_positional(call: &mut Function) -> Result<()> {
         };
         *at.and_then(|at| all.get_mut(at)).ok_or_else(unknown)? = value;
     }
+
     list.args = all.map(FunctionArg::Unnamed).into();
     Ok(())
 }

@@ -81,6 +81,7 @@ fn unwrap_parenthesized_query(query: &mut Query) -> Result<()> {
             None => Ok(()),
         }
     }
+
     while let SetExpr::Query(inner) = query.body.as_mut() {
         let inner = std::mem::replace(inner.as_mut(), query_from_body(placeholder_query_body()));
         query.body = inner.body;
@@ -97,6 +98,7 @@ fn unwrap_parenthesized_query(query: &mut Query) -> Result<()> {
             (outer, inner) => move_inner_clause_to_outer(outer, inner, "LIMIT")?,
         }
     }
+
     Ok(())
 }
 
@@ -107,6 +109,7 @@ pub(super) fn normalize_query(query: &mut Query) -> Result<()> {
     if !query.locks.is_empty() {
         return Err(read_only_error());
     }
+
     if let Some(fetch) = query.fetch.take() {
         if fetch.with_ties || fetch.percent {
             return Err(unsupported("FETCH … WITH TIES; write rank()"));
@@ -120,6 +123,7 @@ pub(super) fn normalize_query(query: &mut Query) -> Result<()> {
         let limit = Some(fetch.quantity.unwrap_or_else(|| number_lit(1)));
         query.limit_clause = Some(LimitClause::LimitOffset { limit, offset, limit_by: Vec::new() });
     }
+
     for table in
         query.with.iter_mut().filter(|with| with.recursive).flat_map(|with| &mut with.cte_tables)
     {
@@ -135,6 +139,7 @@ pub(super) fn normalize_query(query: &mut Query) -> Result<()> {
             exempt_query_from_wrapping(&mut table.query);
         }
     }
+
     if query.settings.is_none() && !matches!(*query.body, SetExpr::Select(_)) {
         let mut inner =
             query_from_body(std::mem::replace(&mut query.body, placeholder_query_body()));
@@ -142,6 +147,7 @@ pub(super) fn normalize_query(query: &mut Query) -> Result<()> {
         query.body =
             parse_query_replacing_table("SELECT * FROM t", derived_table(inner, None))?.body;
     }
+
     Ok(())
 }
 
@@ -183,6 +189,7 @@ pub(super) fn expand_table_function_or_view(table: &mut TableFactor) -> Result<(
         other => return Err(unsupported(format!("{other} in FROM"))),
     };
     let mut alias = alias.unwrap_or_else(|| table_alias(&name, &[]));
+
     let is_column = |expr: &Expr| match expr {
         Expr::Identifier(_) | Expr::CompoundIdentifier(_) => ControlFlow::Break(()),
         Expr::Function(Function { args: FunctionArguments::List(list), .. })
@@ -195,6 +202,7 @@ pub(super) fn expand_table_function_or_view(table: &mut TableFactor) -> Result<(
         _ => ControlFlow::Continue(()),
     };
     let lateral = visit_expressions(&arguments, is_column).is_break();
+
     let (query, mut columns) = match catalog::view_definition(&format!("pg_catalog.{name}()")) {
         Some(view) => (tokens::parse_query(view)?, Vec::new()),
         None => table_function_query(&name, &arguments, is_numbered)?,
@@ -206,10 +214,12 @@ pub(super) fn expand_table_function_or_view(table: &mut TableFactor) -> Result<(
             fold_ident(&alias.name)
         };
     }
+
     let unsaid = columns.into_iter().skip(alias.columns.len());
     alias.columns.extend(
         unsaid.map(|name| TableAliasColumnDef { name: quoted_ident(name), data_type: None }),
     );
+
     *table = TableFactor::Derived {
         lateral,
         subquery: Box::new(query),
@@ -237,6 +247,7 @@ fn qualify_or_expand_catalog_table(table: &mut TableFactor) -> Result<()> {
             "syntax error: a table name must be unquoted or in double quotes",
         ));
     }
+
     alias.get_or_insert_with(|| table_alias(parts.last().map_or("", String::as_str), &[]));
     let (schema, own) = match &parts[..] {
         [own] if own.starts_with("pg_") && catalog::has_relation(own) => ("pg_catalog", own),
@@ -244,6 +255,7 @@ fn qualify_or_expand_catalog_table(table: &mut TableFactor) -> Result<()> {
         [.., schema, own] => (schema.as_str(), own),
         _ => return Ok(()),
     };
+
     *name = ObjectName::from(vec![quoted_ident(schema), quoted_ident(own)]);
     if let Some(view) = catalog::view_definition(&format!("{schema}.{own}")) {
         *table = derived_table(tokens::parse_query(view)?, alias.take());
@@ -264,6 +276,7 @@ fn table_function_query(
             .flatten(),
         _ => None,
     };
+
     // A series with constant bounds is generated without building an array, so it may have any
     // length.
     if name == "generate_series"
@@ -274,6 +287,7 @@ fn table_function_query(
         let text = build_generate_series_sql(&bounds);
         return Ok((tokens::parse_query(&text)?, vec![String::new()]));
     }
+
     let call = |name: &str| Expr::Function(build_function_node(name, arguments.to_vec()));
     let list = |name: &str| {
         Expr::Function(build_function_node(&format!("{SUFFIX_MARKER}{name}"), arguments.to_vec()))
@@ -294,6 +308,7 @@ fn table_function_query(
         _ if is_numbered => return Err(unsupported(format!("{name} WITH ORDINALITY"))),
         _ => return Ok((query_from_template("SELECT $1", &[call(name)])?, vec![String::new()])),
     };
+
     let mut items: Vec<String> =
         (1..=lists.len()).map(|place| format!("unnest(${place}) AS c{place}")).collect();
     if is_numbered {
@@ -303,6 +318,7 @@ fn table_function_query(
         items.push("generate_subscripts($1, 1)::int8".to_owned());
         columns.push("ordinality");
     }
+
     let has_query = |expr: &Expr| {
         if matches!(expr, Expr::Subquery(_)) || is_array_subquery(expr) {
             ControlFlow::Break(())
@@ -315,6 +331,7 @@ fn table_function_query(
             "a subquery as the argument of {name} with several columns"
         )));
     }
+
     let query = query_from_template(&format!("SELECT {}", items.join(", ")), &lists)?;
     Ok((query, columns.into_iter().map(str::to_owned).collect()))
 }

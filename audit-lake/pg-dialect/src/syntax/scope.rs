@@ -80,11 +80,13 @@ pub(super) fn apply_column_aliases(
             format!("table {table} has {has} columns available but {specified} columns specified");
         return Err(pg_error(INVALID_COLUMN_REFERENCE, text));
     }
+
     let names = alias.columns.iter().map(|column| fold_and_truncate_ident(&column.name));
     let names =
         names.chain(columns[specified..].iter().map(|own| client_column_name(own).to_owned()));
     let all: Vec<String> =
         names.zip(0..).map(|(own, at)| unique_column_name(&own, at, &columns)).collect();
+
     let column = |own| TableAliasColumnDef { name: quoted_ident(own), data_type: None };
     alias.columns = all.iter().map(column).collect();
     Ok(all)

@@ -79,6 +79,7 @@ impl SelectList {
                 .map(|_| Some(at))
                 .ok_or_else(|| pg_error(INVALID_COLUMN_REFERENCE, text()));
         }
+
         let Expr::Identifier(ident) = key else { return Ok(None) };
         let name = scope::fold_and_truncate_ident(ident);
         let mut named = self.columns.iter().enumerate().filter(|(_, item)| item.name == name);
@@ -111,10 +112,12 @@ impl SyntaxRewriter {
             return Err(read_only_error());
         }
         size_limits::check_select_size_limits(select)?;
+
         let named = std::mem::take(&mut select.named_window);
         windows::inline_named_windows(&named, &mut select.projection, &mut self.budget)?;
         windows::inline_named_windows(&named, &mut select.distinct, &mut self.budget)?;
         windows::inline_named_windows(&named, order, &mut self.budget)?;
+
         let mut tables = std::mem::take(&mut select.from);
         let mut from = NameScope::default();
         for all in &mut tables {
@@ -123,6 +126,7 @@ impl SyntaxRewriter {
         let items = self.with_scope(from.clone(), |this| {
             this.rewrite_clauses_except_from(select, order, &from)
         })?;
+
         select.projection = items.to_select_items(&from, self.depth == 1);
         select.from = tables;
         Ok(items.plan_names)
@@ -141,6 +145,7 @@ impl SyntaxRewriter {
             check_limit(columns.len(), TARGET_LIST_ITEMS_MAX, "columns in a select list")?;
         }
         let items = SelectList::new(columns, from);
+
         let mut distinct = select.distinct.take();
         let GroupByExpr::Expressions(keys, _) = &mut select.group_by else {
             return Err(pg_error(SYNTAX_ERROR, "syntax error: GROUP BY needs its keys"));
@@ -153,9 +158,11 @@ impl SyntaxRewriter {
                 Expr::IsNotNull(Box::new(Expr::Function(build_function_node("count", []))));
             select.having = select.having.take().into_iter().chain([counted]).reduce(and);
         }
+
         // The remaining clauses cannot refer to select list items.
         self.rewrite_exprs(select)?;
         let ordered_by = self.rewrite_order_by(order, &items, from)?;
+
         if let Some(Distinct::On(keys)) = &mut distinct {
             check_limit(keys.len(), TARGET_LIST_ITEMS_MAX, "keys in DISTINCT ON")?;
             for key in keys.iter_mut() {
@@ -170,6 +177,7 @@ impl SyntaxRewriter {
                 ordered_by.iter().position(|it| it == key).unwrap_or(usize::MAX)
             });
         }
+
         select.distinct = distinct;
         select.group_by = GroupByExpr::Expressions(keys, Vec::new());
         Ok(items)
@@ -206,6 +214,7 @@ impl SyntaxRewriter {
         let name = column_names::item_name_and_expr(&item)
             .map(|(name, _)| client_column_name(&name).to_owned())
             .unwrap_or_default();
+
         let all = match item {
             SelectItem::UnnamedExpr(mut value)
             | SelectItem::ExprWithAlias { expr: mut value, .. } => {
@@ -228,6 +237,7 @@ impl SyntaxRewriter {
             ) => &self.scopes.resolve_table(&name_parts(&table))?.columns,
             other => return Err(unsupported(format!("{other} in a select list"))),
         };
+
         self.budget.clone_columns_within_budget(all)
     }
 
@@ -273,6 +283,7 @@ impl SyntaxRewriter {
     ) -> Result<Vec<Expr>> {
         let flat = |key| if let Expr::Tuple(keys) = key { keys } else { vec![key] };
         let mut keys: Vec<Expr> = keys.into_iter().flat_map(flat).collect();
+
         for key in &mut keys {
             // DataFusion treats numbers as positions only outside grouping sets.
             if let Expr::Rollup(sets) | Expr::Cube(sets) | Expr::GroupingSets(sets) = key {
@@ -285,6 +296,7 @@ impl SyntaxRewriter {
                 *key = number_lit(at + 1);
             }
         }
+
         Ok(keys)
     }
 }

@@ -111,6 +111,7 @@ fn count_tables(from: &TableWithJoins) -> usize {
 pub(super) fn check_select_size_limits(select: &Select) -> Result<()> {
     check_limit(select.projection.len(), TARGET_LIST_ITEMS_MAX, "columns in a select list")?;
     check_limit(select.from.iter().map(count_tables).sum(), TABLES_MAX, "tables in one FROM")?;
+
     let GroupByExpr::Expressions(keys, _) = &select.group_by else { return Ok(()) };
     // Returns (number of keys, number of grouping sets).
     let size = |key: &Expr| match key {
@@ -124,6 +125,7 @@ pub(super) fn check_select_size_limits(select: &Select) -> Result<()> {
         .iter()
         .map(size)
         .fold((0, 1_usize), |all, one| (all.0 + one.0, all.1.saturating_mul(one.1)));
+
     check_limit(sets, GROUPING_SETS_MAX, "grouping sets")?;
     check_limit(
         keys,

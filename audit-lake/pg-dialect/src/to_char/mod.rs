@@ -122,6 +122,7 @@ fn format_rows_with_patterns<'p, P>(
             written.append_null();
             continue;
         }
+
         let text = patterns.value(at);
         let pattern = match known.take() {
             Some((before, pattern)) if before == text => pattern,
@@ -130,5 +131,6 @@ fn format_rows_with_patterns<'p, P>(
         written.append_value(write(&pattern, at)?);
         known = Some((text, pattern));
     }
+
     Ok(written.finish())
 }

@@ -49,6 +49,7 @@ impl DecimalDigits {
         };
         let digits = plain.trim_start_matches(['-', '+']);
         let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
+
         let next = fraction.as_bytes().get(places).copied().unwrap_or(b'0');
         let kept: String = fraction.chars().chain(std::iter::repeat('0')).take(places).collect();
         let mut all = format!("0{whole}{kept}").into_bytes();
@@ -60,6 +61,7 @@ impl DecimalDigits {
                 }
             }
         }
+
         let all = String::from_utf8(all).unwrap_or_default();
         let (whole, fraction) = all.split_at(all.len() - places);
         let negative = plain.starts_with('-') && all.contains(|digit| digit != '0');
@@ -104,6 +106,7 @@ impl NumberPattern {
             }
             return text.get(2..);
         }
+
         let next = text.chars().next()?;
         let rest = text.get(next.len_utf8()..)?;
         match next {
@@ -127,6 +130,7 @@ impl NumberPattern {
             other if has_digits => self.suffix.push(other),
             other => self.prefix.push(other),
         }
+
         Some(rest)
     }
 
@@ -139,11 +143,13 @@ impl NumberPattern {
         } else {
             self.format_digits(&decimal, room)
         };
+
         let blank_count = digits.len() - digits.trim_start().len();
         let mut blanks = digits.drain(..blank_count).collect::<String>();
         if !self.is_padded {
             blanks.clear();
         }
+
         let space = if self.is_padded { " " } else { "" };
         let minus = if decimal.negative { "-" } else { space };
         let always = if decimal.negative { "-" } else { "+" };
@@ -154,6 +160,7 @@ impl NumberPattern {
             SignPosition::First => format!("{minus}{blanks}{digits}"),
             SignPosition::Last => format!("{blanks}{digits}{minus}"),
         };
+
         format!("{}{number}{}", self.prefix, self.suffix)
     }
 
@@ -180,6 +187,7 @@ impl NumberPattern {
             out.push(if begun { digit.unwrap_or('0') } else { ' ' });
             left -= 1;
         }
+
         let Some(places) = &self.fraction else {
             // Print 0 if there is no other digit.
             if !begun && out.pop().is_some() {
@@ -187,6 +195,7 @@ impl NumberPattern {
             }
             return out;
         };
+
         let mut fraction = decimal.fraction.clone();
         if !self.is_padded {
             while fraction.ends_with('0') && places.get(fraction.len() - 1) == Some(&'9') {
@@ -196,6 +205,7 @@ impl NumberPattern {
                 out.push('0');
             }
         }
+
         out + "." + &fraction
     }
 }

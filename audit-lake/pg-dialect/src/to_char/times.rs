@@ -132,6 +132,7 @@ fn parse_next_pattern_element<'p>(text: &'p str, parts: &mut Vec<PatternPart<'p>
         parts.push(PatternPart::Text("\""));
         return rest;
     }
+
     let mut rest = text;
     let mut is_padded = true;
     while let Some(prefix) =
@@ -140,6 +141,7 @@ fn parse_next_pattern_element<'p>(text: &'p str, parts: &mut Vec<PatternPart<'p>
         is_padded &= prefix.eq_ignore_ascii_case("fx");
         rest = &rest[prefix.len()..];
     }
+
     let found = TEMPLATE_PATTERNS.iter().filter(|(word, _)| rest.starts_with(word));
     if let Some((word, field)) = found.max_by_key(|(word, _)| word.len()) {
         let rest = &rest[word.len()..];
@@ -149,6 +151,7 @@ fn parse_next_pattern_element<'p>(text: &'p str, parts: &mut Vec<PatternPart<'p>
         parts.push(PatternPart::Field { field: *field, is_padded, suffix });
         return rest;
     }
+
     let length = rest.chars().next().map_or(0, char::len_utf8);
     let (literal, rest) = rest.split_at(length);
     parts.push(PatternPart::Text(literal));

@@ -105,6 +105,7 @@ impl ExprContext<'_> {
             ),
             _ => return Err(self.undefined_function_error(name, &[])),
         };
+
         let read =
             || arguments.iter().chain(filter.as_deref()).chain(order.iter().map(|key| &key.expr));
         if window.is_none()
@@ -116,6 +117,7 @@ impl ExprContext<'_> {
                 "{name} over only outer-query columns in a subquery; move it to the outer query"
             )));
         }
+
         let has_range = window.as_ref().map(|window| &window.window_frame).is_some_and(|frame| {
             let is_near = |bound: &WindowFrameBound| {
                 !bound.is_unbounded() && *bound != WindowFrameBound::CurrentRow
@@ -130,6 +132,7 @@ impl ExprContext<'_> {
                 key.expr = self.cast_to_session_time_zone(std::mem::take(&mut key.expr))?;
             }
         }
+
         let filter = filter.map(|filter| self.coerce_to_bool(*filter)).transpose()?;
         let typed = |argument| {
             let argument = self.narrow_int_literal(argument);
@@ -150,6 +153,7 @@ impl ExprContext<'_> {
             }
         };
         let arguments = arguments.into_iter().map(typed).collect::<Result<Vec<_>>>()?;
+
         let rows = AggregateInput { context: self, is_distinct, filter, order, window };
         match (WINDOW_FUNCTIONS.contains(&name), &rows.window) {
             (true, None) => Err(pg_error(
@@ -176,6 +180,7 @@ impl AggregateInput<'_> {
             .iter()
             .map(|argument| typing.clone_expr_within_budget(argument))
             .collect::<Result<_>>()?;
+
         let Some(window) = &self.window else {
             let by = if self.is_distinct {
                 ExprContext::sort_key
@@ -191,6 +196,7 @@ impl AggregateInput<'_> {
             } else {
                 Vec::new()
             };
+
             return Ok(Expr::AggregateFunction(AggregateFunction::new_udf(
                 engine.udaf(name)?,
                 args,
@@ -200,6 +206,7 @@ impl AggregateInput<'_> {
                 None,
             )));
         };
+
         let fun = match engine.udwf(name) {
             Ok(own) => WindowFunctionDefinition::WindowUDF(own),
             Err(_) => WindowFunctionDefinition::AggregateUDF(engine.udaf(name)?),
@@ -224,6 +231,7 @@ impl AggregateInput<'_> {
             )),
             _ => Err(unsupported(format!("{name} with a non-constant count"))),
         };
+
         match (name, &mut arguments[..]) {
             ("row_number" | "rank" | "dense_rank", []) => {
                 Ok(cast(self.datafusion_call(name, &[])?, PgType::Int8.to_arrow()))
@@ -285,6 +293,7 @@ impl AggregateInput<'_> {
                 .collect::<Result<Vec<_>>>()
         };
         let are_numbers = kinds.iter().all(PgType::is_number);
+
         match (name, &arguments[..], &kinds[..]) {
             ("count", [], _) => self.datafusion_call(name, &[lit(1_i64)]),
             ("count" | "first_value" | "last_value", [_], _) | ("grouping", [_, ..], _) => {
@@ -364,6 +373,7 @@ impl AggregateInput<'_> {
                 let between = place
                     .constant_value(&between)?
                     .ok_or_else(|| unsupported("string_agg with a non-constant delimiter"))?;
+
                 let value = if kinds[0] == PgType::Unknown {
                     place.coerce(value.clone(), &PgType::Text)?
                 } else {
@@ -442,6 +452,7 @@ impl AggregateInput<'_> {
                 return Err(unsupported(format!("{name} with non-constant fractions")));
             }
         };
+
         place.resolve_call(
             "array",
             fractions
@@ -456,6 +467,7 @@ impl AggregateInput<'_> {
         let (place, [key]) = (self.context, &self.order[..]) else {
             return Err(self.context.undefined_function_error(name, &arguments));
         };
+
         let kind = place.type_of(&key.expr)?;
         let value = place.sort_key(key.expr.clone())?;
         let known = Self { order: Vec::new(), ..self.non_null_rows_sorted_by(&value, true) };
@@ -468,6 +480,7 @@ impl AggregateInput<'_> {
                 ],
             )
         };
+
         let back = |answer| {
             if kind == PgType::Interval {
                 place.build_call("interval of", vec![answer])
@@ -475,12 +488,14 @@ impl AggregateInput<'_> {
                 Ok(answer)
             }
         };
+
         let Some(fraction) = arguments.pop() else {
             return back(place.build_call("mode of", vec![all()?])?);
         };
         if place.type_of(&fraction)?.element_type().is_some() {
             return self.build_percentile_array(name, fraction);
         }
+
         let fraction = place.constant_value(&place.coerce(fraction, &PgType::Float8)?)?;
         let fraction =
             fraction.ok_or_else(|| unsupported(format!("{name} with a non-constant fraction")))?;
@@ -490,6 +505,7 @@ impl AggregateInput<'_> {
                 format!("percentile value {} is not between 0 and 1", fraction.float()),
             ));
         }
+
         let count = cast(
             known.datafusion_call("count", std::slice::from_ref(&value))?,
             PgType::Float8.to_arrow(),
@@ -498,6 +514,7 @@ impl AggregateInput<'_> {
         let at = |at: Expr| {
             place.datafusion_call("array_element", vec![all()?, cast(at, PgType::Int8.to_arrow())])
         };
+
         let answer = if name == "percentile_disc" {
             at(place.datafusion_call(
                 "greatest",
@@ -515,6 +532,7 @@ impl AggregateInput<'_> {
         } else {
             return Err(place.undefined_function_error(name, std::slice::from_ref(&key.expr)));
         };
+
         let answer = back(answer)?;
         place.build_case(vec![lit(!fraction.is_null()), answer, Expr::default()], false)
     }

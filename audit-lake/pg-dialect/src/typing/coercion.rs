@@ -161,12 +161,14 @@ impl ExprContext<'_> {
             self.infer_parameter_type(&parameter.id, to)?;
             return typed_literal(&PgValue::Null, to);
         }
+
         if from.eq_ignoring_scale(to) {
             return Ok(expr);
         }
         if !casts::can_cast(&from, to) {
             return Err(pg_error(SqlState("42846"), format!("cannot cast type {from} to {to}")));
         }
+
         if let Some(value) = self.constant_value(&expr)? {
             return typed_literal(
                 &casts::cast(
@@ -179,6 +181,7 @@ impl ExprContext<'_> {
                 to,
             );
         }
+
         let whole = |kind: &PgType| kind.element_type().unwrap_or(kind).is_integer();
         let to = match to {
             PgType::Numeric(_) if whole(&from) => PgType::Numeric(0),
@@ -191,6 +194,7 @@ impl ExprContext<'_> {
         if from == PgType::Unknown {
             return Ok(cast(expr, to.to_arrow()));
         }
+
         let has_length = |kind: &PgType| {
             matches!(kind, PgType::Bytea | PgType::Jsonb | PgType::Record | PgType::List(_))
         };
@@ -216,6 +220,7 @@ impl ExprContext<'_> {
             _ => self.coerce(expr, &to),
         };
         let all = all.into_iter().zip(&kinds).map(converted).collect::<Result<Vec<_>>>()?;
+
         let kinds = self.types_of(&all)?;
         let to = common_type(kinds.iter().cloned())?;
         Ok(all
@@ -260,6 +265,7 @@ impl ExprContext<'_> {
             ("character", _) => "char",
             (name, _) => name,
         };
+
         let unknown = || {
             format!(
                 "type {} does not exist, or the lake does not have it",
@@ -269,11 +275,13 @@ impl ExprContext<'_> {
         let to = PgType::from_name(name)
             .filter(|kind| *kind != PgType::Unknown && !name.contains('.'))
             .ok_or_else(|| pg_error(UNDEFINED_OBJECT, unknown()))?;
+
         if name.starts_with("reg") && to == PgType::Oid {
             let is_integer = self.type_of(&expr)?.is_integer();
             let expr = if is_integer { self.coerce(expr, &PgType::Oid)? } else { expr };
             return self.build_call("number as", vec![lit(name), expr]);
         }
+
         // Handle `ARRAY[]::int[]`, and casts to `oid`, after which a value is no longer displayed
         // by name.
         let expr = match as_dispatch_udf_call(&expr) {
@@ -295,6 +303,7 @@ impl ExprContext<'_> {
             }
             _ => expr,
         };
+
         let expr = self.coerce(expr, &to)?;
         self.apply_type_modifiers(expr, &to, name, &modifiers, type_name)
     }

@@ -172,6 +172,7 @@ impl ExprContext<'_> {
         {
             return self.build_row_comparison(name, left, right);
         }
+
         let both = [left, right];
         let kinds = self.types_of(&both)?;
         let is_equality =
@@ -182,6 +183,7 @@ impl ExprContext<'_> {
         if coercion::common_type(kinds).is_err() {
             return Err(self.undefined_function_error(name, &both));
         }
+
         let mut both = self.coerce_to_comparable_type(both.into())?;
         if !is_equality && self.type_of(&both[0])?.element_type().is_some() {
             return Ok(binary_expr(self.build_call("order of", both)?, operator, lit(0)));
@@ -194,6 +196,7 @@ impl ExprContext<'_> {
         if left.len() != right.len() {
             return Err(pg_error(SYNTAX_ERROR, "unequal number of entries in row expressions"));
         }
+
         let one = |name, at: usize| {
             self.build_comparison(
                 name,
@@ -207,6 +210,7 @@ impl ExprContext<'_> {
                 name != "=",
             ));
         }
+
         if !(1..=GUARD_CONDITIONS_MAX).contains(&left.len()) {
             return Err(unsupported(format!("{name} between rows of this length")));
         }
@@ -242,6 +246,7 @@ impl ExprContext<'_> {
         {
             let mut all =
                 self.coerce_to_comparable_type([value].into_iter().chain(items).collect())?;
+
             let value = all.remove(0);
             let count = all.len();
             all.retain(|item| !matches!(self.constant_value(item), Ok(Some(PgValue::Null))));
@@ -251,6 +256,7 @@ impl ExprContext<'_> {
             let within = if is_open { within.map(hide_from_simplifier) } else { within };
             return Ok(combine_conditions(within.into_iter().chain(unknown).collect(), is_any));
         }
+
         let one = |item| {
             self.resolve_predicate_call(
                 operator,
@@ -273,6 +279,7 @@ impl ExprContext<'_> {
             }
             _ => list,
         };
+
         let kind = self.type_of(&list)?;
         let item = kind.element_type().ok_or_else(|| {
             pg_error(SqlState("42809"), "ANY and ALL need an array on their right side")
@@ -281,6 +288,7 @@ impl ExprContext<'_> {
             Ok(wide @ PgType::Float8) => self.coerce(value, &wide)?,
             _ => value,
         };
+
         match (self.constant_value(&list)?, as_dispatch_udf_call(&list)) {
             (Some(PgValue::Null), _) => self.resolve_predicate_call(
                 operator,
@@ -322,6 +330,7 @@ impl ExprContext<'_> {
                 ),
             ));
         }
+
         let op = parse_comparison_operator(operator)
             .ok_or_else(|| unsupported(format!("{operator} with the rows of a subquery")))?;
         let inside = self.types.expr_context_for(rows.subquery.schema());
@@ -338,6 +347,7 @@ impl ExprContext<'_> {
             ours.push(self.comparison_key(self.coerce(value, &kind)?)?);
             theirs.push(inside.comparison_key(inside.coerce(column, &kind)?)?);
         }
+
         let one = |mut all: Vec<Expr>| {
             if all.len() == 1 { Ok(all.remove(0)) } else { self.datafusion_call("struct", all) }
         };
@@ -346,6 +356,7 @@ impl ExprContext<'_> {
             .build()?;
         let subquery = Subquery { subquery: subquery.into(), ..rows.clone() };
         let value = Box::new(one(ours)?);
+
         Ok(match (op, is_any) {
             (Operator::Eq, true) | (Operator::NotEq, false) => {
                 Expr::InSubquery(InSubquery::new(value, subquery, !is_any))
@@ -364,12 +375,14 @@ impl ExprContext<'_> {
         if self.types_of(&both)?.iter().any(|kind| !kind.can_implicitly_cast_to(&PgType::Text)) {
             return Err(self.undefined_function_error(operator, &both));
         }
+
         let [text, pattern] = both.map(|expr| self.coerce(expr, &PgType::Text));
         let text = text?;
         let pattern = pattern?;
         let is_negated = operator.starts_with('!');
         let any_case = operator.ends_with('*');
         let constant = self.as_string_constant(&pattern)?;
+
         if operator.contains("~~") {
             if constant.is_some_and(|pattern| {
                 pattern.bytes().rev().take_while(|letter| *letter == b'\\').count() % 2 == 1
@@ -387,6 +400,7 @@ impl ExprContext<'_> {
                 any_case,
             )));
         }
+
         let written = constant
             .map(|pattern| {
                 patterns::validate_and_translate_regex(&pattern, if any_case { "i" } else { "" })
@@ -413,6 +427,7 @@ impl ExprContext<'_> {
         let op = if is_and { Operator::And } else { Operator::Or };
         let left = self.coerce_to_bool(left)?;
         let mut right = self.coerce_to_bool(right)?;
+
         // Search both sides at any depth, because DataFusion folds away the constants between the
         // lists first.
         let is_in_both = |part: &Expr| {
@@ -426,6 +441,7 @@ impl ExprContext<'_> {
         {
             right = hide_from_simplifier(right);
         }
+
         let has_subquery =
             |expr: &Expr| any_subexpr(expr, |part| subqueries::as_subquery(part).is_some());
         if may_raise_runtime_error(&right) && !has_subquery(&right) {
@@ -441,6 +457,7 @@ impl ExprContext<'_> {
                     }
                     last => last,
                 };
+
                 // A guard on other tables would keep DataFusion from finding the join keys.
                 let is_near = last
                     .column_refs()
@@ -454,6 +471,7 @@ impl ExprContext<'_> {
                     guards.push(self.types.clone_expr_within_budget(last)?);
                 }
             }
+
             if !guards.is_empty() {
                 let guard = combine_conditions(guards, !is_and);
                 right = self.build_case(
@@ -466,6 +484,7 @@ impl ExprContext<'_> {
                 )?;
             }
         }
+
         Ok(binary_expr(left, op, right))
     }
 }

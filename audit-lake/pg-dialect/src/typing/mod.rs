@@ -207,6 +207,7 @@ impl ExprContext<'_> {
         if let Some(answer) = self.resolve_session_function(name, &arguments)? {
             return Ok(answer);
         }
+
         match (name, &mut arguments[..]) {
             ("itself", [expr]) => Ok(std::mem::take(expr)),
             ("shown", [expr])
@@ -351,6 +352,7 @@ impl ExprContext<'_> {
         let kinds = self.types_of(&arguments)?;
         let function = functions::resolve_overload(name, &kinds)
             .ok_or_else(|| self.undefined_function_error(name, &arguments))?;
+
         let of_items = |(at, kind): (usize, &PgType)| match function.param_type(at) {
             Some(SignatureType::List) => kind.element_type().cloned(),
             Some(SignatureType::Item) => Some(kind.clone()),
@@ -358,6 +360,7 @@ impl ExprContext<'_> {
         };
         let item = coercion::common_type(kinds.iter().enumerate().filter_map(of_items))
             .map_err(|_| self.undefined_function_error(name, &arguments))?;
+
         let converted =
             |(at, (argument, kind)): (usize, (Expr, PgType))| match function.param_type(at) {
                 Some(SignatureType::Kind(wanted)) => self.coerce(argument, wanted),
@@ -373,6 +376,7 @@ impl ExprContext<'_> {
             .enumerate()
             .map(converted)
             .collect::<Result<Vec<_>>>()?;
+
         let gives = self.infer_function_result_type(function, &arguments, item)?;
         match function.entry.body {
             FunctionImpl::Rows(_) => Ok(self.build_dispatch_udf_call(function, gives, arguments)),
@@ -424,6 +428,7 @@ impl ExprContext<'_> {
         let kinds = self.types_of(arguments)?;
         let first = kinds.first().cloned().unwrap_or(PgType::Unknown);
         let widest = kinds.iter().map(PgType::scale).max().unwrap_or(0);
+
         Ok(match &function.return_type {
             SignatureType::Kind(kind) if *kind == PgType::NUMERIC => {
                 PgType::Numeric(widest.max(QUOTIENT_SCALE))
@@ -489,6 +494,7 @@ impl ExprContext<'_> {
             arguments.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())).unzip();
         let mut results =
             self.coerce_to_common_type(results.into_iter().chain(arguments.pop()).collect())?;
+
         let mut whens: Vec<Expr> = match operand {
             Some(operand) => {
                 self.coerce_to_comparable_type([operand].into_iter().chain(whens).collect())?
@@ -497,6 +503,7 @@ impl ExprContext<'_> {
                 whens.into_iter().map(|when| self.coerce_to_bool(when)).collect::<Result<_>>()?
             }
         };
+
         // DataFusion rewrites a boolean CASE with AND and OR, and would then evaluate all its
         // branches.
         let is_hidden = self.types_of(&results)?.contains(&PgType::Bool)
@@ -504,6 +511,7 @@ impl ExprContext<'_> {
         if is_hidden {
             results = results.into_iter().map(|truth| cast(truth, DataType::Int8)).collect();
         }
+
         let operand = has_operand.then(|| Box::new(whens.remove(0)));
         let otherwise = results.pop().map(Box::new);
         let pairs = whens.into_iter().map(Box::new).zip(results.into_iter().map(Box::new));

@@ -28,6 +28,7 @@ impl ExprContext<'_> {
         let now = |kind: PgType| {
             self.coerce(typed_literal(&scene.start_times.0.into(), &PgType::Timestamptz)?, &kind)
         };
+
         let answer = match (name, arguments) {
             ("now" | "current_timestamp" | "transaction_timestamp", []) => now(PgType::Timestamptz),
             ("statement_timestamp" | "clock_timestamp", []) => {
@@ -66,6 +67,7 @@ impl ExprContext<'_> {
             ("parameter of", [name]) => self.resolve_parameter(literal_text(name)),
             _ => return Ok(None),
         };
+
         answer.map(Some)
     }
 
@@ -90,6 +92,7 @@ impl ExprContext<'_> {
                 true,
             );
         };
+
         let found = all.iter().find(|(known, _)| known.eq_ignore_ascii_case(&name));
         match found.inspect(|(name, value)| self.record_setting_read(name, value)) {
             None if !may_miss => Err(pg_error(

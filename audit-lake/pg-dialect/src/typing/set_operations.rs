@@ -31,6 +31,7 @@ impl RelationPlanner for TypeResolver {
             TableFactor::Derived { alias, .. } | TableFactor::Table { alias, .. } => alias.take(),
             _ => None,
         };
+
         let plan = match relation {
             TableFactor::Derived { subquery, .. }
                 if matches!(*subquery.body, SetExpr::SetOperation { .. } | SetExpr::Values(_)) =>
@@ -42,6 +43,7 @@ impl RelationPlanner for TypeResolver {
             table if alias.is_some() => context.plan(table)?,
             other => return Ok(RelationPlanning::Original(Box::new(other))),
         };
+
         // DataFusion already uses functional dependencies while it plans aggregates and windows.
         let plan = match plan.schema().functional_dependencies().is_empty() {
             true => plan,
@@ -74,10 +76,12 @@ impl TypeResolver {
             later.push(((op, set_quantifier), *right));
             body = *left;
         }
+
         let mut plan = match body {
             SetExpr::Values(values) => self.plan_values(values, context)?,
             other => context.plan(syntax::derived_table(syntax::query_from_body(other), None))?,
         };
+
         while let Some((how, next)) = later.pop() {
             let mut all = vec![plan, self.plan_set_expr(next, context)?];
             while let Some((_, next)) =
@@ -87,6 +91,7 @@ impl TypeResolver {
             }
             plan = apply_set_operator(how, self.unify_column_types(all)?)?;
         }
+
         Ok(plan)
     }
 
@@ -99,6 +104,7 @@ impl TypeResolver {
         let count = values.rows.len();
         let mut columns: Vec<Vec<Expr>> =
             vec![Vec::new(); values.rows.first().map_or(0, |row| row.content.len())];
+
         for row in values.rows {
             if row.content.len() != columns.len() {
                 return Err(pg_error(SYNTAX_ERROR, "VALUES lists must all be the same length"));
@@ -110,6 +116,7 @@ impl TypeResolver {
                 );
             }
         }
+
         let mut columns = columns
             .into_iter()
             .map(|column| {
@@ -118,6 +125,7 @@ impl TypeResolver {
             .collect::<Result<Vec<_>>>()?;
         let rows: Vec<Vec<Expr>> =
             (0..count).map(|_| columns.iter_mut().filter_map(Iterator::next).collect()).collect();
+
         let is_open = |part: &Expr| {
             subqueries::as_subquery(part).is_some()
                 || matches!(part, Expr::OuterReferenceColumn(..))
@@ -125,6 +133,7 @@ impl TypeResolver {
         if !rows.iter().flatten().any(|value| any_subexpr(value, is_open)) {
             return LogicalPlanBuilder::values(rows)?.build();
         }
+
         // DataFusion allows only constants in `VALUES`, so each row becomes a query.
         let names: Vec<String> =
             (1..=columns.len()).map(|place| format!("column{place}")).collect();
@@ -133,6 +142,7 @@ impl TypeResolver {
             let values = row.into_iter().zip(&names).map(|(value, name)| value.alias(name));
             LogicalPlanBuilder::empty(true).project(values.chain([lit(at).alias(&number)]))?.build()
         };
+
         let mut all = rows.into_iter().zip(0..).map(query).collect::<Result<Vec<_>>>()?;
         let all = if count == 1 {
             all.remove(0)
@@ -159,6 +169,7 @@ impl TypeResolver {
                 "each query of a UNION, INTERSECT or EXCEPT must have the same number of columns",
             ));
         }
+
         let mut items = vec![Vec::new(); all.len()];
         for (at, name) in names.iter().enumerate() {
             let kinds = |columns: &[Expr]| {
@@ -170,12 +181,14 @@ impl TypeResolver {
             let columns: Vec<Expr> =
                 all.iter().map(|plan| output_column_or_its_literal(plan, at)).collect();
             let kind = coercion::common_type(kinds(&columns)?)?;
+
             let columns = all
                 .iter()
                 .zip(columns)
                 .map(|(plan, column)| self.expr_context_for(plan.schema()).coerce(column, &kind))
                 .collect::<Result<Vec<_>>>()?;
             let kind = coercion::common_type(kinds(&columns)?)?;
+
             for (items, column) in items.iter_mut().zip(columns) {
                 items.push(
                     if kind.element_type().unwrap_or(&kind) == &PgType::Record {
@@ -187,6 +200,7 @@ impl TypeResolver {
                 );
             }
         }
+
         all.into_iter()
             .zip(items)
             .map(|(plan, items)| LogicalPlanBuilder::from(plan).project(items)?.build())
@@ -203,12 +217,14 @@ fn apply_set_operator(
         SetQuantifier::Distinct | SetQuantifier::None => false,
         other => return Err(unsupported(format!("{operator} {other}"))),
     };
+
     if operator == SetOperator::Union {
         let union = LogicalPlanBuilder::from(LogicalPlan::Union(Union::try_new_with_loose_types(
             all.into_iter().map(Arc::new).collect(),
         )?));
         return if is_all { union } else { union.distinct()? }.build();
     }
+
     let left = all.remove(0);
     let right = all.remove(0);
     let columns: Vec<Expr> = left
@@ -216,6 +232,7 @@ fn apply_set_operator(
         .iter()
         .map(|(_, field)| Expr::Column(Column::new_unqualified(field.name())))
         .collect();
+
     // With ALL, duplicates are numbered so that each row matches at most one row on the other side.
     let side = |plan: LogicalPlan, name: &str| {
         let rows = LogicalPlanBuilder::from(plan);
@@ -227,6 +244,7 @@ fn apply_set_operator(
             .alias(format!("{name}{SUFFIX_MARKER}"))?
             .build()
     };
+
     let keep = if operator == SetOperator::Intersect {
         LogicalPlanBuilder::intersect
     } else {

@@ -77,6 +77,7 @@ pub fn encode_value(value: &PgValue<'_>, kind: &PgType, out: &mut BytesMut) -> R
             return Err(unsupported(format!("{kind} in the binary format; cast it to text")));
         }
     }
+
     Ok(())
 }
 

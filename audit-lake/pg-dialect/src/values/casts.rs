@@ -36,6 +36,7 @@ pub(crate) fn cast<'v>(
 ) -> Result<PgValue<'v>> {
     use PgType as K;
     let too_large = || pg_error(OUT_OF_RANGE, format!("{to} out of range"));
+
     Ok(match (value, from, to) {
         (PgValue::Null, ..) => PgValue::Null,
         (PgValue::List(items), K::List(from), K::List(to)) => {

@@ -86,6 +86,7 @@ impl ValueReader {
                 cast_arrow_array(&own()?, &DataType::Int64)?.as_primitive().clone(),
             ),
         };
+
         Ok(Self { nulls: array.logical_nulls(), values })
     }
 
@@ -94,6 +95,7 @@ impl ValueReader {
         if self.nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) {
             return Ok(PgValue::Null);
         }
+
         Ok(match &self.values {
             TypedColumn::Bool(all) => all.value(row).into(),
             TypedColumn::Int(all) => all.value(row).into(),
@@ -170,6 +172,7 @@ impl ValueWriter {
             }
             _ => TypedBuilder::Int(Int64Builder::with_capacity(rows)),
         };
+
         Self { kind: kind.clone(), values }
     }
 
@@ -178,6 +181,7 @@ impl ValueWriter {
     pub(crate) fn push(&mut self, value: &PgValue<'_>) -> Result<usize> {
         let kind = &self.kind;
         let given = Some(value).filter(|value| !value.is_null());
+
         match &mut self.values {
             TypedBuilder::Null(rows) => *rows += 1,
             TypedBuilder::Bool(all) => all.append_option(given.map(|value| value.int() != 0)),
@@ -209,6 +213,7 @@ impl ValueWriter {
                 return value.items().iter().map(|item| items.push(item)).sum();
             }
         }
+
         Ok(size_of::<i64>() + value.bytes().len())
     }
 

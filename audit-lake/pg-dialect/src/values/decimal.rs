@@ -210,12 +210,14 @@ impl Decimal {
                 format!("invalid input syntax for type numeric: {}", quote_for_error(text)),
             )
         };
+
         let trimmed = text.trim_ascii();
         if trimmed.parse::<f64>().is_ok()
             && !trimmed.contains(|letter: char| letter.is_ascii_digit())
         {
             return Err(unsupported(format!("{trimmed} as numeric; cast it to double precision")));
         }
+
         let (number, exponent) = trimmed.split_once(['e', 'E']).unwrap_or((trimmed, "0"));
         let exponent: i32 = exponent.parse().map_err(|_| invalid())?;
         let unsigned = number.strip_prefix(['-', '+']).unwrap_or(number);
@@ -223,6 +225,7 @@ impl Decimal {
         if whole.len() + decimals.len() == 0 {
             return Err(invalid());
         }
+
         let digits =
             whole.chars().chain(decimals.chars()).try_fold(i256::ZERO, |all, letter| {
                 let digit = i256::from_i128(letter.to_digit(10).ok_or_else(invalid)?.into());
@@ -230,12 +233,14 @@ impl Decimal {
                     .and_then(|all| all.checked_add(digit))
                     .ok_or_else(overflow_error)
             })?;
+
         let scale = decimals.len() as i64 - i64::from(exponent);
         let kept = scale.clamp(0, scale_max.map_or(i64::MAX, i64::from));
         let kept = u8::try_from(kept)
             .ok()
             .filter(|kept| *kept <= DIGITS_MAX)
             .ok_or_else(overflow_error)?;
+
         let read = Self::from_i256_rounded(digits, scale, kept, RoundingRule::Nearest)?;
         Ok(if number.starts_with('-') { read.negate() } else { read })
     }

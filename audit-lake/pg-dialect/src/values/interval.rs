@@ -176,6 +176,7 @@ impl PgInterval {
             Some(rest) => parse_iso8601(rest),
             None => parse_postgres_format(lower.trim_start_matches('@')),
         };
+
         let invalid = || {
             pg_error(
                 INVALID_DATETIME_FORMAT,
@@ -183,6 +184,7 @@ impl PgInterval {
             )
         };
         let parts = parts.filter(|parts| !parts.is_empty()).ok_or_else(invalid)?;
+
         let mut all = Self::default();
         for (at, (count, unit)) in parts.iter().enumerate() {
             if *unit == DateTimeUnit::Quarter
@@ -192,6 +194,7 @@ impl PgInterval {
             }
             all = all.try_add(unit.to_interval(*count)?)?;
         }
+
         if lower.ends_with("ago") { all.negate() } else { Ok(all) }
     }
 }
@@ -214,6 +217,7 @@ fn parse_postgres_format(text: &str) -> Option<Vec<(f64, DateTimeUnit)>> {
         let unit = after.trim_ascii_start();
         rest = unit.trim_start_matches(|letter: char| letter.is_ascii_alphabetic());
         let unit = &unit[..unit.len() - rest.len()];
+
         if count.contains(':') {
             let numbers: Vec<f64> =
                 count.split(':').map(|part| part.parse().ok()).collect::<Option<_>>()?;
@@ -244,8 +248,10 @@ fn parse_postgres_format(text: &str) -> Option<Vec<(f64, DateTimeUnit)>> {
                 if unit.is_empty() { unsaid? } else { DateTimeUnit::from_name(unit)? },
             ));
         }
+
         rest = rest.trim_start_matches([' ', ',']);
     }
+
     Some(parts)
 }
 
@@ -281,6 +287,7 @@ impl fmt::Display for PgInterval {
                 plus = if count < 0 { "+" } else { "" };
             }
         }
+
         if self.micros != 0 || parts.is_empty() {
             parts.push(format!(
                 "{}{}",
@@ -288,6 +295,7 @@ impl fmt::Display for PgInterval {
                 time::format_time(self.micros.unsigned_abs())
             ));
         }
+
         f.write_str(&parts.join(" "))
     }
 }

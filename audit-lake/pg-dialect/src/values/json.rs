@@ -116,6 +116,7 @@ fn normalize_at_depth(text: &str, depth: usize) -> Result<String> {
         pg_error(TOO_LARGE, format!("jsonb may have at most {DEPTH_MAX} levels; read it as json"))
     };
     let inner = |text| normalize_at_depth(text, depth.checked_sub(1).ok_or_else(too_deep)?);
+
     Ok(match ShallowJson::parse(text)? {
         ShallowJson::Object(members) => {
             let sorted: BTreeMap<_, _> =

@@ -206,10 +206,12 @@ impl PgType {
             &[Self::Date, Self::Timestamp, Self::Timestamptz],
             &[Self::Time, Self::Interval],
         ];
+
         let climbs = |ladder: &&[Self]| {
             let step = |kind: &Self| ladder.iter().position(|step| step.eq_ignoring_scale(kind));
             step(self).zip(step(to)).is_some_and(|(from, to)| from < to)
         };
+
         match (self, to) {
             (Self::List(from), Self::List(to)) => from.can_implicitly_cast_to(to),
             // The lake's tables store JSON as text.

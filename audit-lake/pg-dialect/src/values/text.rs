@@ -109,6 +109,7 @@ pub fn parse<'t>(
             format!("value {} is out of range for type {kind}", quote_for_error(text)),
         )
     };
+
     Ok(match kind {
         PgType::Unknown | PgType::Text => text.into(),
         PgType::Bool => parse_bool(trimmed).ok_or_else(|| invalid_input_error(text, kind))?.into(),
@@ -195,6 +196,7 @@ fn split_array_literal(text: &str) -> Result<Vec<Option<String>>> {
     if rest.starts_with('{') {
         return Err(unsupported("arrays of several dimensions"));
     }
+
     while !rest.is_empty() {
         let is_quoted = rest.starts_with('"');
         // `kept` is the length without trailing whitespace, which is significant only inside
@@ -224,11 +226,13 @@ fn split_array_literal(text: &str) -> Result<Vec<Option<String>>> {
                 }
             }
         }
+
         items.push(Some(item).filter(|item| is_marked || !item.eq_ignore_ascii_case("null")));
         if !rest.is_empty() {
             let next = rest.strip_prefix(',').map(|next| next.trim_start_matches(is_pg_whitespace));
             rest = next.filter(|next| !next.is_empty()).ok_or_else(malformed)?;
         }
     }
+
     Ok(items)
 }

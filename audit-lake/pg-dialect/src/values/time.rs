@@ -144,6 +144,7 @@ pub(crate) fn parse(text: &str, kind: &PgType, zone: PgTimeZone, now: Option<i64
             unsupported(format!("{} as a time that is not a constant", quote_for_error(text)))
         })
     };
+
     let mut parts = DateTimeParts::default();
     let mut date = None;
     for word in lower.split([' ', ',', '\t', '\n']).filter(|word| !word.is_empty()) {
@@ -169,6 +170,7 @@ pub(crate) fn parse(text: &str, kind: &PgType, zone: PgTimeZone, now: Option<i64
             word => parts.parse_word(word).ok_or_else(invalid)??,
         }
     }
+
     let date = date.map(Ok).or_else(|| parts.to_date_micros()).transpose()?;
     match kind {
         PgType::Time => parts.time_of_day.ok_or_else(invalid),
@@ -213,6 +215,7 @@ impl DateTimeParts {
             self.parse_date(date)?;
             return self.parse_time_of_day(clock);
         }
+
         match word {
             "am" | "pm" => {
                 let clock = self.time_of_day.filter(|clock| *clock < 13 * HOUR)?;
@@ -242,6 +245,7 @@ impl DateTimeParts {
             _ if self.zone.is_none() => self.zone = Some(PgTimeZone::parse(word).ok()?),
             _ => return None,
         }
+
         Some(Ok(()))
     }
 
@@ -275,11 +279,13 @@ impl DateTimeParts {
         } else {
             vec![time.get(..2)?, time.get(2..4)?, &time[4..]]
         };
+
         let (hour, minute, seconds) = match parts[..] {
             [hour, minute] | [hour, minute, ""] => (hour, minute, 0.0),
             [hour, minute, seconds] => (hour, minute, seconds.parse().ok()?),
             _ => return None,
         };
+
         match micros_from_hms(
             parse_number_and_digit_count(hour)?.0,
             parse_number_and_digit_count(minute)?.0,
@@ -289,6 +295,7 @@ impl DateTimeParts {
             Ok(_) => return None,
             Err(error) => return Some(Err(error)),
         }
+
         if rest.is_empty() { Some(Ok(())) } else { self.parse_word(rest) }
     }
 

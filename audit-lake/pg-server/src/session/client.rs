@@ -81,6 +81,7 @@ impl ClientConnection {
         self.reporter.end_statement();
         self.permit = None;
         self.stream.flush_if_full().await?;
+
         let Ok((kind, bytes)) = self.stream.peek_header().await else { return Ok(None) };
         let mut message = match (
             BODYLESS_MESSAGE_TYPES.contains(&kind),
@@ -112,6 +113,7 @@ impl ClientConnection {
                 }
             }
         };
+
         // pgwire panics on a message that is shorter than its fields.
         let decode = || PgWireFrontendMessage::decode(&mut message, &self.context);
         match catch_unwind(AssertUnwindSafe(decode)) {

@@ -272,6 +272,7 @@ impl CommandParser<'_> {
         let name_or_all = |words: &mut Self| {
             if words.eat_keywords("all") { Ok(None) } else { words.parse_name().map(Some) }
         };
+
         Ok(match self.eat_one_of(&COMMAND_KEYWORDS) {
             None => self.parse_rest_as_query(QueryPurpose::Answer)?,
             Some("explain") => self.parse_explain()?,
@@ -384,9 +385,11 @@ impl CommandParser<'_> {
             super::limits::check_query_size_and_complexity(&text)?;
             Box::new(tokens::parse_query(&text)?)
         };
+
         if !self.eat_keywords("to stdout") {
             return Err(read_only_error());
         }
+
         self.eat_keywords("with");
         self.1 = Some(query);
         Ok(SessionCommand::Query(QueryPurpose::Copy(CopyOutOptions::parse(self)?)))
@@ -450,6 +453,7 @@ impl CommandParser<'_> {
                 .map_or(words, |(_, name)| name)
                 .to_owned());
         }
+
         let mut name = self.parse_name()?;
         while self.eat_token(&Token::Period) {
             name = format!("{name}.{}", self.parse_name()?);
@@ -470,11 +474,13 @@ impl CommandParser<'_> {
         if self.eat_keywords("session characteristics as transaction") {
             return self.parse_transaction_modes("default_", false);
         }
+
         let is_local = !self.is_keyword_at(1, "authorization")
             && self.eat_one_of(&["local", "session"]) == Some("local");
         if self.eat_keywords("transaction") {
             return self.parse_transaction_modes("", true);
         }
+
         let name = self.parse_setting_name()?;
         let _is_said = self.eat_keywords("to") || self.eat_token(&Token::Eq);
         let value = match self.eat_keywords("default")
@@ -514,6 +520,7 @@ impl CommandParser<'_> {
                 return Err(self.unexpected_token_error());
             }
         }
+
         Ok(changes)
     }
 }

@@ -89,6 +89,7 @@ impl CopyOutOptions {
                 format!("COPY {name} cannot be {}", quote_for_error(value.unwrap_or_default())),
             )
         };
+
         match (name, value) {
             ("format", Some("text")) => self.format = CopyOutFormat::Text,
             ("format", Some("csv")) => self.format = CopyOutFormat::Csv,
@@ -111,6 +112,7 @@ impl CopyOutOptions {
                 ));
             }
         }
+
         Ok(())
     }
 
@@ -126,6 +128,7 @@ impl CopyOutOptions {
         {
             return Err(unsupported("HEADER, DELIMITER and NULL in the binary format"));
         }
+
         let is_escape = delimiter.is_ascii_lowercase()
             || delimiter.is_ascii_digit()
             || "\\.".contains(delimiter);
@@ -140,6 +143,7 @@ impl CopyOutOptions {
                 "the COPY delimiter, quote and NULL string must not conflict with each other, with escape sequences or with line endings",
             ));
         }
+
         Ok(self)
     }
 
@@ -231,10 +235,12 @@ pub(super) async fn send_rows(
             format!("column {} does not exist", quote_for_error(unknown)),
         ));
     }
+
     let is_forced = |name: &String| {
         style.forced.as_ref().is_some_and(|forced| forced.is_empty() || forced.contains(name))
     };
     let forced: Vec<bool> = names.iter().flatten().map(is_forced).collect();
+
     let is_binary = style.format == CopyOutFormat::Binary;
     let begin = CopyOutResponse::new(
         is_binary.into(),
@@ -249,6 +255,7 @@ pub(super) async fn send_rows(
             .queue_report_and_get_stream()
             .queue_raw_message(COPY_DATA_TYPE, style.format_line(&names, &[]).as_bytes());
     }
+
     // Drivers expect the binary header in the same message as the first row.
     let mut count = 0;
     let mut body = BytesMut::from(if is_binary { BINARY_HEADER_AND_TRAILER.0 } else { &[] });
@@ -264,6 +271,7 @@ pub(super) async fn send_rows(
         body.clear();
         count += 1;
     }
+
     if is_binary {
         caller
             .queue_report_and_get_stream()

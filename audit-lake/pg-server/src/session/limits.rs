@@ -47,12 +47,14 @@ pub(super) fn check_query_size_and_complexity(text: &str) -> Result<()> {
     let tokens = Tokenizer::new(&PostgreSqlDialect {}, text).tokenize();
     // Leave it to the parser to report invalid SQL.
     let tokens = tokens.unwrap_or_default();
+
     let expanded = count_tokens_with_ctes_inlined(&tokens);
     if expanded > EXPANDED_TOKENS_MAX {
         return Err(too_large_error(format!(
             "the query has {expanded} tokens after its WITH queries are expanded, but the maximum is {EXPANDED_TOKENS_MAX}; use each name less often"
         )));
     }
+
     let words = || {
         tokens
             .iter()
@@ -61,6 +63,7 @@ pub(super) fn check_query_size_and_complexity(text: &str) -> Result<()> {
     if words().any(|word| word.value.contains(SUFFIX_MARKER)) {
         return Err(unsupported("the control character U+001F in a name"));
     }
+
     // Each set operation deepens the tree, even if commas come between them.
     let joining = [Keyword::UNION, Keyword::INTERSECT, Keyword::EXCEPT, Keyword::MINUS];
     if words().filter(|word| joining.contains(&word.keyword)).count() > SET_OPERATIONS_MAX {
@@ -68,6 +71,7 @@ pub(super) fn check_query_size_and_complexity(text: &str) -> Result<()> {
             "a query may have at most {SET_OPERATIONS_MAX} UNION, INTERSECT and EXCEPT operations; write VALUES, or split it into smaller statements"
         )));
     }
+
     let run = syntax_depth_upper_bound(&tokens);
     if run > TOKENS_WITHOUT_COMMA_MAX {
         return Err(too_large_error(format!(
@@ -75,6 +79,7 @@ pub(super) fn check_query_size_and_complexity(text: &str) -> Result<()> {
              instead of many OR"
         )));
     }
+
     Ok(())
 }
 
@@ -168,6 +173,7 @@ fn count_tokens_with_ctes_inlined(tokens: &[Token]) -> u64 {
     let mut query = QueryTokenCount::default();
     let mut known: HashMap<String, u64> = HashMap::new();
     let mut after_as = false;
+
     for token in tokens.iter().filter(|token| !matches!(token, Token::Whitespace(_))) {
         let mut is_as = false;
         match token {
@@ -200,6 +206,7 @@ fn count_tokens_with_ctes_inlined(tokens: &[Token]) -> u64 {
         }
         after_as = is_as;
     }
+
     outer.iter().fold(query.tokens, |all, query| all.saturating_add(query.tokens))
 }
 

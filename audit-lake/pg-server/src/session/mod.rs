@@ -125,11 +125,13 @@ impl SqlSessions {
             ended_queries,
             disconnected: gone.clone(),
         };
+
         let mut client =
             ClientConnection::new(link, QueryReporter::new(Arc::clone(&dispatcher.read_flag)));
         let Some(startup) = client.read_startup().await? else {
             return Ok(());
         };
+
         let settings = match SessionSettings::new(&startup.parameters) {
             Ok(settings) => settings,
             Err(error) => {
@@ -137,6 +139,7 @@ impl SqlSessions {
                 return client.flush().await;
             }
         };
+
         let mut key = vec![
             0;
             if startup.protocol_number_minor == 0 {
@@ -149,14 +152,17 @@ impl SqlSessions {
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         let key = SecretKey::Bytes(key.into());
         let (cancel, _known) = self.running.register(number, key.clone());
+
         client.queue_message(&PgWireBackendMessage::Authentication(Authentication::Ok));
         client
             .queue_message(&PgWireBackendMessage::BackendKeyData(BackendKeyData::new(number, key)));
+
         let database =
             startup.parameters.get("database").map_or(DATABASE, String::as_str).to_owned();
         let user = auditor.principal.clone();
         let scope = auditor.scope.describe();
         let identity = SessionIdentity { user, scope, database, session: number };
+
         let (reported, transaction, statements, portals) = Default::default();
         Session {
             client,

@@ -121,6 +121,7 @@ impl Session {
         if !matches!(statement.command, SessionCommand::Query(..)) {
             return Ok(None);
         }
+
         let given = |(at, kind): (usize, &PgType)| RawParameter {
             kind: kind.clone(),
             bytes: values.get(at).and_then(Option::as_ref).map(hex::encode),
@@ -139,6 +140,7 @@ impl Session {
             batch_rows: batch_size_for_query_bytes(bytes),
             snapshot,
         };
+
         RemoteQuery::plan(&self.dispatcher, question).await.map(Some)
     }
 
@@ -159,12 +161,14 @@ impl Session {
                 .iter()
                 .map(|kind| if *kind == PgType::Unknown { PgType::Text } else { kind.clone() })
                 .collect();
+
             if std::mem::replace(&mut statement.parameters, found) == statement.parameters {
                 statement.oids.resize(statement.parameters.len(), 0);
                 let all = statement.oids.iter_mut().zip(&statement.parameters);
                 for (oid, kind) in all.filter(|(oid, _)| [0, Type::UNKNOWN.oid()].contains(oid)) {
                     *oid = kind.to_wire().oid();
                 }
+
                 let is_answered = matches!(
                     statement.command,
                     SessionCommand::Query(
@@ -188,6 +192,7 @@ impl Session {
         formats: FormatCodes,
     ) -> Result<Portal> {
         self.check_transaction_not_failed(&statement.command)?;
+
         let zone = Some(self.settings.zone())
             .filter(|zone| *zone != PgTimeZone::UTC)
             .map_or("", |_| self.settings.get("TimeZone"));
@@ -201,6 +206,7 @@ impl Session {
             lifetime: PortalLifetime::Bound,
             reservation: None,
         };
+
         let sees = match self.settings.is_repeatable_read() {
             true => SnapshotChoice::Pinned(self.ensure_transaction().snapshot.clone()),
             false => SnapshotChoice::Newest,
@@ -210,6 +216,7 @@ impl Session {
         else {
             return Ok(portal);
         };
+
         if planned.parameters.len() > values.len() {
             return Err(pg_error(
                 SqlState("42P02"),
@@ -226,6 +233,7 @@ impl Session {
                 "a statement whose result column types change with these parameter values; write a cast",
             ));
         }
+
         if planned.snapshot.is_some() {
             self.ensure_transaction().snapshot = planned.snapshot;
         }
@@ -262,6 +270,7 @@ impl Session {
                 .map(|(name, portal)| name.len() + portal.report.size_bytes())
                 .chain([name.len()]),
         )?;
+
         // The portal keeps its statement alive, even if another statement takes over the name.
         let bytes = size_of::<Portal>()
             + portal.statement.size_bytes()
@@ -343,6 +352,7 @@ impl Session {
         let statement = Arc::clone(&portal.statement);
         let formats = portal.formats.clone();
         self.check_transaction_not_failed(&statement.command)?;
+
         let tag = match &statement.command {
             SessionCommand::Empty => {
                 return {
@@ -391,6 +401,7 @@ impl Session {
             }
             other => self.run_session_command(other)?.to_owned(),
         };
+
         self.client.send_command_complete(&tag);
         Ok(())
     }
@@ -405,9 +416,11 @@ impl Session {
         if !is_held && !self.ensure_transaction().is_multi_statement {
             self.ensure_transaction().require_explicit_block("DECLARE CURSOR")?;
         }
+
         // Report the query now: DECLARE states it, and the first FETCH only starts to execute it.
         self.client.reporter.begin_statement(portal.report.clone());
         self.client.reporter.mark_statement_reads_lake();
+
         let statement = Arc::clone(&portal.statement);
         let report = portal.report.clone();
         let lifetime = if is_held { PortalLifetime::ToBeHeld } else { PortalLifetime::Cursor };
@@ -478,6 +491,7 @@ impl Session {
             }
             SessionCommand::Empty | SessionCommand::Query(..) | SessionCommand::Fetch { .. } => {}
         }
+
         Ok(match command {
             SessionCommand::Set(_, tag) | SessionCommand::Begin(_, tag) => tag,
             SessionCommand::Close(None) => "CLOSE CURSOR ALL",

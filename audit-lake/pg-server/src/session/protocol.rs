@@ -39,6 +39,7 @@ const CANCEL_WAIT_MAX: Duration = Duration::from_millis(800);
 impl Session {
     pub(super) async fn serve(mut self) -> io::Result<()> {
         self.send_ready_for_query();
+
         // After an error in the extended protocol, messages are discarded until `Sync`.
         let mut is_skipping = false;
         while let Some(next) = self.next_message(is_skipping).await? {
@@ -74,6 +75,7 @@ impl Session {
                 }
             }
         }
+
         Ok(())
     }
 
@@ -153,6 +155,7 @@ impl Session {
         let given = self.settings.statement_timeout();
         let gone = self.dispatcher.disconnected.clone();
         let end = watch_for_cancel_or_timeout(&self.cancel, given, gone).await;
+
         let run = async {
             let done = work(self).await?;
             self.client.queue_report_and_get_stream().flush_if_full().await?;
@@ -163,6 +166,7 @@ impl Session {
             ended = end => ended,
             done = catch_panic(run) => return done,
         };
+
         // Stop the remaining work of all cursors, because nobody will read it.
         self.portals.clear();
         // As in PostgreSQL, stop the work before the client is told. Otherwise the next statement
@@ -247,6 +251,7 @@ impl Session {
                 ));
             }
         }
+
         Ok(())
     }
 
@@ -256,6 +261,7 @@ impl Session {
         if name.is_empty() {
             self.statements.remove("");
         }
+
         let commands = self.dispatcher.parse_statements(&parse.query).await?;
         let Ok([command]) = <[_; 1]>::try_from(commands) else {
             return Err(pg_error(
@@ -264,6 +270,7 @@ impl Session {
             ));
         };
         let mut statement = PreparedStatement::new(command);
+
         if self.statements.contains_key(&name) {
             return Err(pg_error(
                 SqlState("42P05"),
@@ -278,6 +285,7 @@ impl Session {
                 .map(|(name, it)| name.len() + it.text.len() + size_of_val(&it.oids[..]))
                 .chain([name.len()]),
         )?;
+
         let kind = |oid: &u32| match Type::from_oid(*oid) {
             _ if *oid == 0 => Ok(PgType::Unknown),
             wire => wire
@@ -288,6 +296,7 @@ impl Session {
         statement.parameters = parse.type_oids.iter().map(kind).collect::<Result<_>>()?;
         statement.oids = parse.type_oids;
         self.infer_parameter_and_result_types(&mut statement).await?;
+
         statement.reservation = Some(self.charge_memory_to_quota(&name, statement.size_bytes())?);
         self.statements.insert(name, Arc::new(statement));
         self.client.queue_message(&Said::ParseComplete(ParseComplete::new()));
@@ -319,6 +328,7 @@ impl Session {
             ));
         }
         limits::check_parameter_sizes(&bind.parameters)?;
+
         if name.is_empty() {
             self.portals.remove("");
         }
@@ -330,6 +340,7 @@ impl Session {
                 FormatCodes(bind.result_column_format_codes),
             )
             .await?;
+
         if self
             .portal_columns(&portal)?
             .is_some_and(|columns| !portal.formats.is_valid_for_count(columns.len()))
@@ -339,6 +350,7 @@ impl Session {
                 "the number of result formats in the bind message does not match the number of result columns",
             ));
         }
+
         self.store_portal(name, portal)?;
         self.client.queue_message(&Said::BindComplete(BindComplete::new()));
         Ok(())
@@ -362,6 +374,7 @@ impl Session {
             let portal = self.portals.get(&name).ok_or_else(|| unknown_portal_error(&name))?;
             (self.portal_columns(portal)?, portal.formats.clone())
         };
+
         match columns {
             Some(columns) => self.client.send_row_description(&columns, &formats),
             None => self.client.queue_message(&Said::NoData(NoData::new())),

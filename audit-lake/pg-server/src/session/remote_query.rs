@@ -172,6 +172,7 @@ impl RunnerConnection {
                 }
             }
         };
+
         let inner = Some((MessageStream::new(stream), lease));
         Ok(Self { inner, dispatcher: asker.clone(), is_busy: false })
     }
@@ -185,9 +186,11 @@ impl RunnerConnection {
     ) -> Result<RunnerReply, RunnerFailure> {
         let (link, lease) = self.inner.as_mut().ok_or(RunnerFailure::Lost)?;
         let lease = lease.as_ref();
+
         let _turn = self.dispatcher.quota.acquire_statement_slot().await;
         self.is_busy = true;
         runner_protocol::queue_message(link, request);
+
         let reply = async {
             loop {
                 let long = match link.peek_header().await {
@@ -199,6 +202,7 @@ impl RunnerConnection {
                 let Ok((kind, body)) = link.next_message().await else {
                     return Err(diagnose_lost_runner(lease).await);
                 };
+
                 let parsed = (kind == RUNNER_MESSAGE_TYPE)
                     .then(|| serde_json::from_slice(&body))
                     .transpose();
@@ -219,10 +223,12 @@ impl RunnerConnection {
                 sent.map_err(DataFusionError::from)?;
             }
         };
+
         let reply = tokio::select! {
             reply = reply => reply?,
             () = wait_until_over_limit(|| lease.map_or_else(ResidentSizes::default, RunnerLease::resident_memory_sizes)) => return Err(out_of_memory_failure()),
         };
+
         link.free_empty_buffers();
         self.is_busy = false;
         Ok(reply)
@@ -323,9 +329,11 @@ impl RemoteQuery {
         if let Some(moment) = &outline.snapshot {
             request.snapshot = SnapshotChoice::Pinned(Some(moment.clone()));
         }
+
         let _reservation = dispatcher.quota.reserve_session_state_memory(
             OPEN_QUERY_OVERHEAD_BYTES + request.size_bytes() + outline.size_bytes(),
         )?;
+
         let columns = outline.columns.clone();
         let dispatcher = dispatcher.clone();
         Ok((
@@ -351,6 +359,7 @@ impl RemoteQuery {
         let Some(mut call) = self.connection.take() else { return Ok(0) };
         let mut unsaid = LakeReadGuard(Some(&self.dispatcher.read_flag));
         let mut losses = LOST_RUNNER_RETRIES_MAX;
+
         let reply = loop {
             match call
                 .send_request_and_await_reply(&fetch, Some((client, &mut self.has_sent_rows)))
@@ -365,6 +374,7 @@ impl RemoteQuery {
                 reply => break reply?,
             }
         };
+
         unsaid.0 = None;
         let RunnerReply::Sent(count) = reply else { return Err(failure_from_reply(reply).into()) };
         self.has_sent_rows |= count > 0;

@@ -104,6 +104,7 @@ fn run_to_first_batch<'p>(
             Some(planned) => planned,
             None => state.create_physical_plan(plan).await?,
         };
+
         // If the query reads the lake, send that notice now.
         caller.queue_report_and_get_stream().flush().await?;
         let mut rest = execute_stream(planned, state.task_ctx())?;
@@ -144,9 +145,11 @@ impl ResultRows {
             if let Some(row) = self.batch.1.next() {
                 return Ok(Some(row));
             }
+
             self.batch.0.clear();
             self.idle_reservation.0.free();
             self.idle_reservation.1 = 0;
+
             let (batch, rest) = match std::mem::replace(&mut self.source, ResultSource::Ended) {
                 ResultSource::Waiting(query) => {
                     start_plan_retrying_join_oom(query.0, query.1, caller).await?
@@ -155,6 +158,7 @@ impl ResultRows {
                 ResultSource::Ended => return Ok(None),
             };
             let Some(batch) = batch else { return Ok(None) };
+
             self.batch = (
                 batch
                     .columns()
@@ -165,6 +169,7 @@ impl ResultRows {
             );
             self.source = ResultSource::Running(rest);
             self.idle_reservation.1 = get_record_batch_memory_size(&batch);
+
             // Yield, or a result that is always ready could never be cancelled.
             tokio::task::yield_now().await;
         }
@@ -240,12 +245,14 @@ async fn start_plan_retrying_join_oom(
     if !is_out_of_memory(&answer, JOIN_OOM_MARKER) {
         return answer;
     }
+
     let can_sort = is_out_of_memory(&answer, HASH_JOIN_OOM_MARKER);
     let JoinMeasurement { plan: weighed, row_bytes } =
         catch_panic(join_sides::measure_join_input_sizes(&plan, &state)).boxed().await?;
     if weighed.is_some() {
         answer = run_to_first_batch(&plan, weighed, &state, caller).await;
     }
+
     let can_sort = can_sort || is_out_of_memory(&answer, HASH_JOIN_OOM_MARKER);
     // Fall back to small batches, because rows that were not measured may be longer.
     let many =
@@ -258,5 +265,6 @@ async fn start_plan_retrying_join_oom(
             answer = run_to_first_batch(&plan, None, &state, caller).await;
         }
     }
+
     answer
 }

@@ -109,6 +109,7 @@ impl QueryExecutor {
     ) -> io::Result<()> {
         let request: RunnerRequest<String, PlanRequest> =
             runner_protocol::read_message(&mut caller.stream).await?;
+
         let mut rows = None;
         let first = async {
             match request {
@@ -124,12 +125,14 @@ impl QueryExecutor {
         };
         let mut reply =
             catch_panic(first).await.unwrap_or_else(|error| RunnerReply::from_error(&error));
+
         loop {
             reply.queue_reply(caller.queue_report_and_get_stream());
             if tokio::time::timeout(READ_AHEAD_TIME_MAX, caller.stream.peek_header()).await.is_err()
             {
                 work.pause();
             }
+
             let fetch = runner_protocol::read_message(&mut caller.stream).await?;
             work.resume();
             let rows = rows.as_mut().ok_or(io::ErrorKind::InvalidInput)?;
@@ -169,14 +172,17 @@ impl QueryExecutor {
                 "a runner received a statement that is not a query",
             ));
         };
+
         let tail_position = matches!(purpose, QueryPurpose::Answer)
             .then(|| query_report::detect_log_tailing_query(&query))
             .flatten();
+
         let mut state = self.session_state_for(auditor).await?;
         let config = state.config_mut();
         *config = std::mem::take(config).with_batch_size(batch_rows);
         caller.read_flag = LakeReadFlag::install(config);
         stop.install(&mut state);
+
         let parameters = parameters.into_iter().map(|given| decode_parameter(given, &context));
         let parameters = parameters.collect::<Result<_>>()?;
         let mut planned =
@@ -188,9 +194,11 @@ impl QueryExecutor {
                 format!("a result may have at most {COLUMNS_MAX} columns"),
             ));
         }
+
         if let QueryPurpose::Explain { verbose, analyze } = purpose {
             planned = planned.into_explain(verbose, analyze)?;
         }
+
         let columns = planned.result_columns();
         let PlannedQuery { mut plan, parameters, changes, settings } = planned;
         let mut moment = None;
@@ -201,6 +209,7 @@ impl QueryExecutor {
                 moment = snapshot.map(|it| serialize_snapshot(&it)).transpose()?;
             }
         }
+
         let rows = ResultRows::new(columns.clone(), plan, state);
         Ok((
             PlanSummary { columns, parameters, changes, settings, snapshot: moment, tail_position },
@@ -244,6 +253,7 @@ async fn send_rows(
     if let RowEncoding::Copy(style) = &encoding {
         return copy_out::send_rows(rows, style, zone, caller).await;
     }
+
     let mut count = 0;
     let mut body = BytesMut::new();
     while rows_max != Some(count)
@@ -257,5 +267,6 @@ async fn send_rows(
             caller.queue_report_and_get_stream().flush_if_full().await?;
         }
     }
+
     rows.reserve_memory_for_held_batch().map(|()| count)
 }

@@ -120,6 +120,7 @@ impl SessionSettings {
         let options = options.split_whitespace().filter_map(|option| {
             option.strip_prefix("-c").or(option.strip_prefix("--"))?.split_once('=')
         });
+
         let mut settings = Self::default();
         for (name, value) in
             options.chain(parameters.iter().map(|(name, value)| (name.as_str(), value.as_str())))
@@ -138,6 +139,7 @@ impl SessionSettings {
                 _ => settings.startup = settings.session.clone(),
             }
         }
+
         Ok(settings)
     }
 
@@ -217,6 +219,7 @@ impl SessionSettings {
                 ));
             }
         };
+
         let value = change
             .value
             .as_deref()
@@ -233,6 +236,7 @@ impl SessionSettings {
                 ),
             ));
         }
+
         let value = validate_and_normalize_value(&name, value, default, rule)?;
         if change.is_local || name == "transaction_isolation" {
             self.local.insert(name, value);
@@ -271,6 +275,7 @@ fn validate_and_normalize_value(
         )
     };
     let is = |known: &&str| known.eq_ignore_ascii_case(value);
+
     match rule {
         SettingRule::Fixed => {
             Err(pg_error(SqlState("55P02"), format!("parameter \"{name}\" cannot be changed")))
@@ -321,6 +326,7 @@ fn normalize_time_zone(value: &str) -> Option<String> {
         };
         return Some(format!("<{}>{}", short(ahead), short(-ahead)));
     }
+
     PgTimeZone::from_setting(value).map(|zone| {
         if let PgTimeZone::Named(known) = zone {
             known.name().to_owned()

@@ -65,6 +65,7 @@ async fn derive_rows(
         .with_disk_manager_builder(nowhere)
         .build_arc()?;
     register_object_stores(&runtime, lake)?;
+
     let snapshot = Arc::new(LakeSnapshot { files: Arc::clone(files), ..LakeSnapshot::default() });
     let new = || -> Arc<dyn TableProvider> {
         let selection = RowSubset::Range(range.clone());
@@ -74,6 +75,7 @@ async fn derive_rows(
             columns::schema(),
         ))
     };
+
     let mut left = open_records_sql(open.has_set_aside);
     left.push_str(" ORDER BY lake_index");
     let open = Arc::new(MemTable::try_new(columns::schema(), vec![open.records])?);
@@ -82,6 +84,7 @@ async fn derive_rows(
     let at_once = files.iter().filter(overlaps).map(records_per_read_batch).min().unwrap_or(1);
     let all = session_with_records_union(&runtime, at_once, vec![new(), open])?;
     let new = session_with_records_union(&runtime, at_once, vec![new()])?;
+
     let ended = |of| ENDED_ROWS_SQL.replace("{all}", of);
     let mut parts = BTreeMap::new();
     for (table, records, sql) in [
@@ -93,11 +96,13 @@ async fn derive_rows(
     ] {
         parts.insert(table, collect_into_batch(records.sql(&sql).await?).await?);
     }
+
     let open = collect_into_batch(all.sql(&left).await?).await?;
     let is_set_aside = total_record_bytes(&open) > OPEN_RECORD_BYTES_MAX;
     let newest = collect_into_batch(new.sql(LATEST_RECEIVE_TIME_SQL).await?).await?;
     let newest = as_timestamp_microsecond_array(newest.column(0))?;
     let newest = newest.iter().flatten().next().unwrap_or_default();
+
     Ok(DerivedRows { parts, open, is_set_aside, newest })
 }
 
@@ -111,6 +116,7 @@ pub(crate) fn session_with_records_union(
         .with_target_partitions(1)
         .with_batch_size(at_once);
     let context = SessionContext::new_with_config_rt(config, Arc::clone(runtime));
+
     let mut all: Option<DataFrame> = None;
     for table in tables {
         let table = context.read_table(table)?;
@@ -119,6 +125,7 @@ pub(crate) fn session_with_records_union(
             None => table,
         });
     }
+
     if let Some(all) = all {
         context.register_table("records", all.into_view())?;
     }

@@ -143,6 +143,7 @@ impl MemoryPool for MemoryShare {
             .map(|account| account.usage_of_other_slots(SharedResource::Memory));
         let wanted = here + elsewhere.unwrap_or_default() as usize;
         let free = self.pool.bytes_max.checked_sub(wanted);
+
         // Spillable consumers evenly split half of what other people leave, so that none fails
         // because of another.
         let others = wanted.saturating_sub(theirs);
@@ -153,6 +154,7 @@ impl MemoryPool for MemoryShare {
         let is_unfair = takes_all_available_memory(reservation.consumer())
             && reservation.size() > 0
             && reservation.size() + additional > each;
+
         if is_unfair
             || free.is_none_or(|free| theirs > free.saturating_mul(SHARE_TO_FREE_MEMORY_RATIO))
         {
@@ -165,6 +167,7 @@ impl MemoryPool for MemoryShare {
             );
             return Err(DataFusionError::ResourcesExhausted(text));
         }
+
         self.pool.set_used_bytes_and_update_ledger(&mut all, here);
         self.person.used_bytes.store(theirs, Ordering::Relaxed);
         Ok(())

@@ -113,6 +113,7 @@ impl SpillManager {
             self.disk.used_disk_space() + bytes as u64 > self.disk.max_temp_directory_size()
                 || is_reserved()
         };
+
         if let Some(mut dirty) = self
             .dirty
             .try_lock_for(INLINE_LOCK_WAIT_MAX)
@@ -120,6 +121,7 @@ impl SpillManager {
         {
             return write(&mut dirty);
         }
+
         run_blocking(|| {
             let mut dirty = self.dirty.lock();
             while self.remover.has_pending_removals() && is_full() {

@@ -116,6 +116,7 @@ impl ReadExec {
     ) -> Result<Self> {
         let table = Arc::clone(scan.schema);
         let columns = scan.columns.to_vec();
+
         let named = DFSchema::try_from(Arc::clone(&table))?;
         let planning = PhysicalPlanningContext::default();
         let physical =
@@ -124,9 +125,11 @@ impl ReadExec {
         let parts = filter.iter().flat_map(split_conjunction);
         let conditions =
             parts.map(|part| ScanPredicate::new(part, &table)).collect::<Result<_>>()?;
+
         let schema = Arc::new(table.project(&columns)?);
         let one_of = if filter.is_some() { FILTER_REDUCTION_FACTOR } else { 1 };
         let statistics = crate::scan::estimate_statistics(&schema, &schema, files, one_of);
+
         let cores = state.config().target_partitions().min(files.len()).max(1);
         let properties = PlanProperties::new(
             EquivalenceProperties::new(schema),
@@ -135,6 +138,7 @@ impl ReadExec {
             Boundedness::Bounded,
         );
         let properties = Arc::new(properties.with_scheduling_type(SchedulingType::Cooperative));
+
         let read = ScanDefinition {
             url: scan.url,
             table,
@@ -167,6 +171,7 @@ impl ReadExec {
                 Arc::new(Column::new(self.definition.table.field(at).name(), at)) as _
             ))
         };
+
         let or_null = |hint, column| -> Arc<dyn PhysicalExpr> {
             Arc::new(BinaryExpr::new(
                 hint,
@@ -174,6 +179,7 @@ impl ReadExec {
                 Arc::new(IsNullExpr::new(Arc::new(column))),
             ))
         };
+
         let mut hints = Vec::new();
         for hint in &self.hints {
             let hint = snapshot_physical_expr(Arc::clone(hint))?.transform_up(in_table)?.data;

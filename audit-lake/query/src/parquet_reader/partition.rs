@@ -87,17 +87,20 @@ impl PartitionReader {
         let location = path.into();
         let last_modified = Default::default();
         let object = ObjectMeta { location, last_modified, size, e_tag: None, version: None };
+
         // Files are immutable, so their footers are cached across queries.
         let known = self.context.runtime_env().cache_manager.get_file_metadata_cache();
         let footer = DFParquetMetadata::new(&*self.store, &object)
             .with_file_metadata_cache(Some(known))
             .with_page_index_policy(Some(PageIndexPolicy::Skip));
         let footer = footer.fetch_metadata().await?;
+
         let read = &self.scan.definition;
         let mut numbers: Vec<usize> = (0..footer.num_row_groups()).collect();
         if read.is_newest_first {
             numbers.reverse();
         }
+
         let group = |number| {
             let table = Arc::clone(&read.table);
             let footer = Arc::clone(&footer);
@@ -123,6 +126,7 @@ impl PartitionReader {
         if can_prune_row_group(by_filter.as_ref(), group) {
             return Ok(());
         }
+
         let hints = self.scan.current_dynamic_filters()?;
         if hints
             .iter()
@@ -130,6 +134,7 @@ impl PartitionReader {
         {
             return Ok(());
         }
+
         let GetResultPayload::File(file, _) = self.store.get(&object.location).await?.payload
         else {
             return exec_err!("{} is not a local file", object.location);
@@ -145,6 +150,7 @@ impl PartitionReader {
                 self.time_slice.rows,
             )?);
         }
+
         Ok(())
     }
 
@@ -159,6 +165,7 @@ impl PartitionReader {
         let mut all: Vec<(usize, &ScanPredicate)> =
             conditions.iter().chain(hints).enumerate().collect();
         all.sort_by_cached_key(|(_, condition)| condition.cost_per_rejected_row(group));
+
         let mut wanted = WantedRows::all(group.row_count());
         let mut failed = Vec::new();
         for (at, condition) in all {
@@ -168,6 +175,7 @@ impl PartitionReader {
                 Err(_) => failed.push(at),
             }
         }
+
         for (_, condition) in conditions.iter().enumerate().filter(|(at, _)| failed.contains(at)) {
             wanted = condition
                 .filter_wanted_rows_only((group, file), &wanted, &mut self.time_slice)

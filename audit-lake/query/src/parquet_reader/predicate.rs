@@ -72,6 +72,7 @@ impl PredicateTerm {
         let schema = Arc::clone(&self.schema);
         let count = RecordBatchOptions::new().with_row_count(Some(rows));
         let batch = RecordBatch::try_new_with_options(schema, columns, &count)?;
+
         let matches = match among {
             Some(among) => self.expr.evaluate_selection(&batch, &BooleanArray::from(among.clone())),
             None => self.expr.evaluate(&batch),
@@ -100,6 +101,7 @@ impl PredicateTerm {
         let Some(keys) = keys.filter(|keys| keys.values().len() <= at_once) else {
             return self.evaluate(columns, rows.selection.len(), None);
         };
+
         let values = keys.values().to_data();
         let verdicts = match known.take().filter(|known| known.values.ptr_eq(&values)) {
             Some(verdicts) => verdicts,
@@ -218,9 +220,11 @@ impl ScanPredicate {
         if self.terms.iter().any(|term| term.evaluate_on_statistics(group) == Some(true)) {
             return Ok(wanted.clone());
         }
+
         let as_keys = self.terms.iter().filter_map(PredicateTerm::sole_referenced_column);
         let as_keys: Vec<usize> =
             as_keys.filter(|column| group.is_dictionary_encoded_string(*column)).collect();
+
         let mut known: Vec<Option<DictionaryResults>> = self.terms.iter().map(|_| None).collect();
         let mut kept = BooleanBufferBuilder::new(wanted.decoded_row_mask().len());
         for rows in
@@ -243,11 +247,13 @@ impl ScanPredicate {
                 }
                 turn.yield_if_due().await;
             }
+
             if !is_open {
                 return Ok(WantedRows::none());
             }
             kept.append_buffer(&holds);
         }
+
         Ok(wanted.intersect(&kept.finish()))
     }
 

@@ -96,6 +96,7 @@ impl ScanRowGroup {
         let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
         let options = ArrowReaderOptions::new().with_schema(schema);
         let footer = ArrowReaderMetadata::try_new(Arc::clone(&self.footer), options)?;
+
         let there = columns.iter().copied().filter(|column| *column < self.columns);
         let mut reader = ParquetRecordBatchReaderBuilder::new_with_metadata(
             PositionedReader::from_file(file)?,
@@ -109,6 +110,7 @@ impl ScanRowGroup {
         .with_row_selection_policy(RowSelectionPolicy::Selectors)
         .with_batch_size(at_once)
         .build()?;
+
         let flags = wanted.decoded_row_mask().clone();
         let mut at = 0;
         Ok(std::iter::from_fn(move || {

@@ -126,6 +126,7 @@ impl Stream for SliceStream {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
+
         let batch = match self.remainder.take() {
             Some(rest) => rest,
             None => match ready!(self.input.poll_next_unpin(cx)) {
@@ -133,6 +134,7 @@ impl Stream for SliceStream {
                 other => return Poll::Ready(other),
             },
         };
+
         let rows = self.rows.min(batch.num_rows());
         if rows < batch.num_rows() {
             self.remainder = Some(batch.slice(rows, batch.num_rows() - rows));

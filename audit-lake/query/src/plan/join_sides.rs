@@ -40,6 +40,7 @@ pub async fn measure_join_input_sizes(
     let mut plan = state.optimize(plan)?;
     let mut scales = JoinMeasurer { state: state.clone(), row_bytes: 1 };
     scales.state.config_mut().options_mut().optimizer.join_reordering = false;
+
     for place in 0.. {
         let mut found = None;
         plan = replace_nth_join(plan, place, |join| {
@@ -54,6 +55,7 @@ pub async fn measure_join_input_sizes(
             Ok(Some(_)) | Err(_) => {}
         }
     }
+
     Ok(JoinMeasurement {
         plan: Some(scales.plan_locally(&plan).await?),
         row_bytes: scales.row_bytes,
@@ -114,6 +116,7 @@ impl JoinMeasurer {
             .map(|side| execute_stream(side, self.state.task_ctx()));
         let mut left = (0, BuildSide::Left, left?);
         let mut right = (0, BuildSide::Right, right?);
+
         while left.0.min(right.0) <= QUERY_MEMORY_BYTES_MAX {
             let (all, side, rows) = if left.0 <= right.0 { &mut left } else { &mut right };
             let Some(batch) = rows.try_next().await? else { return Ok(Some(*side)) };
@@ -127,6 +130,7 @@ impl JoinMeasurer {
             // Yield, because an always-ready input would otherwise block cancellation.
             tokio::task::yield_now().await;
         }
+
         Ok(None)
     }
 }

@@ -53,6 +53,7 @@ fn pin_table_scan(
         }
         return Ok(Transformed::new_transformed(LogicalPlan::TableScan(scan), behind.transformed));
     }
+
     let files = provider.as_ref().and_then(|provider| provider.downcast_ref::<LakeTableProvider>());
     // A scan that already has a snapshot was pinned earlier, together with the rest of the
     // statement.
@@ -60,6 +61,7 @@ fn pin_table_scan(
     else {
         return Ok(Transformed::no(LogicalPlan::TableScan(scan)));
     };
+
     let snapshot = match now {
         Some(now) => Arc::clone(now),
         None => Arc::clone(now.insert(Arc::new(lake.snapshot().map_err(from_store_error)?))),

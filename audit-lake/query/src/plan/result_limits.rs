@@ -80,6 +80,7 @@ impl AnalyzerRule for LimitResultSizes {
         if calls == 0 {
             return Ok(plan);
         }
+
         let bytes_max = RESULTS_BYTES_MAX / calls;
         let bounded = plan.transform_up_with_subqueries(|node| {
             let schema = input_schema(&node);
@@ -173,6 +174,7 @@ fn wrap_expr_with_size_limit(expr: Expr, schema: &DFSchema, bytes_max: usize) ->
             Arc::new(ScalarUDF::from(SizeLimitedUdf { call, bytes_max, volatile_signature }));
         Transformed::yes(Expr::ScalarFunction(ScalarFunction { func, args }))
     };
+
     let is_long = may_produce_long_value(&expr, schema);
     match expr {
         // `a || b` that was bounded before.
@@ -295,6 +297,7 @@ impl ScalarUDFImpl for SizeLimitedUdf {
             // Files without long values are read in larger batches than the others.
             _ => args.config_options.execution.batch_size.get().max(args.number_rows),
         };
+
         let result = match self.call.name() {
             // These enforce the limit while they build the result.
             functions::GROWING_UDF_NAME => {
@@ -312,6 +315,7 @@ impl ScalarUDFImpl for SizeLimitedUdf {
                 self.call.invoke_with_args(args)?
             }
         };
+
         self.check_size(columnar_value_size_bytes(&result, rows))?;
         Ok(result)
     }

@@ -137,6 +137,7 @@ fn filter_cost_if_leakproof(filter: &Expr, schema: &SchemaRef) -> Option<usize> 
     let all = |parts: &[&Expr]| {
         parts.iter().try_fold(1, |sum, part| Some(sum + filter_cost_if_leakproof(part, schema)?))
     };
+
     match filter {
         Expr::Column(_) | Expr::Literal(..) => Some(0),
         // The pattern was already validated during parsing.

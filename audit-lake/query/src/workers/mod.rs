@@ -120,8 +120,10 @@ impl WorkerRoster {
                 (**identity.borrow()).clone();
             Self { team: team.borrow().clone(), certificate_pem, key_pem, ca_pem, keys }
         };
+
         let mut current = of(&team, &identity, enrolled_key_digests(&config.borrow()));
         tell(current.clone());
+
         async move {
             while tokio::select! {
                 changed = identity.changed() => changed.is_ok(),

@@ -99,6 +99,7 @@ impl PhysicalExtensionCodec for PlanNodeCodec {
             )
             .wrap_plan(Arc::clone(input)));
         }
+
         Ok(match std::str::from_utf8(name) {
             Ok(ReservedInput::NAME) => ReservedInput.wrap_plan(Arc::clone(input)),
             Ok(YieldPerBatch::NAME) => YieldPerBatch.wrap_plan(Arc::clone(input)),

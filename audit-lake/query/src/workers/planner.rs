@@ -190,6 +190,7 @@ impl DistributableQuery {
         state.config_mut().set_extension(Arc::new(ForWorkers));
         let mut session = SessionStateBuilder::new_from_existing(state);
         session.query_planner().take();
+
         // The planner keeps a plan with only one task on the lake, so a single worker gets two.
         let task_slots = if urls.len() == 1 { [urls, urls].concat() } else { urls.to_vec() };
         let state = PlanSettings::from_plan(&self.plan, self.state.config())?
@@ -203,6 +204,7 @@ impl DistributableQuery {
             .with_distributed_worker_connection_buffer_budget_bytes(BUFFER_BYTES_MAX)?
             .with_distributed_metrics_collection(false)?
             .build();
+
         // Subqueries become joins there.
         let plan = state.optimizer().optimize(self.plan.clone(), &state, |_, _| ())?;
         run_to_first_batch(state.query_planner().create_physical_plan(&plan, &state).await?, &state)
@@ -244,6 +246,7 @@ impl DistributableQuery {
             if urls.is_empty() {
                 break;
             }
+
             tracing::info!(workers = urls.len(), "distributing a query across workers");
             match self.run_on_workers(&urls).await {
                 Ok(rows) => {
@@ -261,6 +264,7 @@ impl DistributableQuery {
                 Err(_) => {}
             }
         }
+
         self.run_locally().await
     }
 }

@@ -73,6 +73,7 @@ impl StreamPerPartition {
                     self.0.execute_task(headers.clone(), one, metrics.clone(), context).await?,
                 );
             }
+
             Ok(streams)
         })
     }

@@ -32,12 +32,14 @@ pub fn claim(
         );
         return Err(StoreError::BucketSetup { address: address.trim().to_owned(), reason });
     };
+
     let anothers = || {
         bucket.setup_error(format!(
             "it belongs to a lake with another checkpoint key; to use that lake, put its key at {}; for a new lake, choose another prefix",
             key_file.display()
         ))
     };
+
     let there = bucket.get(PUBLIC_KEY_OBJECT)?;
     if there.is_some() && !key_file.exists() {
         return Err(anothers());
@@ -48,18 +50,21 @@ pub fn claim(
             key_file.display()
         )));
     }
+
     let key = keys::load_or_create(key_file)?;
     let own = SignedObject::sign(PUBLIC_KEY_OBJECT, format!("{}\n", key.public_key()).into(), &key);
     // Compare first: a store without conditional writes would overwrite the other lake's key.
     if there.is_some_and(|there| there != own) || !bucket.put_immutable(PUBLIC_KEY_OBJECT, &own)? {
         return Err(anothers());
     }
+
     // Check that the store supports conditional writes. Everything else depends on them.
     if bucket.put(PUBLIC_KEY_OBJECT, &own, PutMode::Create)? {
         return Err(bucket.setup_error(
             "it accepts a write with `If-None-Match: *` to an existing object, so two lakes could overwrite each other; use a store that supports conditional writes",
         ));
     }
+
     layout::store_download(lake, BUCKET_MARKER_FILE, format!("{}\n", bucket.address).as_bytes())?;
     Ok(key)
 }

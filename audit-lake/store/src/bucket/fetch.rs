@@ -34,11 +34,13 @@ pub fn fetch(
     let key = bucket.read_public_key()?;
     let public = keys::public_key_path(Path::new(CHECKPOINT_KEY_FILE));
     layout::store_download(directory, &public.to_string_lossy(), key.as_bytes())?;
+
     let lake = directory.join(TABLES_DIRECTORY);
     let key: Option<PublicKey> = key.parse().ok();
     // The derived tables come first, so that the records cover them.
     let tables = key.map(|key| publication::fetch_tables(bucket, &lake, key)).transpose()?;
     let mut unsigned = BTreeSet::from_iter(tables.into_iter().flatten());
+
     let mut copy = |name: &str| {
         let Some(object) = bucket.get(name)? else { return Ok(false) };
         // Data files are verified by their commits.
@@ -49,6 +51,7 @@ pub fn fetch(
         }
         layout::store_download(&lake, name, &object.bytes).map(|()| true)
     };
+
     for read in 1..=DOWNLOAD_ATTEMPTS_MAX {
         if read > 1 {
             for path in
@@ -57,6 +60,7 @@ pub fn fetch(
                 std::fs::remove_dir_all(&path).map_err(file_error(&path))?;
             }
         }
+
         // List in the verifier's order: a running lake never refers to anything uncommitted.
         let mut names = Vec::new();
         for below in [CHECKPOINTS, LOG_HEADS_DIRECTORY, SNAPSHOTS, DELTA_LOG_DIRECTORY] {
@@ -69,11 +73,13 @@ pub fn fetch(
                 names.extend(listed);
             }
         }
+
         let copied = names.iter().map(|name| copy(name)).collect::<Result<Vec<_>, _>>()?;
         if !copied.contains(&false) {
             break;
         }
     }
+
     let log = log::replay(&lake.join(RECORDS_FILE), |_| ());
     let log = log.map_err(|(path, source)| StoreError::File { path, source })?;
     // Fetch the checkpoints that were written in the meantime and that commits refer to.
@@ -83,6 +89,7 @@ pub fn fetch(
             break;
         }
     }
+
     let mut names = bucket.list(RECORDS_FILE)?;
     let is_merged = |name: &str| log.replaced_files.iter().any(|merged| merged == name);
     names.retain(|name| !layout::direct_child_name(RECORDS_FILE, name).is_some_and(is_merged));
@@ -90,5 +97,6 @@ pub fn fetch(
         progress(done as u64, names.len() as u64);
         copy(name)?;
     }
+
     Ok(unsigned.into_iter().map(|name| Finding::Unsigned { name }).collect())
 }

@@ -24,6 +24,7 @@ pub fn copy_from_bucket(
     if !names.iter().any(|name| layout::parse_commit_version(name).is_some()) {
         return Ok(0);
     }
+
     let table = lake.join(RECORDS_FILE);
     let log = log::open(&table).map_err(|(path, source)| StoreError::File { path, source })?;
     if let Some(finding) =
@@ -31,6 +32,7 @@ pub fn copy_from_bucket(
     {
         return Err(StoreError::State(finding.to_string()));
     }
+
     mirror.download_data_files(&log)?;
     mirror.download(
         names
@@ -39,8 +41,10 @@ pub fn copy_from_bucket(
             .map(|name| (name.as_str(), None))
             .collect(),
     )?;
+
     let files: Vec<_> = log.files.values().map(|it| it.file.clone()).collect();
     remove_redundant_data_files(&table, &files)?;
+
     let records = log.position.frontier.size();
     publication::replace_local_tables(bucket, lake, key.public_key(), records)?;
     Ok(records)

@@ -81,6 +81,7 @@ impl BucketMirror {
         for directory in layout::METADATA_DIRECTORIES.into_iter().chain([RECORDS_FILE]) {
             there.extend(bucket.list(directory)?);
         }
+
         let mirror = Self {
             bucket,
             lake,
@@ -98,12 +99,14 @@ impl BucketMirror {
                 .difference(&here)
                 .any(|name| layout::parse_commit_version(name).is_some()),
         };
+
         mirror.check_history_not_diverged(&here, &there)?;
         let lacks = there
             .difference(&here)
             .filter(|name| layout::direct_child_name(RECORDS_FILE, name).is_none());
         mirror.download(lacks.map(|name| (name.as_str(), None)).collect())?;
         follow::remove_superseded_files(&mirror.lake, &here, &there)?;
+
         Ok(mirror)
     }
 
@@ -146,6 +149,7 @@ impl BucketMirror {
         if !here.iter().any(|name| is_commit(&name)) || !there.iter().any(|name| is_commit(&name)) {
             return Ok(());
         }
+
         let reason = match here.intersection(there).filter(is_commit).last() {
             Some(name)
                 if self.bucket.get(name)?.map(|it| it.bytes) == self.read_lake_file(name)? =>
@@ -203,6 +207,7 @@ impl BucketMirror {
             if all > PROGRESS_INTERVAL_FILES && done.is_multiple_of(PROGRESS_INTERVAL_FILES) {
                 tracing::info!(done, all, bucket = ?self.bucket, "copying the lake's files");
             }
+
             // Only what the bucket has listed: a commit could name any path.
             let is_listed = self.remote_objects.lock().contains(name);
             let object = if is_listed { self.bucket.get(name)? } else { None };
@@ -210,6 +215,7 @@ impl BucketMirror {
                 Some(committed) => log::sha256_hex(&object.bytes) == committed,
                 None => object.is_signed_by(name, self.key.public_key()),
             };
+
             match object {
                 Some(own) if is_own(&own) => layout::store_download(&self.lake, name, &own.bytes)?,
                 // Old files may have been removed since the listing.
@@ -229,6 +235,7 @@ impl BucketMirror {
                 }
             }
         }
+
         Ok(())
     }
 
@@ -300,6 +307,7 @@ impl BucketMirror {
         // them last.
         let read = changes.into_iter().map(|name| Ok((self.read_lake_file(&name)?, name)));
         let changes = read.collect::<Result<Vec<_>, StoreError>>()?;
+
         both.extend(
             layout::list_local_metadata(&self.lake)?
                 .into_iter()
@@ -312,6 +320,7 @@ impl BucketMirror {
                 None => drop(both.remove(&name)),
             }
         }
+
         for (bytes, name) in changes {
             let Some(bytes) = bytes.filter(|bytes| changing.get(&name) != Some(bytes)) else {
                 continue;
@@ -323,6 +332,7 @@ impl BucketMirror {
             )?;
             changing.insert(name, bytes);
         }
+
         Ok(both)
     }
 
@@ -409,6 +419,7 @@ impl BucketMirror {
         if !self.has_committed.load(Ordering::Relaxed) {
             return Ok(());
         }
+
         let mut gone: Vec<String> = self.remote_objects.lock().iter().cloned().collect();
         gone.retain(|name| self.lake.join(name).try_exists().is_ok_and(|is_here| !is_here));
         let committed = shared.position().frontier.size();
@@ -418,6 +429,7 @@ impl BucketMirror {
             Some((first, n)) => first.saturating_add(n) <= committed && !visible.contains(name),
             None => newer.supersedes(name),
         });
+
         // A snapshot must not outlive the commits after it: the verifier would miss them.
         gone.sort_by_key(|name| layout::direct_child_name(SNAPSHOTS, name).is_none());
         for name in gone {

@@ -103,6 +103,7 @@ impl Bucket {
             return Err(StoreError::BucketSetup { address, reason });
         }
         let prefix = Path::parse(prefix).map_err(|error| wrong(error.to_string()))?;
+
         let max_retries = RETRIES_MAX;
         let retry_timeout = RETRY_TIMEOUT;
         let builder = AmazonS3Builder::from_env();
@@ -110,9 +111,11 @@ impl Bucket {
         let region = builder
             .get_config_value(&AmazonS3ConfigKey::Region)
             .unwrap_or_else(|| "us-east-1".to_owned());
+
         // The check above has rejected an endpoint without TLS, unless it is allowed.
         let http = ReqwestConnector::default().connect(&ClientOptions::new().with_allow_http(true));
         let http = http.map_err(|error| wrong(error.to_string()))?;
+
         let store = builder
             .with_bucket_name(name)
             // Amazon S3 requires a checksum under Object Lock.
@@ -121,6 +124,7 @@ impl Bucket {
             .with_retry(RetryConfig { max_retries, retry_timeout, ..RetryConfig::default() })
             .build()
             .map_err(|error| wrong(error.to_string()))?;
+
         let mut bucket =
             Self::from_store(address, Arc::new(PrefixStore::new(store.clone(), prefix.clone())))?;
         bucket.versions = Some(VersionClient { store, http, region, prefix });
@@ -176,6 +180,7 @@ impl Bucket {
             object: format!("{}/{name}", self.address),
             reason: explain_error(error),
         };
+
         let request = request(Arc::clone(&self.store), Path::parse(name).map_err(|e| failed(&e))?);
         let (answer, answered) = mpsc::channel();
         if let Some(thread) = &self.runtime {
@@ -184,6 +189,7 @@ impl Bucket {
         } else {
             drop(answer);
         }
+
         let no_request = io::Error::other(
             "cannot build a request from the AWS_* variables: check them for stray characters",
         );

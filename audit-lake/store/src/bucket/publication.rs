@@ -177,6 +177,7 @@ pub fn replace_local_tables(
     else {
         return Ok(());
     };
+
     let directory = lake.join(derived::DIRECTORY);
     if let Some(file) = latest.download_files(bucket, lake)?.first() {
         tracing::warn!(
@@ -190,6 +191,7 @@ pub fn replace_local_tables(
     } else {
         latest.store_manifest(lake)?;
     }
+
     derived::remove_unreferenced_files(&directory, &latest.manifest.derived)
 }
 
@@ -210,6 +212,7 @@ pub(super) fn fetch_tables(
         current.store_manifest(lake)?;
         verified = file_object_names(&current.manifest.derived);
     }
+
     let directories = DerivedTable::all().flat_map(|it| [table_directory(it), log_directory(it)]);
     let mut unsigned = Vec::new();
     for directory in directories.chain([VERSIONS_DIRECTORY.to_owned()]) {
@@ -218,5 +221,6 @@ pub(super) fn fetch_tables(
                 .extend(bucket.get(&name)?.filter(|it| !it.is_signed_by(&name, key)).map(|_| name));
         }
     }
+
     Ok(unsigned)
 }

@@ -137,12 +137,14 @@ impl TablePublisher {
             else {
                 continue;
             };
+
             let path = self.lake.join(derived::DIRECTORY).join(&file.path);
             let bytes = std::fs::read(&path).map_err(file_error(&path))?;
             // Signing a tampered file would make it look authentic.
             if log::sha256_hex(&bytes) != file.sha256 {
                 return Err(StoreError::State(format!("derived/{} was altered", file.path)));
             }
+
             self.put(&name, bytes, PutMode::Create)?;
             remote.insert(name, None);
         }
@@ -161,6 +163,7 @@ impl TablePublisher {
             latest.iter().try_for_each(|it| self.write_delta_logs(it))?;
             state.latest = latest;
         }
+
         let is_due = match state.latest.as_ref().map(|it| &it.manifest.derived) {
             // While the lake rebuilds its tables, other engines keep the complete ones.
             Some(published) => {
@@ -172,8 +175,10 @@ impl TablePublisher {
         if !is_due {
             return Ok(());
         }
+
         self.upload_files(state, manifest)?;
         self.mirror.confirm_term()?;
+
         let next = self.next_publication(state.latest.take(), manifest, now)?;
         let name = publication::version_object_name(next.version);
         if !self.bucket.put_signed_json(&name, &next, &self.key)? {
@@ -181,8 +186,10 @@ impl TablePublisher {
                 "{name} exists already; if this repeats, run `writ audit verify`"
             )));
         }
+
         self.write_delta_logs(&next)?;
         self.delete_old_versions(next.version)?;
+
         state.latest = Some(next);
         state.published_at = Some(Instant::now());
         Ok(())
@@ -197,6 +204,7 @@ impl TablePublisher {
         let (version, mut metadata) =
             previous.map_or_else(Default::default, |it| (it.version + 1, it.metadata));
         let at_ms = now.0.div_euclid(1_000);
+
         for (table, file) in manifest.parts.last().into_iter().flat_map(|part| &part.files) {
             let path = self.lake.join(derived::DIRECTORY).join(&file.path);
             let footer = ParquetRecordBatchReaderBuilder::try_new(
@@ -206,6 +214,7 @@ impl TablePublisher {
             metadata.entry(*table).or_insert_with(|| new_table_metadata(*table, at_ms))["schemaString"] =
                 schema.to_string().into();
         }
+
         let manifest = SignedDerivedManifest::new(manifest.clone(), &self.key)
             .map_err(|error| StoreError::State(error.to_string()))?;
         Ok(Publication { version, at_ms, metadata, manifest })
@@ -219,6 +228,7 @@ impl TablePublisher {
             .checked_sub(1)
             .map(|it| self.bucket.read_publication(it, self.key.public_key()));
         let previous = previous.transpose()?.flatten();
+
         for table in DerivedTable::OF_PARTS {
             let directory = publication::log_directory(table);
             let in_log = |file: &str| format!("{directory}/{file}");
@@ -228,12 +238,14 @@ impl TablePublisher {
                 log::commit_name(current.version),
                 current.commit_text(table, previous.as_ref()).into(),
             );
+
             for (file, bytes) in [commit, delta_checkpoints::encode(current.version, &actions)?] {
                 // MinIO closes the connection after it has refused an upload, which would fail the next one.
                 if !present.contains(&in_log(&file)) {
                     self.put(&in_log(&file), bytes, PutMode::Create)?;
                 }
             }
+
             let pointer = json!({ "version": current.version, "size": actions.len() });
             self.put(
                 &in_log(delta_checkpoints::LAST_CHECKPOINT_FILE),
@@ -241,6 +253,7 @@ impl TablePublisher {
                 PutMode::Overwrite,
             )?;
         }
+
         Ok(())
     }
 
@@ -278,6 +291,7 @@ impl TablePublisher {
         let Some(published) = published.or(ttl.is_zero().then(BTreeSet::new)) else {
             return Ok(());
         };
+
         let used = &published | &publication::file_object_names(manifest);
         let remote = self.remote_files(state)?;
         let mut expired = Vec::new();
@@ -286,6 +300,7 @@ impl TablePublisher {
                 (!used.contains(name)).then(|| unused_since.unwrap_or_else(Instant::now));
             expired.extend(unused_since.filter(|it| it.elapsed() >= ttl).map(|_| name.clone()));
         }
+
         if !expired.is_empty() {
             self.mirror.confirm_term()?;
         }
@@ -293,6 +308,7 @@ impl TablePublisher {
             self.bucket.delete(&name)?;
             remote.remove(&name);
         }
+
         Ok(())
     }
 }

@@ -65,6 +65,7 @@ impl BucketReader {
         {
             return Ok(etag);
         }
+
         let unsigned = || {
             request_error(format!(
                 "{name} in the bucket is not as the lake signed it; run `writ audit verify`"
@@ -75,6 +76,7 @@ impl BucketReader {
             return Err(unsigned());
         }
         let etag = whole.meta.e_tag.clone().ok_or_else(unsigned)?;
+
         let signature =
             whole.attributes.get(&SIGNATURE_ATTRIBUTE).map(|it| it.to_string()).unwrap_or_default();
         self.read_bytes.fetch_add(whole.meta.size, Ordering::Relaxed);
@@ -103,16 +105,19 @@ impl ObjectStore for BucketReader {
         let Some(name) = data_file.or_else(|| publication::file_object_name(file.as_ref())) else {
             return refused();
         };
+
         let known = self.verified.lock().get(&name).cloned();
         let etag = match known {
             Some(etag) => etag,
             None => self.verify_and_get_etag(&name).await?,
         };
+
         let result = self
             .bucket
             .store
             .get_opts(&Path::parse(&name)?, GetOptions { if_match: Some(etag.clone()), ..options })
             .await;
+
         let mut verified = self.verified.lock();
         if verified.len() >= VERIFIED_FILES_MAX {
             verified.clear();
@@ -123,6 +128,7 @@ impl ObjectStore for BucketReader {
         if part.meta.e_tag.as_ref() != Some(&etag) {
             return Err(request_error(format!("{name} in the bucket has changed")));
         }
+
         verified.insert(name, etag);
         self.read_bytes.fetch_add(part.range.end - part.range.start, Ordering::Relaxed);
         Ok(part)

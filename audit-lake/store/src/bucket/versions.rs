@@ -85,6 +85,7 @@ impl VersionClient {
     ) -> object_store::Result<HttpResponse> {
         let mut request = HttpRequest::new(HttpRequestBody::empty());
         *request.method_mut() = method.parse().map_err(request_error)?;
+
         // Only the store knows the URL of a key, and it reveals it only with a signature.
         let mut url = self
             .store
@@ -97,8 +98,10 @@ impl VersionClient {
                 .headers_mut()
                 .insert("x-amz-checksum-mode", "ENABLED".parse().map_err(request_error)?);
         }
+
         let credential = self.store.credentials().get_credential().await?;
         AwsAuthorizer::new(&credential, "s3", &self.region).authorize(&mut request, None);
+
         let response = self.http.execute(request).await.map_err(request_error)?;
         match response.status().as_u16() {
             200 => Ok(response),
@@ -134,6 +137,7 @@ impl VersionClient {
         let mut marker = (format!("{prefix}{from}"), None::<String>);
         let end = format!("{prefix}{to}");
         let mut all = Vec::new();
+
         loop {
             let mut query = vec![("versions", ""), ("prefix", &prefix), ("key-marker", &marker.0)];
             query.extend(marker.1.as_deref().map(|id| ("version-id-marker", id)));
@@ -145,6 +149,7 @@ impl VersionClient {
                 .await
                 .map_err(request_error)?;
             let page: VersionPage = quick_xml::de::from_reader(&*body).map_err(request_error)?;
+
             // MinIO gives a delete marker an empty ETag.
             let markers =
                 page.delete_marker.into_iter().map(|it| ObjectVersion { e_tag: None, ..it });
@@ -153,6 +158,7 @@ impl VersionClient {
                 key: it.key.strip_prefix(&root).unwrap_or_default().to_owned(),
                 ..it
             }));
+
             match page.next_key_marker.filter(|key| page.is_truncated && *key < end) {
                 Some(key) => {
                     marker = (key, page.next_version_id_marker.filter(|it| !it.is_empty()))
@@ -196,9 +202,11 @@ impl Bucket {
                 by_name.entry(version.key.clone()).or_default().push(version);
             }
         }
+
         if by_name.values().flatten().all(|it| it.version_id == UNVERSIONED_ID) {
             return Ok(None);
         }
+
         // A running lake deletes a file only after it has uploaded the one that supersedes it.
         let superseding = self.list_superseding_files()?;
         let finding = |(name, versions): (String, Vec<ObjectVersion>)| {
@@ -213,6 +221,7 @@ impl Bucket {
                 && (layout::is_history_file(&name) || layout::parse_term_number(&name).is_some()))
             .then(|| Finding::Hidden { name, by, at: latest.last_modified.clone() })
         };
+
         Ok(Some(by_name.into_iter().filter_map(finding).collect()))
     }
 
@@ -224,6 +233,7 @@ impl Bucket {
         since_ms: u64,
     ) -> Result<RemainingVersions, StoreError> {
         let Some(client) = &self.versions else { return Ok(RemainingVersions::default()) };
+
         let name = crate::records::data_files::name_prefix;
         let holds_index = |(first, count): (u64, u64)| {
             indexes
@@ -236,6 +246,7 @@ impl Bucket {
             name(indexes.last().map_or(0, |last| last + 1)),
         )?;
         versions.retain(|it| layout::parse_data_file_range(&it.key).is_some_and(holds_index));
+
         for table in DerivedTable::all() {
             let from = format!("{}-{}", table.name(), ulid::Ulid::from_parts(since_ms, 0));
             versions.extend(self.list_versions(
@@ -244,6 +255,7 @@ impl Bucket {
                 format!("{}.", table.name()),
             )?);
         }
+
         let mut remaining = RemainingVersions::default();
         for ObjectVersion { key, version_id, .. } in
             versions.into_iter().filter(|it| !it.is_latest && it.e_tag.is_some())
@@ -259,6 +271,7 @@ impl Bucket {
                     .0
                     .headers)
             })?;
+
             let header = |name: &str| head.get(name).and_then(|it| it.to_str().ok());
             let until = header("x-amz-object-lock-retain-until-date").map(str::to_owned);
             remaining.count += 1;
@@ -266,6 +279,7 @@ impl Bucket {
             remaining.held += u64::from(header("x-amz-object-lock-legal-hold") == Some("ON"));
             remaining.locked_until = remaining.locked_until.max(until);
         }
+
         Ok(remaining)
     }
 }

@@ -67,6 +67,7 @@ impl BundleLine {
         if before.is_some_and(|before| !follows(before)) {
             return None;
         }
+
         let is_new = |head: &&SourceHead| before.is_none_or(|before| !before.heads.contains(head));
         Some(Self {
             number: *number,
@@ -90,11 +91,13 @@ impl BundleLine {
                 Err(at) => heads.insert(at, head),
             }
         }
+
         let previous = match (before, self.previous) {
             (Some(before), _) => Some(before.hash()),
             (None, Some(hash)) => Some(CheckpointHash(parse_hex_digest(&hash)?)),
             (None, None) => None,
         };
+
         let checkpoint = Checkpoint {
             lake: before.map(|before| before.lake.clone()).or(self.lake)?,
             number: self.number,
@@ -313,6 +316,7 @@ pub(crate) fn bundle_old_checkpoints(lake: &Path) -> Result<(), StoreError> {
     if singles.len() < UNBUNDLED_FILES_KEPT + BUNDLE_THRESHOLD_FILES {
         return Ok(());
     }
+
     let mut old = singles[..singles.len() - UNBUNDLED_FILES_KEPT].to_vec();
     let mut packing = BundleWriter::new(lake.join(DIRECTORY));
     let newest = bundles.iter().max_by_key(|bundle| *bundle.numbers.end());
@@ -325,6 +329,7 @@ pub(crate) fn bundle_old_checkpoints(lake: &Path) -> Result<(), StoreError> {
         }
         old.push(newest.clone());
     }
+
     let bundled = newest.map_or(0, |newest| *newest.numbers.end());
     for single in
         old.iter().filter(|part| part.is_single_checkpoint() && *part.numbers.start() > bundled)
@@ -332,6 +337,7 @@ pub(crate) fn bundle_old_checkpoints(lake: &Path) -> Result<(), StoreError> {
         packing.append_checkpoint(&checkpoints::read(&single.path)?)?;
     }
     packing.finish_bundle()?;
+
     // A crash may have left a bundle that a larger one supersedes.
     let is_inside =
         |part: &&CheckpointFileRange| newest.is_some_and(|newest| part.is_covered_by(newest));
@@ -340,6 +346,7 @@ pub(crate) fn bundle_old_checkpoints(lake: &Path) -> Result<(), StoreError> {
     for part in old.iter().filter(|part| !packing.written.contains(&part.path)) {
         std::fs::remove_file(&part.path).map_err(file_error(&part.path))?;
     }
+
     Ok(())
 }
 
@@ -378,6 +385,7 @@ impl BundleWriter {
                 BundleLine::encode_delta(None, signed)
             }
         };
+
         let text = serde_json::to_string(&line).unwrap_or_default() + "\n";
         if let Some(open) = &mut self.open {
             open.file.write_all(text.as_bytes()).map_err(file_error(&self.directory))?;

@@ -37,12 +37,14 @@ impl CheckpointWriter {
         at: Timestamp,
     ) -> Result<(), StoreError> {
         self.write_pending_checkpoint(shared)?;
+
         let last = shared.latest_checkpoint();
         let size = committed.frontier.size();
         let last = last.as_ref();
         if last.map_or(0, |last| last.tree_size) == size {
             return Ok(());
         }
+
         let checkpoint = Checkpoint {
             lake: self.lake.clone(),
             number: last.map_or(1, |last| last.number + 1),
@@ -52,6 +54,7 @@ impl CheckpointWriter {
             at,
             previous: last.map(Checkpoint::hash),
         };
+
         self.in_doubt = Some((checkpoint.sign(&self.key), committed.frontier.clone()));
         self.write_pending_checkpoint(shared)
     }

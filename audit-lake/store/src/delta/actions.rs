@@ -252,6 +252,7 @@ pub(crate) fn parse_add_action(add: &Value, schema: u32) -> Result<CommittedFile
     if add.get("deletionVector").is_some_and(|vector| !vector.is_null()) {
         return Err("a deletion vector hides records of its file".to_owned());
     }
+
     let size_bytes = add.get("size").and_then(Value::as_u64).ok_or("its file has no size")?;
     let tag = |name: &str| add.get("tags")?.get(name)?.as_str();
     let sha256 = tag(SHA256_TAG).ok_or("its file has no SHA-256")?.to_owned();
@@ -259,6 +260,7 @@ pub(crate) fn parse_add_action(add: &Value, schema: u32) -> Result<CommittedFile
     let long_values = tag(LONG_VALUE_SIZES_TAG)
         .and_then(|long_values| long_values.parse().ok())
         .unwrap_or_default();
+
     let file = DataFile {
         first,
         count,

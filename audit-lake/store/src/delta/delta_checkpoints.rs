@@ -52,6 +52,7 @@ fn schema() -> Schema {
     };
     let of = |name, fields: Vec<Field>| Field::new_struct(name, fields, true);
     let change = || field("dataChange", DataType::Boolean);
+
     let versions =
         ["minReaderVersion", "minWriterVersion"].map(|name| field(name, DataType::Int32));
     let mut table: Vec<Field> = ["id", "name", "description", "schemaString"].map(text).into();
@@ -61,8 +62,10 @@ fn schema() -> Schema {
         long("createdTime"),
         map("configuration"),
     ]);
+
     let mut add = vec![text("path"), map("partitionValues"), long("size")];
     add.extend([long("modificationTime"), change(), text("stats"), map("tags")]);
+
     Schema::new(vec![
         of("txn", vec![text("appId"), long("version")]),
         of("add", add),
@@ -183,10 +186,12 @@ fn rows_match_log(rows: &[Value], log: &DeltaLog) -> bool {
             }
             _ => return false,
         };
+
         if !is_valid || !seen.insert((kind, name)) {
             return false;
         }
     }
+
     // There is one `protocol` action and one `metaData` action.
     seen.len() == log.files.len() + log.position.heads.len() + 2
 }

@@ -150,6 +150,7 @@ pub(crate) fn replay(
             }
         }
     }
+
     replay_remaining_commits(table, begin, check)
 }
 
@@ -165,6 +166,7 @@ fn replay_remaining_commits(
         next = log.version + 1;
         check(&mut log);
     }
+
     for name in sorted_file_names(&directory).map_err(|error| (directory.clone(), error))? {
         let Some(version) = version_from_name(&name) else {
             if is_leftover_temp_file(&name) {
@@ -176,6 +178,7 @@ fn replay_remaining_commits(
             }
             continue;
         };
+
         if version < next {
             continue;
         }
@@ -183,12 +186,14 @@ fn replay_remaining_commits(
             log.findings.push(Finding::CommitMissing { version });
             log.last_commit_hash = None;
         }
+
         let path = directory.join(&name);
         let bytes = std::fs::read(&path).map_err(|error| (path, error))?;
         log.replay_commit(version, &bytes);
         check(&mut log);
         next = version + 1;
     }
+
     // Readers would mistake a checkpoint beyond the last commit for the current state.
     ahead.retain(|name| delta_checkpoints::version_from_name(name).is_some_and(|at| at >= next));
     log.findings.extend(ahead.into_iter().map(|name| Finding::LogForeign { name }));
@@ -225,6 +230,7 @@ impl DeltaLog {
             self.schema = *schema.as_ref().unwrap_or(&columns::VERSION);
         }
         let schema = schema?;
+
         if !is_first {
             let mut before = self.metadata.clone();
             before["schemaString"] = metadata.get("schemaString").cloned().unwrap_or_default();
@@ -233,6 +239,7 @@ impl DeltaLog {
                 return Err("it removes columns".to_owned());
             }
         }
+
         self.metadata = metadata.clone();
         self.schema = schema;
         Ok(())
@@ -253,8 +260,10 @@ impl DeltaLog {
                 Finding::CommitAltered { version: version.saturating_sub(1), next: version };
             self.findings.push(altered);
         }
+
         let checkpoint = info.get(CHECKPOINT_FIELD).and_then(Value::as_u64).unwrap_or(0);
         self.checkpoint = self.checkpoint.max(checkpoint);
+
         if let Some(metadata) = actions::metadata_in_later_commit(actions)? {
             return self.apply_metadata(metadata);
         }
@@ -262,11 +271,13 @@ impl DeltaLog {
         if let Some(retired) = info.get(RETENTION_PROOF_FIELD) {
             return self.apply_retention_commit(parse_retention_proof(retired)?, actions);
         }
+
         let mut adds = actions.iter().filter_map(|action| action.get("add"));
         let (Some(add), None) = (adds.next(), adds.next()) else {
             return Err("it does not add exactly one file".to_owned());
         };
         let listed = actions::parse_add_action(add, self.schema)?;
+
         let removes: Vec<&Value> =
             actions.iter().filter_map(|action| action.get("remove")).collect();
         let erasure = info.get(ERASURE_ORDER_FIELD).map(SignedErasure::deserialize).transpose();
@@ -279,12 +290,14 @@ impl DeltaLog {
         );
         // Report this last, so that the rest of the commit is still checked.
         let as_written = check_matches_expected(add, &written["add"]);
+
         if !removes.is_empty() {
             let is_new = |erasure: &SignedErasure| self.erasures.last() != Some(erasure);
             let new = erasure.filter(is_new);
             self.erasures.extend(new);
             return self.apply_merge_or_erasure(listed, &removes, data_change).and(as_written);
         }
+
         let position = info.get(POSITION_FIELD).and_then(LakePosition::from_json);
         let position = position.ok_or("it lacks the lake's position")?;
         actions::check_txn_versions_match_heads(&position, actions)?;
@@ -345,6 +358,7 @@ impl DeltaLog {
         let gone: Vec<DataFile> =
             self.files.range(..end).map(|(_, listed)| listed.file.clone()).collect();
         let cut = gone.last().map_or(end, DataFile::end_index);
+
         let mut removes = actions.iter().filter_map(|action| action.get("remove"));
         for file in &gone {
             let remove =
@@ -356,17 +370,20 @@ impl DeltaLog {
             );
             check_matches_expected(remove, &written["remove"])?;
         }
+
         let adds: Vec<&Value> = actions.iter().filter_map(|action| action.get("add")).collect();
         let is_odd = gone.is_empty() || cut < end || removes.next().is_some();
         if is_odd || adds.len() != usize::from(cut > end) {
             return Err("the files that it removes do not match its retention proof".to_owned());
         }
+
         for file in gone {
             self.files.remove(&file.first);
             self.replaced_files.push(file.path);
         }
         self.steps = self.steps.split_off(&(end + 1));
         self.retirement = Some(signed);
+
         let Some(add) = adds.first() else { return Ok(()) };
         let left = actions::parse_add_action(add, self.schema)?;
         let written =
@@ -407,11 +424,13 @@ impl DeltaLog {
                 }
             }
         }
+
         if next != listed.file.end_index() {
             return Err(
                 "its file does not have exactly the records of the files that it removes".into()
             );
         }
+
         let gone: Vec<u64> = self.files.range(listed.file.first..next).map(|(at, _)| *at).collect();
         for at in gone {
             self.replaced_files.extend(self.files.remove(&at).map(|old| old.file.path));

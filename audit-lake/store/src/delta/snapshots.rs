@@ -55,6 +55,7 @@ pub(crate) fn render(log: &DeltaLog) -> String {
             .chain((!long_values.is_empty()).then(|| json!(long_values.to_string())))
             .collect::<Value>()
     };
+
     let mut snapshot = json!({
         "version": log.version,
         "commit": log.last_commit_hash,
@@ -65,6 +66,7 @@ pub(crate) fn render(log: &DeltaLog) -> String {
         "files": log.files.values().map(file).collect::<Vec<_>>(),
         "merged": log.replaced_files,
     });
+
     // Omit the empty fields, as earlier versions did.
     if let Some(retired) = &log.retirement {
         snapshot["retired"] = hex::encode(retired.to_bytes()).into();
@@ -72,6 +74,7 @@ pub(crate) fn render(log: &DeltaLog) -> String {
     if !log.erasures.is_empty() {
         snapshot["erased"] = json!(log.erasures);
     }
+
     let snapshot = snapshot.to_string();
     let sha256 = log::sha256_hex(snapshot.as_bytes());
     format!("{snapshot}\n{sha256}\n")
@@ -107,6 +110,7 @@ fn parse(snapshot: &Value) -> Option<DeltaLog> {
     log.last_commit_hash = Some(snapshot.get("commit")?.as_str()?.to_owned());
     log.checkpoint = snapshot.get("checkpoint")?.as_u64()?;
     log.position = LakePosition::from_json(snapshot.get("position")?)?;
+
     if let Some(retired) = snapshot.get("retired") {
         log.retirement = Some(log::parse_retention_proof(retired).ok()?);
     }
@@ -114,6 +118,7 @@ fn parse(snapshot: &Value) -> Option<DeltaLog> {
         log.erasures = serde_json::from_value(erased.clone()).ok()?;
     }
     log.environments = serde_json::from_value(snapshot.get("served")?.clone()).ok()?;
+
     for file in snapshot.get("files")?.as_array()? {
         let number = |at: usize| file.get(at)?.as_u64();
         let text = |at: usize| Some(file.get(at)?.as_str()?.to_owned());
@@ -128,9 +133,11 @@ fn parse(snapshot: &Value) -> Option<DeltaLog> {
         };
         log.files.insert(file.first, CommittedFile { file, sha256: text(6)? });
     }
+
     for merged in snapshot.get("merged")?.as_array()? {
         log.replaced_files.push(parse_data_file_name(merged)?);
     }
+
     let size = log.position.frontier.size();
     let position = log.position.clone();
     log.steps.insert(size, position);

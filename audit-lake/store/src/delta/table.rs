@@ -254,6 +254,7 @@ impl RecordsTable {
         if has_no_commits(&directory)? {
             create_table(&directory)?;
         }
+
         let mut log =
             log::open(&directory).map_err(|(path, source)| StoreError::File { path, source })?;
         for finding in std::mem::take(&mut log.findings) {
@@ -263,6 +264,7 @@ impl RecordsTable {
             }
             tracing::warn!(%finding, "another program wrote to the table's log");
         }
+
         let upgrade = if log.schema < columns::VERSION {
             Some(TableChange::Columns {
                 metadata: actions::metadata_with_current_schema(&log.metadata)?,
@@ -270,6 +272,7 @@ impl RecordsTable {
         } else {
             None
         };
+
         let snapshot = snapshots::list_versions(&directory).map_err(file_error(&directory))?;
         let mut table = Self {
             directory,
@@ -283,6 +286,7 @@ impl RecordsTable {
                 .collect(),
             log,
         };
+
         // Nobody reads yet.
         table.remove_all_replaced_files();
         let files = table.log.files.values().map(|listed| listed.file.clone()).collect();
@@ -396,6 +400,7 @@ impl RecordsTable {
                 if !new_environments.is_empty() || self.log.environments.is_none() {
                     info[log::ENVIRONMENTS_FIELD] = json!(new_environments);
                 }
+
                 let mut actions = vec![json!({ "commitInfo": info })];
                 for (source, head) in
                     position.heads.iter().filter(|(name, _)| sources.contains(*name))
@@ -493,6 +498,7 @@ impl RecordsTable {
                 return Ok(None);
             }
         };
+
         match settled {
             Ok(()) => {
                 self.apply_own_commit(&text);

@@ -48,6 +48,7 @@ pub(super) fn merge_parts_if_due(
     let Some(due) = next_parts_to_merge(&derived.parts) else { return Ok(Vec::new()) };
     let later = derived.parts.split_off(due.end);
     let mut run = derived.parts.split_off(due.start);
+
     let steps = run.iter().flat_map(|part| part.steps.iter().copied()).collect();
     let newest = run.iter().map(|part| part.newest).max().unwrap_or_default();
     let one = |table: DerivedTable| {
@@ -56,11 +57,13 @@ pub(super) fn merge_parts_if_due(
         Ok((table, concatenate_files(directory, table, &files)?))
     };
     let files = DerivedTable::OF_PARTS.into_iter().map(one).collect::<Result<_, StoreError>>()?;
+
     let first = run.first_mut();
     let (open_at_start, set_aside_count) =
         first.map(|part| (part.open_at_start.take(), part.set_aside_count)).unwrap_or_default();
     derived.parts.push(DerivedPart { steps, newest, open_at_start, set_aside_count, files });
     derived.parts.extend(later);
+
     Ok(run.iter().flat_map(DerivedPart::all_files).cloned().collect())
 }
 
@@ -76,6 +79,7 @@ fn concatenate_files(
         schema.get_or_insert_with(|| storage_schema(&reader.0));
         readers.push(reader.1);
     }
+
     let schema = schema.unwrap_or_else(crate::records::columns::schema);
     let again = |batch: RecordBatch| {
         RecordBatch::try_new(schema.clone(), batch.columns().to_vec()).map_err(StoreError::from)

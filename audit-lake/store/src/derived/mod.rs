@@ -212,6 +212,7 @@ impl DerivedManifest {
         if first <= self.begin {
             return Vec::new();
         }
+
         let gone = self.parts.partition_point(|part| part.end_index() <= first);
         let begin =
             gone.checked_sub(1).and_then(|last| self.parts.get(last)).map(DerivedPart::end_index);
@@ -220,6 +221,7 @@ impl DerivedManifest {
             let all = std::mem::replace(self, Self { begin: first, ..Self::default() });
             return all.all_files().cloned().collect();
         }
+
         let parts: Vec<DerivedPart> = self.parts.drain(..gone).collect();
         let mut files: Vec<DerivedFile> =
             parts.iter().flat_map(DerivedPart::all_files).cloned().collect();
@@ -228,6 +230,7 @@ impl DerivedManifest {
         // The last file holds the currently open records.
         let kept = usize::try_from(newer).unwrap_or(usize::MAX).saturating_add(1);
         files.extend(self.open.drain(..self.open.len().saturating_sub(kept)));
+
         self.begin = first;
         files
     }
@@ -269,6 +272,7 @@ pub fn read_verified_manifest(lake: &Path, keys: &[PublicKey]) -> Result<Derived
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(DerivedManifest::default()),
         read => read.map_err(|error| error.to_string())?,
     };
+
     let manifest: serde_json::Value =
         serde_json::from_slice(&bytes).map_err(|error| error.to_string())?;
     let is_other = |manifest: &serde_json::Value| {
@@ -277,11 +281,13 @@ pub fn read_verified_manifest(lake: &Path, keys: &[PublicKey]) -> Result<Derived
     if is_other(&manifest) || manifest.get("derived").is_some_and(is_other) {
         return Ok(DerivedManifest::default());
     }
+
     let manifest: SignedDerivedManifest =
         serde_json::from_value(manifest).map_err(|error| error.to_string())?;
     if !manifest.is_signed_by(keys) {
         return Err("the lake's key did not sign it".to_owned());
     }
+
     let derived = manifest.derived;
     if derived.is_well_formed() {
         Ok(derived)
@@ -341,6 +347,7 @@ pub fn derive_next_part(
     let mut derived = manifest_or_empty(lake, key.public_key()).reset_if_begins_after(first);
     let directory = lake.join(DIRECTORY);
     let mut replaced = derived.drop_parts_before(first);
+
     let from = derived.derived_end_index();
     let is_late = patience.is_some_and(|DeriveTimes { started_at, now, delay_us }| {
         derived.parts.last().map_or(started_at, |part| part.newest) < now.saturating_sub(delay_us)
@@ -353,6 +360,7 @@ pub fn derive_next_part(
         }
         return Ok(false);
     };
+
     let open_at_start = derived.open.pop();
     let records = match &open_at_start {
         Some(open) => read_open_records_or_reset(&directory, open)?,
@@ -362,6 +370,7 @@ pub fn derive_next_part(
     let DerivedRows { parts, open, is_set_aside, newest } = derive(lake, files, from..end, open)?;
     // The clock may have been ahead when the records arrived.
     let newest = patience.map_or(newest, |patience| newest.min(patience.now));
+
     let put = |(table, rows): (DerivedTable, RecordBatch)| {
         Ok((table, write_batch(&directory, table, rows)?))
     };
@@ -373,12 +382,14 @@ pub fn derive_next_part(
         set_aside_count: derived.set_aside_count,
         files,
     });
+
     let schema = open.schema();
     derived.open.push(put((DerivedTable::Open, open))?.1);
     if is_set_aside {
         derived.set_aside_count += 1;
         derived.open.push(put((DerivedTable::Open, RecordBatch::new_empty(schema)))?.1);
     }
+
     replaced.extend(merging::merge_parts_if_due(&directory, &mut derived)?);
     before_visible(&derived);
     write_manifest(&directory, &derived, key)?;
@@ -470,18 +481,21 @@ fn remove_stale_files(
         std::fs::metadata(path).and_then(|file| file.modified()).map_err(file_error(path))
     };
     let now = written_at(&directory.join(MANIFEST_FILE))?;
+
     for replaced in replaced {
         // The file's grace period starts now.
         let path = directory.join(replaced.path);
         let file = std::fs::File::options().write(true).open(&path).map_err(file_error(&path))?;
         file.set_modified(now).map_err(file_error(&path))?;
     }
+
     let kept = Duration::from_millis(REPLACED_FILE_TTL.0);
     for path in unreferenced_files(directory, derived)? {
         if now.duration_since(written_at(&path)?).is_ok_and(|age| age > kept) {
             std::fs::remove_file(&path).map_err(file_error(&path))?;
         }
     }
+
     Ok(())
 }
 
@@ -532,6 +546,7 @@ pub fn truncate_tables_from_index(
         }
         (Some(_), None) => {}
     }
+
     write_manifest(&directory, &derived, key)?;
     remove_unreferenced_files(&directory, &derived)
 }

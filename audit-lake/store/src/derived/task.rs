@@ -63,6 +63,7 @@ impl DeriveTask {
         let task = Arc::new(self);
         let mut bytes = STEP_BYTES;
         let mut pause = STEP_CHECK_INTERVAL;
+
         while stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
             let task = Arc::clone(&task);
             let next = move || task.run_step(bytes, started_at);
@@ -75,6 +76,7 @@ impl DeriveTask {
                 Ok(Err(error)) => error.to_string(),
                 Err(error) => error.to_string(),
             };
+
             if bytes > STEP_BYTES_MIN {
                 bytes /= 2;
                 tracing::warn!(%error, "could not update the derived tables; retrying with a smaller step");
@@ -93,6 +95,7 @@ impl DeriveTask {
             now: clock().0,
             delay_us: i64::try_from(delay.as_micros()).unwrap_or(i64::MAX),
         };
+
         let upload = |next: &DerivedManifest| {
             publisher.iter().for_each(|it| it.upload_ahead_of_queries(next))
         };
@@ -104,6 +107,7 @@ impl DeriveTask {
             *derive,
             &upload,
         );
+
         let manifest = manifest_or_empty(&lake.directory, key.public_key());
         lake.set_derived_end_index(manifest.derived_end_index());
         publisher.iter().for_each(|it| it.publish_if_due(&manifest, *delay, clock()));

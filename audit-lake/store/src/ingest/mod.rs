@@ -229,6 +229,7 @@ pub fn create_writer(
     let (appends, receiver) = mpsc::channel(QUEUE_BATCHES_MAX);
     let queue_capacity = Arc::new(Semaphore::new(QUEUE_KIB_MAX as usize));
     let ingest = IngestHandle { appends, queue_capacity, shared: Arc::clone(&shared) };
+
     let unsealed = shared.status().unsealed_records > 0;
     let writer = IngestWriter {
         table,
@@ -249,6 +250,7 @@ pub fn create_writer(
         commit_at: None,
         checkpoint_at: unsealed.then(Instant::now),
     };
+
     (ingest, writer, receiver)
 }
 
@@ -285,6 +287,7 @@ impl IngestWriter {
                 },
             }
         }
+
         run_blocking(|| self.commit_staged_and_reply());
         let merged = self.rewrite.wait_if_running().await;
         if let Some(upkeep) = self.maintenance.take() {
@@ -376,6 +379,7 @@ impl IngestWriter {
         let Some(last) = framed.iter().rev().find(|frame| frame.seq <= head.seq) else {
             return Ok(());
         };
+
         let there = Some(head).filter(|head| head.seq == last.seq).map(|head| head.chain);
         match there.or_else(|| self.sources.chain_hash_at(source, last.seq)) {
             Some(there) if there == last.chain => Ok(()),
@@ -454,21 +458,25 @@ impl IngestWriter {
     fn write_staged_rows(&mut self) -> Result<(), StoreError> {
         self.rows_bytes = StagedBytes::default();
         let mut rows = std::mem::take(&mut self.rows);
+
         let now = self.retention.clock_mut().corrected_receive_time((self.clock)());
         if now.0.abs_diff(self.received_at.0) > CLOCK_JUMP_THRESHOLD_US {
             // A checkpoint's time is the receive time of its last records, and must be valid for
             // all that it seals.
             self.write_checkpoint().inspect_err(|_| self.checkpoint_at = Some(Instant::now()))?;
         }
+
         self.received_at = now;
         rows.iter_mut().for_each(|row| row.received_at = Some(self.received_at.0));
         let added = self.table.write_data_file(self.committed.frontier.size(), &rows)?;
+
         let before = &self.committed.heads;
         let moved =
             self.staged.heads.iter().filter(|(name, head)| before.get(*name) != Some(*head));
         let sources = moved.map(|(name, _)| name.clone()).collect();
         let position = self.staged.clone();
         let new_environments = self.sources.uncommitted_environments().clone();
+
         self.commit_change(TableChange::Append { added, position, sources, new_environments })?;
         self.sources.mark_environments_committed();
         Ok(())

@@ -60,11 +60,13 @@ pub fn check_may_ship(
     if config.epoch.0 == 0 {
         return Err(ShipRefusal::NoConfiguration);
     }
+
     // The lake itself is enrolled, so an empty list comes from an earlier control plane that does
     // not send one.
     if config.nodes.is_empty() {
         return Ok(());
     }
+
     let enrolled = peer.name.parse::<EdgeId>().ok().and_then(|name| config.nodes.get(&name));
     match enrolled {
         Some(own) if own.key.is_none_or(|own| own == *key) => Ok(()),

@@ -42,6 +42,7 @@ pub(crate) fn decode_and_validate(
         seq: frame.seq,
         error,
     })?;
+
     if detachable::is_detachable_stripped(&frame.bytes) {
         let error = DecodeError::Apart("arrived without its SQL and values");
         return Err(IngestError::Malformed {
@@ -50,6 +51,7 @@ pub(crate) fn decode_and_validate(
             error,
         });
     }
+
     // C6: only control-plane nodes may send control events, and only the lake may send query and
     // retention records.
     let is_theirs = match record.body {
@@ -60,6 +62,7 @@ pub(crate) fn decode_and_validate(
     if !is_theirs {
         return Err(IngestError::NotItsEvent { source_name: source.to_owned(), seq: frame.seq });
     }
+
     if record.source == source && record.seq == frame.seq {
         return Ok(record);
     }

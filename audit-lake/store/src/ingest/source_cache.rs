@@ -64,10 +64,12 @@ impl SourceCache {
             self.sources.insert(source.to_owned(), CachedSource::default());
         }
         let Some(known) = self.sources.get_mut(source) else { return };
+
         if known.recent_states.len() >= RECENT_RECORDS_MAX {
             known.recent_states.pop_front();
         }
         known.recent_states.push_back(record);
+
         if let Some(environment) = environment
             && !known.environments.contains(environment)
         {

@@ -104,6 +104,7 @@ fn create_data_file(
         sync_to_disk(directory)?;
         Ok(written)
     });
+
     match written {
         Ok(WrittenFile { sha256, size_bytes, record_bytes, long_values }) => {
             let record_bytes = Some(record_bytes);
@@ -191,6 +192,7 @@ pub(crate) fn write_batches(
         schema,
         Some(writer_properties(is_few)?),
     )?;
+
     let mut record_bytes = 0;
     let mut long_values = LongValueSizes::default();
     for part in parts {
@@ -202,6 +204,7 @@ pub(crate) fn write_batches(
             writer.flush()?;
         }
     }
+
     Ok(WrittenFile { long_values, record_bytes, ..writer.into_inner()?.finish(path)? })
 }
 
@@ -222,6 +225,7 @@ impl CopyableRowGroups {
         if bytes < COPIED_ROW_GROUP_BYTES_MIN * files.len() as u64 {
             return Ok(None);
         }
+
         let mut all = Vec::new();
         for file in files {
             // Encoding statistics are copied only if they are read in full.
@@ -230,6 +234,7 @@ impl CopyableRowGroups {
             groups += footer.metadata().num_row_groups() as u64;
             all.push((file, footer));
         }
+
         Ok((bytes >= COPIED_ROW_GROUP_BYTES_MIN * groups).then_some(Self(all)))
     }
 
@@ -237,6 +242,7 @@ impl CopyableRowGroups {
     fn copy_to_file(&self, path: &Path) -> Result<WrittenFile, StoreError> {
         let writer = ArrowWriter::try_new(HashingWriter::create(path)?, columns::schema(), None)?;
         let (mut writer, _) = writer.into_serialized_writer()?;
+
         for (file, footer) in &self.0 {
             for group in footer.metadata().row_groups() {
                 let mut copy = writer.next_row_group()?;
@@ -254,6 +260,7 @@ impl CopyableRowGroups {
                 copy.close()?;
             }
         }
+
         writer.into_inner()?.finish(path)
     }
 }

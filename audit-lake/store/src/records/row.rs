@@ -217,6 +217,7 @@ impl RecordRow {
             record: bytes,
             ..Self::default()
         };
+
         match &record.body {
             RecordBody::SourceStarted(body) => {
                 row.environment = Some(body.environment.clone());
@@ -239,6 +240,7 @@ impl RecordRow {
             RecordBody::Disclosure(body) => row.fill_disclosure(body),
             RecordBody::ServerRoles(body) => row.fill_database_and_reason(&body.target, body),
         }
+
         row
     }
 
@@ -289,6 +291,7 @@ impl RecordRow {
             database_role,
             delegation,
         } = profile;
+
         self.delegation_id = delegation.as_ref().map(|it| it.id.to_string());
         self.purpose = delegation.as_ref().map(|it| it.purpose.clone());
         self.fill_principal(principal);
@@ -377,6 +380,7 @@ impl RecordRow {
             masked_columns,
             rewritten,
         } = profile;
+
         self.statement_text = Some(text_or_placeholder(text));
         self.statement_kinds = comma_separated(kinds.iter().map(|kind| kind.as_str()));
         self.relations_read = join_relation_names(reads);
@@ -390,6 +394,7 @@ impl RecordRow {
         self.epoch = Some(to_bigint(epoch.0));
         self.masked_columns = comma_separated(masked_columns);
         self.rewritten = Some(*rewritten);
+
         let mut access = Vec::new();
         reads.iter().for_each(|relation| push_column_accesses(relation, "read", &mut access));
         writes.iter().for_each(|relation| push_column_accesses(relation, "write", &mut access));
@@ -449,6 +454,7 @@ impl RecordRow {
         let texts = |path: &str| {
             comma_separated(payload.pointer(path)?.as_array()?.iter().filter_map(Value::as_str))
         };
+
         self.approval_id = text("/id");
         self.reason =
             text("/reason").or_else(|| text("/vote/reason")).or_else(|| text("/request/reason"));
@@ -457,6 +463,7 @@ impl RecordRow {
         self.delegation_id = text("/request/delegation/id");
         self.purpose = text("/request/delegation/purpose");
         self.ticket = text("/request/ticket");
+
         let either = |one: &str, other: &str| text(one).or_else(|| text(other));
         self.session_id = either("/request/session", "/session/session");
         self.statement_id = either("/request/idempotency_key", "/session/idempotency_key")
@@ -465,6 +472,7 @@ impl RecordRow {
         self.database_name = text("/request/database");
         self.client_address = either("/request/client_address", "/session/client_address");
         self.application_name = either("/request/application_name", "/session/application_name");
+
         self.statement_text = text("/request/statement_text");
         self.statement_kinds = texts("/request/kinds");
         self.rules = texts("/request/rules");

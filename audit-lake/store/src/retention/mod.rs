@@ -129,6 +129,7 @@ impl RetentionJob {
         else {
             return Ok(None);
         };
+
         if !self.is_sealed_before_cutoff(lake, end)? {
             tracing::error!(
                 end,
@@ -136,6 +137,7 @@ impl RetentionJob {
             );
             return Ok(None);
         }
+
         let position = advance_position(&self.table, &self.files, self.start_position, end)?;
         let replaced: Vec<DataFile> =
             self.files.iter().take_while(|file| file.first < end).cloned().collect();
@@ -149,6 +151,7 @@ impl RetentionJob {
             }
             _ => None,
         };
+
         let retirement = Retirement {
             lake: self.lake,
             frontier: position.frontier.to_bytes(),
@@ -201,6 +204,7 @@ fn advance_position(
         let records = typed_column::<BinaryArray>(&part, RECORD_COLUMN);
         let chains = typed_column::<BinaryArray>(&part, "chain");
         let (records, chains) = records.zip(chains).ok_or_else(missing)?;
+
         for row in 0..part.num_rows() {
             if position.frontier.size() == end {
                 break;
@@ -211,6 +215,7 @@ fn advance_position(
             position.heads.insert(sources.value(row).to_owned(), ChainState { seq, chain });
         }
     }
+
     Ok(position)
 }
 

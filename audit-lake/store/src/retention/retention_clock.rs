@@ -120,12 +120,14 @@ impl RetentionClock {
                 self.reached = minus_safety_margin(now.max(heard));
             }
         }
+
         let lived =
             i64::try_from(uptime.saturating_sub(self.last_advance).as_micros()).unwrap_or(i64::MAX);
         let most = lived.saturating_mul(CATCH_UP_RATE_MAX);
         let step = clock.0.saturating_sub(self.reached.0).clamp(-most, most);
         self.reached = Timestamp(self.reached.0.saturating_add(step));
         self.last_advance = uptime;
+
         if let Err(error) = self.save_state() {
             tracing::warn!(%error, path = %self.path.display(), "could not save the retention clock; records will be kept longer after a restart");
         }

@@ -96,12 +96,14 @@ impl TrustedCheckpoints {
                     return Ok(());
                 }
             };
+
             let number = signed.content.number;
             if expected.as_mut().and_then(Iterator::next) != Some(number) {
                 let reason = format!("it holds checkpoint {number}: it was renamed or copied");
                 self.findings.push(Finding::CheckpointDamaged { name, reason });
                 return Ok(());
             }
+
             match signed.verify(keys) {
                 Ok(checkpoint) => {
                     self.trusted.insert(number, checkpoint.clone());
@@ -109,6 +111,7 @@ impl TrustedCheckpoints {
                 Err(error) => self.findings.push(Finding::CheckpointForged { number, error }),
             }
         }
+
         if let Some(number) = expected.and_then(|mut left| left.next()) {
             let reason = format!("checkpoint {number} and all later ones were removed from it");
             self.findings.push(Finding::CheckpointDamaged { name, reason });
@@ -222,6 +225,7 @@ impl TrustedCheckpoints {
                 findings.push(Finding::Root { number, first: *sealed, last });
                 continue;
             }
+
             let heads = at.source_heads();
             let differing = checkpoint
                 .heads
@@ -233,6 +237,7 @@ impl TrustedCheckpoints {
             for source_name in sources {
                 findings.push(Finding::Head { number, source_name });
             }
+
             *sealed = size;
         }
     }

@@ -37,6 +37,7 @@ pub fn check(
         Ok(manifest) => manifest,
         Err(reason) => return altered(MANIFEST_FILE, reason),
     };
+
     let files: Vec<DataFile> = log.files.values().map(|listed| listed.file.clone()).collect();
     if manifest.derived_end_index() > files.last().map_or(0, DataFile::end_index) {
         return altered(
@@ -44,6 +45,7 @@ pub fn check(
             format!("it covers {} records, more than the lake has", manifest.derived_end_index()),
         );
     }
+
     let first = files.first().map_or(0, |file| file.first);
     if manifest.begin > first {
         return altered(
@@ -51,11 +53,13 @@ pub fn check(
             format!("it begins at record {}, the lake at {first}", manifest.begin),
         );
     }
+
     // Retention deletes the records first, and their derived parts later.
     manifest.drop_parts_before(first);
     let older =
         manifest.parts.iter().map(DerivedPart::end_index).take_while(|end| *end <= begun).last();
     manifest.drop_parts_before(older.unwrap_or(0));
+
     let mut again = match DerivedVerifier::from_manifest(lake, Arc::new(files), &manifest) {
         Ok(again) => again,
         Err((path, reason)) => return altered(&path, reason),
@@ -68,6 +72,7 @@ pub fn check(
             );
         }
     }
+
     if manifest.open.len() != again.open.len() {
         let text = format!(
             "it has an unexpected number of files of open records: {}",
@@ -132,6 +137,7 @@ impl<'a> DerivedVerifier<'a> {
         {
             altered(&before.path, reason);
         }
+
         let mut stored: BTreeMap<DerivedTable, FileComparison> = BTreeMap::new();
         for end in &part.steps {
             let records = self.open.pop().into_iter().collect();
@@ -139,10 +145,12 @@ impl<'a> DerivedVerifier<'a> {
             let DerivedRows { parts, open, is_set_aside, .. } =
                 derive(self.lake, &self.files, self.from..*end, open)?;
             self.from = *end;
+
             let none = RecordBatch::new_empty(open.schema());
             self.open.push(open);
             self.open.extend(is_set_aside.then_some(none));
             self.has_set_aside |= is_set_aside;
+
             for (table, expected) in parts {
                 let Some(file) = part.files.get(&table) else { continue };
                 let read = || FileComparison {
@@ -152,6 +160,7 @@ impl<'a> DerivedVerifier<'a> {
                 stored.entry(table).or_insert_with(read).compare_next_rows(&expected);
             }
         }
+
         for (table, found) in stored {
             if let (Some(file), Err(reason)) = (part.files.get(&table), found.finish()) {
                 altered(&file.path, reason);
@@ -210,6 +219,7 @@ fn read_verified_file(
 ) -> Result<RecordBatch, String> {
     let bytes = std::fs::read(lake.join(DIRECTORY).join(&stored.path));
     let bytes = Bytes::from(bytes.map_err(|error| error.to_string())?);
+
     if bytes.len() as u64 != stored.size_bytes {
         return Err(format!(
             "it has {} bytes, {MANIFEST_FILE} says {}",
@@ -220,6 +230,7 @@ fn read_verified_file(
     if sha256_hex(&bytes) != stored.sha256 {
         return Err(format!("its SHA-256 is not the one that {MANIFEST_FILE} says"));
     }
+
     let (batches, claims) = records::decode_file(&bytes, schema)?;
     claims?;
     let found = concat_batches(schema, &batches).map_err(|error| error.to_string())?;
@@ -230,5 +241,6 @@ fn read_verified_file(
             stored.rows
         ));
     }
+
     Ok(found)
 }

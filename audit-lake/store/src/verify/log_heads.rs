@@ -38,6 +38,7 @@ pub(super) fn read(lake: &Path) -> Result<LogHeadVerifier, VerifyError> {
         }
         Err(error) => return Err(error),
     };
+
     let mut heads = LogHeadVerifier::default();
     for name in names.into_iter().filter(|name| !atomic_file::is_temporary(name)) {
         let path = directory.join(&name);
@@ -49,6 +50,7 @@ pub(super) fn read(lake: &Path) -> Result<LogHeadVerifier, VerifyError> {
             _ => heads.report_bad_head(name, "it is not what the control plane sent".to_owned()),
         }
     }
+
     Ok(heads)
 }
 
@@ -95,6 +97,7 @@ impl LogHeadVerifier {
                 _ => {}
             }
         }
+
         self.findings
     }
 }

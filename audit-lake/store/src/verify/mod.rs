@@ -103,6 +103,7 @@ impl fmt::Display for VerifyReport {
             self.checkpoints,
             self.sealed
         )?;
+
         if self.skipped > 0 {
             writeln!(
                 f,
@@ -116,6 +117,7 @@ impl fmt::Display for VerifyReport {
         for order in &self.erased {
             writeln!(f, "erased, by the lake's signed order: {order}")?;
         }
+
         for gap in &self.gaps {
             writeln!(f, "gap: {gap}")?;
         }
@@ -128,6 +130,7 @@ impl fmt::Display for VerifyReport {
         for name in &self.uncommitted {
             writeln!(f, "ignored, not committed yet: {name}")?;
         }
+
         self.findings.iter().try_for_each(|finding| writeln!(f, "TAMPERED: {finding}"))
     }
 }
@@ -168,12 +171,14 @@ pub fn verify_lake(
     if keys.is_empty() {
         return Err(VerifyError::NoKeys);
     }
+
     let table = lake.join(table::DIRECTORY);
     // Checkpoints first: a running lake may commit meanwhile, but it never seals what is not committed.
     let mut seals = retry_if_files_vanish(|| checkpoint_chain::read(lake, keys))?;
     let manifest = crate::derived::read_verified_manifest(lake, keys);
     let heads = retry_if_files_vanish(|| log_heads::read(lake))?;
     let snapshots = snapshots::list_versions(&table).unwrap_or_default();
+
     let mut log = retry_if_files_vanish(|| {
         let log = log::replay(&table, |log| check_log_snapshots(&table, log));
         log.map_err(|(path, source)| VerifyError::File { path, source })
@@ -184,6 +189,7 @@ pub fn verify_lake(
         log.findings.push(Finding::SnapshotDamaged { version, reason });
     }
     seals.load_rest_and_check_links((lake, log.checkpoint), keys, external)?;
+
     let mut report = VerifyReport {
         lake: std::mem::take(&mut log.lake),
         leftovers: std::mem::take(&mut log.leftovers),
@@ -192,10 +198,12 @@ pub fn verify_lake(
         checkpoints: seals.count(),
         ..VerifyReport::default()
     };
+
     report.findings.append(&mut seals.findings);
     seals.check_against_log(log.checkpoint, &report.lake, &mut report.findings);
     check_retention_proof(&log, keys, &mut report);
     check_erasure_orders(&mut log, keys, &mut report);
+
     let from = since.map_or(0, |since| seals.records_sealed_at(since));
     let begun = records::verify_files(&table, &log, (&seals, heads), (from, progress), &mut report);
     report.roots = tree_sizes
@@ -205,8 +213,10 @@ pub fn verify_lake(
         .collect();
     report.removed = log.first_retained_position().frontier.size();
     report.skipped = begun - report.removed;
+
     derived::check(lake, (manifest, keys), (&log, begun), derive, &mut report.findings);
     report.leftovers.extend(unreferenced_files(&table, &log)?);
+
     // Commits are sequential, so a file that is being written is newer than the last commit.
     let committed =
         modified_time(&table, &format!("{}/{}", log::DIRECTORY, log::commit_name(log.version)));

@@ -32,16 +32,19 @@ pub(super) fn check(
     expected: &Schema,
 ) -> Result<(), String> {
     check_structure(metadata, schema, expected)?;
+
     let rows: usize = batches.iter().map(RecordBatch::num_rows).sum();
     let claimed: i64 = metadata.row_groups().iter().map(|group| group.num_rows()).sum();
     if usize::try_from(claimed) != Ok(rows) || metadata.file_metadata().num_rows() != claimed {
         return Err(format!("its metadata claims {claimed} records, but it has {rows}"));
     }
+
     for (position, field) in schema.fields().iter().enumerate() {
         // No reader prunes by the contents of lists.
         if field.data_type().is_nested() {
             continue;
         }
+
         let name = field.name();
         let parts: Vec<&ArrayRef> = batches.iter().map(|batch| batch.column(position)).collect();
         let ranges = column_statistics(file, metadata, schema, name).map_err(|error| {
@@ -57,6 +60,7 @@ pub(super) fn check(
             }
         }
     }
+
     Ok(())
 }
 
@@ -72,10 +76,12 @@ fn check_structure(
     if schema.fields() != expected.fields() || *file.schema_descr() != parquet {
         return Err("its schema is not that of the lake".to_owned());
     }
+
     let entries = file.key_value_metadata().into_iter().flatten();
     if let Some(entry) = entries.into_iter().find(|entry| entry.key != ARROW_SCHEMA_KEY) {
         return Err(format!("it has an entry `{}`, which the lake does not write", entry.key));
     }
+
     let foreign = |column: &ColumnChunkMetaData| {
         column.bloom_filter_offset().is_some() || column.file_path().is_some()
     };
@@ -85,6 +91,7 @@ fn check_structure(
         let text = "it has a Bloom filter, a sort order or external columns, which the lake does not write";
         return Err(text.to_owned());
     }
+
     Ok(())
 }
 
@@ -156,6 +163,7 @@ fn column_statistics(
         maxes: converter.row_group_maxes(groups)?,
         nulls: converter.row_group_null_counts(groups)?,
     };
+
     let mut all = Vec::new();
     let mut first = 0;
     for (index, group) in groups.iter().enumerate() {
@@ -169,6 +177,7 @@ fn column_statistics(
                 maxes: converter.data_page_maxes(columns, offsets, &this)?,
                 nulls: converter.data_page_null_counts(columns, offsets, &this)?,
             };
+
             let row_counts = converter.data_page_row_counts(offsets, groups, &this)?;
             let row_counts: Vec<usize> = row_counts
                 .iter()
@@ -184,6 +193,7 @@ fn column_statistics(
                     "its page index does not match its pages".to_owned(),
                 ));
             }
+
             let mut at = first;
             for (page, rows) in row_counts.into_iter().enumerate() {
                 all.push(by_page.statistics_for_row_range(page, at..at + rows));
@@ -192,6 +202,7 @@ fn column_statistics(
         }
         first += rows;
     }
+
     Ok(all)
 }
 

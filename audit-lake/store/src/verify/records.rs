@@ -61,6 +61,7 @@ pub(super) fn verify_files(
     let files: Vec<&CommittedFile> = log.files.values().collect();
     let (skipped, position) = find_start_position(log, checkpoints, &files, from);
     let begun = position.frontier.size();
+
     let committed = position.clone();
     let diverged = Vec::new();
     let mut walk = RecordVerifier {
@@ -73,6 +74,7 @@ pub(super) fn verify_files(
         heads,
         report,
     };
+
     walk.check_checkpoints_at_position();
     let files = files.get(skipped..).unwrap_or_default();
     parallel_map_ordered(
@@ -83,6 +85,7 @@ pub(super) fn verify_files(
             progress(listed.file.end_index(), log.position.frontier.size());
         },
     );
+
     let RecordVerifier { position, sealed, diverged, heads, report, .. } = walk;
     checkpoints.check_final_record_count(position.frontier.size(), &mut report.findings);
     report.findings.extend(diverged);
@@ -102,18 +105,21 @@ fn find_start_position(
 ) -> (usize, LakePosition) {
     let mut position = log.first_retained_position();
     let mut begin = (0, position.clone());
+
     for (place, listed) in files.iter().enumerate() {
         let first = listed.file.first;
         let end = listed.file.end_index();
         if end > from {
             break;
         }
+
         let steps = log.steps.range((Bound::Excluded(first), Bound::Included(end)));
         steps.for_each(|(_, step)| position.advance(step));
         if position.frontier.size() == end && seals.has_checkpoint_for_position(&position) {
             begin = (place + 1, position.clone());
         }
     }
+
     begin
 }
 
@@ -138,6 +144,7 @@ fn parallel_map_ordered<T: Sync, R: Send>(
             });
             next
         };
+
         let workers: Vec<mpsc::Receiver<R>> = (0..cores).map(begin).collect();
         for (item, worker) in items.iter().zip(workers.iter().cycle()) {
             // If a worker panicked, the scope propagates the panic.
@@ -169,6 +176,7 @@ fn read_and_check_file(
             return (None, findings);
         }
     };
+
     if bytes.len() as u64 != file.size_bytes {
         let now = bytes.len();
         altered(format!("it has {now} bytes, {} were committed", file.size_bytes));
@@ -177,6 +185,7 @@ fn read_and_check_file(
     if found != *sha256 {
         altered(format!("its SHA-256 is {found}, but {sha256} was committed"));
     }
+
     let rows = match decode_file(&bytes, &columns::schema_for_version(file.schema)) {
         Ok((rows, Ok(()))) => Some(rows),
         Ok((rows, Err(reason))) => {
@@ -211,6 +220,7 @@ impl RecordVerifier<'_> {
         if let Some(batches) = rows {
             self.verify_file_records(file, &batches);
         }
+
         let steps =
             self.log.steps.range((Bound::Excluded(file.first), Bound::Included(file.end_index())));
         steps.for_each(|(_, step)| self.committed.advance(step));
@@ -225,6 +235,7 @@ impl RecordVerifier<'_> {
             }
             self.position.clone_from(&self.committed);
         }
+
         self.check_checkpoints_at_position();
     }
 
@@ -247,15 +258,18 @@ impl RecordVerifier<'_> {
             let reason = format!("it has {rows} records, {} were committed", file.count);
             self.report_altered_file(file, reason);
         }
+
         let bytes: u64 = batches.iter().map(total_record_bytes).sum();
         if let Some(logged) = file.record_bytes.filter(|logged| *logged != bytes) {
             let reason = format!("its records have {bytes} bytes, the log says {logged}");
             self.report_altered_file(file, reason);
         }
+
         for batch in batches {
             self.verify_batch(file, batch);
         }
         self.report.records += rows;
+
         let new = self.report.findings.len() - before;
         if new > FINDINGS_PER_FILE_MAX {
             self.report.findings.truncate(before + FINDINGS_PER_FILE_MAX);
@@ -277,6 +291,7 @@ impl RecordVerifier<'_> {
                 "it lacks the columns source, chain or record".to_owned(),
             );
         };
+
         let received = typed_column::<TimestampMicrosecondArray>(batch, columns::RECEIVED_COLUMN);
         let mut rows = Vec::with_capacity(batch.num_rows());
         for row in 0..batch.num_rows() {
@@ -285,6 +300,7 @@ impl RecordVerifier<'_> {
             if index > file.first {
                 self.check_checkpoints_at_position();
             }
+
             let place = RecordLocation { file, index };
             let bytes = records.value(row);
             let chain = chains.value(row);
@@ -298,6 +314,7 @@ impl RecordVerifier<'_> {
                 );
                 continue;
             };
+
             match Record::decode(bytes) {
                 Ok(record) => {
                     let mut orders = self.log.erasures.iter().map(|erasure| &erasure.order);
@@ -319,6 +336,7 @@ impl RecordVerifier<'_> {
                 }
             }
         }
+
         if rows.len() == batch.num_rows() {
             self.check_columns_match_records(file, batch, &rows);
         }
@@ -371,6 +389,7 @@ impl RecordVerifier<'_> {
             head = ChainState { seq, chain };
         }
         self.position.heads.insert(source.clone(), head);
+
         if let RecordBody::Gap(gap) = &record.body {
             self.report.gaps.push(format!("{source}: {gap}"));
         }
@@ -394,6 +413,7 @@ impl RecordVerifier<'_> {
             Ok(expected) => expected,
             Err(error) => return self.report_altered_file(file, error.to_string()),
         };
+
         let names = |batch: &RecordBatch| -> Vec<String> {
             batch.schema().fields().iter().map(|field| field.name().clone()).collect()
         };
@@ -401,6 +421,7 @@ impl RecordVerifier<'_> {
             return self
                 .report_altered_file(file, "its columns are not those of the lake".to_owned());
         }
+
         let earlier = || {
             let rows: Vec<RecordRow> = rows.iter().map(RecordRow::to_legacy_row).collect();
             columns::to_batch_for_version(file.schema, &rows).ok()
@@ -410,6 +431,7 @@ impl RecordVerifier<'_> {
             if found == expected {
                 continue;
             }
+
             let earlier = earlier();
             let is = |expected: &ArrayRef, row| found.slice(row, 1) == expected.slice(row, 1);
             let differs = |row: &usize| {

@@ -144,6 +144,7 @@ impl WitnessingState {
             progress.pending = None;
             return false;
         };
+
         let mut problem = reply.describe_failure();
         match reply {
             WitnessReply::Cosigned(lines) => {
@@ -175,6 +176,7 @@ impl WitnessingState {
             WitnessReply::Inconsistent | WitnessReply::UnknownLake => progress.pending = None,
             WitnessReply::Failed(_) => {}
         }
+
         tracing::warn!(
             witness = witness.name,
             problem,
@@ -194,6 +196,7 @@ impl WitnessingState {
         let cosigned =
             self.notes.iter().filter(|it| policy.has_quorum(it)).max_by_key(|it| it.size);
         self.quorum_size = cosigned.map(|it| it.size);
+
         let is_archive_due =
             self.archived_at.is_none_or(|at| at.0.abs_diff(now.0) >= ARCHIVE_INTERVAL_US);
         if is_archive_due && let Some(note) = cosigned {
@@ -205,6 +208,7 @@ impl WitnessingState {
             )?;
             self.archived_at = Some(now);
         }
+
         let of_witnesses =
             self.witnesses.values().flat_map(|it| [Some(it.size), it.pending_size()]);
         let needed: BTreeSet<u64> = of_witnesses.chain([self.quorum_size]).flatten().collect();

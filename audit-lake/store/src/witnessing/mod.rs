@@ -69,6 +69,7 @@ impl CheckpointSubmitter {
             }
             return Ok(None);
         };
+
         let origin = config
             .policy
             .lake_with_key(key.public_key())
@@ -77,6 +78,7 @@ impl CheckpointSubmitter {
         if state.notes.iter().any(|it| !it.is_signed_by(&origin)) {
             state = WitnessingState::default();
         }
+
         let mut known = std::mem::take(&mut state.witnesses);
         for Witness { name, submission_url, .. } in config.policy.witnesses() {
             if submission_url.is_none() {
@@ -86,6 +88,7 @@ impl CheckpointSubmitter {
             }
             state.witnesses.insert(name.clone(), known.remove(name).unwrap_or_default());
         }
+
         state.write(&lake.directory)?;
         Ok(Some(Self {
             config,
@@ -126,6 +129,7 @@ impl CheckpointSubmitter {
             self.state.write(&self.lake.directory)?;
             self.mirror.as_ref().map_or(Ok(()), |it| it.sync_bucket(&self.lake))
         })?;
+
         let policy = self.config.policy.clone();
         let mut waiting: Vec<&Witness> = policy.witnesses().iter().collect();
         for attempts_left in (0..REQUESTS_PER_ROUND).rev() {
@@ -146,11 +150,13 @@ impl CheckpointSubmitter {
                     }
                     Err(reason) => WitnessReply::Failed(reason),
                 };
+
             let mut calls = Vec::new();
             for call in waiting.iter().copied().zip(requests) {
                 calls.push(submit(call));
             }
             let mut replies = futures::future::join_all(calls).await.into_iter();
+
             let records = tree.size();
             let now = (self.clock)();
             waiting.retain(|witness| {
@@ -159,6 +165,7 @@ impl CheckpointSubmitter {
                 })
             });
         }
+
         run_blocking(|| self.state.finish_round(&policy, &self.lake.directory, (self.clock)()))
     }
 
@@ -185,6 +192,7 @@ impl CheckpointSubmitter {
                 proofs.entry((progress.size, note.size)).or_insert_with(prove);
             Ok(note.submission(progress.size, proof.as_ref().map_err(String::clone)?))
         };
+
         witnesses.iter().map(|it| build(it)).collect()
     }
 }

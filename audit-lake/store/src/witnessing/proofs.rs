@@ -28,6 +28,7 @@ pub(super) fn prove_consistency(
     if old == 0 || old >= new {
         return Ok(Vec::new());
     }
+
     let removed = lake
         .retirement()
         .and_then(|it| MerkleFrontier::from_bytes(&it.content.frontier).ok())
@@ -35,6 +36,7 @@ pub(super) fn prove_consistency(
     if removed.size() > old {
         return Err("is so far behind that retention has deleted the records for its proof; give the lake a new origin".to_owned());
     }
+
     let mut tree = if (removed.size()..=old).contains(&known.size()) { known } else { removed };
     let mut prove = || {
         read_leaves(lake, tree.size()..old, stop, |leaf| tree.push(leaf))?;
@@ -42,6 +44,7 @@ pub(super) fn prove_consistency(
         read_leaves(lake, old..new, stop, |leaf| prover.push(leaf))?;
         Ok::<_, StoreError>(if tree.size() == old { prover.finish() } else { None })
     };
+
     let proof = prove().inspect_err(
         |error| tracing::error!(%error, "could not read the records for a witness's proof"),
     );
@@ -67,6 +70,7 @@ fn read_leaves(
         else {
             break;
         };
+
         let path = lake.directory.join(table::DIRECTORY).join(&file.path);
         let end = file.end_index().min(range.end);
         let reader = ParquetRecordBatchReaderBuilder::try_new(
@@ -78,6 +82,7 @@ fn read_leaves(
             .with_projection(column)
             .with_offset(rows(next - file.first))
             .with_limit(rows(end - next));
+
         for batch in reader.with_batch_size(records_per_read_batch(file)).build()? {
             let batch = batch?;
             let records = batch.columns().first().and_then(|it| it.as_binary_opt::<i32>());
@@ -85,5 +90,6 @@ fn read_leaves(
         }
         next = end;
     }
+
     Ok(())
 }

@@ -51,6 +51,7 @@ async fn reuse_or_issue_delegation_token(
     if caller.delegation.is_some() {
         return Ok(session);
     }
+
     let request = delegation_request(&args.purpose, args.valid_ms, &args.terms);
     let terms =
         [settings.control_plane_url()?.as_bytes(), caller.sub.as_bytes(), &request.encode_to_vec()]
@@ -59,6 +60,7 @@ async fn reuse_or_issue_delegation_token(
         "delegations/{:.16}",
         hex::encode(digest(&SHA256, &terms))
     ))?;
+
     if let Ok(saved) = std::fs::read_to_string(&path) {
         let mut agent = client::connect(&settings.with_token(saved.clone())).await?;
         match agent.list_delegations(v1::Empty {}).await {
@@ -67,11 +69,13 @@ async fn reuse_or_issue_delegation_token(
             Err(status) => return Err(status.into()),
         }
     }
+
     if args.url.is_none() {
         // Without an MCP server, nothing would use the delegation.
         find_mcp_url(&mut client::connect(settings).await?, args.terms.environment.as_deref())
             .await?;
     }
+
     let token =
         client::connect(settings).await?.start_delegation(request).await?.into_inner().token;
     write_private(&path, &token)?;
@@ -93,11 +97,13 @@ async fn print_mcp_client_config(
         }
         (false, _) => stdio_server_config([("--environment", environment), ("--agent", agent)]),
     };
+
     let (key, file) = match client {
         McpClient::ClaudeCode => ("mcpServers", ".mcp.json"),
         McpClient::Cursor => ("mcpServers", ".cursor/mcp.json"),
         McpClient::Vscode => ("servers", ".vscode/mcp.json"),
     };
+
     print_json(&json!({ key: { "writ": server } }));
     if std::io::IsTerminal::is_terminal(&std::io::stdout()) {
         print_note(&format!("Add this to {file} in your project. It contains no secret."));

@@ -132,9 +132,11 @@ async fn stop_delegations(settings: &ClientSettings, id: Option<String>) -> Resu
     };
     let active = fetch_delegations(&mut admin).await?.delegations;
     let stopped: Vec<String> = active.into_iter().filter(is_wanted).map(|it| it.id).collect();
+
     for id in &stopped {
         revoke_delegation(&mut admin, id).await?;
     }
+
     let text = match (id, stopped.is_empty()) {
         (Some(id), true) => {
             return Err(Failure::other(format!(

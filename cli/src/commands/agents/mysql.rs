@@ -25,6 +25,7 @@ pub(super) async fn connection_env_vars(
         "[client]\nuser={user}\nssl-ca=\"{}\"\n[client-mariadb]\nssl-verify-server-cert\n",
         ca.replace('\\', "/")
     );
+
     let mut variables = Vec::new();
     for v1::Database { name, environment, .. } in databases {
         let edge = match find_fastest_edge(settings, &qualified_name(environment, name)).await {
@@ -34,6 +35,7 @@ pub(super) async fn connection_env_vars(
                 continue;
             }
         };
+
         let (host, port) = split_edge_address(&edge)?;
         options += &format!("[client_{name}]\nhost={host}\nport={port}\nprotocol=tcp\n");
         if variables.is_empty() {
@@ -51,6 +53,7 @@ pub(super) async fn connection_env_vars(
             ];
         }
     }
+
     write_private(&dir.join("my.cnf"), &options)?;
     Ok(variables)
 }

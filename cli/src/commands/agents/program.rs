@@ -35,14 +35,17 @@ pub(super) async fn run(settings: &ClientSettings, args: &RunAgent) -> Result<Co
     let request = delegation_request(&args.purpose, args.valid_ms, &args.terms);
     let reply = admin.start_delegation(request).await?.into_inner();
     let delegation = reply.delegation.unwrap_or_default();
+
     let v1::Delegation { id, agent, person, environment, .. } = &delegation;
     print_note(&format!(
         "{agent} acts for {person} in {environment} for {} ({id})",
         format_duration(args.valid_ms)
     ));
+
     let own = id.clone();
     let _announcer =
         announce::spawn_approval_announcer(settings, move |request| request.delegation == own);
+
     let ran = async {
         let mut databases = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
         databases.retain(|database| database.environment == delegation.environment);
@@ -53,10 +56,12 @@ pub(super) async fn run(settings: &ClientSettings, args: &RunAgent) -> Result<Co
                 .cloned()
                 .collect::<Vec<_>>()
         };
+
         let postgres = of_engine(DatabaseEngine::Postgresql);
         let mut variables =
             connection_env_vars(settings, &mut admin, (&delegation, &postgres), args.edge.clone())
                 .await?;
+
         let mysql = of_engine(DatabaseEngine::Mysql);
         let mut options = None;
         if !mysql.is_empty() {
@@ -75,6 +80,7 @@ pub(super) async fn run(settings: &ClientSettings, args: &RunAgent) -> Result<Co
                 .await?,
             );
         }
+
         variables
             .extend([("WRIT_TOKEN", reply.token.clone()), ("PGPASSWORD", reply.token.clone())]);
         supervise_child_process(&args.command, variables, std::future::pending()).await.map_err(
@@ -86,6 +92,7 @@ pub(super) async fn run(settings: &ClientSettings, args: &RunAgent) -> Result<Co
         )
     };
     let status = ran.await;
+
     if !args.keep || status.is_err() {
         // The person's token may have expired in the meantime.
         let stopped = async { revoke_delegation(&mut client::connect(settings).await?, id).await };
@@ -95,6 +102,7 @@ pub(super) async fn run(settings: &ClientSettings, args: &RunAgent) -> Result<Co
             ));
         }
     }
+
     let status = status?;
     exit_with_status(settings, status).await
 }
@@ -115,12 +123,14 @@ async fn connection_env_vars(
         ("PGSSLMODE", "verify-full".to_owned()),
         ("PGSSLROOTCERT", ca),
     ];
+
     if let Ok(url) = find_mcp_url(admin, Some(&delegation.environment)).await {
         variables.push(("WRIT_MCP_URL", url));
     }
     if let [only] = databases {
         variables.push(("PGDATABASE", only.name.clone()));
     }
+
     let edge = match (edge, databases.first()) {
         (Some(edge), _) => edge,
         (None, Some(database)) => {
@@ -129,6 +139,7 @@ async fn connection_env_vars(
         }
         (None, None) => return Ok(variables),
     };
+
     let (host, port) = split_edge_address(&edge)?;
     variables.extend([("PGHOST", host.to_string()), ("PGPORT", port.to_string())]);
     variables.push(("WRIT_EDGE", edge));
@@ -153,6 +164,7 @@ pub(crate) async fn supervise_child_process(
 ) -> io::Result<ExitStatus> {
     let (program, arguments) = command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
     let mut child = Command::new(program);
+
     // C6: any of Writ's variables may hold or name one of the person's credentials. Those of GitHub Actions yield new ones.
     for (name, _) in std::env::vars_os() {
         if name.to_ascii_uppercase().to_str().is_some_and(|name| {
@@ -163,15 +175,18 @@ pub(crate) async fn supervise_child_process(
             child.env_remove(name);
         }
     }
+
     // The terminal sends Ctrl-C to the program as well.
     let _interrupt = platform::ignore_interrupts()?;
     let mut signals = platform::stop_signals()?;
     let mut child = child.args(arguments).envs(variables).spawn()?;
+
     let delayed = |signal| tokio::time::sleep(STOP_GRACE).map(move |()| signal);
     let escalation = stop.into_stream().flat_map(|()| {
         futures::stream::iter([StopSignal::Terminate, StopSignal::Kill]).then(delayed)
     });
     let mut escalation = std::pin::pin!(escalation.fuse());
+
     loop {
         let received = tokio::select! {
             Some(signal) = escalation.next() => signal,

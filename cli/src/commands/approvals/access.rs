@@ -28,6 +28,7 @@ pub(crate) async fn run(
             if wait && !emergency {
                 approval = script::wait_for_decision(&mut admin, &approval.id).await?;
             }
+
             print_result(
                 settings.format,
                 &describe_access_state(&approval),
@@ -41,12 +42,14 @@ pub(crate) async fn run(
                 .list_approvals(v1::ListApprovalsRequest { all: true, recent: 0 })
                 .await?
                 .into_inner();
+
             let is_open = |it: &&v1::Approval| {
                 it.status() == ApprovalStatus::Pending || it.access_ends_at_micros != 0
             };
             let of_access = reply.approvals.iter().filter(|it| it.requested_access().is_some());
             let list: Vec<Value> =
                 of_access.filter(|it| all || is_open(it)).map(access_row).collect();
+
             let columns = [
                 ("REQUEST", "id"),
                 ("STATUS", "status"),
@@ -67,8 +70,10 @@ pub(crate) async fn run(
                     "{id} is not a request for access; see `writ access list`"
                 )));
             }
+
             client::submit(&mut admin, Command::RevokeApproval(v1::RevokeApproval { id, reason }))
                 .await?;
+
             let approval = admin.show_approval(show).await?.into_inner();
             print_result(
                 settings.format,
@@ -124,6 +129,7 @@ fn access_row(approval: &v1::Approval) -> Value {
         true => "reviewed",
         false => "",
     };
+
     json!({
         "id": approval.id,
         "status": access_status_label(approval),

@@ -61,6 +61,7 @@ async fn watch_and_print_approvals(
 ) -> Result<()> {
     let mut admin = client::connect(settings).await?;
     let mut changes = admin.watch_approvals(v1::Empty {}).await?.into_inner();
+
     while let Some(approval) = changes.next().await.transpose()? {
         let id = approval.id.clone();
         let status = approval.status();
@@ -83,5 +84,6 @@ async fn watch_and_print_approvals(
             pending.insert(id);
         }
     }
+
     Ok(())
 }

@@ -35,6 +35,7 @@ pub(super) async fn detail_lines(
     else {
         return Vec::new();
     };
+
     let mut lines = vec![("Access", ACCESS_WARNING.replace(". ", ".\n"))];
     lines.extend(deployment.terms());
     lines.extend([
@@ -43,6 +44,7 @@ pub(super) async fn detail_lines(
         ("Claimed commit", super::abbreviate_long_whitespace(&deployment.commit)),
         ("Claimed plan", super::abbreviate_long_whitespace(&deployment.plan)),
     ]);
+
     let Some(run) = approval.deployment_run() else { return lines };
     lines.push(("Statements", fetch_statement_list(settings, lake, approval).await));
     match (run.ended_at, run.report) {
@@ -50,6 +52,7 @@ pub(super) async fn detail_lines(
         (Some(_), None) => lines.push(("Schema changes", "not reported yet; there is no report if the command never connected, or while its edge is down".to_owned())),
         (Some(_), Some(report)) => lines.extend(report.sections().into_iter().map(|(title, all)| (title, all.join("\n")))),
     }
+
     lines
 }
 
@@ -68,6 +71,7 @@ async fn fetch_statement_list(
         Ok(Err(failure)) => return format!("unknown: {failure}"),
         Err(_) => return "unknown: the lake did not answer in time".to_owned(),
     };
+
     let history = if approval.has_transactional_history() { rows.as_slice() } else { &[] };
     let remarks = writ_sql::annotate_uncommitted_queries(history.iter().map(|row| {
         let [session, text, command_tag, sqlstate] =
@@ -75,17 +79,20 @@ async fn fetch_statement_list(
                 .map(|it| row.get(it).unwrap_or_default());
         writ_sql::RecordedQuery { session, text, command_tag, sqlstate }
     }));
+
     let line = |(position, row): (usize, &tokio_postgres::SimpleQueryRow)| {
         let value = |column| row.get(column).filter(|it| !it.is_empty());
         let result = value("sqlstate").map_or_else(
             || value("command_tag").unwrap_or("no result").to_owned(),
             |code| format!("error {code}"),
         );
+
         // A tool may send a whole file, which starts with comments.
         let sql = value("statement_text").unwrap_or_default();
         let all = writ_sql::normalize_statements(sql).unwrap_or_default();
         let first = all.first().and_then(|it| sql.get(it.range.start..)).unwrap_or(sql);
         let text = first.split_whitespace().collect::<Vec<_>>().join(" ");
+
         let result = match all.len() {
             count @ 2.. if value("sqlstate").is_none() && value("command_tag").is_some() => {
                 format!("{count} statements")
@@ -93,9 +100,11 @@ async fn fetch_statement_list(
             _ => result,
         };
         let result = remarks.get(&position).copied().unwrap_or(&result);
+
         let cut = if text.chars().count() > CELL_CHARS_MAX { "…" } else { "" };
         format!("{result:<16} {}{cut}", text.chars().take(CELL_CHARS_MAX).collect::<String>())
     };
+
     let more = if rows.len() > STATEMENTS_MAX { "and more; " } else { "" };
     let all = format!(
         "{more}the lake's table statements has them all, also the reads, under this delegation_id"

@@ -31,6 +31,7 @@ pub(super) async fn fetch_recent_table_users(
 ) -> Option<RecentUsers> {
     let query = request.recent_table_users_query()?;
     let unknown = |why: &str| RecentUsers { users: Vec::new(), note: format!("unknown: {why}") };
+
     let ask = async {
         let client = audit::connect(settings, &LakeAddress { lake_url: None, lake }).await?;
         let user = |row: &tokio_postgres::SimpleQueryRow| {
@@ -43,6 +44,7 @@ pub(super) async fn fetch_recent_table_users(
             .map(|scope| format!("counting only records {scope}"));
         crate::failure::Result::Ok(RecentUsers { users, note: note.unwrap_or_default() })
     };
+
     Some(match tokio::time::timeout(LAKE_WAIT_MAX, ask).await {
         Ok(answer) => answer.unwrap_or_else(|error| unknown(&error.to_string())),
         Err(_) => unknown("the lake did not answer in time"),

@@ -85,6 +85,7 @@ async fn list(
     let now = now_micros();
     let mut list: Vec<Value> =
         reply.approvals.iter().map(|it| approval_row(it.clone(), now)).collect();
+
     if settings.format == OutputFormat::Table {
         for (value, approval) in list.iter_mut().zip(&reply.approvals) {
             if let Some(rows) =
@@ -101,6 +102,7 @@ async fn list(
             };
         }
     }
+
     let columns = [
         ("REQUEST", "id"),
         ("STATUS", "status"),
@@ -112,6 +114,7 @@ async fn list(
         ("DEADLINE", "deadline"),
     ];
     print_rows(settings.format, &columns, &list, "no pending approval requests");
+
     let is_cut = |value: &Value| {
         value["statement"].as_str().is_some_and(|text| text.chars().count() > CELL_CHARS_MAX)
     };
@@ -121,6 +124,7 @@ async fn list(
             "statements that end in … are truncated; to see one in full: writ approvals show ID"
         );
     }
+
     Ok(CommandOutcome::Done)
 }
 
@@ -137,10 +141,12 @@ async fn show(
         OutputFormat::Json => Vec::new(),
     };
     let users = impact::fetch_recent_table_users(settings, lake, &request).await;
+
     let mut value = approval_row(approval, now_micros());
     value["impact"] = impact::impact_json(&request, &users);
     details.extend(impact::impact_lines(&request, &users));
     details.extend(request.config.iter().flat_map(|change| config_change_sections(&value, change)));
+
     if settings.format == OutputFormat::Table {
         value["statement"] =
             json!(abbreviate_long_whitespace(value["statement"].as_str().unwrap_or_default()));
@@ -150,6 +156,7 @@ async fn show(
         join_array_field_as_lines(&mut value, "columns");
         join_array_field_as_lines(&mut value, "votes");
         join_array_field_as_lines(&mut value, "credential_holders");
+
         value["sessions"] = value["sessions"]
             .as_array()
             .into_iter()
@@ -157,8 +164,10 @@ async fn show(
             .map(format_waiting_session)
             .collect();
         join_array_field_as_lines(&mut value, "sessions");
+
         details.iter().for_each(|(title, text)| value[*title] = json!(text));
         value["approvers"] = json!(writ_model::ApprovalStep::describe_all(&request.steps()));
+
         let is_measured = request.impact().is_some_and(|impact| impact.measured().is_some());
         let hidden: &[&str] = match request.access {
             _ if request.config.is_some() => &["database", "environment", "waiting", "reason"],
@@ -169,6 +178,7 @@ async fn show(
         };
         hidden.iter().for_each(|key| value[*key] = Value::Null);
     }
+
     let reason = if request.has_statement() { "Why it is held" } else { "Reason" };
     let details = details.iter().map(|(title, _)| (*title, *title));
     let fields: Vec<_> = FIELDS_BEFORE_IMPACT
@@ -265,12 +275,14 @@ fn abbreviate_long_whitespace(text: &str) -> String {
         0..=BLANK_LINES_MAX => shown.extend(std::iter::repeat_n(String::new(), empty)),
         many => shown.push(format!("-- … {many} empty lines …")),
     };
+
     for line in text.lines() {
         if line.trim().is_empty() {
             empty += 1;
             continue;
         }
         say_gap(std::mem::take(&mut empty), &mut shown);
+
         // Indentation must not push SQL off the screen either.
         let blanks = line.len() - line.trim_start().len();
         match blanks {
@@ -278,6 +290,7 @@ fn abbreviate_long_whitespace(text: &str) -> String {
             many => shown.push(format!("/* … {many} blanks … */ {}", line.trim_start())),
         }
     }
+
     say_gap(empty, &mut shown);
     shown.join("\n")
 }
@@ -344,6 +357,7 @@ fn describe_status(approval: &v1::Approval) -> String {
     let quorum: u32 = steps.iter().map(|step| step.quorum).sum();
     let votes = u32::try_from(approval.votes.len()).unwrap_or(u32::MAX);
     let covered = approval.votes.last().map_or(0, |vote| vote.sessions);
+
     match status {
         _ if approval.requested_access().is_some() => {
             text = access::describe_access_state(approval)
@@ -379,12 +393,14 @@ fn describe_status(approval: &v1::Approval) -> String {
         }
         _ => {}
     }
+
     if !approval.follow_up.is_empty() {
         let next = &approval.follow_up;
         text.push_str(&format!(
             "; sessions that arrived later wait in {next}: writ approvals show {next}"
         ));
     }
+
     text
 }
 
@@ -399,6 +415,7 @@ async fn watch(settings: &ClientSettings, admin: &mut AdminClient) -> Result<Com
                 Some(Err(status)) => break status,
                 None => return Ok(CommandOutcome::Done),
             };
+
             if repeated.remove(&approval.id).as_ref() != Some(&approval) {
                 print_approval_update(settings, approval.clone());
             }
@@ -407,6 +424,7 @@ async fn watch(settings: &ClientSettings, admin: &mut AdminClient) -> Result<Com
                 _ => pending.remove(&approval.id),
             };
         };
+
         // A stream ends with its token, which lasts only minutes with single sign-on.
         if ended.code() != tonic::Code::Unauthenticated {
             return Err(ended.into());

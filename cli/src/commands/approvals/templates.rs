@@ -57,6 +57,7 @@ pub(crate) fn read_proposal(path: &Path) -> Result<(String, TemplateProposal)> {
         groups,
         principals,
     } = crate::apply::parse_yaml(&text).map_err(invalid)?;
+
     let template = Template {
         rows_max: max_rows,
         lifetime: DurationMs(parse_duration_ms(&expires_in).map_err(invalid)?),
@@ -69,6 +70,7 @@ pub(crate) fn read_proposal(path: &Path) -> Result<(String, TemplateProposal)> {
         groups,
         principals,
     };
+
     template.validate().map_err(invalid)?;
     Ok((database, TemplateProposal { sql: sql.trim().to_owned(), template }))
 }
@@ -94,6 +96,7 @@ pub(crate) async fn run(
             };
             let shown: Vec<Value> =
                 templates.iter().filter(|it| all || is_current(it)).cloned().collect();
+
             let columns = [
                 ("NAME", "name"),
                 ("STATUS", "status"),
@@ -119,6 +122,7 @@ pub(crate) async fn run(
                 is_active_or_pending(it)
                     && (it["name"] == name.as_str() || it["id"] == name.as_str())
             });
+
             let [Value::String(id)] =
                 &found.iter().map(|it| it["id"].clone()).collect::<Vec<_>>()[..]
             else {
@@ -127,11 +131,13 @@ pub(crate) async fn run(
                     "{count} active or pending templates are called {name}; give a request ID from `writ templates list`"
                 )));
             };
+
             client::submit(
                 &mut admin,
                 Command::RevokeApproval(v1::RevokeApproval { id: id.clone(), reason }),
             )
             .await?;
+
             print_result(
                 settings.format,
                 &format!("template {name} is revoked"),
@@ -164,12 +170,14 @@ async fn propose(
     let (database, proposal) = read_proposal(path)?;
     let mut admin = client::connect(settings).await?;
     let id = submit_proposal(settings, (&database, edge), &proposal).await?;
+
     let approval = match wait {
         true => script::wait_for_decision(&mut admin, &id).await?,
         false => {
             admin.show_approval(v1::ShowApprovalRequest { id: id.clone() }).await?.into_inner()
         }
     };
+
     let name = &proposal.template.name;
     let value = template_row(&approval).unwrap_or_default();
     let text = match approval.status() {
@@ -182,6 +190,7 @@ async fn propose(
         }
         other => format!("template {name} is {}: {}", status_word(other), approval.ended_reason),
     };
+
     print_result(settings.format, &text, &value);
     Ok(if is_active_or_pending(&value) { CommandOutcome::Done } else { CommandOutcome::No })
 }

@@ -115,15 +115,18 @@ async fn run_startup_handshake(
         client.write_u8(b'N').await.map_err(Failure::connection_lost)?;
         startup = read_message(client).await?;
     }
+
     if startup.starts_with(&CANCEL_REQUEST) {
         let mut edge = connect_to_edge(route).await?;
         return write_message(&mut edge, b"", &startup).await.map(|()| Some(edge));
     }
+
     if !access.admits(client).await {
         return write_message(client, b"E", &fatal_error_body("28000", OTHER_USER_MESSAGE))
             .await
             .map(|()| None);
     }
+
     let mut edge = connect_to_edge(route).await?;
     write_message(
         &mut edge,
@@ -131,6 +134,7 @@ async fn run_startup_handshake(
         &rewrite_startup_packet(&startup, name_without_kind(&route.principal), &route.database)?,
     )
     .await?;
+
     // The edge may negotiate the protocol version, or refuse, before it asks for the password.
     loop {
         let tag = edge.read_u8().await.map_err(Failure::connection_lost)?;
@@ -142,6 +146,7 @@ async fn run_startup_handshake(
             _ => return Ok(None),
         }
     }
+
     let tag = client.read_u8().await.map_err(Failure::connection_lost)?;
     let given = read_message(client).await?;
     let expected = [access.password.as_bytes(), b"\0"].concat();
@@ -150,6 +155,7 @@ async fn run_startup_handshake(
         let error = fatal_error_body("28P01", WRONG_PASSWORD_MESSAGE);
         return write_message(client, b"E", &error).await.map(|()| None);
     }
+
     access.was_used.store(true, Ordering::Relaxed);
     write_message(&mut edge, b"p", &[route.valid_token().await?.as_bytes(), b"\0"].concat())
         .await?;

@@ -58,6 +58,7 @@ impl OwnRequest {
             run_key: self.run_key.clone(),
             outcome: outcome.to_owned(),
         };
+
         let started = tokio::time::Instant::now();
         loop {
             match self.admin.run_deployment(request.clone()).await {
@@ -84,12 +85,14 @@ impl OwnRequest {
             if !token.is_empty() {
                 return Ok(token);
             }
+
             if !matches!(approval.status(), ApprovalStatus::Pending | ApprovalStatus::Granted) {
                 return Err(Failure::other(format!(
                     "the command did not run, because {} has ended: {}",
                     self.id, approval.ended_reason
                 )));
             }
+
             if !waits_for.is_empty() && waits_for != known {
                 print_note(&format!("writ: approved; waiting for deployment {waits_for} to end"));
                 known = waits_for;
@@ -143,11 +146,13 @@ pub(crate) async fn run(settings: &ClientSettings, args: &MigrateArgs) -> Result
     let edge = super::route::edge_for_engine(args.edge.as_deref(), engine);
     let v1::Database { environment, name: database, .. } = entry;
     let reference = qualified_name(&environment, &database);
+
     // Nobody is asked to approve a run that cannot connect.
     match edge {
         Some(edge) => drop(split_edge_address(edge)?),
         None => drop(find_fastest_edge(settings, &reference).await?),
     }
+
     let run_key = rand::random::<[u8; 32]>().to_vec();
     let request = v1::RequestDeploymentRequest {
         environment,
@@ -158,6 +163,7 @@ pub(crate) async fn run(settings: &ClientSettings, args: &MigrateArgs) -> Result
     };
     let approval = admin.request_deployment(request).await?.into_inner();
     announce::print_pending_request(&approval);
+
     let mut own = OwnRequest { admin, id: approval.id, run_key };
     let token = tokio::select! {
         token = own.wait_for_deployment_token() => token?,
@@ -170,17 +176,20 @@ pub(crate) async fn run(settings: &ClientSettings, args: &MigrateArgs) -> Result
         "writ: approved; the command has the owner's access to {reference} for up to {}",
         DurationMs(args.duration_ms).describe()
     ));
+
     let was_used = Arc::new(AtomicBool::new(false));
     let route = EdgeRoute::for_deployment(settings, (&reference, engine), edge, token).await;
     let route = route.map(Arc::new);
     let used_route = route.as_ref().ok().cloned();
     let status =
         async { run_migration_tool(&mut own, route?, args, Arc::clone(&was_used)).await }.await;
+
     let outcome = match &status {
         Ok(status) if status.success() => COMMAND_SUCCEEDED.to_owned(),
         Ok(status) => format!("{COMMAND_FAILED} ({status})"),
         Err(failure) => failure.to_string().trim_start_matches(ENDED_EARLY_PREFIX).to_owned(),
     };
+
     let used_edge = match used_route {
         Some(route) if was_used.load(Ordering::Relaxed) => Some(route.current_edge()),
         _ => None,
@@ -200,22 +209,26 @@ async fn finish_deployment(own: &mut OwnRequest, outcome: &str, used_edge: Optio
             own.id
         ));
     }
+
     let Some(edge) = used_edge else {
         return print_note(
             "writ: the command did not connect through Writ; it must use DATABASE_URL, or the PG* or MYSQL_* variables",
         );
     };
+
     if connect_tcp(edge).await.is_err() {
         return print_note(&format!(
             "writ: {outcome}; the access has ended; the edge is down, and reports the changes after its restart: writ approvals show {}",
             own.id
         ));
     }
+
     print_note(&format!("writ: {outcome}; the access has ended; checking what changed"));
     let report = tokio::select! {
         report = tokio::time::timeout(REPORT_WAIT_MAX, own.wait_for_report()) => report.ok().flatten(),
         _ = planes::wait_for_stop_signal() => None,
     };
+
     for (title, lines) in report.iter().flat_map(DeploymentReport::sections) {
         let more = (lines.len() > REPORT_LINES_MAX)
             .then(|| format!("and {} more", lines.len() - REPORT_LINES_MAX));
@@ -225,6 +238,7 @@ async fn finish_deployment(own: &mut OwnRequest, outcome: &str, used_edge: Optio
             print_note(&format!("    {:<18}{line}", if number == 0 { title } else { "" }));
         }
     }
+
     let missing = if report.is_none() { "the edge has not reported; " } else { "" };
     print_note(&format!(
         "writ: {missing}for the statements that ran: writ approvals show {}",
@@ -246,17 +260,21 @@ async fn run_migration_tool(
             super::mysql::connection_env_vars(port, &route.database, &password)
         }
     };
+
     let id = own.id.clone();
     let _announcer = announce::spawn_approval_announcer(&route.settings, move |request| {
         request.delegation == id
     });
+
     let access = LocalAccess { password, allows_any_user: true, was_used };
     let _server = AbortOnDropHandle::new(tokio::spawn(local_port::serve(listener, route, access)));
+
     let mut ended = None;
     let stop = async {
         ended = Some(own.renew_lease_until_ended(Duration::from_millis(args.duration_ms)).await)
     };
     let status = supervise_child_process(&args.command, variables, stop).await;
+
     match (status, ended) {
         (Err(error), _) => Err(Failure::other(format!("could not run the command: {error}"))),
         (Ok(status), Some(reason)) if !status.success() => {
@@ -292,12 +310,14 @@ fn deployment_from_args(args: &MigrateArgs) -> Result<RequestedDeployment> {
     if !exists {
         return Err(Failure::usage(format!("the program {} was not found", program.display())));
     }
+
     let plan = args
         .plan
         .as_ref()
         .map(|path| std::fs::read_to_string(path).map_err(|error| file_error(path, error)));
     let may_drop =
         args.may_drop.iter().map(|it| it.trim().to_owned()).filter(|it| !it.is_empty()).collect();
+
     Ok(RequestedDeployment {
         engine: Default::default(),
         duration: DurationMs(args.duration_ms),

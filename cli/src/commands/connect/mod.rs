@@ -37,6 +37,7 @@ pub(crate) async fn run(settings: &ClientSettings, args: &ConnectArgs) -> Result
     if let Some(port) = args.listen {
         return serve_local_port(settings, route, port, args.any_local_user).await;
     }
+
     if route.engine == DatabaseEngine::Mysql {
         let user = name_without_kind(&route.principal).to_owned();
         return run_through_local_port(route, |port, password| {
@@ -46,6 +47,7 @@ pub(crate) async fn run(settings: &ClientSettings, args: &ConnectArgs) -> Result
         })
         .await;
     }
+
     let mut psql = Command::new("psql");
     psql.env("PGUSER", name_without_kind(&route.principal))
         .env("PGDATABASE", &route.database)
@@ -58,6 +60,7 @@ pub(crate) async fn run(settings: &ClientSettings, args: &ConnectArgs) -> Result
         })
         .await;
     }
+
     let edge = route.current_edge();
     let (host, port) = split_edge_address(&edge)?;
     psql.env("PGHOST", host)
@@ -98,12 +101,14 @@ async fn serve_local_port(
             "on this system, only the password protects a local port from the machine's other users; add --any-local-user",
         ));
     }
+
     let (listener, port) = bind_local_port(port).await?;
     let secret = read_or_create_secret(&path_beside_saved_login("local-password-key")?)?;
     let principal = &route.principal;
     let database = &route.database;
     let password = derive_local_password(&secret, principal, &route.reference);
     let user = name_without_kind(principal);
+
     let text = format!(
         "Connect your tool to {database} as {principal} with these settings:\n\n    \
          host      127.0.0.1\n    port      {port}\n    database  {database}\n    \
@@ -115,10 +120,12 @@ async fn serve_local_port(
     });
     print_result(settings.format, &text, &value);
     let _ = std::io::stdout().flush();
+
     let own = (principal.clone(), database.clone());
     let _announcer = super::approvals::announce::spawn_approval_announcer(settings, move |it| {
         (&it.principal, &it.database) == (&own.0, &own.1)
     });
+
     let access = LocalAccess { password, allows_any_user, was_used: Arc::default() };
     let server = tokio::spawn(local_port::serve(listener, route, access));
     planes::wait_for_stop_signal().await?;

@@ -121,6 +121,7 @@ impl GreetedEdge {
         request.method = CACHING_SHA2_PASSWORD.to_owned();
         // The edge needs only to see that there is a password.
         request.response = vec![1; 32];
+
         let payload = request.encode();
         self.plain.write(payload.get(..TLS_REQUEST_BYTES).unwrap_or_default()).await?;
         let host = split_edge_address(&self.address)?.0;
@@ -131,6 +132,7 @@ impl GreetedEdge {
             PeerRole::Edge,
         )
         .await?;
+
         let mut edge = LoginStream { stream: tls, sequence: self.plain.sequence };
         edge.write(&payload).await?;
         let mut answer = edge.read().await?;
@@ -138,6 +140,7 @@ impl GreetedEdge {
             edge.write(&[route.valid_token().await?.as_bytes(), b"\0"].concat()).await?;
             answer = edge.read().await?;
         }
+
         match ErrorPacket::parse(&answer) {
             Some(error) => Err(Failure::other(error.message)),
             None => Ok((edge, answer)),
@@ -159,8 +162,10 @@ pub(crate) async fn call_mysql_edge<T: serde::de::DeserializeOwned>(
         ..LoginRequest::default()
     };
     let (mut edge, _) = GreetedEdge::connect(&route).await?.0.log_in(&route, request).await?;
+
     edge.sequence = 0;
     edge.write(&[&[command::QUERY], call.query().as_bytes()].concat()).await?;
+
     let mut reader = ReplyReader::Result;
     let mut document = String::new();
     let unreadable =
@@ -177,6 +182,7 @@ pub(crate) async fn call_mysql_edge<T: serde::de::DeserializeOwned>(
             _ => {}
         }
     }
+
     edge.sequence = 0;
     edge.write(&[command::QUIT]).await?;
     serde_json::from_str(&document).map_err(|_| unreadable())
@@ -209,10 +215,12 @@ async fn check_local_password(
     let mut request = request.ok_or_else(|| {
         Failure::other("the login request is invalid; turn SSL off for this local port")
     })?;
+
     if request.method != CACHING_SHA2_PASSWORD {
         client.write(&greeting.challenge.encode_switch()).await?;
         request.response = client.read().await?;
     }
+
     // After a switch, some clients take the terminator for a part of the challenge.
     let nonce = &greeting.challenge.nonce;
     let is_proof = |nonce: &[u8]| {
@@ -222,6 +230,7 @@ async fn check_local_password(
         )
         .is_ok()
     };
+
     if is_proof(nonce) || is_proof(&[nonce, &[0][..]].concat()) {
         Ok(request)
     } else {

@@ -63,11 +63,13 @@ impl EdgeRoute {
         edge.map(split_edge_address).transpose()?;
         let credentials = token_exchange::for_database(settings, database).await?;
         let engine = credentials.engine.unwrap_or(engine);
+
         let edge = edge_for_engine(edge, engine);
         let address = match edge {
             Some(edge) => edge.to_owned(),
             None => find_fastest_edge(settings, database).await?,
         };
+
         Ok(Self {
             settings: settings.clone(),
             reference: database.to_owned(),

@@ -29,6 +29,7 @@ fn collect_file_names(
     if depth == 0 {
         return Err(io::Error::other("directories are nested too deeply"));
     }
+
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
         let name = format!("{before}{}", entry.file_name().to_string_lossy());
@@ -41,6 +42,7 @@ fn collect_file_names(
             found.push(name);
         }
     }
+
     Ok(())
 }
 

@@ -46,6 +46,7 @@ pub(super) struct EvidenceReader {
 fn record_from_row(row: &SimpleQueryRow) -> Result<StoredRecord> {
     let index = parse_u64(row, "lake_index")?;
     let leaf = MerkleHash(decode_hash(required_column_text(row, "leaf")?, "leaf")?);
+
     let given = |column: &str| row.try_get(column).ok().flatten();
     if let Some(record) = given("record") {
         return Ok(StoredRecord { index, leaf, bytes: Some(decode_hex(record, "record")?) });
@@ -53,6 +54,7 @@ fn record_from_row(row: &SimpleQueryRow) -> Result<StoredRecord> {
     let Some(payload) = given("payload") else {
         return Ok(StoredRecord { index, leaf, bytes: None });
     };
+
     let event = ControlEvent {
         event_seq: parse_u64(row, "event_seq")?,
         kind: required_column_text(row, "event_kind")?.to_owned(),
@@ -60,6 +62,7 @@ fn record_from_row(row: &SimpleQueryRow) -> Result<StoredRecord> {
         payload: payload.to_owned(),
         hash: decode_hash(required_column_text(row, "event_hash")?, "event_hash")?,
     };
+
     let record = Record {
         source: required_column_text(row, "source")?.to_owned(),
         seq: parse_u64(row, "seq")?,
@@ -123,12 +126,14 @@ impl EvidenceReader {
         let condition = format!(
             "WHERE has_quorum AND tree_size >= {records} AND {is_current} ORDER BY tree_size LIMIT 1"
         );
+
         let begun = Instant::now();
         let mut has_waited = false;
         loop {
             if let Some(note) = self.lake.fetch_notes(&condition).await?.pop() {
                 return Ok(Some(note));
             }
+
             let Some(fewest_failures) =
                 self.lake.query_number("SELECT min(failures) FROM witnesses").await?
             else {
@@ -140,6 +145,7 @@ impl EvidenceReader {
                 );
                 return Ok(None);
             }
+
             if !std::mem::replace(&mut has_waited, true) {
                 print_note("waiting for the witnesses to cosign the last checkpoint");
             }
@@ -161,10 +167,12 @@ impl EvidenceReader {
         period: &Period,
     ) -> Result<(CheckpointRange, MerkleFrontier)> {
         self.wait_for_checkpoint(period.period_end).await?;
+
         let retired = self.lake.fetch_retention_proof().await?;
         let gone =
             retired.as_ref().map(|gone| MerkleFrontier::from_bytes(&gone.frontier)).transpose();
         let gone = gone.map_err(|_| invalid_column_error("proof"))?.unwrap_or_default();
+
         let before = period.period_start.plus_micros(-CLOCK_SKEW_MARGIN_US);
         let after = period.period_end.plus_micros(LATE_RECORD_GRACE_US);
         let left = format!("tree_size >= {}", gone.size());
@@ -179,6 +187,7 @@ impl EvidenceReader {
                 "retention has removed records of this period{since}; choose a later --from"
             )));
         }
+
         let last = match self
             .lake
             .find_checkpoint(&format!("WHERE time >= '{after}' ORDER BY number"))
@@ -188,6 +197,7 @@ impl EvidenceReader {
             last => last,
         };
         let (mut last, key) = last.ok_or_else(|| Failure::other("the lake has no records"))?;
+
         let cosigned = self.wait_for_cosignatures(last.content.tree_size).await?;
         if let Some(note) = &cosigned {
             let found = self
@@ -199,6 +209,7 @@ impl EvidenceReader {
                 .await?;
             (last, _) = found.ok_or_else(|| Failure::other("the lake does not have the checkpoint that its witnesses cosigned; run `writ audit verify`"))?;
         }
+
         last.content.heads =
             self.lake.fetch_source_heads(last.content.tree_size, retired.as_ref()).await?;
         let mut first = first.map(|(first, _)| first);
@@ -206,6 +217,7 @@ impl EvidenceReader {
             first.content.heads =
                 self.lake.fetch_source_heads(first.content.tree_size, retired.as_ref()).await?;
         }
+
         let key = key
             .map(|key| key.parse().map_err(|_| invalid_column_error("public_key")))
             .transpose()?;
@@ -223,10 +235,12 @@ impl EvidenceReader {
         let failed = |error: writ_evidence::pack::PackError| Failure::other(error.to_string());
         let create = Box::new(|name: &str| beside.create_file(name));
         let mut pack = PackWriter::new(setup, seals, borders, create).map_err(failed)?;
+
         let begin = seals.start_index();
         let end = seals.end_index();
         let since = setup.dormancy_window_start();
         pack.add_retired_subtree_roots(gone).map_err(failed)?;
+
         let mut from = gone.size();
         let mut last_progress = Instant::now();
         while from < end {
@@ -239,15 +253,18 @@ impl EvidenceReader {
                  CASE WHEN {hidden} THEN seq END AS seq, CASE WHEN {hidden} THEN \"at\" END AS \"at\" \
                  FROM records WHERE lake_index >= {from} AND lake_index < {to} ORDER BY lake_index"
             );
+
             self.lake
                 .for_each_row(&query, |row| pack.push(record_from_row(row)?).map_err(failed))
                 .await?;
             from = to;
+
             if last_progress.elapsed() >= PROGRESS_INTERVAL {
                 last_progress = Instant::now();
                 print_note(&format!("read up to record {from} of {end}"));
             }
         }
+
         pack.finish().map_err(failed)
     }
 }

@@ -53,6 +53,7 @@ pub(crate) async fn run(
                 args::SampledFrom::Approved => Population::Approved,
                 args::SampledFrom::Changes => Population::Changes,
             };
+
             let verdict = verify_pack(&dir, &trusted)?;
             let evidence = match verdict.evidence {
                 Some(evidence) if verdict.findings.is_empty() => evidence,
@@ -61,6 +62,7 @@ pub(crate) async fn run(
                     return Err(Failure::other("cannot sample a pack that failed verification"));
                 }
             };
+
             let drawn = draw_sample(&PackDirectory::new(&dir), &evidence, from, &seed, size);
             papers::print_sample(settings.format, &drawn.map_err(Failure::other)?);
             Ok(CommandOutcome::Done)
@@ -108,6 +110,7 @@ fn export_options_from_args(export: &args::Export, now: Moment) -> Result<Export
             "the period has not ended: it ends {to}, and the time is {now} (UTC)"
         )));
     }
+
     let args::EvidenceLimits {
         dormant_days,
         leaver_hours,
@@ -116,6 +119,7 @@ fn export_options_from_args(export: &args::Export, now: Moment) -> Result<Export
         refused_burst,
         bulk_rows,
     } = export.limits;
+
     let (framework, usual) = match export.framework {
         args::Framework::Soc2 => (Framework::Soc2, true),
         args::Framework::Nist80053 => (Framework::Nist80053, true),
@@ -126,6 +130,7 @@ fn export_options_from_args(export: &args::Export, now: Moment) -> Result<Export
             "FedRAMP requires your own thresholds: set --dormant-days, --leaver-hours and --review-days",
         ));
     }
+
     let limits = Thresholds {
         dormant_days: dormant_days.unwrap_or(DORMANT_DAYS_DEFAULT),
         leaver_hours: leaver_hours.unwrap_or(LEAVER_HOURS_DEFAULT),
@@ -134,6 +139,7 @@ fn export_options_from_args(export: &args::Export, now: Moment) -> Result<Export
         failed_login_burst: refused_burst,
         bulk_rows,
     };
+
     let setup = ExportOptions {
         framework,
         settings: limits.for_period(from, to),
@@ -147,6 +153,7 @@ fn export_options_from_args(export: &args::Export, now: Moment) -> Result<Export
         exported_at: now,
         writ_version: VERSION.to_owned(),
     };
+
     setup
         .first_invalid_option()
         .map_or(Ok(setup), |fault| Err(Failure::usage(format!("invalid export options: {fault}"))))
@@ -156,10 +163,12 @@ async fn export(settings: &ClientSettings, export: &args::Export) -> Result<Comm
     let mut setup = export_options_from_args(export, Moment::from_micros(now_micros()))?;
     let borders = parse_anchors(&export.anchor)?.iter().map(|anchor| anchor.records).collect();
     let beside = StagingDirectory::for_destination(&export.out)?;
+
     let period = &setup.settings;
     let purpose = format!("export for {} to {}", period.period_start, period.period_end);
     let lake = lake::EvidenceReader::connect(settings, &export.lake, &purpose).await?;
     let (seals, gone) = lake.enclosing_checkpoints(period).await?;
+
     if setup.preparer.is_none() {
         setup.preparer = lake.current_user().await?;
         if setup.first_invalid_option().is_some() {
@@ -167,6 +176,7 @@ async fn export(settings: &ClientSettings, export: &args::Export) -> Result<Comm
             setup.preparer = None;
         }
     }
+
     let evidence = lake.write_pack(&setup, (&seals, &gone), borders, &beside).await?;
     if let Some((unused, ..)) = evidence.answered_items().iter().find(|it| it.2.is_empty()) {
         return Err(Failure::usage(format!(
@@ -174,6 +184,7 @@ async fn export(settings: &ClientSettings, export: &args::Export) -> Result<Comm
             unused.item, unused.test
         )));
     }
+
     beside.move_into_place()?;
     print_export_summary(settings.format, &export.out, &evidence);
     Ok(if evidence.integrity_errors.is_empty() { CommandOutcome::Done } else { CommandOutcome::No })
@@ -222,6 +233,7 @@ fn verify(
     if !records_only && !verdict.unverified_files.is_empty() {
         findings.push(EARLIER_FORMAT_REFUSAL.to_owned());
     }
+
     let is_intact = findings.is_empty();
     let text = match &verdict.evidence {
         Some(evidence) if is_intact => {
@@ -229,6 +241,7 @@ fn verify(
         }
         _ => format!("{}\nVerification FAILED.", findings.join("\n")),
     };
+
     let not_proven =
         verdict.evidence.as_ref().map(Evidence::describe_redactions).unwrap_or_default();
     let json = json!({
@@ -238,6 +251,7 @@ fn verify(
         "unverified_files": verdict.unverified_files,
         "cosigned_by": verdict.cosigned.iter().flat_map(|it| &it.witnesses).map(|(name, _)| name).collect::<Vec<_>>(),
     });
+
     print_result(settings.format, &text, &json);
     Ok(if is_intact { CommandOutcome::Done } else { CommandOutcome::No })
 }
@@ -253,6 +267,7 @@ fn describe_verification(
         "Verified {} records against checkpoint {} of {} (key {}). The populations and the exceptions found match the records.",
         last.content.tree_size, last.content.number, last.content.lake, last.key
     )];
+
     lines.push(if unverified_files.is_empty() {
         "Every document matches the records.".to_owned()
     } else {
@@ -261,6 +276,7 @@ fn describe_verification(
             unverified_files.join(", ")
         )
     });
+
     let redacted = evidence.describe_redactions().join("; ");
     if !redacted.is_empty() {
         lines.push(format!(
@@ -273,11 +289,13 @@ fn describe_verification(
             evidence.counts.stripped
         ));
     }
+
     lines.push(match (cosigned, &evidence.checkpoints.cosigned) {
         (Some(tree), _) => format!("Cosigned by {}.", describe_cosigners(tree)),
         (None, Some(_)) => "The pack's cosignatures were NOT checked. Use --witness-policy FILE.".to_owned(),
         (None, None) => "The pack has no cosignatures, so only an anchor can reveal a history that was rewritten with the lake's key.".to_owned(),
     });
+
     let key = match (has_key || cosigned.is_some(), evidence.checkpoints.key.is_some()) {
         (true, _) => "The signatures match the key that you provided.",
         (false, true) => {
@@ -288,5 +306,6 @@ fn describe_verification(
         }
     };
     lines.push(key.to_owned());
+
     lines.join("\n")
 }

@@ -26,6 +26,7 @@ fn print_working_paper(paper: &WorkingPaper) {
         "" => String::new(),
         others => format!(" for {others}"),
     };
+
     say!("\n{}  (record {})", row.statement_id, row.lake_index);
     say!("  submitted {} by {who}{for_whom}", row.time.short());
     say!("  statement {} on {} ({})", row.statement_kinds, row.database, row.environment);
@@ -33,6 +34,7 @@ fn print_working_paper(paper: &WorkingPaper) {
         say!("  text      {text}");
     }
     say!("  decision  {}, {} by {}", row.decision, row.effect, row.rules);
+
     match &paper.approved {
         None => say!("  approval  none was used"),
         Some(ApprovalCheck { approval, is_prior, is_independent, same_digest }) => {
@@ -46,12 +48,14 @@ fn print_working_paper(paper: &WorkingPaper) {
             );
         }
     }
+
     let ended = match (&row.sqlstate, row.ended_at) {
         (_, None) => "unknown".to_owned(),
         (Some(state), Some(at)) => format!("error {state}, {}", at.short()),
         (None, Some(at)) => format!("{} rows, {}", row.rows.unwrap_or(0), at.short()),
     };
     say!("  outcome   {ended}");
+
     let holds = match (paper.is_proven, paper.is_content_proven) {
         (false, _) => "INVALID",
         (true, true) => "valid",

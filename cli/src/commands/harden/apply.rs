@@ -36,6 +36,7 @@ fn ensure_password_file(dir: &Path, name: &str) -> Result<Option<PathBuf>> {
     if path.exists() {
         return Ok(None);
     }
+
     let missing = |error| {
         Failure::other(format!(
             "{}: {error}; run this on an edge's machine, or name the edge's credentials_dir with --credentials-dir",
@@ -44,6 +45,7 @@ fn ensure_password_file(dir: &Path, name: &str) -> Result<Option<PathBuf>> {
     };
     let owner = std::fs::metadata(dir).map_err(missing)?;
     read_or_create_secret(&path)?;
+
     let readable = || -> std::io::Result<()> {
         chown(&path, Some(owner.uid()), Some(owner.gid()))?;
         // The packages keep the directory as root's, and give the edge's group access to it.
@@ -53,6 +55,7 @@ fn ensure_password_file(dir: &Path, name: &str) -> Result<Option<PathBuf>> {
     if let Err(error) = readable() {
         print_note(&format!("note: make sure that the edge can read {}: {error}", path.display()));
     }
+
     Ok(Some(path))
 }
 
@@ -87,12 +90,14 @@ pub(super) async fn apply_script(
             "{name} maps principals to roles with --role; limit the privileges of those roles instead"
         )));
     }
+
     let beside_main = match entry.credential.as_ref().and_then(|it| it.from.as_ref()) {
         Some(v1::credential_ref::From::File(file)) => {
             Path::new(file).parent().filter(|it| it.is_absolute())
         }
         _ => None,
     };
+
     // A name without a directory works on every edge, wherever its credentials_dir is.
     let prefix = match beside_main {
         Some(directory) if dir.is_none() => directory.to_owned(),
@@ -101,12 +106,15 @@ pub(super) async fn apply_script(
     let dir = dir.as_deref().or(beside_main).map_or_else(layout::credentials_dir, Path::to_owned);
     let dir = std::path::absolute(dir)
         .map_err(|error| Failure::usage(format!("--credentials-dir: {error}")))?;
+
     let entry = entry_with_limited_roles(entry, roles, &prefix);
     create_roles(&entry, dir, script, administrator).await?;
+
     let mut admin = client::connect(settings).await?;
     let command = Command::AddDatabase(v1::AddDatabase { database: Some(entry.clone()) });
     let reply = client::submit(&mut admin, command).await?;
     wait_until_edge_serves(&mut admin, &entry, reply.epoch).await?;
+
     let names = roles.iter().map(|role| role.name.as_str()).collect::<Vec<_>>().join(" and ");
     print_note(&format!("{name} uses the roles {names} (epoch {})", reply.epoch));
     if roles.iter().any(|role| !role.is_in_use) {
@@ -130,18 +138,21 @@ async fn create_roles(
         Database::try_from(entry.clone()).map_err(|error| Failure::usage(error.to_string()))?;
     let logins: Vec<&LimitedLogin> =
         database.restricted.as_deref().into_iter().chain(database.writer.as_deref()).collect();
+
     let mut created = Vec::new();
     for login in &logins {
         if let CredentialRef::File(name) = &login.credential {
             created.extend(ensure_password_file(&dir, name)?);
         }
     }
+
     let administrator = administrator.map(|(username, variable)| LimitedLogin {
         username,
         credential: CredentialRef::Variable(variable),
     });
     let connecting =
         administrator.map_or_else(|| database.clone(), |login| database.with_login(&login));
+
     // An administrator chose the host and the secret, so the edge's lists apply here too.
     let lists: crate::planes::CredentialLists = crate::planes::load_given_or_default_path(None)?;
     let allowed = CredentialAllowList::new(lists.credential_sources, &lists.credential_hosts)
@@ -149,6 +160,7 @@ async fn create_roles(
     let credentials =
         CredentialSources::new(CredentialsConfig { dir, vault: vault_cli_config(), allowed })
             .map_err(Failure::usage)?;
+
     let (done, rights) = match script {
         SetupScript::Postgresql(sql) => (
             role_setup::set_up_roles(&connecting, &credentials, sql, &logins).await,
@@ -167,6 +179,7 @@ async fn create_roles(
         )),
         RoleSetupError::Failed(reason) => Failure::other(format!("the roles were not set up: {reason}")),
     })?;
+
     for path in created {
         print_note(&format!("wrote {}; copy it to the environment's other edges", path.display()));
     }

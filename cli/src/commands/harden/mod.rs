@@ -37,11 +37,13 @@ impl RoleState {
                 kind.as_str()
             )));
         }
+
         let rows = pg_client::query_rows(
             session,
             &format!("SELECT * FROM writ.role_privileges('{name}')"),
         )
         .await?;
+
         let column = |index| rows.first().and_then(|row| row.get(index)).unwrap_or_default();
         let unreadable = |error| {
             Failure::other(format!(
@@ -94,6 +96,7 @@ fn resolve_limited_roles(
         (LoginKind::Restricted, &entry.restricted, "restricted"),
         (LoginKind::Writer, &entry.writer, "writer"),
     ];
+
     let choose = |((kind, known, suffix), given): (
         (LoginKind, &Option<v1::LimitedLogin>, &str),
         LoginOptions,
@@ -106,10 +109,12 @@ fn resolve_limited_roles(
                 "{name} is the edge's main login; choose another --{suffix}-username"
             )));
         }
+
         let known = known.as_ref().filter(|it| it.username == name);
         let credential = given.credential.or_else(|| known?.credential.clone());
         Ok(ChosenRole { kind, name, credential, is_named, is_in_use: known.is_some() })
     };
+
     known.into_iter().zip(given).map(choose).collect()
 }
 
@@ -133,11 +138,13 @@ pub(crate) async fn run(settings: &ClientSettings, args: HardenArgs) -> Result<C
         admin_username,
         admin_password_variable,
     } = args;
+
     let mut admin = client::connect(settings).await?;
     // Only administrators receive an entry's login roles.
     let entry = client::find_database(&mut admin, &name).await?;
     let mut roles = resolve_limited_roles(&entry, LoginOptions::from_args(login))?;
     let setup = (credentials_dir, admin_username.zip(admin_password_variable));
+
     if client::engine_of(&entry)? == DatabaseEngine::Mysql {
         let place = (name.as_str(), edge.as_deref());
         return match check {
@@ -145,11 +152,13 @@ pub(crate) async fn run(settings: &ClientSettings, args: HardenArgs) -> Result<C
             false => mysql::set_up(settings, (entry, place), &roles, apply.then_some(setup)).await,
         };
     }
+
     let edge = match edge {
         Some(edge) => edge,
         None => super::connect::find_fastest_edge(settings, &name).await?,
     };
     let session = connect_to_edge(settings, &edge, &name).await?;
+
     if check && roles.iter().any(|role| role.is_named) {
         roles.retain(|role| role.is_named);
     }
@@ -157,6 +166,7 @@ pub(crate) async fn run(settings: &ClientSettings, args: HardenArgs) -> Result<C
     if check {
         return Ok(print_role_problems(settings, &name, &states));
     }
+
     let script = RoleState::setup_script(&states);
     if apply {
         apply_script(settings, (entry, &name), &roles, SetupScript::Postgresql(&script), setup)
@@ -265,12 +275,14 @@ pub(super) async fn query_session_role_and_masking(
     {
         return mysql::query_session_account(settings, database).await;
     }
+
     let edge = match std::env::var("WRIT_EDGE") {
         Ok(edge) => edge,
         Err(_) => super::connect::find_fastest_edge(settings, database).await?,
     };
     let session = connect_to_edge(settings, &edge, database).await?;
     let rows = pg_client::query_rows(&session, "SELECT * FROM writ.session_login()").await?;
+
     let column = |index| rows.first().and_then(|row| row.get(index)).unwrap_or_default();
     let barrier = match column(0) == LoginKind::Main.as_str() {
         true => "main login: only the edge enforces masks".to_owned(),

@@ -49,10 +49,12 @@ pub(super) async fn check(
         object: "login".to_owned(),
         description: "the edges do not use this account".to_owned(),
     }));
+
     print_problems(settings, &problems);
     if problems.is_empty() {
         return Ok(CommandOutcome::Done);
     }
+
     print_note(&format!(
         "`writ databases harden {} --apply` creates missing accounts and resets their own privileges. Revoke roles and grants to PUBLIC by hand.",
         place.0
@@ -70,6 +72,7 @@ pub(super) async fn set_up(
     let objects = read_account_report(settings, place).await?.objects;
     let statements: Vec<String> =
         roles.iter().flat_map(|it| setup_statements(it.kind, &it.name, &objects)).collect();
+
     let Some(options) = options else {
         let unlock = |it: &ChosenRole| {
             format!("-- ALTER USER {} IDENTIFIED BY '…' ACCOUNT UNLOCK;\n", quote_account(&it.name))
@@ -86,6 +89,7 @@ pub(super) async fn set_up(
         );
         return Ok(CommandOutcome::Done);
     };
+
     apply_script(settings, (entry, place.0), roles, SetupScript::Mysql(&statements), options)
         .await?;
     print_problems(settings, &read_account_report(settings, place).await?.limited);

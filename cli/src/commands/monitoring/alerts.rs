@@ -35,10 +35,12 @@ pub(crate) async fn run(
                     .close_alert(v1::CloseAlertRequest { number: *number, reason: reason.clone() })
                     .await?;
             }
+
             let text: Vec<_> = numbers.iter().map(|it| format!("Alert {it} is closed.")).collect();
             print_result(settings.format, &text.join("\n"), &json!({ "closed": numbers }));
         }
     }
+
     Ok(CommandOutcome::Done)
 }
 
@@ -59,6 +61,7 @@ async fn contain(
             alert.number
         )));
     }
+
     if end_sessions {
         for session in &alert.sessions {
             let reason = format!("alert {}", alert.number);
@@ -74,6 +77,7 @@ async fn contain(
             }
         }
     }
+
     if disable {
         let command = v1::DisablePrincipal { id: alert.subject.clone() };
         let reply =
@@ -81,6 +85,7 @@ async fn contain(
         print_note(&format!("{} is disabled.", alert.subject));
         reply.next_steps.iter().for_each(|step| print_note(step));
     }
+
     Ok(())
 }
 
@@ -124,6 +129,7 @@ fn show(format: OutputFormat, alert: &v1::Alert) {
         ("Reason", "close_reason"),
     ];
     print_object(format, &fields, &alert_to_json(alert));
+
     if format == OutputFormat::Table && !alert.records.is_empty() {
         let indexes: Vec<String> = alert.records.iter().map(ToString::to_string).collect();
         say!(

@@ -88,6 +88,7 @@ fn list(format: OutputFormat, reply: &v1::ListDetectionsReply) {
             "state": state, "disabled": it.is_disabled, "problem": it.problem, "checked_at": format_time(it.checked_at_micros),
         })
     };
+
     let columns = [
         ("RULE", "name"),
         ("SEVERITY", "severity"),
@@ -101,6 +102,7 @@ fn list(format: OutputFormat, reply: &v1::ListDetectionsReply) {
         &reply.detections.iter().map(row).collect::<Vec<_>>(),
         "no rules",
     );
+
     if !reply.problem.is_empty() {
         print_note(&format!("warning: no rule runs, because {}", reply.problem));
     }
@@ -123,6 +125,7 @@ async fn apply(settings: &ClientSettings, directory: &Path) -> Result<()> {
         }
     }
     files.sort_by(|a, b| a.name.cmp(&b.name));
+
     let known = fetch_rules(settings).await?.detections;
     let change = |file: &v1::DetectionFile| match known.iter().find(|it| it.name == file.name) {
         None => Some((file.name.clone(), "added")),
@@ -136,11 +139,13 @@ async fn apply(settings: &ClientSettings, directory: &Path) -> Result<()> {
         .filter_map(change)
         .chain(removed.map(|it| (it.name.clone(), "removed")))
         .collect();
+
     submit(
         settings,
         v1::SetDetectionsRequest { added: Some(v1::DetectionFiles { files }), disabled: None },
     )
     .await?;
+
     let lines: Vec<String> =
         changes.iter().map(|(name, change)| format!("{name}: {change}")).collect();
     let text =
@@ -173,6 +178,7 @@ async fn test(
     let file =
         if is_file { read_rule_file(Path::new(rule))? } else { find_rule(settings, rule).await? };
     let rule = parse_rule(&file)?;
+
     let lake = LakeReader::new(audit::connect_and_warn_if_restricted(settings, lake).await?);
     let failed = |LakeError(error)| Failure::other(error);
     let bound = |function| {
@@ -186,6 +192,7 @@ async fn test(
     let (first, last) = records.ok_or_else(|| {
         Failure::other("there are no records in that period; choose a longer --since")
     })?;
+
     let started = std::time::Instant::now();
     let findings =
         lake.run_rule(&rule, &(first..=last), Timestamp(now_micros())).await.map_err(|error| {
@@ -197,6 +204,7 @@ async fn test(
                 error => Failure::other(format!("the rule {} failed: {error}", rule.name)),
             }
         })?;
+
     let columns = [("LAST SEEN", "last_seen_at"), ("TIMES", "count"), ("WHAT HAPPENED", "summary")];
     let rows: Vec<Value> = findings.iter().map(finding_to_json).collect();
     print_rows_wrapped(settings.format, &columns, &rows, "no findings");
@@ -209,6 +217,7 @@ async fn test(
             started.elapsed().as_secs_f64()
         );
     }
+
     Ok(())
 }
 

@@ -66,15 +66,18 @@ pub(crate) async fn find_disclosed(
     let request = v1::DisclosureSearchRequest { values, ..Default::default() };
     let search =
         StartedSearch::start(settings, request, args.since.as_deref(), &args.search).await?;
+
     let digests =
         search.reply.environments.iter().map(|it| (it.environment.clone(), it.digests.clone()));
     let found = search.lake.find_disclosed(&digests.collect(), &args.tag, &search.range).await;
     let mut report = found.map_err(lake_failure)?;
     report.caveats.push(search.describe_coverage());
+
     if settings.format == OutputFormat::Json {
         print_json(&json!(report));
         return Ok(CommandOutcome::Done);
     }
+
     say!("Certain: {} returned this data", pluralize(report.certain.total, "statement"));
     print_statements(&report.certain, &[]);
     say!("\nPossible: {} may have returned any row", pluralize(report.possible.total, "statement"));
@@ -95,10 +98,12 @@ pub(crate) async fn find_exposure(
     let mut report =
         search.lake.find_exposure(&principal, &search.range).await.map_err(lake_failure)?;
     report.caveats.push(search.describe_coverage());
+
     if settings.format == OutputFormat::Json {
         print_json(&json!(report));
         return Ok(CommandOutcome::Done);
     }
+
     let rows = report.tags.iter().map(|it| {
         let all = (it.possible_statements > 0).then(|| format!("yes, in {}", pluralize(it.possible_statements, "statement")));
         json!({
@@ -115,6 +120,7 @@ pub(crate) async fn find_exposure(
     ];
     let none = format!("The index has no value that {principal} saw unmasked in this period.");
     print_rows_wrapped(OutputFormat::Table, &columns, &rows.collect::<Vec<_>>(), &none);
+
     if !report.tags.is_empty() {
         say!("PEOPLE is the number of different values.\n");
         print_statements(&report.statements, &[("VALUES", "values"), ("POSSIBLY ALL", "possible")]);
@@ -132,6 +138,7 @@ fn print_statements(list: &StatementList, more: &[(&str, &str)]) {
     if list.statements.is_empty() {
         return;
     }
+
     let row = |it: &DisclosingStatement| {
         let behalf = (!it.on_behalf_of.is_empty()).then(|| format!(" for {}", it.on_behalf_of));
         json!({
@@ -141,6 +148,7 @@ fn print_statements(list: &StatementList, more: &[(&str, &str)]) {
             "access": it.access.join(", "), "why": it.why.join("; "), "record": it.lake_index,
         })
     };
+
     let has_reason = list.statements.iter().any(|it| !it.why.is_empty());
     let mut columns =
         [&[("TIME", "time"), ("WHO", "who"), ("DATA", "data")], more, &[("ACCESS", "access")]]
@@ -148,6 +156,7 @@ fn print_statements(list: &StatementList, more: &[(&str, &str)]) {
     columns.extend(has_reason.then_some(("WHY", "why")).into_iter().chain([("RECORD", "record")]));
     let rows: Vec<Value> = list.statements.iter().map(row).collect();
     print_rows_wrapped(OutputFormat::Table, &columns, &rows, "");
+
     if list.total > rows.len() as u64 {
         say!(
             "These are the newest {} of {}. To see more, raise --limit.",
@@ -164,6 +173,7 @@ pub(crate) async fn configure_index(
 ) -> Result<CommandOutcome> {
     let mut client = client::connect_monitoring(settings).await?;
     let old = client.show_disclosure_index(v1::Empty {}).await?.into_inner();
+
     let services = |names: &[String]| {
         names.iter().map(|it| with_default_kind(it, "service")).collect::<Vec<_>>()
     };
@@ -175,9 +185,11 @@ pub(crate) async fn configure_index(
             &services(&args.remove_service),
         )?,
     };
+
     if new != old {
         client::finish_change(settings, client.set_disclosure_index(new.clone()).await).await?;
     }
+
     let text = describe_coverage(&new.tags, &new.services);
     print_result(settings.format, &text, &json!({ "tags": new.tags, "services": new.services }));
     Ok(CommandOutcome::Done)

@@ -58,6 +58,7 @@ async fn start(format: OutputFormat, client: &mut MonitoringClient) -> Result<()
 async fn list(format: OutputFormat, client: &mut MonitoringClient, all: bool) -> Result<()> {
     let request = v1::ListReviewsRequest { all, with_usage: true };
     let reply = client.list_reviews(request).await?.into_inner();
+
     let columns = [
         ("GROUP", "group"),
         ("MEMBER", "principal"),
@@ -71,6 +72,7 @@ async fn list(format: OutputFormat, client: &mut MonitoringClient, all: bool) ->
         at => format!("nothing to review; the next review starts on {}", format_date(at)),
     };
     print_rows_wrapped(format, &columns, &rows, &none);
+
     if !reply.usage_problem.is_empty() {
         print_note(&format!("warning: the last use is not known, because {}", reply.usage_problem));
     }
@@ -79,6 +81,7 @@ async fn list(format: OutputFormat, client: &mut MonitoringClient, all: bool) ->
             "To decide, run `writ reviews keep GROUP MEMBER` or `writ reviews remove GROUP MEMBER`.",
         );
     }
+
     Ok(())
 }
 
@@ -134,6 +137,7 @@ async fn decide(
         }
         decided.push(principal);
     }
+
     let mut items = fetch_all(client).await.map(|it| it.items).unwrap_or_default();
     items.retain(|it| it.group == group && decided.contains(&it.principal));
     let sentence =
@@ -146,6 +150,7 @@ async fn decide(
                 _ => format!("{principal} is removed from {group}."),
             }
         };
+
     if !items.is_empty() {
         let text = items.iter().map(sentence).collect::<Vec<_>>().join("\n");
         print_result(settings.format, &text, &items.iter().map(item_to_json).collect());
@@ -161,6 +166,7 @@ async fn change_settings(
     let mut reply = fetch_all(client).await?;
     let denied = || Failure::other("only members of admins or auditors can see the settings");
     let old = reply.settings.clone().ok_or_else(denied)?;
+
     let mut new = old.clone();
     new.interval_ms = every.map_or(if no_schedule { 0 } else { old.interval_ms }, |it| it.0.max(1));
     new.due_after_ms = due_after.map_or(old.due_after_ms, |it| it.0);
@@ -171,10 +177,12 @@ async fn change_settings(
             (group, reviewers) => new.reviewers.insert(group.to_owned(), reviewers.to_owned()),
         };
     }
+
     if new != old {
         client::finish_change(settings, client.set_review_settings(new).await).await?;
         reply = fetch_all(client).await?;
     }
+
     let v1::ReviewSettings { interval_ms, due_after_ms, reviewers } =
         reply.settings.ok_or_else(denied)?;
     let mut lines: Vec<_> =
@@ -186,6 +194,7 @@ async fn change_settings(
         "due_after": DurationMs(due_after_ms).describe(), "reviewers": reviewers, "reviewers_text": lines.join("\n"),
         "latest_review": format_time(reply.started_at_micros), "next_review": format_time(reply.next_review_at_micros),
     });
+
     let fields = [
         ("Every", "every"),
         ("Due after", "due_after"),

@@ -87,6 +87,7 @@ impl CaseContext {
         let time = self.time.as_deref().unwrap_or(DEFAULT_TIME);
         let time = OffsetDateTime::parse(time, &Rfc3339)
             .map_err(|_| format!("invalid time {time}; write it as {DEFAULT_TIME}"))?;
+
         let delegated = default_agent_delegation(actor);
         let channel = match (self.channel.as_deref(), delegated.is_some()) {
             (None | Some("postgresql"), _) => SessionChannel::Postgres,
@@ -104,9 +105,11 @@ impl CaseContext {
                 );
             }
         };
+
         if delegated.is_none() && !self.has_read.is_empty() {
             return Err("has_read applies only to an agent".to_owned());
         }
+
         let login = AuthenticationFacts {
             auth_time: time.unix_timestamp(),
             acr: String::new(),
@@ -143,6 +146,7 @@ impl PolicyCase {
                 _ => {}
             }
         }
+
         let expected = format!("{:?}", self.expect).to_lowercase();
         let rules = found.rules();
         let masked: Vec<&str> = found.masked.iter().map(|(column, _)| column.as_str()).collect();
@@ -160,9 +164,11 @@ impl PolicyCase {
             .trim_end_matches([':', ' '])
             .to_owned());
         }
+
         if let Some(rule) = self.rule.as_deref().filter(|rule| !rules.contains(rule)) {
             return Err(format!("expected the rule {rule}, got {}", rules.join(", ")));
         }
+
         let Some(listed) = &self.masked else { return Ok(()) };
         let names =
             |short: &String, full: &&str| full == short || full.ends_with(&format!(".{short}"));
@@ -200,8 +206,10 @@ fn run_test_file(
     if cases.is_empty() {
         return Err(invalid("the file has no cases".to_owned()));
     }
+
     let snapshot = &snapshots[snapshot::index_by_database_name(snapshots, &database)?];
     let database = SnapshotDatabase::new(snapshot);
+
     let mut principals = snapshot.principals();
     for (id, TestPrincipal { groups, on_behalf_of }) in own {
         let (display_name, disabled, token_generation, temporary) = Default::default();
@@ -218,6 +226,7 @@ fn run_test_file(
             },
         );
     }
+
     let mut masks: HashMap<(PrincipalId, CaseContext), SessionMasks> = HashMap::new();
     let mut check = |case: &PolicyCase| {
         if !principals.contains_key(&case.principal) {
@@ -232,6 +241,7 @@ fn run_test_file(
         let masks = masks.entry((case.principal.clone(), case.context.clone())).or_default();
         case.check_expectation(&database.explain(policies, (&actor, &context), masks, &case.sql))
     };
+
     let result = |case: &PolicyCase| CaseResult {
         file: path.display().to_string(),
         name: case
@@ -252,6 +262,7 @@ pub(super) fn run(format: OutputFormat, dir: &Path, max_age: u64) -> Result<Comm
             dir.display()
         )));
     }
+
     let dirs = [dir.to_owned()];
     let policies = files::compile(&files::read(&dirs)?)?;
     let snapshots = snapshot::load_from_directories(&dirs)?;
@@ -264,12 +275,14 @@ pub(super) fn run(format: OutputFormat, dir: &Path, max_age: u64) -> Result<Comm
             "the snapshot of {name} is older than {age}; update it with `writ policy snapshot`"
         )));
     }
+
     let results = paths
         .iter()
         .map(|path| run_test_file(path, &policies, &snapshots))
         .collect::<Result<Vec<_>>>()?;
     let results: Vec<CaseResult> = results.into_iter().flatten().collect();
     let failed = results.iter().filter(|it| it.failure.is_some()).count();
+
     if format == OutputFormat::Json {
         let cases = results
             .iter()
@@ -287,5 +300,6 @@ pub(super) fn run(format: OutputFormat, dir: &Path, max_age: u64) -> Result<Comm
             results.len() - failed
         );
     }
+
     Ok(if failed == 0 { CommandOutcome::Done } else { CommandOutcome::No })
 }

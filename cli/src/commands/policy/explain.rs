@@ -81,11 +81,13 @@ impl SnapshotDatabase {
                 return ExplainedStatement { outcome, masked: Vec::new() };
             }
         };
+
         let masks = &*masks.get_or_insert_with(|| session.masks(&self.catalog));
         let outcome = session.decide(&self.catalog, masks, sql);
         if !outcome.reads_masked_values() {
             return ExplainedStatement { outcome, masked: Vec::new() };
         }
+
         let mut masked = Vec::new();
         for table in &outcome.facts.reads {
             let of_table = masks
@@ -100,6 +102,7 @@ impl SnapshotDatabase {
                 )
             }));
         }
+
         ExplainedStatement { outcome, masked }
     }
 }
@@ -124,18 +127,21 @@ pub(super) async fn run(
             files::read_or_fetch_active(&mut admin, policies).await?,
         )
     };
+
     let now = Timestamp(now_micros());
     let actor = resolve_actor(&snapshot.principals(), who)
         .map_err(|error| Failure::other(error.to_string()))?
         .with_groups_at(now);
     let delegated = default_agent_delegation(&actor).map(Into::into);
     let context = RequestContext { delegated, ..RequestContext::at_time(now) };
+
     let explained = SnapshotDatabase::new(&snapshot).explain(
         &files::compile(&files)?,
         (&actor, &context),
         &mut None,
         sql,
     );
+
     let mut value = explanation_json(&explained);
     if settings.format == crate::output::OutputFormat::Table {
         let masks =
@@ -145,6 +151,7 @@ pub(super) async fn run(
             });
         value["masks"] = json!(masks.collect::<Vec<_>>().join("\n"));
     }
+
     let fields = [
         ("Decision", "decision"),
         ("Reason", "reason"),
@@ -168,6 +175,7 @@ fn explanation_json(explained: &ExplainedStatement) -> Value {
         value["next_step"] = json!(denial.next_step);
         return value;
     }
+
     if let Verdict::Hold(terms) = &decision.verdict {
         let steps = [
             terms.confirm.then(|| "the agent's person".to_owned()),
@@ -185,10 +193,12 @@ fn explanation_json(explained: &ExplainedStatement) -> Value {
             value["ticket"] = json!(terms.ticket_patterns.join(" and "));
         }
     }
+
     value["limits"] = json!(describe_limits(&decision.limits));
     if decision.limits.budgets.iter().any(|it| it.span != BudgetWindow::Delegation) {
         value["assumes"] = json!("no budget is used up; only an edge knows the current usage");
     }
+
     value["masks"] = explained
         .masked
         .iter()

@@ -45,6 +45,7 @@ fn version_files(history: &PolicyHistory, number: usize) -> Result<&[PolicyFile]
 /// Runs `writ policy history`.
 pub(super) async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
     let history = load(&mut client::connect(settings).await?).await?;
+
     let row = |(number, pair): (usize, &[PolicyVersion])| {
         let before = &pair[0].files;
         let PolicyVersion { applied_at, applied_by, approved_by, files, epoch } = &pair[1];
@@ -57,6 +58,7 @@ pub(super) async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
         json!({ "version": number, "at": format_time(*applied_at), "by": applied_by, "approved_by": approved_by, "epoch": epoch, "digest": policy_digest(files), "changes": changes })
     };
     let list: Vec<Value> = (1..).zip(history.versions.windows(2)).map(row).collect();
+
     let columns = [
         ("VERSION", "version"),
         ("APPLIED", "at"),
@@ -81,6 +83,7 @@ pub(super) async fn diff(
     to: Option<String>,
 ) -> Result<CommandOutcome> {
     let history = load(&mut client::connect(settings).await?).await?;
+
     let current = history.current_version().to_string();
     let (from, to) = match (from, to) {
         (Some(from), Some(to)) => (from, to),
@@ -88,6 +91,7 @@ pub(super) async fn diff(
         (Some(from), None) => (from, current),
         (None, _) => (previous_version(&history)?.to_string(), current),
     };
+
     let read = |name: &str| match name.parse() {
         Ok(number) => Ok::<_, Failure>((
             format!("version {number}"),
@@ -97,6 +101,7 @@ pub(super) async fn diff(
     };
     let (from, before) = read(&from)?;
     let (to, after) = read(&to)?;
+
     let patch = text_diff::unified_diff(&from, &to, changed_files(&before, &after));
     let text = if patch.is_empty() {
         format!("{from} and {to} are the same")

@@ -47,6 +47,7 @@ pub(super) async fn fetch_databases(admin: &mut AdminClient) -> Result<Vec<Datab
         .chain(own)
         .map(|it| (qualified_name(&it.environment, &it.name), it))
         .collect();
+
     let profile = |entry: v1::Database| {
         let engine = crate::client::engine_of(&entry)?;
         let v1::Database { name, environment, owner, tags, roles, .. } = entry;

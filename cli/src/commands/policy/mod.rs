@@ -76,6 +76,7 @@ async fn check(
             }
             Err(error) => (error.problems.iter().map(ToString::to_string).collect(), Vec::new()),
         };
+
     let snapshots = snapshot::load_from_directories(paths)?;
     let unknown = match (snapshots.is_empty(), settings.has_login()) {
         _ if !problems.is_empty() => Ok(Vec::new()),
@@ -94,6 +95,7 @@ async fn check(
         }
         (true, false) => Err(Failure::other("you are not logged in")),
     };
+
     let names_checked = unknown.is_ok();
     match unknown {
         Ok(unknown) if allow_unknown => warnings.extend(unknown),
@@ -103,6 +105,7 @@ async fn check(
         )),
     }
     warnings.iter().for_each(|warning| print_note(&format!("warning: {warning}")));
+
     let is_valid = problems.is_empty();
     let problem = problems.join("\n");
     let text = if is_valid {
@@ -133,6 +136,7 @@ pub(crate) async fn read_and_validate_policies(
         .warnings()
         .iter()
         .for_each(|warning| print_note(&format!("warning: {warning}")));
+
     let mut admin = client::connect(settings).await?;
     let unknown = names::find_unknown_names_online(settings, &mut admin, &files, declared).await?;
     unknown.iter().for_each(|line| {
@@ -143,6 +147,7 @@ pub(crate) async fn read_and_validate_policies(
             "nothing was applied; correct the names, or add --allow-unknown if they will exist later",
         ));
     }
+
     Ok(files)
 }
 
@@ -176,6 +181,7 @@ async fn submit_policy_set(
             v1::ApplyPolicies { policies, replaces: replaces.clone(), plan: plan.to_owned() };
         v1::Command { command: Some(Command::ApplyPolicies(apply)) }
     };
+
     // A plan takes time, so it is made only for a new request.
     let plan = match admin.submit(command("")).await {
         Err(status) if client::pending_approval_id(&status) == Some("") => {
@@ -184,6 +190,7 @@ async fn submit_policy_set(
         Err(status) if client::pending_approval_id(&status).is_some() => String::new(),
         reply => return Ok(reply?.into_inner()),
     };
+
     client::submit_with_approval(admin, *wait, async |admin| admin.submit(command(&plan)).await)
         .await
 }

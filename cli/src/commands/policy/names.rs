@@ -171,13 +171,17 @@ pub(super) async fn find_unknown_names_online(
     if known.unknown_references(files).is_empty() {
         return Ok(Vec::new());
     }
+
     let (principals, groups) = installation::fetch_identities(admin).await?;
     known.add_identities(&principals, &groups);
+
     let environments =
         admin.list_environments(writ_proto::v1::Empty {}).await?.into_inner().environments;
     environments.into_iter().for_each(|it| known.add(Kind::Environment, it.name));
+
     let databases = installation::fetch_databases(admin).await?;
     databases.iter().for_each(|it| known.add_database(it, &[]));
+
     for database in &databases {
         let may_have = |known: &KnownNames, kinds: &[Kind]| {
             let is_here = |it: &PolicyReference| {
@@ -191,6 +195,7 @@ pub(super) async fn find_unknown_names_online(
                 &installation::fetch_classifications(admin, database).await?,
             );
         }
+
         // Only an edge knows views and functions.
         if may_have(&known, &[Kind::ColumnOfAnyDatabase]) {
             match installation::fetch_catalog(settings, database).await {
@@ -202,6 +207,7 @@ pub(super) async fn find_unknown_names_online(
             }
         }
     }
+
     Ok(known.unknown_name_messages(files))
 }
 

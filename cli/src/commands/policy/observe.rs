@@ -19,11 +19,13 @@ pub(super) async fn run(
     let service = service.to_string();
     let reason = reason.unwrap_or_default();
     let mut admin = client::connect(settings).await?;
+
     if !stop {
         let request =
             v1::ObserveServiceRequest { service: service.clone(), duration_ms: duration, reason };
         let v1::Approval { id, access_ends_at_micros: ends_at, .. } =
             admin.observe_service(request).await?.into_inner();
+
         let (status, text) = match ends_at {
             0 => (
                 "pending",
@@ -40,6 +42,7 @@ pub(super) async fn run(
         );
         return Ok(CommandOutcome::Done);
     }
+
     let mut open = admin
         .list_approvals(v1::ListApprovalsRequest { all: true, recent: 0 })
         .await?
@@ -54,6 +57,7 @@ pub(super) async fn run(
     if open.is_empty() {
         return Err(Failure::other(format!("{service} is not in observe mode")));
     }
+
     for v1::Approval { id, .. } in open {
         client::submit(
             &mut admin,
@@ -61,6 +65,7 @@ pub(super) async fn run(
         )
         .await?;
     }
+
     print_result(
         settings.format,
         &format!("observe mode for {service} has ended"),

@@ -71,6 +71,7 @@ async fn replay_traffic(
     let proposed = Arc::new(files::compile(files)?);
     let mut admin = client::connect(settings).await?;
     let unknown = names::find_unknown_names_online(settings, &mut admin, files, &[]).await?;
+
     let history = history::load(&mut admin).await?;
     let active_digest = policy_digest(&history.versions[history.current_version()].files);
     let since = traffic::period_start(period);
@@ -78,6 +79,7 @@ async fn replay_traffic(
     let mut replayer =
         TrafficReplayer::new(history, since, databases, Some((files, Arc::clone(&proposed))))
             .ok_or_else(|| Failure::other("the policy in force does not compile; upgrade writ"))?;
+
     let keys = replayer.context_columns();
     let traffic = traffic::load((settings, lake), period, TrafficScope::Everyone, keys).await?;
     if traffic.groups.is_empty() {
@@ -86,10 +88,12 @@ async fn replay_traffic(
             period.describe()
         )));
     }
+
     let mut report =
         PlanReport::new(period, (replayer.current_policies(), &proposed), active_digest);
     report.warnings =
         unknown.into_iter().chain(proposed.warnings().iter().map(ToString::to_string)).collect();
+
     for (done, group) in traffic.groups.iter().enumerate() {
         if done % 5_000 == 4_999 {
             print_note(&format!(
@@ -100,5 +104,6 @@ async fn replay_traffic(
         }
         report.add(group, replayer.replay(&traffic, group, None));
     }
+
     Ok(report)
 }

@@ -177,11 +177,13 @@ impl PlanReport {
             ),
             false => text.to_owned(),
         };
+
         let mut all = vec![if is_markdown {
             format!("### Policy plan\n\n**{}**", self.summary_sentence())
         } else {
             self.summary_sentence()
         }];
+
         let replayed = format_thousands(self.replayed_count());
         let period = self.period.describe();
         let mut facts = vec![format!(
@@ -204,6 +206,7 @@ impl PlanReport {
             )
         }));
         all.push(if is_markdown { format!("- {}", facts.join("\n- ")) } else { facts.join("\n") });
+
         let rows = self.changes.iter().take(ROWS_MAX).map(|((change, cause, principal), tally)| {
             vec![
                 change.as_str().to_owned(),
@@ -214,6 +217,7 @@ impl PlanReport {
             ]
         });
         let rows: Vec<Vec<String>> = rows.collect();
+
         match format {
             _ if rows.is_empty() => {}
             PlanFormat::List => {
@@ -232,6 +236,7 @@ impl PlanReport {
                 rows,
             )),
         }
+
         all.extend((self.changes.len() > ROWS_MAX).then(|| {
             format!("{} more rows are in the output of --json.", self.changes.len() - ROWS_MAX)
         }));

@@ -83,6 +83,7 @@ impl SchemaSnapshot {
         ) -> BTreeSet<String> {
             items.into_iter().map(|it| format!("{it:?}")).collect()
         }
+
         let parts = |it: &Self| {
             let code = &it.catalog.implicit_code;
             [
@@ -118,6 +119,7 @@ impl SchemaSnapshot {
                 ("definitions", debug_string_set(&it.catalog.mysql)),
             ]
         };
+
         parts(self)
             .into_iter()
             .zip(parts(other))
@@ -177,6 +179,7 @@ pub(super) async fn run(
     if !dir.is_dir() {
         return Err(Failure::usage(format!("{} is not a directory", dir.display())));
     }
+
     let saved = load_from_directories(std::slice::from_ref(dir))?;
     let mut admin = client::connect(settings).await?;
     let names: Vec<String> = match (databases.is_empty(), saved.is_empty()) {
@@ -191,6 +194,7 @@ pub(super) async fn run(
     if names.is_empty() {
         return Err(Failure::other("there are no databases; add one with `writ databases add`"));
     }
+
     let mut results = Vec::new();
     for name in names {
         let database = installation::fetch_database(&mut admin, &name).await?;
@@ -199,6 +203,7 @@ pub(super) async fn run(
         let fresh = SchemaSnapshot::capture(settings, &mut admin, database)
             .await?
             .strip_personal_and_transient();
+
         let differences = index_by_database_name(&saved, &name)
             .map(|position| saved[position].differing_parts(&fresh));
         let status = match differences {
@@ -211,6 +216,7 @@ pub(super) async fn run(
         };
         results.push(json!({ "database": name, "file": path, "status": status }));
     }
+
     print_rows(
         settings.format,
         &[("DATABASE", "database"), ("FILE", "file"), ("STATUS", "status")],

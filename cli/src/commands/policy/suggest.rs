@@ -104,11 +104,13 @@ impl SuggestedRule {
                 )
             }
         };
+
         let body = format!(
             "{annotation}permit (principal == Service::{:?}, action == Action::{action:?}, resource {resource})\nwhen {{\n  {}\n}};",
             service.name(),
             conditions.join(" &&\n  "),
         );
+
         let examples: String =
             self.examples.iter().take(3).map(|sql| format!("//   {sql}\n")).collect();
         let warning =
@@ -152,6 +154,7 @@ fn suggest_rules(
         let kinds = facts.kinds.iter().map(|it| it.as_str()).collect();
         let exemption = (!held_by.is_empty())
             .then(|| SuggestedPermission::Exemption { holds: held_by.join(", "), kinds });
+
         let mut permissions = Vec::new();
         if group.rules().any(|it| it == OBSERVED_REFUSAL_RULE) {
             for (schema, name) in facts.opaque.iter().filter_map(user_function_name) {
@@ -159,12 +162,14 @@ fn suggest_rules(
             }
         }
         permissions.extend(exemption);
+
         for permission in permissions {
             all.entry((environment.to_owned(), database.to_owned(), permission))
                 .or_default()
                 .add_statement_group(group, facts);
         }
     }
+
     // A service that creates schemas, such as one per tenant, will use schemas that do not exist yet.
     for group in traffic.groups.iter().filter(|it| it.inputs.decision != "deny") {
         let creates = |facts: &StatementFacts| {
@@ -177,6 +182,7 @@ fn suggest_rules(
             here.for_each(|(_, rule)| rule.extend_to_future_schemas());
         }
     }
+
     all
 }
 
@@ -197,12 +203,14 @@ fn write_templates_for_holds(
         let Some(key) = writ_sql::template_key(texts[0]) else {
             continue;
         };
+
         texts.retain(|text| writ_sql::template_key(text).as_ref() == Some(&key));
         let (Some((sql, parameters)), Some(kind)) =
             (writ_sql::suggest_template(&texts), facts.kinds.iter().find(|it| it.is_modifying()))
         else {
             continue;
         };
+
         let database = format!("{}/{}", group.inputs.environment, group.inputs.database);
         let name =
             format!("{}_{}", kind.as_str(), short_digest(&format!("{service} {database} {sql}")));
@@ -219,11 +227,13 @@ fn write_templates_for_holds(
             ),
         );
     }
+
     std::fs::create_dir_all(directory).map_err(|error| file_error(directory, error))?;
     for (name, text) in &templates {
         let path = directory.join(format!("{name}.yaml"));
         std::fs::write(&path, text).map_err(|error| file_error(&path, error))?;
     }
+
     Ok(templates.len() as u64)
 }
 
@@ -242,6 +252,7 @@ pub(super) async fn run(
         .filter(|it| it.effect == "hold" && it.id.as_str() != "pack.hold-code")
         .map(|it| it.id.to_string())
         .collect();
+
     let traffic =
         traffic::load((settings, lake), DurationMs(*since), TrafficScope::Actor(service), &[])
             .await?;
@@ -257,6 +268,7 @@ pub(super) async fn run(
             pluralize(count, "statement")
         )));
     }
+
     if let Some(directory) = templates {
         print_note(&format!(
             "wrote {} to {}",
@@ -264,6 +276,7 @@ pub(super) async fn run(
             directory.display()
         ));
     }
+
     let text = format!(
         "// Rules for the statements that {service} ran in observe mode. Review each one.\n\n{}",
         rules.join("\n\n")

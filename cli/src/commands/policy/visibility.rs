@@ -40,18 +40,22 @@ pub(crate) async fn run(
     let database = installation::fetch_database(&mut admin, &database).await?;
     let known = installation::fetch_classifications(&mut admin, &database).await?;
     let policies = files::compile(&files::read_or_fetch_active(&mut admin, &policies).await?)?;
+
     let actor = resolve_actor(&installation::fetch_identities(&mut admin).await?.0, &principal);
     let actor = actor
         .map_err(|error| Failure::other(error.to_string()))?
         .with_groups_at(Timestamp(now_micros()));
+
     let seen = column_rows(&policies, (&actor, &database.into()), &known)?;
     let wanted = |row: &Value| match &column {
         Some(column) => row["column"] == json!(column),
         None => row["holds"] != json!("harmless") || row["sees"] != json!(UNMASKED_LABEL),
     };
     let seen: Vec<Value> = seen.into_iter().filter(wanted).collect();
+
     let columns = [("COLUMN", "column"), ("HOLDS", "holds"), ("SEES", "sees"), ("WHY", "why")];
     print_rows(settings.format, &columns, &seen, "no such columns yet");
+
     let all_seen = !seen.is_empty() && seen.iter().all(|row| row["sees"] == json!(UNMASKED_LABEL));
     Ok(if column.is_none() || all_seen { CommandOutcome::Done } else { CommandOutcome::No })
 }
@@ -73,6 +77,7 @@ fn column_rows(
                 actor.principal.id, database.entry.name
             ))
         })?;
+
     let views = column_views(&session, known).map_err(|denial| Failure::other(denial.reason))?;
     let row = |ColumnView { found, sees, reason, .. }| {
         let holds = found.tag.as_ref().map_or("harmless", |tag| tag.as_str());

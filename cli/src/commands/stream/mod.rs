@@ -60,6 +60,7 @@ pub(super) async fn run(settings: &ClientSettings, stream: &StreamArgs) -> Resul
     let receiver = SiemReceiver::from_args(stream)?;
     let client = audit::connect_and_warn_if_restricted(settings, &stream.lake).await?;
     let newest = audit::newest_lake_index(&client).await?;
+
     let mut place = match read_cursor(&stream.cursor)? {
         Some(LakePosition { index: kept, ingested_by_us: None })
             if newest.is_some_and(|newest| kept > newest) =>
@@ -73,6 +74,7 @@ pub(super) async fn run(settings: &ClientSettings, stream: &StreamArgs) -> Resul
     };
     save_cursor(&stream.cursor, place)?;
     drop(client);
+
     print_note(&format!("sending statements from record {} on to {receiver}", place.index + 1));
     let send = async {
         let mut pauses = ReconnectBackoff::default();
@@ -82,6 +84,7 @@ pub(super) async fn run(settings: &ClientSettings, stream: &StreamArgs) -> Resul
             pauses.print_failure_and_sleep(&error, place.index != before).await;
         }
     };
+
     tokio::select! {
         asked = wait_for_stop_signal() => asked.map(|()| CommandOutcome::Done),
         never = send => never,
@@ -112,6 +115,7 @@ async fn stream_statements(
     let mut has_sent = false;
     *place = cursor.last;
     save_cursor(&stream.cursor, *place)?;
+
     loop {
         let event = |row: &Value| ocsf::event_from_row(|column| row[column].as_str());
         let events: Vec<_> = cursor.next_rows(&client).await?.iter().map(event).collect();
@@ -124,6 +128,7 @@ async fn stream_statements(
             if !std::mem::replace(&mut has_sent, true) {
                 print_note(&format!("{receiver} is accepting events"));
             }
+
             let index = last["metadata"]["sequence"].as_i64().unwrap_or(place.index);
             *place = LakePosition { index, ..cursor.last };
             save_cursor(&stream.cursor, *place)?;

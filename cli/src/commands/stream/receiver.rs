@@ -92,6 +92,7 @@ impl SiemReceiver {
                 "--to must be {SYSLOG_SCHEME}://HOST:PORT or https://HOST/PATH; put credentials in --authorization-file"
             ))
         };
+
         let url = Url::parse(&stream.to).map_err(|_| wrong())?;
         let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']).to_owned();
         if ![SYSLOG_SCHEME, "https"].contains(&url.scheme()) || url.authority().contains('@') {
@@ -102,11 +103,13 @@ impl SiemReceiver {
                 "syslog does not support --authorization-file; use --client-certificate",
             ));
         }
+
         let tls = tls_config(stream)?;
         let http =
             http_client::builder(url.as_str(), None, ProxyUse::ForHttps).map_err(Failure::other)?;
         // Each batch gets a new connection, so that an idle one which the receiver closed is no error.
         let http = http.use_preconfigured_tls(tls.clone()).pool_max_idle_per_host(0).build();
+
         Ok(Self {
             name: ServerName::try_from(host).map_err(|_| wrong())?,
             url,

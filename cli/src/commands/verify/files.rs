@@ -94,11 +94,13 @@ impl StoredLake {
         let copy = copy.map_err(|it| {
             Failure::other(format!("could not create a temporary directory: {it}; set TMPDIR"))
         })?;
+
         let reporter = ProgressReporter::new();
         let unsigned =
             fetch(bucket, copy.path(), &|done, all| reporter.report("copied file", done, all))
                 .map_err(to_failure)?;
         let mut report = self.verify_directory(copy.path(), key, tree_sizes)?;
+
         let (hidden, limit) = match bucket.find_hidden_objects() {
             Ok(Some(hidden)) => (hidden, None),
             Ok(None) => (
@@ -113,6 +115,7 @@ impl StoredLake {
                 Some(format!("delete markers, because the versions could not be listed: {error}")),
             ),
         };
+
         report.findings.extend(unsigned.into_iter().chain(hidden));
         Ok((report, limit))
     }
@@ -144,6 +147,7 @@ impl LakeSource for StoredLake {
             LakeLocation::Directory(dir) => (self.verify_directory(dir, key, &sizes)?, None),
             LakeLocation::Bucket(bucket) => self.verify_bucket(bucket, key, &sizes)?,
         };
+
         let json = json!({
             "records": report.records,
             "skipped": report.skipped,
@@ -155,6 +159,7 @@ impl LakeSource for StoredLake {
             "leftovers": report.leftovers,
             "uncommitted": report.uncommitted,
         });
+
         let text = report.to_string();
         let findings = report.findings.iter().map(ToString::to_string).collect();
         let VerifyReport { lake: id, sealed, removed, roots, .. } = report;

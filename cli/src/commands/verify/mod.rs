@@ -112,6 +112,7 @@ pub(crate) async fn run(settings: &ClientSettings, args: &VerifyArgs) -> Result<
             ));
         }
     };
+
     let is_intact = lake.findings.is_empty();
     if is_intact {
         lake.not_excluded
@@ -119,10 +120,12 @@ pub(crate) async fn run(settings: &ClientSettings, args: &VerifyArgs) -> Result<
             .iter()
             .for_each(|it| lake.add_line(&format!("not excluded: {it}")));
     }
+
     let has_own_key = args.key.is_none() && args.witness_policy.is_none();
     if has_own_key {
         lake.add_line("The key was read from the lake itself; use --key FILE to verify against a key that you trust.");
     }
+
     let VerifiedLake { id, sealed, text, findings, not_excluded, mut json, .. } = lake;
     for (name, value) in [
         ("intact", json!(is_intact)),
@@ -134,6 +137,7 @@ pub(crate) async fn run(settings: &ClientSettings, args: &VerifyArgs) -> Result<
     ] {
         json[name] = value;
     }
+
     print_result(
         settings.format,
         &format!("{text}the lake is {}", if is_intact { "intact" } else { "NOT intact" }),
@@ -155,6 +159,7 @@ async fn verify_source(source: &impl LakeSource, args: &VerifyArgs) -> Result<Ve
         Some(path) => read_public_key(path)?,
         None => source.own_key().await?,
     };
+
     let mut testimony = None;
     let is_online = !args.offline
         && policy.iter().flat_map(|it| it.witnesses()).any(|it| it.submission_url.is_some());
@@ -167,6 +172,7 @@ async fn verify_source(source: &impl LakeSource, args: &VerifyArgs) -> Result<Ve
             witnesses::ask_all(policy, testimony, source).await?;
         }
     }
+
     let sizes = testimony
         .iter()
         .flat_map(WitnessTestimony::tree_sizes)
@@ -174,6 +180,7 @@ async fn verify_source(source: &impl LakeSource, args: &VerifyArgs) -> Result<Ve
     let mut lake = source.verify(key, sizes.collect()).await?;
     anchors.iter().for_each(|it| lake.check_anchor(it));
     testimony.iter().for_each(|it| lake.check_witnesses(it));
+
     let limit = match (&policy, anchors.is_empty() && args.checkpoint.is_empty()) {
         (Some(_), _) => (!is_online).then_some(WITHOUT_ASKING),
         (None, true) => Some(WITHOUT_WITNESSES),

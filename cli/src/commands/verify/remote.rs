@@ -51,6 +51,7 @@ impl LakeSource for RemoteLake {
                 progress.report("verified up to record", done, all)
             })
             .await?;
+
         let RemoteReport {
             lake,
             checkpoint,
@@ -63,6 +64,7 @@ impl LakeSource for RemoteLake {
             roots,
             findings,
         } = report;
+
         let records = sealed.saturating_sub(removed);
         let mut lines = vec![format!(
             "lake {lake}: {records} records from {} sources, sealed by checkpoint {checkpoint}",
@@ -75,6 +77,7 @@ impl LakeSource for RemoteLake {
         lines.extend(gaps.iter().map(|it| format!("gap: {it}")));
         lines.extend((withheld > 0).then(|| format!("verified by hash only, because they have database addresses: {withheld} of the records")));
         lines.extend(findings.iter().map(|it| format!("TAMPERED: {it}")));
+
         // The lake chose most of this text.
         let text = lines.iter().map(|it| it.replace(char::is_control, " ") + "\n").collect();
         let json = json!({ "records": records, "withheld": withheld, "sources": sources, "erased": erased, "gaps": gaps });

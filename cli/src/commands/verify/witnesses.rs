@@ -72,10 +72,12 @@ pub(super) async fn ask_all<'p>(
         for (witness, note, reply) in futures::future::join_all(calls.collect::<Vec<_>>()).await {
             testimony.add_reply(witness, note, reply);
         }
+
         if !testimony.needs_newer_notes() {
             break;
         }
         testimony.add_notes(lake.latest_notes().await?);
     }
+
     Ok(())
 }

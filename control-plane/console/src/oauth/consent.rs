@@ -69,6 +69,7 @@ async fn check_request(
     let redirect = client.registered_redirect(&request.redirect_uri);
     let redirect = redirect
         .ok_or_else(|| PageError::invalid("The client did not register this `redirect_uri`."))?;
+
     let has_pkce =
         request.code_challenge_method == "S256" && request.code_challenge.len() == CHALLENGE_BYTES;
     if request.response_type != "code" || !has_pkce {
@@ -76,8 +77,10 @@ async fn check_request(
             "The client must use the authorization code grant with PKCE (`S256`).",
         ));
     }
+
     let v1::ListDelegationsReply { agents, endpoints, .. } =
         user.control_plane_client().list_delegations(v1::Empty {}).await?.into_inner();
+
     // C6: a server that is not one of Writ's edges must not get a token that an edge accepts.
     let resource = request.resource.trim_end_matches('/');
     let named = endpoints.into_iter().filter(|it| {
@@ -96,6 +99,7 @@ async fn check_request(
              Compare the client's URL with `writ mcp config --http`."
         })
     })?;
+
     Ok(CheckedRequest { client_name: client.client_name, redirect, environment, agents })
 }
 
@@ -120,6 +124,7 @@ pub(crate) async fn show_consent(
             "There is no agent yet. An administrator adds one with `writ identities add`.",
         ));
     };
+
     let DelegationAmounts { rows, rows_changed, statements, .. } =
         DelegationAmounts::DEFAULT_BUDGET;
     let budget = format!(
@@ -128,6 +133,7 @@ pub(crate) async fn show_consent(
         format_thousands(rows),
         format_thousands(rows_changed)
     );
+
     let content = html! {
         section.card.consent {
             h1 { "Let an agent act for you?" }
@@ -170,6 +176,7 @@ pub(crate) async fn submit_consent(
     Form(form): Form<ConsentForm>,
 ) -> PageResult<Response> {
     let CheckedRequest { mut redirect, environment, .. } = check_request(&user, &request).await?;
+
     let (name, value, title) = if form.allow {
         let digest = super::redirect_digest(redirect.as_str());
         let start = v1::StartDelegationRequest {
@@ -194,11 +201,13 @@ pub(crate) async fn submit_consent(
     } else {
         ("error", "access_denied".to_owned(), "The agent was not authorized")
     };
+
     redirect
         .query_pairs_mut()
         .append_pair(name, &value)
         .append_pair("iss", &user.console.settings.url)
         .extend_pairs(request.state.map(|state| ("state", state)));
+
     let content = html! { .empty.card { h1 { (title) } p { a.button.primary href=(redirect) { "Return to the client" } } } };
     // The content security policy does not let a form redirect to another site.
     Ok(([(header::REFRESH, format!("0; url={redirect}"))], Page::new(title, content))

@@ -114,6 +114,7 @@ async fn exchange_code(
         }
         Err(rejection) => return error_reply("invalid_request", &rejection.body_text()),
     };
+
     let challenge = URL_SAFE_NO_PAD.encode(Sha256::digest(&request.code_verifier));
     let (code, digest) = request.code.rsplit_once('.').unwrap_or_default();
     let digest = if request.redirect_uri.is_empty() {
@@ -121,11 +122,13 @@ async fn exchange_code(
     } else {
         redirect_digest(&request.redirect_uri)
     };
+
     let redemption = v1::RedeemConsoleLinkRequest {
         code: code.to_owned(),
         console: (console.ports.proof)(),
         oauth_binding: code_binding_digest(&challenge, &request.client_id, &digest),
     };
+
     match console
         .control_plane_client("")
         .redeem_console_link(redemption)

@@ -32,6 +32,7 @@ pub(crate) async fn show_agents(
     delegations.retain(|it| {
         person.is_empty() || it.person == person || it.person.strip_prefix("user:") == Some(person)
     });
+
     let rows = html! { @for it in delegations.iter().rev().take(PAGE_ROWS) { (render_delegation_row(&user, it)) } };
     let decisions =
         [("", "All")].into_iter().chain(DECISIONS.map(|(name, label, _)| (name, label)));
@@ -88,6 +89,7 @@ async fn render_agent_statements(user: &SignedInUser, filter: &AuditFilter) -> P
     let columns = "purpose, rows";
     let (total, rows, older) =
         load_statements_page(&mut lake, &of_agents, columns, "/agents").await?;
+
     let held: Vec<String> = rows
         .iter()
         .map(|row| row.text("approval_id"))
@@ -102,6 +104,7 @@ async fn render_agent_statements(user: &SignedInUser, filter: &AuditFilter) -> P
     let approval_of = |row: &LakeRow| {
         approvals.iter().find(|it| it.text("approval_id") == row.text("approval_id"))
     };
+
     let body = html! {
         @for row in &rows {
             tr {
@@ -116,6 +119,7 @@ async fn render_agent_statements(user: &SignedInUser, filter: &AuditFilter) -> P
             }
         }
     };
+
     Ok(html! {
         (view::render_record_scope_notice(lake.readable_record_scope()))
         section.card {

@@ -80,6 +80,7 @@ impl ListQuery {
         let mut alerts =
             client.list_alerts(v1::ListAlertsRequest { all: is_closed }).await?.into_inner().alerts;
         let problem = client.list_detections(v1::Empty {}).await?.into_inner().problem;
+
         alerts.retain(|it| it.closed_by.is_empty() != is_closed);
         let rank = |it: &v1::Alert| {
             ["high", "medium"].iter().position(|name| *name == it.severity).unwrap_or(2)
@@ -87,6 +88,7 @@ impl ListQuery {
         alerts.sort_by_key(|it| {
             if is_closed { (0, -it.closed_at_micros) } else { (rank(it), -it.last_seen_at_micros) }
         });
+
         let (path, last_title, noun) = if is_closed {
             (VIEWS[1].0, "Closed", "closed alert")
         } else {
@@ -94,6 +96,7 @@ impl ListQuery {
         };
         let (shown, pages) =
             view::paginate(&alerts, self.page, |page| query_url(path, &[("page", page)]));
+
         let rows = html! {
             @for it in shown {
                 tr {
@@ -109,6 +112,7 @@ impl ListQuery {
                 }
             }
         };
+
         let content = html! {
             h2 { (view::pluralize(alerts.len() as u64, noun)) }
             @if !shown.is_empty() { (view::table("Alerts", &["Severity", "Alert", "Environment", "#Times", last_title], &rows)) (pages) }
@@ -122,6 +126,7 @@ impl ListQuery {
 pub(crate) async fn show_rules(Extension(user): CurrentUser) -> PageResult {
     let reply =
         user.console.monitoring_client(&user).list_detections(v1::Empty {}).await?.into_inner();
+
     let rows = html! {
         @for it in &reply.detections {
             @let rule = DetectionRule::parse(&RuleFile { name: it.name.clone(), text: it.text.clone() }).ok();
@@ -143,6 +148,7 @@ pub(crate) async fn show_rules(Extension(user): CurrentUser) -> PageResult {
             }
         }
     };
+
     let content = html! {
         h2 { (view::pluralize(reply.detections.len() as u64, "rule")) }
         (view::table("Rules", &["Severity", "Rule", "Last checked"], &rows))
@@ -161,6 +167,7 @@ pub(crate) async fn show_alert(
         .show_alert(v1::AlertRequest { number })
         .await?
         .into_inner();
+
     let content = html! {
         header.heading {
             p.muted { a href="/alerts" { "Alerts" } " / " (number) }
@@ -236,6 +243,7 @@ async fn render_response(alert: &v1::Alert, user: &SignedInUser) -> Markup {
             p { (PrincipalName(&alert.closed_by)) ", " (time::render_time(alert.closed_at_micros)) ": " (Untrusted(&alert.close_reason)) }
         } };
     }
+
     let is_admin = user.is_in_any_group(ADMINS);
     let open = match is_admin && !alert.sessions.is_empty() {
         true => super::access::load_edge_sessions(user).await.unwrap_or_default(),
@@ -245,6 +253,7 @@ async fn render_response(alert: &v1::Alert, user: &SignedInUser) -> Markup {
         .iter()
         .flat_map(|edge| &edge.sessions)
         .filter(|it| alert.sessions.contains(&it.session));
+
     html! {
         section.card {
             h2 { "Respond" }

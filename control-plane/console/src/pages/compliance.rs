@@ -63,6 +63,7 @@ impl ComplianceQuery {
         let (name, framework) = known.ok_or_else(|| {
             PageError::invalid("the framework must be soc2, fedramp or nist-800-53")
         })?;
+
         let day = |text: &str| {
             (!text.is_empty())
                 .then(|| parse_time(text).map(|at| Moment::from_micros(at).start_of_day()))
@@ -74,11 +75,13 @@ impl ComplianceQuery {
         let to = day(&self.to)?
             .map(|last| last.plus_micros(time::DAY))
             .filter(|end| end.micros() <= now);
+
         if from.micros() >= to.map_or(now, Moment::micros) {
             return Err(PageError::invalid(
                 "The first day must not be in the future or after the last day.",
             ));
         }
+
         let options = PackOptions {
             framework: name,
             from,
@@ -129,9 +132,11 @@ pub(crate) async fn show_compliance(
         Some(export) => export,
         None => EvidenceExport::start(&user, options.clone()).await?,
     };
+
     let mut outcome = export.outcome.clone();
     let _ = tokio::time::timeout(EXPORT_WAIT, outcome.wait_for(Option::is_some)).await;
     let outcome = outcome.borrow().clone();
+
     let again = html! { form method="post" action=(page_url(&options, options.framework)) { (user.csrf_field()) button { "Run again" } } };
     let results = match &outcome {
         None => {
@@ -148,6 +153,7 @@ pub(crate) async fn show_compliance(
             html! { (render_conclusion(&user.csrf_field(), &export, pack, &again)) (render_controls(framework, pack)) }
         }
     };
+
     let tabs = FRAMEWORKS
         .map(|(name, it)| (it.controls().title.clone(), page_url(&options, name), it == framework));
     let content = html! {
@@ -185,6 +191,7 @@ fn render_conclusion(
 ) -> Markup {
     let (verdict, reason) =
         pack.summary.conclusion.split_once(". ").unwrap_or((&pack.summary.conclusion, ""));
+
     html! {
         section.card {
             .toolbar {
@@ -268,6 +275,7 @@ fn render_test_result_row(id: &str, outcome: Option<&TestOutcome>) -> Markup {
             "This test needs a termination list. Run `writ evidence export` with `--leavers`.";
         return html! { tr { td.wide { (title) small { (Message(advice)) } } td {} td { (badge(Tone::Neutral, "Not tested")) } } };
     };
+
     let tone = match test.status {
         TestStatus::NoExceptions => Tone::Good,
         TestStatus::ExceptionsNoted => Tone::Bad,
@@ -275,6 +283,7 @@ fn render_test_result_row(id: &str, outcome: Option<&TestOutcome>) -> Markup {
         TestStatus::ManualReview if !test.items.is_empty() => Tone::Warning,
         TestStatus::ManualReview | TestStatus::NotTested => Tone::Neutral,
     };
+
     let more = test.items.len().saturating_sub(test.details.len());
     html! {
         tr {
@@ -306,6 +315,7 @@ pub(crate) async fn download_pack(
             "These results are no longer kept. Open the Compliance page to run the tests again.",
         )
     })?;
+
     let headers = [
         (header::CONTENT_TYPE, "application/x-tar".to_owned()),
         (header::CONTENT_DISPOSITION, format!("attachment; filename=\"{}.tar\"", pack.name)),

@@ -113,14 +113,17 @@ pub(crate) async fn show_columns(
 ) -> PageResult {
     let databases = user.environments().await?.databases;
     let Some(first) = databases.first() else { return no_databases_page(&user) };
+
     let reference =
         |it: &v1::Database| database_reference::qualified_name(&it.environment, &it.name);
     let references: Vec<String> = databases.iter().map(reference).collect();
     if query.database.is_empty() {
         query.database = reference(first);
     }
+
     let request = v1::ShowClassificationRequest { database: query.database.clone() };
     let all = user.control_plane_client().show_classification(request).await?.into_inner().columns;
+
     let search = query.search.trim().to_lowercase();
     let found = || {
         all.iter().filter(|it| {
@@ -133,6 +136,7 @@ pub(crate) async fn show_columns(
         .filter(|it| it.untrusted)
         .map(|it| format!("{}.{}", it.relation, it.column))
         .collect();
+
     let url = |list: &str, page: &str| query.url(list, page);
     let tabs = LISTS.map(|(list, label)| {
         (
@@ -141,8 +145,10 @@ pub(crate) async fn show_columns(
             list == query.list,
         )
     });
+
     let columns: Vec<_> = found().filter(|it| list_of(it) == query.list).collect();
     let (shown, pages) = view::paginate(&columns, query.page, |page| url(&query.list, page));
+
     let may_tag = user.is_in_any_group(&["admins", "dba"]);
     let content = html! {
         (heading())
@@ -181,6 +187,7 @@ async fn render_column_table(
     let has_reads = query.list != "harmless";
     let mut reads = Vec::new();
     let mut notice = html! {};
+
     if has_reads {
         let mut lake = user.lake_session().await?;
         let sql = format!(
@@ -191,6 +198,7 @@ async fn render_column_table(
         reads = lake.query_rows(sql).await?;
         notice = view::render_record_scope_notice(lake.readable_record_scope());
     }
+
     let rows = html! {
         @for column in columns {
             @let names = [column.schema.as_str(), &column.relation, &column.column];
@@ -198,6 +206,7 @@ async fn render_column_table(
             (render_column_row(column, has_reads.then_some(row), &filter, may_tag))
         }
     };
+
     let titles = ["Column", "Holds", "Classified", "#Readers", "#Masked reads", "#Unmasked reads"];
     Ok(html! {
         (notice)
@@ -229,6 +238,7 @@ pub(crate) async fn tag_columns(
     let [database, action, tag, reason] =
         ["database", "action", "tag", "reason"].map(|it| field_value(&fields, it).trim());
     let is_confirmed = !field_value(&fields, "confirmed").is_empty();
+
     let change = |text: &str| {
         let (schema, relation, column): (String, String, String) = serde_json::from_str(text)
             .map_err(|_| PageError::invalid("Select columns from the list."))?;
@@ -260,13 +270,16 @@ pub(crate) async fn tag_columns(
         };
         Ok((label, command))
     };
+
     let changes = field_values(&fields, "column").map(change).collect::<PageResult<Vec<_>>>()?;
     if changes.is_empty() {
         return Err(PageError::invalid("Select at least one column."));
     }
+
     if action == "harmless" && !is_confirmed && user.is_in_any_group(&["admins", "dba"]) {
         return Ok(render_unmask_confirmation(&fields, &changes).into_response());
     }
+
     let result = submit_tag_changes(&user, changes).await;
     match result.as_ref().err().and_then(|it| it.suggested_tag.as_deref()) {
         Some(suggestion) => Ok(render_tag_suggestion(&fields, tag, suggestion).into_response()),
@@ -323,6 +336,7 @@ async fn submit_tag_changes(
         user.control_plane_client().apply(request).await?;
         return Ok(());
     }
+
     let total = changes.len();
     for (done, (label, command)) in changes.into_iter().enumerate() {
         if let Err(error) = user.submit_command(command).await {
@@ -364,6 +378,7 @@ fn render_column_row(
     let readers = filter.url("/data/readers");
     let name = render_qualified_column(&filter);
     let key = serde_json::json!([column.schema, column.relation, column.column]);
+
     html! {
         tr {
             th.wide scope="row" { @if may_tag { label.choice-inline { input type="checkbox" name="column" value=(key); " " (name) } } @else { (name) } }
@@ -392,6 +407,7 @@ pub(crate) async fn show_column_readers(
     if [&database, &schema, &table, &column].iter().any(|name| name.is_empty()) {
         return Err(PageError::invalid("Choose a column on the Data page."));
     }
+
     let filter = AuditFilter {
         environment,
         database,
@@ -401,6 +417,7 @@ pub(crate) async fn show_column_readers(
         from: period_start(user.now()),
         ..AuditFilter::default()
     };
+
     let mut lake = user.lake_session().await?;
     let query = format!(
         "SELECT actor_user, max(time) AS last, {READ_COUNTS_SQL} FROM access WHERE {} AND {} AND {SENSITIVE_READ_CONDITION} \
@@ -410,6 +427,7 @@ pub(crate) async fn show_column_readers(
         READERS_MAX + 1
     );
     let readers = lake.query_rows(query).await?;
+
     let rows = html! {
         @for row in readers.iter().take(READERS_MAX) {
             tr {
@@ -419,6 +437,7 @@ pub(crate) async fn show_column_readers(
             }
         }
     };
+
     let reference = match filter.environment.as_str() {
         "" => filter.database.clone(),
         environment => database_reference::qualified_name(environment, &filter.database),

@@ -119,10 +119,12 @@ async fn render_disclosed(form: &SearchForm, user: &SignedInUser) -> PageResult<
     let request = v1::DisclosureSearchRequest { values, ..Default::default() };
     let (reply, range) = start_search(form, user, request).await?;
     let digests = reply.environments.into_iter().map(|it| (it.environment, it.digests)).collect();
+
     let mut lake = user.lake_session().await?;
     let report = lake
         .with_reader(|it| Box::pin(async move { it.find_disclosed(&digests, &[], &range).await }))
         .await?;
+
     Ok(html! {
         (view::render_record_scope_notice(lake.readable_record_scope()))
         section.card #certain {
@@ -145,13 +147,16 @@ async fn render_exposure(form: &SearchForm, user: &SignedInUser) -> PageResult<M
         name if name.contains(':') => name.to_owned(),
         name => format!("user:{name}"),
     };
+
     let request =
         v1::DisclosureSearchRequest { principal: principal.clone(), ..Default::default() };
     let (reply, range) = start_search(form, user, request).await?;
+
     let mut lake = user.lake_session().await?;
     let report = lake
         .with_reader(|it| Box::pin(async move { it.find_exposure(&principal, &range).await }))
         .await?;
+
     let rows = html! {
         @for it in &report.tags {
             tr {
@@ -163,6 +168,7 @@ async fn render_exposure(form: &SearchForm, user: &SignedInUser) -> PageResult<M
             }
         }
     };
+
     Ok(html! {
         (view::render_record_scope_notice(lake.readable_record_scope()))
         section.card #exposure {

@@ -256,6 +256,7 @@ pub(super) async fn render_page(
         if is_queue { members(view).collect() } else { members(view).rev().collect() };
     // A queue is never cut, or one requester could push everybody else's requests out of it.
     let shown = if is_queue { rows.len() } else { ROWS_MAX };
+
     let reviews = OpenReviews::load(user).await;
     let open_id = open.as_ref().map(|(id, _)| *id);
     let content = html! {
@@ -278,6 +279,7 @@ pub(super) async fn render_page(
             @if let Some((_, details)) = &open { (details) }
         }
     };
+
     let path = open_id.map_or_else(|| "/inbox".to_owned(), |id| format!("/approvals/{id}"));
     let url = Some(query.url(&path, view));
     Page { url, follows_approvals: true, ..Page::new("Inbox", content) }
@@ -320,6 +322,7 @@ fn render_approval_row(approval: &v1::Approval, url: &str, open: Option<&str>, n
             }
         }
     };
+
     html! { li id=(approval.id) data-version=(view::markup_digest(&content)) { (content) } }
 }
 
@@ -334,6 +337,7 @@ pub(crate) async fn stream_changes(
         .await?
         .into_inner()
         .ready_chunks(256);
+
     let events = futures::stream::unfold(changes, async |mut changes| {
         let name = match tokio::time::timeout(HEARTBEAT_INTERVAL, changes.next()).await {
             Err(_silence) => "heartbeat",
@@ -342,6 +346,7 @@ pub(crate) async fn stream_changes(
         };
         Some((Ok(Event::default().data(name)), changes))
     });
+
     // The first event covers the time between loading the page and opening the stream.
     let first = Event::default().retry(Duration::from_secs(1)).data("change");
     // By default, nginx buffers a response until it ends.

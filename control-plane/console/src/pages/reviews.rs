@@ -78,6 +78,7 @@ pub(crate) async fn show_reviews(
     let reply = user.console.monitoring_client(&user).list_reviews(request).await?.into_inner();
     let approvals = inbox::load_approvals(&user).await?;
     let open = OpenReviews::load(&user).await;
+
     let (mut own, mut others): (Vec<_>, Vec<_>) =
         reply.items.iter().partition(|it| it.is_in_callers_inbox);
     // The memberships that may be unnecessary come first.
@@ -87,6 +88,7 @@ pub(crate) async fn show_reviews(
     others.sort_by_key(|it| !it.is_open());
     let (others_shown, pages) =
         view::paginate(&others, query.page, |page| query_url(PATH, &[("page", page)]));
+
     let page = ReviewsPage { user: &user };
     let content = html! {
         .stack {
@@ -150,6 +152,7 @@ impl ReviewsPage<'_> {
                 }
             }
         };
+
         let table = view::table(name, &["Member", "Group", "Last needed", "State"], &rows);
         html! {
             @if items.iter().any(|it| may_decide(it)) {
@@ -214,6 +217,7 @@ pub(crate) async fn submit_decisions(
         "remove" => true,
         _ => return Err(PageError::invalid("Choose whether to keep or remove the memberships.")),
     };
+
     let mut client = user.console.monitoring_client(&user);
     let note = field_value(&fields, "note");
     let mut outcome = Err(PageError::invalid("Select at least one membership."));
@@ -228,6 +232,7 @@ pub(crate) async fn submit_decisions(
             result => outcome = result,
         }
     }
+
     redirect_after_change(&user.console, outcome, PATH)
 }
 

@@ -64,6 +64,7 @@ impl RuleUsage {
 
 pub(crate) async fn show_rules(Extension(user): CurrentUser) -> PageResult {
     let mut rules = user.control_plane_client().list_rules(v1::Empty {}).await?.into_inner().rules;
+
     let since = sql_timestamp(user.now() - PERIOD_DAYS * time::DAY);
     let mut lake = user.lake_session().await?;
     let hits = format!(
@@ -75,12 +76,14 @@ pub(crate) async fn show_rules(Extension(user): CurrentUser) -> PageResult {
     );
     let hits = lake.query_rows(hits).await?;
     let requests = lake.query_rows(requests).await?;
+
     let mut usage: BTreeMap<&str, RuleUsage> = BTreeMap::new();
     for row in &hits {
         row.text("rules")
             .split(',')
             .for_each(|rule| usage.entry(rule).or_default().hits += row.number("n"));
     }
+
     let holds: BTreeSet<String> =
         rules.iter().filter(|it| it.effect == "hold").map(|it| it.id.clone()).collect();
     for request in &requests {
@@ -94,10 +97,12 @@ pub(crate) async fn show_rules(Extension(user): CurrentUser) -> PageResult {
             usage.add_request(request);
         }
     }
+
     // The lake hides other people's SQL from approvers, but the control plane shows them their requests.
     let listed = v1::ListApprovalsRequest { all: true, recent: 0 };
     let approvals =
         user.control_plane_client().list_approvals(listed).await?.into_inner().approvals;
+
     let is_complete = lake.readable_record_scope().is_none();
     let from = time::format_iso(user.now() - PERIOD_DAYS * time::DAY);
     let unused = RuleUsage::default();
@@ -105,6 +110,7 @@ pub(crate) async fn show_rules(Extension(user): CurrentUser) -> PageResult {
     rules.sort_by_key(|rule| {
         (rule.effect != "hold", !rule.is_recorded, std::cmp::Reverse(usage_of(rule).hits))
     });
+
     let rows = html! { @for rule in &rules { (render_rule_row(rule, usage_of(rule), (&from, is_complete))) } };
     let content = html! {
         (view::heading("Rules", &format!("The policy in force, and how often each rule decided in the last {PERIOD_DAYS} days.")))
@@ -134,6 +140,7 @@ fn render_rule_row(
 ) -> Markup {
     let decided = usage.approved + usage.denied;
     let wait = usage.median_wait();
+
     html! {
         tr {
             td.rule {
@@ -164,6 +171,7 @@ fn render_templates(approvals: &[v1::Approval]) -> Markup {
     let templates: Vec<_> = granted
         .filter_map(|it| Some((it, it.request.as_ref()?, it.request.as_ref()?.template.as_ref()?)))
         .collect();
+
     let rows = html! {
         @for (approval, request, template) in &templates {
             tr {
@@ -179,6 +187,7 @@ fn render_templates(approvals: &[v1::Approval]) -> Markup {
             }
         }
     };
+
     html! {
         section.card {
             h2 { (pluralize(templates.len() as u64, "template")) }
@@ -209,6 +218,7 @@ fn suggest_templates(approvals: &[v1::Approval]) -> Vec<(usize, String)> {
             _ => {}
         }
     }
+
     runs.retain(|key, requests| requests.len() >= ROUTINE_APPROVALS_MIN && !excluded.contains(key));
     let mut found: Vec<_> =
         runs.values().filter_map(|it| Some((it.len(), generate_template_file(it)?))).collect();
@@ -223,10 +233,12 @@ fn generate_template_file(requests: &[&v1::ApprovalRequest]) -> Option<String> {
     let (sql, parameters) = writ_sql::suggest_template(&texts)?;
     let first = requests.first()?;
     let database = serde_json::json!(format!("{}/{}", first.environment, first.database));
+
     // A template replaces the one with its name, so each suggestion needs a name of its own.
     let mut hasher = DefaultHasher::new();
     (&first.database, &sql).hash(&mut hasher);
     let name = format!("{}_{:06x}", first.kinds.first()?, hasher.finish() & 0xff_ffff);
+
     let sql = sql.trim().replace(['\n', '\r'], "\n  ");
     let parameters = parameters.join(", ");
     let most_rows = requests
@@ -236,6 +248,7 @@ fn generate_template_file(requests: &[&v1::ApprovalRequest]) -> Option<String> {
     let rows_max = most_rows.unwrap_or(0).saturating_mul(2).max(100);
     let limits =
         format!("max_rows: {rows_max}\nruns_per_hour: 10\nexpires_in: 30d\ngroups: [developers]");
+
     Some(format!(
         "name: {name}\ndatabase: {database}\nsql: |\n  {sql}\nparameters: [{parameters}]\n{limits}"
     ))

@@ -45,6 +45,7 @@ pub(crate) async fn show_system(Extension(user): CurrentUser) -> PageResult {
     let or_notice = |part: PageResult<Markup>| part.unwrap_or_else(|error| error.render_notice());
     let doctor = user.is_in_any_group(ADMINS).then(|| DoctorRun::current(&user));
     let is_checking = doctor.as_ref().is_some_and(|it| it.findings.get().is_none());
+
     let sections = html! {
         @if let Some(run) = &doctor { (render_checks(&user.csrf_field(), run)) }
         section.card { h2 { "Databases" } (render_databases(&user.environments().await?, &fleet)) }
@@ -58,6 +59,7 @@ pub(crate) async fn show_system(Extension(user): CurrentUser) -> PageResult {
             p.hint { "Auditors and administrators also see the control plane, the channels and recent changes." }
         }
     };
+
     let content = html! {
         (view::heading("System", "The health of Writ itself."))
         (live_region("system", &sections))
@@ -79,6 +81,7 @@ fn render_checks(csrf_field: &Markup, run: &DoctorRun) -> Markup {
             }
         }
     };
+
     html! {
         section.card {
             .result-head {
@@ -115,12 +118,14 @@ fn render_databases(config: &v1::ListEnvironmentsReply, fleet: &v1::ListEdgesRep
             .collect();
         let failing: Vec<_> =
             edges.iter().filter(|it| it.unreachable_databases.contains(&database.name)).collect();
+
         let features = [
             ("Connect", environment.console_connect.unwrap_or(true)),
             ("Query", environment.console_query),
         ];
         let features: Vec<&str> =
             features.iter().filter(|(_, is_on)| *is_on).map(|(name, _)| *name).collect();
+
         html! {
             tr {
                 th.name scope="row" { a href=(DatabaseRef::from(database).url("/data")) { (Untrusted(&database.name)) } small { (engine_label(&database.engine)) } }
@@ -136,6 +141,7 @@ fn render_databases(config: &v1::ListEnvironmentsReply, fleet: &v1::ListEdgesRep
             }
         }
     };
+
     match config.databases.is_empty() {
         true => view::empty_state(
             "No databases yet",
@@ -173,6 +179,7 @@ pub(super) fn node_health(node: &v1::EdgeStatus, epoch: u64) -> (Tone, &'static 
 fn render_nodes(fleet: &v1::ListEdgesReply, kind: v1::NodeKind) -> Markup {
     let nodes: Vec<_> = fleet.edges.iter().filter(|node| node.kind() == kind).collect();
     let is_edge = kind == v1::NodeKind::Edge;
+
     let rows = html! {
         @for node in &nodes {
             @let (tone, state, details) = node_health(node, fleet.epoch);
@@ -191,6 +198,7 @@ fn render_nodes(fleet: &v1::ListEdgesReply, kind: v1::NodeKind) -> Markup {
             }
         }
     };
+
     let titles =
         ["Name", "State", "Last report", "Certificate expires", "Version", "#Sessions", "#Held"];
     match (nodes.is_empty(), is_edge) {
@@ -209,6 +217,7 @@ async fn render_cluster(user: &SignedInUser) -> PageResult<Markup> {
         .and_then(|it| it.open_groups)
         .map(|it| it.names.join(", "))
         .filter(|it| !it.is_empty());
+
     let rows = html! {
         @for member in &status.members {
             tr {
@@ -223,6 +232,7 @@ async fn render_cluster(user: &SignedInUser) -> PageResult<Markup> {
             }
         }
     };
+
     Ok(html! {
         @for problem in [&status.lake_problem, &status.diverged].into_iter().filter(|it| !it.is_empty()) {
             p.notice.warning { strong { "The lake's copy of the event log is not current: " } (Untrusted(problem)) }
@@ -240,6 +250,7 @@ async fn render_cluster(user: &SignedInUser) -> PageResult<Markup> {
 async fn render_channels(user: &SignedInUser) -> PageResult<Markup> {
     let channels =
         user.control_plane_client().list_channels(v1::Empty {}).await?.into_inner().channels;
+
     let rows = html! {
         @for it in &channels {
             tr {
@@ -252,6 +263,7 @@ async fn render_channels(user: &SignedInUser) -> PageResult<Markup> {
             }
         }
     };
+
     Ok(match channels.is_empty() {
         true => view::empty_state(
             "No channels yet",

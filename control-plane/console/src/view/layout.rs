@@ -87,6 +87,7 @@ pub(crate) async fn render_signed_in(page: &Page, user: &SignedInUser, path: &st
     let waiting = pending
         .map_or(0, |reply| reply.get_ref().approvals.iter().filter(|it| can_vote_now(it)).count());
     let waiting = waiting + OpenReviews::load(user).await.waiting;
+
     let count = html! { @if waiting > 0 { span.pill { (waiting) span.hidden { " waiting" } } } };
     let navigation = html! {
         header.sidebar {
@@ -113,6 +114,7 @@ pub(crate) async fn render_signed_in(page: &Page, user: &SignedInUser, path: &st
             }
         }
     };
+
     let title =
         if waiting > 0 { format!("({waiting}) {}", page.title) } else { page.title.clone() };
     render_document(page, &title, user.console.now(), &navigation)

@@ -193,6 +193,7 @@ pub(crate) fn select<'o>(
     if options.iter().all(|(value, _)| *value != current) {
         options.push((current, current));
     }
+
     html! {
         .field {
             label for={ "field-" (name) } { (label) }

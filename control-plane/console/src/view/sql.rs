@@ -36,18 +36,21 @@ pub(super) fn colored_parts(sql: &str) -> Vec<(Option<&'static str>, &str)> {
 fn next_token(text: &str) -> Option<(Option<&'static str>, usize)> {
     let is_word = |it: char| it.is_ascii_alphanumeric() || it == '_' || !it.is_ascii();
     let first = text.chars().next()?;
+
     if let Some(rest) = text.strip_prefix("--") {
         let length = rest.find(['\n', '\r']).unwrap_or(rest.len());
         let is_certain =
             (length == 0 || rest.starts_with([' ', '\t'])) && !rest[length..].starts_with('\r');
         return is_certain.then_some((Some("comment"), length + 2));
     }
+
     if let Some(rest) = text.strip_prefix("/*") {
         let inner = rest.split_once("*/")?.0;
         let is_certain =
             !inner.starts_with(['!', '+', 'M']) && !inner.contains("/*") && !inner.ends_with('/');
         return is_certain.then_some((Some("comment"), inner.len() + 4));
     }
+
     match first {
         '\'' | '"' | '`' => {
             let inner = text[1..].split_once(first)?.0;

@@ -163,10 +163,12 @@ pub(super) fn decide_request(
         }
         _ => return Err(Refusal::Invalid("only a user can request temporary access".to_owned())),
     };
+
     let access = &permitted.access;
     let who = &user.principal.id;
     let request = accept_request(build_access_request(state, (id, who), permitted)?)?;
     check_policy_and_groups_unchanged(state, &request)?;
+
     if request.reason.trim().is_empty()
         || !(DurationMs(1)..=DURATION_MAX).contains(&access.duration)
     {
@@ -177,6 +179,7 @@ pub(super) fn decide_request(
     if user.principal.groups.contains(&access.group) || state.approvals.contains_key(id) {
         return Err(Refusal::Conflict(format!("{who} is already a member of {}", access.group)));
     }
+
     let own = || state.approvals.values().filter(|it| it.request.principal == *who);
     let edge = parse_name(PLACEHOLDER_EDGE_NAME)?;
     if !access.emergency {
@@ -196,6 +199,7 @@ pub(super) fn decide_request(
             "{UNREVIEWED_EMERGENCIES_MAX} emergencies of {who} are unreviewed; ask an approver to review them"
         )));
     }
+
     let started = access.emergency.then(|| grant_event(id, &request, at)).flatten();
     let expires_at =
         at.plus(if access.emergency { EMERGENCY_REVIEW_TIMEOUT } else { request.expires });

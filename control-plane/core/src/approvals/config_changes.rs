@@ -105,6 +105,7 @@ pub(crate) fn decide_approved_change(
             "{id} can no longer be approved, and nothing was applied: {why}; deny it, and ask its author for a new request"
         ))
     };
+
     // The lifetime of a secret was measured from the request.
     let at = if change.applies_on_approval() { at } else { *requested_at };
     let submission = Submission {
@@ -115,6 +116,7 @@ pub(crate) fn decide_approved_change(
     // The policy was compiled when it was requested.
     let events = decide_without_admin_approval(state, &submission, &|_| Ok(()))
         .map_err(|it| outdated(it.to_string()))?;
+
     let needed = gate::describe_change(state, &submission, &events)?;
     if needed.digest != request.binding_digest {
         return Err(outdated(format!(
@@ -122,6 +124,7 @@ pub(crate) fn decide_approved_change(
             format_truncated_name_list(change.actions.clone(), 3)
         )));
     }
+
     let is_granted = voted.iter().any(|it| matches!(it, Event::ApprovalGranted { .. }));
     Ok(if is_granted && change.applies_on_approval() {
         prepend_grant_use_events(state, at, (id, &needed), events)
@@ -160,6 +163,7 @@ fn prepend_grant_use_events(
         key: id.to_string(),
         reports_finish: false,
     };
+
     // Otherwise they would show a wrong diff, and could be used after a rollback.
     let is_outdated = |it: &&Approval| {
         it.id != *id
@@ -172,6 +176,7 @@ fn prepend_grant_use_events(
             reason: format!("{id} changed the policy first"),
         }
     });
+
     [used].into_iter().chain(cancelled).chain(events).collect()
 }
 
@@ -191,6 +196,7 @@ pub(super) fn decide_request(
     if state.approvals.contains_key(id) {
         return Err(Refusal::Conflict(format!("approval {id} already exists; try again")));
     }
+
     let terms = writ_model::HoldTerms { step_up: *step_up, ..admin_approval_terms(state, author)? };
     let request = Box::new(ApprovalRequest {
         reason: format_truncated_name_list(change.actions.clone(), 1)
@@ -206,12 +212,14 @@ pub(super) fn decide_request(
         )?
     });
     check_request(&request)?;
+
     let edge = parse_name(PLACEHOLDER_EDGE_NAME)?;
     check_pending_limits(
         state,
         (&edge, &request.environment),
         &state.resolve_actor_chain(author)?,
     )?;
+
     let expires_at = at.plus(request.expires);
     Ok(vec![Event::ApprovalRequested {
         id: id.clone(),

@@ -92,9 +92,11 @@ pub(super) fn confirm(
     if !approval.is_unconfirmed() {
         return Ok(Vec::new());
     }
+
     check_pending(approval, at)?;
     state.resolve_requester(&approval.request, at)?;
     step_up::check_fresh_login(approval, person, authenticated_at, at)?;
+
     // The approvers get their full time, however long the person took.
     let wait = DurationMs(approval.request.expires.0.min(APPROVAL_TIMEOUT_MAX.0));
     let expires_at = approval.expires_at.max(at.plus(wait));

@@ -158,6 +158,7 @@ fn request_approval(
 ) -> Result<Vec<Event>, Refusal> {
     let (edge, _) = require_environment_edge(state, actor, request)?;
     let mut request = accept_request(request.clone())?;
+
     let who = WaitingSession::from_request(edge, &request);
     if let Some((known, seat)) = state.find_waiter(edge, &request.idempotency_key, None) {
         let is_same_claim =
@@ -170,6 +171,7 @@ fn request_approval(
             known.id
         )));
     }
+
     if state.database_in_environment(&request.environment, &request.database).is_none() {
         let (_, database) = state.find_database(&request.database)?;
         return Err(Refusal::Conflict(format!(
@@ -177,8 +179,10 @@ fn request_approval(
             database.name, database.environment
         )));
     }
+
     let requester = state.resolve_requester(&request, at)?;
     confirmation::check_has_human_confirmer(&request, &requester)?;
+
     if let Some(claim) = later_runs::claim_approved_retry(state, at, edge, &request) {
         return Ok(vec![claim]);
     }
@@ -188,10 +192,12 @@ fn request_approval(
     if state.find_duplicate_request(at, &request).is_some() {
         return Ok(Vec::new());
     }
+
     check_pending_limits(state, (edge, &request.environment), &requester)?;
     if state.approvals.contains_key(id) {
         return Err(Refusal::Conflict(format!("approval {id} already exists; try again")));
     }
+
     let mut involved: BTreeSet<PrincipalId> = request.on_behalf_of.iter().cloned().collect();
     involved.extend(requester.chain_ids().cloned());
     // Nobody waits for a script or a template.
@@ -199,6 +205,7 @@ fn request_approval(
         RequestSubject::Statement { .. } => request.expires.min(APPROVAL_TIMEOUT_MAX),
         _ => APPROVAL_TIMEOUT_MAX,
     };
+
     // C8: an optional detail must not make a request fail during a rolling upgrade.
     if state.log.level < CONSOLE_LEVEL && !state.log.nodes.is_untouched() {
         request.table_rows = None;
@@ -209,6 +216,7 @@ fn request_approval(
     if state.log.level < level && !state.log.nodes.is_untouched() {
         request.impact = None;
     }
+
     Ok(vec![Event::ApprovalRequested {
         id: id.clone(),
         edge: edge.clone(),
@@ -239,6 +247,7 @@ pub(super) fn check_pending_limits(
             approval.waiters.iter().next().is_some_and(|seat| seat.session.edge == *edge),
         );
     }
+
     if own >= PENDING_PER_USER_MAX {
         return Err(Refusal::Conflict(format!(
             "{person} and their agents have {own} pending requests, the limit per user; cancel some, or wait for the approvers"
@@ -315,6 +324,7 @@ fn use_grant(
 ) -> Result<Vec<Event>, Refusal> {
     let approval = find_approval(state, used.id)?;
     let seat = require_waiter_of_calling_edge(state, actor, approval, used.key)?;
+
     // C4: a session's grant is used at most once, before it expires, and only for exactly what was
     // approved.
     if seat.status != ApprovalStatus::Granted {
@@ -333,6 +343,7 @@ fn use_grant(
         let why = "a template or a script runs only under a claim";
         return Err(Refusal::NotCovered(approval.id.to_string(), why));
     }
+
     state.resolve_requester(&approval.request, at)?;
     if state
         .first_incomplete_step(&approval.request, &state.valid_approvers(approval, at))
@@ -341,6 +352,7 @@ fn use_grant(
         let why = "one of its approvers is no longer eligible to approve it";
         return Err(Refusal::NotCovered(approval.id.to_string(), why));
     }
+
     Ok(vec![Event::ApprovalUsed {
         id: approval.id.clone(),
         binding_digest: *used.binding_digest,
@@ -387,6 +399,7 @@ fn withdraw_waiting_session(
         // Already used or ended, so there is nothing to cancel.
         return Ok(Vec::new());
     }
+
     let id = id.clone();
     let reason = reason.to_owned();
     if approval.waiters.pending_or_granted_count() > 1
@@ -406,6 +419,7 @@ fn revoke(
 ) -> Result<Vec<Event>, Refusal> {
     check_length("the reason", reason)?;
     let approval = find_approval(state, id)?;
+
     let mut groups = approval.request.approver_groups();
     let is_change = approval.request.config().is_some();
     groups.push(GROUP_ADMINS);
@@ -418,6 +432,7 @@ fn revoke(
     if !own {
         require_group_member(state, actor, &groups)?;
     }
+
     let is_applied = is_change && approval.status == ApprovalStatus::Used;
     if approval.status.is_final()
         || is_applied
@@ -425,6 +440,7 @@ fn revoke(
     {
         return Err(wrong_status_refusal(approval, approval.status));
     }
+
     let reason = format!("revoked by {actor}: {reason}");
     let stopped = deployments::end_events(approval, &reason);
     let revoked = Event::ApprovalRevoked { id: id.clone(), reason };
@@ -488,10 +504,12 @@ fn wrong_status_refusal(approval: &Approval, status: ApprovalStatus) -> Refusal 
         }
         _ => "run the statement again to request a new one",
     };
+
     let why = match approval.ended_reason.as_str() {
         "" => String::new(),
         reason => format!(" ({reason})"),
     };
+
     Refusal::ApprovalState {
         id: approval.id.to_string(),
         status: status.as_str(),

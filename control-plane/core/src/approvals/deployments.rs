@@ -109,6 +109,7 @@ pub(super) fn validate_request(
     let RequestedDeployment { duration, allowance, command, commit, plan, engine: _ } = deployment;
     check_length("the command", command)?;
     check_length("the commit", commit)?;
+
     let mut lines = allowance.may_drop.iter().map(String::as_str).chain([reason]);
     let problem = if !(DurationMs::from_seconds(1)..=DURATION_MAX).contains(duration) {
         format!(
@@ -183,6 +184,7 @@ fn decide_request(
         run_key,
         basis,
     } = permitted.clone();
+
     let requester = match actor {
         ActorName::Principal(id)
             if matches!(id.kind(), PrincipalKind::User | PrincipalKind::Service) =>
@@ -195,11 +197,13 @@ fn decide_request(
             ));
         }
     };
+
     let known = state.database_in_environment(&environment, &database).zip(rules.first());
     let (target, rule) = match known {
         Some(((_, target), rule)) if !state.approvals.contains_key(id) => (target, rule),
         _ => return Err(Refusal::Conflict("the configuration has changed; try again".to_owned())),
     };
+
     let common = base_request_without_sql(
         state,
         (id, &requester.principal.id),
@@ -217,9 +221,11 @@ fn decide_request(
         ..common
     })?;
     check_policy_and_groups_unchanged(state, &request)?;
+
     let edge = parse_name(PLACEHOLDER_EDGE_NAME)?;
     let expires_at = at.plus(request.expires);
     check_pending_limits(state, (&edge, &request.environment), &requester)?;
+
     Ok(vec![Event::ApprovalRequested {
         id: id.clone(),
         edge,
@@ -245,6 +251,7 @@ fn decide_start(
     let Some(deployment) = request.deployment() else {
         return Ok(Vec::new());
     };
+
     let approvers = state.valid_approvers(approval, at);
     if check_policy_and_groups_unchanged(state, request).is_err()
         || state.first_incomplete_step(request, &approvers).is_some()
@@ -254,6 +261,7 @@ fn decide_start(
                 .to_owned();
         return Ok(vec![Event::ApprovalCancelled { id: id.clone(), reason }]);
     }
+
     let ApprovalRequest { principal, environment, database, reason, .. } = request;
     let until = at.plus(deployment.duration);
     let terms = Delegation {
@@ -269,6 +277,7 @@ fn decide_start(
             quorum: request.quorum,
         })),
     };
+
     let token = IssuedToken {
         id: id.to_string(),
         principal: principal.clone(),
@@ -276,6 +285,7 @@ fn decide_start(
         expires_at: until,
         delegation: Some(Box::new(IssuedDelegation { terms, login })),
     };
+
     let approvers: Vec<String> = approvers.iter().map(ToString::to_string).collect();
     // The command may contain SQL, which an evidence pack leaves out by default.
     let commit = &deployment.commit;
@@ -283,6 +293,7 @@ fn decide_start(
         "{environment}/{database}, approved by {}; the requester states reason {reason:?} and commit {commit:?}",
         approvers.join(", ")
     );
+
     Ok(vec![
         Event::ApprovalUsed {
             id: id.clone(),

@@ -85,6 +85,7 @@ pub(super) fn require_eligible_voter<'a>(
     let no = |why| Err(Refusal::NotAnApprover(actor.to_string(), why));
     let ActorName::Principal(id) = actor else { return no("only users may vote") };
     check_approver_eligible(state, id, at, approval)?;
+
     if approval.is_unconfirmed() {
         return no("the person that the requester acts for has not confirmed it yet");
     }
@@ -93,6 +94,7 @@ pub(super) fn require_eligible_voter<'a>(
     }) {
         return no("they have already voted; another approver is required");
     }
+
     if let Some((_, step)) =
         state.first_incomplete_step(&approval.request, &state.valid_approvers(approval, at))
         && !state.is_member(id, &approver_group_names(&step))
@@ -103,6 +105,7 @@ pub(super) fn require_eligible_voter<'a>(
             step.describe()
         )));
     }
+
     Ok(id)
 }
 
@@ -119,6 +122,7 @@ fn check_approver_eligible(
     let request = &approval.request;
     let groups = request.approver_groups();
     let no = |why| Err(Refusal::NotAnApprover(id.to_string(), why));
+
     let approver = state.resolve_actor_chain(id)?;
     match id.kind() {
         PrincipalKind::User if !state.is_individual_human(id) => {
@@ -129,16 +133,19 @@ fn check_approver_eligible(
         // The person who had the service's token issued could use it to vote twice.
         PrincipalKind::Service => return no("services cannot approve"),
     }
+
     // Two approvers are two people, whoever is behind a service or agent that changes the configuration.
     if request.config().is_none() || request.quorum < 2 {
         check_not_requester(state, &approver, at, approval)?;
     }
+
     if groups.is_empty() {
         return no("it needs a confirmation and no approval");
     }
     if !state.is_member(id, &groups) {
         return Err(Refusal::Forbidden { actor: id.to_string(), required: groups.join(" or ") });
     }
+
     Ok(())
 }
 
@@ -152,6 +159,7 @@ fn check_not_requester(
     let id = &approver.principal.id;
     let request = &approval.request;
     let no = |why| Err(Refusal::NotAnApprover(id.to_string(), why));
+
     if approver.is_or_acts_for(&request.principal) {
         return no(match (request.access(), request.config()) {
             (Some(_), _) => "they cannot approve their own access",
@@ -160,6 +168,7 @@ fn check_not_requester(
             _ => "they cannot approve their own statement",
         });
     }
+
     let requester_chain = state.resolve_requester(request, at).map(|a| a.chain).unwrap_or_default();
     let mut behind = approval.excluded_voters.iter().chain(requester_chain.iter().map(|p| &p.id));
     if behind.any(|involved| approver.is_or_acts_for(involved)) {
@@ -174,6 +183,7 @@ fn check_not_requester(
             false => "the statement runs on their behalf",
         });
     }
+
     let requesters = || [&request.principal].into_iter().chain(&approval.excluded_voters);
     let mut people = requesters().chain(requester_chain.iter().map(|p| &p.id));
     if people.any(|other| state.are_likely_same_user(id, other)) {
@@ -186,5 +196,6 @@ fn check_not_requester(
             "one person has held both their credentials and the requester's, and could be using them; ask another approver",
         );
     }
+
     Ok(())
 }

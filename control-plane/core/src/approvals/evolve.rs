@@ -22,7 +22,9 @@ pub(crate) fn apply_requested(state: &mut ControlState, envelope: &EventEnvelope
     else {
         return;
     };
+
     evict_ended_approvals(state, envelope.at);
+
     let mut approval = Approval {
         id: id.clone(),
         request: (**request).clone(),
@@ -45,6 +47,7 @@ pub(crate) fn apply_requested(state: &mut ControlState, envelope: &EventEnvelope
             .waiters
             .push(Waiter::new(WaitingSession::from_request(edge, request), envelope.at));
     }
+
     state.approvals.insert(id.clone(), approval);
 }
 
@@ -234,11 +237,13 @@ fn evict_oldest_over_limit(
         })
         .map(|a| (a.requested_at, a.id.clone(), a.waiters.joined_count()))
         .collect();
+
     let mut seats: usize = ended.iter().map(|(_, _, seats)| *seats).sum();
     let mut count = ended.len();
     if count <= ENDED_APPROVALS_KEPT_MAX && seats <= ENDED_WAITERS_KEPT_MAX {
         return;
     }
+
     ended.sort();
     for (_, id, of_it) in ended {
         if count <= ENDED_APPROVALS_KEPT_MAX && seats <= ENDED_WAITERS_KEPT_MAX {

@@ -85,6 +85,7 @@ pub(crate) fn move_uncovered_sessions(
     if state.approvals.contains_key(follow_up) {
         return Err(Refusal::Conflict(format!("approval {follow_up} already exists; try again")));
     }
+
     let requested = Event::ApprovalRequested {
         id: follow_up.clone(),
         edge: seat.session.edge.clone(),
@@ -97,5 +98,6 @@ pub(crate) fn move_uncovered_sessions(
         to: follow_up.clone(),
         first_waiter: u32::try_from(first).unwrap_or(u32::MAX),
     };
+
     Ok(vec![requested, moved])
 }

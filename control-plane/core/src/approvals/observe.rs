@@ -49,6 +49,7 @@ pub(super) fn decide_request(
     if state.approvals.contains_key(id) {
         return Err(Refusal::Conflict(format!("approval {id} already exists; try again")));
     }
+
     let mut pending =
         state.approvals.values().filter(|it| it.status.can_expire() && at < it.expires_at);
     if let Some(open) =
@@ -59,6 +60,7 @@ pub(super) fn decide_request(
             "{id} already requests observe mode for {service}; wait for it, or withdraw it with `writ approvals revoke {id}`"
         )));
     }
+
     let permitted = PermittedAccess {
         access: RequestedAccess { group: parse_name(OBSERVE_GROUP)?, duration, emergency: false },
         reason: reason.to_owned(),
@@ -69,12 +71,14 @@ pub(super) fn decide_request(
     let mut request = build_access_request(state, (id, service), &permitted)?;
     request.on_behalf_of.push(administrator.clone());
     let request = accept_request(request)?;
+
     let edge = parse_name(PLACEHOLDER_EDGE_NAME)?;
     check_pending_limits(
         state,
         (&edge, &request.environment),
         &state.resolve_actor_chain(service)?,
     )?;
+
     let granted = Event::ApprovalGranted { id: id.clone(), usable_until: at.plus(duration) };
     let at_once =
         if state.needs_two_administrators(at) { None } else { grant_event(id, &request, at) };

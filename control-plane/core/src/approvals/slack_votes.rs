@@ -75,9 +75,11 @@ pub(super) fn decide(
             "the link of your Slack account has just changed; try again".to_owned(),
         ));
     }
+
     if !approve {
         return decide_deny_vote(state, (actor, at), id, reason, Some(account));
     }
+
     if let Some(obstacle) =
         super::decide::find_approval(state, id)?.request.slack_approval_obstacle()
     {
@@ -85,6 +87,7 @@ pub(super) fn decide(
             "{id} cannot be approved in Slack, because {obstacle}; use the console"
         )));
     }
+
     // A message can change under the pointer, so its button never covers more than one session.
     let vote = ApprovingVote {
         id,

@@ -30,12 +30,14 @@ fn describe_with_verbs(request: &ApprovalRequest, (wants_to, wants): (&str, &str
         request.on_behalf_of.last().map(|id| format!(", acting for {},", principal_label(id)));
     let who = principal_label(&request.principal);
     let behalf = behalf.unwrap_or_default();
+
     if let Some(change) = request.config() {
         return format!(
             "{who} {wants_to} {}",
             format_truncated_name_list(change.actions.clone(), LISTED_NAMES_MAX)
         );
     }
+
     if let Some(deployment) = request.deployment() {
         let database = &request.database;
         let duration = deployment.duration.describe();
@@ -44,6 +46,7 @@ fn describe_with_verbs(request: &ApprovalRequest, (wants_to, wants): (&str, &str
             request.environment
         );
     }
+
     match request.access() {
         Some(access) if request.is_for_observe_mode() => {
             let requester = request.on_behalf_of.last().map(principal_label).unwrap_or_default();
@@ -112,6 +115,7 @@ pub fn describe_danger(request: &ApprovalRequest) -> Option<String> {
     // The table's size is an estimate.
     let overwrites_most =
         updated > 1 && request.table_rows.is_some_and(|all| updated.saturating_mul(2) > all);
+
     let sentences = [
         request
             .deployment()
@@ -128,6 +132,7 @@ pub fn describe_danger(request: &ApprovalRequest) -> Option<String> {
             .then(|| format!("It overwrites {}.", pluralize(updated, "row"))),
         has_no_row_limit(request).then(|| "An approval has no row limit.".to_owned()),
     ];
+
     sentences.into_iter().flatten().reduce(|all, one| format!("{all} {one}"))
 }
 
@@ -155,6 +160,7 @@ pub fn describe_effect(request: &ApprovalRequest) -> String {
     if request.config().is_some() {
         return "allow this change".to_owned();
     }
+
     if let Some(access) = request.access()
         && request.is_for_observe_mode()
     {
@@ -164,6 +170,7 @@ pub fn describe_effect(request: &ApprovalRequest) -> String {
         let grant = format!("grant {} for {}", access.group, access.duration.describe());
         return if access.emergency { "the emergency was justified".to_owned() } else { grant };
     }
+
     if let Some(template) = request.template() {
         return format!(
             "allow up to {} per hour for {}",
@@ -171,6 +178,7 @@ pub fn describe_effect(request: &ApprovalRequest) -> String {
             template.lifetime.describe()
         );
     }
+
     let limit =
         request.impact.as_ref().and_then(|it| it.limit.as_ref()).or(measured_row_counts(request));
     if let Some((kind, rows, others)) = dry_run_row_change(request, limit) {
@@ -204,6 +212,7 @@ pub fn principal_label(id: &PrincipalId) -> String {
 fn describe_action(request: &ApprovalRequest) -> String {
     let written = table_names(request, true);
     let keywords = format_statement_kinds(request);
+
     if let Some((_, rows, others)) = dry_run_row_change(request, measured_row_counts(request)) {
         return format!(
             "{keywords} {} in {}{others}",
@@ -211,6 +220,7 @@ fn describe_action(request: &ApprovalRequest) -> String {
             format_tables(&written)
         );
     }
+
     if let Some((_, rows)) = estimated_row_change(request) {
         // The table's size is older than the estimate, and may be smaller.
         let total = request.table_rows.filter(|total| *total >= rows);
@@ -224,6 +234,7 @@ fn describe_action(request: &ApprovalRequest) -> String {
             describe_cascaded_changes(request)
         );
     }
+
     let changed = &written | &changed_object_names(request);
     let tables = if changed.is_empty() { table_names(request, false) } else { changed };
     let place = match tables.is_empty() {
@@ -234,6 +245,7 @@ fn describe_action(request: &ApprovalRequest) -> String {
         }
         false => format!("on {}", format_tables(&tables)),
     };
+
     match &request.subject {
         RequestSubject::Template(template) => {
             format!("add the template {} for {keywords} {place}", template.name)
@@ -251,6 +263,7 @@ fn dry_run_row_change<'r>(
     let ([kind], counts) = (request.kinds.as_slice(), counts?) else {
         return None;
     };
+
     let written = table_names(request, true);
     let mut own = 0;
     let mut rest = 0_u64;
@@ -266,6 +279,7 @@ fn dry_run_row_change<'r>(
         rest = rest.saturating_add(rows.total().saturating_sub(direct));
         others.extend((rows.total() > direct).then_some(table));
     }
+
     let others = (rest > 0).then(|| {
         format!(" and change {} more in {}", format_thousands(rest), format_tables(&others))
     });

@@ -48,6 +48,7 @@ pub(super) fn check_text_sizes(request: &ApprovalRequest) -> Result<(), Refusal>
         ticket: _,
         approve_in_slack: _,
     } = request;
+
     check_subject(request)?;
     check_steps_and_details(request)?;
     delegation.as_ref().map_or(Ok(()), |it| check_length("the purpose", &it.purpose))?;
@@ -55,10 +56,12 @@ pub(super) fn check_text_sizes(request: &ApprovalRequest) -> Result<(), Refusal>
     check_length("the idempotency key", idempotency_key)?;
     check_length("the database's owner", database_owner)?;
     check_length("the client's address", client_address)?;
+
     // C4: refuse rather than truncate, or approvers would approve SQL that they did not see.
     check_size(SHOWN_TEXT_BYTES_MAX, "its SQL", statement_text.len())?;
     check_size(SHOWN_TEXT_BYTES_MAX, "its bind values", bind_summary.len())?;
     check_size(CLIENT_TEXT_BYTES_MAX, "the application's name", application_name.len())?;
+
     let columns =
         columns.iter().flat_map(|c| [&c.schema, &c.relation, &c.column, &c.tag]).map(String::len);
     check_size(NAME_LIST_BYTES_MAX, "the names of its columns", columns.sum())?;
@@ -67,6 +70,7 @@ pub(super) fn check_text_sizes(request: &ApprovalRequest) -> Result<(), Refusal>
         "the names of its objects",
         objects.iter().map(String::len).sum(),
     )?;
+
     let people = on_behalf_of.iter().map(|id| id.to_string().len());
     let groups = approvers.iter().map(|group| group.as_str().len());
     let rules = rules.iter().map(|rule| rule.as_str().len());

@@ -31,10 +31,12 @@ pub(super) fn decide_approve_vote(
     let (approval, approver) =
         require_pending_and_voter(state, actor, at, ballot.id, ballot.reason)?;
     step_up::check_fresh_login(approval, approver, ballot.authenticated_at, at)?;
+
     // C4: a vote covers only the sessions that the voter saw. The others move to a follow-up
     // request.
     let seen = join::count_sessions_covered_by_vote(approval, ballot.sessions)?;
     let mut events = join::move_uncovered_sessions(state, approval, seen, ballot.follow_up)?;
+
     let covered = seen.min(approval.waiters.count_with_status(ApprovalStatus::Pending));
     let vote = Vote {
         approver: approver.clone(),
@@ -46,6 +48,7 @@ pub(super) fn decide_approve_vote(
         slack: ballot.slack.cloned(),
     };
     events.push(Event::ApprovalVoted { id: approval.id.clone(), vote });
+
     let mut yes = state.valid_approvers(approval, at);
     let before = state.first_incomplete_step(&approval.request, &yes);
     yes.push(approver);
@@ -64,6 +67,7 @@ pub(super) fn decide_approve_vote(
         }
         Some(_) => {}
     }
+
     Ok(events)
 }
 
@@ -84,6 +88,7 @@ pub(super) fn decide_deny_vote(
         generation: token_generation(state, approver),
         slack: slack.cloned(),
     };
+
     let reason = if reason.is_empty() { "no reason given" } else { reason };
     let reason = format!("denied by {approver}: {reason}");
     let denied = [

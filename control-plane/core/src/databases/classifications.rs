@@ -116,6 +116,7 @@ pub(crate) fn decide_detection_report(
         let required = format!("environment {}", elsewhere.environment);
         return Err(Refusal::Forbidden { actor: "this edge".to_owned(), required });
     };
+
     if columns.len() > CLASSIFIED_COLUMNS_MAX {
         return Err(Refusal::Invalid(format!(
             "a database can have at most {CLASSIFIED_COLUMNS_MAX} classified columns, not {}",
@@ -131,9 +132,11 @@ pub(crate) fn decide_detection_report(
         check_length("the reason of a classification", &column.reason)?;
         check_name_lengths(&column.column)?;
     }
+
     let mut columns = columns.to_vec();
     columns.sort_by(|a, b| a.column.cmp(&b.column));
     columns.dedup_by(|a, b| a.column == b.column);
+
     // Edges report repeatedly, from different samples. An equivalent report must not start a new
     // epoch.
     let is_known = |known: &ClassifiedColumns| {
@@ -143,6 +146,7 @@ pub(crate) fn decide_detection_report(
     if state.classifications.get(&key).is_some_and(is_known) {
         return Ok(Vec::new());
     }
+
     Ok(split_report_into_events(&key, columns))
 }
 
@@ -160,9 +164,8 @@ pub(crate) fn adopt_sensitive_tags(
         effective.get(place)?.tag.as_ref()
     };
 
-    let news = reported
-        .iter()
-        .filter(|entry| entry.tag.is_some() && tag(&entry.column) != entry.tag.as_ref());
+    let news =
+        reported.iter().filter(|entry| entry.tag.is_some() && tag(&entry.column) != entry.tag.as_ref());
     let (overrides, found): (Vec<_>, Vec<_>) =
         news.cloned().partition(|entry| entry.source == ClassificationSource::Override);
     let mut events: Vec<Event> = overrides
@@ -175,6 +178,7 @@ pub(crate) fn adopt_sensitive_tags(
     if found.is_empty() {
         return events;
     }
+
     // The node has a detected tag for this column, so the override must have been reset since the
     // backup.
     let is_overridden = |found: &&ColumnClassification| {
@@ -184,6 +188,7 @@ pub(crate) fn adopt_sensitive_tags(
         database: database.clone(),
         column: found.column.clone(),
     }));
+
     let all = here.detected.iter().cloned().chain(found);
     let all: BTreeMap<ColumnRef, ColumnClassification> =
         all.map(|known| (known.column.clone(), known)).collect();
@@ -200,6 +205,7 @@ fn split_report_into_events(
     let mut parts = Vec::new();
     let mut part = Vec::new();
     let mut bytes = 0;
+
     for column in columns {
         // A serialization error is reported later, when the event is sealed.
         let size = serde_json::to_string(&column).map_or(0, |text| text.len());
@@ -211,6 +217,7 @@ fn split_report_into_events(
         part.push(column);
     }
     parts.push(part);
+
     let parts = parts.into_iter().enumerate();
     let event = |(number, columns)| Event::ClassificationDetected {
         database: database.clone(),
@@ -265,6 +272,7 @@ fn override_events(
 ) -> Result<Vec<Event>, Refusal> {
     check_length("the reason", reason)?;
     check_name_lengths(column)?;
+
     let classification = ColumnClassification {
         column: column.clone(),
         tag: tag.cloned(),
@@ -273,6 +281,7 @@ fn override_events(
         reason: reason.to_owned(),
         source: ClassificationSource::Override,
     };
+
     let known = state.classifications.get(database);
     if known.is_some_and(|known| known.overrides.contains(&classification)) {
         return Ok(Vec::new());
@@ -282,6 +291,7 @@ fn override_events(
             "{database} has reached the limit of {CLASSIFIED_COLUMNS_MAX} overridden columns"
         )));
     }
+
     Ok(vec![Event::ClassificationOverridden { database: database.clone(), classification }])
 }
 
@@ -325,6 +335,7 @@ fn check_column_exists(
     if known.detected.binary_search_by(|seen| seen.column.cmp(column)).is_ok() {
         return Ok(());
     }
+
     let wanted = column.to_string();
     let like = |seen: &ColumnClassification| {
         let name = seen.column.to_string();
@@ -334,6 +345,7 @@ fn check_column_exists(
     let suggestion = suggestion.filter(|(likeness, _)| *likeness >= TYPO_SIMILARITY_MIN);
     let suggestion =
         suggestion.map(|(_, name)| format!("did you mean {name}? ")).unwrap_or_default();
+
     Err(Refusal::NoColumn { column: wanted, database: database.to_string(), suggestion })
 }
 

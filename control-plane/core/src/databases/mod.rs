@@ -224,6 +224,7 @@ fn set_database(state: &ControlState, database: &Database) -> Result<Vec<Event>,
     check_length("the owner", &database.owner)?;
     require_environment(state, &database.environment)?;
     check_engine_settings(database)?;
+
     if database.host.is_empty() || database.port == 0 || database.dbname.is_empty() {
         return Err(Refusal::Invalid(format!(
             "database {} needs a host, a port and the database name on the server",
@@ -241,6 +242,7 @@ fn set_database(state: &ControlState, database: &Database) -> Result<Vec<Event>,
             database.roles.len()
         )));
     }
+
     if database.client_certificate.is_some() && database.tls == UpstreamTls::Disable {
         return Err(Refusal::Invalid(format!(
             "database {} has a client certificate, but TLS is disabled; set --tls verify-full",
@@ -253,6 +255,7 @@ fn set_database(state: &ControlState, database: &Database) -> Result<Vec<Event>,
             "verify-ca needs the server's CA; name its file with --tls-ca-file".to_owned(),
         ));
     }
+
     if let ConnectionPooling::Transaction { connections_max } = database.pooling
         && !(1..=POOL_SIZE_MAX).contains(&connections_max)
     {
@@ -264,6 +267,7 @@ fn set_database(state: &ControlState, database: &Database) -> Result<Vec<Event>,
     LoginKind::LIMITED
         .into_iter()
         .try_for_each(|kind| check_restricted_or_writer_role(database, kind))?;
+
     let key = match state.database_in_environment(&database.environment, &database.name) {
         Some((_, known)) if known == database => return Ok(Vec::new()),
         Some((_, known)) if known.engine != database.engine => {
@@ -276,6 +280,7 @@ fn set_database(state: &ControlState, database: &Database) -> Result<Vec<Event>,
         Some((key, _)) => key,
         None => allocate_database_key(state, database)?,
     };
+
     let key = Some(key).filter(|key| key.as_str() != database.name.as_str());
     Ok(vec![Event::DatabaseSet { database: database.clone(), key }])
 }
@@ -291,6 +296,7 @@ fn allocate_database_key(
             "the limit of {DATABASES_MAX} databases is reached"
         )));
     }
+
     let invalid = || {
         Refusal::Invalid(format!(
             "invalid database name {name}; use a short name without `/`, and give the environment separately"
@@ -301,6 +307,7 @@ fn allocate_database_key(
     if name.contains('/') || state.databases.contains_key(&later) {
         return Err(invalid());
     }
+
     let names = || state.databases.values().map(|it| it.name.as_str());
     if names().any(|known| known == name) {
         return Ok(later);

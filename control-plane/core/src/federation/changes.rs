@@ -77,6 +77,7 @@ fn check_trust(state: &ControlState, trust: &Trust) -> Result<(), Refusal> {
             settings.validate()?;
             let names = federation.providers.keys().map(ProviderName::as_str);
             confusable_names::check_not_confusable(name.as_str(), names)?;
+
             // Names and issuers correspond one to one, so a mapping never moves to another issuer.
             let clash = federation.providers.iter().find(|(other, known)| {
                 (*other == name) != (known.settings.issuer.url == settings.issuer.url)
@@ -160,6 +161,7 @@ fn add_trust_events(
         // From now on, only the provider vouches for the user.
         Trust::Link { user, .. } => events.push(Event::TokensEnded { id: user.clone() }),
     }
+
     Ok(events)
 }
 
@@ -171,6 +173,7 @@ pub(super) fn remove_trust(
     require_group_member(state, actor, &[GROUP_ADMINS])?;
     let federation = &state.credentials.federation;
     let mut events = vec![Event::TrustRemoved { removal: removal.clone() }];
+
     match removal {
         TrustRemoval::Provider { name } => {
             let issuer = &federation.provider(name)?.settings.issuer.url;
@@ -200,6 +203,7 @@ pub(super) fn remove_trust(
         }
         TrustRemoval::Proposal { event } => return Err(not_found("pending change", event)),
     }
+
     Ok(events)
 }
 

@@ -178,6 +178,7 @@ impl ClaimConditions {
         if self.0.len() > CONDITIONS_MAX {
             return Err(Refusal::Invalid(format!("use at most {CONDITIONS_MAX} claim conditions")));
         }
+
         for (claim, wanted) in &self.0 {
             check_text("the name of a claim", claim)?;
             check_text("the value of a claim", wanted)?;
@@ -189,6 +190,7 @@ impl ClaimConditions {
                     "invalid condition {claim}={wanted}; `*` is allowed only at the end, after `/` or `:`"
                 )));
             }
+
             // `repo:*` and `project_path:*` match every customer of the platform.
             if prefix.and_then(|it| it.strip_suffix(':')).is_some_and(|it| !it.contains([':', '/']))
             {
@@ -197,6 +199,7 @@ impl ClaimConditions {
                 )));
             }
         }
+
         Ok(())
     }
 }
@@ -253,6 +256,7 @@ impl IdentityProvider {
                 group_id_from_mapping(&it.provider_group).unwrap_or(&it.provider_group) == text
             })
         };
+
         match value {
             Value::Array(list) if matches!(list[..], [Value::String(_)]) => {
                 self.parse_groups(list.first()?)
@@ -294,12 +298,14 @@ impl IdentityProvider {
                 "the identity provider sent no `{claim}` claim; some providers omit it for a user with no groups or with too many. Ask an administrator to check your groups there"
             )));
         }
+
         let groups = claims.get(claim).and_then(|it| self.parse_groups(it)).ok_or_else(|| {
             Refusal::Login(format!("the identity provider's `{claim}` claim is not a list of groups; an administrator can change its format there, or name a nested claim with --groups-claim {claim}.NAME"))
         })?;
         let applies = |mapping: &&GroupMapping| {
             groups.iter().any(|it| it.matches_mapping_value(&mapping.provider_group))
         };
+
         let mut mapped = self.mappings.iter().map(|it| &it.provider_group);
         if let Some(id) =
             mapped.find(|value| groups.iter().any(|it| it.is_name_mapping_likely_an_id(value)))
@@ -308,6 +314,7 @@ impl IdentityProvider {
                 "a mapping uses {id:?} as a group's name, but the `{claim}` claim has it as an ID, or has IDs of that form; an administrator can map \"id:{id}\" instead"
             )));
         }
+
         Ok(self.mappings.iter().filter(applies).cloned().collect())
     }
 }

@@ -41,6 +41,7 @@ pub(crate) fn apply_trust_added(state: &mut ControlState, at: Timestamp, trust: 
             // The next login withdraws the groups that a previous account granted.
             let granted = federation.accounts.get(&user).map(|known| known.granted.clone());
             let account = ExternalAccount { issuer, subject, granted: granted.unwrap_or_default() };
+
             federation.linked.insert(user.clone(), ());
             administrators::record_admin_status(state, at, &user, false);
             // C6: a login key would keep working after the provider has disabled the account.

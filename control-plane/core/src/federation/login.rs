@@ -36,6 +36,7 @@ pub(super) fn log_in_user(
     let provider = state.credentials.federation.provider(name)?;
     let issuer = &provider.settings.issuer.url;
     let subject = provider.subject(claims)?;
+
     // The provider may have been replaced since the shell verified the claims.
     if claims.string_claim("iss") != Some(issuer) {
         return Err(Refusal::Login(format!("the token was not issued by {name}")));
@@ -45,10 +46,12 @@ pub(super) fn log_in_user(
             "your account may not use Writ: its `{claim}` claim does not have the required value"
         )));
     }
+
     let id = match state.credentials.federation.user_for_account(issuer, subject) {
         Some(id) => id.clone(),
         None => choose_id_for_new_account(state, (name, provider), claims)?,
     };
+
     let mut granted = mappings_allowed_by_scim(state, at, &id, provider.provisioned_mappings(&id));
     // A guarded membership that only claims have confirmed ends when they no longer do.
     let unapproved = state.credentials.federation.unapproved.get(&id);
@@ -64,6 +67,7 @@ pub(super) fn log_in_user(
                 && claims.is_absent(&provider.settings.groups_claim) => {}
         claimed => granted.extend(claimed?),
     }
+
     let groups = groups_after_mapping(state, &id, &granted);
     let mut events = if state.principals.contains_key(&id) {
         state.resolve_actor_chain(&id)?;
@@ -71,6 +75,7 @@ pub(super) fn log_in_user(
     } else {
         principals::add_principal(state, &new_user(&id, claims, groups))?
     };
+
     let known = state.credentials.federation.accounts.get(&id);
     let account = ExternalAccount { issuer: issuer.clone(), subject: subject.to_owned(), granted };
     if known.is_some() {
@@ -79,6 +84,7 @@ pub(super) fn log_in_user(
     if known != Some(&account) {
         events.push(Event::ExternalAccountSet { id: id.clone(), account });
     }
+
     events.extend(login.map(|login| Event::LoggedIn {
         id,
         via: name.to_string(),
@@ -108,6 +114,7 @@ fn check_name_matches_provider(
     {
         return Ok(None);
     }
+
     let administrators =
         state.principals.keys().filter(|it| state.is_member(it, &[crate::GROUP_ADMINS]));
     let mut suspects = holders.scim_token_holders().chain(administrators).map(local_part);
@@ -122,6 +129,7 @@ fn check_name_matches_provider(
             "SCIM named your account {id}, but it has another name at {name}; if that user is you, an administrator can run `writ identity-providers link {name} {id} --subject {subject:?}`"
         )));
     }
+
     // C8: a login must not fail during a rolling upgrade.
     let can_record = state.log.level >= OPEN_GROUPS_LEVEL || state.log.nodes.is_untouched();
     if !can_record {

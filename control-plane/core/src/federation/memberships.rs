@@ -156,18 +156,21 @@ pub(crate) fn replace_mappings<'a>(
         let account =
             state.credentials.federation.accounts.get(id).filter(|known| known.granted != granted);
         let Some(account) = account else { continue };
+
         let groups = groups_after_mapping(state, id, &granted);
         if state.is_member(id, &[GROUP_ADMINS])
             && !groups.iter().any(|g| g.as_str() == GROUP_ADMINS)
         {
             demoted.insert(id);
         }
+
         // A group is added once, together with its mapping.
         let changes = principals::set_groups(state, at, id, &groups)?.into_iter();
         events.extend(changes.filter(|event| !matches!(event, Event::GroupAdded { .. })));
         let account = ExternalAccount { granted, ..account.clone() };
         events.push(Event::ExternalAccountSet { id: id.clone(), account });
     }
+
     let remains = |id: &PrincipalId| {
         id.kind() == PrincipalKind::User
             && !demoted.contains(id)

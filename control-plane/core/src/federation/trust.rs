@@ -182,6 +182,7 @@ impl ProviderSettings {
             "the authorization parameters",
             &format!("{:?}", self.authorization_parameters),
         )?;
+
         if let Some(name) = RESERVED_PARAMETERS
             .split(' ')
             .find(|it| self.authorization_parameters.contains_key(*it))
@@ -196,6 +197,7 @@ impl ProviderSettings {
                 DEFAULT_SCOPES.join(", ")
             )));
         }
+
         self.name_claim.iter().try_for_each(|claim| check_text("the name claim", claim))?;
         if self.issuer.url == GOOGLE_ISSUER && self.required_claims.0.is_empty() {
             return Err(Refusal::Invalid(
@@ -203,6 +205,7 @@ impl ProviderSettings {
                     .to_owned(),
             ));
         }
+
         self.required_claims.validate()
     }
 }

@@ -139,8 +139,10 @@ pub(crate) fn enroll(
     if token.replaces.as_ref().is_some_and(|replaced| replaced != name) {
         return Err(Refusal::JoinToken("was issued to replace a different node"));
     }
+
     let host_names = host_names::validate_and_canonicalize(host_names)?;
     check_name_ownership(state, name, &key, token)?;
+
     Ok(vec![
         Event::JoinTokenUsed { hash: *token_hash },
         Event::NodeEnrolled {
@@ -208,6 +210,7 @@ fn check_name_ownership(
         }
         return check_new_node_name(state, name);
     };
+
     if known.kind != token.kind || known.environment != token.environment {
         return Err(Refusal::Conflict(format!(
             "{name} is enrolled in another environment or as another kind of node; remove it with `writ edges remove {name}` first"

@@ -175,6 +175,7 @@ pub(crate) fn decide(
         FleetCommand::IssueJoinToken { hash, kind, environment, expires_at, replaces } => {
             // An edge can forge records and approval requests, so only a person may let one in.
             crate::identity::administrators::require_human_admin(state, actor)?;
+
             let hash = *hash;
             let kind = *kind;
             let expires_at = *expires_at;
@@ -256,10 +257,12 @@ fn advance_epoch_past(
     {
         return Vec::new();
     }
+
     // Only a report with policies may supersede the reports of other edges.
     let has_policies = known.is_some_and(|known| known.environment.is_some());
     let event = if has_policies { held.event } else { None };
     let event = Some(event.unwrap_or_default());
+
     let mut events = vec![Event::EpochPassed { node_epoch: held.epoch, event }];
     events
         .extend(known.into_iter().flat_map(|known| reconcile::revocation_events(state, at, known)));

@@ -48,6 +48,7 @@ pub(super) fn revocation_events(
     // If no administrator would remain, spare the current ones, so that someone can repair the
     // state.
     let spared = both().all(|(here, there)| !is_enabled_admin(here) || !is_enabled_admin(there));
+
     let mut events = Vec::new();
     for (here, there) in both().filter(|(here, _)| !spared || !is_enabled_admin(here)) {
         let id = &here.id;
@@ -58,26 +59,31 @@ pub(super) fn revocation_events(
         let over =
             (generation..there.token_generation).map(|_| Event::TokensEnded { id: id.clone() });
         events.extend(over);
+
         let groups: BTreeSet<_> = here.groups.intersection(&there.groups).cloned().collect();
         if groups != here.groups {
             events.push(Event::PrincipalGroupsSet { id: id.clone(), groups });
         }
     }
+
     let revoked = &state.credentials.tokens.revoked;
     let ended = known.revoked_tokens.iter().filter(|id| !revoked.contains_key(*id));
     let expires_at = at.plus(REVOCATION_RETENTION);
     events.extend(ended.map(|id| Event::TokenRevoked { id: id.clone(), expires_at }));
+
     let is_out = |(name, key): &&(EdgeId, [u8; 32])| {
         state.nodes.get(name).is_some_and(|node| node.key == Some(EventHash(*key)))
     };
     let out = known.departed_nodes.iter().filter(is_out);
     events.extend(out.map(|(name, _)| Event::NodeRemoved { name: name.clone() }));
+
     for (name, columns) in &known.classifications {
         let key = database_key(state, known, name);
         events.extend(
             key.iter().flat_map(|key| classifications::adopt_sensitive_tags(state, key, columns)),
         );
     }
+
     events
 }
 

@@ -80,6 +80,7 @@ pub(super) fn issue_workload_join_token(
     require_system_caller(actor)?;
     let VerifiedWorkload { role, name, issuer, subject, issued_at } = workload.clone();
     check_length("the subject", &subject)?;
+
     let history = state.credentials.workloads.get(&name);
     if let WorkloadRole::ControlPlane { first } = &role
         && let Some(id) =
@@ -95,6 +96,7 @@ pub(super) fn issue_workload_join_token(
             "this service account token was already used to enroll {name}; recreate the pod, or wait for its next token"
         )));
     }
+
     let expires_at = at.plus(JOIN_TOKEN_LIFETIME);
     let token = |kind, environment| {
         let replaces = Some(name.clone());
@@ -110,6 +112,7 @@ pub(super) fn issue_workload_join_token(
             created.into_iter().chain([token(NodeKind::Edge, Some(environment))]).collect()
         }
     };
+
     events.push(Event::WorkloadAdmitted { hash, name, issuer, subject, issued_at });
     Ok(events)
 }

@@ -133,6 +133,7 @@ fn flatten_settings(path: &str, value: &Value) -> BTreeMap<String, String> {
         }
         _ => format_value(value),
     };
+
     [(path.trim_start_matches("sealed_").to_owned(), text)].into()
 }
 
@@ -145,6 +146,7 @@ pub(super) fn event_effect(state: &ControlState, at: Timestamp, event: &Event) -
             new,
         )
     };
+
     Some(match event {
         Event::PoliciesApplied { files } => {
             Effect::from_description("change the policy".to_owned(), (&state.policies, files))
@@ -243,6 +245,7 @@ fn describe_new_secret(state: &ControlState, at: Timestamp, event: &Event) -> Op
     let valid = |end: Timestamp| {
         format!("valid for up to {}", pluralize(end.since(at).0.div_ceil(DAY_MS).max(1), "day"))
     };
+
     Some(match event {
         Event::TokenIssued { token } => format!(
             "issue a token of {} for {}, {}",
@@ -354,6 +357,7 @@ fn classification_effect(
         let source = if manual.is_some() { "manual" } else { "scan" };
         json!({ "tag": manual.or(detected).map(|it| it.map_or("harmless", Tag::as_str)), "source": source, "column": column, "reason": reason })
     };
+
     let object = format!("{} in {database}", quote_if_needed(&column.to_string()));
     let new = new.map(|it| it.tag.as_ref());
     let action = match new {
@@ -361,6 +365,7 @@ fn classification_effect(
         Some(None) => format!("unmask {object}"),
         Some(Some(tag)) => format!("tag {object} as {tag}"),
     };
+
     Effect {
         action,
         object,

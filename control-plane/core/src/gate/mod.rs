@@ -53,6 +53,7 @@ pub(crate) fn enforce_approval(
     if !needs_approval(state, *at, &events) {
         return Ok(events);
     }
+
     match actor {
         ActorName::Principal(_) => config_changes::consume_grant(
             state,
@@ -89,6 +90,7 @@ pub(crate) fn describe_change(
         effects.extend(effects::event_effect(&current, submission.at, &envelope.event));
         current.apply(&envelope).map_err(invalid)?;
     }
+
     let mut policies = None;
     let mut proposal = Proposal::default();
     let mut step_up = state.rule_options.step_up;
@@ -114,6 +116,7 @@ pub(crate) fn describe_change(
             _ => {}
         }
     }
+
     let bound = serde_json::json!([submission.actor, step_up, effects]).to_string();
     let values = effects::all_changed_values(&effects);
     let actions = effects.into_iter().map(|it| it.action).collect();

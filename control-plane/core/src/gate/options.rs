@@ -57,11 +57,13 @@ pub(crate) fn set_options(
     step_up: Option<bool>,
 ) -> Result<Vec<Event>, Refusal> {
     require_group_member(state, actor, &[GROUP_ADMINS])?;
+
     let old = &state.rule_options;
     let options = RuleOptions {
         open_groups: open_groups.unwrap_or(&old.open_groups).clone(),
         step_up: step_up.unwrap_or(old.step_up),
     };
+
     if let Some(group) =
         options.open_groups.iter().find(|it| ALWAYS_GUARDED_GROUPS.contains(&it.as_str()))
     {
@@ -75,6 +77,7 @@ pub(crate) fn set_options(
                 .to_owned(),
         ));
     }
+
     Ok((options != *old)
         .then_some(Event::TwoAdministratorOptionsSet { options })
         .into_iter()

@@ -137,6 +137,7 @@ pub(crate) fn auto_enable_event(
     if state.user_history.rule.is_none() || state.has_two_human_admins() {
         return None;
     }
+
     let users = events.iter().filter_map(|event| match event {
         Event::LoggedIn { id, .. } | Event::PrincipalEnabled { id } => Some(id),
         Event::PrincipalGroupsSet { id, groups } => {
@@ -149,6 +150,7 @@ pub(crate) fn auto_enable_event(
     });
     let mut new = users.filter(|id| !is_logged_in_human_admin(state, id)).peekable();
     new.peek()?;
+
     // If this fails, so does the command.
     let mut after = state.clone();
     chain_events(state, submission, events.to_vec())
@@ -156,6 +158,7 @@ pub(crate) fn auto_enable_event(
         .iter()
         .try_for_each(|it| after.apply(it))
         .ok()?;
+
     new.any(|id| is_one_of_two_admins(&after, id)).then_some(Event::TwoAdministratorRuleSet {
         enabled: true,
         cause: RuleChangeCause::SecondAdministrator,

@@ -84,8 +84,10 @@ pub(super) fn start(
         let required = "the users: only a person can delegate to an agent".to_owned();
         return Err(Refusal::Forbidden { actor: actor.to_string(), required });
     }
+
     let agent = &token.principal;
     writ_model::config::resolve_delegated_actor(state, agent, Some(person))?;
+
     let amounts = [budget.rows, budget.bytes, budget.statements];
     let own = state.active_delegations(at).filter(|(_, it)| it.terms.person == *person).count();
     let problem = if agent.kind() != PrincipalKind::Agent {

@@ -225,6 +225,7 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         &mut state.credentials;
     let by = &envelope.actor;
     let at = envelope.at;
+
     match &envelope.event {
         // A delegation's requests name its person, so its token is no way to act in another's name.
         Event::TokenIssued { token } if token.delegation.is_none() => {

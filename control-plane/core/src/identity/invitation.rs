@@ -105,6 +105,7 @@ pub(crate) fn invite(
     if *actor != ActorName::System {
         administrators::require_human_admin(state, actor)?;
     }
+
     principals::find_principal(state, id)?;
     state.resolve_actor_chain(id)?;
     if id.kind() != PrincipalKind::User {
@@ -112,6 +113,7 @@ pub(crate) fn invite(
             "only users can be invited, and {id} is not a user; give it a token with `writ token issue {id}`"
         )));
     }
+
     if expires_at > at.plus(INVITATION_LIFETIME_MAX) {
         return Err(Refusal::Invalid("an invitation is valid for at most 7 days".to_owned()));
     }
@@ -121,6 +123,7 @@ pub(crate) fn invite(
             "the limit of {INVITATIONS_MAX} outstanding invitations is reached"
         )));
     }
+
     Ok(vec![Event::InvitationIssued { hash, principal: id.clone(), expires_at, confirmed: true }])
 }
 
@@ -142,6 +145,7 @@ pub(crate) fn redeem(
     if *actor != ActorName::Principal(known.principal.clone()) {
         return Err(Refusal::Invitation("is for another user"));
     }
+
     if key.ed25519_public.len() != KEY_BYTES {
         return Err(Refusal::Invalid(format!("a login key must have {KEY_BYTES} bytes")));
     }
@@ -150,6 +154,7 @@ pub(crate) fn redeem(
             "anybody can sign for this login key; generate a new one".to_owned(),
         ));
     }
+
     state.resolve_actor_chain(&known.principal)?;
     // The issuer may have been the only administrator then, and must not keep a way to act as somebody else.
     let confirmed = known.approved
@@ -165,6 +170,7 @@ pub(crate) fn redeem(
             "needs a second administrator's approval, because the two-administrator rule is now on",
         ));
     }
+
     let expires_at = at.plus(LOGIN_KEY_LIFETIME);
     Ok(vec![Event::InvitationUsed {
         hash,
@@ -201,6 +207,7 @@ pub(crate) fn issue_service_or_agent_token(
     let id = &issued.principal;
     principals::find_principal(state, id)?;
     let chain = state.resolve_actor_chain(id)?.chain;
+
     match id.kind() {
         PrincipalKind::User => {
             return Err(Refusal::Invalid(format!(
@@ -225,6 +232,7 @@ pub(crate) fn issue_service_or_agent_token(
             }
         }
     }
+
     tokens::check_token_limits(state, (actor, at))?;
     Ok(vec![Event::TokenIssued { token: issued.clone() }])
 }

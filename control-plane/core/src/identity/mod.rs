@@ -107,6 +107,7 @@ pub(crate) fn decide(
         true => in_person(),
         false => administers(),
     };
+
     match command {
         IdentityCommand::AddPrincipal { principal } => {
             gives_groups(&principal.groups)?;

@@ -124,6 +124,7 @@ pub(crate) fn set(
             keys.0.len()
         )));
     }
+
     let environments = resolve_environments(state, environments)?;
     let known = state.passwords.get(id);
     if let Some(known) = known.filter(|known| !known.list.is_empty()) {
@@ -142,6 +143,7 @@ pub(crate) fn set(
             )));
         }
     }
+
     let number = known.map_or(0, |known| known.last).saturating_add(1);
     let id = id.clone();
     let keys = keys.clone();
@@ -158,9 +160,11 @@ fn resolve_environments(
     for environment in named {
         require_environment(state, environment)?;
     }
+
     if !named.is_empty() {
         return Ok(named.clone());
     }
+
     let all: Vec<&str> = state.environments.keys().map(EnvironmentName::as_str).collect();
     match all.len() {
         1 => Ok(state.environments.keys().cloned().collect()),

@@ -67,6 +67,7 @@ pub(crate) fn add_principal(state: &ControlState, new: &Principal) -> Result<Vec
                 .to_owned(),
         ));
     }
+
     let new = &Principal { token_generation: 0, temporary: Vec::new(), ..new.clone() };
     if let Some(known) = state.principals.get(&new.id) {
         if (Principal { token_generation: 0, temporary: Vec::new(), ..known.clone() }) == *new {
@@ -77,6 +78,7 @@ pub(crate) fn add_principal(state: &ControlState, new: &Principal) -> Result<Vec
             new.id, new.id
         )));
     }
+
     confusable_names::check_not_confusable(
         new.id.name(),
         state.principals.keys().map(PrincipalId::name),
@@ -86,6 +88,7 @@ pub(crate) fn add_principal(state: &ControlState, new: &Principal) -> Result<Vec
             "the limit of {PRINCIPALS_MAX} principals is reached"
         )));
     }
+
     match (&new.on_behalf_of, new.id.kind()) {
         (Some(_), PrincipalKind::User | PrincipalKind::Service) => {
             return Err(Refusal::Invalid(format!(
@@ -101,11 +104,13 @@ pub(crate) fn add_principal(state: &ControlState, new: &Principal) -> Result<Vec
     if new.id.to_string() == writ_model::detection::DETECTION_PRINCIPAL {
         return Err(Refusal::Conflict(format!("the name {} is reserved; choose another", new.id)));
     }
+
     // Check that the delegation chain resolves with the new principal in it.
     let mut with_new = state.principals.clone();
     let enabled = Principal { disabled: false, ..new.clone() };
     with_new.insert(new.id.clone(), enabled);
     resolve_actor(&with_new, &new.id)?;
+
     let mut events = add_missing_groups(state, &new.groups)?;
     events.push(Event::PrincipalAdded { principal: new.clone() });
     Ok(events)

@@ -48,11 +48,13 @@ pub(crate) fn decide_access_review(
             "a review must have 1 to {ACCOUNTS_PER_REVIEW_MAX} accounts, not {count}"
         )));
     }
+
     let mut seen = BTreeSet::new();
     for account in accounts {
         let ReviewedAccount { id, groups, on_behalf_of, keep: _, note } = account;
         check_length("a note", note)?;
         let known = principals::find_principal(state, id)?;
+
         // Reviewers may not review themselves, anyone they act for, or anyone who acts for them.
         let is_own = known.on_behalf_of.as_ref() == Some(reviewer)
             || state.resolve_actor_chain(id).is_ok_and(|account| account.is_or_acts_for(reviewer));
@@ -62,6 +64,7 @@ pub(crate) fn decide_access_review(
                 required: format!("{GROUP_ADMINS}, and a reviewer who is independent of {id}"),
             });
         }
+
         if !seen.insert(id) {
             return Err(Refusal::Invalid(format!("{id} is in the review twice")));
         }
@@ -72,6 +75,7 @@ pub(crate) fn decide_access_review(
             )));
         }
     }
+
     let mut events = vec![Event::AccessReviewed { accounts: accounts.to_vec() }];
     // Two disabled accounts may be involved in the same request. Cancel it only once.
     let mut cancelled = BTreeSet::new();
@@ -81,5 +85,6 @@ pub(crate) fn decide_access_review(
             |event: &Event| event.approval_id().is_none_or(|id| cancelled.insert(id.clone()));
         events.extend(disabled.into_iter().filter(is_new));
     }
+
     Ok(events)
 }

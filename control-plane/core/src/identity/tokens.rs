@@ -125,6 +125,7 @@ pub(super) fn revoke_admin_issued_tokens(
         .values()
         .filter(|it| it.issued_by == issuer)
         .map(|it| &it.token);
+
     issued
         .filter(|it| {
             at < it.expires_at
@@ -145,6 +146,7 @@ pub(super) fn check_token_limits(
     if given.len() < TOKENS_PER_ISSUER_MAX {
         return Ok(());
     }
+
     let out = given.values().filter(|known| known.token.expires_at > at);
     let (all, own) = out.fold((0, 0), |(all, own), known| {
         (all + 1_usize, own + usize::from(known.issued_by == *by))
@@ -159,6 +161,7 @@ pub(super) fn check_token_limits(
             "the limit of {OUTSTANDING_TOKENS_MAX} outstanding tokens is reached; an administrator can revoke some (`writ token list`)"
         )));
     }
+
     Ok(())
 }
 

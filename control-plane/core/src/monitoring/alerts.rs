@@ -102,6 +102,7 @@ pub(super) fn decide_findings(
         state.alerts.values().filter(|it| it.closed.is_none() && it.source.rule == source.rule);
     let mut numbers: BTreeMap<Vec<String>, u64> =
         open.map(|it| (it.finding.key.clone(), it.number)).collect();
+
     let mut last = state.last_alert;
     let mut merged = BTreeMap::<u64, Finding>::new();
     for mut finding in findings.iter().cloned() {
@@ -114,6 +115,7 @@ pub(super) fn decide_findings(
         });
         merged.entry(number).and_modify(|it| it.merge(&finding)).or_insert(finding);
     }
+
     let event = |(number, finding)| match number > state.last_alert {
         true => Event::AlertRaised { number, source: source.clone(), finding: Box::new(finding) },
         false => Event::AlertRepeated { number, finding: Box::new(finding) },
@@ -143,6 +145,7 @@ pub(super) fn decide_close(
 pub(super) fn evolve(state: &mut MonitoringState, envelope: &EventEnvelope) {
     let by = envelope.actor.clone();
     let at = envelope.at;
+
     match envelope.event.clone() {
         Event::AlertRaised { number, source, finding } => {
             let alert = Alert { number, source, finding: *finding, raised_at: at, closed: None };
@@ -156,6 +159,7 @@ pub(super) fn evolve(state: &mut MonitoringState, envelope: &EventEnvelope) {
             if let Some(alert) = state.alerts.get_mut(&number) {
                 alert.closed = Some(AlertClosure { by, at, reason });
             }
+
             let closed =
                 state.alerts.values().filter_map(|it| Some((it.closed.as_ref()?.at, it.number)));
             let closed: Vec<_> = closed.collect();

@@ -58,6 +58,7 @@ pub(super) fn decide_settings(
     if settings.tags.len().max(settings.services.len()) > SELECTED_MAX {
         return Err(Refusal::Invalid(format!("select at most {SELECTED_MAX} tags and services")));
     }
+
     // A misspelled name would silently index nothing.
     settings.tags.difference(&old.tags).try_for_each(|tag| check_tag_typo(state, tag))?;
     for id in settings.services.difference(&old.services) {
@@ -72,6 +73,7 @@ pub(super) fn decide_settings(
             return Err(Refusal::NotFound { kind: "service", name, list });
         }
     }
+
     let changed = (settings != old).then(|| settings.clone());
     Ok(changed.map(|settings| Event::DisclosureIndexSet { settings }).into_iter().collect())
 }
@@ -89,6 +91,7 @@ pub(super) fn decide_search(
             return Err(Refusal::Forbidden { actor: actor.to_string(), required });
         }
     };
+
     check_length("the reason", reason)?;
     match search {
         DisclosureSearch::Disclosed { value_count: 1..=SEARCH_VALUES_MAX } => {}
@@ -103,11 +106,13 @@ pub(super) fn decide_search(
         }
         DisclosureSearch::Exposure { .. } => {}
     }
+
     if current_hour(&state.log.monitoring, auditor, at).1 >= SEARCHES_PER_HOUR_MAX {
         return Err(Refusal::Conflict(format!(
             "you have reached the limit of {SEARCHES_PER_HOUR_MAX} searches in an hour; try again later"
         )));
     }
+
     Ok(vec![Event::DisclosuresSearched { search: search.clone(), reason: reason.to_owned() }])
 }
 

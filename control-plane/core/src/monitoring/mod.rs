@@ -115,6 +115,7 @@ pub(crate) fn decide(
         }
         MonitoringCommand::ReportFindings { source, findings, progress } => {
             require_system_caller(actor)?;
+
             let known = state.log.monitoring.progress.get(&source.rule);
             // A run whose report had an unknown outcome is repeated.
             if known
@@ -123,6 +124,7 @@ pub(crate) fn decide(
             {
                 return Ok(Vec::new());
             }
+
             let mut events = alerts::decide_findings(&state.log.monitoring, source, findings);
             let rules = progress.clone().map(|it| [(source.rule.clone(), it)].into());
             events.extend(rules.map(|rules| Event::DetectionsRan { rules }));

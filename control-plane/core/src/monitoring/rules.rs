@@ -53,6 +53,7 @@ pub(super) fn decide_settings(
             "at most {RULES_MAX} rules can be added or disabled"
         )));
     }
+
     settings.files.sort_by(|a, b| a.name.cmp(&b.name));
     let mut names = BTreeSet::new();
     for file in &settings.files {
@@ -61,6 +62,7 @@ pub(super) fn decide_settings(
             return Err(Refusal::Invalid(format!("two rules have the name {}", file.name)));
         }
     }
+
     Ok((settings != *old).then_some(Event::DetectionRulesSet { settings }).into_iter().collect())
 }
 

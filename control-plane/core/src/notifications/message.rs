@@ -174,6 +174,7 @@ impl Notification {
         else {
             return None;
         };
+
         let count = pluralize(*count, "membership");
         let period = due_at.since(envelope.at).describe();
         Some(Self {
@@ -202,6 +203,7 @@ impl Notification {
             }
             _ => return None,
         };
+
         let closer = (kind == NotificationKind::AlertClosed).then(|| envelope.actor.to_string());
         let alert = AlertFacts {
             number: *number,
@@ -209,6 +211,7 @@ impl Notification {
             severity: source.severity,
             subject: finding.subject.as_ref().map(ToString::to_string),
         };
+
         Some(Self {
             id: message_id(envelope),
             kind,
@@ -259,6 +262,7 @@ impl Notification {
             }
             _ => return None,
         };
+
         Some(Self {
             id: message_id(envelope),
             kind: NotificationKind::AdministratorRule,
@@ -280,6 +284,7 @@ impl Notification {
         // The state retains only the most recent of the ended approvals.
         let mut request = state.approvals.get(id).map(|it| &it.request);
         let mut expiry = None;
+
         let (kind, title, decision) = match &envelope.event {
             Event::ApprovalRequested { request: logged, expires_at, .. } => {
                 request = Some(&**logged);
@@ -308,11 +313,13 @@ impl Notification {
             Event::ApprovalCancelled { .. } => (Kind::ApprovalCancelled, "Cancelled", None),
             _ => return None,
         };
+
         let voter = match &envelope.actor {
             ActorName::Principal(voter) if decision.is_some() => Some(voter),
             _ => None,
         };
         let by = voter.map_or(String::new(), |it| format!(" by {}", summary::principal_label(it)));
+
         // Approvers hear of a request only after its person has confirmed it.
         let is_unconfirmed = kind == Kind::ConfirmationRequested
             || state.approvals.get(id).is_some_and(Approval::is_unconfirmed);
@@ -332,6 +339,7 @@ impl Notification {
             decided_by: voter.map(ToString::to_string),
             ..Default::default()
         };
+
         Some(Self {
             id: message_id(envelope),
             kind,
@@ -361,6 +369,7 @@ impl Notification {
             }
             _ => return None,
         };
+
         let environment = state.nodes.get(edge).and_then(|node| node.environment.clone());
         let place = environment.as_ref().map(|it| format!(" in {it}")).unwrap_or_default();
         Some(Self {

@@ -179,6 +179,7 @@ pub(crate) fn decide(
         }
         _ => require_system_caller(actor)?,
     }
+
     let NotificationState { silent_edges, gaps, .. } = &state.log.notifications;
     let event = match command.clone() {
         Command::AddChannel { channel, replace } => {
@@ -203,12 +204,14 @@ pub(crate) fn decide(
             (gaps.get(&edge) != Some(&at)).then_some(Event::AuditGapReported { name: edge, at })
         }
     };
+
     Ok(event.into_iter().collect())
 }
 
 fn check_channel(state: &ControlState, channel: &Channel, replace: bool) -> Result<(), Refusal> {
     let Channel { name, destination, filter, .. } = channel;
     check_length("the destination", destination)?;
+
     let channels = &state.log.notifications.channels;
     if channels.contains_key(name) && !replace {
         return Err(Refusal::Conflict(format!(
@@ -220,6 +223,7 @@ fn check_channel(state: &ControlState, channel: &Channel, replace: bool) -> Resu
             "the limit of {CHANNELS_MAX} channels is reached; remove one"
         )));
     }
+
     // A misspelt name would silently match nothing.
     if let Some(name) = filter.environments.iter().find(|it| !state.environments.contains_key(it)) {
         let name = name.to_string();
@@ -233,6 +237,7 @@ fn check_channel(state: &ControlState, channel: &Channel, replace: bool) -> Resu
         let name = name.to_string();
         return Err(Refusal::NotFound { kind: "group", name, list: "writ identities list" });
     }
+
     match filter.events.iter().find(|kind| !kind.has_approvers()) {
         Some(kind) if !filter.groups.is_empty() => Err(Refusal::Invalid(format!(
             "{kind} has no approver group; remove --group, or use another channel for it"

@@ -125,6 +125,7 @@ pub(crate) fn decide(
             "only a person can link a Slack account; log in under your own name".to_owned(),
         )),
     };
+
     let event = match command.clone() {
         SlackCommand::LinkSlackAccount { account, generation, single_sign_on } => {
             let id = user()?;
@@ -143,6 +144,7 @@ pub(crate) fn decide(
                     "your Slack account is linked to {other}; run `/writ unlink` first"
                 )));
             }
+
             Some(Event::SlackAccountLinked { id, account, single_sign_on })
         }
         SlackCommand::UnlinkSlackAccount => {
@@ -160,6 +162,7 @@ pub(crate) fn decide(
                 .then_some(Event::SlackMessagePosted { approval, message })
         }
     };
+
     Ok(event.into_iter().collect())
 }
 
@@ -168,6 +171,7 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
     use crate::federation::trust::Trust;
     let links = &mut state.log.notifications.slack_links;
     let at = envelope.at;
+
     match &envelope.event {
         Event::SlackAccountLinked { id, account, single_sign_on } => {
             let expires_at =

@@ -111,6 +111,7 @@ fn decide_item(
             status.as_str()
         )));
     }
+
     // The provider would restore the membership at the next login.
     let ends_now = !keep && state.provider_of_membership(id, group).is_none();
     let only_reduces_access = ends_now
@@ -119,6 +120,7 @@ fn decide_item(
         && usage.is_none_or(|it| it.need != Need::Restricting)
         // Otherwise a reviewer could remove the people who approve changes.
         && group.as_str() != GROUP_ADMINS;
+
     let mut events = vec![Event::MembershipReviewed {
         review: item.review,
         id: id.clone(),
@@ -133,6 +135,7 @@ fn decide_item(
         groups.remove(group);
         events.extend(principals::set_groups(state, at, id, &groups)?);
     }
+
     Ok(events)
 }
 
@@ -153,12 +156,14 @@ impl ControlState {
                 "only a person can review access; log in under your own name".to_owned(),
             );
         }
+
         let behind = |it: &&PrincipalId| self.principals.get(it)?.on_behalf_of.as_ref();
         let tokens = self.credentials.tokens.outstanding.values().map(|it| &it.token);
         let own_tokens = tokens.filter(|it| it.principal == *member && at < it.expires_at);
         let delegators = own_tokens.filter_map(|it| Some(&it.delegation.as_ref()?.terms.person));
         let sponsors = std::iter::successors(Some(member), behind).take(self.principals.len());
         let mut chain = sponsors.chain(delegators);
+
         match chain.find(|it| self.may_be_one_person(id, it, at)) {
             None => Ok(()),
             Some(_) if member == id => {

@@ -245,6 +245,7 @@ pub enum ReviewCommand {
 pub(crate) fn evolve(state: &mut ReviewState, envelope: &EventEnvelope) {
     let by = &envelope.actor;
     let at = envelope.at;
+
     match &envelope.event {
         Event::ReviewSettingsSet { settings } => (*state.settings).clone_from(settings),
         Event::ReviewStarted { review, .. } => {

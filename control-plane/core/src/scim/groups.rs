@@ -34,6 +34,7 @@ pub(super) fn decide(
             get_field_ignore_case(body, "members").map(member_ids).transpose()?.unwrap_or_default();
         Ok::<_, Refusal>((Group.normalize(body)?, ids.into_iter().map(|id| (id, ())).collect()))
     };
+
     let (attributes, members): (_, Members) = match write {
         ScimWrite::Create(body) => listed(body)?,
         ScimWrite::Replace(body) => known().and_then(|_| listed(body))?,
@@ -54,6 +55,7 @@ pub(super) fn decide(
             return with_membership_events(context, deleted, known()?.members.keys());
         }
     };
+
     let created = before.map_or(context.at, |group| group.resource.created);
     let resource = ScimResource { attributes, created, modified: context.at };
     set_group(context, id, before, ScimGroup { resource, members })
@@ -76,12 +78,14 @@ fn set_group(
             format!("the limit of {GROUPS_MAX} groups is reached"),
         ));
     }
+
     let mut others = directory.groups.iter().filter(|(other, _)| *other != id);
     if others.any(|(_, other)| {
         other.resource.text_attribute("displayName") == resource.text_attribute("displayName")
     }) {
         return Err(scim_refusal("uniqueness", "another group has this displayName"));
     }
+
     let old = before.map(|group| group.members.clone()).unwrap_or_default();
     let only_in = |these: &Members, those: &Members| -> BTreeSet<String> {
         these
@@ -95,6 +99,7 @@ fn set_group(
     let removed = only_in(&old, &members);
     // A deleted user or a nested group must not keep the other members from changing. The answer omits it.
     added.retain(|member| directory.users.contains_key(member));
+
     // A new name can change the mappings of every member.
     let is_renamed = before.is_none_or(|group| group.resource.attributes != resource.attributes);
     let all = is_renamed.then(|| members.keys()).into_iter().flatten();
@@ -102,6 +107,7 @@ fn set_group(
     if affected.is_empty() && !is_renamed {
         return Ok(Vec::new());
     }
+
     let provider = context.name.clone();
     let id = id.clone();
     let event = Event::ScimGroupSet { provider, id, resource, added, removed };
@@ -117,6 +123,7 @@ fn with_membership_events<'a>(
     let before = context.provider;
     let mut after = context.provider.clone();
     after.directory.apply(&event);
+
     let users = affected.filter_map(|id| before.directory.users.get(id)).map(|it| &it.principal);
     let grants = users.filter(|user| context.has_account_for(user)).filter_map(|user| {
         // Mappings that only the groups claim granted stay until the next refresh.
@@ -128,6 +135,7 @@ fn with_membership_events<'a>(
             memberships::mappings_allowed_by_scim(context.state, context.at, user, asserted),
         ))
     });
+
     let changes = memberships::replace_mappings(context.state, context.at, grants)?;
     Ok([event].into_iter().chain(changes).collect())
 }

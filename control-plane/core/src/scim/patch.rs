@@ -36,6 +36,7 @@ pub(super) fn parse(kind: ResourceKind, body: &Value) -> Result<Vec<PatchOperati
     let syntax = |detail: &str| scim_refusal("invalidSyntax", detail);
     let given = get_field_ignore_case(body, "Operations").and_then(Value::as_array);
     let given = given.ok_or_else(|| syntax("Operations must be a list"))?;
+
     let mut targets = Vec::new();
     for operation in given {
         let name = get_field_ignore_case(operation, "op")
@@ -47,6 +48,7 @@ pub(super) fn parse(kind: ResourceKind, body: &Value) -> Result<Vec<PatchOperati
             Some("remove") => PatchAction::Remove,
             _ => return Err(syntax("op must be add, replace or remove")),
         };
+
         let value = get_field_ignore_case(operation, "value").unwrap_or(&Value::Null);
         match (get_field_ignore_case(operation, "path").and_then(Value::as_str), value) {
             (Some(path), _) => targets.push((action, path, value)),
@@ -61,9 +63,11 @@ pub(super) fn parse(kind: ResourceKind, body: &Value) -> Result<Vec<PatchOperati
             (None, _) => return Err(scim_refusal("noTarget", "the operation needs a path")),
         }
     }
+
     if targets.len() > OPERATIONS_MAX {
         return Err(scim_refusal("tooMany", format!("send at most {OPERATIONS_MAX} operations")));
     }
+
     let parsed =
         targets.into_iter().map(|(action, path, value)| parse_operation(kind, action, path, value));
     parsed.filter_map(Result::transpose).collect()
@@ -108,10 +112,12 @@ pub(super) fn apply(
                 format!("{name} is required, and cannot be removed"),
             ));
         }
+
         let value = operation.apply_to_value(shape, patched[name].take())?;
         patched[name] =
             if value.is_null() { value } else { normalize_value((name, shape), &value)? };
     }
+
     kind.normalize(&patched)
 }
 

@@ -117,6 +117,7 @@ impl DirectoryReader<'_> {
             }
         };
         let Some((resource, members)) = found else { return Value::Null };
+
         let location = |kind: ResourceKind, id| format!("{}/{}s/{id}", self.base_url, kind.name());
         let mut rendered = json!(resource.attributes);
         rendered["schemas"] = json!([kind.urn()]);
@@ -126,6 +127,7 @@ impl DirectoryReader<'_> {
             "created": (self.format_time)(resource.created),
             "lastModified": (self.format_time)(resource.modified),
         });
+
         // A provider that removed the attribute sees it again only if somebody else disabled the user.
         if let Some(user) = self.directory.users.get(id)
             && let Some(principal) = self.principals.get(&user.principal)
@@ -134,10 +136,12 @@ impl DirectoryReader<'_> {
         {
             rendered["active"] = json!(!principal.disabled);
         }
+
         if with_members && let Some(members) = members {
             let member = |id| json!({ "value": id, "$ref": location(ResourceKind::User, id) });
             rendered["members"] = members.keys().map(member).collect();
         }
+
         rendered
     }
 }

@@ -31,17 +31,20 @@ pub(super) fn decide(
         }
         ScimWrite::Delete => return deprovision_user(context, id, known()?),
     };
+
     let created = before.map_or(context.at, |user| user.resource.created);
     let mut resource = ScimResource { attributes, created, modified: context.at };
     if directory.by_name.get(&resource.lowercase_user_name()).is_some_and(|other| other != id) {
         return Err(scim_refusal("uniqueness", "another user has this userName"));
     }
+
     let active = resource.attributes.get("active").and_then(Value::as_bool);
     let (principal, mut events) = match before {
         Some(user) => (user.principal.clone(), Vec::new()),
         None => find_or_create_principal(context, id, &resource, active == Some(false))?,
     };
     let is_new = !events.is_empty();
+
     // C7: somebody who returns gets back no guarded group that was assigned by hand.
     let returns = if let Some(deleted) = directory.deleted.get(&principal)
         && context.state.are_all_groups_unguarded(&context.state.groups_of(&principal))
@@ -50,6 +53,7 @@ pub(super) fn decide(
     } else {
         None
     };
+
     let mut disabled_by_scim = before.or(returns).is_some_and(|user| user.disabled_by_scim);
     match active.or(returns.map(|_| true)) {
         _ if is_new => disabled_by_scim = active == Some(false),
@@ -67,10 +71,12 @@ pub(super) fn decide(
     if active == Some(false) {
         events.extend(context.disable_account_owner(&resource, &principal)?);
     }
+
     // Omitting the attribute enables nobody, and the answer must say so.
     if disabled_by_scim && !matches!(write, ScimWrite::Patch(_)) {
         resource.attributes.entry("active".to_owned()).or_insert(false.into());
     }
+
     if !events.is_empty() || before.is_none_or(|it| it.resource.attributes != resource.attributes) {
         let user = ScimUser { resource, principal, disabled_by_scim };
         events.push(Event::ScimUserSet { provider: context.name.clone(), id: id.clone(), user });
@@ -117,12 +123,14 @@ fn find_or_create_principal(
     // Without an `externalId`, nobody can log in as the user until an administrator links them.
     let subject =
         resource.text_attribute("externalId").map_or_else(|| format!("scim:{scim_id}"), Into::into);
+
     if let Some(id) = state.credentials.federation.user_for_account(&issuer, &subject) {
         if provider.directory.by_principal.contains_key(id) {
             return Err(scim_refusal("uniqueness", format!("{id} already has this externalId")));
         }
         return Ok((id.clone(), Vec::new()));
     }
+
     let name = resource.text_attribute("userName").unwrap_or_default();
     let id = user_id_from_name(name)
         .map_err(|e| scim_refusal("invalidValue", format!("userName: {e}")))?;
@@ -139,6 +147,7 @@ fn find_or_create_principal(
             ),
         ));
     }
+
     let principal = Principal {
         id: id.clone(),
         display_name: resource.text_attribute("displayName").unwrap_or(name).to_owned(),
@@ -148,6 +157,7 @@ fn find_or_create_principal(
         token_generation: 0,
         temporary: Vec::new(),
     };
+
     let mut events = principals::add_principal(state, &principal)?;
     let account = ExternalAccount { issuer, subject, granted: BTreeSet::new() };
     events.push(Event::ExternalAccountSet { id: id.clone(), account });
@@ -184,6 +194,7 @@ fn deprovision_user(
                 user,
             });
         }
+
         events.extend(disabled);
         events.extend(memberships::replace_mappings(
             context.state,
@@ -191,6 +202,7 @@ fn deprovision_user(
             [(user, BTreeSet::new())],
         )?);
     }
+
     events.push(Event::ScimResourceDeleted { provider: context.name.clone(), id: id.to_owned() });
     Ok(events)
 }

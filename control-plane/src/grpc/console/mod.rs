@@ -131,6 +131,7 @@ impl AdminHandler {
         let v1::ConnectionTokenRequest { console, environment, fresh_login_token } = request;
         let state = self.leader.state();
         let now = self.leader.now();
+
         let environment = self.console_environment(&state, caller, (console, environment))?;
         if !environment.console.connect {
             return Err(Status::permission_denied(format!(
@@ -141,6 +142,7 @@ impl AdminHandler {
         if !self.has_recent_login(caller, fresh_login_token)? {
             return Ok(v1::ConnectionToken::default());
         }
+
         let expires_at = match caller.authenticated_at() {
             // C6: the token ends with the login behind a sign-in link.
             None => now.plus(CONNECTION_TOKEN_LIFETIME).min(caller.token_expires_at()),
@@ -165,9 +167,11 @@ impl AdminHandler {
                 environment.name
             )));
         }
+
         let (_, entry) = state
             .database_in_environment(&environment.name, &parse_id("database", &database)?)
             .ok_or_else(|| not_found_error("database", &database, "writ databases list"))?;
+
         let expires_at =
             self.leader.now().plus(QUERY_TOKEN_LIFETIME).min(caller.token_expires_at());
         let token = self.sign_edge_token(caller, environment, expires_at)?;

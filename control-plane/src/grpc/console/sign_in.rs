@@ -64,6 +64,7 @@ impl AdminHandler {
     ) -> Result<(String, Timestamp), Status> {
         let user = caller.id().clone();
         let now = self.leader.now();
+
         let mut pending = self.links.pending.lock();
         pending.retain(|_, link| link.expires_at > now);
         if pending.values().filter(|link| link.user == user).count() >= LINKS_PER_USER_MAX {
@@ -71,6 +72,7 @@ impl AdminHandler {
                 "you have too many unused links; try again in two minutes",
             ));
         }
+
         let code = self.ids.new_secret("link");
         let token = Secret::new(token.to_owned());
         let expires_at = now.plus(LINK_LIFETIME).min(token_expires_at);

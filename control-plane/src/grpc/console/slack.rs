@@ -51,6 +51,7 @@ impl ConsoleRpcs {
         if !admin.has_recent_login(caller, &request.fresh_login_token)? {
             return Ok(v1::SlackLinkCode::default());
         }
+
         let code: String = admin
             .ids
             .new_secret("")
@@ -58,6 +59,7 @@ impl ConsoleRpcs {
             .filter(char::is_ascii_hexdigit)
             .take(CODE_DIGITS)
             .collect();
+
         let origin = CodeOrigin {
             generation: caller.actor().principal.token_generation,
             single_sign_on: caller.authentication_facts().is_some(),
@@ -68,6 +70,7 @@ impl ConsoleRpcs {
             origin,
             admin.leader.now(),
         );
+
         Ok(v1::SlackLinkCode { code, expires_at_micros: expires_at.0 })
     }
 

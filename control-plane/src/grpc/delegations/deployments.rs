@@ -43,6 +43,7 @@ impl AdminHandler {
         let database = parse_id("database", &database)?;
         let deployment: RequestedDeployment =
             serde_json::from_str(&deployment_json).map_err(invalid_argument)?;
+
         let state = self.leader.state();
         let now = self.leader.now();
         let actor = state
@@ -51,6 +52,7 @@ impl AdminHandler {
         let (_, target) = state
             .database_in_environment(&environment, &database)
             .ok_or_else(|| not_found_error("database", &database, "writ databases list"))?;
+
         let subject = PolicySubject {
             actor: &actor,
             database: target,
@@ -66,6 +68,7 @@ impl AdminHandler {
         );
         let (rules, terms) = permitted
             .map_err(|it| Status::permission_denied(format!("{}; {}", it.reason, it.next_step)))?;
+
         let run_key = run_key_digest(&run_key)?;
         let basis = state.policy_and_groups_digest(caller.id());
         let permitted = PermittedDeployment {
@@ -78,6 +81,7 @@ impl AdminHandler {
             run_key,
             basis,
         };
+
         let id = parse_id("id", &self.ids.new_id("apr", now))?;
         let command = DeploymentCommand::Request(Box::new(permitted));
         self.submit_request(caller, ApprovalCommand::Deployment { id, command }).await
@@ -92,6 +96,7 @@ impl AdminHandler {
         let id: ApprovalId = parse_id("id", &request.id)?;
         let run_key = run_key_digest(&request.run_key)?;
         let missing = || not_found_error("deployment", &id, "writ approvals list");
+
         let state = self.leader.state();
         let approval = state
             .approvals
@@ -99,12 +104,14 @@ impl AdminHandler {
             .filter(|it| it.check_requester_and_run_key(&caller.actor_name(), &run_key).is_ok())
             .ok_or_else(missing)?;
         self.leases.renew(id.clone());
+
         let is_granted = approval.status == ApprovalStatus::Granted;
         let before = if is_granted {
             state.blocking_deployment(approval).map(ToString::to_string)
         } else {
             None
         };
+
         let command = match request.outcome {
             reason if !reason.is_empty() => {
                 Some(DeploymentCommand::End { run_key: Some(run_key), reason })
@@ -122,6 +129,7 @@ impl AdminHandler {
                 .await
                 .map_err(|e| to_status(&e))?;
         }
+
         let state = self.leader.state();
         let now = self.leader.now();
         let approval = state.approvals.get(&id).ok_or_else(missing)?;
@@ -140,6 +148,7 @@ impl AdminHandler {
             };
             self.sign_for_caller(caller, &claims).map_err(|e| Status::internal(e.to_string()))
         });
+
         Ok(v1::RunDeploymentReply {
             approval: Some(self.approval_details(caller, id.as_str())?),
             token: token.transpose()?.unwrap_or_default(),

@@ -36,6 +36,7 @@ impl AdminHandler {
             budget,
             oauth_binding,
         } = request;
+
         let state = self.leader.state();
         let now = self.leader.now();
         let terms = Delegation {
@@ -46,6 +47,7 @@ impl AdminHandler {
             expires_at: now.plus(DurationMs(valid_ms)),
             deployment: None,
         };
+
         let token = IssuedToken {
             id: terms.id.to_string(),
             principal: choose_agent(&state, caller.id(), &agent)?,
@@ -56,14 +58,17 @@ impl AdminHandler {
                 login: caller.login_id().map(str::to_owned),
             })),
         };
+
         let (issued, state) = self.record_token(caller, token).await?;
         let recorded = issued.delegation.as_ref().map(|it| it.terms.clone());
         let terms = recorded.ok_or_else(|| Status::internal("no delegation was started"))?;
+
         let actor = resolve_delegated_actor(&*state, &issued.principal, Some(&terms.person));
         let actor = actor.map_err(|error| Status::failed_precondition(error.to_string()))?;
         let audience: Audience = issued.audience.parse().map_err(invalid_argument)?;
         let delegation =
             Some(delegation_to_proto(&issued, &terms, now, &DelegationUsage::default()));
+
         let claims = TokenClaims {
             // Policy sees how the person logged in, as it does in the person's own sessions.
             authentication: caller.authentication_facts().cloned(),
@@ -72,6 +77,7 @@ impl AdminHandler {
         };
         let token =
             self.sign_for_caller(caller, &claims).map_err(|e| Status::internal(e.to_string()))?;
+
         if oauth_binding.is_empty() {
             return Ok(v1::StartDelegationReply { delegation, token, code: String::new() });
         }
@@ -113,6 +119,7 @@ impl AdminHandler {
         let now = self.leader.now();
         let own = caller.delegation().map(|it| &it.id);
         let sees_all = own.is_none() && state.is_member(caller.id(), &READERS);
+
         let seen = state.active_delegations(now).filter(|(_, IssuedDelegation { terms, .. })| {
             terms.deployment.is_none()
                 && (sees_all || terms.person == *caller.id() || own == Some(&terms.id))
@@ -126,6 +133,7 @@ impl AdminHandler {
             }
             delegation_to_proto(&given.token, terms, given.at, &usage)
         });
+
         let environments = self.accessible_environments(&state, caller);
         let mut endpoints = self.fleet.mcp_endpoints(&state);
         endpoints.retain(|endpoint| environments.contains(&endpoint.environment));
@@ -134,6 +142,7 @@ impl AdminHandler {
         } else {
             to_strings(state.enabled_agents_default_first(caller.id()).0)
         };
+
         v1::ListDelegationsReply { delegations: delegations.collect(), agents, endpoints }
     }
 }

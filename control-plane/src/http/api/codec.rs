@@ -55,6 +55,7 @@ pub(super) fn canonical_bytes(message: &DynamicMessage) -> Vec<u8> {
             part.set_field(&field, value);
             part.encode_to_vec()
         };
+
         if let Value::Map(map) = value {
             let mut entries: Vec<_> =
                 map.clone().into_iter().map(|entry| alone(Value::Map([entry].into()))).collect();
@@ -73,6 +74,7 @@ pub(super) fn canonical_bytes(message: &DynamicMessage) -> Vec<u8> {
             out.extend(alone(value.clone()));
         }
     }
+
     out
 }
 

@@ -44,6 +44,7 @@ impl ApiEndpoint {
     ) -> Option<Self> {
         let service = pool.get_service_by_name(&format!("writ.v1.{}", operation.service))?;
         let method = service.methods().find(|it| it.name() == operation.method)?;
+
         let mut input = method.input();
         let mut wrappers = Vec::new();
         let mut scalar = None;
@@ -57,6 +58,7 @@ impl ApiEndpoint {
                 _ => scalar = Some(field),
             }
         }
+
         let names = route.path.split('/').filter_map(|it| it.strip_prefix('{')?.strip_suffix('}'));
         let path_fields: Vec<_> = names
             .map(|name| Some((name, scalar.clone().or(input.get_field_by_name(name))?)))
@@ -65,6 +67,7 @@ impl ApiEndpoint {
             .fields()
             .filter(|field| scalar.is_none() && path_fields.iter().all(|it| it.1 != *field))
             .collect();
+
         if let Some((list, key)) = route.list {
             let item =
                 method.output().get_field_by_name(list).filter(FieldDescriptor::is_list)?.kind();
@@ -74,6 +77,7 @@ impl ApiEndpoint {
                     .filter(|it| matches!(it.kind(), Kind::String | Kind::Uint32 | Kind::Uint64))?;
             }
         }
+
         Some(Self { operation, route, method, wrappers, input, path_fields, other_fields })
     }
 
@@ -102,6 +106,7 @@ impl ApiEndpoint {
                 "unknown field `{name}`; this operation takes no body"
             )));
         }
+
         for (name, text) in query {
             let field = self.other_fields.iter().find(|it| it.name() == name && !self.has_body());
             let field = field
@@ -109,6 +114,7 @@ impl ApiEndpoint {
             let flag = if field.kind() == Kind::Bool { text.parse::<bool>().ok() } else { None };
             fields.insert(name, flag.map_or(json!(text), Value::Bool));
         }
+
         for ((name, field), text) in self.path_fields.iter().zip(path) {
             if fields.insert(field.name().to_owned(), json!(text)).is_some_and(|it| it != text) {
                 return Err(ApiProblem::invalid(format!(
@@ -116,6 +122,7 @@ impl ApiEndpoint {
                 )));
             }
         }
+
         let mut track = serde_path_to_error::Track::new();
         let parsed = DynamicMessage::deserialize(
             self.input.clone(),
@@ -125,6 +132,7 @@ impl ApiEndpoint {
             "." => ApiProblem::invalid(error.to_string()),
             path => ApiProblem::invalid(format!("{path}: {error}")),
         })?;
+
         Ok(self.wrappers.iter().rev().fold(inner, |inner, field| {
             let mut outer = DynamicMessage::new(field.parent_message().clone());
             outer.set_field(field, prost_reflect::Value::Message(inner));

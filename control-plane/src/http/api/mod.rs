@@ -52,6 +52,7 @@ pub(crate) fn router(
 ) -> Result<Router, &'static str> {
     let endpoints = endpoint::resolve_all()?;
     let document = Bytes::from(openapi::build_document(&endpoints).to_string());
+
     let mut router = Router::new()
         .route("/openapi.json", get(([(header::CONTENT_TYPE, "application/json")], document)));
     for endpoint in endpoints {
@@ -62,6 +63,7 @@ pub(crate) fn router(
             .ok()
             .and_then(|it| MethodFilter::try_from(it).ok())
             .ok_or(route.id)?;
+
         let handler = Arc::new(RouteHandler {
             endpoint,
             services: services.clone(),
@@ -72,6 +74,7 @@ pub(crate) fn router(
         };
         router = router.route(route.path, on(verb, answer));
     }
+
     let unknown = |status, code| {
         move || async move {
             ApiProblem::new(

@@ -26,6 +26,7 @@ pub(super) fn build_document(endpoints: &[ApiEndpoint]) -> Value {
             .or_default()
             .insert(endpoint.route.verb.to_lowercase(), schemas.describe_operation(endpoint));
     }
+
     let text = |description: &str| json!({"type": "string", "description": description});
     let fields = json!({
         "title": text("The name of the HTTP status."),
@@ -39,6 +40,7 @@ pub(super) fn build_document(endpoints: &[ApiEndpoint]) -> Value {
         json!({"type": "object", "properties": with_id, "required": ["detail", "approval"]}),
     );
     let error = schemas.add_and_reference("Problem", json!({"type": "object", "properties": fields, "required": ["title", "status", "code", "detail"]}));
+
     json!({
         "openapi": "3.1.0",
         "info": {"title": "Writ API", "version": "1"},
@@ -99,6 +101,7 @@ impl SchemaSet {
             .groups
             .filter(|it| !it.is_empty())
             .map(|it| format!(" For `{}`.", it.join("`, `")));
+
         let next = json!({"type": "string", "description": "the `page_token` of the next page; empty: this is the last one"});
         let reply = self.message_schema(&method.output(), route.list.map(|_| next));
         let (media_type, text) = if method.is_server_streaming() {
@@ -106,6 +109,7 @@ impl SchemaSet {
         } else {
             ("application/json", "Success.")
         };
+
         let mut responses = BTreeMap::from(
             ERROR_STATUSES.map(|it| (it, json!({"$ref": "#/components/responses/Problem"}))),
         );
@@ -117,6 +121,7 @@ impl SchemaSet {
             (route.verb != "GET")
                 .then(|| ("202", json!({"$ref": "#/components/responses/PendingChange"}))),
         );
+
         let body = endpoint.has_body().then(|| {
             let schema = if endpoint.path_fields.is_empty() {
                 self.message_schema(input, None)
@@ -125,6 +130,7 @@ impl SchemaSet {
             };
             json!({"required": true, "content": {"application/json": {"schema": schema}}})
         });
+
         let object = json!({
             "operationId": route.id,
             "tags": [route.path.split('/').nth(1)],
@@ -157,6 +163,7 @@ impl SchemaSet {
                     .map(|it| describe_parameter("query", it.name(), &self.field_schema(it))),
             );
         }
+
         if endpoint.route.list.is_some() {
             let size = json!({"type": "integer", "minimum": 1, "maximum": PAGE_ITEMS_MAX, "default": DEFAULT_PAGE_ITEMS});
             all.extend([
@@ -164,6 +171,7 @@ impl SchemaSet {
                 describe_parameter("query", "page_token", &json!({"type": "string"})),
             ]);
         }
+
         if endpoint.route.verb != "GET" {
             all.push(describe_parameter(
                 "header",
@@ -171,6 +179,7 @@ impl SchemaSet {
                 &json!({"type": "string", "minLength": 1, "maxLength": IDEMPOTENCY_KEY_BYTES_MAX}),
             ));
         }
+
         all
     }
 

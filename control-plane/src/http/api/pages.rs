@@ -29,10 +29,12 @@ impl PageRequest {
             .remove("page_size")
             .map_or(Some(DEFAULT_PAGE_ITEMS), |it| it.parse().ok())
             .filter(|it| (1..=PAGE_ITEMS_MAX).contains(it));
+
         let token = query.remove("page_token").filter(|it| !it.is_empty());
         let after = token.map_or(Some(Vec::new()), |it| {
             serde_json::from_slice(&URL_SAFE_NO_PAD.decode(it).ok()?).ok()
         });
+
         Ok(Self {
             size: size.ok_or_else(|| {
                 ApiProblem::invalid(format!(

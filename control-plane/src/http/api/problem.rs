@@ -37,6 +37,7 @@ impl From<Status> for ApiProblem {
             .get(APPROVAL_METADATA_KEY)
             .and_then(|it| it.to_str().ok())
             .filter(|it| !it.is_empty());
+
         let (http, code) = match status.code() {
             _ if approval.is_some() => (StatusCode::ACCEPTED, "approval_required"),
             Code::InvalidArgument => (StatusCode::BAD_REQUEST, "invalid_request"),
@@ -58,6 +59,7 @@ impl From<Status> for ApiProblem {
                 (StatusCode::INTERNAL_SERVER_ERROR, "internal")
             }
         };
+
         Self { approval: approval.map(str::to_owned), ..Self::new(http, code, status.message()) }
     }
 }

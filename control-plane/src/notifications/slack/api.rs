@@ -105,12 +105,14 @@ impl SlackApi<'_> {
         let headers = vec![("authorization", format!("Bearer {token}"))];
         let response =
             http::post((url, self.allow_private), headers, body.to_string(), self.now).await?;
+
         let answer = http_client::read_body(response, ANSWER_BYTES_MAX).await?;
         let answer: Value = serde_json::from_slice(&answer)
             .map_err(|_| format!("the answer to {method} is not JSON"))?;
         if answer["ok"] == true {
             return Ok(answer);
         }
+
         let error = answer["error"].as_str().unwrap_or_default().chars();
         let error: String =
             error.filter(|it| it.is_ascii_lowercase() || *it == '_').take(60).collect();

@@ -95,6 +95,7 @@ pub(super) async fn handle_click(
         ("block_actions", DENY_ACTION) => false,
         _ => return None,
     };
+
     let refused = |problem: String, path| {
         tracing::info!(user = ?text("/user/id"), problem, "refused a vote from Slack");
         Some(render_reply(notifier, &format!("Your vote was not counted: {problem}."), path))
@@ -108,6 +109,7 @@ pub(super) async fn handle_click(
         Ok(account) => account,
         Err(problem) => return refused(problem, None),
     };
+
     let conversation = text("/container/channel_id");
     let ts = text("/container/message_ts");
     if notifier
@@ -118,6 +120,7 @@ pub(super) async fn handle_click(
     {
         drop(notifier.slack.posting.write().await);
     }
+
     let state = notifier.leader.state();
     let now = notifier.leader.now();
     match notifier.slack.clicks.is_new(&account, text("/actions/0/action_ts"), now) {
@@ -125,10 +128,12 @@ pub(super) async fn handle_click(
         Ok(false) => return None,
         Err(problem) => return refused(problem, None),
     }
+
     let voter = match state.slack_voter(&account, now) {
         Ok(voter) => voter.clone(),
         Err(refusal) => return refused(refusal.to_string(), Some(LINK_PAGE)),
     };
+
     let Some(approval) = state.find_approval_of_slack_message(&workspace.name, conversation, ts)
     else {
         return refused(
@@ -142,6 +147,7 @@ pub(super) async fn handle_click(
             Some(&format!("/approvals/{}", approval.id)),
         );
     }
+
     let reason =
         text(&format!("/state/values/{REASON_FIELD}/{REASON_FIELD}/value")).trim().to_owned();
     let follow_up = notifier.ids.new_id("apr", now).parse().ok()?;
@@ -177,6 +183,7 @@ async fn run_command(
         &[text_at(payload, "/team_id")],
         text_at(payload, "/user_id"),
     )?;
+
     // Slack keeps the formatting of a pasted command.
     let words = text_at(payload, "/text")
         .split(|it: char| it.is_whitespace() || it == '`')

@@ -37,6 +37,7 @@ pub(in crate::notifications) fn plan_deliveries(
             _ => Vec::new(),
         };
     };
+
     let id = || approval.id.clone();
     let is_posted = approval.slack_messages.iter().any(|it| it.channel == channel.name);
     let request = Delivery::Slack(SlackDelivery::Request(id()));
@@ -87,6 +88,7 @@ pub(in crate::notifications) async fn deliver(
         None => api.find_workspace().await?,
     };
     let workspace = &memory.workspace.insert(workspace).name;
+
     let state = notifier.leader.state();
     let link = |id: &ApprovalId| notifier.console_link(&format!("/approvals/{id}"));
     let (person, content) = match delivery {
@@ -118,6 +120,7 @@ pub(in crate::notifications) async fn deliver(
             payload::slack_body(notification, notifier.console_link(&notification.path).as_deref()),
         ),
     };
+
     match state
         .slack_link(person)
         .filter(|it| it.account.workspace == *workspace && api.now < it.expires_at)
@@ -137,9 +140,11 @@ async fn post_or_update(
     if let Some(posted) = approval.slack_messages.iter().find(is_own) {
         return api.update_message(posted, content).await;
     }
+
     let _posting = notifier.slack.posting.read().await;
     let conversation = api.target.conversation.clone();
     let ts = api.post_message(&conversation, content.clone()).await?;
+
     let message = SlackMessage {
         channel: channel.name.clone(),
         workspace: workspace.clone(),

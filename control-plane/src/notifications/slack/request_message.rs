@@ -43,6 +43,7 @@ pub(super) fn render_request(
     } else {
         summary::describe_past_request(request)
     };
+
     let mut parts = vec![blocks::title(title), paragraph(&sentence)];
     if request.has_statement() && request.slack_approval_obstacle().is_none() {
         parts.push(blocks::code(&request.statement_text));
@@ -50,6 +51,7 @@ pub(super) fn render_request(
             parts.extend([paragraph("Parameter values:"), blocks::code(&request.bind_summary)]);
         }
     }
+
     let votes = approval.votes.iter().map(|vote| {
         let verb = if vote.approve { "Approved" } else { "Denied" };
         format!(
@@ -65,15 +67,18 @@ pub(super) fn render_request(
     ];
     parts.extend(facts.into_iter().flatten().map(|it| paragraph(&single_line(&it))));
     parts.extend(blocks::footnote(&votes.collect::<Vec<_>>()));
+
     if is_pending {
         parts.extend(render_decision(state, approval, at));
     }
+
     let has_database = request.has_statement() || request.deployment().is_some();
     let database = has_database.then(|| format!("Database: {}", request.database));
     parts.extend(blocks::footnote(
         &database.into_iter().chain([format!("Request: {}", approval.id)]).collect::<Vec<_>>(),
     ));
     parts.extend(link.map(blocks::console_link));
+
     blocks::message(&format!("{title}: {sentence}"), parts)
 }
 
@@ -92,6 +97,7 @@ fn render_decision(state: &ControlState, approval: &Approval, at: Timestamp) -> 
     let holders = requesters.flat_map(|it| state.describe_credential_holders(it, at));
     let warnings = summary::describe_danger(request).into_iter().chain(holders);
     let mut parts: Vec<Value> = warnings.map(|it| paragraph(&format!("⚠ {it}"))).collect();
+
     let step = state.first_incomplete_step(request, &state.valid_approvers(approval, at));
     let mut waiting = format!(
         "Waits for {}",
@@ -104,6 +110,7 @@ fn render_decision(state: &ControlState, approval: &Approval, at: Timestamp) -> 
             &format!(" until <!date^{seconds}^{{date_short_pretty}} at {{time}}|it expires>");
     }
     parts.push(markup(&format!("{waiting}.")));
+
     let sessions = approval.waiters.count_with_status(ApprovalStatus::Pending);
     let note = match request.slack_approval_obstacle() {
         Some(obstacle) => Some(format!("Approve it in Writ, because {obstacle}.")),
@@ -112,10 +119,12 @@ fn render_decision(state: &ControlState, approval: &Approval, at: Timestamp) -> 
         }),
     };
     parts.extend(blocks::footnote(note.as_slice()));
+
     let field =
         json!({ "type": "plain_text_input", "action_id": REASON_FIELD, "max_length": 1_000 });
     let label = plain_text("Reason, shown to the requester");
     parts.push(json!({ "type": "input", "block_id": REASON_FIELD, "optional": true, "label": label, "element": field }));
+
     let deny = json!({ "type": "button", "action_id": DENY_ACTION, "text": plain_text("Deny") });
     let buttons: Vec<Value> = approve_button(request).into_iter().chain([deny]).collect();
     parts.push(json!({ "type": "actions", "block_id": "decision", "elements": buttons }));

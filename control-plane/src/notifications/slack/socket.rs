@@ -74,6 +74,7 @@ async fn open_socket(url: &str, allow_private: bool) -> Result<Socket, String> {
         _ => return Err("Slack named a socket without TLS".to_owned()),
     };
     let url = Url::parse(&url).map_err(|it| it.to_string())?;
+
     let key = generate_key();
     let request = http::client_for(&url, allow_private).await?.get(url);
     let request = request
@@ -84,12 +85,14 @@ async fn open_socket(url: &str, allow_private: bool) -> Result<Socket, String> {
     let response = tokio::time::timeout(http::RESPONSE_TIMEOUT, request.send()).await;
     let response =
         response.map_err(|_| "the socket did not answer")?.map_err(http_client::describe_error)?;
+
     let accept = response.headers().get(header::SEC_WEBSOCKET_ACCEPT);
     if response.status() != StatusCode::SWITCHING_PROTOCOLS
         || accept.is_none_or(|it| *it != derive_accept_key(key.as_bytes()))
     {
         return Err(format!("the socket answered {}", response.status()));
     }
+
     let stream = response.upgrade().await.map_err(http_client::describe_error)?;
     let config = WebSocketConfig::default()
         .max_message_size(Some(MESSAGE_BYTES_MAX))
@@ -117,6 +120,7 @@ impl AppListener {
         let workspace = api.find_workspace().await.map_err(|it| it.to_string())?;
         let url = api.open_connection().await.map_err(|it| it.to_string())?;
         let mut socket = open_socket(&url, allow_private).await?;
+
         let mut pings = tokio::time::interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL);
         let mut heard = Instant::now();
         loop {
@@ -138,6 +142,7 @@ impl AppListener {
                     }
                 }
             };
+
             let Some(outgoing) = outgoing else { continue };
             let sent = tokio::time::timeout(SILENCE_TIMEOUT, socket.send(outgoing)).await;
             sent.map_err(|_| "Slack has stopped reading")?.map_err(|it| it.to_string())?;
@@ -149,6 +154,7 @@ impl AppListener {
         let notifier = Arc::clone(&self.notifier);
         let workspace = workspace.clone();
         let id = envelope.get("envelope_id").cloned();
+
         match text_at(&envelope, "/type") {
             "hello" => _ = self.notifier.slack.problems.lock().remove(&self.channel.name),
             "slash_commands" => {
@@ -174,6 +180,7 @@ impl AppListener {
             }
             _ => {}
         }
+
         id.map(|id| json!({ "envelope_id": id }))
     }
 }

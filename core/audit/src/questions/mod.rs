@@ -86,6 +86,7 @@ impl QuestionParameter {
             let value = value.to_owned();
             Err(QuestionError::Value { name, value, expected })
         };
+
         match self.kind {
             ParameterKind::Text => Ok(quote_literal(value)),
             ParameterKind::Person if value.contains(':') => Ok(quote_literal(value)),
@@ -176,6 +177,7 @@ impl AuditQuestion {
                 valid_names: known,
             });
         }
+
         let values = &self.split_qualified_table(values)[..];
         let mut filled = BTreeMap::new();
         for parameter in self.parameters {
@@ -191,6 +193,7 @@ impl AuditQuestion {
                 }
             }
         }
+
         let lines: Vec<String> =
             self.sql.trim().lines().filter_map(|line| fill_placeholders(line, &filled)).collect();
         Ok(lines.join("\n"))

@@ -144,6 +144,7 @@ impl WitnessPolicy {
                 if url.iter().any(|it| !it.starts_with("https://") && !it.starts_with("http://")) {
                     return Err("a witness's URL starts with https:// or http://".to_owned());
                 }
+
                 let key = VerifierKey::parse_witness(key).map_err(|it| it.to_string())?;
                 let submission_url =
                     url.first().map(|it| format!("{}/add-checkpoint", it.trim_end_matches('/')));
@@ -164,6 +165,7 @@ impl WitnessPolicy {
                 return Err("expected `log KEY`, `witness NAME KEY URL`, `group NAME THRESHOLD MEMBERS` or one `quorum NAME`".to_owned());
             }
         }
+
         Ok(())
     }
 }

@@ -84,6 +84,7 @@ impl ConsistencyProver {
     pub fn new(old: &MerkleFrontier, new_size: u64) -> Self {
         let mut proof = Vec::new();
         let mut missing = Vec::new();
+
         // The path from the root to the old tree's end passes each of its subtrees, largest first.
         let mut old_subtrees = old.subtrees().map(|(_, _, hash)| hash);
         let mut start = 0;
@@ -99,10 +100,12 @@ impl ConsistencyProver {
                 start = middle;
             }
         }
+
         if start > 0 {
             proof.extend(old_subtrees.next().map(Some));
         }
         proof.reverse();
+
         Self { proof, missing, subtree: MerkleFrontier::default() }
     }
 

@@ -139,6 +139,7 @@ impl<'p> WitnessTestimony<'p> {
             .iter()
             .filter(is_cosigned)
             .partition(|it| roots.get(&it.size) == Some(&it.root));
+
         let mut findings: Vec<_> = other
             .iter()
             .map(|it| it.size)
@@ -156,6 +157,7 @@ impl<'p> WitnessTestimony<'p> {
             | WitnessReply::UnknownLake
             | WitnessReply::Failed(_) => None,
         }));
+
         // A cosignature of a larger tree also covers the smaller ones.
         let cosigned_at = |witness: &Witness, size| {
             matching
@@ -167,6 +169,7 @@ impl<'p> WitnessTestimony<'p> {
         let sizes = matching.iter().map(|it| it.size);
         let size =
             sizes.filter(|size| self.policy.is_quorum(|it| cosigned_at(it, *size).is_some())).max();
+
         let is_confirmed = self.replies.is_empty()
             || self.policy.is_quorum(|it| self.replies.get(it.name.as_str()) == Some(&None));
         if findings.is_empty() {
@@ -174,6 +177,7 @@ impl<'p> WitnessTestimony<'p> {
                 (!is_confirmed).then_some(WitnessFinding::NotConfirmed)
             }));
         }
+
         let tree = |size| CosignedTree {
             size,
             witnesses: witnesses

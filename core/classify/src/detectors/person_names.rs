@@ -98,6 +98,7 @@ pub fn find_person_names(text: &str) -> Vec<Range<usize>> {
         let word = text.get(start..).unwrap_or_default();
         let end = start + word.find(|c| !is_part(c)).unwrap_or(word.len());
         at = end;
+
         if !word.starts_with(char::is_uppercase) {
             continue;
         }
@@ -108,6 +109,7 @@ pub fn find_person_names(text: &str) -> Vec<Range<usize>> {
             _ => runs.push(std::iter::once(start..end).collect()),
         }
     }
+
     let word = |range: &Range<usize>| text.get(range.clone()).unwrap_or_default();
     let named = |run: Vec<Range<usize>>| {
         let first = run.first()?;
@@ -122,6 +124,7 @@ pub fn find_person_names(text: &str) -> Vec<Range<usize>> {
         };
         is_name.then_some(whole)
     };
+
     runs.into_iter().filter_map(named).collect()
 }
 

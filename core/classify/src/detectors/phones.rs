@@ -37,6 +37,7 @@ pub(crate) fn national_phone_percent(values: &[&str], clear: fn(&str) -> bool) -
     if few || !dialled.iter().all(|v| could_be_phone(v)) {
         return None;
     }
+
     let others: Vec<String> = dialled.iter().map(|v| scramble_digits(v)).collect();
     let others: Vec<&str> = others.iter().map(String::as_str).collect();
     let of = |plan| {
@@ -50,6 +51,7 @@ pub(crate) fn national_phone_percent(values: &[&str], clear: fn(&str) -> bool) -
             && percent_valid_in_numbering_plan(plan, &others) + MARGIN_OVER_CHANCE_MIN <= found)
             .then_some(found)
     };
+
     let found = DATABASE.iter().filter_map(of).max()?;
     Some((found * dialled.len() + 100 * clear.len()) / tried.len())
 }
@@ -92,6 +94,7 @@ fn is_valid_in_numbering_plan(plan: &Metadata, text: &str) -> bool {
     if abroad.is_some_and(|number| matches_phone_type_pattern(descriptors.mobile(), number)) {
         return true;
     }
+
     match plan.national_prefix() {
         Some("0") => match dialled.strip_prefix('0') {
             Some(number) => {

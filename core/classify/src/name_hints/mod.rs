@@ -409,19 +409,23 @@ pub(crate) fn suggested_category(name: &str) -> Option<DataCategory> {
     if words.iter().any(|w| NON_PERSONAL_QUALIFIERS.contains(&w.as_str())) {
         return None;
     }
+
     static KNOWN: LazyLock<PhraseMatcher> = LazyLock::new(|| {
         PhraseMatcher::new([&PHRASES[..], &secrets::PHRASES, &NUMBER_PHRASES].concat(), |_| true)
     });
+
     // With accents removed, these words for pay would read as `lon` (longitude).
     let pay = |word: &String| matches!(word.as_str(), "løn" | "lön");
     let words: Vec<&str> = words.iter().map(|w| if pay(w) { "lohn" } else { w }).collect();
     let joined = join_words_without_accents(&words);
+
     // The longest phrase wins: `ip_address` is not a postal address.
     let here = KNOWN.longest_match(&joined);
     let (phrase, kind) = here
         .into_iter()
         .chain(translations::match_column_name(&joined))
         .max_by_key(|(phrase, _)| phrase.len())?;
+
     // `tax_id` holds the value itself, but `address_id` only refers to an address.
     let says_about = METADATA_SUFFIXES.contains(&last.as_str())
         && phrase.rsplit('_').next().is_some_and(|end| end != last);
@@ -473,6 +477,7 @@ pub(crate) fn suggests_non_person(name: &str) -> bool {
         "team",
         "airport",
     ];
+
     split_words(name).iter().any(|w| THINGS.contains(&w.as_str()))
 }
 
@@ -511,6 +516,7 @@ pub(crate) fn suggests_people_table(table: &str) -> bool {
         "applicants",
         "leads",
     ];
+
     split_words(table)
         .iter()
         .any(|w| PEOPLE.contains(&w.as_str()) || ABROAD.contains(&format!(" {w} ")))

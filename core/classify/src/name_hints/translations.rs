@@ -237,14 +237,17 @@ pub(crate) fn match_column_name(joined: &str) -> Option<(&'static str, DataCateg
             is_in_spaced_script,
         )
     });
+
     let says = |phrase: &str| match is_in_spaced_script(phrase) {
         true => joined.contains(&format!("_{phrase}_")),
         false => joined.contains(phrase),
     };
+
     let found = KNOWN.longest_match(joined).into_iter();
     let alone = WHOLE_NAME_WORDS.iter().copied().filter(|(whole, _)| *whole == joined);
     let ends = |ending: &&(&str, DataCategory)| joined.trim_end_matches('_').ends_with(ending.0);
     let found = found.chain(alone).chain(COMPOUND_WORD_ENDINGS.iter().filter(ends).copied());
+
     let is_thing = || NON_PERSON_WORDS.split_whitespace().any(says);
     found
         .max_by_key(|(phrase, _)| phrase.len())

@@ -223,6 +223,7 @@ impl Iterator for ScanMatches<'_> {
                     self.match_at_secret_prefix(start, number)
                 }
             };
+
             match look {
                 ScanStep::On(at) => self.offset = at,
                 ScanStep::Found(kind, range) => {
@@ -283,6 +284,7 @@ impl ScanMatches<'_> {
             TriggerByte::Plus => number::match_international_phone(self.text, at),
             TriggerByte::Nothing => None,
         };
+
         found.map_or(ScanStep::On(at + 1), |(kind, range)| ScanStep::Found(kind, range))
     }
 

@@ -19,10 +19,12 @@ pub(super) fn match_mac_or_ipv6(text: &[u8], at: usize, floor: usize) -> Detecto
     if !hex(text.get(at + 1)) || at == 0 || !hex(text.get(at - 1)) {
         return None;
     }
+
     let first = floor.max(at.saturating_sub(IPV6_BYTES_MAX));
     let part = |b: &u8| b.is_ascii_hexdigit() || matches!(b, b':' | b'.');
     let ahead = text.get(first..at)?;
     let start = at - ahead.iter().rev().position(|b| !part(b)).unwrap_or(ahead.len());
+
     let rest = text.get(start..)?;
     let rest = rest.get(..IPV6_BYTES_MAX).unwrap_or(rest);
     let length = rest.iter().position(|b| !part(b)).unwrap_or(rest.len());
@@ -30,9 +32,11 @@ pub(super) fn match_mac_or_ipv6(text: &[u8], at: usize, floor: usize) -> Detecto
     if is_word_byte(byte_before(text, start)) || is_word_byte(text.get(start + length).copied()) {
         return None;
     }
+
     if let Some(hit) = match_mac(text, start, b':') {
         return Some(hit);
     }
+
     let whole = text.get(start..start + length)?;
     let signs = whole.iter().filter(|b| **b == b':').count();
     let address = std::str::from_utf8(whole).ok()?.parse::<Ipv6Addr>().is_ok();

@@ -98,6 +98,7 @@ pub(super) fn match_at_digits(text: &[u8], at: usize, length: usize, floor: usiz
         (8..=12, _) => match_phone_by_keyword(text, at, end),
         _ => None,
     };
+
     match hit {
         Some((kind, range)) => ScanStep::Found(kind, range),
         None => ScanStep::On(end),
@@ -128,6 +129,7 @@ fn match_american_phone(text: &[u8], at: usize) -> DetectorMatch {
     let first = text.get(at).copied()?;
     let bracket = byte_before(text, at) == Some(b'(');
     let lengths: &[usize] = &[3, 3, 4];
+
     let end = if bracket {
         // `(415) 555-2671`
         if text.get(at + 3) != Some(&b')') {
@@ -149,6 +151,7 @@ fn match_american_phone(text: &[u8], at: usize) -> DetectorMatch {
         }
         end
     };
+
     let start = if bracket { at - 1 } else { at };
     let possible = matches!(first, b'2'..=b'9');
     let ends = !is_word_byte(text.get(end).copied()) && text.get(end) != Some(&b'-');
@@ -175,12 +178,14 @@ fn match_national_phone(text: &[u8], at: usize, length: usize) -> DetectorMatch 
     if !(9..=17).contains(&digits) || !is_standalone_token(text, at, end) {
         return None;
     }
+
     let is_grouped =
         |lengths: &[usize]| match_digit_groups(text, at, lengths, |_, _| true).is_some();
     let is_pairs = digits == 10 && is_grouped(&[2; 5]);
     if !is_pairs && (is_grouped(&[4, 2, 2]) || is_grouped(&[2, 2, 4])) {
         return None; // a date
     }
+
     // Part and lot numbers have hyphens.
     let is_spaced = matches!(text.get(at + length), Some(b' ' | b'/' | b')'));
     let is_continued =
@@ -194,6 +199,7 @@ fn match_national_phone(text: &[u8], at: usize, length: usize) -> DetectorMatch 
             }
             _ => false,
         };
+
     let is_named =
         || digits <= 13 && has_keyword_before(text, at, PHONE_WORD_DISTANCE, &PHONE_WORDS);
     let start = at - usize::from(byte_before(text, at) == Some(b'('));

@@ -74,6 +74,7 @@ pub(super) fn match_secret_at_prefix(text: &[u8], start: usize, number: usize) -
         return (!is_word_byte(byte_before(text, start)))
             .then_some((DataCategory::Key, start..end));
     };
+
     match *literal {
         "eyJ" => {
             let end = find_jwt_end(text, start)?;
@@ -195,6 +196,7 @@ pub(super) fn match_assigned_secret(text: &[u8], at: usize) -> DetectorMatch {
     if !byte_before(text, name_end).is_some_and(|b| b.is_ascii_alphabetic()) {
         return None;
     }
+
     let named = SECRET_KEYWORDS.iter().any(|name| {
         name_end.checked_sub(name.len()).is_some_and(|start| {
             text.get(start..name_end).is_some_and(|word| word.eq_ignore_ascii_case(name.as_bytes()))
@@ -204,11 +206,13 @@ pub(super) fn match_assigned_secret(text: &[u8], at: usize) -> DetectorMatch {
     if !named {
         return None;
     }
+
     let after = at + 1 + byte_run_length(text, at + 1, |b| matches!(b, b'=' | b'>'));
     let spaces = byte_run_length(text, after, |b| matches!(b, b' ' | b'\t'));
     if spaces > 4 {
         return None;
     }
+
     likely_password_range(text, after + spaces).map(|range| (DataCategory::Key, range))
 }
 

@@ -114,6 +114,7 @@ impl<'a> AccountGrants<'a> {
                     self.problem("roles", format!("has the role {}", line.privileges.join(", "))),
                 );
             };
+
             let name = object.trim_start_matches("FUNCTION ").trim_start_matches("PROCEDURE ");
             let is_of_server = [
                 "*.",
@@ -125,6 +126,7 @@ impl<'a> AccountGrants<'a> {
             ]
             .iter()
             .any(|it| name.starts_with(it));
+
             // An owner may grant this so that DBAs see all sessions. The edge removes the literals from their SQL.
             let is_optional = |it: &str| it == "PROCESS" && kind == LoginKind::Writer;
             let excess = line
@@ -136,6 +138,7 @@ impl<'a> AccountGrants<'a> {
                 excess.chain(line.can_grant.then_some("GRANT OPTION")).collect();
             (!excess.is_empty()).then(|| self.problem(object, format!("has {}", excess.join(", "))))
         };
+
         self.lines.iter().filter_map(of_line).collect()
     }
 

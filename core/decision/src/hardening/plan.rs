@@ -152,6 +152,7 @@ impl<'a> RolePlan<'a> {
         if self.privileges.other_rows.contains(&relation.oid) {
             return RelationAccess::default();
         }
+
         let of_writer: &[&str] = match relation.kind {
             K::Table | K::PartitionedTable | K::ForeignTable => &["INSERT", "UPDATE", "DELETE"],
             K::View if relation.is_harmless_view => &["SELECT", "INSERT", "UPDATE", "DELETE"],
@@ -165,6 +166,7 @@ impl<'a> RolePlan<'a> {
         let privileges = of_main.privileges.iter();
         let privileges = privileges
             .filter(|it| self.kind == LoginKind::Writer && of_writer.contains(&it.as_str()));
+
         // Never the whole table: a new column must not be readable before it is classified.
         let has_columns = match relation.kind {
             // Only a write names the view itself.
@@ -173,9 +175,11 @@ impl<'a> RolePlan<'a> {
         };
         let columns =
             relation.readable.iter().filter(|it| has_columns && of_main.can_read_column(it));
+
         // Counting rows requires a privilege on some column, or on a table that has none.
         let needs_whole_table = has_columns && relation.has_no_columns;
         let whole = if needs_whole_table { of_main.privileges.get("SELECT") } else { None };
+
         RelationAccess {
             privileges: privileges.chain(whole).cloned().collect(),
             columns: columns.cloned().collect(),
@@ -221,6 +225,7 @@ impl<'a> RolePlan<'a> {
             is_dangerous: false,
             is_new: true,
         });
+
         let relations = self.compare_privileges().filter(Comparison::needs_repair).map(|it| {
             // An urgent revocation takes no lock, because the role's own sessions could hold a conflicting one.
             let lock = if it.has_dangerous_privileges() { String::new() } else { it.lock_sql() };
@@ -232,6 +237,7 @@ impl<'a> RolePlan<'a> {
                 is_new: it.granted == RelationAccess::default(),
             }
         });
+
         schemas.into_iter().chain(relations).collect()
     }
 
@@ -255,9 +261,11 @@ impl<'a> RolePlan<'a> {
             }
             LoginKind::Restricted | LoginKind::Main => ("reads the unmasked columns", "CONNECT"),
         };
+
         let path = writ_sql::parse_search_path(search_path).unwrap_or_default();
         let path = path.iter().map(|schema| quote_identifier(schema));
         let path = Some(path.collect::<Vec<_>>().join(", ")).filter(|it| !it.is_empty());
+
         let mut lines = vec![
             format!(
                 "-- The {} {purpose}. It gets the settings of the main login.",
@@ -273,6 +281,7 @@ impl<'a> RolePlan<'a> {
                 path.as_deref().unwrap_or("''")
             ),
         ];
+
         lines.extend(self.schema_usage_grants_sql());
         lines.extend(
             self.compare_privileges()
@@ -293,6 +302,7 @@ impl<'a> RolePlan<'a> {
                 description,
             });
         };
+
         if !self.privileges.exists() {
             add(
                 "no_role",
@@ -301,6 +311,7 @@ impl<'a> RolePlan<'a> {
             );
             return found;
         }
+
         for fault in &self.privileges.faults {
             let (what, remedy) = fault.description_and_remedy();
             add(&fault.kind, &fault.object, format!("the role {what}; {remedy}"));
@@ -308,12 +319,14 @@ impl<'a> RolePlan<'a> {
         for schema in &self.privileges.closed_schemas {
             add("not_granted", schema, "the role cannot use this schema".into());
         }
+
         for it in self.compare_privileges() {
             let table = format!("{}.{}", it.relation.schema, it.relation.name);
             if self.privileges.other_rows.contains(&it.relation.oid) {
                 let (problem, remedy) = explain_row_visibility_mismatch(it.relation.kind);
                 add("row_security", &table, format!("{problem}; {remedy}"));
             }
+
             for column in it.readable_masked_columns() {
                 add(
                     "reads_masked",
@@ -321,6 +334,7 @@ impl<'a> RolePlan<'a> {
                     "masked, but the role can read it".into(),
                 );
             }
+
             if let Some(extra) = join_sorted_names(it.extra_privileges()) {
                 add("excess", &table, format!("the role has {extra}, and should not"));
             }
@@ -334,6 +348,7 @@ impl<'a> RolePlan<'a> {
                     format!("the role cannot read the unmasked columns {columns}"),
                 );
             }
+
             if self.kind == LoginKind::Writer {
                 let remedy = "make it SECURITY DEFINER, and revoke EXECUTE from PUBLIC";
                 for function in &it.relation.triggers {
@@ -347,6 +362,7 @@ impl<'a> RolePlan<'a> {
                 }
             }
         }
+
         found
     }
 }

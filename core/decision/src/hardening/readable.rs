@@ -93,8 +93,10 @@ fn compute_readable_columns(
         RelationKind::View | RelationKind::Sequence => names().collect(),
         _ => writ_sql::readable_columns(catalog, masks, relation).into_iter().collect(),
     };
+
     let own = writ_sql::relation_masks(catalog, masks, relation);
     let ordering_indexes = writ_sql::indexes_ordered_by_masks(catalog, masks, relation).into_iter();
+
     ReadableRelation {
         ordering_indexes: ordering_indexes
             .map(|(index, column)| (index.to_owned(), column.name.clone()))
@@ -134,10 +136,12 @@ fn triggers_that_read_masked(
         let words: Vec<&str> =
             body.split(|c: char| !(c.is_alphanumeric() || "_.".contains(c))).collect();
         let words: Vec<&str> = words.into_iter().filter(|word| !word.is_empty()).collect();
+
         let last = |word: &str| word.rsplit('.').next().unwrap_or_default().to_owned();
         let is_of_row = |word: &&&str| word.starts_with("new.") || word.starts_with("old.");
         let columns: BTreeSet<String> =
             words.iter().filter(|it| !is_of_row(it)).map(|it| last(it)).collect();
+
         let tables = words.windows(2).filter_map(|pair| match pair {
             ["from" | "join" | "update", table] => Some(last(table)),
             _ => None,
@@ -149,10 +153,12 @@ fn triggers_that_read_masked(
             masked.any(|masked| masked.keys().any(|column| columns.contains(column)))
         })
     };
+
     let triggers =
         catalog.relation_hooks(table.oid).filter(|hook| hook.event == HookEvent::Trigger);
     let functions = triggers.filter_map(|hook| catalog.function_by_oid(hook.function));
     let body = |oid| catalog.function_body(oid).and_then(|it| it.body.as_deref());
+
     functions
         .filter(|it| !it.security_definer && body(it.oid).is_some_and(reads_masked))
         .map(|it| format!("{}.{}", it.schema, it.name))

@@ -80,6 +80,7 @@ impl LimitedRoles {
     ) -> Option<Denial> {
         let role = &database.limited_login(kind)?.username;
         let privileges = self.privileges.get(&kind)?;
+
         facts.reads.iter().chain(&facts.writes).find_map(|used| {
             let (problem, remedy) = if privileges.other_rows.contains(&used.oid) {
                 explain_row_visibility_mismatch(catalog.relation_by_oid(used.oid).map_or(RelationKind::Table, |it| it.kind))
@@ -90,6 +91,7 @@ impl LimitedRoles {
             } else {
                 return None;
             };
+
             Some(Denial {
                 reason: format!("{}.{} cannot be used under the role {role}: {problem}", used.schema, used.name),
                 next_step: format!(
@@ -122,6 +124,7 @@ pub fn ddl_probes<'s>(
     let is_named = |schema: &&str| policies.iter().any(|file| file.text.contains(schema));
     let schemas: BTreeSet<&str> =
         schemas.filter(is_named).take(SCHEMAS_MAX).chain([default_schema, "any_schema"]).collect();
+
     let probe = |schema: &str, kind| StatementFacts {
         kinds: [kind].into(),
         statements: 1,
@@ -134,6 +137,7 @@ pub fn ddl_probes<'s>(
         },
         ..StatementFacts::default()
     };
+
     let kinds = [StatementKind::Create, StatementKind::Alter, StatementKind::Drop];
     schemas.into_iter().flat_map(|schema| kinds.map(|kind| probe(schema, kind))).collect()
 }
@@ -173,6 +177,7 @@ pub fn needs_main_login(facts: &StatementFacts) -> bool {
         | K::Empty
         | K::Unknown => false,
     };
+
     // A conflict target needs the SELECT privilege on its columns.
     let finds_by_masked =
         facts.rows.upserts && facts.opaque.iter().any(|why| matches!(why, OpaqueReason::Oracle(_)));

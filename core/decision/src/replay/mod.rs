@@ -208,15 +208,18 @@ impl UnrecordedInputs {
                 all.push(context);
             }
         }
+
         fn update_delegation(
             context: &mut RequestContext,
             change: impl FnOnce(&mut DelegatedContext),
         ) {
             context.delegated.as_mut().map(Arc::make_mut).map(change);
         }
+
         let names_console = known.application_name == writ_model::channel::CONSOLE_APPLICATION_NAME;
         let is_delegated = known.delegated.is_some();
         let mut all = vec![known];
+
         // Any client can use that name.
         if names_console {
             let is_export = facts.kinds.contains(&writ_model::StatementKind::CopyOut);
@@ -224,6 +227,7 @@ impl UnrecordedInputs {
                 if is_export { SessionChannel::ConsoleExport } else { SessionChannel::Console };
             add_context_variants(&mut all, &[channel], |context, it| context.channel = *it);
         }
+
         if is_delegated {
             let channels = [SessionChannel::Query, SessionChannel::ProposeChange];
             add_context_variants(&mut all, &channels, |context, it| context.channel = *it);
@@ -231,6 +235,7 @@ impl UnrecordedInputs {
                 update_delegation(context, |it| it.has_read.clone_from(tags))
             });
         }
+
         if who != PrincipalKind::Service {
             add_context_variants(&mut all, &self.logins, |context, login| {
                 context.authentication = Some(Arc::new(AuthenticationFacts {
@@ -239,6 +244,7 @@ impl UnrecordedInputs {
                 }));
             });
         }
+
         if self.reads_usage {
             add_context_variants(
                 &mut all,
@@ -246,11 +252,13 @@ impl UnrecordedInputs {
                 |context, usage| context.usage = *usage,
             );
         }
+
         if !facts.writes.is_empty() {
             add_context_variants(&mut all, &[COUNT_ABOVE_THRESHOLDS], |context, rows| {
                 context.rows_undone = Some(*rows)
             });
         }
+
         all
     }
 }
@@ -287,6 +295,7 @@ impl RecordedDecision<'_> {
             if !self.agrees_with_policy_decision(&then.decision) {
                 continue;
             }
+
             let is_same =
                 std::ptr::eq(policies.recorded, policies.current) && past_actor == current_actor;
             let before = if is_same {
@@ -295,6 +304,7 @@ impl RecordedDecision<'_> {
                 self.decide(policies.current, current_actor, context)
             };
             let after = self.decide(policies.proposed, proposed_actor, context);
+
             if self.is_opaque_due_to_masks() && before.masks != after.masks {
                 return Err(ReplayObstacle::DependsOnMasks);
             }
@@ -306,10 +316,12 @@ impl RecordedDecision<'_> {
             if may_fail && changes.is_empty() {
                 return Err(ReplayObstacle::DependsOnMasks);
             }
+
             if *agreed.get_or_insert_with(|| changes.clone()) != changes {
                 return Err(ReplayObstacle::UnrecordedInput);
             }
         }
+
         agreed.ok_or(ReplayObstacle::NotReproduced)
     }
 
@@ -324,6 +336,7 @@ impl RecordedDecision<'_> {
             Ok(session) => session,
             Err(decision) => return refused(*decision),
         };
+
         match session.masks_for_columns(self.sensitive) {
             Ok(masks) => ReplayedDecision {
                 decision: session.decide_facts(self.facts, self.sensitive),
@@ -359,6 +372,7 @@ impl RecordedDecision<'_> {
             "mask" => "allow",
             other => other,
         };
+
         let of_policy = self.rule_ids().filter(|it| {
             ![OBSERVED_HOLD_RULE, READ_UNTRUSTED_TEXT_RULE].contains(it)
                 && !it.starts_with(TEMPLATE_RULE_PREFIX)
@@ -388,6 +402,7 @@ impl RecordedDecision<'_> {
                 decision.verdict = Verdict::Allow;
             }
         }
+
         let old = &before.decision;
         let new = &after.decision;
         let kinds = match (&old.verdict, &new.verdict) {
@@ -409,15 +424,18 @@ impl RecordedDecision<'_> {
             ),
             (_, Verdict::Allow) => vec![C::Allowed],
         };
+
         let with_cause = |kind: C| match kind {
             C::LooserLimits | C::TighterLimits => (kind, differing_limit_rules(policies, old, new)),
             _ if kind.widens_access() => (kind, differing_rules(old, new)),
             _ => (kind, differing_rules(new, old)),
         };
         let mut changes: DecisionChanges = kinds.into_iter().map(with_cause).collect();
+
         let connects = |it: &Decision| !matches!(it.verdict, Verdict::Deny(_));
         if connects(old) && connects(new) {
             changes.extend(self.mask_changes(&before.masks, &after.masks));
+
             let is_lower =
                 |one: &[u64; 5], other: &[u64; 5]| one.iter().zip(other).all(|(a, b)| a <= b);
             let limits = compare_strictness(
@@ -427,6 +445,7 @@ impl RecordedDecision<'_> {
                 [C::LooserLimits, C::TighterLimits],
             );
             changes.extend(limits.into_iter().map(|kind| (kind, "session limits".to_owned())));
+
             let activity = compare_strictness(
                 &before.visible_activity,
                 &after.visible_activity,
@@ -434,9 +453,11 @@ impl RecordedDecision<'_> {
                 [C::Unmasked, C::Masked],
             );
             changes.extend(activity.into_iter().map(|kind| (kind, "server activity".to_owned())));
+
             let other_role = (before.role != after.role).then(|| after.role.unwrap_or_default());
             changes.extend(other_role.map(|role| (C::OtherRole, role)));
         }
+
         changes
     }
 
@@ -448,6 +469,7 @@ impl RecordedDecision<'_> {
             }
             (_, other) => other.is_none(),
         };
+
         let mut changes = DecisionChanges::new();
         for table in &self.facts.reads {
             for name in &table.columns {
@@ -465,6 +487,7 @@ impl RecordedDecision<'_> {
                             .clone(),
                     )
                 };
+
                 let kinds = [DecisionChange::Unmasked, DecisionChange::Masked];
                 let mut found =
                     compare_strictness(&kind(before), &kind(after), hides_all_of, kinds);
@@ -477,6 +500,7 @@ impl RecordedDecision<'_> {
                 changes.extend(found.into_iter().map(|kind| (kind, column.to_string())));
             }
         }
+
         changes
     }
 }
@@ -518,10 +542,12 @@ fn are_limits_at_least_as_strict(one: &Limits, other: &Limits) -> bool {
             is_lower(it.rows_max, theirs.rows_max) && is_lower(it.bytes_max, theirs.bytes_max)
         })
     };
+
     // Without a rule, a low default applies to guesses. Any new value may therefore be higher.
     let has_bits = |own: &writ_model::LeakLimit| {
         other.bits.iter().any(|it| it.principal == own.principal && own.bits_max <= it.bits_max)
     };
+
     is_lower(one.rows_max, other.rows_max)
         && is_lower(one.bytes_max, other.bytes_max)
         && is_lower(one.rows_affected_max, other.rows_affected_max)

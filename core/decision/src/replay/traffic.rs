@@ -167,14 +167,17 @@ impl TrafficReplayer {
             .chain(proposed.iter().flat_map(|(files, _)| files.to_vec()))
             .chain(writ_policy::default_pack())
             .collect();
+
         let context_columns =
             CONTEXT_ATTRIBUTE_COLUMNS.into_iter().filter_map(|(names, column)| {
                 strings_in_rules_with_attributes(&all, names).map(|_| column)
             });
+
         let compile = |files| Policies::compile(&with_default_pack(files)).ok().map(Arc::new);
         let versions: BTreeMap<_, _> =
             past().filter_map(|(number, files)| Some((number, compile(files)?))).collect();
         let current = Arc::clone(versions.get(&history.current_version())?);
+
         Some(Self {
             proposed: proposed.map_or_else(|| Arc::clone(&current), |(_, it)| it),
             context_columns: context_columns.collect(),
@@ -214,6 +217,7 @@ impl TrafficReplayer {
     ) -> Option<[Actor; 3]> {
         let ids: Vec<PrincipalId> =
             group.chain().map(|id| id.parse().ok()).collect::<Option<_>>()?;
+
         let actor = |groups_of: u64, has_left: &dyn Fn(&PrincipalId, &GroupName) -> bool| {
             let member = |(place, id)| {
                 let then = self.history.principal_at_epoch(id, group.epoch)?.clone();
@@ -225,12 +229,14 @@ impl TrafficReplayer {
                 ids.iter().enumerate().map(member).collect::<Option<Vec<_>>>()?.into_iter();
             Some(Actor { principal: chain.next()?, chain: chain.collect() }.with_groups_at(at))
         };
+
         let left_before = |id: &PrincipalId, name: &GroupName| {
             removal.is_some_and(|it| it.member == id && it.already_left.contains(name))
         };
         let left_after = |id: &PrincipalId, name: &GroupName| {
             left_before(id, name) || removal.is_some_and(|it| (it.member, it.group) == (id, name))
         };
+
         Some([
             actor(group.epoch, &|_, _| false)?,
             actor(u64::MAX, &left_before)?,
@@ -267,17 +273,20 @@ impl TrafficReplayer {
         let (facts, sensitive) = traffic.facts_for_group(group).ok_or(ReplayObstacle::NoFacts)?;
         let number = self.history.version_at_epoch(group.epoch);
         let recorded = self.versions.get(&number).ok_or(ReplayObstacle::NoHistory)?;
+
         // Temporary access can end, and `context.now` can pass a limit, between a group's statements.
         let moment = |at| {
             self.actors(group, at, removal).map(|it| (at, it)).ok_or(ReplayObstacle::NoHistory)
         };
         let mut moments = vec![moment(group.first_at)?, moment(group.last_at)?];
         moments.dedup_by(|one, other| one.1 == other.1 && group.inputs.hour.is_empty());
+
         let actors: Vec<_> = moments.iter().map(|(_, actors)| actors).collect();
         let key = format!("{:?}", (number, actors, &group.inputs));
         if let Some(known) = self.results.get(&key) {
             return known.clone();
         }
+
         let mut inputs = Vec::new();
         for (at, [past, current, proposed]) in moments {
             let known = group.request_context(&past, at);
@@ -290,12 +299,14 @@ impl TrafficReplayer {
                 context,
             }));
         }
+
         let database = &self.current_database(&group.inputs).ok_or(ReplayObstacle::NoHistory)?;
         let DecisionInputs { decision, rules, .. } = &group.inputs;
         let statement = RecordedDecision { facts, sensitive, database, decision, rules };
         let policies =
             ReplayPolicies { recorded, current: &self.current, proposed: &self.proposed };
         let result = statement.replay(policies, &inputs);
+
         self.results.insert(key, result.clone());
         result
     }

@@ -50,9 +50,11 @@ pub(super) fn account_histories(events: &[TimedEvent]) -> AccountHistories {
             }
             continue;
         }
+
         if !kind.starts_with("principal_") {
             continue;
         }
+
         let payload = event.payload();
         if kind == "principal_added" {
             let is_disabled = payload.pointer("/principal/disabled") == Some(&true.into());
@@ -67,6 +69,7 @@ pub(super) fn account_histories(events: &[TimedEvent]) -> AccountHistories {
             lives.insert(json_str_at(&payload, "/principal/id").to_owned(), life);
             continue;
         }
+
         let Some(life) = lives.get_mut(json_str_at(&payload, "/id")) else { continue };
         let shut = life.disabled.last_mut().filter(|(_, enabled)| enabled.is_none());
         match (kind, shut) {
@@ -78,6 +81,7 @@ pub(super) fn account_histories(events: &[TimedEvent]) -> AccountHistories {
             _ => {}
         }
     }
+
     AccountHistories(lives)
 }
 
@@ -94,16 +98,19 @@ pub(super) fn account_rows(
         // A rehired user had to stay disabled only until the return date.
         let until = leaver.and_then(|leaver| leaver.returned).map_or(end, |back| back.min(end));
         let shut_at = life.disabled_since(until);
+
         let enabled = life.disabled.iter().filter_map(|(_, enabled)| *enabled);
         let enabled = enabled.filter(|enabled| *enabled < end).max();
         let used = [Some(life.added_at), enabled, sessions.last_use_before(principal, end)];
         let used = used.into_iter().flatten().max().unwrap_or(end);
+
         let hours = |left: Moment, shut: Moment| {
             let taken = shut.micros_since(left).max(0);
             taken / HOUR_US + i64::from(taken % HOUR_US > 0)
         };
         let reviewed = life.reviewed.iter().rfind(|at| **at < end).copied();
         let after = |left| sessions.count_leaver_sessions(principal, left, until);
+
         AccountRow {
             principal: names.intern(principal),
             kind: names.intern(principal.split(':').next().unwrap_or_default()),
@@ -127,5 +134,6 @@ pub(super) fn account_rows(
             ),
         }
     };
+
     lives.0.iter().filter(|(_, life)| life.added_at < end).map(&mut row).collect()
 }

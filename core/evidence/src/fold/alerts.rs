@@ -25,6 +25,7 @@ pub(super) fn alert_rows(
         let kind = event.body.kind.as_str();
         let payload = event.payload();
         let number = json_int_at(&payload, "/number");
+
         if kind == "alert_raised" {
             let mut text = |path| names.intern(json_str_at(&payload, path));
             let row = AlertRow {
@@ -42,6 +43,7 @@ pub(super) fn alert_rows(
             open.insert(number, alerts.len());
             alerts.push((row, BTreeSet::new()));
         }
+
         let Some((row, involved)) = open.get(&number).and_then(|at| alerts.get_mut(*at)) else {
             continue;
         };
@@ -53,6 +55,7 @@ pub(super) fn alert_rows(
             open.remove(&number);
         }
     }
+
     alerts.retain(|(row, _)| row.closed_at.is_none_or(|at| at >= settings.period_start));
     let row = |(row, involved)| AlertRow { involved: join_commas(involved).into(), ..row };
     alerts.into_iter().map(row).collect()
@@ -65,6 +68,7 @@ pub(super) fn detection_days(
 ) -> Vec<DetectionDay> {
     let reports = || events.iter().filter(|event| event.body.kind == "detections_ran");
     let Some(first) = reports().next() else { return Vec::new() };
+
     let mut days = BTreeMap::<_, (i64, i64)>::new();
     for event in reports().filter(|event| event.at >= settings.period_start) {
         let payload = event.payload();
@@ -74,6 +78,7 @@ pub(super) fn detection_days(
             *failures += json_int_at(rule, "/failures").clamp(0, RUNS_MAX);
         }
     }
+
     let mut rows = Vec::new();
     let mut day = settings.period_start.max(first.at).start_of_day();
     while day < settings.period_end {
@@ -86,5 +91,6 @@ pub(super) fn detection_days(
         }
         day = next;
     }
+
     rows
 }

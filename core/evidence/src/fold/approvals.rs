@@ -47,6 +47,7 @@ fn approval_from_request(
 ) -> TrackedApproval {
     let on_behalf_of = names.intern_list(json_strings_at(payload, "/request/on_behalf_of"));
     let has_no_quorum = payload.pointer("/request/quorum") == Some(&0.into());
+
     TrackedApproval {
         is_confirmation_enough: has_no_quorum && !on_behalf_of.is_empty(),
         row: ApprovalRow {
@@ -100,6 +101,7 @@ impl TrackedApproval {
             "approval_revoked" => "revoked",
             _ => return,
         };
+
         let is_over = matches!(&*self.row.status, "revoked") || &*self.row.status == "used";
         if !is_over || status == "revoked" {
             self.row.status = names.intern(status);
@@ -117,6 +119,7 @@ pub(super) fn approval_rows(
     // Statement ids are globally unique, so they identify a request even after it moves to another approval.
     let mut waiting: HashMap<String, WaitingStatement> = HashMap::new();
     let mut uses = Vec::new();
+
     for event in events.iter().filter(|event| event.body.kind.starts_with("approval_")) {
         let payload = event.payload();
         let id = json_str_at(&payload, "/id").to_owned();
@@ -153,10 +156,12 @@ pub(super) fn approval_rows(
             }
             _ => {}
         }
+
         if let Some(known) = known.get_mut(&id) {
             known.apply_event(event, &payload, names);
         }
     }
+
     let in_period =
         known.into_values().filter(|known| known.last_event_at >= settings.period_start);
     let rows = in_period.map(|TrackedApproval { mut row, approved_by, .. }| {

@@ -21,6 +21,7 @@ pub(super) fn change_rows(
     let mut rules = Vec::new();
     // The command that uses an approval of a change logs that use first, with the same time and actor.
     let mut approved: HashMap<(Moment, &str), String> = HashMap::new();
+
     for event in events {
         let kind = event.body.kind.as_str();
         let payload = event.payload();
@@ -29,10 +30,12 @@ pub(super) fn change_rows(
         if kind == "approval_used" && json_str_at(&payload, "/key") == id {
             approved.insert(command, id.to_owned());
         }
+
         let change = parse_account_change(kind, &payload, &mut groups);
         if event.at < settings.period_start {
             continue;
         }
+
         let actor = names.intern(&event.body.actor);
         if let Some((subject, before, after)) = change {
             accounts.push(AccountChange {
@@ -59,6 +62,7 @@ pub(super) fn change_rows(
             });
         }
     }
+
     (accounts, rules)
 }
 
@@ -108,6 +112,7 @@ fn parse_account_change(
             json_str_at(payload, "/request")
         )
     };
+
     Some(match kind {
         "principal_added" => {
             let id = json_str_at(payload, "/principal/id").to_owned();
@@ -138,6 +143,7 @@ fn describe_rule_change(kind: &str, payload: &Value) -> Option<String> {
         format!("{database} {}.{}.{}", part("schema"), part("relation"), part("column"))
     };
     let count = |path: &str| payload.pointer(path).and_then(Value::as_array).map_or(0, Vec::len);
+
     Some(match kind {
         "policies_applied" => {
             let files = payload.pointer("/files").and_then(Value::as_array);

@@ -75,6 +75,7 @@ impl DailyHistory<'_, '_> {
         if from < period.period_start {
             from = from.plus_micros(DAY_US);
         }
+
         while from.plus_micros(DAY_US) <= period.period_end {
             let to = from.plus_micros(DAY_US);
             let day = PeriodSettings {
@@ -83,6 +84,7 @@ impl DailyHistory<'_, '_> {
                 outcome_before: period.outcome_before.min(to),
                 ..period.clone()
             };
+
             let rows = self.tables_for_day(tables, day, names);
             values.extend(CHECKS.iter().map(|check| {
                 let found = check.run(&rows);
@@ -92,6 +94,7 @@ impl DailyHistory<'_, '_> {
             }));
             from = to;
         }
+
         values
     }
 
@@ -102,6 +105,7 @@ impl DailyHistory<'_, '_> {
         names: &mut StringInterner,
     ) -> PopulationTables {
         let statements = rows_of_day(&tables.statements, |row| row.time, &day);
+
         let used: HashSet<_> =
             statements.iter().filter_map(|row| row.approval_id.as_ref()).collect();
         let is_in =
@@ -117,6 +121,7 @@ impl DailyHistory<'_, '_> {
             ..row.clone()
         };
         let approvals = tables.approvals.iter().filter(concerns).map(then).collect();
+
         PopulationTables {
             approvals,
             access: rows_of_day(&tables.access, |row| row.time, &day),

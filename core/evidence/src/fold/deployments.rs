@@ -40,6 +40,7 @@ pub(super) fn deployment_rows(
             _ => {}
         }
     }
+
     let earliest_end = settings.period_start.plus_micros(-DeploymentRow::TOLERANCE_US);
     rows.retain(|row| row.ends_at >= earliest_end);
     rows

@@ -146,6 +146,7 @@ impl<'s> RecordFold<'s> {
     ) -> Self {
         borders.extend([seals.start_index(), seals.end_index()]);
         let leavers = options.leavers.as_deref().unwrap_or_default();
+
         Self {
             options,
             format,
@@ -181,11 +182,13 @@ impl<'s> RecordFold<'s> {
                 self.last_record_at.map_or_else(String::new, |at| format!(" after {}", at.short()));
             return Err(FoldError::Order { expected, found, after });
         }
+
         let read = |bytes: &[u8]| {
             let reason = |error: writ_audit::DecodeError| error.to_string();
             let unreadable = |reason| FoldError::Record { index: found, reason };
             Record::decode(bytes).map_err(reason).map_err(unreadable)
         };
+
         let (level, record) = match line {
             RecordLine::Whole { record, .. } => {
                 match detachable::is_detachable_stripped(&record) {
@@ -213,10 +216,12 @@ impl<'s> RecordFold<'s> {
             }
             RecordLine::Elsewhere { level, .. } => (level, None),
         };
+
         self.tree.push(level, hash).ok_or(FoldError::Subtree(found))?;
         if self.root_sizes.contains(&self.tree.size()) {
             self.roots.insert(self.tree.size(), self.tree.root());
         }
+
         record.into_iter().for_each(|record| self.apply_record(found, record));
         Ok(())
     }
@@ -225,10 +230,12 @@ impl<'s> RecordFold<'s> {
         let at = Moment::from(record.at);
         self.last_record_at = Some(at);
         self.first_record = Some(self.first_record.map_or(at, |first| first.min(at)));
+
         let is_late = index >= self.start_index;
         if is_late {
             self.streams.add_record(&record, at);
         }
+
         let settings = &self.options.settings;
         let in_period = is_late && at >= settings.period_start && at < settings.period_end;
         let Record { source, seq, at: _, body } = record;
@@ -309,6 +316,7 @@ impl<'s> RecordFold<'s> {
         let mut refused = self.failed_logins;
         let mut reads = self.reads;
         let mut servers = self.servers;
+
         sort_and_deduplicate_events(&mut events);
         if self.format >= 9 {
             for event in &events {
@@ -316,14 +324,17 @@ impl<'s> RecordFold<'s> {
             }
         }
         let events_missing = first_event_sequence_gap(&events);
+
         let settings = &options.settings;
         let lives = accounts::account_histories(&events);
         let accounts = accounts::account_rows(&lives, &sessions, settings, &mut names);
         let (approvals, approval_uses) = approvals::approval_rows(&events, settings, &mut names);
         let (account_changes, rule_changes) = changes::change_rows(&events, settings, &mut names);
+
         let principals =
             accounts.iter().map(|account: &crate::tables::AccountRow| &*account.principal);
         let unknown_leavers = sessions.leavers().leavers_without_principal(principals);
+
         let (mut statements, mut access) = statements.into_rows(&events);
         // Records arrive grouped by edge, but readers expect time order.
         statements.sort_by_key(|row| row.time);
@@ -332,6 +343,7 @@ impl<'s> RecordFold<'s> {
         session_rows.sort_by_key(|row| row.time);
         refused.sort_by_key(|row| row.time);
         reads.sort_by_key(|row| row.time);
+
         let edges = streams::enrolled_edges(&events);
         let tables = PopulationTables {
             settings: settings.clone(),
@@ -354,12 +366,15 @@ impl<'s> RecordFold<'s> {
             review_items: reviews::review_item_rows(&events, settings, &mut names),
             deployments: deployments::deployment_rows(&events, settings, &mut names),
         };
+
         let days = (options.framework == Framework::Fedramp).then(|| {
             let known = days::DailyHistory { accounts: lives, sessions, streams: &streams, edges };
             known.daily_results(&tables, &mut names)
         });
+
         let mysql_databases = servers::mysql_databases(&events, settings.period_start);
         let unread = servers.databases_without_final_reading(&tables.sessions, settings.period_end);
+
         FoldOutput {
             uncounted_databases: &unread - &mysql_databases,
             mysql_databases,

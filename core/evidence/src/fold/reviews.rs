@@ -95,6 +95,7 @@ pub(super) fn review_item_rows(
             _ => {}
         }
     }
+
     items.iter_mut().for_each(TrackedItem::make_changes_final);
     let rows = items.into_iter().map(|item| item.row);
     rows.filter(|row| row.closed_at.is_none_or(|at| at >= settings.period_start)).collect()

@@ -96,6 +96,7 @@ impl ServerFold {
             server.readings.sort_by_key(|reading| reading.at);
             let database = names.intern(server.database_name());
             let segments = server.split_at_counter_resets();
+
             let begin = server.readings.first().map_or(settings.period_end, |first| first.at);
             let mut from = settings.period_start.max(begin.start_of_day());
             while from < settings.period_end {
@@ -111,6 +112,7 @@ impl ServerFold {
                 from = to;
             }
         }
+
         rows.sort_by(|one, other| (&one.day, &one.database).cmp(&(&other.day, &other.database)));
         rows
     }
@@ -198,6 +200,7 @@ impl ServerReadings {
         for reading in &self.readings {
             by_process.entry(&reading.process).or_default().push(reading);
         }
+
         // The connections that a dead process opened after its last reading are unknown.
         let last = self.readings.last().map_or(0, |reading| reading.at.micros());
         let gone: Vec<Moment> = by_process
@@ -206,6 +209,7 @@ impl ServerReadings {
             .filter(|reading| reading.at.micros() + PRESUMED_DEAD_AFTER_US < last)
             .map(|reading| reading.at)
             .collect();
+
         let mut segments: Vec<Vec<BypassBounds>> = Vec::new();
         let mut before: Option<&CounterReading> = None;
         for reading in self.readings.iter().filter(|reading| reading.server_count.is_some()) {
@@ -219,6 +223,7 @@ impl ServerReadings {
                 segments.push(Vec::new());
             }
             before = Some(reading);
+
             let (opened_count, opened_max) =
                 edge_connection_count_bounds(&by_process, reading, &gone);
             let lower = server_count - opened_max;
@@ -227,6 +232,7 @@ impl ServerReadings {
                 BypassBounds { at: reading.at, server_count, opened_count, lower, upper_bound };
             segments.last_mut().into_iter().for_each(|segment| segment.push(beyond));
         }
+
         segments.iter_mut().for_each(|segment| tighten_bypass_bounds(segment));
         segments
     }
@@ -249,6 +255,7 @@ fn edge_connection_count_bounds(
         if process.1 > reading.at.micros() {
             continue;
         }
+
         let next = own.partition_point(|its| its.at < reading.at);
         let last = next.checked_sub(1).and_then(|at| own.get(at));
         least += last.map_or(0, |last| last.opened_count);
@@ -261,6 +268,7 @@ fn edge_connection_count_bounds(
         // Eight unknown bounds would overflow.
         most = (most + its_most).min(UNBOUNDED_COUNT);
     }
+
     (least, most)
 }
 
@@ -292,12 +300,14 @@ fn reconcile_daily_connections(
         uncertain: 0,
         counter_reset: None,
     };
+
     // Use the first reading after each end of the day, or else the last reading.
     let all = || (0..).zip(segments).flat_map(|(n, s)| s.iter().map(move |beyond| (n, *beyond)));
     let place = |at: Moment| all().find(|(_, beyond)| beyond.at >= at).or_else(|| all().last());
     let (Some((first, begin)), Some((last, end))) = (place(from), place(to)) else {
         return unknown;
     };
+
     let begins_late = begin.at > from.plus_micros(PRESUMED_DEAD_AFTER_US)
         && all().all(|(_, its)| its.at >= begin.at);
     if begins_late || end.at < to.plus_micros(-PRESUMED_DEAD_AFTER_US) || begin.at >= to {
@@ -306,6 +316,7 @@ fn reconcile_daily_connections(
     if first != last {
         return ServerDay { counter_reset: Some(true), ..unknown };
     }
+
     let counted = end.server_count - begin.server_count;
     let known = ServerDay { counted_by_server: Some(counted), ..unknown };
     // Contradictory bounds indicate a pooler between the edges and the server.
@@ -318,6 +329,7 @@ fn reconcile_daily_connections(
             ..known
         };
     }
+
     let more = (end.lower - begin.upper_bound).max(0);
     ServerDay {
         opened_by_edges: Some(counted - more),

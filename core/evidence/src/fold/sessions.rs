@@ -40,9 +40,11 @@ impl<'s> SessionFold<'s> {
         if self.leavers.find(&actor_user).is_some() {
             self.leaver_sessions.entry(actor_user.clone()).or_default().push(at);
         }
+
         if !in_period {
             return;
         }
+
         let row = SessionRow {
             time: at,
             lake_index: index,
@@ -59,6 +61,7 @@ impl<'s> SessionFold<'s> {
                 application_name: names.intern(&session.application_name),
             }),
         };
+
         self.open.insert(row.session_id.clone(), self.rows.len());
         self.rows.push(row);
     }

@@ -52,6 +52,7 @@ impl StatementFold {
         let RecordPosition { at, index, source, seq } = place;
         let session = &intent.session;
         let profile = &intent.profile;
+
         let row = StatementRow {
             time: at,
             lake_index: index,
@@ -74,11 +75,13 @@ impl StatementFold {
             record: RecordOrigin { source, seq },
             protected: None,
         };
+
         for (relations, operation) in [(&profile.reads, "read"), (&profile.writes, "write")] {
             for relation in relations {
                 self.add_access_rows(names, &row, relation, operation);
             }
         }
+
         self.open.insert(row.statement_id.clone(), self.rows.len());
         self.rows.push(row);
     }
@@ -106,6 +109,7 @@ impl StatementFold {
                 effect: row.effect.clone(),
             });
         };
+
         if relation.columns.is_empty() {
             used("", None, false);
         }

@@ -53,9 +53,11 @@ impl StreamCount {
         } else if record.seq != self.last_seq.saturating_add(1) {
             self.is_contiguous = false;
         }
+
         self.last_seq = record.seq;
         self.records += 1;
         self.latest = self.latest.max(at.micros());
+
         match &record.body {
             // Without a first sequence number, the second field is a count; 0 means unknown.
             RecordBody::Gap(gap) if gap.first == 0 => self.add_lost_records(gap.last.max(1)),
@@ -104,6 +106,7 @@ impl StreamFold {
             let known = latest.entry(name(source)).or_default();
             *known = stream.latest.max(*known);
         }
+
         let none = BTreeMap::new();
         let end = settings.period_end;
         let streams = if is_day {
@@ -111,12 +114,14 @@ impl StreamFold {
         } else {
             &self.totals
         };
+
         // A removed edge cannot report anything later.
         let reaches = |edge: &str| {
             let gone = |edge: &Edge| edge.removed.is_some_and(|at| at < end);
             let known = edges.get(edge)?;
             Some(gone(known) || latest.get(edge).is_some_and(|last| *last >= end.micros()))
         };
+
         let row = |source: &str, stream: &StreamCount| StreamRow {
             source: source.into(),
             first_seq: stream.first_seq,
@@ -127,6 +132,7 @@ impl StreamFold {
             reaches_period_end: reaches(&name(source)),
         };
         let mut rows: Vec<StreamRow> = streams.iter().map(|(source, s)| row(source, s)).collect();
+
         let empty = StreamCount { first_seq: 1, ..StreamCount::default() };
         let here: BTreeSet<String> = streams.keys().map(|source| name(source)).collect();
         let is_silent = |(edge, known): &(&String, &Edge)| {
@@ -134,6 +140,7 @@ impl StreamFold {
             !was_gone && known.enrolled < end && !here.contains(*edge)
         };
         rows.extend(edges.iter().filter(is_silent).map(|(edge, _)| row(edge, &empty)));
+
         rows
     }
 

@@ -59,10 +59,12 @@ impl<'p> LinkChecker<'p> {
         self.errors.clear();
         let mut all = Vec::new();
         visit_fields(document, &mut |name, value| all.push((name, value)));
+
         let texts = all.iter().filter_map(|(name, value)| Some((*name, value.as_str()?)));
         for (name, text) in texts {
             self.check_string_field(name, text);
         }
+
         for (name, value) in all {
             match name {
                 "rlinks" => value
@@ -81,6 +83,7 @@ impl<'p> LinkChecker<'p> {
                 _ => {}
             }
         }
+
         std::mem::take(&mut self.errors)
     }
 

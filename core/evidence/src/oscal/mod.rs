@@ -90,6 +90,7 @@ pub(crate) fn write_document(
         last.lake, last.root, settings.period_start, settings.period_end, setup.exported_at
     );
     let namespace = NameUuid::from_url(&format!("{NAMESPACE} {namespace}"));
+
     let documents = DocumentBuilder { evidence, files, namespace };
     let document = match name {
         CATALOG_FILE => documents.build_catalog(),
@@ -97,6 +98,7 @@ pub(crate) fn write_document(
         PLAN_FILE => documents.assessment_plan(),
         _ => documents.assessment_results(),
     };
+
     serde_json::to_writer_pretty(&mut *out, &document)?;
     out.write_all(b"\n")
 }
@@ -187,6 +189,7 @@ impl DocumentBuilder<'_> {
             })
             .map(activity)
             .collect();
+
         let ssp = self.uuid_for("ssp");
         let mut resources = vec![json!({
             "uuid": ssp,
@@ -200,6 +203,7 @@ impl DocumentBuilder<'_> {
             let id = self.uuid_for("questions");
             resources.push(json!({"uuid": id, "title": title, "rlinks": [link]}));
         }
+
         json!({"assessment-plan": {
             "uuid": self.uuid_for(PLAN_FILE),
             "metadata": self.build_metadata("Assessment plan"),
@@ -215,6 +219,7 @@ impl DocumentBuilder<'_> {
         let evidence = self.evidence;
         let settings = &evidence.options.settings;
         let seals = &evidence.checkpoints;
+
         let seal = |signed: &writ_audit::SignedCheckpoint| {
             format!("{} {}", signed.content.number, signed.content.root)
         };
@@ -224,11 +229,13 @@ impl DocumentBuilder<'_> {
             .map(|first| property_json("first-checkpoint", seal(first)))
             .collect();
         props.push(property_json("last-checkpoint", seal(&seals.last)));
+
         let ExportOptions { organization, system, preparer, .. } = &evidence.options;
         let names = [("organization", organization), ("system", system), ("preparer", preparer)];
         props.extend(
             names.into_iter().filter_map(|(key, name)| Some(property_json(key, name.as_ref()?))),
         );
+
         let observations: Vec<Value> = evidence
             .results
             .iter()
@@ -247,12 +254,14 @@ impl DocumentBuilder<'_> {
             "observations": observations,
             "remarks": self.limitation_remarks(),
         });
+
         let findings: Vec<Value> =
             self.controls().iter().flat_map(|c| self.control_findings(c)).collect();
         // OSCAL allows a list to be absent but not empty.
         if let (Some(result), false) = (result.as_object_mut(), findings.is_empty()) {
             result.insert("findings".to_owned(), findings.into());
         }
+
         let is_evidence = |file: &&ManifestEntry| !file.name.starts_with(DIRECTORY);
         let resources = self.files.iter().filter(is_evidence).map(|file| self.file_resource(file));
         json!({"assessment-results": {
@@ -294,6 +303,7 @@ impl DocumentBuilder<'_> {
             TestKind::Completeness => "gaps",
             TestKind::Review => "to-judge",
         };
+
         let evidence = [
             (format!("populations/{population}.jsonl.gz"), "the whole population"),
             (format!("queries/{id}.sql"), "the test as SQL"),
@@ -302,6 +312,7 @@ impl DocumentBuilder<'_> {
         let evidence = evidence.map(
             |(file, what)| json!({"href": format!("#{}", self.uuid_for(&file)), "description": what}),
         );
+
         json!({
             "uuid": self.uuid_for(&format!("observation {id}")),
             "title": id,
@@ -325,12 +336,14 @@ impl DocumentBuilder<'_> {
             .copied()
             .filter(|o| matches!(o.status, TestStatus::NoExceptions | TestStatus::ExceptionsNoted))
             .collect();
+
         let failed = conclusive.iter().any(|outcome| !outcome.findings.items.is_empty());
         let reviews = all.iter().flatten().filter(|o| o.kind == TestKind::Review).count();
         let whole = conclusive.len() + reviews == all.len() && !conclusive.is_empty();
         if !failed && (!whole || !self.evidence.integrity_errors.is_empty()) {
             return Vec::new();
         }
+
         let (state, reason) =
             if failed { ("not-satisfied", "fail") } else { ("satisfied", "pass") };
         let observed = |o: &&TestResult| json!({"observation-uuid": self.uuid_for(&format!("observation {}", o.id))});
@@ -339,6 +352,7 @@ impl DocumentBuilder<'_> {
             "" => "Applies only to databases accessed through Writ".to_owned(),
             limit => format!("Applies only to databases accessed through Writ; {limit}"),
         };
+
         let finding = |objective: String| {
             json!({
                 "uuid": self.uuid_for(&format!("finding {objective}")),

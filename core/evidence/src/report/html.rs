@@ -46,11 +46,13 @@ pub(super) fn render_page(report: &Report) -> String {
     if let Some(alarm) = &report.integrity_warning {
         let _ = writeln!(page, "<p class=\"alarm\">{}</p>", escape_html(alarm));
     }
+
     let _ = writeln!(page, "<h1>{title}</h1>\n<p class=\"lead\">{}</p>", escape_html(INTRODUCTION));
     render_summary_fields(&report.identification, &mut page);
     let conclusion = render_rich_text(&report.conclusion);
     let _ = writeln!(page, "<h2>Conclusion</h2>\n<p class=\"lead\">{conclusion}</p>");
     render_summary_fields(&report.results, &mut page);
+
     for (number, section) in (1..).zip(&report.sections) {
         let class = if number == 1 { " class=\"page\"" } else { "" };
         let _ = writeln!(page, "<h2{class}>{number}. {}</h2>", escape_html(&section.title));
@@ -67,6 +69,7 @@ pub(super) fn render_page(report: &Report) -> String {
             }
         }
     }
+
     page
 }
 

@@ -30,18 +30,21 @@ pub(super) fn build_sections(evidence: &Evidence, controls: &ControlCatalog) -> 
         title: title.to_owned(),
         blocks: [muted_paragraph(about)].into_iter().chain(tables).collect(),
     };
+
     let mut review = vec![
         build_test_results_table(evidence, TestKind::Review),
         ContentBlock::Paragraph(vec![styled_span(TextStyle::Strong, "Items to review")]),
         build_findings_table(evidence, &[TestKind::Review]),
     ];
     review.extend(unknown_leavers_note(evidence));
+
     let mut findings =
         vec![build_findings_table(evidence, &[TestKind::Exception, TestKind::Completeness])];
     if let Some(responses) = build_responses_table(evidence) {
         let heading = vec![styled_span(TextStyle::Strong, "Management's responses")];
         findings.extend([ContentBlock::Paragraph(heading), responses]);
     }
+
     vec![
         section(
             "Exceptions and gaps noted",
@@ -146,6 +149,7 @@ fn build_test_results_table(evidence: &Evidence, kind: TestKind) -> ContentBlock
         ];
         TableRow { id: Some(outcome.id), cells }
     };
+
     let rows = evidence.results_of_kind(kind).map(test).collect();
     let header = &["Test performed", "Population", "Result"];
     ContentBlock::Table(ReportTable { header, width_percents: &[56, 22, 22], rows })
@@ -190,6 +194,7 @@ fn controls_section(evidence: &Evidence, controls: &ControlCatalog) -> Section {
             let these = objectives.join(", ");
             notes.push(plain_text(format!("Objectives: {} of {all} ({these})", objectives.len())));
         }
+
         let title = if title.is_empty() { Vec::new() } else { vec![plain_text(title)] };
         table_row(vec![
             TableCell { text: vec![styled_span(TextStyle::Strong, id)], notes: title },
@@ -197,6 +202,7 @@ fn controls_section(evidence: &Evidence, controls: &ControlCatalog) -> Section {
             control_results_cell(evidence, control),
         ])
     };
+
     let header = &["Control", "Objective for database access", "Tests"];
     let rows = controls.covered.iter().map(control).collect();
     let about = "The results support an assessment of each control but do not replace it. They apply only to databases accessed through Writ.";
@@ -215,6 +221,7 @@ fn not_covered_section(evidence: &Evidence, controls: &ControlCatalog) -> Sectio
     };
     let tests = evidence.skipped_tests.iter().map(|t| line(t.title, t.reason, t.other_system));
     let mut rows: Vec<TableRow> = tests.collect();
+
     let (explained, unexplained): (Vec<_>, Vec<_>) =
         controls.not_shown.iter().partition(|control| !control.reason.is_empty());
     rows.extend(
@@ -225,6 +232,7 @@ fn not_covered_section(evidence: &Evidence, controls: &ControlCatalog) -> Sectio
         let why = "Not related to database access";
         rows.push(line(&ids.join(", "), why, "Other systems"));
     }
+
     let table = ReportTable {
         header: &["Item", "Reason", "Source of evidence"],
         width_percents: &[34, 33, 33],
@@ -256,10 +264,12 @@ fn thresholds_section(evidence: &Evidence) -> Section {
             settings.outcome_before.short(),
         ),
     ];
+
     let limit = |(what, limit): (&str, String)| {
         table_row(vec![plain_text(what).into(), plain_text(limit).into()])
     };
     let rows = limits.into_iter().map(limit).collect();
+
     let about = "The preparer chose these thresholds. Compare them with the written policy.";
     Section {
         title: "Thresholds".to_owned(),
@@ -280,6 +290,7 @@ fn verification_section(evidence: &Evidence) -> Section {
     let whole = format_thousands(counts.complete);
     let bare = format_thousands(counts.stripped);
     let partial = format_thousands(counts.redacted);
+
     let records = vec![
         say(format!("The records are verified against checkpoint {} of audit log ", last.number)),
         code(&last.lake),
@@ -291,6 +302,7 @@ fn verification_section(evidence: &Evidence) -> Section {
             ". Verified in full: {whole} records. Verified without SQL text: {bare}. Redacted, so that only their existence is verified: {partial}. This pack {texts} SQL text and parameter values. The report is not signed; the first two commands below re-create it from the records. The organization, system, preparer, thresholds, termination list and responses are stated by the preparer."
         )),
     ];
+
     let script = vec![
         say("Obtain ".to_owned()),
         code("verify-evidence.py"),
@@ -298,11 +310,13 @@ fn verification_section(evidence: &Evidence) -> Section {
         code(&hex::encode(Sha256::digest(VERIFIER_SCRIPT))),
         say(". Obtain the public key from the organization through a separate channel.".to_owned()),
     ];
+
     let made = format!(
         "Generated {} by {}.",
         evidence.options.exported_at.short(),
         evidence.options.writ_version
     );
+
     Section {
         title: "How to verify this report".to_owned(),
         blocks: vec![

@@ -70,6 +70,7 @@ fn tests_sheet(evidence: &Evidence) -> Sheet {
         ("Result", MEDIUM),
     ];
     let mut sheet = Sheet::with_header("tests", &columns);
+
     for outcome in &evidence.results {
         let TestResult { id, title, description, findings, .. } = outcome;
         let names = [*id, title, description.procedure, description.population].map(text_cell);
@@ -81,6 +82,7 @@ fn tests_sheet(evidence: &Evidence) -> Sheet {
             text_cell(test_result_text(outcome)),
         ]));
     }
+
     sheet
 }
 
@@ -96,6 +98,7 @@ fn findings_sheet(evidence: &Evidence) -> Sheet {
         ("Response", WIDE),
     ];
     let mut sheet = Sheet::with_header("findings", &columns);
+
     let mut left = 0;
     for TestResult { id, finding, kind, findings, details, .. } in &evidence.results {
         let kind = match kind {
@@ -117,6 +120,7 @@ fn findings_sheet(evidence: &Evidence) -> Sheet {
         }
         left += details.len().saturating_sub(ROWS_MAX);
     }
+
     add_omitted_count_row(&mut sheet, left, "results.json");
     sheet
 }

@@ -16,6 +16,7 @@ pub(super) fn report_identification_fields(evidence: &Evidence) -> Vec<SummaryFi
     let setup = &evidence.options;
     let from = setup.settings.period_start.short();
     let to = setup.settings.period_end.short();
+
     let counted = tables.server_sessions.iter().map(|row| &row.database);
     let scope = format!(
         "Databases: {}. Activity: {}, {}, {}.",
@@ -24,6 +25,7 @@ pub(super) fn report_identification_fields(evidence: &Evidence) -> Vec<SummaryFi
         format_count_with_noun(tables.sessions.len(), "client session", "client sessions"),
         format_count_with_noun(tables.statements.len(), "SQL statement", "SQL statements"),
     );
+
     let system = setup.system.as_deref().unwrap_or("Databases accessed through Writ");
     let preparer = setup.preparer.as_deref().unwrap_or("Not stated");
     vec![
@@ -44,6 +46,7 @@ pub(super) fn overall_conclusion(evidence: &Evidence) -> RichText {
     let tested = tests().filter(|test| test.findings.cases > 0).count();
     let failed = tests().filter(|test| test.status == TestStatus::ExceptionsNoted).count();
     let is_complete = evidence.completeness_gaps().is_empty();
+
     let (tone, verdict) = match (failed, tested) {
         _ if !evidence.integrity_errors.is_empty() => {
             let reason = " The audit log does not match its signed checkpoints.";
@@ -57,6 +60,7 @@ pub(super) fn overall_conclusion(evidence: &Evidence) -> RichText {
         (0, _) if is_complete => (TextStyle::Good, "No exceptions noted."),
         (0, _) => (TextStyle::Look, "Qualified: the evidence is incomplete."),
     };
+
     let passed = tests().filter(|test| test.status == TestStatus::NoExceptions).count();
     let tests = format_count_with_noun(tested, "control test", "control tests");
     let mut reason = match evidence.exception_count() {
@@ -72,6 +76,7 @@ pub(super) fn overall_conclusion(evidence: &Evidence) -> RichText {
     } else {
         " The audit log may not cover all database activity; see Completeness below."
     });
+
     vec![styled_span(tone, verdict), styled_span(TextStyle::Plain, reason)]
 }
 

@@ -91,6 +91,7 @@ impl Sheet {
     pub(super) fn add_row(&mut self, cells: impl IntoIterator<Item = SheetCell>) {
         self.row_count += 1;
         let _ = write!(self.rows_xml, "<row r=\"{}\">", self.row_count);
+
         for (at, cell) in cells.into_iter().enumerate() {
             let place = format!(
                 "r=\"{}{}\" s=\"{}\"",
@@ -119,6 +120,7 @@ impl Sheet {
                 }
             };
         }
+
         self.rows_xml.push_str("</row>");
     }
 
@@ -156,6 +158,7 @@ pub(super) fn build_xlsx(title: &str, made_at: Moment, sheets: &[Sheet]) -> io::
     let mut zip = Zip::default();
     let numbers = || (1..).zip(sheets);
     let all = |line: fn((usize, &Sheet)) -> String| numbers().map(line).collect::<String>();
+
     let types = all(|(at, _)| {
         format!(
             "<Override PartName=\"/xl/worksheets/sheet{at}.xml\" ContentType=\"{CONTENT_TYPE_PREFIX}.worksheet+xml\"/>"
@@ -167,18 +170,21 @@ pub(super) fn build_xlsx(title: &str, made_at: Moment, sheets: &[Sheet]) -> io::
     zip.add_zip_entry("_rels/.rels", &format!(
         "{XML_DECLARATION}<Relationships xmlns=\"{PACKAGE_NS}/relationships\"><Relationship Id=\"rId1\" Type=\"{RELATIONSHIPS_NS}/officeDocument\" Target=\"xl/workbook.xml\"/><Relationship Id=\"rId2\" Type=\"{PACKAGE_NS}/relationships/metadata/core-properties\" Target=\"docProps/core.xml\"/></Relationships>"
     ))?;
+
     let made = made_at.to_string();
     let made = made.get(..19).unwrap_or_default();
     zip.add_zip_entry("docProps/core.xml", &format!(
         "{XML_DECLARATION}<cp:coreProperties xmlns:cp=\"{PACKAGE_NS}/metadata/core-properties\" xmlns:dc=\"http://purl.org/dc/elements/1.1/\" xmlns:dcterms=\"http://purl.org/dc/terms/\" xmlns:xsi=\"http://www.w3.org/2001/XMLSchema-instance\"><dc:title>{}</dc:title><dcterms:created xsi:type=\"dcterms:W3CDTF\">{made}Z</dcterms:created></cp:coreProperties>",
         escape_xml(title)
     ))?;
+
     let names = all(|(at, sheet)| {
         format!("<sheet name=\"{}\" sheetId=\"{at}\" r:id=\"rId{at}\"/>", sheet.name)
     });
     zip.add_zip_entry("xl/workbook.xml", &format!(
         "{XML_DECLARATION}<workbook xmlns=\"{SPREADSHEET_NS}\" xmlns:r=\"{RELATIONSHIPS_NS}\"><sheets>{names}</sheets></workbook>"
     ))?;
+
     let links = all(|(at, _)| {
         format!(
             "<Relationship Id=\"rId{at}\" Type=\"{RELATIONSHIPS_NS}/worksheet\" Target=\"worksheets/sheet{at}.xml\"/>"
@@ -188,6 +194,7 @@ pub(super) fn build_xlsx(title: &str, made_at: Moment, sheets: &[Sheet]) -> io::
     zip.add_zip_entry("xl/_rels/workbook.xml.rels", &format!(
         "{XML_DECLARATION}<Relationships xmlns=\"{PACKAGE_NS}/relationships\">{links}<Relationship Id=\"rId{styles}\" Type=\"{RELATIONSHIPS_NS}/styles\" Target=\"styles.xml\"/></Relationships>"
     ))?;
+
     zip.add_zip_entry("xl/styles.xml", &styles_xml())?;
     for (at, sheet) in numbers() {
         zip.add_zip_entry(&format!("xl/worksheets/sheet{at}.xml"), &sheet.to_xml())?;
@@ -203,6 +210,7 @@ fn styles_xml() -> String {
     let plain = font("", 11);
     let bold = font("<b/>", 11);
     let title = font("<b/>", 15);
+
     let top = "<alignment vertical=\"top\"/>";
     let look = |format: u8, font: u8, fill: u8, align: &str| {
         format!(
@@ -216,6 +224,7 @@ fn styles_xml() -> String {
         look(49, 1, 2, ""),
         look(49, 2, 0, ""),
     ];
+
     format!(
         "{XML_DECLARATION}<styleSheet xmlns=\"{SPREADSHEET_NS}\"><numFmts count=\"1\"><numFmt numFmtId=\"164\" formatCode=\"yyyy\\-mm\\-dd\\ hh:mm:ss\"/></numFmts><fonts count=\"3\">{plain}{bold}{title}</fonts><fills count=\"3\"><fill><patternFill patternType=\"none\"/></fill><fill><patternFill patternType=\"gray125\"/></fill><fill><patternFill patternType=\"solid\"><fgColor rgb=\"FFF2F4F7\"/></patternFill></fill></fills><borders count=\"1\"><border><left/><right/><top/><bottom/><diagonal/></border></borders><cellStyleXfs count=\"1\"><xf numFmtId=\"0\" fontId=\"0\" fillId=\"0\" borderId=\"0\"/></cellStyleXfs><cellXfs count=\"5\">{}</cellXfs><cellStyles count=\"1\"><cellStyle name=\"Normal\" xfId=\"0\" builtinId=\"0\"/></cellStyles></styleSheet>",
         looks.concat()
@@ -246,6 +255,7 @@ impl Zip {
         let packed = compress_to_vec(text.as_bytes(), COMPRESSION_LEVEL);
         crc.update(text.as_bytes());
         let at = len_as_u32(&self.out)?;
+
         // These fields appear in both the local header and the central directory.
         let mut common = Vec::new();
         [ZIP_VERSION, ZIP_UTF8_FLAG, DEFLATE]
@@ -255,16 +265,19 @@ impl Zip {
         sizes.iter().for_each(|part| common.extend(part.to_le_bytes()));
         common.extend(u16::try_from(name.len()).map_err(io::Error::other)?.to_le_bytes());
         common.extend([0; 2]);
+
         self.out.extend(b"PK\x03\x04");
         self.out.extend(&common);
         self.out.extend(name.as_bytes());
         self.out.extend(packed);
+
         self.central_directory.extend(b"PK\x01\x02");
         self.central_directory.extend(ZIP_VERSION.to_le_bytes());
         self.central_directory.extend(common);
         self.central_directory.extend([0; 10]);
         self.central_directory.extend(at.to_le_bytes());
         self.central_directory.extend(name.as_bytes());
+
         self.count += 1;
         Ok(())
     }

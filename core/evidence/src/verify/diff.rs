@@ -93,6 +93,7 @@ impl<'f> FileComparer<'f> {
                 self.report_missing_lines();
             }
         }
+
         self.differences.truncate(DIFFERENCES_SHOWN_MAX);
         self.differences
     }

@@ -113,6 +113,7 @@ pub(super) fn verify_legacy_files(
             format!("the listed SQL files are not those of format {format}"),
         );
     }
+
     if let Ok(file) = files.open(RESULTS_FILE) {
         let mut text = Vec::new();
         file.take(IN_MEMORY_FILE_BYTES_MAX).read_to_end(&mut text)?;
@@ -122,6 +123,7 @@ pub(super) fn verify_legacy_files(
             verdict.add_failure(RESULTS_FILE, "the test results do not match the records");
         }
     }
+
     let is_population = |name: &String| name.starts_with("populations/");
     let is_newer = |name: &String| first_format_with_file(name) > *format;
     for name in names.iter().filter(|name| !is_population(name) && !is_newer(name)) {
@@ -145,6 +147,7 @@ fn stored_results_match_recomputed(
         let id = if id == "reviewed" && format == 1 { "dormant" } else { id };
         evidence.result(id).map(|test| test.findings.cases)
     };
+
     // A test that came with its records cannot have a population in an earlier format. Those of format 9 came later.
     let expected = || {
         evidence.results.iter().filter(|test| {
@@ -152,6 +155,7 @@ fn stored_results_match_recomputed(
             format >= first || (first < 9 && test.findings.cases > 0)
         })
     };
+
     stored.tests.len() == expected().count()
         && stored.tests.iter().zip(expected()).all(|(stored, test)| {
             stored.id == test.id

@@ -104,6 +104,7 @@ pub fn verify(files: &dyn PackFiles, trusted: &TrustRoots<'_>) -> io::Result<Ver
             return Ok(verdict);
         }
     };
+
     if let Some(fault) = manifest.setup.first_invalid_option() {
         verdict.add_failure(MANIFEST_FILE, fault);
     }
@@ -114,6 +115,7 @@ pub fn verify(files: &dyn PackFiles, trusted: &TrustRoots<'_>) -> io::Result<Ver
     {
         verdict.add_failure(MANIFEST_FILE, "file is not in canonical form");
     }
+
     check_file_hashes(files, &manifest.files, &mut verdict)?;
     let seals = match manifest.decode_checkpoints() {
         Ok(seals) => seals,
@@ -122,10 +124,12 @@ pub fn verify(files: &dyn PackFiles, trusted: &TrustRoots<'_>) -> io::Result<Ver
             return Ok(verdict);
         }
     };
+
     let Some(evidence) = fold_and_verify_records(files, &manifest, &seals, trusted, &mut verdict)
     else {
         return Ok(verdict);
     };
+
     let mut names = evidence.file_names();
     for ManifestEntry { name, .. } in &manifest.files {
         if name != RECORDS_FILE && !names.contains(name) {
@@ -133,6 +137,7 @@ pub fn verify(files: &dyn PackFiles, trusted: &TrustRoots<'_>) -> io::Result<Ver
             verdict.add_failure(name, why);
         }
     }
+
     if manifest.format < FORMAT_VERSION {
         earlier_formats::verify_legacy_files(
             files,
@@ -142,8 +147,10 @@ pub fn verify(files: &dyn PackFiles, trusted: &TrustRoots<'_>) -> io::Result<Ver
             &mut verdict,
         )?;
     }
+
     compare_generated_files(files, &evidence, &names, &manifest.files, &mut verdict)?;
     check_oscal_links(files, &manifest, &mut verdict)?;
+
     let theirs = &manifest.setup.writ_version;
     let ours = trusted.version;
     if theirs != ours && !verdict.findings.is_empty() {
@@ -153,6 +160,7 @@ pub fn verify(files: &dyn PackFiles, trusted: &TrustRoots<'_>) -> io::Result<Ver
             format!("the pack was exported by {theirs}, but this is {ours}. {why}"),
         );
     }
+
     verdict.evidence = Some(evidence);
     Ok(verdict)
 }
@@ -193,6 +201,7 @@ fn compare_generated_files(
             names.iter().map(|name| (name, scope.spawn(move || compare(name)))).collect();
         threads.into_iter().map(|(name, thread)| (name, join_thread(thread))).collect()
     });
+
     for (name, found) in compared {
         match found? {
             Some(found) => found.into_iter().for_each(|what| verdict.add_failure(name, what)),
@@ -215,6 +224,7 @@ fn check_file_hashes(
             verdict.add_failure(&entry.name, "file is missing");
             continue;
         }
+
         let mut file = files.open(&entry.name)?;
         let mut sha256 = Sha256::new();
         let mut block = vec![0; BLOCK_BYTES];
@@ -227,6 +237,7 @@ fn check_file_hashes(
             sha256.update(block.get(..count).unwrap_or_default());
             bytes += count as u64;
         }
+
         if hex::encode(sha256.finalize()) != entry.sha256 || bytes != entry.bytes {
             verdict.add_failure(
                 &entry.name,
@@ -234,6 +245,7 @@ fn check_file_hashes(
             );
         }
     }
+
     let own = [MANIFEST_FILE, MANIFEST_HASH_FILE];
     let is_listed = |name: &&String| {
         own.contains(&name.as_str()) || listed.iter().any(|entry| entry.name == **name)
@@ -310,6 +322,7 @@ fn feed_records_to_fold(files: &dyn PackFiles, fold: &mut RecordFold<'_>) -> Res
         let _taken = send.send(part);
         read
     };
+
     thread::scope(|scope| {
         let reading = scope.spawn(read);
         for (number, line) in (1_u64..).zip(parts.into_iter().flatten()) {
@@ -333,10 +346,12 @@ fn fold_and_verify_records(
         verdict.add_failure(RECORDS_FILE, error);
         return None;
     }
+
     let mut folded = fold.finish();
     earlier_formats::remove_newer_columns(&mut folded.tables, manifest.format);
     let evidence = Evidence::new(manifest.setup.clone(), seals.clone(), folded);
     evidence.integrity_errors.iter().for_each(|doubt| verdict.add_failure(RECORDS_FILE, doubt));
+
     if !trusted.keys.is_empty() {
         seals
             .check_signatures(trusted.keys)
@@ -347,11 +362,13 @@ fn fold_and_verify_records(
         Ok(cosigned) => verdict.cosigned = cosigned,
         Err(reason) => verdict.add_failure(MANIFEST_FILE, reason),
     }
+
     for anchor in trusted.anchors {
         if let Some(what) = describe_anchor_mismatch(&evidence, anchor) {
             verdict.add_failure(RECORDS_FILE, what);
         }
     }
+
     Some(evidence)
 }
 
@@ -360,6 +377,7 @@ fn describe_anchor_mismatch(evidence: &Evidence, anchor: &Anchor) -> Option<Stri
     let Anchor { lake, checkpoint, records, root, key: _ } = anchor;
     let last = &evidence.checkpoints.last.content;
     let label = format!("your anchor (checkpoint {checkpoint}, {records} records)");
+
     if *lake != last.lake {
         return Some(format!("{label} is for lake `{lake}`, but the pack is from `{}`", last.lake));
     }
@@ -370,6 +388,7 @@ fn describe_anchor_mismatch(evidence: &Evidence, anchor: &Anchor) -> Option<Stri
             last.tree_size
         ));
     }
+
     match evidence.roots.get(records) {
         _ if *records == 0 => None,
         Some(found) if found == root => None,
@@ -421,6 +440,7 @@ fn check_oscal_links(
             Err(error) => verdict.add_failure(name, format!("invalid JSON: {error}")),
         }
     }
+
     let listed = manifest.files.iter().map(|file| (file.name.as_str(), file.sha256.as_str()));
     let all = documents.iter().map(|(_, document)| document);
     let mut links = oscal::links::LinkChecker::new(manifest.setup.framework, listed, all);

@@ -307,6 +307,7 @@ impl Impact {
             let rewrite = if *rewrites { "rewrites" } else { "does not rewrite" };
             format!("{mode} on {}: blocks {blocks}, and {rewrite} the table", display_name(table))
         };
+
         let cut = self.truncated.then(|| format!("lists are cut off after {ENTRIES_MAX} entries"));
         let all = [
             ("Dry run", self.describe_dry_run()),

@@ -110,6 +110,7 @@ impl GrantBinding {
             hash.update((bytes.len() as u64).to_be_bytes());
             hash.update(bytes);
         };
+
         field(what);
         field(self.principal.to_string().as_bytes());
         if let Some(session) = session {
@@ -117,13 +118,16 @@ impl GrantBinding {
         }
         field(self.database.as_str().as_bytes());
         field(self.role.as_bytes());
+
         field(&(self.search_path.len() as u64).to_be_bytes());
         for schema in &self.search_path {
             field(schema.as_bytes());
         }
+
         field(&self.statement);
         field(&self.bind);
         field(&self.basis.0);
+
         hash.finalize().into()
     }
 }

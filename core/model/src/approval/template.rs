@@ -85,6 +85,7 @@ impl Template {
             .into_iter()
             .chain(&self.parameters)
             .try_for_each(|name| validate_name_syntax(name))?;
+
         let users = self.groups.len() + self.principals.len();
         let distinct: BTreeSet<&String> = self.parameters.iter().collect();
         let problem = if RESERVED_NAMES.contains(&self.name.as_str()) {

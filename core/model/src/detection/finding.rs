@@ -57,6 +57,7 @@ impl Finding {
             records,
             sessions,
         } = other;
+
         if *at >= self.at {
             self.summary = summary.clone();
             self.subject = subject.clone();
@@ -64,10 +65,12 @@ impl Finding {
             self.environment = environment.clone();
             self.database = database.clone();
         }
+
         self.count = self.count.saturating_add(*count);
         self.involved.extend(involved.iter().cloned());
         self.records.extend(records);
         self.sessions.extend(sessions.iter().cloned());
+
         while self.records.len() > LINKS_MAX {
             let second = self.records.iter().nth(1).copied();
             self.records.retain(|it| Some(*it) != second);
@@ -111,6 +114,7 @@ impl<'r> FindingCollector<'r> {
     /// Adds a row from time `at`. `value` returns the text of a column, or `None` if it is NULL or missing.
     pub fn add_row<'v>(&mut self, at: Timestamp, value: impl Fn(&str) -> Option<&'v str>) {
         self.row_count += 1;
+
         let text = |column: &str, chars_max| {
             let chars = value(column).unwrap_or_default().chars().take(chars_max);
             chars.map(|c| if c.is_control() { ' ' } else { c }).collect::<String>()
@@ -129,6 +133,7 @@ impl<'r> FindingCollector<'r> {
             records: value("lake_index").into_iter().flat_map(str::parse).collect(),
             sessions: value("session_id").into_iter().flat_map(str::parse).collect(),
         };
+
         let known = self.findings.entry(finding.key.clone());
         known.and_modify(|it| it.merge(&finding)).or_insert(finding);
     }

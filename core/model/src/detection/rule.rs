@@ -121,6 +121,7 @@ impl DetectionRule {
         if text.len() > RULE_BYTES_MAX {
             return Err(format!("a file has at most {RULE_BYTES_MAX} bytes"));
         }
+
         let settings = parse_settings(text)?;
         let find = |name: &str| settings.iter().find(|it| it.0 == name).map(|it| it.1);
         let require = |name: &str| {
@@ -131,10 +132,12 @@ impl DetectionRule {
         let list = |text: &str| -> Vec<String> {
             text.split(',').map(|it| it.trim().to_owned()).collect()
         };
+
         let title = require("title")?;
         if title.len() > TITLE_BYTES_MAX || title.contains(char::is_control) {
             return Err(format!("a title is one line of at most {TITLE_BYTES_MAX} bytes"));
         }
+
         let severity = find("severity").unwrap_or(Severity::Medium.as_str());
         let mut severities = [Severity::Low, Severity::Medium, Severity::High].into_iter();
         let record_kinds = find("on").map(list).unwrap_or_default();
@@ -144,6 +147,7 @@ impl DetectionRule {
                 RECORD_KINDS.join(", ")
             ));
         }
+
         let timeout = find("timeout").map(|it| parse_duration("timeout", it, TIMEOUT_SECONDS));
         Ok(Self {
             name: name.clone(),
@@ -217,6 +221,7 @@ fn split_query(text: &str) -> Result<Vec<QueryPart>, String> {
     let mut current = String::new();
     let mut rest = text;
     let mut has_ended = false;
+
     while let Some(first) = rest.chars().next() {
         let end_of = |closer: &str, skipped: usize| {
             let found = rest.get(skipped..).and_then(|it| it.find(closer));
@@ -248,12 +253,15 @@ fn split_query(text: &str) -> Result<Vec<QueryPart>, String> {
             }
             current.push_str(rest.get(..length).unwrap_or_default());
         }
+
         rest = rest.get(length..).unwrap_or_default();
     }
+
     parts.push(QueryPart::Text(current));
     if !(0..VARIABLES.len()).all(|index| parts.contains(&QueryPart::Variable(index))) {
         return Err("each run would report the same records; add `lake_index BETWEEN :first_record AND :last_record`".to_owned());
     }
+
     Ok(parts)
 }
 

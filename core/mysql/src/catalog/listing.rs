@@ -32,6 +32,7 @@ impl CatalogListing {
             views,
             routines,
         ] = &self.definitions;
+
         // Each entry has the kind, the rows, and the number of their values that are the name.
         let parts = [
             ("table", tables, 2),
@@ -45,6 +46,7 @@ impl CatalogListing {
             ("view", views, 2),
             ("routine", routines, 2),
         ];
+
         let is_of_view = |row: &TextRow| views.iter().any(|view| view.get(..2) == row.get(..2));
         let mut objects = BTreeMap::<String, [String; 6]>::new();
         for (kind, rows, length) in parts {
@@ -72,6 +74,7 @@ impl CatalogListing {
                 entry[5].push_str(&format!("{details:?}"));
             }
         }
+
         objects.into_values().collect()
     }
 

@@ -39,6 +39,7 @@ pub fn catalog_queries(version: ServerVersion) -> [String; CATALOG_QUERY_COUNT] 
             "SELECT {schema}, {columns} FROM information_schema.{from} WHERE {schema} NOT IN ({system}) ORDER BY 1, 2{order}"
         )
     };
+
     // A default can read other columns of its row, as a generated column does. MySQL lists a literal without quotes.
     let default = match version.is_mariadb {
         true => "column_default",
@@ -51,6 +52,7 @@ pub fn catalog_queries(version: ServerVersion) -> [String; CATALOG_QUERY_COUNT] 
             "check_constraints JOIN information_schema.table_constraints USING (constraint_schema, constraint_name)",
         ),
     };
+
     [
         select("table_schema", "table_name, table_type, engine", "tables", ""),
         select(
@@ -203,6 +205,7 @@ impl MysqlTable {
             "" => columns_in_expression(self, expression),
             column => [exact_column_name(self, column)].into(),
         };
+
         if self.indexes.last().is_none_or(|it| it.name != *name) {
             let is_unique = non_unique == "0";
             let is_invisible = invisible == "1";
@@ -214,6 +217,7 @@ impl MysqlTable {
                 is_invisible,
             });
         }
+
         if let Some(index) = self.indexes.last_mut() {
             index.columns.extend(columns);
             index.is_partial |= column.is_empty() || !prefix.is_empty();
@@ -238,6 +242,7 @@ impl MysqlTable {
         if parent.is_empty() {
             return;
         }
+
         let column = exact_column_name(self, column);
         if self.foreign_keys.last().is_none_or(|it| it.name != *name) {
             // The row with its actions can be missing if the key is new.
@@ -251,6 +256,7 @@ impl MysqlTable {
                 acts_on_update: true,
             });
         }
+
         if let Some(key) = self.foreign_keys.last_mut() {
             key.columns.push(column);
             key.parent_columns.push(parent_column.clone());
@@ -285,6 +291,7 @@ impl MysqlTable {
             not_null: !it.is_nullable,
             generated: !it.sources.is_empty(),
         };
+
         Relation {
             oid: self.oid,
             schema: self.schema.clone(),
@@ -328,12 +335,14 @@ impl MysqlCatalog {
             views,
             routines,
         ] = rows;
+
         let mut catalog = Self {
             version: ServerVersion::parse(version)?,
             ignores_name_case: name_case != "0",
             last_oid: before.map_or(FIRST_USER_OID, |it| it.last_oid),
             ..Self::default()
         };
+
         tables.iter().for_each(|row| catalog.add_table(row, before));
         catalog.for_each_row(columns, |table, row| {
             table.add_column(row, before.and_then(|it| it.table(&table.schema, &table.name)));
@@ -351,6 +360,7 @@ impl MysqlCatalog {
         catalog.for_each_row(estimates, |table, row| {
             table.row_estimate = row.first().and_then(|it| it.parse().ok()).unwrap_or(0)
         });
+
         for row in routines {
             if let [schema, name, kind, ..] = row.as_slice()
                 && kind == "FUNCTION"
@@ -362,6 +372,7 @@ impl MysqlCatalog {
                     .insert(name.to_lowercase());
             }
         }
+
         // A table without columns was not read completely, so nothing is known about its data.
         catalog.tables.values_mut().for_each(|tables| {
             tables.retain(|_, it| !it.columns.is_empty() || it.definition.is_some())
@@ -378,6 +389,7 @@ impl MysqlCatalog {
         {
             return;
         }
+
         let known = before.and_then(|it| it.table(schema, name));
         self.last_oid += u32::from(known.is_none());
         let table = MysqlTable {
@@ -389,6 +401,7 @@ impl MysqlCatalog {
             last_column_number: known.map_or(0, |it| it.last_column_number),
             ..MysqlTable::default()
         };
+
         let schema = self.normalize_name(schema);
         let name = self.normalize_name(name);
         self.tables.entry(schema).or_default().insert(name, table);
@@ -410,6 +423,7 @@ impl MysqlCatalog {
         let mut relations = Vec::new();
         let mut code = ImplicitCode::default();
         let mut children = std::mem::take(&mut self.children);
+
         for table in self.tables.values().flat_map(|it| it.values()) {
             relations.push(table.to_relation());
             for column in &table.columns {
@@ -423,6 +437,7 @@ impl MysqlCatalog {
                     source_column,
                 }));
             }
+
             let constraint = |name: &String, kind, columns: &Vec<String>| RelationConstraint {
                 relation: table.oid,
                 name: name.clone(),
@@ -437,6 +452,7 @@ impl MysqlCatalog {
                     .primary_key()
                     .map(|it| constraint(&it.name, RelationConstraintKind::Primary, &it.columns)),
             );
+
             for key in &table.foreign_keys {
                 let Some(parent) = self.table(&key.parent.0, &key.parent.1) else { continue };
                 let known = children.entry(parent.oid).or_default();
@@ -452,6 +468,7 @@ impl MysqlCatalog {
                 });
             }
         }
+
         self.children = children;
         self.shared = Arc::new(
             Catalog::new(self.version.number, relations, Vec::new()).with_implicit_code(code),

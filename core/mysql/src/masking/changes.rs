@@ -113,6 +113,7 @@ impl StatementMasker<'_, '_> {
         let (catalog, Some(change)) = (self.analyzer.catalog, &self.analyzer.scan.change) else {
             return;
         };
+
         let assigned = self.analyzer.columns_at(used, &change.assigned);
         let has = |names: &[String], test: &dyn Fn(&str) -> bool| names.iter().any(|it| test(it));
         let is_assigned = |name: &str| assigned.iter().any(|it| it.eq_ignore_ascii_case(name));
@@ -120,6 +121,7 @@ impl StatementMasker<'_, '_> {
             self.masks_of(table)
                 .is_some_and(|masks| columns_named(table, name).any(|it| masks.contains_key(it)))
         };
+
         let inserts = matches!(change.verb, ChangeVerb::Insert | ChangeVerb::Replace);
         let deletes = matches!(change.verb, ChangeVerb::Delete | ChangeVerb::Replace);
         let own =
@@ -131,6 +133,7 @@ impl StatementMasker<'_, '_> {
             .references_to(used.table)
             .filter(|(_, key)| deletes || has(&key.parent_columns, &is_assigned));
         let keys = own.chain(incoming.map(|(child, key)| (child, key, used.table)));
+
         let revealing = keys.filter(|(child, key, parent)| {
             has(&key.columns, &|it| is_masked(child, it))
                 || has(&key.parent_columns, &|it| is_masked(parent, it))
@@ -156,6 +159,7 @@ fn revealing_constraints<'t>(
             changed.insert(column.name.clone());
         }
     }
+
     let unique = table
         .indexes
         .iter()
@@ -163,6 +167,7 @@ fn revealing_constraints<'t>(
         .map(move |it| (&it.name, it.columns.iter().collect::<Vec<_>>(), inserts));
     let checks = table.checks.iter().map(|(name, columns)| (name, columns.iter().collect(), false));
     let generated = table.columns.iter().map(|it| (&it.name, it.sources.iter().collect(), false));
+
     unique
         .chain(checks)
         .chain(generated)

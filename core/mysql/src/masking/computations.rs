@@ -243,6 +243,7 @@ impl StatementMasker<'_, '_> {
             (analyzer.scan.place(*at).clause, analyzer.scan.place(*at).query)
                 == (place.clause, place.query)
         };
+
         let is_listed = |key: &String| {
             let is_key = |at: usize| {
                 analyzer.column_token(at).is_some_and(|it| it.eq_ignore_ascii_case(key))
@@ -258,6 +259,7 @@ impl StatementMasker<'_, '_> {
                     .filter(is_in_list)
                     .any(|at| is_key(at) || self.selects_all_columns(at, used))
         };
+
         used.table.primary_key().is_some_and(|key| key.columns.iter().all(is_listed))
     }
 
@@ -269,6 +271,7 @@ impl StatementMasker<'_, '_> {
             first -= 2;
         }
         let previous = before(first);
+
         let ends_item = |at: usize| {
             matches!(tokens.kind(at), TokenKind::Symbol(b',' | b')') | TokenKind::End)
                 || self.analyzer.scan.place(at).clause == Clause::TableName
@@ -291,11 +294,13 @@ impl StatementMasker<'_, '_> {
         let starts_item = tokens.is_symbol(previous, b',')
             || starts_select_list(tokens.keyword(previous))
             || tokens.keyword(previous) == "by";
+
         let alias = tokens.skip_phrase(at + 1, &["as"]);
         let has_alias =
             matches!(tokens.kind(alias), TokenKind::Name | TokenKind::Word | TokenKind::String)
                 && !is_reserved(tokens.keyword(alias))
                 && ends_item(alias + 1);
+
         match place.clause {
             // Without AS, an alias follows its value directly.
             _ if follows_value || (follows_column && !starts_item && ends_item(at + 1)) => {

@@ -98,6 +98,7 @@ pub(super) fn keeps_null(column: &TableColumn, mask: &ColumnMask) -> bool {
 pub(super) fn mask_sql(column: &TableColumn, mask: &ColumnMask, version: ServerVersion) -> String {
     let value = quote_name(&column.name);
     let Some(constant) = redacted_constant(column, mask, version) else { return "NULL".to_owned() };
+
     let masked = match visible_part(column, mask) {
         _ if mask.kind == MaskKind::Null => return format!("IF(TRUE, NULL, {constant})"),
         None => return constant,
@@ -117,6 +118,7 @@ pub(super) fn mask_sql(column: &TableColumn, mask: &ColumnMask, version: ServerV
             )
         }
     };
+
     format!("IF({value} IS NULL, NULL, {masked})")
 }
 

@@ -166,16 +166,19 @@ impl<'m> StatementMasker<'m, '_> {
         {
             return Err(reason.clone());
         }
+
         self.mask_server_activity()?;
         analyzer.indirect.iter().try_for_each(|it| self.check_indirect_use(it))?;
         analyzer
             .system_tables
             .iter()
             .try_for_each(|(reference, name)| self.mask_statistics(reference, name))?;
+
         for used in &analyzer.tables {
             if used.is_target {
                 self.check_foreign_keys(used);
             }
+
             let Some(masks) = self.masks_of(used.table) else { continue };
             if analyzer.scan.has_period_clause {
                 return Err(refusal(
@@ -189,13 +192,16 @@ impl<'m> StatementMasker<'m, '_> {
                     used.table.schema, used.table.name
                 )));
             }
+
             match used.is_target {
                 true => self.check_change(used, masks)?,
                 false => self.replace_table(used, masks),
             }
         }
+
         self.shorten_column_names();
         self.keep_result_names();
+
         match self.edits.iter().any(|(_, sql)| analyzer.names.is_latin1 && !sql.is_ascii()) {
             true => Err(OpaqueReason::Rewrite(
                 "a table has a name outside ASCII, so the session must use utf8mb4".into(),
@@ -222,6 +228,7 @@ impl<'m> StatementMasker<'m, '_> {
                 "{source} can show masked values or the SQL of other sessions"
             )));
         }
+
         if let Some(source) = analyzer.server_counters.as_ref()
             && self.hides(SERVER_COUNTERS_COLUMN)
         {
@@ -239,6 +246,7 @@ impl<'m> StatementMasker<'m, '_> {
                 format!("STATUS WHERE {STATISTICS_CONDITION}{pattern}"),
             ));
         }
+
         if analyzer.shows_process_list {
             let whole = analyzer.tokens.span(0..analyzer.tokens.len());
             self.edits.push((whole, process_list::show_query(analyzer.catalog.version)));
@@ -253,6 +261,7 @@ impl<'m> StatementMasker<'m, '_> {
         | IndirectUse::Whole(_, table)) = used;
         let Some(masks) = self.masks_of(table) else { return Ok(()) };
         let is_masked = |column: &String| masks.contains_key(column);
+
         match used {
             IndirectUse::Whole(reason, _) => Err(refusal(table, reason)),
             // `replace_table` then leaves the masked columns out of the plan.
@@ -296,6 +305,7 @@ impl<'m> StatementMasker<'m, '_> {
         if let Some(query) = process_list::table_query(self.analyzer.catalog.version, name) {
             self.replace_reference(reference, &query);
         }
+
         match name {
             "partitions" if self.masks.iter().any(is_partitioned_by) => Err(OpaqueReason::Rewrite(
                 "information_schema.partitions counts the rows of masked values".into(),
@@ -398,6 +408,7 @@ impl<'m> StatementMasker<'m, '_> {
         if self.edits.is_empty() || tokens.keyword(0) != "select" {
             return;
         }
+
         let is_in_list = |at: usize| {
             scan.place(at).clause == Clause::SelectList
                 && scan.place(at).output == QueryOutput::Statement
@@ -409,6 +420,7 @@ impl<'m> StatementMasker<'m, '_> {
             .top_level(start..tokens.len())
             .find(|at| !is_in_list(*at))
             .unwrap_or(tokens.len());
+
         for item in tokens.split_at_commas(start..end) {
             let span = tokens.span(item.clone());
             let has_no_alias =

@@ -30,6 +30,7 @@ impl<'a> StatementAnalyzer<'a> {
             ChangeVerb::Delete => &[StatementKind::Delete],
         };
         self.facts.kinds.extend(kinds);
+
         let tokens = self.tokens;
         self.facts.rows.upserts = change.is_upsert || change.verb == ChangeVerb::Replace;
         self.facts.rows.has_returning =
@@ -40,9 +41,11 @@ impl<'a> StatementAnalyzer<'a> {
         if self.session.reads_earlier_values {
             self.facts.rows.retention = ValueRetention::Kept;
         }
+
         if self.system_tables.iter().any(|(it, _)| self.is_target(change, it, None)) {
             self.add_kind(StatementKind::Server);
         }
+
         let targets: Vec<bool> = self
             .tables
             .iter()
@@ -55,6 +58,7 @@ impl<'a> StatementAnalyzer<'a> {
         for used in self.tables.clone().iter().filter(|it| it.is_target) {
             self.write_table(change, used);
         }
+
         let is_temporary =
             |it: &TableReference| matches!(self.resolve(&it.name), ResolvedName::Temporary);
         if self.facts.writes.is_empty()
@@ -66,6 +70,7 @@ impl<'a> StatementAnalyzer<'a> {
                 .opaque
                 .insert(syntax_error("the table or the column to change was not found"));
         }
+
         self.forget_unread_targets(change);
         self.facts.extent = self.find_extent(change);
     }
@@ -114,6 +119,7 @@ impl<'a> StatementAnalyzer<'a> {
             }
             (None, None) => self.tables.is_empty() || !self.is_column_of_own_table(*at),
         };
+
         reference.query == CHANGE_QUERY
             && match change.verb {
                 _ if self.own_references().count() == 1 => true,
@@ -267,6 +273,7 @@ impl<'a> StatementAnalyzer<'a> {
         let tokens = self.tokens;
         let has_source_query =
             (0..tokens.len()).any(|at| matches!(tokens.keyword(at), "select" | "table"));
+
         let extent = match change.verb {
             // Only the session's own temporary tables are changed.
             _ if self.facts.writes.is_empty() && self.facts.opaque.is_empty() => {
@@ -290,6 +297,7 @@ impl<'a> StatementAnalyzer<'a> {
                     _ => false,
                 };
                 let end = tokens.top_level(start..tokens.len()).find(ends).unwrap_or(tokens.len());
+
                 let tables =
                     self.tables.iter().filter(|it| it.reference.query == CHANGE_QUERY).collect();
                 let is_single_table =
@@ -300,6 +308,7 @@ impl<'a> StatementAnalyzer<'a> {
                 extent
             }
         };
+
         // The rows of a cascade count towards the limits of changes that are not bounded.
         if self.facts.cascade_rows > 0 { extent.min(WriteExtent::Filtered) } else { extent }
     }

@@ -30,6 +30,7 @@ impl<'a> StatementAnalyzer<'a> {
             "truncate" => return self.read_truncate(),
             _ => StatementKind::Alter,
         };
+
         let at = self.skip_definition_options();
         let has_option = |word| (1..at).any(|at| tokens.keyword(at) == word);
         let object = tokens.keyword(at);
@@ -38,6 +39,7 @@ impl<'a> StatementAnalyzer<'a> {
             self.add_kind(StatementKind::Role);
             return Ok(());
         }
+
         let kind = match object {
             "tables" => "table",
             "database" => "schema",
@@ -51,6 +53,7 @@ impl<'a> StatementAnalyzer<'a> {
                 StatementKind::Alter
             });
         }
+
         match (kind, verb) {
             ("table", _) if tokens.keyword(0) == "rename" => self.read_rename(name),
             ("table", StatementKind::Create) => {
@@ -265,6 +268,7 @@ impl<'a> StatementAnalyzer<'a> {
         let tokens = self.tokens;
         let name = self.name_at(at)?;
         let full = self.full_name(&name);
+
         if !is_temporary {
             self.define_table(StatementKind::Create, &name)?;
             self.facts.ddl.creates.insert(full);
@@ -286,6 +290,7 @@ impl<'a> StatementAnalyzer<'a> {
             self.session.creates = Some(full);
             self.facts.rows.retention = ValueRetention::Kept;
         }
+
         let starts_query = |at: &usize| match tokens.keyword(*at) {
             "select" | "table" => true,
             "with" => {
@@ -302,6 +307,7 @@ impl<'a> StatementAnalyzer<'a> {
             }
             start
         });
+
         self.read_table_body(&name, name.tokens.end..query.unwrap_or(tokens.len()))?;
         query.into_iter().for_each(|start| self.read_expressions(StatementKind::Select, start));
         Ok(())
@@ -314,6 +320,7 @@ impl<'a> StatementAnalyzer<'a> {
         let table = self.define_table(StatementKind::Alter, &name)?;
         table.into_iter().for_each(|it| self.find_discards_of_alter(it, body.clone()));
         self.read_table_body(&name, body.clone())?;
+
         let renames = body.clone().any(|at| tokens.keyword(at) == "rename");
         let Some(table) = table else {
             return if renames && self.facts.opaque.is_empty() {
@@ -323,6 +330,7 @@ impl<'a> StatementAnalyzer<'a> {
             };
         };
         self.read_expressions_of_alter(table, body.clone());
+
         let only_adds = |item: &Range<usize>| match (
             tokens.keyword(item.start),
             tokens.keyword(item.start + 1),
@@ -341,6 +349,7 @@ impl<'a> StatementAnalyzer<'a> {
             true => self.use_named_columns(table, body.clone()),
             false => self.indirect.push(IndirectUse::Whole(REDEFINED, table)),
         }
+
         let mut new_name = (table.schema.clone(), table.name.clone());
         let mut columns = BTreeMap::new();
         for at in tokens.top_level(body) {
@@ -359,12 +368,14 @@ impl<'a> StatementAnalyzer<'a> {
                 }
                 _ => continue,
             };
+
             let old = columns_named(table, tokens.identifier(column).unwrap_or_default());
             columns.extend(
                 old.filter_map(|old| Some((old.clone(), tokens.exact_identifier(new_column)?)))
                     .filter(|(old, new)| old != new),
             );
         }
+
         if !columns.is_empty() || (&new_name.0, &new_name.1) != (&table.schema, &table.name) {
             self.add_rename(table, new_name, columns);
         }
@@ -391,6 +402,7 @@ impl<'a> StatementAnalyzer<'a> {
             if self.tokens.keyword(old.tokens.end) != "to" || new.tokens.end != item.end {
                 return Err(self.unsupported(2));
             }
+
             self.define(StatementKind::Alter, self.full_name(&new));
             match self.resolve(&old) {
                 ResolvedName::Table(table) => {

@@ -80,6 +80,7 @@ impl StatementAnalyzer<'_> {
             tokens.keyword(tokens.skip_keywords(1, &["local", "no_write_to_binlog"])),
             "table" | "tables"
         );
+
         match tokens.keyword(0) {
             _ if tokens.len() == 0 => self.add_kind(StatementKind::Empty),
             "select" if self.read_edge_call() => {}
@@ -116,6 +117,7 @@ impl StatementAnalyzer<'_> {
             | "backup" => return Err(self.unsupported(1)),
             _ => return Err(syntax_error("the statement does not start with a supported keyword")),
         }
+
         Ok(())
     }
 
@@ -167,6 +169,7 @@ impl StatementAnalyzer<'_> {
         if tokens.keyword(at) == "format" && tokens.is_symbol(at + 1, b'=') {
             at += 3;
         }
+
         if !self.starts_query_or_change(at) {
             // `DESCRIBE table [column]` shows a definition.
             let is_definition = at == 1
@@ -176,6 +179,7 @@ impl StatementAnalyzer<'_> {
             self.add_kind(StatementKind::Select);
             return if is_definition { Ok(()) } else { Err(self.unsupported(1)) };
         }
+
         self.add_kind(StatementKind::Explain);
         self.read_query_or_change(at);
         match executes {
@@ -186,6 +190,7 @@ impl StatementAnalyzer<'_> {
                 self.facts.uncounted_changes = false;
             }
         }
+
         // For a row that is found by its key, a plan and its warnings print the row's values.
         let only_plans_a_query = !executes && self.scan.change.is_none();
         self.indirect.extend(self.tables.iter().map(|it| match only_plans_a_query {

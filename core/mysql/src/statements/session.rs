@@ -159,14 +159,17 @@ impl StatementAnalyzer<'_> {
         if !matches!(tokens.keyword(1), "table" | "tables") {
             return Err(self.unsupported(1));
         }
+
         self.session.has_table_locks = Some(tokens.keyword(0) == "lock");
         if tokens.keyword(0) == "unlock" {
             self.add_kind(StatementKind::Transaction);
             return if tokens.len() == 2 { Ok(()) } else { Err(self.unsupported(1)) };
         }
+
         self.add_kind(StatementKind::Lock);
         // A read lock blocks other sessions' writes too.
         self.facts.session.insert(SessionEffect::TableLocks);
+
         for item in tokens.split_at_commas(2..tokens.len()) {
             let name = tokens
                 .object_name(item.start)
@@ -182,6 +185,7 @@ impl StatementAnalyzer<'_> {
                 ResolvedName::Unknown => self.add_unknown_table(&name),
             }
         }
+
         Ok(())
     }
 
@@ -234,11 +238,13 @@ impl StatementAnalyzer<'_> {
             Some("session" | "local") => at += 1 + usize::from(tokens.is_symbol(at + 1, b'.')),
             _ => {}
         }
+
         let name = tokens.identifier(at).unwrap_or_default();
         let is_assigned = matches!(tokens.kind(at + 1), TokenKind::Symbol(b'=' | b':'));
         if let Some(value) = unsupported_literal(name, &tokens.text(at + 1..item.end)) {
             return Err(OpaqueReason::UnknownNode(value));
         }
+
         match name {
             "names" | "charset" | "character" if !is_assigned => {
                 self.facts.session.insert(SessionEffect::Names);
@@ -259,6 +265,7 @@ impl StatementAnalyzer<'_> {
             }
             _ => return Err(OpaqueReason::UnknownNode(format!("the variable {name}"))),
         }
+
         self.facts.settings.insert(name.to_owned());
         Ok(())
     }
@@ -371,6 +378,7 @@ fn unsupported_literal(variable: &str, assignment: &str) -> Option<String> {
     let value = assignment.trim_start_matches([' ', ':', '=']);
     let value = value.strip_prefix("set ").unwrap_or(value).split(" collate ").next()?;
     let value = value.trim_matches([' ', '\'', '"']);
+
     let is_name = |it: char| it.is_ascii_alphanumeric() || matches!(it, '_' | ',');
     let is_literal = value.starts_with(char::is_alphabetic) && value.chars().all(is_name);
     match variable {

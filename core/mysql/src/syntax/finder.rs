@@ -85,9 +85,11 @@ pub(crate) fn find_tables(
         outer: Vec::new(),
         last_query: CHANGE_QUERY,
     };
+
     while finder.position() < tokens.len() {
         finder.read_next()?;
     }
+
     match finder.outer.is_empty() {
         true => Ok(finder.scan),
         false => Err(syntax_error("a parenthesis was not closed")),
@@ -147,6 +149,7 @@ impl TableFinder<'_> {
         let at = self.position();
         let tokens = self.tokens;
         let clause = self.frame.place.clause;
+
         match (tokens.kind(at), tokens.keyword(at)) {
             (TokenKind::Symbol(b'('), _) => self.open_frame(),
             (TokenKind::Symbol(b')'), _) => self.close_frame()?,
@@ -190,6 +193,7 @@ impl TableFinder<'_> {
             (TokenKind::Word, _) => self.read_clause_keyword()?,
             _ => self.advance(),
         }
+
         Ok(())
     }
 
@@ -223,6 +227,7 @@ impl TableFinder<'_> {
         let tokens = self.tokens;
         let clause = self.frame.place.clause;
         let is_in_change = self.outer.is_empty() && self.scan.change.is_some();
+
         match tokens.keyword(at) {
             "from" if self.frame.is_query => self.enter(Clause::TableList, at + 1),
             "join" => self.enter(Clause::TableList, at + 1),
@@ -275,6 +280,7 @@ impl TableFinder<'_> {
                 self.advance();
             }
         }
+
         Ok(())
     }
 
@@ -282,12 +288,14 @@ impl TableFinder<'_> {
         let at = self.position();
         let tokens = self.tokens;
         let outer = self.frame;
+
         let previous = before(at);
         let next = tokens.skip_group(at);
         let is_whole_item = (tokens.is_symbol(previous, b',')
             || starts_select_list(tokens.keyword(previous)))
             && (matches!(tokens.kind(next), TokenKind::Symbol(b',') | TokenKind::End)
                 || matches!(tokens.keyword(next), "as" | "from"));
+
         let (clause, output) = match outer.place.clause {
             Clause::TableList if outer.expects_table => {
                 (Clause::TableList, QueryOutput::OuterQuery)
@@ -303,6 +311,7 @@ impl TableFinder<'_> {
             }
             _ => (Clause::Other, QueryOutput::Operand),
         };
+
         // The rows of a derived table inside an operand are operands too.
         let output = if outer.place.output == QueryOutput::Operand
             && outer.is_query
@@ -312,6 +321,7 @@ impl TableFinder<'_> {
         } else {
             output
         };
+
         self.advance();
         self.outer.push(Frame { expects_table: false, ..outer });
         let place = TokenPlace { clause, output, ..outer.place };
@@ -333,6 +343,7 @@ impl TableFinder<'_> {
         self.frame =
             self.outer.pop().ok_or_else(|| syntax_error("a parenthesis was not opened"))?;
         self.advance();
+
         match self.frame.place.clause {
             // A clause after a query in parentheses belongs to that query.
             Clause::Start => {
@@ -350,6 +361,7 @@ impl TableFinder<'_> {
             }
             _ => {}
         }
+
         Ok(())
     }
 
@@ -423,6 +435,7 @@ impl TableFinder<'_> {
         self.frame.expects_table = false;
         self.advance_to(name.tokens.end, Clause::TableName);
         let partition = self.read_partitions()?;
+
         let mut alias = name.name.clone();
         let alias_at = tokens.skip_phrase(self.position(), &["as"]);
         if has_alias && (alias_at > self.position() || self.is_alias(alias_at)) {
@@ -432,12 +445,14 @@ impl TableFinder<'_> {
             self.check_name(alias_at)?;
             self.advance_to(alias_at + 1, Clause::TableName);
         }
+
         let hints_start = self.position();
         while matches!(tokens.keyword(self.position()), "use" | "ignore" | "force") {
             let words = ["index", "key", "for", "join", "order", "group", "by"];
             self.advance_to(tokens.skip_keywords(self.position() + 1, &words), Clause::TableName);
             self.skip_name_list(Clause::TableName)?;
         }
+
         let end = self.position();
         let is_complete = matches!(
             tokens.kind(end),
@@ -446,6 +461,7 @@ impl TableFinder<'_> {
         if has_alias && (!is_complete || self.is_alias(end)) {
             return Err(syntax_error("unexpected text after the name of a table"));
         }
+
         let query = self.frame.place.query;
         let is_table_statement = start < at;
         self.scan.tables.push(TableReference {
@@ -541,6 +557,7 @@ impl TableFinder<'_> {
             assigned: Vec::new(),
             is_upsert: false,
         };
+
         // QUICK is not reserved, so after any other verb it is a table.
         let modifiers: &[&str] = match verb {
             ChangeVerb::Insert | ChangeVerb::Replace => {
@@ -550,6 +567,7 @@ impl TableFinder<'_> {
             ChangeVerb::Delete => &["low_priority", "quick", "ignore"],
         };
         let next = tokens.skip_keywords(at + 1, modifiers);
+
         self.frame.place.query = CHANGE_QUERY;
         match verb {
             ChangeVerb::Update => self.enter(Clause::TableList, next),
@@ -576,6 +594,7 @@ impl TableFinder<'_> {
                 }
             }
         }
+
         self.scan.change = Some(change);
         Ok(())
     }

@@ -93,18 +93,21 @@ pub fn tokenize(
     if u32::try_from(text.len() * 2).is_err() {
         return Err(OpaqueReason::Limit("its length".into()));
     }
+
     let tokens = Tokens { sql: Vec::with_capacity(text.len()), ..Tokens::default() };
     let mut lexer =
         Lexer { rest: text, version, is_latin1, tokens, open: Vec::new(), is_in_comment: false };
     while !lexer.rest.is_empty() {
         lexer.read_next()?;
     }
+
     if lexer.is_in_comment {
         return Err(syntax_error("a comment is not closed"));
     }
     if !lexer.open.is_empty() {
         return Err(syntax_error("a parenthesis is not closed"));
     }
+
     while lexer.tokens.list.pop_if(|it| it.kind == TokenKind::Symbol(b';')).is_some() {}
     Ok(lexer.tokens)
 }
@@ -201,6 +204,7 @@ impl<'t> Lexer<'t> {
             [b'M', b'!', ..] if self.version.is_mariadb => Some(4),
             _ => None,
         };
+
         if let Some(marker) = marker {
             if self.is_in_comment {
                 return Err(syntax_error("executable comments cannot be nested"));
@@ -217,6 +221,7 @@ impl<'t> Lexer<'t> {
                 return Ok(());
             }
         }
+
         let end = self.after(2).windows(2).position(|pair| pair == b"*/");
         self.skip_comment(end.ok_or_else(|| syntax_error("a comment is not closed"))? + 4);
         Ok(())
@@ -246,6 +251,7 @@ impl<'t> Lexer<'t> {
             }
             _ => false,
         };
+
         if self.after(1).first().is_some_and(u8::is_ascii_digit) {
             // Only an unquoted name makes the digits after its dot a name too.
             if !(touches && follows_name) {
@@ -255,6 +261,7 @@ impl<'t> Lexer<'t> {
                 return Err(syntax_error("a name that starts with a digit needs backticks"));
             }
         }
+
         let is_all_objects = self.last_kind() == TokenKind::Symbol(b'*')
             && self.after(1).first() == Some(&b'*')
             && matches!(self.tokens.keyword(0), "grant" | "revoke");
@@ -277,6 +284,7 @@ impl<'t> Lexer<'t> {
             [b'e' | b'E', b'+' | b'-', b'0'..=b'9', ..] => 2 + digits_at(end + 2),
             _ => 0,
         };
+
         let word = count_leading(self.rest, is_word_byte);
         let is_in_base =
             |test: fn(&u8) -> bool| word > 2 && count_leading(self.after(2), test) == word - 2;
@@ -286,6 +294,7 @@ impl<'t> Lexer<'t> {
             _ if end == whole && word > whole => return self.read_word(),
             _ => {}
         }
+
         // MySQL drops `1.e` before a dot or a parenthesis, so `db 1.e.t` would name a table.
         if self.after(end).first().is_some_and(|it| is_word_byte(it) || *it == b'.') {
             return Err(syntax_error("a number must be followed by a space or an operator"));

@@ -33,6 +33,7 @@ pub(super) fn read_delete_targets(
     let first = tokens.skip_phrase(start, &["from"]);
     let mut targets = Vec::new();
     let mut at = first;
+
     while let Some(name) = tokens.object_name(at) {
         at = name.tokens.end;
         targets.push(name);
@@ -44,6 +45,7 @@ pub(super) fn read_delete_targets(
         }
         at += 1;
     }
+
     match (first > start, tokens.keyword(at)) {
         (true, "using") | (false, "from") => Ok((targets, at + 1)),
         (true, _) => Ok((Vec::new(), first)),

@@ -25,6 +25,7 @@ fn console_refusal(channel: SessionChannel, facts: &StatementFacts) -> Option<Re
     let changes_session = has(&[K::SetRole, K::Transaction, K::Cursor, K::Prepare, K::Discard])
         || !facts.settings.is_empty()
         || has(&[K::Set]) && !facts.session.is_empty();
+
     Some(match channel {
         _ if facts.statements > 1 => (
             "console.one-statement",
@@ -56,6 +57,7 @@ fn mcp_tool_refusal(channel: SessionChannel, facts: &StatementFacts) -> Option<R
     let is_stateful = |kind: &K| {
         matches!(kind, K::Set | K::SetRole | K::Transaction | K::Cursor | K::Prepare | K::Discard)
     };
+
     Some(match channel {
         _ if facts.statements > 1 => (
             "mcp.one-statement",

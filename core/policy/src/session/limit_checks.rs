@@ -32,6 +32,7 @@ pub(crate) fn session_limit_denial(
 fn read_only_refusal(facts: &StatementFacts) -> Option<Denial> {
     let denial =
         |reason: String, next_step: &str| Some(Denial { reason, next_step: next_step.to_owned() });
+
     if facts.session.contains(&SessionEffect::ReadWrite) {
         return denial(
             "this session is read-only by policy and cannot be made read-write".into(),
@@ -45,6 +46,7 @@ fn read_only_refusal(facts: &StatementFacts) -> Option<Denial> {
             "read in one transaction instead; for mysqldump, add --single-transaction",
         );
     }
+
     if let Some(why) = facts.opaque.first() {
         let what = match why {
             OpaqueReason::UntrustedFunction(name) => format!("function {name}"),
@@ -57,6 +59,7 @@ fn read_only_refusal(facts: &StatementFacts) -> Option<Denial> {
             "remove it; this session runs only statements that are known to be read-only",
         );
     }
+
     let changes = |kind: &&StatementKind| kind.is_modifying() || **kind == StatementKind::SetRole;
     if let Some(kind) = facts.kinds.iter().find(changes) {
         return denial(
@@ -64,6 +67,7 @@ fn read_only_refusal(facts: &StatementFacts) -> Option<Denial> {
             "connect as a principal that may write, or ask a policy author",
         );
     }
+
     // COMMIT PREPARED commits another session's changes.
     let finishes_other = facts.kinds.contains(&StatementKind::Transaction)
         && facts.session.contains(&SessionEffect::Definitions);
@@ -73,5 +77,6 @@ fn read_only_refusal(facts: &StatementFacts) -> Option<Denial> {
             "connect as a principal that may write, or ask a policy author",
         );
     }
+
     None
 }

@@ -89,6 +89,7 @@ impl PolicyContext<'_> {
         if let Some(delegated) = delegated {
             delegation::add_budget(&mut decision, self.subject.actor, delegated, facts);
         }
+
         let channel = self.context.channel;
         let of_session = || {
             roles::role_change_denial(self.session.role, role, facts).or_else(|| {
@@ -102,6 +103,7 @@ impl PolicyContext<'_> {
             decision.rules = rule.parse::<RuleId>().into_iter().collect();
             decision.verdict = Verdict::Deny(denial);
         }
+
         channels::deny_hold_in_mcp_query_tool(channel, &mut decision);
         decision
     }

@@ -63,9 +63,11 @@ pub fn mapped_role(
     if delegated.is_some_and(|it| it.delegation.deployment.is_some()) {
         return Ok(None);
     }
+
     let person = if delegated.is_some() { actor.chain.split_first() } else { None };
     let person = person.map(|(it, chain)| Actor { principal: it.clone(), chain: chain.to_vec() });
     let actor = person.as_ref().unwrap_or(actor);
+
     match resolve_role(&database.roles, actor) {
         RoleAssignment::Login => Ok(None),
         RoleAssignment::Role(role) => Ok(Some(role.to_owned())),
@@ -90,6 +92,7 @@ pub(crate) fn role_change_denial(
     let denial = |reason: String, next_step: &str| {
         Some((ROLE_RULE, Denial { reason, next_step: next_step.to_owned() }))
     };
+
     // The server's report is authoritative, whatever happened earlier on the connection.
     if now != role {
         return denial(
@@ -103,6 +106,7 @@ pub(crate) fn role_change_denial(
             "do not use SET ROLE, SET SESSION AUTHORIZATION or definitions that set their own role",
         );
     }
+
     // These reasons describe fully analyzed statements. Other opaque code could switch to any role
     // that the edge's login can assume.
     let unknown = |why: &&OpaqueReason| {

@@ -116,6 +116,7 @@ impl<'a> Analyzer<'a> {
             };
             uses.into_iter().flat_map(of_schema).collect()
         };
+
         let mut reads: BTreeSet<RelationUse> = uses(collector.reads);
         if !collector.through_views.is_empty() {
             let note = |read: RelationUse| {
@@ -124,6 +125,7 @@ impl<'a> Analyzer<'a> {
             };
             reads = reads.into_iter().map(note).collect();
         }
+
         StatementFacts {
             reads,
             writes: uses(collector.writes),
@@ -143,6 +145,7 @@ impl<'a> Analyzer<'a> {
             )));
             collector.invalidate_name_resolution(script);
         }
+
         for member in relatives_sharing_rows(resolver.catalog, relation, only) {
             if !clause.is_plan_only {
                 add_column_uses(&mut collector.writes, member, columns);
@@ -156,6 +159,7 @@ impl<'a> Analyzer<'a> {
                 collector.mark_opaque(OpaqueReason::UntrustedFunction(name));
             }
         }
+
         if clause.is_plan_only {
             collector.record_read(relation, &[], only, resolver, clause);
             if rewriter.masks.is_none() {
@@ -163,6 +167,7 @@ impl<'a> Analyzer<'a> {
             }
             return;
         }
+
         if relation.kind == writ_model::RelationKind::View {
             self.dml().record_base_writes(relation, columns);
         }

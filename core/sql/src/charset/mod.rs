@@ -256,6 +256,7 @@ impl EncodingSpec {
     fn decode_char(&self, by: &'static Encoding, bytes: &[u8]) -> Option<(char, usize)> {
         let length = self.first_char_len(bytes);
         let bytes = bytes.get(..length)?;
+
         let code = bytes.iter().fold(0_u32, |code, byte| code << 8 | u32::from(*byte));
         let of = |(first, last, _): &&OverrideRange| (*first..=*last).contains(&code);
         let runs = DECODING_OVERRIDES.get(self.name).map(Vec::as_slice).unwrap_or_default();
@@ -263,6 +264,7 @@ impl EncodingSpec {
             let character = char::from_u32(u32::from((*character)?) + code - first)?;
             return Some((character, length));
         }
+
         let last = bytes.last().copied()?;
         if self.name == "LATIN1" {
             return Some((char::from(last), length));
@@ -272,12 +274,14 @@ impl EncodingSpec {
         if self.name.starts_with("EUC") && !(last >= 0xa1 && bytes.iter().all(of_euc)) {
             return None;
         }
+
         let text = by.decode_without_bom_handling_and_without_replacement(bytes)?;
         let mut characters = text.chars();
         let character = characters.next()?;
         if characters.next().is_some() {
             return None;
         }
+
         // The WHATWG code pages have control characters where Microsoft's and PostgreSQL's have
         // gaps.
         let control = self.name.starts_with("WIN")

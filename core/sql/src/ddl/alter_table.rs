@@ -243,6 +243,7 @@ impl DdlAnalyzer<'_, '_> {
         if reads_no_row_values(command.subtype()) {
             return;
         }
+
         let is_widening = command.subtype() == T::AtAlterColumnType
             && found.and_then(|f| Some((f, f.column(&command.name)?))).is_some_and(|(of, c)| {
                 self.analyzer.script.is_widening_type_change(
@@ -261,6 +262,7 @@ impl DdlAnalyzer<'_, '_> {
             }
             return;
         }
+
         // A failed conversion or check shows the value that failed.
         let read = match command.subtype() {
             T::AtAlterColumnType => Some(vec![command.name.clone()]),

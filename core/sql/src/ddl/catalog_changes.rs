@@ -140,6 +140,7 @@ impl ScriptEffects {
             }
             _ => return false,
         }
+
         collector.record_additive_ddl(clause);
         true
     }
@@ -156,6 +157,7 @@ impl ScriptEffects {
             if drops_only_temporary(drop, resolver) { Kind::Discard } else { Kind::Drop },
             clause,
         );
+
         let kind = drop.remove_type();
         // PostgreSQL resolves all names before it drops anything.
         let listed = drop.objects.iter().enumerate();
@@ -172,6 +174,7 @@ impl ScriptEffects {
                 )
             })
             .collect();
+
         for (object, schema) in drop.objects.iter().zip(schemas) {
             collector.record_object_name(Some(object));
             if let (true, Some(NodeEnum::List(list))) = (is_relation_kind(kind), &object.node) {
@@ -194,6 +197,7 @@ impl ScriptEffects {
                 self.changed_names.extend(members.map(|it| it.name.clone()));
             }
         }
+
         collector.add_session_effect(SessionEffect::Names);
         self.record_redefinition(collector, clause);
     }

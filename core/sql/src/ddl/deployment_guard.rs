@@ -65,6 +65,7 @@ pub fn guarded_effects(
     if shortened.is_some() && !may_have_guarded_statement(text) {
         return Ok(GuardedEffects::default());
     }
+
     parse::with_enough_stack(text, 0, || {
         let tree = parse::parse(text)?;
         let mut scan = GuardScan {
@@ -76,6 +77,7 @@ pub fn guarded_effects(
             is_path_known: true,
             temporary: names.temp_relations.iter().map(String::as_str).collect(),
         };
+
         tree.stmts
             .iter()
             .filter_map(|raw| raw.stmt.as_deref()?.node.as_ref())
@@ -237,6 +239,7 @@ impl<'c> GuardScan<'c> {
                 .iter()
                 .any(|it| self.allowance.allows_drop(&table.schema, name, Some(it))),
         });
+
         if !is_covered {
             let suffix = column.map(|it| format!(".{}", it.name)).unwrap_or_default();
             let name = display_name(&format!("{}.{}{suffix}", table.schema, table.name));
@@ -262,6 +265,7 @@ impl<'c> GuardScan<'c> {
         let mut backwards = parts.iter().rev().map(String::as_str);
         let name = backwards.next().unwrap_or_default();
         let schema = backwards.next().unwrap_or_default();
+
         match drop.remove_type() {
             ObjectType::ObjectTable => {
                 self.candidate_tables(schema, name)
@@ -360,6 +364,7 @@ impl<'c> GuardScan<'c> {
             }
             other => return self.effects.changes_privileges |= other == ObjectType::ObjectRole,
         };
+
         self.renamed.extend(renamed);
     }
 }

@@ -21,11 +21,13 @@ impl Analyzer<'_> {
         if convert_to_escape_strings(body).is_some() {
             return false;
         }
+
         let Ok(levels) = limits::check_and_estimate_depth(inner) else { return false };
         if !parse::fits_on_stack(levels) {
             self.resolver.too_deep = true;
             return true;
         }
+
         let Ok(mut tree) = parse::parse(inner) else { return false };
         let known = |s: &pb::RawStmt| {
             s.stmt.as_ref().and_then(|n| n.node.as_ref()).is_some_and(is_simple_ddl)
@@ -33,6 +35,7 @@ impl Analyzer<'_> {
         if tree.stmts.is_empty() || !tree.stmts.iter().all(known) {
             return false;
         }
+
         let outside = std::mem::take(&mut self.resolver.qualifiers.names);
         for statement in tree.stmts.iter_mut().filter_map(|s| s.stmt.as_deref_mut()) {
             self.analyze_statement(statement);
@@ -72,18 +75,21 @@ fn extract_do_block_statements(body: &str) -> Option<(usize, &str)> {
             _ => words.push((start, end, body.get(start..end)?)),
         }
     }
+
     let is = |at: usize, word: &str| words.get(at).is_some_and(|w| w.2.eq_ignore_ascii_case(word));
     let mut end = words.len();
     if end > 0 && is(end - 1, ";") {
         end -= 1;
     }
     end = end.checked_sub(1).filter(|e| is(0, "begin") && is(*e, "end"))?;
+
     let handler = (1..end).find(|at| is(*at, "exception") && is(at - 1, ";"));
     if let Some(handler) = handler {
         let mut at = handler + 1;
         if !is(at, "when") {
             return None;
         }
+
         // The conditions must be names, and the handler must do nothing.
         while is(at, "when") || is(at, "or") {
             let name = words.get(at + 1)?.2;
@@ -96,6 +102,7 @@ fn extract_do_block_statements(body: &str) -> Option<(usize, &str)> {
         }
         end = handler;
     }
+
     let starts = |at: usize| is(at, "create") || is(at, "alter");
     let all_sql = (1..end).filter(|at| *at == 1 || is(at - 1, ";")).all(starts);
     let first = words.get(1)?;

@@ -48,6 +48,7 @@ impl FactCollector {
             Some(NodeEnum::AlterObjectSchemaStmt(moved)) => moved.relation.as_ref(),
             _ => None,
         };
+
         let Some(named) = named else { return };
         if let ResolvedRelation::Relation(found) = resolver.names.resolve_relation_name(
             resolver.catalog,

@@ -92,6 +92,7 @@ impl FactCollector {
         let is_before = |other: &Relation| {
             place(schema).is_some_and(|own| place(&other.schema).is_none_or(|place| own < place))
         };
+
         let others = resolver.catalog.relations_named(name);
         let mut others = others.filter(|other| is_before(other) && !other.is_system());
         if !clause.is_plan_only && others.next().is_some() {
@@ -161,6 +162,7 @@ impl ScriptEffects {
             Some(NodeEnum::IndexElem(element)) => element.expr.as_deref(),
             _ => None,
         });
+
         let found = resolver.names.resolve_relation_name(
             resolver.catalog,
             &relation.schemaname,
@@ -173,6 +175,7 @@ impl ScriptEffects {
         {
             collector.record_implicit_alter(relation, resolver, clause);
         }
+
         self.record_index_name(relation, &index.idxname, resolver, collector, clause);
     }
 
@@ -229,6 +232,7 @@ impl ScriptEffects {
                 if has_index.contains(&constraint.contype()) {
                     self.record_index_name(table, &constraint.conname, resolver, collector, clause);
                 }
+
                 for option in &constraint.options {
                     if let Some(NodeEnum::DefElem(option)) = &option.node
                         && option.defname == "sequence_name"
@@ -280,6 +284,7 @@ fn is_serial_or_identity(column: &pb::ColumnDef) -> bool {
 pub(crate) fn is_infallible_expression(node: &Node) -> bool {
     let all = |nodes: &[Node]| nodes.iter().all(is_infallible_expression);
     let part = |node: &Option<Box<Node>>| node.as_deref().is_none_or(is_infallible_expression);
+
     match &node.node {
         None | Some(NodeEnum::ColumnRef(_) | NodeEnum::AConst(_)) => true,
         Some(NodeEnum::NullTest(test)) => part(&test.arg),

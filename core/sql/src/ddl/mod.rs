@@ -44,6 +44,7 @@ impl Analyzer<'_> {
         let target = relation.map(|r| {
             self.collector.resolve_target(r, &mut self.resolver, &self.script, &self.clause).1
         });
+
         self.with_query_level(|walk| {
             for alias in ["old", "new"] {
                 if let Some(target) = &target {
@@ -143,8 +144,10 @@ impl DdlAnalyzer<'_, '_> {
         let Analyzer { resolver, collector, clause, .. } = self.analyzer;
         collector.add_kind(Kind::Create, clause);
         collector.add_session_effect(SessionEffect::Names);
+
         let temporary_before = resolver.qualifiers.temporary_uses;
         self.analyzer.with_retention(DataRetention::Code, |walk| view.query.children(walk));
+
         let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
         if let Some(mut relation) = view.view.clone() {
             // A view over a temporary relation is temporary without saying so, unless
@@ -230,6 +233,7 @@ impl DdlAnalyzer<'_, '_> {
                 }
             }
         }
+
         // Resolve LIKE first: the new table may have the same unqualified name as its source.
         let likes = |n: &&mut Node| matches!(n.node, Some(NodeEnum::TableLikeClause(_)));
         create
@@ -239,6 +243,7 @@ impl DdlAnalyzer<'_, '_> {
             .for_each(|like| self.analyze_table_element(like));
         self.analyzer.code.record_column_types(&create.table_elts);
         create.of_typename.children(self.analyzer);
+
         let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
         collector.check_temp_inheritance(create);
         collector.record_parent_alter(create, resolver, clause);
@@ -249,6 +254,7 @@ impl DdlAnalyzer<'_, '_> {
             }
             script.record_new_relation(relation, create.if_not_exists, resolver, collector, clause);
         }
+
         self.analyzer.with_unknown_columns(|walk| {
             create
                 .table_elts
@@ -341,10 +347,12 @@ impl DdlAnalyzer<'_, '_> {
         collector.add_kind(Kind::Create, clause);
         collector.facts.defines.insert(index.idxname.clone());
         collector.add_session_effect(SessionEffect::Definitions);
+
         let Some(relation) = index.relation.clone() else { return };
         if temporary_relations::is_temporary(&relation.schemaname, &relation.relname, resolver) {
             temporary_relations::check_temporary_name(&index.idxname, resolver, collector);
         }
+
         let found = collector.record_relation_use(&relation, resolver, script, clause);
         if index.unique {
             // The error on a duplicate shows the value.
@@ -357,11 +365,13 @@ impl DdlAnalyzer<'_, '_> {
                 walk.record_unmaskable_read(found.as_ref(), &named)
             });
         }
+
         let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
         if let Some(found) = &found {
             collector.record_index_order(found, index, clause);
         }
         script.record_alter_if_index_can_reject(&relation, index, resolver, collector, clause);
+
         let computed = index.index_params.iter().filter_map(|part| match &part.node {
             Some(NodeEnum::IndexElem(element)) => element.expr.as_deref(),
             _ => None,
@@ -403,6 +413,7 @@ impl DdlAnalyzer<'_, '_> {
         qualify::refuse_numbered_temp_schema(collector, &relation.schemaname);
         collector.facts.defines.insert(relation.relname.clone());
         script.changed_names.insert(relation.relname.clone());
+
         let found = collector.record_relation_use(relation, resolver, script, clause)?;
         if clause.is_plan_only {
             collector.record_read(&found, &[], false, resolver, clause);
@@ -411,6 +422,7 @@ impl DdlAnalyzer<'_, '_> {
             script.changed_names.extend(members.iter().map(|it| it.name.clone()));
             collector.record_inheritance_tree_ddl(&found, resolver);
         }
+
         if renames {
             self.analyzer.record_unmaskable_read(Some(&found), &all_columns(Some(&found)));
         }
@@ -493,16 +505,19 @@ impl DdlAnalyzer<'_, '_> {
         let Analyzer { resolver, script, collector, code, clause, .. } = self.analyzer;
         collector.add_kind(Kind::Create, clause);
         collector.facts.defines.insert(parse::strings(&create.funcname).join("."));
+
         let name = parse::strings(&create.funcname).pop().unwrap_or_default();
         let exists = resolver.catalog.functions_named(&name).any(|it| it.oid >= FIRST_USER_OID);
         if create.replace && exists {
             collector.add_kind(Kind::Alter, clause);
         }
+
         script.has_ddl = true;
         collector.record_function_settings(&create.options, clause);
         collector.record_creation_schema(&create.funcname);
         // The constraints of the return type apply to its results.
         create.return_type.iter().for_each(|name| code.record_type_use(name, resolver, collector));
+
         self.analyzer.with_unknown_columns(|walk| {
             walk.with_retention(DataRetention::Rows, |walk| {
                 create.parameters.children(walk);
@@ -583,8 +598,10 @@ impl FactCollector {
         if kind != pb::ObjectType::ObjectIndex {
             return false;
         }
+
         let Some(relation) = relation else { return false };
         self.facts.defines.insert(relation.relname.clone());
+
         // ALTER INDEX … RENAME takes any relation. An index's name cannot be qualified, so it must not
         // be that of a relation in any schema.
         let schema = &relation.schemaname;

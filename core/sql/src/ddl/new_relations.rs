@@ -36,6 +36,7 @@ pub(super) fn all_ddl_targets_match(statement: &Node, test: impl Fn(&str, &str) 
     let target = |relation: &Option<pb::RangeVar>| {
         relation.as_ref().is_some_and(|it| test(&it.schemaname, &it.relname))
     };
+
     // The name of a column, a trigger or a policy follows that of its relation.
     let owner = |object: &Node, kind: pb::ObjectType| {
         use pb::ObjectType as T;
@@ -53,6 +54,7 @@ pub(super) fn all_ddl_targets_match(statement: &Node, test: impl Fn(&str, &str) 
             _ => false,
         }
     };
+
     match &statement.node {
         Some(NodeEnum::AlterTableStmt(it)) => {
             target(&it.relation) && it.cmds.iter().all(affects_only_target)

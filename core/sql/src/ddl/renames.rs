@@ -19,6 +19,7 @@ impl DdlAnalyzer<'_, '_> {
         collector.facts.defines.insert(rename.newname.clone());
         // A schema of the search path, or a temporary relation.
         collector.add_session_effect(SessionEffect::Names);
+
         match rename.rename_type() {
             kind @ O::ObjectIndex
                 if self.analyzer.collector.record_name_if_alter_index(

@@ -38,6 +38,7 @@ impl DdlAnalyzer<'_, '_> {
                 let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
                 collector.add_kind(Kind::Create, clause);
                 collector.facts.defines.insert(rule.rulename.clone());
+
                 let table = rule.relation.clone();
                 let found = table.as_ref().and_then(|table| {
                     collector.record_relation_use(table, resolver, script, clause)
@@ -51,6 +52,7 @@ impl DdlAnalyzer<'_, '_> {
                     // OLD and NEW are rows of a view, and so of its base relations.
                     self.analyzer.record_view_reads(&found);
                 }
+
                 self.analyzer.with_relation_scope(table.as_ref(), DataRetention::Rows, |walk| {
                     rule.where_clause.children(walk);
                     for action in &mut rule.actions {
@@ -63,6 +65,7 @@ impl DdlAnalyzer<'_, '_> {
             }
             _ => {}
         }
+
         let Analyzer { collector, clause, .. } = self.analyzer;
         // A temporary table with triggers or rules runs code.
         collector.add_session_effect(SessionEffect::Names);
@@ -73,6 +76,7 @@ impl DdlAnalyzer<'_, '_> {
         let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
         collector.add_kind(Kind::Create, clause);
         collector.facts.defines.insert(trigger.trigname.clone());
+
         let table = trigger.relation.clone();
         // A trigger changes the effect of everyone's writes to the table.
         if table
@@ -82,12 +86,14 @@ impl DdlAnalyzer<'_, '_> {
         {
             collector.add_kind(Kind::Alter, clause);
         }
+
         if let Some(other) = &trigger.constrrel {
             collector.record_relation_use(other, resolver, script, clause);
         }
         self.analyzer.with_relation_scope(table.as_ref(), DataRetention::Rows, |walk| {
             trigger.when_clause.children(walk)
         });
+
         let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
         if let Some(table) = &table {
             collector.record_builtin_trigger(table, &trigger.funcname, resolver, script, clause);

@@ -50,8 +50,10 @@ pub(super) fn analyze_and_record_stored_code<'a>(
         }
         StoredContent::Expressions(relation) => relation,
     };
+
     strip_own_sequence_defaults(statement, &walk.resolver);
     let copied = functions_copied_to_new_table(&walk.resolver, statement);
+
     // The analysis reports each function, type and view only once, so it starts without any.
     let before = (
         take(&mut walk.collector.facts.functions),
@@ -62,6 +64,7 @@ pub(super) fn analyze_and_record_stored_code<'a>(
     let functions = replace(&mut walk.collector.facts.functions, before.0);
     let types = replace(&mut walk.code.implicit_uses.types, before.1);
     walk.resolver.views_seen.extend(before.2);
+
     let catalog = walk.resolver.catalog;
     let unlisted =
         functions.iter().chain(&copied).filter(|name| !is_allowlisted_function(catalog, name));
@@ -99,6 +102,7 @@ fn stores_no_code(catalog: &Catalog, statement: &NodeEnum) -> bool {
     use NodeEnum as N;
     use pb::ObjectType as T;
     let has_functions = |schema: &str| catalog.functions().iter().any(|it| it.schema == schema);
+
     match statement {
         // The elements of CREATE SCHEMA are analysed one by one.
         N::CreateSchemaStmt(_)
@@ -185,6 +189,7 @@ fn describe_stored_code(statement: &NodeEnum) -> String {
     let on = |kind: &str, name: &str, table: &Option<pb::RangeVar>| {
         format!("{kind} {name} on {}", table.as_ref().map_or("", |it| &it.relname))
     };
+
     match statement {
         N::CreateFunctionStmt(it) if it.is_procedure => {
             format!("procedure {}", dotted_name(&it.funcname))
@@ -254,12 +259,14 @@ fn functions_copied_to_new_table(
         Some(NodeEnum::TableLikeClause(like)) if like.options != 0 => like.relation.as_ref(),
         _ => None,
     });
+
     let oids = sources.filter_map(|it| {
         match resolver.names.resolve_relation_name(catalog, &it.schemaname, &it.relname) {
             ResolvedRelation::Relation(found) => Some(found.oid),
             _ => None,
         }
     });
+
     oids.flat_map(|oid| catalog.relation_hooks(oid))
         .filter(|hook| !matches!(hook.event, HookEvent::Trigger | HookEvent::Policy))
         .filter_map(|hook| catalog.function_by_oid(hook.function))
@@ -276,6 +283,7 @@ fn strip_own_sequence_defaults(statement: &mut NodeEnum, resolver: &NameResolver
         _ => return,
     };
     let Some(table) = table else { return };
+
     let remove = |column: &str, default: &mut Option<Box<Node>>| {
         default.take_if(|default| is_nextval_of_own_sequence(table, column, default, resolver));
     };
@@ -289,6 +297,7 @@ fn strip_own_sequence_defaults(statement: &mut NodeEnum, resolver: &NameResolver
             }
             other => other,
         };
+
         let Some(NodeEnum::ColumnDef(column)) = definition else { continue };
         for constraint in &mut column.constraints {
             if let Some(NodeEnum::Constraint(it)) = &mut constraint.node
@@ -311,6 +320,7 @@ fn is_nextval_of_own_sequence(
     let Some(written) = nextval_argument(resolver.catalog, default) else {
         return false;
     };
+
     // A qualified name has the syntax of a search path, with a dot for the comma.
     let parts = parse_search_path(&written.replace('.', ",")).unwrap_or_default();
     let (schema, name) = match parts.as_slice() {
@@ -318,6 +328,7 @@ fn is_nextval_of_own_sequence(
         [schema, name] => (schema.as_str(), name),
         _ => return false,
     };
+
     let resolve =
         |schema, name| resolver.names.resolve_relation_name(resolver.catalog, schema, name);
     match (resolve(schema, name), resolve(&table.schemaname, &table.relname)) {

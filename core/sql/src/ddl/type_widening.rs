@@ -50,6 +50,7 @@ impl ScriptEffects {
         if !to.array_bounds.is_empty() || to.setof || to.pct_type {
             return false;
         }
+
         let name = match parse::strings(&to.names).as_slice() {
             [schema, name] if schema == "pg_catalog" => name.clone(),
             // Only if nothing can shadow the built-in type: no earlier schema in the path.
@@ -61,6 +62,7 @@ impl ScriptEffects {
             }
             _ => return false,
         };
+
         let (base, most) = split_type_and_length(from);
         let integer = |name: &str| {
             INTEGER_TYPES_BY_WIDTH.iter().position(|(g, printed)| name == *g || name == *printed)

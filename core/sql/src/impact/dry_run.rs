@@ -68,6 +68,7 @@ impl DryRunScope {
         let masked = any(&self.masked);
         let defaulted = any(&self.default_tables);
         let fired = any(&self.trigger_functions);
+
         // A stored expression that calls nextval or setval.
         let advances = "::text ~ ':funcid (1574|1576|1765) '";
         let reads_rows = format!(
@@ -81,6 +82,7 @@ impl DryRunScope {
              UNION ALL SELECT FROM pg_attribute JOIN pg_constraint ON contypid = atttypid WHERE attrelid = {written} AND NOT attisdropped AND conbin{advances} \
              UNION ALL SELECT FROM pg_attribute WHERE attrelid = {defaulted} AND attidentity <> ''"
         );
+
         vec![
             DryRunObstacle {
                 query: reads_rows,
@@ -110,6 +112,7 @@ pub fn dry_run_scope(
     if !facts.opaque.is_empty() {
         return Err("Writ cannot analyze all of the statement".to_owned());
     }
+
     let uses_defaults = facts.kinds.contains(&Kind::Insert)
         || normalized_words(text)
             .is_none_or(|words| words.iter().any(|it| it == "default" || it == "insert"));
@@ -127,6 +130,7 @@ pub fn dry_run_scope(
         let result = check.check_statement(facts, None).map(|()| check.scope);
         Ok((!check.is_too_deep).then_some(result))
     };
+
     parse::with_enough_stack("", 0, check)
         .unwrap_or_else(|_| Err("its triggers are too complex".to_owned()))
 }
@@ -153,6 +157,7 @@ pub fn is_undone_by_rollback(
             && check.check_statement(facts, None).is_ok();
         Ok((!check.is_too_deep).then_some(is_undone))
     };
+
     // The catalog snapshot lacks the defaults and constraints of temporary tables.
     names.temp_relations.is_empty()
         && facts.opaque.is_empty()
@@ -211,8 +216,10 @@ impl<'c> RollbackCheck<'c> {
                 |hook: &RelationHook| matches!(hook.event, HookEvent::Policy | HookEvent::Virtual);
             self.check_hooks(oid, on_read)?;
         }
+
         let events = WriteEvents::from_facts(facts, catalog);
         facts.writes.iter().try_for_each(|write| self.check_written_table(write.oid, &events))?;
+
         for name in &facts.functions {
             let (schema, short) = name.split_once('.').unwrap_or_default();
             let mut overloads =
@@ -225,6 +232,7 @@ impl<'c> RollbackCheck<'c> {
                 .filter(|it| !catalog.implicit_code().is_trigger_function(it.oid))
                 .try_for_each(|function| self.check_function(function, row))?;
         }
+
         Ok(())
     }
 
@@ -238,6 +246,7 @@ impl<'c> RollbackCheck<'c> {
             if !self.writes.insert((table.oid, events.clone())) {
                 continue;
             }
+
             self.check_hooks(table.oid, |hook| events.can_fire(hook, catalog))?;
             let fired =
                 catalog.relation_hooks(table.oid).filter(|hook| events.can_fire(hook, catalog));
@@ -246,6 +255,7 @@ impl<'c> RollbackCheck<'c> {
             if !relation_masks(catalog, masks, table).is_empty() {
                 self.scope.masked.insert(table.oid);
             }
+
             let keys = catalog
                 .constraints(table.oid)
                 .filter(|key| events.can_cascade() && key.referenced == table.oid);
@@ -264,6 +274,7 @@ impl<'c> RollbackCheck<'c> {
                         display_name(&qualified_name(child))
                     )));
                 }
+
                 if key.has_action && key.kind == RelationConstraintKind::Foreign {
                     let schema = child.schema.clone();
                     let name = child.name.clone();
@@ -284,6 +295,7 @@ impl<'c> RollbackCheck<'c> {
                 }
             }
         }
+
         Ok(())
     }
 
@@ -303,6 +315,7 @@ impl<'c> RollbackCheck<'c> {
         if table.kind == RelationKind::ForeignTable {
             return Err(format!("{} is a foreign table, which a rollback may not restore", name()));
         }
+
         for hook in catalog.relation_hooks(oid).filter(|hook| runs(hook)) {
             match catalog.function_by_oid(hook.function) {
                 _ if hook.event == HookEvent::Rule => return Err(format!("{} has a rule", name())),
@@ -342,6 +355,7 @@ impl<'c> RollbackCheck<'c> {
         if !self.seen.insert((function.oid, row.map_or(0, |table| table.oid))) {
             return Ok(());
         }
+
         let body = catalog.function_body(function.oid).and_then(|it| it.body.as_deref());
         let is_compiled =
             function.oid < FIRST_USER_OID || matches!(&*function.language, "c" | "internal");
@@ -352,16 +366,19 @@ impl<'c> RollbackCheck<'c> {
                 .then_some(())
                 .ok_or(format!("a rollback may not undo {name}()"));
         }
+
         let unknown =
             || format!("Writ cannot analyze the function {}", function_display_name(function));
         if self.seen.len() >= CHECKED_OBJECTS_MAX {
             return Err(unknown());
         }
         let text = body.ok_or_else(unknown)?;
+
         self.is_too_deep |=
             !parse::fits_on_stack(limits::check_and_estimate_depth(text).map_err(|_| unknown())?);
         let analyzed = (!self.is_too_deep).then(|| analyze_body(function, text, catalog, names));
         let facts = analyzed.flatten().ok_or_else(unknown)?;
+
         // Variables look like unknown columns. Functions are checked one by one below.
         let is_followed = |why: &OpaqueReason| match why {
             OpaqueReason::UntrustedFunction(name) => facts.functions.contains(name),
@@ -373,6 +390,7 @@ impl<'c> RollbackCheck<'c> {
         {
             return Err(unknown());
         }
+
         let masked_table = |used: &RelationUse| {
             catalog
                 .relation_by_oid(used.oid)
@@ -390,6 +408,7 @@ impl<'c> RollbackCheck<'c> {
                 function_display_name(function)
             )));
         }
+
         self.check_statement(&facts, None)
     }
 
@@ -411,12 +430,14 @@ impl<'c> RollbackCheck<'c> {
         if masked.is_empty() {
             return false;
         }
+
         let Some(words) = normalized_words(text) else { return true };
         let is_row = |word: &str| matches!(word.trim_matches('"'), "new" | "old");
         let is_open = |field: &str| {
             let name = field.trim_matches('"');
             name.chars().all(|c| c.is_alphanumeric() || c == '_') && !masked.contains_key(name)
         };
+
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
         let mut rest = words.as_slice();
         loop {

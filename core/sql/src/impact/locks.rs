@@ -47,6 +47,7 @@ pub(super) fn find_locks<'c>(
     if !kinds.iter().any(|kind| facts.kinds.contains(kind)) {
         return Vec::new();
     }
+
     let find = || {
         let mut finder = LockFinder { context, text, locks: Vec::new() };
         for raw in &parse::parse(text)?.stmts {
@@ -63,6 +64,7 @@ pub(super) fn find_locks<'c>(
         });
         Ok(Some(locks.collect::<Vec<_>>()))
     };
+
     let found = parse::with_enough_stack(text, 0, find).unwrap_or_default().into_iter();
     found.filter_map(|(oid, lock)| Some((context.catalog.relation_by_oid(oid)?, lock))).collect()
 }
@@ -134,6 +136,7 @@ impl<'c> LockFinder<'c, '_> {
             N::AlterPolicyStmt(it) => (&it.table, AccessExclusive, false),
             _ => return,
         };
+
         self.add_lock(self.resolve_table(name.as_ref()), mode, rewrites);
     }
 
@@ -197,6 +200,7 @@ impl<'c> LockFinder<'c, '_> {
                 | (A::AtSetRelOptions | A::AtResetRelOptions, _) => (ShareUpdateExclusive, false),
                 _ => (AccessExclusive, false),
             };
+
             self.add_lock(table, mode, rewrites);
         }
     }
@@ -216,6 +220,7 @@ impl<'c> LockFinder<'c, '_> {
                 .flat_map(|name| catalog.functions_named(name))
                 .any(|it| it.volatility == Volatility::Volatile)
         };
+
         let fills = |constraint: &Node| match &constraint.node {
             Some(NodeEnum::Constraint(it)) => match it.contype() {
                 C::ConstrIdentity | C::ConstrGenerated => true,
@@ -224,6 +229,7 @@ impl<'c> LockFinder<'c, '_> {
             },
             _ => false,
         };
+
         let type_name = column_type(column).map(|(name, _)| name).unwrap_or_default();
         let is_domain = |it: &writ_model::implicit_code::UserDomain| {
             it.name.ends_with(&format!(".{type_name}"))

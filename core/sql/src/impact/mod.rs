@@ -42,6 +42,7 @@ fn qualified_name(relation: &Relation) -> String {
 pub fn assess_impact(statements: &[(&str, &StatementFacts)], context: ImpactContext<'_>) -> Impact {
     let mut impact = Impact::default();
     let mut changed = Vec::new();
+
     for (text, facts) in statements {
         let locks = locks::find_locks(text, facts, context);
         let mut tables = written_tables(facts, context);
@@ -49,6 +50,7 @@ pub fn assess_impact(statements: &[(&str, &StatementFacts)], context: ImpactCont
         let altered = locks.iter().map(|(relation, _)| *relation);
         let altered = altered.filter(|it| tables.iter().all(|(known, ..)| known.oid != it.oid));
         tables.extend(altered.map(|it| (it, WriteCause::Direct, None)).collect::<Vec<_>>());
+
         for (table, cause, via) in tables {
             changed.push(table);
             impact.writes.insert(WrittenTable {
@@ -57,9 +59,11 @@ pub fn assess_impact(statements: &[(&str, &StatementFacts)], context: ImpactCont
                 via: via.map(qualified_name),
             });
         }
+
         impact.locks.extend(locks.into_iter().map(|(_, lock)| lock));
         impact.flows.extend(find_sensitive_data_flows(text, facts, context));
     }
+
     impact.views = dependent_views(changed, context.catalog);
     impact.truncate();
     impact
@@ -76,11 +80,13 @@ fn written_tables<'c>(facts: &StatementFacts, context: ImpactContext<'c>) -> Vec
     let removes = has(&[Kind::Delete, Kind::Merge, Kind::Truncate]);
     let cascades = removes || has(&[Kind::Update]) || facts.rows.upserts;
     let fires = cascades || has(&[Kind::Insert, Kind::CopyIn]);
+
     let direct = facts.writes.iter().filter_map(|write| {
         let columns = (!removes).then_some(&write.columns);
         Some(((catalog.relation_by_oid(write.oid)?, WriteCause::Direct, None), columns))
     });
     let mut next: VecDeque<(ReachedTable<'c>, Option<&BTreeSet<String>>)> = direct.collect();
+
     let mut found = Vec::new();
     let mut seen = BTreeSet::new();
     while let Some((entry @ (table, cause, _), columns)) = next.pop_front() {
@@ -88,6 +94,7 @@ fn written_tables<'c>(facts: &StatementFacts, context: ImpactContext<'c>) -> Vec
             continue;
         }
         found.push(entry);
+
         let is_written = |number: &i16| {
             let column = table.columns.iter().find(|column| column.number == *number);
             columns.is_none_or(|written| column.is_none_or(|it| written.contains(&it.name)))
@@ -102,6 +109,7 @@ fn written_tables<'c>(facts: &StatementFacts, context: ImpactContext<'c>) -> Vec
             let keys = keys
                 .filter(|key| oid != table.oid || key.referenced_columns.iter().any(is_written));
             let children = keys.map(|key| (key.relation, WriteCause::ForeignKey));
+
             let events = if found.iter().any(|it| it.1 == WriteCause::Trigger) {
                 WriteEvents::ANY
             } else {
@@ -112,12 +120,14 @@ fn written_tables<'c>(facts: &StatementFacts, context: ImpactContext<'c>) -> Vec
             } else {
                 Vec::new()
             };
+
             let reached = children.chain(targets.into_iter().map(|it| (it, WriteCause::Trigger)));
             next.extend(reached.filter_map(|(oid, cause)| {
                 Some(((catalog.relation_by_oid(oid)?, cause, Some(table)), None))
             }));
         }
     }
+
     found
 }
 
@@ -129,6 +139,7 @@ fn dependent_views<'c>(
 ) -> BTreeSet<DependentView> {
     let views = catalog.relations().iter().filter(|it| !it.is_system());
     let views: Vec<_> = views.filter_map(|it| Some((it, it.definition.as_deref()?))).collect();
+
     let mut found = BTreeSet::new();
     let mut seen = BTreeSet::new();
     while let Some(table) = tables.pop()
@@ -137,6 +148,7 @@ fn dependent_views<'c>(
         if !seen.insert(table.oid) {
             continue;
         }
+
         let name = qualified_name(table);
         for (view, definition) in views.iter().filter(|(_, text)| text.contains(&table.name)) {
             let text = definition.replace('"', "");
@@ -151,6 +163,7 @@ fn dependent_views<'c>(
             }
         }
     }
+
     found
 }
 
@@ -167,6 +180,7 @@ fn find_sensitive_data_flows(
         let columns = relation.into_iter().flat_map(|it| it.columns.iter().map(move |c| (it, c)));
         columns.filter(|(_, column)| read.columns.contains(&column.name)).collect::<Vec<_>>()
     };
+
     let sensitive = facts.reads.iter().flat_map(columns_of).filter_map(|(relation, column)| {
         let schema = relation.schema.clone();
         let name = relation.name.clone();
@@ -177,6 +191,7 @@ fn find_sensitive_data_flows(
     if sensitive.is_empty() || !facts.may_write() {
         return Vec::new();
     }
+
     let lineage = analyze(text, catalog, names).lineage(catalog, names);
     let unknown = ValueLineage { derivation: Derivation::Unknown, sources: Vec::new() };
     let stored = lineage.assignments.iter().filter_map(|(target, value)| {
@@ -189,6 +204,7 @@ fn find_sensitive_data_flows(
     {
         stored.extend(facts.changed_objects().map(|name| (name, None, &unknown)));
     }
+
     let is_view = |oid| catalog.relation_by_oid(oid).is_none_or(|it| it.definition.is_some());
     let mut found = Vec::new();
     for (into, target, value) in stored {
@@ -208,5 +224,6 @@ fn find_sensitive_data_flows(
             }
         }
     }
+
     found
 }

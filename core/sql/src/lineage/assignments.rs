@@ -60,11 +60,13 @@ impl NameCollector {
             .into_iter()
             .flatten()
             .for_each(|it| self.record_query_assignments(it, columns));
+
         if let ([value], [from]) = (&mut query.target_list[..], &query.from_clause[..])
             && self.collect_sources(value).contains("*")
         {
             return self.record_from_item_assignments(from, columns);
         }
+
         // A loop inserts one row at a time. Longer lists are constants.
         let rows = query.values_lists.iter_mut().filter_map(|it| {
             if let Some(NodeEnum::List(row)) = &mut it.node { Some(&mut row.items) } else { None }
@@ -264,6 +266,7 @@ fn statement_assignments(statement: NodeEnum) -> Vec<ColumnAssignment> {
         }
         _ => None,
     };
+
     let Some(target) = target else { return Vec::new() };
     let NameCollector { tables, aliases, assigned, .. } = names;
     let resolved = |(column, sources)| ColumnAssignment {

@@ -70,6 +70,7 @@ fn reconstruct_dynamic_sql(statement: &[Word<'_>]) -> Option<String> {
     let (command, using) =
         split_before_any_token(statement, &[T::Using]).unwrap_or((statement, &[]));
     let (command, into) = split_before_any_token(command, &[T::Into]).unwrap_or((command, &[]));
+
     let arguments = |list: &[Word<'_>]| -> Vec<String> {
         let mut depth = 0;
         let ends = |it: &Word<'_>| {
@@ -85,6 +86,7 @@ fn reconstruct_dynamic_sql(statement: &[Word<'_>]) -> Option<String> {
         };
         list.split(ends).map(value).collect()
     };
+
     let mut sql = match command {
         [_, function, _, list @ .., _] if identifier_name(function) == "format" => {
             let mut values = arguments(list).into_iter();
@@ -96,6 +98,7 @@ fn reconstruct_dynamic_sql(statement: &[Word<'_>]) -> Option<String> {
         }
         _ => arguments(command.get(1..)?).concat(),
     };
+
     for (index, value) in using.get(1..).map(arguments).unwrap_or_default().iter().enumerate().rev()
     {
         sql = sql.replacen(&format!("${}", index + 1), &format!("({value})"), 1);
@@ -137,17 +140,20 @@ impl BlockFlow {
                 split_target_variables(into).0,
             );
         }
+
         if let Some((_, into)) = split_before_any_token(words, &[T::Fetch])
             .and_then(|it| split_before_any_token(it.1, &[T::Into]))
         {
             self.variables
                 .extend(split_target_variables(into).0.into_iter().zip(self.fetchable.clone()));
         }
+
         if let Some((_, write)) =
             split_before_any_token(words, &[T::Update, T::Insert, T::Create, T::Alter, T::With])
         {
             self.assignments.extend(column_assignments(&join_words(write)));
         }
+
         if let Some((left, [_, value @ ..])) = split_before_any_token(words, &[T::ColonEquals]) {
             // A declaration has its type after the name.
             let variable = left
@@ -176,6 +182,7 @@ pub(super) fn block_assignments(block: &DoStmt) -> Option<Vec<ColumnAssignment>>
     let (_, body) = crate::syntax_tree::nodes::plpgsql_do_block_body(block)?;
     let ends =
         |it: &Word<'_>| matches!(it.0, T::Ascii59 | T::BeginP) || it.1.eq_ignore_ascii_case("loop");
+
     let mut flow = BlockFlow::default();
     for part in scan_words(body)?.split(ends) {
         let dynamic = split_before_any_token(part, &[T::Execute]).and_then(|(before, it)| {
@@ -186,6 +193,7 @@ pub(super) fn block_assignments(block: &DoStmt) -> Option<Vec<ColumnAssignment>>
             None => flow.trace_statement(part),
         }
     }
+
     let BlockFlow { tables, variables, mut assignments, fetchable: _ } = flow;
     for assignment in &mut assignments {
         assignment.source_tables.extend(tables.clone());

@@ -75,6 +75,7 @@ impl<'a> LineagePass<'a> {
                 self.expand_star(column, scope, &mut columns);
                 continue;
             }
+
             let mut sum = LineageAccumulator::new();
             self.trace_optional_expr(value, scope, &mut sum);
             let name = if target.name.is_empty() { output_name(value) } else { &target.name };
@@ -82,6 +83,7 @@ impl<'a> LineagePass<'a> {
             let identity = is_column(value) && sum.sources.len() == 1;
             columns.push(TracedColumn { name: name.to_owned(), value: sum.into_lineage(identity) });
         }
+
         columns
     }
 
@@ -102,6 +104,7 @@ impl<'a> LineagePass<'a> {
                 push_from_item_columns(item, columns);
             }
         }
+
         if columns.len() == before {
             let mut sum = LineageAccumulator::new();
             sum.unknown = true;
@@ -231,6 +234,7 @@ impl<'a> LineagePass<'a> {
             sum.unknown = true;
             return;
         };
+
         let before = self.lineage.uses.len();
         match self.trace_select(query, Some(scope)) {
             Some(_)
@@ -242,6 +246,7 @@ impl<'a> LineagePass<'a> {
         if self.masks.is_some() {
             return;
         }
+
         // The columns that filter the subquery's rows also determine its value.
         let afford = self.charge_budget(self.lineage.uses.len() - before);
         sum.unknown |= !afford;
@@ -260,11 +265,13 @@ impl<'a> LineagePass<'a> {
         if self.masks.is_some() {
             return masked::trace_call(self, call, scope, sum);
         }
+
         sum.aggregate |= call.agg_star
             || call.agg_distinct
             || call.agg_within_group
             || call.over.is_some()
             || AGGREGATES.binary_search(&name).is_ok();
+
         self.trace_exprs(&call.args, scope, sum);
         self.trace_exprs(&call.agg_order, scope, sum);
         self.trace_optional_expr(call.agg_filter.as_deref(), scope, sum);
@@ -292,6 +299,7 @@ impl<'a> LineagePass<'a> {
             sum.unknown = true;
             return;
         }
+
         let qualifier = column.fields.iter().rev().nth(1).and_then(parse::as_string);
         let mut around = Some(scope);
         while let Some(level) = around {
@@ -314,6 +322,7 @@ impl<'a> LineagePass<'a> {
             }
             around = level.outer;
         }
+
         if qualifier.is_none() {
             // A name that is no column is a whole row.
             return self.trace_whole_row(Some(name), scope, sum);
@@ -335,12 +344,14 @@ impl<'a> LineagePass<'a> {
                     push_from_item_columns(item, &mut columns);
                 }
             }
+
             if !columns.is_empty() {
                 columns.iter().for_each(|c| self.add_sources(sum, &c.value));
                 return;
             }
             around = level.outer;
         }
+
         sum.unknown = true;
     }
 
@@ -408,6 +419,7 @@ pub(super) fn push_from_item_columns(item: &LineageFromItem<'_>, columns: &mut V
             columns.push(TracedColumn { name: String::new(), value });
         }
     }
+
     for (column, name) in columns.iter_mut().skip(before).zip(item.renames) {
         if let Some(name) = parse::as_string(name) {
             name.clone_into(&mut column.name);

@@ -57,6 +57,7 @@ pub(crate) fn find_computations_on_masks(
         masks: Some(masks),
         ..LineagePass::new(catalog, names, ViewExpansion::Views)
     };
+
     let mut sources: BTreeSet<SourceColumn> = BTreeSet::new();
     for statement in tree.stmts.iter().filter_map(|raw| raw.stmt.as_deref()) {
         pass.trace_statement(statement);
@@ -65,8 +66,10 @@ pub(crate) fn find_computations_on_masks(
         let aggregates = values.filter(|value| value.derivation == Derivation::Aggregate);
         sources.extend(aggregates.flat_map(|value| &value.sources));
     }
+
     let uses = pass.lineage.uses.iter().filter(|(place, _)| *place != IndirectUse::Order);
     sources.extend(uses.map(|(_, source)| *source));
+
     let computation = |source| {
         let (name, _, mask) = find_masked_column(&pass, source)?;
         Some(MaskComputation {
@@ -253,6 +256,7 @@ pub(super) fn drop_uses_if_grouped_by_key<'a>(
     if pass.masks.is_none() || items.is_empty() {
         return;
     }
+
     let mut values = Vec::new();
     for item in items {
         match (&item.node, output_at_position(item, columns)) {
@@ -266,6 +270,7 @@ pub(super) fn drop_uses_if_grouped_by_key<'a>(
             _ => {}
         }
     }
+
     let plain =
         values.iter().filter(|it| it.derivation == Derivation::Identity).flat_map(|it| &it.sources);
     let plain: BTreeSet<SourceColumn> =
@@ -281,6 +286,7 @@ pub(super) fn drop_uses_if_grouped_by_key<'a>(
             .constraints(relation)
             .any(|key| key.kind == RelationConstraintKind::Primary && is_grouped(key))
     };
+
     let grouped = pass.lineage.uses.split_off(before);
     pass.lineage.uses.extend(grouped.into_iter().filter(|(_, source)| !has_key(source.relation)));
 }
@@ -350,11 +356,13 @@ pub fn unmasked_view_columns(
         catalog.relation_by_oid(source.relation).is_some_and(|it| !it.is_system())
             && find_masked_column(&judge, *source).is_none()
     };
+
     let columns = || {
         let (columns, below) =
             super::trace_view_definition(view.definition.as_deref()?, catalog, ViewExpansion::All)?;
         (!below.partial && below.uses.iter().all(|(_, source)| is_open(source))).then_some(columns)
     };
+
     let own = mask::effective_column_masks(catalog, masks, view, false);
     let traced =
         view.columns.iter().zip(parse::on_large_stack(columns).ok().flatten().unwrap_or_default());

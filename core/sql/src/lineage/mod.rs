@@ -236,6 +236,7 @@ impl<'a> LineagePass<'a> {
             self.trace_order_by(select, &scope, &columns);
             return Some(columns);
         }
+
         for item in &select.from_clause {
             self.trace_from_item(item, &mut scope);
         }
@@ -244,6 +245,7 @@ impl<'a> LineagePass<'a> {
         } else {
             self.trace_values_lists(&select.values_lists, &scope)
         };
+
         self.trace_indirect_use(IndirectUse::Filter, select.where_clause.as_deref(), &scope);
         self.trace_indirect_use(IndirectUse::Filter, select.having_clause.as_deref(), &scope);
         self.trace_indirect_use(IndirectUse::Filter, select.limit_count.as_deref(), &scope);
@@ -251,11 +253,13 @@ impl<'a> LineagePass<'a> {
         for window in &select.window_clause {
             self.trace_indirect_use(IndirectUse::Group, Some(window), &scope);
         }
+
         let before = self.lineage.uses.len();
         for item in &select.group_clause {
             self.trace_sort_or_group_key(IndirectUse::Group, item, &scope, &columns);
         }
         masked::drop_uses_if_grouped_by_key(self, before, &select.group_clause, (&scope, &columns));
+
         let before = self.lineage.uses.len();
         for item in &select.distinct_clause {
             match &item.node {
@@ -272,6 +276,7 @@ impl<'a> LineagePass<'a> {
             &select.distinct_clause,
             (&scope, &columns),
         );
+
         self.trace_order_by(select, &scope, &columns);
         Some(columns)
     }
@@ -325,6 +330,7 @@ impl<'a> LineagePass<'a> {
                 for column in columns.iter().filter(|c| Some(c.name.as_str()) == name) {
                     self.record_indirect_value_uses(place, &column.value);
                 }
+
                 let known = columns.iter().any(|c| Some(c.name.as_str()) == name);
                 let mut sum = LineageAccumulator::new();
                 self.trace_expr(node, scope, &mut sum);
@@ -403,6 +409,7 @@ impl<'a> LineagePass<'a> {
                 }
             }
         }
+
         let column = |(at, sum): (usize, LineageAccumulator)| TracedColumn {
             name: format!("column{}", at + 1),
             value: sum.into_lineage(false),
@@ -422,6 +429,7 @@ impl<'a> LineagePass<'a> {
                     .ctes
                     .push((&cte.ctename, first.map(|it| rename_columns(it, &cte.aliascolnames))));
             }
+
             let columns = match cte.ctequery.as_deref().map(|q| &q.node) {
                 Some(Some(NodeEnum::SelectStmt(query))) => self.trace_select(query, Some(scope)),
                 _ => {
@@ -472,6 +480,7 @@ impl<'a> LineagePass<'a> {
                 push_from_item(scope, None, FromItemColumns::Any);
             }
         }
+
         self.lineage.is_positional |= scope.items.last().is_some_and(|it| !it.renames.is_empty());
     }
 
@@ -481,6 +490,7 @@ impl<'a> LineagePass<'a> {
         let middle = scope.items.len();
         join.rarg.iter().for_each(|side| self.trace_from_item(side, scope));
         self.trace_indirect_use(IndirectUse::Join, join.quals.as_deref(), scope);
+
         let natural = if join.is_natural {
             masked::natural_join_columns(&scope.items, start, middle)
         } else {
@@ -498,6 +508,7 @@ impl<'a> LineagePass<'a> {
             }
             self.record_indirect_uses(IndirectUse::Join, sum);
         }
+
         // Aliases over a whole join and its unseen columns are not followed.
         if join.is_natural || join.alias.is_some() || join.join_using_alias.is_some() {
             self.lineage.partial = true;
@@ -546,6 +557,7 @@ impl<'a> LineagePass<'a> {
         else {
             return FromItemColumns::Any;
         };
+
         let follows = match self.expansion {
             ViewExpansion::Nothing => false,
             ViewExpansion::Views => found.kind == writ_model::RelationKind::View,
@@ -555,6 +567,7 @@ impl<'a> LineagePass<'a> {
             Some(definition) if follows => definition,
             _ => return FromItemColumns::Relation(found),
         };
+
         if self.depth >= QUERY_DEPTH_MAX || !self.charge_budget(definition.len()) {
             return FromItemColumns::Any;
         }

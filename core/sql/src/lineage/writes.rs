@@ -24,6 +24,7 @@ impl<'a> LineagePass<'a> {
             _ => return None,
         };
         let target = relation?;
+
         let mut scope = LineageScope { items: Vec::new(), outer, ctes: Vec::new() };
         self.trace_ctes(with, &mut scope);
         let item = self.trace_range_var(target, &scope);
@@ -32,6 +33,7 @@ impl<'a> LineagePass<'a> {
             _ => None,
         };
         scope.items.push(item);
+
         let returning = match &node.node {
             Some(NodeEnum::InsertStmt(insert)) => {
                 self.trace_insert(insert, relation, &mut scope);
@@ -70,6 +72,7 @@ impl<'a> LineagePass<'a> {
             }
             _ => &None,
         };
+
         let columns = self.trace_select_list(&returning.as_ref()?.exprs, &scope);
         self.lineage.outputs = columns.iter().map(|it| it.value.clone()).collect();
         Some(columns)
@@ -96,6 +99,7 @@ impl<'a> LineagePass<'a> {
             }
             _ => Vec::new(),
         };
+
         if let Some(target) = target {
             let named = insert.cols.iter().filter_map(|c| match &c.node {
                 Some(NodeEnum::ResTarget(column)) => Some(column_number(target, &column.name)),
@@ -112,6 +116,7 @@ impl<'a> LineagePass<'a> {
                 self.lineage.assignments.push((place, value.value));
             }
         }
+
         if let Some(conflict) = &insert.on_conflict_clause {
             scope.items.push(LineageFromItem {
                 alias: "excluded",

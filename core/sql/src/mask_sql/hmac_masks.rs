@@ -161,6 +161,7 @@ fn text_token_mask_sql(column: &MaskInput<'_>, hmac: &str) -> String {
     const BYTE: &str = "writ_chosen.byte";
     const CODE: &str = "writ_chosen.code";
     let text = column.cast_to_text();
+
     let letter = |first: u8, count: u8| {
         let chosen = op(BYTE, "%", &count.to_string());
         format!("pg_catalog.chr({})", op(&first.to_string(), "+", &chosen))
@@ -169,6 +170,7 @@ fn text_token_mask_sql(column: &MaskInput<'_>, hmac: &str) -> String {
         let bound = |operator, byte: u8| op(CODE, operator, &byte.to_string());
         format!("{} AND {}", bound(">=", first), bound("<=", last))
     };
+
     let character = format!(
         "CASE WHEN {} THEN {} WHEN {} THEN {} WHEN {} OR {} THEN {} ELSE writ_chosen.letter END",
         between(b'0', b'9'),
@@ -179,6 +181,7 @@ fn text_token_mask_sql(column: &MaskInput<'_>, hmac: &str) -> String {
         op(CODE, ">", "127"),
         letter(b'a', 26),
     );
+
     let place = op("writ_letters.place", "%", "32");
     let long = op(&format!("pg_catalog.length({text})"), ">", &TOKEN_CHARACTERS_MAX.to_string());
     format!(
@@ -207,12 +210,14 @@ fn integer_bounds(base: &str) -> Option<(i64, i64)> {
 pub(crate) fn noise_mask_sql(column: &MaskInput<'_>, percent: u8) -> Option<String> {
     let MaskInput { type_name, value, base, .. } = column;
     let hmac = hmac_sql(HmacPurpose::Noise, &canonical_bytes_sql(column)?);
+
     // From 1 - percent to 1 + percent.
     let spread = (NOISE_STEPS * 2 + 1).to_string();
     let chosen = op(&op(&hmac_to_bigint_sql(&hmac), "%", &spread), "-", &NOISE_STEPS.to_string());
     let part = op(&format!("{chosen}::pg_catalog.numeric"), "*", &percent.to_string());
     let factor = op("1", "+", &op(&part, "/", &format!("{NOISE_STEPS}00")));
     let changed = op(&format!("({value})::pg_catalog.numeric"), "*", &factor);
+
     let within = |changed: &str, least: &str, most: &str| {
         format!(
             "CASE WHEN {value} IS NULL THEN NULL::{type_name} ELSE (GREATEST(LEAST({changed}, {most}), \
@@ -229,6 +234,7 @@ pub(crate) fn noise_mask_sql(column: &MaskInput<'_>, percent: u8) -> Option<Stri
             column.redacted_sql()
         )
     };
+
     if let Some((least, most)) = integer_bounds(base) {
         let [least, most] = [least, most].map(|n| format!("'{n}'::pg_catalog.numeric"));
         return Some(within(&format!("pg_catalog.round({changed}, 0)"), &least, &most));
@@ -271,6 +277,7 @@ pub(crate) fn date_shift_mask_sql(column: &MaskInput<'_>, days: u16) -> Option<S
         let spread = (most * 2 + 1).to_string();
         Some(op(&op(&chosen, "%", &spread), "-", &most.to_string()))
     };
+
     let days = u32::from(days);
     let moved = match *base {
         "date" => op(value, "+", &format!("{}::pg_catalog.int4", by(days)?)),
@@ -283,5 +290,6 @@ pub(crate) fn date_shift_mask_sql(column: &MaskInput<'_>, days: u16) -> Option<S
         }
         _ => return None,
     };
+
     Some(redact_out_of_range_dates(column, &format!("{moved}::{type_name}")))
 }

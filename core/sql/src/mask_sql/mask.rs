@@ -135,6 +135,7 @@ impl MaskedSource<'_> {
         let relation = self.relation;
         let table = qualified_name(relation);
         let keys = system_catalogs::order_hiding_sort_keys(&relation.schema, &relation.name);
+
         let shown = |column: &Column| {
             let name = quote_ident(&column.name);
             let Some(mask) = self.masked.get(&column.name) else { return name };
@@ -152,10 +153,12 @@ impl MaskedSource<'_> {
             };
             format!("{value} AS {name}")
         };
+
         let places = self.system_columns.iter().map(|place| (*place).to_owned());
         let is_selected = |it: &&Column| self.selected.is_none_or(|names| names.contains(&it.name));
         let columns: Vec<String> =
             relation.columns.iter().filter(is_selected).map(shown).chain(places).collect();
+
         let only = if self.only { "ONLY " } else { "" };
         let is_unread =
             |it: &Column| self.masked.contains_key(&it.name) && !self.computed.contains(&it.name);

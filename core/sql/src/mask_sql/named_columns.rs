@@ -108,8 +108,10 @@ impl Visitor for NamedColumns {
             op: _,
             all: _,
         } = select;
+
         // The rewrite may add dependent columns to GROUP BY.
         self.has_unnamed_use |= !group_clause.is_empty();
+
         for list in
             [distinct_clause, target_list, from_clause, window_clause, values_lists, sort_clause]
         {

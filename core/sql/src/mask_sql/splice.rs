@@ -52,8 +52,10 @@ pub(crate) fn apply(
     if splices.is_empty() {
         return None;
     }
+
     let tokens = pg_query::scan_tokens(text).ok()?;
     splices.sort_by_key(|splice| splice.location);
+
     let mut spliced = String::new();
     let mut copied = 0;
     for splice in splices {
@@ -68,5 +70,6 @@ pub(crate) fn apply(
         copied = end;
     }
     spliced.push_str(text.get(copied..)?);
+
     parse::are_trees_equal(tree.clone(), parse::parse(&spliced).ok()?).then_some(spliced)
 }

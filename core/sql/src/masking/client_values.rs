@@ -19,6 +19,7 @@ pub(crate) fn placeholder_number(n: usize) -> i32 {
 /// and column references, and calls no function.
 pub(crate) fn is_safe_to_evaluate_twice(value: &Node) -> bool {
     let all = |nodes: &[Node]| nodes.iter().all(is_safe_to_evaluate_twice);
+
     match &value.node {
         Some(NodeEnum::AConst(_) | NodeEnum::ParamRef(_) | NodeEnum::ColumnRef(_)) => true,
         Some(NodeEnum::TypeCast(cast)) => {
@@ -235,6 +236,7 @@ pub(crate) fn as_select_from_values(
         return None;
     };
     let Some(NodeEnum::SelectStmt(list)) = &from.subquery.as_deref()?.node else { return None };
+
     let is_plain = |select: &pb::SelectStmt| {
         let lists = [
             &select.distinct_clause,
@@ -254,6 +256,7 @@ pub(crate) fn as_select_from_values(
             && select.with_clause.is_none()
             && select.larg.is_none()
     };
+
     let is_list = !list.values_lists.is_empty() && is_plain(list) && is_plain(select);
     if !is_list {
         return None;

@@ -55,6 +55,7 @@ pub(crate) fn removes_masked_unique_values(
                 | RelationConstraintKind::Exclusion
         )
     };
+
     changes
         && !masks.is_empty()
         && facts.writes.iter().any(|write| {
@@ -82,6 +83,7 @@ fn write_probes_constraint(
     let own = column_names(catalog, key.relation, &key.columns);
     let other = || column_names(catalog, key.referenced, &key.referenced_columns);
     let given = |columns: &[&str]| columns.iter().any(|c| write.columns.contains(*c));
+
     match key.kind {
         RelationConstraintKind::Primary
         | RelationConstraintKind::Unique

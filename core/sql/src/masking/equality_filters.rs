@@ -156,12 +156,14 @@ impl MaskRewriter<'_> {
         ) {
             return None;
         }
+
         let left = compared.lexpr.as_deref()?;
         let right = compared.rexpr.as_deref()?;
         let turned = compared.kind() == K::AexprOp && is_const_or_param(left);
         let (column, value) = if turned { (right, left) } else { (left, right) };
         let (entry, name, comparable) = self.resolve_matchable_masked_column(column, resolver)?;
         let alias = entry.alias.clone();
+
         // A subselect has only one relation, but a write's condition can see others too.
         let qualifier = entry.target.then_some(alias.as_str());
         let equal = |value: &Node| {
@@ -170,6 +172,7 @@ impl MaskRewriter<'_> {
                 .then(|| cast_to_builtin(value, comparable.as_type))?;
             Some(build_equality(K::AexprOp, qualifier, &name, one))
         };
+
         let condition = match (compared.kind(), &value.node) {
             (K::AexprOp, _) => equal(value)?,
             // An array parameter could hold every possible value, which would amount to a range
@@ -184,6 +187,7 @@ impl MaskRewriter<'_> {
             }
             _ => return None,
         };
+
         Some(EqualityFilter { alias, condition })
     }
 
@@ -212,10 +216,12 @@ impl MaskRewriter<'_> {
             }
             _ => return None,
         };
+
         let ColumnLookup::Column(real) = entry.look_up_column(name) else { return None };
         if !entry.replaced && !entry.target {
             return None;
         }
+
         let RangeSource::Relation { schema, name, only, .. } = &entry.source else { return None };
         let relation = resolver.catalog.relation(schema, name)?;
         let comparable = find_comparable_type(&relation.column(&real)?.type_name)?;
@@ -242,6 +248,7 @@ impl MaskRewriter<'_> {
             };
             !masked || masks.may_match_real_values(&reference)
         };
+
         relation.definition.is_none()
             && mask::effective_column_masks(resolver.catalog, masks, relation, only)
                 .contains_key(column)

@@ -33,6 +33,7 @@ impl MaskRewriter<'_> {
         if self.masks.is_none() || select.group_clause.is_empty() {
             return;
         }
+
         let Some(level) = resolver.levels.last().cloned() else { return };
         let mut looked_through = 0;
         for entry in level.entries.iter().filter(|e| e.replaced) {
@@ -42,6 +43,7 @@ impl MaskRewriter<'_> {
             {
                 return;
             }
+
             let Some(relation) = resolver.entry_table(entry) else { continue };
             let items = select.group_clause.iter().flat_map(flatten_group_by_item);
             let grouped: BTreeSet<String> = items
@@ -49,6 +51,7 @@ impl MaskRewriter<'_> {
                     referenced_column(entry, resolve_group_by_item(item, select, &level.entries)?)
                 })
                 .collect();
+
             // A column inside a grouping set has to stay NULL in the rows of the other sets.
             let is_own = |item: &Node| {
                 resolve_group_by_item(item, select, &level.entries)
@@ -58,6 +61,7 @@ impl MaskRewriter<'_> {
             if in_sets || !self.groups_by_primary_key(entry, relation, &grouped, resolver) {
                 continue;
             }
+
             let mut used =
                 UsedColumnFinder { entry, columns: BTreeSet::new(), whole_row: false, nodes: 0 };
             used.visit_output_clauses(select);
@@ -67,6 +71,7 @@ impl MaskRewriter<'_> {
                 let node = mask::parse_expression(&format!("{}.*", quote_ident(&entry.alias)));
                 select.group_clause.push(Node { node });
             }
+
             for (at, column) in relation.columns.iter().enumerate() {
                 if !used.columns.contains(&column.name) || grouped.contains(&column.name) {
                     continue;
@@ -78,6 +83,7 @@ impl MaskRewriter<'_> {
                     aggregate_ungroupable_column(&mut select.target_list, entry, column, shown);
                 }
             }
+
             let places = entry.system_columns.iter().filter(|place| used.columns.contains(**place));
             select.group_clause.extend(places.map(|place| column_ref_node(&entry.alias, place)));
         }
@@ -98,11 +104,13 @@ impl MaskRewriter<'_> {
         if !only && !partitioned && !resolver.catalog.child_relation_oids(relation.oid).is_empty() {
             return false;
         }
+
         let masked = mask::effective_column_masks(resolver.catalog, masks, relation, only);
         let holds = |number: &i16| {
             let column = relation.columns.iter().find(|c| c.number == *number);
             column.is_some_and(|c| grouped.contains(&c.name) && !masked.contains_key(&c.name))
         };
+
         resolver.catalog.constraints(relation.oid).any(|key| {
             key.kind == RelationConstraintKind::Primary
                 && key.relation == relation.oid
@@ -151,6 +159,7 @@ fn resolve_group_by_item<'n>(
         Some(NodeEnum::ResTarget(target)) => Some((&target.name, target.val.as_deref()?)),
         _ => None,
     });
+
     match &item.node {
         Some(NodeEnum::AConst(pb::AConst { val: Some(pb::a_const::Val::Ival(n)), .. })) => {
             // A star has an unknown number of columns.
@@ -200,6 +209,7 @@ fn aggregate_ungroupable_column(
     if column.type_name.ends_with(']') {
         return;
     }
+
     for target in targets {
         let Some(NodeEnum::ResTarget(target)) = target.node.as_mut() else { continue };
         let mut operands: Vec<&mut Node> = target.val.as_deref_mut().into_iter().collect();
@@ -212,6 +222,7 @@ fn aggregate_ungroupable_column(
                 }
                 continue;
             }
+
             match operand.node.as_mut() {
                 Some(NodeEnum::TypeCast(cast)) => operands.extend(cast.arg.as_deref_mut()),
                 Some(NodeEnum::AExpr(operation)) => {

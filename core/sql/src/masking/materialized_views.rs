@@ -30,6 +30,7 @@ impl NameResolver<'_> {
         let (Some((columns, below)), true) = (lineage, facts.opaque.is_empty()) else {
             return true;
         };
+
         let own = mask::effective_column_masks(self.catalog, masks, view, false);
         let is_masked = |source: &SourceColumn| {
             let Some(relation) = self.catalog.relation_by_oid(source.relation) else {
@@ -41,12 +42,14 @@ impl NameResolver<'_> {
                 .iter()
                 .any(|c| c.number == source.column && masked.contains_key(&c.name))
         };
+
         if below.partial || columns.len() != view.columns.len() {
             return true;
         }
         if below.uses.iter().any(|(_, source)| is_masked(source)) {
             return true;
         }
+
         let mut followed = BTreeSet::new();
         for (column, made) in view.columns.iter().zip(&columns) {
             let unknown = made.value.derivation == writ_model::lineage::Derivation::Unknown;
@@ -56,6 +59,7 @@ impl NameResolver<'_> {
             }
             followed.extend(made.value.sources.iter().copied());
         }
+
         // Reads that the lineage does not show, such as those in a function body.
         facts.reads.iter().any(|read| {
             let Some(relation) = self.catalog.relation_by_oid(read.oid) else {

@@ -133,6 +133,7 @@ pub(crate) fn record_matview_filter_columns(
     let Ok(Some((_, below))) = parse::on_large_stack(traced) else {
         return collector.record_reorder_of_any_table();
     };
+
     for (_, source) in below
         .uses
         .iter()
@@ -178,6 +179,7 @@ pub(crate) fn find_noop_update_trigger_leaks(
     if !changes.iter().any(|kind| facts.kinds.contains(kind)) {
         return Vec::new();
     }
+
     let answers = |write: &&RelationUse| {
         let Some(relation) = catalog.relation_by_oid(write.oid) else { return false };
         let suppresses = catalog.relation_hooks(write.oid).any(|hook| {
@@ -188,6 +190,7 @@ pub(crate) fn find_noop_update_trigger_leaks(
         let masked = mask::effective_column_masks(catalog, masks, relation, false);
         suppresses && write.columns.iter().any(|column| masked.contains_key(column))
     };
+
     let named =
         |write: &RelationUse| format!("{}.{}.{SUPPRESS_UPDATES_TRIGGER}", write.schema, write.name);
     facts.writes.iter().filter(answers).map(named).collect()

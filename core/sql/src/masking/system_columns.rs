@@ -109,6 +109,7 @@ impl MaskRewriter<'_> {
         if entries.iter().all(|entry| entry.system_columns.is_empty()) {
             return;
         }
+
         let merged = select.from_clause.iter().any(has_merged_join_columns);
         let mut list = Vec::new();
         for target in std::mem::take(&mut select.target_list) {
@@ -128,6 +129,7 @@ impl MaskRewriter<'_> {
                 list.push(target);
                 continue;
             }
+
             if !resolver.charge_budget(
                 covered.iter().map(|entry| entry.column_count() * EMITTED_COLUMN_COST).sum(),
                 collector,
@@ -136,6 +138,7 @@ impl MaskRewriter<'_> {
                 list.push(target);
                 continue;
             }
+
             let columns: Option<Vec<Vec<Node>>> =
                 covered.iter().map(|entry| entry_output_columns(entry)).collect();
             match columns {
@@ -146,6 +149,7 @@ impl MaskRewriter<'_> {
                 }
             }
         }
+
         select.target_list = list;
     }
 }

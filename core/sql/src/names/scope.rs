@@ -212,6 +212,7 @@ pub(crate) fn relatives_sharing_rows<'a>(
             up.extend(&parent.parents);
         }
     }
+
     let mut down: Vec<u32> =
         if only { Vec::new() } else { catalog.child_relation_oids(relation.oid).to_vec() };
     while let Some(oid) = down.pop() {
@@ -222,6 +223,7 @@ pub(crate) fn relatives_sharing_rows<'a>(
             down.extend(catalog.child_relation_oids(oid));
         }
     }
+
     found
 }
 

@@ -161,6 +161,7 @@ impl NameContext {
                 found => found,
             };
         }
+
         self.effective_path()
             .map(|schema| self.resolve_in_schema(catalog, schema, name))
             .find(|found| *found != ResolvedRelation::Unknown)
@@ -229,6 +230,7 @@ pub fn parse_search_path(value: &str) -> Option<Vec<String>> {
         if !schema.is_empty() {
             schemas.push(schema);
         }
+
         let behind = behind.trim_start();
         rest = match behind.strip_prefix(',') {
             Some(next) => next.trim_start(),
@@ -236,6 +238,7 @@ pub fn parse_search_path(value: &str) -> Option<Vec<String>> {
             None => return None,
         };
     }
+
     Some(schemas)
 }
 

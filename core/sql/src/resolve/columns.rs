@@ -56,6 +56,7 @@ impl Analyzer<'_> {
         if !self.resolver.charge_budget_for_lookup(&mut self.collector, &mut self.rewriter) {
             return;
         }
+
         let fields = parse::strings(&column.fields);
         let Some((last, qualifier)) = fields.split_last() else { return };
         let star = column.fields.last().is_some_and(|n| parse::as_string(n).is_none());
@@ -73,6 +74,7 @@ impl Analyzer<'_> {
                         .mark_opaque(OpaqueReason::UnknownColumn(fields.join(".")));
                 };
                 self.resolve_qualified_column(&entries, (!star).then_some(last), &fields);
+
                 // A subselect has no schema: the qualifier that named one must go.
                 if nearest.replaced && qualifier.len() > 1 {
                     if self.resolver.find_entries(None, table).0.all().count()
@@ -103,6 +105,7 @@ impl Analyzer<'_> {
         written: &[String],
     ) {
         let Some(nearest) = entries.candidates.first() else { return };
+
         // PostgreSQL reads `x.f` as the call `f(x)` if x has no column f.
         // PL/pgSQL does not: a variable has the field, or the function fails.
         let variables =
@@ -114,6 +117,7 @@ impl Analyzer<'_> {
                 && !Self::all_entries_have_column(entries, name)
                 && self.record_dot_notation_call(name)
         });
+
         let is_trusted = |entry: &&Rc<RangeEntry>| !entry.target || nearest.replaced;
         let shadowed = entries.shadowed.iter();
         let counted: Vec<&Rc<RangeEntry>> = shadowed
@@ -147,6 +151,7 @@ impl Analyzer<'_> {
                 }
             }
         }
+
         let lacks = |name: &&str| {
             entries.candidates.iter().all(|entry| entry.look_up_column(name) == ColumnLookup::None)
         };
@@ -205,6 +210,7 @@ impl Analyzer<'_> {
         };
         rows.candidates.retain(|entry| !has_column(entry));
         rows.shadowed.retain(|entry| !has_column(entry));
+
         if columns.is_column {
             rows.shadowed.append(&mut rows.candidates);
         } else if !rows.candidates.is_empty() {
@@ -212,6 +218,7 @@ impl Analyzer<'_> {
         } else if columns.entries.candidates.is_empty() && !columns.has_other_source {
             collector.mark_opaque(OpaqueReason::UnknownColumn(name.to_owned()));
         }
+
         let exposes_target = rewriter.masks.is_some()
             && (rows
                 .shadowed
@@ -224,6 +231,7 @@ impl Analyzer<'_> {
                     .any(|e| resolver.is_masked_write_target(e, Some(name), rewriter)));
         let counts_shadowed = self.resolver.reads_all_scopes
             || (exposes_target && !self.bind_to_inner_entry(reference, &columns, name));
+
         let counted = |matches: &EntryMatches| -> Vec<Rc<RangeEntry>> {
             if counts_shadowed {
                 matches.candidates.iter().chain(&matches.shadowed).cloned().collect()
@@ -251,6 +259,7 @@ impl Analyzer<'_> {
                 ColumnLookup::Derived | ColumnLookup::Maybe | ColumnLookup::None => {}
             }
         }
+
         for entry in counted(&rows) {
             self.record_whole_row_read(&entry);
         }
@@ -270,6 +279,7 @@ impl Analyzer<'_> {
         if entry.replaced {
             return true;
         }
+
         let namesakes = self.resolver.find_entries(None, &entry.alias).0;
         let is_nearest = namesakes.candidates.first().is_some_and(|first| Rc::ptr_eq(first, entry));
         let is_other_target = |other: &Rc<RangeEntry>| other.target && !Rc::ptr_eq(other, entry);
@@ -277,6 +287,7 @@ impl Analyzer<'_> {
         if !has_name || !is_nearest || namesakes.all().any(is_other_target) {
             return false;
         }
+
         // If the column is missing after all, PostgreSQL reads the qualified name as a call.
         self.record_dot_notation_call(name);
         let alias = pb::String { sval: entry.alias.clone() };
@@ -337,6 +348,7 @@ impl NameResolver<'_> {
         if relation.definition.is_some() {
             return None;
         }
+
         let mask =
             mask::effective_column_masks(self.catalog, masks, relation, *only).remove(column)?;
         let reference = mask::quote_reference(written);
@@ -363,6 +375,7 @@ impl NameResolver<'_> {
         {
             collector.record_read(relation, &[], *only, self, clause);
         }
+
         match entry.oid {
             _ if !is_nearest => {}
             Some(oid) if column == "tableoid" => rewriter.replacement = mask::oid_constant(oid),
@@ -398,10 +411,12 @@ impl NameResolver<'_> {
                 }
                 outermost = depth;
             }
+
             // Every masking subselect counts as another source, but it cannot make a name skip this level.
             let is_certain = !found.has_other_source || self.checks_rewrite;
             found.is_column |= is_here && is_certain && !level.partly_visible;
         }
+
         self.mark_correlated(outermost);
         found
     }

@@ -53,18 +53,21 @@ pub fn find_dependencies<'c>(
         has_unknown_code: false,
         dependencies: CatalogDependencies::default(),
     };
+
     texts.iter().for_each(|text| search.collect_words(text));
     // The dependencies of temporary views and triggers are not in the catalog.
     search.has_unknown_code |= names.temp_with_code.iter().any(|name| search.words.contains(name));
     for used in facts.reads.iter().chain(&facts.writes) {
         search.add_relation(used.oid);
     }
+
     if !facts.defines.is_empty() {
         // Event triggers: only a superuser makes them, and what they call is not followed.
         let fired =
             catalog.relation_hooks(0).filter_map(|hook| catalog.function_by_oid(hook.function));
         search.dependencies.functions.extend(fired.map(|function| (function.oid, function)));
     }
+
     search.run_to_fixpoint();
     search.dependencies
 }
@@ -82,12 +85,14 @@ pub fn named_relations<'c>(
         K::Table | K::PartitionedTable | K::View | K::MaterializedView | K::ForeignTable => true,
         K::Sequence | K::CompositeType | K::Other => false,
     };
+
     let plain = text.replace('"', "").to_lowercase();
     let path: Vec<&str> = names.effective_path().collect();
     let is_meant = |relation: &&Relation| {
         let full = format!("{}.{}", relation.schema, relation.name).to_lowercase();
         path.contains(&relation.schema.as_str()) || plain.contains(&full)
     };
+
     let mut words: BTreeSet<String> = split_words(text).flat_map(case_variants).collect();
     words.extend(MultiWordNames::from_catalog(catalog).names_in_text(text));
     let named = words.iter().flat_map(|name| catalog.relations_named(name));
@@ -192,12 +197,14 @@ impl<'c> DependencySearch<'c> {
                 catalog.functions_named(word).filter(|f| self.is_schema_searched(&f.schema));
             functions.extend(named.map(|function| function.oid));
         }
+
         if self.has_unknown_code {
             // Omit tables: where they are created often, every approval would be invalidated.
             let views = catalog.relations().iter().filter(|r| r.definition.is_some());
             relations.extend(views.map(|view| view.oid));
             functions.extend(catalog.functions().iter().map(|function| function.oid));
         }
+
         relations.into_iter().for_each(|oid| self.add_relation(oid));
         functions.into_iter().for_each(|oid| self.add_function(oid));
         self.add_operators();
@@ -216,11 +223,13 @@ impl<'c> DependencySearch<'c> {
             if self.dependencies.relations.insert(oid, relation).is_some() {
                 continue;
             }
+
             self.collect_words(relation.definition.as_deref().unwrap_or_default());
             // The server's own types are printed without a schema.
             let types = relation.columns.iter().map(|column| column.type_name.as_str());
             types.filter(|name| name.contains('.')).for_each(|name| self.collect_words(name));
             catalog.relation_hooks(oid).for_each(|hook| self.add_function(hook.function));
+
             next.extend(catalog.child_relation_oids(oid));
             next.extend(catalog.column_dependencies(oid).map(|dependence| dependence.source));
             let acting =

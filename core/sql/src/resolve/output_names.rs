@@ -90,6 +90,7 @@ impl Analyzer<'_> {
                 self.analyze_group_items(&mut set.content, outputs);
                 continue;
             }
+
             // PostgreSQL reads `(a, b)` as a list of items, and `ROW(a, b)` as one expression.
             if let Some(NodeEnum::RowExpr(row)) = item.node.as_mut()
                 && row.row_format() == pg_query::protobuf::CoercionForm::CoerceImplicitCast
@@ -97,6 +98,7 @@ impl Analyzer<'_> {
                 self.analyze_group_items(&mut row.args, outputs);
                 continue;
             }
+
             match unqualified_name(item) {
                 Some(_)
                     if !self

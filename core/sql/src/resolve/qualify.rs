@@ -51,6 +51,7 @@ pub fn original_error_position(text: &str, sent: &str, position: usize) -> Optio
     let word = |of: &'_ str, token: Option<&Range<usize>>| {
         token.and_then(|it| of.get(it.clone())).map(str::to_owned)
     };
+
     let mut next = 0;
     for (index, token) in written.iter().enumerate() {
         let is_dot = |word: Option<String>| word.as_deref() == Some(".");
@@ -59,6 +60,7 @@ pub fn original_error_position(text: &str, sent: &str, position: usize) -> Optio
         if is_dot(word(sent, forwarded.get(next + 1))) && !is_written {
             next += 2;
         }
+
         let own = forwarded.get(next)?;
         if byte < own.end {
             let inside = if own.len() == token.len() { byte.saturating_sub(own.start) } else { 0 };
@@ -147,6 +149,7 @@ pub(crate) fn qualify_drop_or_comment_target(
 ) -> Option<String> {
     use pb::ObjectType as T;
     let Some(NodeEnum::List(list)) = object.and_then(|it| it.node.as_ref()) else { return None };
+
     let is_part = matches!(
         kind,
         T::ObjectColumn
@@ -167,6 +170,7 @@ pub(crate) fn qualify_drop_or_comment_target(
         [name, _] if is_part => name,
         _ => return None,
     };
+
     let name = parse::as_string(name).unwrap_or_default();
     let found = resolver.names.resolve_relation_name(resolver.catalog, "", name);
     // A name that means nothing now must not reach a relation that is outside the path.
@@ -181,6 +185,7 @@ pub(crate) fn qualify_drop_or_comment_target(
     if !can_qualify(resolver, script, clause) {
         return None;
     }
+
     resolver.qualifiers.by_list_index.insert((collector.facts.statements, index), schema.clone());
     Some(schema)
 }
@@ -206,11 +211,13 @@ pub(crate) fn qualify_function(
     {
         return Vec::new();
     }
+
     let schemas = catalog.functions_named(name).map(|it| it.schema.as_str());
     let schemas: BTreeSet<&str> = schemas.filter(|it| is_on_path(it)).collect();
     if schemas.len() > 1 || !can_qualify(resolver, script, clause) {
         return elsewhere;
     }
+
     // A name that the catalog does not list on the path is a built-in, or it does not exist.
     add_qualifier(resolver, location, schemas.first().unwrap_or(&"pg_catalog"), script, clause);
     Vec::new()
@@ -245,11 +252,13 @@ impl NameResolver<'_> {
         if self.is_inside_view() {
             return;
         }
+
         let name = &relation.relname;
         let is_qualified = !relation.schemaname.is_empty();
         if is_qualified && !self.names.search_path.contains(&relation.schemaname) {
             refuse_numbered_temp_schema(collector, &relation.schemaname);
         }
+
         let schema = if is_qualified { None } else { resolved_schema(name, found, script) };
         let is_temporary = schema.as_ref().unwrap_or(&relation.schemaname).starts_with("pg_temp");
         self.qualifiers.temporary_uses += usize::from(is_temporary);
@@ -257,6 +266,7 @@ impl NameResolver<'_> {
         if !clause.in_body {
             return add_qualifier(self, relation.location, &schema, script, clause);
         }
+
         // A function body cannot be rewritten, so an ambiguous name in it is unknown.
         let count = self.catalog.relations_named(name).take(2).count();
         let is_ambiguous = count > usize::from(matches!(found, ResolvedRelation::Relation(_)));
@@ -279,6 +289,7 @@ impl PendingQualifiers {
     ) -> Result<SchemaQualifiers, OpaqueReason> {
         let unplaced = |what: &str| OpaqueReason::UnknownNode(what.to_owned());
         let mut places = self.names;
+
         let tokens = if self.by_list_index.is_empty() { Vec::new() } else { token_ranges(text) };
         let mut scanned = 0;
         let mut names = Vec::new();
@@ -292,6 +303,7 @@ impl PendingQualifiers {
             }
             places.insert(*names.get(name).ok_or_else(|| unplaced("this list of names"))?, schema);
         }
+
         for ((constant, offset), schema) in self.in_blocks {
             // Only between dollar quotes is the value the same as its text.
             let tag = text.get(constant..).and_then(|it| it.strip_prefix('$')?.find('$'));
@@ -301,6 +313,7 @@ impl PendingQualifiers {
             };
             places.insert(constant + tag + 2 + offset, schema);
         }
+
         Ok(places)
     }
 }

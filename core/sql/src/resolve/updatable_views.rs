@@ -66,6 +66,7 @@ impl DmlAnalyzer<'_, '_> {
         let Analyzer { resolver, rewriter, .. } = self.analyzer;
         let Some(masks) = rewriter.masks else { return BTreeMap::new() };
         let mut found = mask::effective_column_masks(resolver.catalog, masks, relation, false);
+
         let goes_on = relation.kind == RelationKind::View && resolver.view_depth < VIEW_DEPTH_MAX;
         if let Some(below) = goes_on
             .then(|| {
@@ -85,6 +86,7 @@ impl DmlAnalyzer<'_, '_> {
             let named = relation.columns.iter().zip(made_of);
             found.extend(named.filter_map(|(c, mask)| Some((c.name.clone(), mask?.clone()))));
         }
+
         found
     }
 
@@ -103,6 +105,7 @@ impl DmlAnalyzer<'_, '_> {
         else {
             return false;
         };
+
         let masked = mask::effective_column_masks(resolver.catalog, masks, &below.base, false);
         let is_open = |name: &String| {
             let at = view.columns.iter().position(|column| column.name == *name);
@@ -129,6 +132,7 @@ impl NameResolver<'_> {
         let [Node { node: Some(NodeEnum::RangeVar(from)) }] = select.from_clause.as_slice() else {
             return None;
         };
+
         let of_definition = NameContext { search_path: Vec::new(), ..NameContext::default() };
         let names = std::mem::replace(&mut self.names, Cow::Owned(of_definition));
         let changed = std::mem::replace(&mut script.names_changed, false);
@@ -137,6 +141,7 @@ impl NameResolver<'_> {
         self.view_depth -= 1;
         script.names_changed = changed;
         self.names = names;
+
         let ResolvedRelation::Relation(base) = found else { return None };
         let (_, renames) = alias_and_columns(from.alias.as_ref());
         let columns = select.target_list.iter().map(|t| base_column(t, base, &renames)).collect();

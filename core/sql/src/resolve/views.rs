@@ -40,12 +40,14 @@ impl Analyzer<'_> {
                 view.name
             )));
         }
+
         let levels = crate::syntax_tree::limits::check_and_estimate_depth(definition)?;
         if !parse::fits_on_stack(levels + crate::REWRITE_EXTRA_DEPTH) {
             resolver.too_deep = true;
             return Err(OpaqueReason::Limit("a view definition is nested too deeply".into()));
         }
         let mut select = parse::parse_query(definition)?;
+
         // The definition's names do not follow the session's search path: see `resolve`.
         let of_definition = NameContext { search_path: Vec::new(), ..NameContext::default() };
         let names = std::mem::replace(&mut resolver.names, Cow::Owned(of_definition));
@@ -56,7 +58,9 @@ impl Analyzer<'_> {
         let ctes = std::mem::take(&mut resolver.ctes);
         let changed = std::mem::replace(&mut script.names_changed, false);
         resolver.view_depth += 1;
+
         self.analyze_select(&mut select);
+
         let Self { resolver, script, .. } = self;
         resolver.view_depth -= 1;
         script.names_changed = changed;

@@ -56,10 +56,12 @@ impl<'t> TriggerBodyScan<'_, 't> {
                     called.extend(statement.get(at));
                 }
             }
+
             called
                 .into_iter()
                 .for_each(|name| self.add_called_function_writes(name, statement, &mut found));
         }
+
         found
     }
 
@@ -105,10 +107,12 @@ impl<'t> TriggerBodyScan<'_, 't> {
         let at = if is(at, "only") { at + 1 } else { at };
         let at = if is(at + 1, ".") { at + 2 } else { at };
         let name = statement.get(at).map(String::as_str).unwrap_or_default();
+
         let mut named = self.relations_matching(|relation| relation == name);
         if named.is_empty() && statement.iter().any(|token| token == "execute") {
             named = self.guess_dynamic_sql_targets(statement);
         }
+
         let below = |view: &&Relation| view.definition.is_some();
         let views: Vec<_> = named.iter().copied().filter(below).collect();
         for view in views {
@@ -118,6 +122,7 @@ impl<'t> TriggerBodyScan<'_, 't> {
                 self.relations_matching(|relation| definition.iter().any(|word| word == relation)),
             );
         }
+
         (named, at + 1)
     }
 
@@ -159,12 +164,14 @@ impl<'t> TriggerBodyScan<'_, 't> {
             Some((named, behind)) => (Some(named), behind),
             None => (None, behind),
         };
+
         // Dynamic SQL has its values elsewhere in the statement.
         let is_text = statement.iter().any(|token| token == "execute");
         let is_row = statement.get(behind).is_some_and(|token| token == "values") && !is_text;
         let row = is_row.then(|| parse_paren_list(statement, behind + 1)).flatten();
         let rest = statement.get(behind..).unwrap_or_default();
         let conflict = rest.windows(2).position(|two| two == ["do", "update"]);
+
         for relation in relations {
             let names: Vec<String> = match &named {
                 Some(named) if !is_text => named.iter().map(|name| name.concat()).collect(),
@@ -188,6 +195,7 @@ impl<'t> TriggerBodyScan<'_, 't> {
                     by_name: true,
                 }),
             }
+
             if let Some(conflict) = conflict {
                 let set = rest.get(conflict + 2..).unwrap_or_default();
                 found.extend(set_clause_columns(relation, set, is_text.then_some(statement)));
@@ -250,6 +258,7 @@ fn columns_matching(relation: &Relation, wanted: impl Fn(&str) -> bool) -> Vec<S
 /// Returns the items of the parenthesised list that starts at `at`, and the index after it.
 fn parse_paren_list(statement: &[String], at: usize) -> Option<(Vec<&[String]>, usize)> {
     statement.get(at).filter(|token| *token == "(")?;
+
     let mut parts = Vec::new();
     let mut depth = 0_usize;
     let mut start = at + 1;

@@ -40,6 +40,7 @@ impl Analyzer<'_> {
         if !self.resolver.is_inside_view() && !self.clause.in_body {
             self.code.implicit_uses.calls.insert(call.location);
         }
+
         let name = parse::strings(&call.funcname);
         let value = match (name.as_slice(), call.args.as_slice()) {
             ([_], [value]) => Some(value),
@@ -57,6 +58,7 @@ impl Analyzer<'_> {
             .into_iter()
             .for_each(|oid| self.implicit().record_user_function_call(oid));
         }
+
         let Self { resolver, script, collector, rewriter, clause, .. } = self;
         if clause.in_body && name.last().is_some_and(|it| it == "nextval" || it == "currval") {
             let sequence =
@@ -67,6 +69,7 @@ impl Analyzer<'_> {
                 collector.record_stale_name(&shadowed);
             }
         }
+
         // Constant arguments take one lock, however many rows there are.
         if !call.args.iter().all(is_const_or_param) {
             collector.check_advisory_lock(name.last().map_or("", String::as_str), resolver, clause);
@@ -74,12 +77,14 @@ impl Analyzer<'_> {
         let kept =
             name.last().is_some_and(|name| persisted_reads::call_persists_data(name, &call.args));
         collector.record_persisted_rows(kept, clause);
+
         if name.last().is_some_and(|n| n == "set_config") {
             collector.analyze_set_config(&call.args, resolver, script, clause);
         }
         if name.last().is_some_and(|n| n == "current_setting") {
             collector.analyze_current_setting_call(&mut call.args, resolver, rewriter, clause);
         }
+
         call.children(self);
         if name.last().is_some_and(|name| is_populate_record_function(name)) {
             self.resolver.cast_to_row_type(call.args.first_mut());
@@ -95,12 +100,15 @@ impl Analyzer<'_> {
             [schema, name] | [_, schema, name] => (schema.as_str(), name.as_str()),
             _ => return collector.mark_opaque(OpaqueReason::UnknownNode("a function name".into())),
         };
+
         collector.record_effects_by_function_name(name, resolver, clause);
         code.record_possible_cast(name, resolver);
+
         let reached = resolver.candidate_user_functions(schema, name, script);
         for function in &reached {
             self.implicit().record_user_function_call(*function);
         }
+
         let Self { resolver, collector, .. } = self;
         match reached.first() {
             Some(_) => {}
@@ -120,6 +128,7 @@ impl Analyzer<'_> {
         if name == "current_setting" {
             collector.analyze_current_setting_call(&mut [], resolver, rewriter, clause);
         }
+
         let is_builtin =
             resolver.catalog.functions_named(name).any(|f| is_system_schema(&f.schema));
         if is_builtin || !self.resolver.candidate_user_functions("", name, &self.script).is_empty()
@@ -133,6 +142,7 @@ impl Analyzer<'_> {
             );
             return true;
         }
+
         let Self { resolver, collector, clause, .. } = self;
         if !resolver.catalog_has_builtins() {
             collector.record_effects_by_function_name(name, resolver, clause);
@@ -231,6 +241,7 @@ impl FactCollector {
     ) {
         let named = args.iter().any(|a| matches!(a.node, Some(NodeEnum::NamedArgExpr(_))));
         let written = args.first().and_then(settings::constant_setting_name);
+
         // A cast could turn the value into another name. Only a top-level parameter is one of Bind.
         let parameter = match args.first().and_then(|it| it.node.as_ref()) {
             Some(NodeEnum::ParamRef(it))
@@ -248,6 +259,7 @@ impl FactCollector {
             (Some(index), ParameterValues::Bound(values)) => values.get(index).cloned().flatten(),
             _ => None,
         };
+
         match written.or(bound) {
             Some(setting) if !named => {
                 if guardrails::is_read_only_mode_setting(&setting) {
@@ -339,6 +351,7 @@ impl FactCollector {
         if is_untrusted(name) {
             self.mark_opaque(OpaqueReason::UntrustedFunction(name.to_owned()));
         }
+
         match builtin_functions::classify_disclosure(resolver.catalog, name) {
             FunctionDisclosure::Nothing => {}
             FunctionDisclosure::Work => {

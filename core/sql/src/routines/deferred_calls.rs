@@ -25,6 +25,7 @@ pub fn are_functions_still_safe(
     let called =
         |name: &&String| !name.starts_with("pg_catalog.") && !opened.contains(&name.as_str());
     let called: BTreeSet<&String> = facts.functions.iter().filter(called).collect();
+
     let judged = parse::with_enough_stack("", 0, || {
         let mut walk = Analyzer::new(catalog, names, None);
         let mut known = BTreeSet::new();
@@ -52,13 +53,16 @@ pub fn are_functions_still_safe(
                     &walk.script,
                 ),
             };
+
             if found.is_none_or(|found| mask::reads_masked_column(catalog, masks, &found)) {
                 return Ok((!walk.resolver.too_deep).then_some(false));
             }
             known.insert(format!("{}.{}", function.schema, function.name));
         }
+
         Ok((!walk.resolver.too_deep).then_some(known.len() == called.len()))
     });
+
     judged.unwrap_or(false)
 }
 

@@ -51,6 +51,7 @@ fn collect_derived_columns(catalog: &Catalog) -> Vec<DerivedColumn> {
         let from = SourceColumn { relation: d.source, column: d.source_column };
         found.insert(DerivedColumn { column, from });
     }
+
     let names = NameContext::default();
     let mut walk = Analyzer::new(catalog, &names, None);
     for hook in &behind.hooks {
@@ -68,10 +69,12 @@ fn collect_derived_columns(catalog: &Catalog) -> Vec<DerivedColumn> {
             _ => {}
         }
     }
+
     for relation in catalog.relations().iter().filter(|r| r.kind == RelationKind::MaterializedView)
     {
         add_matview_sources(catalog, relation, &mut found);
     }
+
     found.into_iter().collect()
 }
 
@@ -121,6 +124,7 @@ fn add_trigger_sources(
 ) {
     let Some(relation) = catalog.relation_by_oid(hook.relation) else { return };
     let Some(function) = catalog.function_by_oid(hook.function) else { return };
+
     let at = |number: i16| SourceColumn { relation: relation.oid, column: number };
     if function.name.starts_with("tsvector_update_trigger") {
         // The column, the configuration, and what is indexed.
@@ -133,12 +137,14 @@ fn add_trigger_sources(
         found.extend(sources.iter().filter_map(number).map(|from| DerivedColumn { column, from }));
         return;
     }
+
     if function.language != "plpgsql" {
         return;
     }
     let Some(text) = catalog.function_body(hook.function).and_then(|b| b.body.as_deref()) else {
         return;
     };
+
     let tokens = tokenize(text);
     let variables = declare_section_words(&tokens);
     let all = mentioned_columns(catalog, relation, &tokens, &tokens);
@@ -146,6 +152,7 @@ fn add_trigger_sources(
         true => all.clone(),
         false => mentioned_columns(catalog, relation, source_tokens, source_tokens),
     };
+
     let arguments = hook.arguments.as_slice();
     let cache = &FunctionWriteCache::default();
     let code =
@@ -163,6 +170,7 @@ fn add_trigger_sources(
             found.extend(pairs.map(|from| DerivedColumn { column: *column, from: *from }));
         }
     }
+
     for TriggerAssignment { target, tokens: source_tokens } in assignments_to_new(&tokens) {
         let sources = sources_of(source_tokens);
         let targets =
@@ -195,6 +203,7 @@ fn mentioned_columns(
     let words: BTreeSet<&str> = tokens.iter().map(String::as_str).collect();
     let relations: BTreeSet<&str> = around.iter().map(String::as_str).collect();
     let whole = uses_whole_row(tokens);
+
     let mut found = BTreeSet::new();
     for relation in catalog.relations().iter().filter(|r| !r.is_system()) {
         let is_own = relation.oid == own.oid;
@@ -207,6 +216,7 @@ fn mentioned_columns(
             }
         }
     }
+
     found
 }
 
@@ -251,6 +261,7 @@ fn assignments_to_new(tokens: &[String]) -> Vec<TriggerAssignment<'_>> {
             if !is(at, "new") {
                 continue;
             }
+
             let field =
                 if is(at + 1, ".") { statement.get(at + 2).map(String::as_str) } else { None };
             let after = if field.is_some() { at + 3 } else { at + 1 };
@@ -258,6 +269,7 @@ fn assignments_to_new(tokens: &[String]) -> Vec<TriggerAssignment<'_>> {
                 at == 0 || ["begin", "then", "else", "loop"].iter().any(|word| is(at - 1, word));
             let assigned = is(after, ":=") || (starts && is(after, "="));
             let into = is_into_target(statement, at);
+
             if assigned {
                 let tokens = statement.get(after + 1..).unwrap_or_default();
                 found.push(TriggerAssignment { target: field, tokens });
@@ -266,6 +278,7 @@ fn assignments_to_new(tokens: &[String]) -> Vec<TriggerAssignment<'_>> {
             }
         }
     }
+
     found
 }
 

@@ -105,6 +105,7 @@ impl CodeTracker {
             // The names in a body are resolved when it runs.
             return None;
         }
+
         if let Some(known) = self.bodies.facts_by_oid.get(&oid) {
             return known.clone();
         }
@@ -114,6 +115,7 @@ impl CodeTracker {
             self.bodies.recursive.insert(oid);
             return Some(Rc::default());
         }
+
         // A compiled function calls nothing, so it does not count towards the limits.
         let steps = usize::from(!resolver.is_compiled(oid));
         if steps > 0
@@ -121,17 +123,20 @@ impl CodeTracker {
         {
             return None;
         }
+
         self.bodies.in_progress.insert(oid);
         let resting = self.bodies.provisional.len();
         self.bodies.depth += steps;
         self.bodies.analyzed_count += steps;
         let allowed = compiled_functions::trusted_dynamic_sql_callees(resolver.catalog, oid);
         let allowed = std::mem::replace(&mut self.bodies.allowed, allowed);
+
         let found = self.analyze_function(oid, resolver, script);
         self.bodies.allowed = allowed;
         self.bodies.depth -= steps;
         self.bodies.in_progress.remove(&oid);
         self.bodies.recursive.remove(&oid);
+
         self.bodies.facts_by_oid.insert(oid, found.clone());
         if self.bodies.recursive.is_empty() {
             // All functions of a cycle get the facts of the first one.
@@ -156,6 +161,7 @@ impl CodeTracker {
         if oid < FIRST_USER_OID {
             return builtin_functions::only_computes_or_reads(function).then(nothing)?;
         }
+
         let body = catalog.function_body(oid)?;
         let source = body.body.as_deref();
         let defaults = match &body.defaults {
@@ -169,6 +175,7 @@ impl CodeTracker {
             )?),
             None => None,
         };
+
         let facts = match function.language.as_str() {
             _ if !body.support.is_empty() => {
                 self.combined_function_facts(&body.support, resolver, script)
@@ -203,6 +210,7 @@ impl CodeTracker {
             }
             _ => None,
         }?;
+
         Some(match defaults {
             Some(more) => Rc::new(merge_reads_and_calls(&facts, &more)),
             None => facts,
@@ -242,6 +250,7 @@ impl CodeTracker {
         {
             return None;
         }
+
         let names = self.function_name_context(function, body, resolved, resolver)?;
         let mut tree = parse::parse(text).ok()?;
         self.with_body_analyzer(
@@ -272,6 +281,7 @@ impl CodeTracker {
         below.resolver.reads_all_scopes = true;
         let allowed = self.bodies.allowed.clone();
         std::mem::swap(&mut below.code.bodies, &mut self.bodies);
+
         // Callees resolve names with this body's search path. A body resolved at creation has no
         // path of its own.
         let own_path = !resolved || !names.search_path.is_empty();
@@ -280,8 +290,10 @@ impl CodeTracker {
             let resting = std::mem::take(&mut below.code.bodies.provisional);
             (std::mem::take(&mut below.code.bodies.facts_by_oid), resting, session)
         });
+
         let plain = work(&mut below);
         below.implicit().record_implicit_code();
+
         if let Some((known, resting, session)) = before {
             below.code.bodies.facts_by_oid = known;
             below.code.bodies.session = session;
@@ -289,11 +301,13 @@ impl CodeTracker {
         }
         std::mem::swap(&mut below.code.bodies, &mut self.bodies);
         resolver.too_deep |= below.resolver.too_deep;
+
         let mut facts = below.into_facts();
         facts.opaque.retain(|why| match why {
             OpaqueReason::UntrustedFunction(name) => !allowed.contains(name),
             _ => true,
         });
+
         let computes = facts.opaque.is_empty()
             && facts.writes.is_empty()
             && facts.session.is_empty()
@@ -317,6 +331,7 @@ impl CodeTracker {
         if resolved {
             names.search_path.clear();
         }
+
         for setting in &body.settings {
             let (name, value) = setting.split_once('=')?;
             if name.eq_ignore_ascii_case("search_path") {
@@ -328,6 +343,7 @@ impl CodeTracker {
                 return None;
             }
         }
+
         let by_role = names.search_path.iter().any(|s| s == "$user");
         (!by_role || !function.security_definer).then_some(names)
     }
@@ -344,6 +360,7 @@ impl CodeTracker {
     ) {
         let found = resolver.catalog.function_by_oid(function);
         let name = found.map(|f| format!("{}.{}", f.schema, f.name));
+
         // Policy may permit such a function by name, whatever it reads.
         let by_name = found.is_some_and(|f| f.language == "plpgsql")
             && resolver.catalog.function_body(function).is_some_and(|body| !body.trigger);
@@ -359,6 +376,7 @@ impl CodeTracker {
                 name.as_deref().unwrap_or("a function")
             ));
         }
+
         if function >= FIRST_USER_OID {
             collector.facts.functions.extend(name);
         }

@@ -122,6 +122,7 @@ impl ImplicitCodeAnalyzer<'_, '_> {
         if !catalog.is_implicit_code_loaded() {
             return;
         }
+
         if !catalog.implicit_code().hooks.is_empty() {
             let Analyzer { collector, .. } = self.analyzer;
             let maintains = collector.facts.kinds.contains(&Kind::Maintenance);
@@ -137,6 +138,7 @@ impl ImplicitCodeAnalyzer<'_, '_> {
                 self.record_code_run_on_write(relation, &columns);
             }
         }
+
         if self.analyzer.code.implicit_uses.defines {
             for hook in catalog.relation_hooks(0).filter(|h| h.event == HookEvent::Definition) {
                 self.record_user_function_call(hook.function);
@@ -192,6 +194,7 @@ impl ImplicitCodeAnalyzer<'_, '_> {
         let changes = inserts || kinds.contains(&Kind::Update);
         let rebuilds = kinds.contains(&Kind::Alter) || kinds.contains(&Kind::Maintenance);
         let fires = changes || kinds.contains(&Kind::Delete) || kinds.contains(&Kind::Truncate);
+
         let given = |hook: &RelationHook| {
             let column = relation.columns.iter().find(|c| c.number == hook.column);
             column.is_some_and(|c| columns.contains(&c.name))
@@ -211,6 +214,7 @@ impl ImplicitCodeAnalyzer<'_, '_> {
                 self.record_hook_run(relation, hook);
             }
         }
+
         if can_trigger_cascades(&self.analyzer.collector.facts.kinds) {
             self.record_code_run_by_fk_cascade(relation.oid);
         }
@@ -244,6 +248,7 @@ impl ImplicitCodeAnalyzer<'_, '_> {
         let catalog = self.analyzer.resolver.catalog;
         let mut next = vec![oid];
         let mut seen = BTreeSet::from([oid]);
+
         while let Some(oid) = next.pop() {
             let acting = |key: &&RelationConstraint| key.has_action && key.referenced == oid;
             for key in catalog.constraints(oid).filter(acting) {
@@ -253,6 +258,7 @@ impl ImplicitCodeAnalyzer<'_, '_> {
                 }
                 next.push(key.relation);
                 next.extend(catalog.child_relation_oids(key.relation));
+
                 // PostgreSQL runs these actions as the table's owner, bypassing row security.
                 let runs = |hook: &&RelationHook| {
                     use HookEvent as E;
@@ -299,12 +305,14 @@ impl ImplicitCodeAnalyzer<'_, '_> {
         // A new relation may have columns of any type that was read.
         let fills_new = writes && script.has_ddl;
         code.add_domain_base_types(resolver);
+
         // A harmless function that reads relations counts too: its reads are the statement's (E3).
         let harmful = |walk: &mut Analyzer<'_>, oid: u32| {
             walk.code
                 .function_facts_if_read_only(oid, &mut walk.resolver, &walk.script)
                 .is_none_or(|facts| !facts.reads.is_empty())
         };
+
         let mut casts = Vec::new();
         for cast in &behind.casts {
             if harmful(self.analyzer, cast.function) {
@@ -317,10 +325,12 @@ impl ImplicitCodeAnalyzer<'_, '_> {
                 domains.push(domain);
             }
         }
+
         let Analyzer { resolver, collector, code, .. } = self.analyzer;
         if casts.is_empty() && domains.is_empty() {
             return;
         }
+
         let mut written: Vec<u32> =
             collector.written_columns().into_iter().map(|(oid, _)| oid).collect();
         // A value of a relation's row type can be made without the relation.
@@ -331,6 +341,7 @@ impl ImplicitCodeAnalyzer<'_, '_> {
         used.extend(&written);
         let used = resolver.column_and_component_types(&used);
         let made = resolver.column_and_component_types(&written);
+
         let involved = |walk: &Analyzer<'_>, name: &str| {
             // The server's own types are printed without a schema.
             let (_, last) = split_type_name(name);
@@ -343,6 +354,7 @@ impl ImplicitCodeAnalyzer<'_, '_> {
                 self.record_user_function_call(cast.function);
             }
         }
+
         for domain in domains {
             let (_, last) = split_type_name(&domain.name);
             let uses = &self.analyzer.code.implicit_uses;
@@ -362,6 +374,7 @@ impl ImplicitCodeAnalyzer<'_, '_> {
             let (of, called) = split_type_name(&domain.name);
             called == *last && schema.is_none_or(|schema| *schema == of)
         };
+
         for domain in catalog.implicit_code().domains.iter().filter(meant) {
             domain.functions.iter().for_each(|function| self.record_user_function_call(*function));
             for relation in catalog.relations().iter().filter(|r| r.oid >= FIRST_USER_OID) {
@@ -489,6 +502,7 @@ impl NameResolver<'_> {
             next.extend(relation.columns.iter().map(|c| (c.type_name.clone(), false)));
             rows.push((format!("{}.{}", relation.schema, relation.name), true));
         }
+
         while let Some((name, inside)) = next.pop() {
             if !name.contains('.') {
                 continue;
@@ -498,6 +512,7 @@ impl NameResolver<'_> {
             if found.get(&name).is_some_and(|known| *known || !inside) {
                 continue;
             }
+
             let (schema, last) = split_type_name(&name);
             if let Some(row) = self.catalog.relation(&schema, &last) {
                 next.extend(row.columns.iter().map(|c| (c.type_name.clone(), true)));
@@ -508,6 +523,7 @@ impl NameResolver<'_> {
             }
             found.insert(name, inside);
         }
+
         found.extend(rows);
         found
     }

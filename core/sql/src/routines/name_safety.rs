@@ -38,11 +38,13 @@ impl NameResolver<'_> {
         if function < FIRST_USER_OID || !seen.insert(function) {
             return false;
         }
+
         let catalog = self.catalog;
         let Some(text) = catalog.function_body(function).and_then(|body| body.body.as_deref())
         else {
             return false;
         };
+
         let text = text.to_lowercase();
         let letter = |c: char| c.is_alphanumeric() || c == '_';
         let words: Vec<&str> = text.split(|c| !letter(c)).filter(|word| !word.is_empty()).collect();
@@ -52,6 +54,7 @@ impl NameResolver<'_> {
                 ["create" | "replace" | "local" | "global" | "into", "temp" | "temporary"]
             )
         };
+
         words.windows(2).any(makes)
             || words.iter().any(|word| word.starts_with("pg_temp"))
             || words.into_iter().any(|word| {
@@ -70,6 +73,7 @@ impl NameResolver<'_> {
         let own = |f: &&Function| {
             catalog.function_body(f.oid).is_none_or(|body| body.extension.is_none())
         };
+
         // An extension's operators are for its own types, and resolve the same way with the default
         // path.
         let of_extension = |operator: &UserOperator| {
@@ -77,6 +81,7 @@ impl NameResolver<'_> {
             self.names.is_on_default_path(&operator.schema)
                 && body.is_some_and(|body| body.extension.is_some())
         };
+
         let mut relations = catalog.relations().iter().filter(|r| is_here(&r.schema));
         let mut functions = catalog.functions().iter().filter(|f| is_here(&f.schema)).filter(own);
         path.first() == Some(&"pg_catalog")

@@ -48,6 +48,7 @@ pub(crate) fn find_code_referencing_relations(
     if relations.is_empty() {
         return found;
     }
+
     let mut report = |code: String, name: &str| found.insert(format!("{code}, which names {name}"));
     let stored = catalog.implicit_code();
     let folded: Vec<(String, &String)> =
@@ -56,6 +57,7 @@ pub(crate) fn find_code_referencing_relations(
         let (Some(function), Some(text)) = (catalog.function_by_oid(body.oid), &body.body) else {
             continue;
         };
+
         let lower = text.to_ascii_lowercase();
         // A quote is doubled in the text, and a Unicode escape can spell any name.
         let may_occur =
@@ -64,6 +66,7 @@ pub(crate) fn find_code_referencing_relations(
         if function.language == "internal" || candidates.peek().is_none() {
             continue;
         }
+
         let is_sql = matches!(function.language.as_str(), "sql" | "plpgsql");
         let named = if is_sql { possible_relation_names(text, STRING_DEPTH_MAX) } else { None };
         for (_, name) in
@@ -72,6 +75,7 @@ pub(crate) fn find_code_referencing_relations(
             report(format!("function {}.{}", function.schema, function.name), name);
         }
     }
+
     let name_of = |oid: u32| catalog.relation_by_oid(oid).map_or("", |it| it.name.as_str());
     for hook in &stored.hooks {
         for name in hook
@@ -83,11 +87,13 @@ pub(crate) fn find_code_referencing_relations(
             report(format!("a trigger on {}", name_of(hook.relation)), &name);
         }
     }
+
     for read in stored.dependencies.iter().filter(|it| it.column == 0 && it.source != it.relation) {
         if relations.contains(name_of(read.source)) {
             report(format!("a policy on {}", name_of(read.relation)), name_of(read.source));
         }
     }
+
     found
 }
 
@@ -142,6 +148,7 @@ fn possible_relation_names(text: &str, string_depth: usize) -> Option<BTreeSet<S
         text.get(usize::try_from(token.start).ok()?..usize::try_from(token.end).ok()?)
     };
     let words: Vec<&str> = tokens.iter().map(written).collect::<Option<_>>()?;
+
     let mut found = BTreeSet::new();
     let mut position = ListPosition::default();
     for (at, (token, word)) in tokens.iter().zip(&words).enumerate() {
@@ -175,9 +182,11 @@ fn possible_relation_names(text: &str, string_depth: usize) -> Option<BTreeSet<S
             }
             _ => {}
         }
+
         let previous = at.checked_sub(1).and_then(|at| words.get(at)).copied().unwrap_or_default();
         position.advance(&previous.to_ascii_lowercase(), &word.to_ascii_lowercase(), rest.first());
     }
+
     Some(found)
 }
 

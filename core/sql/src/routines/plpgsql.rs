@@ -81,10 +81,12 @@ pub(crate) fn parse(text: &str, arguments: Option<&[String]>) -> Option<PlpgsqlB
     if split_words(text).filter(opens).count() > BLOCKS_MAX {
         return None;
     }
+
     // The parser does not report aliases, so reads of a trigger's rows under another name would be missed.
     if arguments.is_none() && declares_alias(text) {
         return None;
     }
+
     // The return type determines which RETURN forms parse, and an argument's type which assignments
     // do.
     let forms: Vec<(String, &str)> = match arguments {
@@ -102,6 +104,7 @@ pub(crate) fn parse(text: &str, arguments: Option<&[String]>) -> Option<PlpgsqlB
             ["text", "record"].into_iter().flat_map(of_type).collect()
         }
     };
+
     let declared = variable_initializers(text)?;
     let tag = (0..).map(|n| format!("$w{n}$")).find(|tag| !text.contains(tag.as_str()))?;
     forms.iter().find_map(|(given, returns)| {
@@ -152,16 +155,19 @@ fn variable_initializers(text: &str) -> Option<Vec<SqlFragment>> {
             Some((token.token(), end, text.get(start..end)?))
         })
         .collect::<Option<_>>()?;
+
     let is = |word: &str, known: &str| word.eq_ignore_ascii_case(known);
     let sets = |(token, _, _): &&(Token, usize, &str)| {
         matches!(token, Token::ColonEquals | Token::Ascii61 | Token::Default)
     };
+
     let mut found = Vec::new();
     let mut declares = false;
     // A semicolon ends a declaration wherever it stands.
     for part in words.split(|(_, _, word)| *word == ";") {
         let word = |at: usize| part.get(at).map_or("", |(_, _, word)| *word);
         declares &= !is(word(0), "begin");
+
         // A column may be called DECLARE, so check what follows every occurrence.
         let behind = (0..part.len()).filter(|at| is(word(*at), "declare")).map(|at| at + 1);
         let behind: Vec<usize> = behind.collect();
@@ -175,8 +181,10 @@ fn variable_initializers(text: &str) -> Option<Vec<SqlFragment>> {
                 found.push(SqlFragment::Value(text.get(*start..*end)?.to_owned()));
             }
         }
+
         declares |= behind.iter().any(|at| !is(word(*at), "begin"));
     }
+
     Some(found)
 }
 
@@ -208,6 +216,7 @@ fn body_from_json(parsed: &Json) -> Option<PlpgsqlBody> {
             _ => {}
         }
     }
+
     Some(body)
 }
 

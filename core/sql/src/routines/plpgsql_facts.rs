@@ -92,6 +92,7 @@ impl CodeTracker {
         {
             return None;
         }
+
         let body = plpgsql::parse(text, arguments)?;
         self.with_body_analyzer(
             names,
@@ -106,17 +107,20 @@ impl CodeTracker {
                     .collect();
                 entries.extend(given.iter().cloned());
                 entries.iter_mut().for_each(|entry| entry.unqualified = false);
+
                 let variables = body.variables.iter().cloned().collect();
                 entries.push(RangeEntry {
                     source: RangeSource::Known(variables),
                     ..RangeEntry::derived("")
                 });
+
                 let entries = entries.into_iter().map(Rc::new).collect();
                 below.resolver.levels.push(QueryLevel {
                     entries,
                     has_variables: true,
                     ..QueryLevel::default()
                 });
+
                 below.code.record_words_as_types(text, &below.resolver);
                 body.fragments.iter().all(|piece| below.analyze_fragment(piece))
             },

@@ -95,6 +95,7 @@ fn forget_reassigned_cursors(fields: &Json, opened: &mut OpenCursorVariables) {
                     _ => forget_reassigned_cursors(value, opened),
                 }
             }
+
             // The first variable's number is left out.
             let sets_first = fields.contains_key("PLpgSQL_stmt_assign")
                 || fields.contains_key("PLpgSQL_diag_item")

@@ -33,6 +33,7 @@ impl WriteEvents {
             K::Truncate => TRUNCATE,
             _ => u8::MAX,
         };
+
         // A view or a rule can turn one write into another.
         let is_table = |oid| {
             catalog.relation_by_oid(oid).is_some_and(|it| it.definition.is_none())
@@ -41,6 +42,7 @@ impl WriteEvents {
         if !facts.writes.iter().all(|it| is_table(it.oid)) {
             return Self::ANY;
         }
+
         let columns = facts.writes.iter().flat_map(|it| &it.columns).cloned().collect();
         Self {
             kinds: facts.kinds.iter().map(bits).fold(0, |all, one| all | one),
@@ -88,6 +90,7 @@ impl WriteEvents {
         else {
             return true;
         };
+
         let kinds = self.with_partition_moves(table).kinds;
         let is_written = |number: &i16| {
             let column = table.columns.iter().find(|it| it.number == *number);
@@ -102,6 +105,7 @@ impl WriteEvents {
             UPDATE => trigger.columns.is_empty() || trigger.columns.iter().any(is_written),
             common => common != 0,
         };
+
         let all = catalog.implicit_code().triggers.get(&hook.relation).into_iter().flatten();
         // A function in a trigger's condition is not listed.
         all.filter(|it| it.function == hook.function)

@@ -353,14 +353,17 @@ pub(crate) fn analyze_body(
         "sql" if !body.parsed => vec![plpgsql::SqlFragment::Statement(text.to_owned())],
         _ => return None,
     };
+
     let mut walk = Analyzer::new(catalog, names, None);
     let names = walk.code.function_name_context(function, body, false, &walk.resolver)?;
     let mut walk = Analyzer::new(catalog, &names, None);
+
     // Variables are unknown names here. That does not affect which relations are written.
     let is_known = pieces.iter().all(|piece| walk.analyze_fragment(piece));
     if walk.resolver.has_casts_or_domains() {
         walk.implicit().record_casts_and_domain_checks();
     }
+
     is_known.then(|| walk.into_facts())
 }
 
@@ -417,6 +420,7 @@ fn guess_writes_from_words(
         tokens: &tokens,
         cache: &followed,
     };
+
     let columns = code.written_columns().into_iter().flat_map(|stored| stored.columns);
     let named = columns.filter_map(|at| {
         let relation = catalog.relation_by_oid(at.relation)?;

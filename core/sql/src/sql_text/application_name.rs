@@ -41,16 +41,19 @@ impl Analysis {
                     _ => walk.analyze_statement(statement),
                 }
             }
+
             if walk.collector.facts.settings.contains(APPLICATION_NAME) {
                 return Err(unsupported_change_error());
             }
             if !changed {
                 return Ok(Some(None));
             }
+
             let unprintable = |r: &&OpaqueReason| matches!(r, OpaqueReason::Syntax(_));
             if let Some(reason) = walk.collector.facts.opaque.iter().find(unprintable) {
                 return Err(reason.clone());
             }
+
             parse::print(tree).map(|text| Some(Some(text)))
         })
     }

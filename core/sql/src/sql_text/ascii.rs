@@ -33,8 +33,10 @@ fn escape_non_ascii(text: &str) -> Option<String> {
         if piece.is_ascii() {
             continue;
         }
+
         out.push_str(text.get(done..start).filter(|between| between.is_ascii())?);
         done = end;
+
         let is = |token: &ScanToken, kind: Token| token.token == kind as i32;
         if is(token, Token::SqlComment) || is(token, Token::CComment) {
             write_comment_as_ascii(piece, &mut out);
@@ -64,6 +66,7 @@ fn escape_non_ascii(text: &str) -> Option<String> {
             return None;
         }
     }
+
     out.push_str(text.get(done..).filter(|rest| rest.is_ascii())?);
     Some(out)
 }
@@ -119,6 +122,7 @@ fn write_escape_string_body(piece: &str, out: &mut String) -> Option<()> {
         inside.chars().for_each(|character| write_escaped_char(character, out));
         return Some(());
     }
+
     let quotes_by_backslash = piece.starts_with(['e', 'E']);
     let mut rest = piece.get(piece.find('\'')? + 1..)?.chars().peekable();
     while let Some(character) = rest.next() {
@@ -137,6 +141,7 @@ fn write_escape_string_body(piece: &str, out: &mut String) -> Option<()> {
             character => write_escaped_char(character, out),
         }
     }
+
     Some(())
 }
 

@@ -54,12 +54,14 @@ pub(crate) fn dedup_values_rows_by_shape(text: &str) -> Option<String> {
     if !(FULL_ANALYSIS_BYTES_MAX..=TEXT_BYTES_MAX).contains(&text.len()) {
         return None;
     }
+
     let bytes = text.as_bytes();
     let list = first_row_offset(bytes)?;
     let mut out = text.get(..list)?.to_owned();
     let mut at = list;
     let mut kept = 0;
     let mut seen = HashSet::new();
+
     loop {
         let (end, looks) = scan_row(bytes, at)?;
         if seen.insert(looks) || kept < RETAINED_ROWS_MIN {
@@ -69,6 +71,7 @@ pub(crate) fn dedup_values_rows_by_shape(text: &str) -> Option<String> {
             }
             out.push_str(text.get(at..end)?);
         }
+
         let next = skip_space(bytes, end);
         if bytes.get(next) != Some(&b',') {
             out.push_str(text.get(end..)?);
@@ -96,6 +99,7 @@ fn first_row_offset(text: &[u8]) -> Option<usize> {
     if !word_at(text, at).eq_ignore_ascii_case(b"insert") {
         return None;
     }
+
     loop {
         at = skip_space(text, at);
         match *text.get(at)? {
@@ -143,6 +147,7 @@ fn scan_value(text: &[u8], at: usize) -> Option<(usize, BulkValueClass<'_>)> {
             if text.get(end..end + 2) != Some(b"::") {
                 return Some((end, BulkValueClass::Text { cast: None, mask }));
             }
+
             let cast = word_at(text, end + 2);
             let known = LITERAL_CAST_TYPES.into_iter().find(|known| known.as_bytes() == cast)?;
             Some((end + 2 + cast.len(), BulkValueClass::Text { cast: Some(known), mask }))

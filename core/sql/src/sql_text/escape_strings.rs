@@ -13,6 +13,7 @@ pub fn convert_to_escape_strings(text: &str) -> Option<String> {
     if !text.contains('\\') {
         return None;
     }
+
     let mut out = String::new();
     let mut copied = 0;
     let mut national_end = None;
@@ -31,12 +32,15 @@ pub fn convert_to_escape_strings(text: &str) -> Option<String> {
             }) {
                 out.push(' ');
             }
+
             out.push('E');
             out.push_str(&written.replace('\\', "\\\\"));
             copied = end;
         }
+
         national_end = (token.token() == Token::Nchar && written.len() == 1).then_some(end);
     }
+
     (copied > 0).then(|| out + text.get(copied..).unwrap_or_default())
 }
 

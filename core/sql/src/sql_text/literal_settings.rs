@@ -19,14 +19,17 @@ pub fn parse_constant_settings(text: &str) -> Option<Vec<(String, Vec<String>)>>
             }
             _ => return None,
         };
+
         let unquoted = |word: &str| word.trim_matches(['\'', '"']).to_owned();
         let name = name.iter().map(|it| unquoted(it)).collect::<String>();
         // An escape could spell the name of any setting.
         if !name.chars().all(|c| c.is_alphanumeric() || matches!(c, '_' | '.')) {
             return None;
         }
+
         found.push((name, value.iter().map(|it| unquoted(it)).collect()));
     }
+
     Some(found)
 }
 
@@ -60,6 +63,7 @@ fn parse_set_config(words: Words<'_>) -> Option<(Words<'_>, Words<'_>)> {
 #[must_use]
 pub fn may_depend_on_date_order(text: &str, values: &[String]) -> bool {
     let Some(words) = normalized_words(text) else { return true };
+
     let is_ambiguous = |word: &String| {
         let numbers: Vec<usize> =
             word.split(|c: char| !c.is_ascii_digit()).map(str::len).filter(|it| *it > 0).collect();
@@ -69,6 +73,7 @@ pub fn may_depend_on_date_order(text: &str, values: &[String]) -> bool {
         let is_bound = !values.is_empty() && !word.ends_with('$');
         (word.starts_with('$') && !is_bound) || (word.ends_with('\'') && !is_clear)
     };
+
     let converts = |pair: &[String]| match pair {
         [value, cast] if cast == "::" => !value.starts_with(['\'', '$']),
         [name, open] if open == "(" => {
@@ -76,6 +81,7 @@ pub fn may_depend_on_date_order(text: &str, values: &[String]) -> bool {
         }
         _ => false,
     };
+
     values.iter().any(|it| is_ambiguous(&format!("'{it}'")))
         || words.iter().any(is_ambiguous)
         || words.windows(2).any(converts)

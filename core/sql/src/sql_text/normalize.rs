@@ -23,6 +23,7 @@ pub fn normalize_statements(text: &str) -> Result<Vec<NormalizedStatement>, Stri
         // The scanner's bindings do not expect a text without tokens.
         return Ok(Vec::new());
     }
+
     let ranges = parse::with_enough_stack(text, 0, || {
         let tree = parse::parse(text)?;
         let range = |start: i32, bytes: i32| {
@@ -36,6 +37,7 @@ pub fn normalize_statements(text: &str) -> Result<Vec<NormalizedStatement>, Stri
         Ok(Some(tree.stmts.iter().map(|s| range(s.stmt_location, s.stmt_len)).collect::<Vec<_>>()))
     });
     let ranges = ranges.map_err(|reason| reason.detail().to_owned())?;
+
     let tokens = pg_query::scan_tokens(text).map_err(|error| error.to_string())?;
     let mut tokens = tokens.iter().peekable();
     let mut found = Vec::with_capacity(ranges.len());
@@ -51,14 +53,17 @@ pub fn normalize_statements(text: &str) -> Result<Vec<NormalizedStatement>, Stri
             if start < range.start || is_comment {
                 continue;
             }
+
             words.push_str(text.get(start..end).unwrap_or_default());
             words.push('\0');
             first.get_or_insert(start);
             last = end;
         }
+
         let range = first.unwrap_or(range.start)..last;
         found.push(NormalizedStatement { range, words });
     }
+
     Ok(found)
 }
 
@@ -113,6 +118,7 @@ pub fn may_return_rows(text: &str) -> bool {
             _ => true,
         }
     }
+
     let any = || {
         Ok(Some(
             parse::parse(text)?.stmts.iter().any(|it| statement_returns_rows(it.stmt.as_deref())),

@@ -27,10 +27,12 @@ fn redact_at_depth(text: &str, depth: usize) -> Option<String> {
         // The scanner's bindings do not expect a text without tokens.
         return Some(text.to_owned());
     }
+
     // The C scanner is quadratic in what the limits bound.
     limits::check_and_estimate_depth(text).ok()?;
     let tokens = pg_query::scan_tokens(text).ok()?;
     let reads_code = depth < CODE_DEPTH_MAX && are_languages_supported(text, &tokens);
+
     let mut seen = TokenContext::default();
     let mut out = String::with_capacity(text.len());
     let mut done = 0;
@@ -39,6 +41,7 @@ fn redact_at_depth(text: &str, depth: usize) -> Option<String> {
         // Between tokens there is nothing but space.
         out.extend(text.get(done..start)?.bytes().filter(|b| is_space(*b)).map(char::from));
         done = end;
+
         let piece = text.get(start..end)?;
         let kind = token.token();
         match kind {
@@ -56,6 +59,7 @@ fn redact_at_depth(text: &str, depth: usize) -> Option<String> {
         }
         seen.advance(kind);
     }
+
     out.extend(text.get(done..)?.bytes().filter(|b| is_space(*b)).map(char::from));
     Some(out)
 }

@@ -169,6 +169,7 @@ impl ShapeTemplate {
         let operands = shape
             .scan(text.as_bytes())
             .then(|| operands::find_literal_operand_offsets(text, assignments))?;
+
         let mut fixed_literals = Vec::new();
         let mut markers = Vec::new();
         let mut marked = String::new();
@@ -184,12 +185,14 @@ impl ShapeTemplate {
             }
         }
         marked.push_str(text.get(copied..)?);
+
         let is_taken = |(marker, _): &(String, usize)| {
             text.contains(marker) || rewritten.is_some_and(|sql| sql.contains(marker))
         };
         if markers.is_empty() || markers.iter().any(is_taken) {
             return None;
         }
+
         let rewrite = match probe(&marked)? {
             Some(sql) => Some(split_at_markers(&sql, &markers)?),
             None => None,

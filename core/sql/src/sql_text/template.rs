@@ -76,6 +76,7 @@ pub fn may_use_date_or_time(text: &str, facts: &StatementFacts, catalog: &Catalo
         let mut columns = columns.filter(|it| used.columns.contains(&it.name));
         columns.any(|it| matches!(it.type_category, 'D' | 'T') || is_of_time(&it.type_name))
     };
+
     // A DELETE counts as a write to every column, but stores no value.
     let stores = facts
         .kinds
@@ -84,6 +85,7 @@ pub fn may_use_date_or_time(text: &str, facts: &StatementFacts, catalog: &Catalo
     let is_named = |token: &SqlToken| {
         token.kind != Token::Sconst && token.kind != Token::Update && is_of_time(&token.word)
     };
+
     facts.reads.iter().any(has_time_column)
         || (stores && facts.writes.iter().any(has_time_column))
         || tokenize(text).is_none_or(|tokens| tokens.iter().any(is_named))
@@ -119,6 +121,7 @@ pub fn matches_template(template: &str, statement: &str) -> bool {
         let mut expected = template.as_slice();
         let mut rest = statement.as_slice();
         let mut values: BTreeMap<usize, Vec<&str>> = BTreeMap::new();
+
         while let Some((token, after)) = expected.split_first() {
             let taken = match token.parameter_number() {
                 Some(number) => {
@@ -136,6 +139,7 @@ pub fn matches_template(template: &str, statement: &str) -> bool {
             rest = rest.get(taken..)?;
             expected = after;
         }
+
         rest.is_empty().then_some(())
     };
     compare().is_some()
@@ -145,6 +149,7 @@ pub fn matches_template(template: &str, statement: &str) -> bool {
 fn flag_column_ordinal_contexts(tokens: &[SqlToken]) -> Vec<bool> {
     const ENDS: [&str; 8] =
         ["limit", "offset", "fetch", "for", "having", "returning", "from", "select"];
+
     let mut depth = 0_i32;
     let mut list = None;
     let mut before = "";
@@ -156,6 +161,7 @@ fn flag_column_ordinal_contexts(tokens: &[SqlToken]) -> Vec<bool> {
                 ENDS.contains(&word.as_str()) && before != "distinct" || *is_on && word == ")";
             depth > *at || depth == *at && !has_ended
         });
+
         if list.is_none()
             && matches!((before, word.as_str()), ("order" | "group", "by") | ("distinct", "on"))
         {
@@ -164,6 +170,7 @@ fn flag_column_ordinal_contexts(tokens: &[SqlToken]) -> Vec<bool> {
         before = word;
         marks.push(list.is_some());
     }
+
     marks
 }
 
@@ -231,6 +238,7 @@ pub fn suggest_template(statements: &[&str]) -> Option<(String, Vec<String>)> {
     let all: Vec<Vec<SqlToken>> =
         statements.iter().map(|it| tokenize(it)).collect::<Option<_>>()?;
     let first = all.first()?;
+
     let mut names = Vec::new();
     let mut column = "value";
     let mut edits = Vec::new();
@@ -243,6 +251,7 @@ pub fn suggest_template(statements: &[&str]) -> Option<(String, Vec<String>)> {
         } else {
             column
         };
+
         let varies =
             all.iter().any(|other| other.get(place).is_none_or(|it| it.word != token.word));
         if varies || token.kind == Token::Param {
@@ -255,6 +264,7 @@ pub fn suggest_template(statements: &[&str]) -> Option<(String, Vec<String>)> {
             edits.push((token.range.clone(), format!("${}", names.len())));
         }
     }
+
     let sql = apply_edits(statements.first()?, edits.into_iter())?;
     check_template(&sql, names.len()).ok().map(|()| (sql, names))
 }

@@ -32,11 +32,13 @@ pub fn annotate_uncommitted_queries<'r>(
     let mut open = BTreeMap::<&str, OpenTransaction>::new();
     let mut undone = Vec::new();
     let mut unsure = Vec::new();
+
     for (position, query) in queries.enumerate() {
         let statements: Vec<String> = normalize_statements(query.text).map_or_else(
             |_| vec![String::new()],
             |all| all.into_iter().map(|it| it.words.to_ascii_lowercase()).collect(),
         );
+
         // The record does not say whether the error came before or after a COMMIT in the middle.
         if !query.sqlstate.is_empty()
             && statements
@@ -54,12 +56,14 @@ pub fn annotate_uncommitted_queries<'r>(
             unsure.push((position, "failed, part may have committed"));
             continue;
         }
+
         for statement in statements {
             let words: Vec<&str> = statement.split_terminator('\0').collect();
             if matches!(words[..], ["begin" | "start", ..]) {
                 open.entry(query.session).or_default();
                 continue;
             }
+
             let Some(own) = open.get_mut(query.session) else { continue };
             match words[..] {
                 ["savepoint", name] => own.savepoints.push((name.to_owned(), own.queries.len())),
@@ -89,6 +93,7 @@ pub fn annotate_uncommitted_queries<'r>(
             }
         }
     }
+
     let left_open = open.into_values().flat_map(|it| it.queries).map(|it| (it, "no commit seen"));
     undone.into_iter().map(|it| (it, "rolled back")).chain(left_open).chain(unsure).collect()
 }

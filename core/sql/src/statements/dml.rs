@@ -31,6 +31,7 @@ impl DmlAnalyzer<'_, '_> {
     fn analyze_returning(&mut self, clause: Option<&mut pb::ReturningClause>, target: &RangeEntry) {
         let Some(clause) = clause else { return };
         self.analyzer.collector.facts.rows.has_returning = true;
+
         let mut names = vec!["old".to_owned(), "new".to_owned()];
         for option in &clause.options {
             if let Some(NodeEnum::ReturningOption(option)) = &option.node {
@@ -44,6 +45,7 @@ impl DmlAnalyzer<'_, '_> {
                 self.analyzer.resolver.push_entry(entry);
             }
         }
+
         if self.analyzer.rewriter.masks.is_some() {
             self.analyzer.resolver.expand_returning_stars(clause, target);
         }
@@ -58,9 +60,11 @@ impl DmlAnalyzer<'_, '_> {
         collector.record_insert_extent(insert, resolver, script, clause);
         let kept = persisted_reads::insert_copies_data(insert.select_stmt.as_deref_mut());
         collector.record_persisted_rows(kept, clause);
+
         self.analyzer.with_query_level(|walk| {
             walk.analyze_ctes(insert.with_clause.as_mut());
             insert.select_stmt.children(walk);
+
             let Some(relation) = insert.relation.as_ref() else { return };
             walk.collector.facts.rows.upserts |= insert.on_conflict_clause.is_some();
             let (found, entry) = walk.collector.resolve_target(
@@ -69,6 +73,7 @@ impl DmlAnalyzer<'_, '_> {
                 &walk.script,
                 &walk.clause,
             );
+
             let mut columns = assigned_columns(&insert.cols);
             if columns.is_empty() {
                 // Columns without a value at the end of the list get their defaults.
@@ -80,6 +85,7 @@ impl DmlAnalyzer<'_, '_> {
             for column in &mut insert.cols {
                 analyze_subscripts(walk, column);
             }
+
             walk.resolver.push_entry(entry.clone());
             if let Some(conflict) = insert.on_conflict_clause.as_mut() {
                 walk.collector.proposed.record_conflict_clause(conflict, found.as_ref());
@@ -88,6 +94,7 @@ impl DmlAnalyzer<'_, '_> {
                 let excluded = RangeEntry::derived("excluded");
                 walk.resolver.push_entry(RangeEntry { unqualified: false, ..excluded });
                 columns.extend(assigned_columns(&conflict.target_list));
+
                 let kept = persisted_reads::upsert_copies_data(&mut conflict.target_list);
                 walk.collector.record_persisted_rows(kept, &walk.clause);
                 let proposed = (columns.as_slice(), insert.select_stmt.as_deref());
@@ -97,6 +104,7 @@ impl DmlAnalyzer<'_, '_> {
                     found.as_ref(),
                     proposed,
                 );
+
                 let target = (found.as_ref(), &entry);
                 walk.dml().analyze_set_list(
                     &mut conflict.target_list,
@@ -104,11 +112,13 @@ impl DmlAnalyzer<'_, '_> {
                     &mut insert.with_clause,
                 );
                 conflict.where_clause.children(walk);
+
                 // RETURNING cannot see `excluded`, and the target may have that name.
                 if let Some(level) = walk.resolver.levels.last_mut() {
                     level.entries.pop();
                 }
             }
+
             walk.dml().record_target_write(found.as_ref(), &entry, &columns);
             walk.dml().guard_against_inserting_masks(insert, found.as_ref());
             walk.dml().analyze_returning(insert.returning_clause.as_mut(), &entry);
@@ -128,6 +138,7 @@ impl DmlAnalyzer<'_, '_> {
             // Which columns the constraint covers is not known here.
             self.analyzer.record_entry_read(entry, None);
         }
+
         for element in &infer.index_elems {
             if let Some(NodeEnum::IndexElem(element)) = &element.node
                 && !element.name.is_empty()
@@ -138,6 +149,7 @@ impl DmlAnalyzer<'_, '_> {
                 self.analyzer.record_entry_read(entry, Some(&element.name));
             }
         }
+
         infer.children(self.analyzer);
     }
 
@@ -152,6 +164,7 @@ impl DmlAnalyzer<'_, '_> {
                 &walk.script,
                 &walk.clause,
             );
+
             let condition = update.where_clause.as_deref();
             let set = assigned_columns(&update.target_list);
             walk.dml().record_update_or_delete_extent(
@@ -160,9 +173,11 @@ impl DmlAnalyzer<'_, '_> {
                 (found.as_ref(), &entry),
             );
             walk.dml().record_target_write(found.as_ref(), &entry, &set);
+
             let alone = update.from_clause.is_empty();
             let kept = persisted_reads::set_list_copies_data(&mut update.target_list, alone);
             walk.collector.record_persisted_rows(kept, &walk.clause);
+
             walk.resolver.push_entry(entry.clone());
             walk.dml().analyze_from_or_using_list(
                 &mut update.from_clause,
@@ -193,12 +208,14 @@ impl DmlAnalyzer<'_, '_> {
                 &walk.script,
                 &walk.clause,
             );
+
             let condition = delete.where_clause.as_deref();
             let target = (found.as_ref(), &entry);
             walk.dml().record_update_or_delete_extent(condition, relation, target);
             let before = std::mem::replace(&mut walk.clause.deletes_rows, true);
             walk.dml().record_target_write(found.as_ref(), &entry, &all_columns(found.as_ref()));
             walk.clause.deletes_rows = before;
+
             walk.resolver.push_entry(entry.clone());
             walk.dml().analyze_from_or_using_list(
                 &mut delete.using_clause,
@@ -231,6 +248,7 @@ impl DmlAnalyzer<'_, '_> {
         self.analyzer.collector.add_kind(StatementKind::Merge, &self.analyzer.clause);
         // MERGE always copies rows from a source.
         self.analyzer.collector.record_persisted_rows(true, &self.analyzer.clause);
+
         self.analyzer.with_query_level(|walk| {
             walk.analyze_ctes(merge.with_clause.as_mut());
             let Some(relation) = merge.relation.as_ref() else { return };
@@ -241,6 +259,7 @@ impl DmlAnalyzer<'_, '_> {
                 &walk.clause,
             );
             walk.dml().record_merge_extent(merge, relation, found.as_ref(), &entry);
+
             // The target's rows are read for matching, whatever the actions are.
             if let Some(found) = &found {
                 walk.collector.record_read(found, &[], !relation.inh, &walk.resolver, &walk.clause);
@@ -250,6 +269,7 @@ impl DmlAnalyzer<'_, '_> {
                 walk.analyze_from_item(source);
             }
             merge.join_condition.children(walk);
+
             let mut columns = Vec::new();
             // A WHEN NOT MATCHED clause sees only the source or only the target.
             let before = walk.resolver.set_partly_visible(true);
@@ -274,6 +294,7 @@ impl DmlAnalyzer<'_, '_> {
                 }
             }
             walk.resolver.set_partly_visible(before);
+
             walk.dml().record_target_write(found.as_ref(), &entry, &columns);
             walk.dml().analyze_returning(merge.returning_clause.as_mut(), &entry);
         });
@@ -291,6 +312,7 @@ impl FactCollector {
     ) -> (Option<Relation>, RangeEntry) {
         let (alias, _) = alias_and_columns(relation.alias.as_ref());
         let name = if alias.is_empty() { &relation.relname } else { alias };
+
         match self.resolve_relation(relation, resolver, script, clause) {
             ResolvedRelation::Relation(found) => {
                 let mut entry = RangeEntry::relation(resolver.catalog, found, alias, !relation.inh);
@@ -318,6 +340,7 @@ impl NameResolver<'_> {
             .levels
             .last()
             .is_some_and(|l| l.entries.iter().filter(|e| e.unqualified).count() == 1);
+
         let exprs = std::mem::take(&mut clause.exprs);
         for mut node in exprs {
             let Some(NodeEnum::ResTarget(result)) = node.node.as_mut() else {
@@ -328,6 +351,7 @@ impl NameResolver<'_> {
                 Some(NodeEnum::ColumnRef(column)) => parse::strings(&column.fields),
                 _ => Vec::new(),
             };
+
             match fields.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
                 [.., table, "*"] if *table == target.alias => {
                     clause.exprs.extend(columns.iter().map(|c| returning_column_node(target, c)));

@@ -314,6 +314,7 @@ impl GuardrailPass<'_> {
             Some(NodeEnum::TypeName(t)) => parse::strings(&t.names),
             _ => Vec::new(),
         };
+
         match kind {
             T::ObjectSchema => return self.record_ddl_target(parts.pop(), kind),
             // Named by the relation that they belong to.
@@ -326,6 +327,7 @@ impl GuardrailPass<'_> {
             }
             _ => {}
         }
+
         self.record_ddl_by_name(&parts, kind);
     }
 

@@ -49,6 +49,7 @@ impl Analyzer<'_> {
         if !select.locking_clause.is_empty() {
             self.collector.add_session_effect(SessionEffect::RowLocks);
         }
+
         self.with_query_level(|walk| {
             walk.analyze_ctes(select.with_clause.as_mut());
             let few = std::mem::replace(&mut walk.clause.has_small_limit, has_small_limit(select));
@@ -59,6 +60,7 @@ impl Analyzer<'_> {
             if select.larg.is_some() || !select.values_lists.is_empty() {
                 walk.code.record_coercion();
             }
+
             // The arms of a set operation are queries of their own.
             select.larg.children(walk);
             select.rarg.children(walk);
@@ -67,6 +69,7 @@ impl Analyzer<'_> {
                 walk.analyze_from_item(item);
             }
             walk.rewriter.system_columns = around;
+
             walk.rewriter.expand_stars(select, &mut walk.resolver, &mut walk.collector);
             walk.rewriter.add_key_dependent_group_columns(
                 select,
@@ -78,11 +81,13 @@ impl Analyzer<'_> {
                 &mut select.from_clause,
                 &walk.resolver,
             );
+
             select.values_lists.children(walk);
             select.target_list.children(walk);
             select.where_clause.children(walk);
             select.having_clause.children(walk);
             select.window_clause.children(walk);
+
             let lists = [&select.distinct_clause, &select.group_clause, &select.sort_clause];
             // In a long chain of set operations, finding the names for every arm would be
             // quadratic.
@@ -93,6 +98,7 @@ impl Analyzer<'_> {
             walk.analyze_sort_items(&mut select.distinct_clause, &names);
             walk.analyze_group_items(&mut select.group_clause, &names);
             walk.analyze_sort_items(&mut select.sort_clause, &names);
+
             select.limit_offset.children(walk);
             select.limit_count.children(walk);
             walk.clause.has_small_limit = few;
@@ -109,11 +115,13 @@ impl Analyzer<'_> {
                 }
             }
         }
+
         for cte in &mut clause.ctes {
             let Some(NodeEnum::CommonTableExpr(cte)) = cte.node.as_mut() else {
                 self.collector.mark_opaque(OpaqueReason::UnknownNode("WITH".into()));
                 continue;
             };
+
             let columns = cte_columns(cte);
             if let Some(query) = cte.ctequery.as_mut() {
                 // The names in SEARCH and CYCLE are columns of the CTE itself.
@@ -222,6 +230,7 @@ impl Analyzer<'_> {
         if let Some(right) = join.rarg.as_mut() {
             self.analyze_from_item(right);
         }
+
         let Self { resolver, collector, rewriter, .. } = self;
         if !resolver.charge_budget_for_lookup(collector, rewriter) {
             return;
@@ -230,6 +239,7 @@ impl Analyzer<'_> {
         let entries = resolver.levels.last().map(|l| l.entries.clone()).unwrap_or_default();
         let left = entries.get(start..middle).unwrap_or_default();
         let right = entries.get(middle..).unwrap_or_default();
+
         let width =
             |side: &[Rc<RangeEntry>]| side.iter().map(|entry| entry.column_count()).sum::<usize>();
         let natural = if join.is_natural { width(left) * (1 + width(right) / 8) } else { 0 };
@@ -238,6 +248,7 @@ impl Analyzer<'_> {
         if !resolver.charge_budget(natural + using, collector, rewriter) {
             return;
         }
+
         for column in parse::strings(&join.using_clause) {
             self.record_join_column(left, &column);
             self.record_join_column(right, &column);
@@ -252,6 +263,7 @@ impl Analyzer<'_> {
             self.record_natural_join(left, right);
             self.record_natural_join(right, left);
         }
+
         join.quals.children(self);
         if let Some(alias) = &join.join_using_alias {
             let columns = parse::strings(&join.using_clause);
@@ -260,6 +272,7 @@ impl Analyzer<'_> {
                 RangeEntry { source, unqualified: false, ..RangeEntry::derived(&alias.aliasname) };
             self.resolver.push_entry(entry);
         }
+
         if let Some(alias) = &join.alias {
             // The alias hides the joined relations, and its columns can be any of theirs.
             for entry in left.iter().chain(right) {
@@ -311,12 +324,14 @@ impl Analyzer<'_> {
         {
             return None;
         }
+
         let cte = resolver.ctes.iter().rev().find(|cte| cte.0 == relation.relname);
         if let (true, Some((name, columns))) = (relation.schemaname.is_empty(), cte.cloned()) {
             resolver.charge_budget(columns.len(), collector, rewriter);
             resolver.push_derived_entry(relation.alias.as_ref(), &name, columns);
             return None;
         }
+
         let mut replacement = None;
         let mut entry = match self.collector.resolve_relation(
             relation,
@@ -337,6 +352,7 @@ impl Analyzer<'_> {
                 {
                     references.views.insert(found.oid);
                 }
+
                 replacement = self.build_masking_subselect(found, relation);
                 if self.rewriter.masks.is_none() {
                     self.record_view_reads(found);
@@ -358,6 +374,7 @@ impl Analyzer<'_> {
                 RangeEntry::derived(if alias.is_empty() { &relation.relname } else { &alias })
             }
         };
+
         entry.renames = renames;
         entry.replaced = replacement.is_some();
         if let Some(replacement) = &replacement {
@@ -390,6 +407,7 @@ impl Analyzer<'_> {
         let masks = rewriter.masks?;
         let only = !relation.inh;
         let masked = mask::effective_column_masks(resolver.catalog, masks, found, only);
+
         // A limited role cannot read every view, so it reads through their definitions.
         let reaches = found.definition.is_some()
             && !found.is_system()
@@ -398,6 +416,7 @@ impl Analyzer<'_> {
         if masked.is_empty() && !reaches {
             return None;
         }
+
         if clause.retention.is_inside_definition() {
             let is_guarded = !reaches && found.kind != RelationKind::View;
             if !is_guarded && !collector.record_ddl_over_masked_columns(found, clause) {
@@ -406,6 +425,7 @@ impl Analyzer<'_> {
             }
             return None;
         }
+
         let stored = found.kind != RelationKind::View;
         if reaches && stored && resolver.must_refuse_matview(found, masks, code) {
             rewriter
@@ -415,6 +435,7 @@ impl Analyzer<'_> {
         if masked.is_empty() && stored {
             return None;
         }
+
         if !resolver.charge_budget(found.columns.len() * EMITTED_COLUMN_COST, collector, rewriter) {
             return None;
         }
@@ -426,6 +447,7 @@ impl Analyzer<'_> {
             }
             _ => None,
         };
+
         let Self { resolver, rewriter, .. } = self;
         let places = resolver.needed_system_columns(found, rewriter);
         let computed = masked
@@ -438,6 +460,7 @@ impl Analyzer<'_> {
         } else {
             rewriter.named_columns.as_ref()
         };
+
         let source = MaskedSource {
             selected: named.and_then(|it| it.columns_needed_from(relation, found)),
             relation: found,

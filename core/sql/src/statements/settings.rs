@@ -169,6 +169,7 @@ impl FactCollector {
             let why = "current_setting with a setting name that is not a constant".to_owned();
             return self.mark_opaque(OpaqueReason::Session(why));
         };
+
         match constant_setting_name(name) {
             Some(name) => self.refuse_mask_key_read(&name),
             // The gateway's own settings are not listed in `pg_settings`.

@@ -16,6 +16,7 @@ pub(crate) fn has_small_limit(select: &pb::SelectStmt) -> bool {
         }
         _ => false,
     };
+
     // An aggregate or a sort sees all rows before there is a first one.
     let plain = |item: &Node| {
         let Some(NodeEnum::ResTarget(target)) = &item.node else { return false };
@@ -27,6 +28,7 @@ pub(crate) fn has_small_limit(select: &pb::SelectStmt) -> bool {
             _ => false,
         }
     };
+
     let one_subquery = match select.from_clause.as_slice() {
         [Node { node: Some(NodeEnum::RangeSubselect(inner)) }] => {
             match inner.subquery.as_deref().and_then(|query| query.node.as_ref()) {
@@ -36,11 +38,13 @@ pub(crate) fn has_small_limit(select: &pb::SelectStmt) -> bool {
         }
         _ => false,
     };
+
     let unsorted = select.sort_clause.is_empty()
         && select.group_clause.is_empty()
         && select.distinct_clause.is_empty()
         && select.having_clause.is_none()
         && select.window_clause.is_empty();
+
     one_subquery
         || unsorted
             && select.limit_count.as_deref().is_some_and(few)

@@ -161,6 +161,7 @@ impl Analyzer<'_> {
         {
             collector.add_kind(Kind::Truncate, clause);
         }
+
         for node in &truncate.relations {
             let Some(NodeEnum::RangeVar(relation)) = &node.node else { continue };
             match self.collector.resolve_relation(
@@ -213,6 +214,7 @@ impl Analyzer<'_> {
             },
             &self.clause,
         );
+
         if let Some(query) = copy.query.as_deref_mut() {
             // A query's own kind adds nothing; a change in it does.
             return match &mut query.node {
@@ -220,12 +222,14 @@ impl Analyzer<'_> {
                 _ => self.analyze_statement(query),
             };
         }
+
         let Some(relation) = copy.relation.clone() else { return };
         let named = parse::strings(&copy.attlist);
         self.with_query_level(|walk| {
             walk.resolver.push_entry(RangeEntry::derived(&relation.relname));
             copy.where_clause.children(walk);
         });
+
         match self.collector.resolve_relation(
             &relation,
             &mut self.resolver,
@@ -265,17 +269,20 @@ impl Analyzer<'_> {
         } else {
             named
         };
+
         // COPY of a table leaves its children out.
         collector.record_read(found, &columns, true, resolver, clause);
         if let Some(references) = &mut collector.references {
             references.note_read(found, &columns, true, false);
         }
+
         let Some(masks) = rewriter.masks else { return self.record_view_reads(found) };
         if mask::effective_column_masks(resolver.catalog, masks, found, true).is_empty()
             && found.definition.is_none()
         {
             return;
         }
+
         let list: Vec<String> = columns.iter().map(|c| mask::quote_ident(c)).collect();
         let schema = mask::quote_ident(&found.schema);
         let name = mask::quote_ident(&found.name);
@@ -361,6 +368,7 @@ impl Analyzer<'_> {
         code.record_ddl_event();
         // CONCURRENTLY makes the session's temporary schema.
         collector.add_session_effect(SessionEffect::Names);
+
         if let Some(relation) = &refresh.relation
             && let ResolvedRelation::Relation(found) = self.collector.resolve_relation(
                 relation,
@@ -434,9 +442,11 @@ impl FactCollector {
             // ROLLBACK TO undoes settings as well.
             _ => self.record_transaction_end(script),
         }
+
         if matches!(transaction.kind(), K::TransStmtRollback | K::TransStmtRollbackTo) {
             self.add_session_effect(SessionEffect::Undo);
         }
+
         let prepared =
             [K::TransStmtPrepare, K::TransStmtCommitPrepared, K::TransStmtRollbackPrepared];
         if prepared.contains(&transaction.kind()) {

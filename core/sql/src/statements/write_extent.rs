@@ -58,6 +58,7 @@ impl DmlAnalyzer<'_, '_> {
         let target = WriteTarget { alias: &entry.alias, relation: found };
         let joined = merge.join_condition.as_deref();
         let is_joined = joined.is_some_and(|c| tautologies::can_exclude_rows(c, target));
+
         let mut filtered = true;
         let mut matched_only = true;
         let mut changes = false;
@@ -71,6 +72,7 @@ impl DmlAnalyzer<'_, '_> {
             let own = clause.condition.as_deref();
             filtered &= is_joined || own.is_some_and(|c| tautologies::can_exclude_rows(c, target));
         }
+
         let named = matched_only && self.analyzer.resolver.selects_few_rows(joined, found, entry);
         let extent = if !changes
             || named
@@ -82,6 +84,7 @@ impl DmlAnalyzer<'_, '_> {
         } else {
             WriteExtent::Everything
         };
+
         self.analyzer.collector.record_extent(extent, &self.analyzer.clause);
     }
 }
@@ -111,11 +114,13 @@ impl FactCollector {
             .relation
             .as_ref()
             .is_some_and(|relation| script.is_temporary_target(relation, resolver));
+
         let rows = match insert.select_stmt.as_deref().map(|s| &s.node) {
             None => Some(1),
             Some(Some(NodeEnum::SelectStmt(select))) => resolver.values_row_count(select),
             Some(_) => None,
         };
+
         if !clause.is_plan_only {
             let arrays = match insert.select_stmt.as_deref().map(|s| &s.node) {
                 // The bulk insert of ORMs. One error gives one answer however long the arrays are,
@@ -131,6 +136,7 @@ impl FactCollector {
             self.proposed.rows =
                 self.proposed.rows.zip(listed).map(|(all, rows)| all.saturating_add(rows));
         }
+
         let is_one = insert.select_stmt.is_none();
         let bounded = !replaces || is_own || is_one || rows.is_some();
         self.record_extent(
@@ -148,6 +154,7 @@ impl NameResolver<'_> {
         else {
             return false;
         };
+
         let is_unnest = |node: &Node| match &node.node {
             Some(NodeEnum::FuncCall(call)) => {
                 parse::strings(&call.funcname).last().is_some_and(|name| name == "unnest")
@@ -159,6 +166,7 @@ impl NameResolver<'_> {
             Some(NodeEnum::List(list)) => list.items.first().is_some_and(is_unnest),
             _ => is_unnest(function),
         });
+
         let is_one = |column: &Node| {
             let Some(NodeEnum::ResTarget(column)) = &column.node else { return false };
             let Some(value) = column.val.as_deref() else { return false };
@@ -167,6 +175,7 @@ impl NameResolver<'_> {
             calls.node(&mut value.clone());
             matches!(value.node, Some(NodeEnum::ColumnRef(_))) || !calls.may_return_set
         };
+
         all_unnest && select.target_list.iter().all(is_one)
     }
 
@@ -283,6 +292,7 @@ impl BoundedWriteCheck<'_> {
             }
             _ => return None,
         };
+
         match self.entry.look_up_column(name) {
             ColumnLookup::System(name) if name == "ctid" => values
                 .iter()

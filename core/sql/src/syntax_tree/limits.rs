@@ -76,16 +76,19 @@ pub(crate) fn strip_insert_statements(text: &str) -> String {
     let mut kept = String::new();
     let mut start = 0;
     let mut is_insert = None;
+
     while let Some(byte) = scan.peek(0) {
         let at = scan.at;
         // Only a comment that is nested too deeply stops the scanner inside a token.
         if scan.scan_token().is_err() && byte == b'/' {
             return text.to_owned();
         }
+
         if is_word_byte(byte) {
             is_insert =
                 is_insert.or_else(|| Some(text.get(at..scan.at)?.eq_ignore_ascii_case("insert")));
         }
+
         if (byte == b';' && scan.outer_groups.is_empty()) || scan.peek(0).is_none() {
             if is_insert != Some(true) {
                 kept.extend(text.get(start..scan.at.min(text.len())));
@@ -94,6 +97,7 @@ pub(crate) fn strip_insert_statements(text: &str) -> String {
             is_insert = None;
         }
     }
+
     kept
 }
 
@@ -176,6 +180,7 @@ impl<'a> LimitScanner<'a> {
                 return Ok(());
             }
         }
+
         self.count_token()
     }
 

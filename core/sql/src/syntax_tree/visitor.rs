@@ -237,6 +237,7 @@ fn visit_select_fields(select: &mut pb::SelectStmt, each: &mut dyn FnMut(&NodeEn
         larg,
         rarg,
     } = select;
+
     for list in [
         distinct_clause,
         target_list,
@@ -252,6 +253,7 @@ fn visit_select_fields(select: &mut pb::SelectStmt, each: &mut dyn FnMut(&NodeEn
     for node in [where_clause, having_clause, limit_offset, limit_count] {
         node.clear_locations(each);
     }
+
     into_clause.clear_locations(each);
     with_clause.clear_locations(each);
     larg.clear_locations(each);

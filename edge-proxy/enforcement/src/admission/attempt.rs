@@ -74,6 +74,7 @@ pub fn abandon_pending_admission<E: Engine>(
         PendingAdmission::Held(held) => {
             engine.emit(AdmissionEvent::AbandonDryRun);
             engine.emit(AdmissionEvent::CancelApproval { id: held.id.clone(), reason });
+
             let cx = engine.context();
             let approval = held.id.as_ref();
             // The engine's current message is no longer the held statement.
@@ -86,6 +87,7 @@ pub fn abandon_pending_admission<E: Engine>(
                 is_masked: held.decision.is_masked(),
             };
             let error = messages::approval_ended_error(&held.decision, approval, reason);
+
             if cx
                 .enforcer
                 .recorder
@@ -94,12 +96,14 @@ pub fn abandon_pending_admission<E: Engine>(
             {
                 return Some(error);
             }
+
             RunningStatement {
                 refusal: Some(Box::new(error)),
                 ..RunningStatement::new(held.number, &held.decision, cx.now)
             }
         }
     };
+
     let cx = engine.context();
     cx.enforcer.record_outcome_and_charge(&run, true, cx.budgets, cx.journal, cx.now);
     run.refusal.map(|error| *error)
@@ -167,6 +171,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         let EngineContext { enforcer, budgets, journal, now, protocol, values, .. } =
             self.engine.context();
         budgets.charge_statement(&decision.facts, now);
+
         let is_approved = approval.is_some();
         let of_session =
             enforcer.admission.deployment.as_deref().or(enforcer.admission.script.as_deref());
@@ -179,10 +184,12 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
             values,
             is_masked: decision.is_masked(),
         };
+
         let run = RunningStatement::new(number, decision, now);
         let Ok(seq) = enforcer.recorder.write_intent(recorded, &parts, journal, now) else {
             return AdmissionOutcome::Refuse(refuse_for_full_spool(run));
         };
+
         if let Some(plan) = &decision.disclosure {
             plan.write_known_disclosures(number, &mut enforcer.recorder, journal, now);
             let collector = enforcer.disclosures.get_or_insert_default();
@@ -190,6 +197,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
                 collector.add_write(number, plan);
             }
         }
+
         if decision.policy.strict || is_approved {
             enforcer.recorder.last_strict_seq = seq;
         }
@@ -199,6 +207,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         {
             return AdmissionOutcome::Go(Permit::new(decision), run);
         }
+
         self.engine.emit(AdmissionEvent::Sync(awaited));
         self.permit_if_durable(awaited, run)
     }
@@ -240,6 +249,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         // A refusal without a next step imitates the server's own error, so it names no rule.
         let error =
             if error.hint.is_empty() { error } else { error.with_decision(self.decision, None) };
+
         let decision = self.decision;
         let cx = self.engine.context();
         let is_suspicious = (decision.facts.has_side_effects()
@@ -249,6 +259,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         let marked = is_suspicious.then(|| {
             decision.overridden_by(READ_UNTRUSTED_TEXT_RULE, Verdict::Deny(denial.clone()))
         });
+
         AdmissionOutcome::Refuse(self.record_refusal(
             number,
             marked.flatten().as_ref().unwrap_or(decision),
@@ -286,6 +297,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         error: DiagnosticMessage,
     ) -> RunningStatement<E::Decision> {
         self.engine.emit(AdmissionEvent::AbandonDryRun);
+
         let EngineContext { enforcer, journal, now, protocol, values, .. } = self.engine.context();
         let parts = IntentParts {
             number,
@@ -295,6 +307,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
             values,
             is_masked: self.decision.is_masked(),
         };
+
         let run = RunningStatement::new(number, self.decision, now);
         match enforcer.recorder.write_intent(recorded, &parts, journal, now) {
             Ok(_) => RunningStatement { refusal: Some(Box::new(error)), ..run },

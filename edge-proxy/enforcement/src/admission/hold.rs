@@ -97,6 +97,7 @@ impl<D: EngineDecision> HeldStatement<D> {
             ApprovalPurpose::Template(template) => Some(RowLimit::Template(Arc::clone(template))),
             _ => None,
         };
+
         Self {
             id: None,
             number: request.number,
@@ -175,6 +176,7 @@ impl<D: EngineDecision> HeldStatement<D> {
             // Ignore late and duplicate updates (C4: they never lead to an allow).
             _ => {}
         }
+
         notice
     }
 

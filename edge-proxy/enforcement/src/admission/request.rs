@@ -48,11 +48,13 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
             }
             HoldCheck::Hold => {}
         }
+
         let plan = self.plan_hold(true);
         if let Some(mut error) = plan.approver_view.too_long_refusal() {
             error.hint = messages::deployment_hint(decision).unwrap_or(error.hint);
             return self.record_and_refuse(number, None, error.with_decision(decision, None));
         }
+
         // A statement of an approved script or template has that approval's ticket. The control plane checks all requests.
         if matches!(plan.purpose, ApprovalPurpose::Waits | ApprovalPurpose::Retry)
             && let Err(problem) = ticket::find_references_in_sql(
@@ -64,6 +66,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
             let error = DiagnosticMessage::error(sqlstate::REFUSED, text, ticket::COMMENT_HINT);
             return self.record_and_refuse(number, None, error.with_decision(decision, None));
         }
+
         self.request_approval(number, terms, plan, 0, None)
     }
 
@@ -187,6 +190,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
                     return;
                 }
             }
+
             let approved = &mut self.engine.context().enforcer.admission.approved;
             if let Some(DryRunResult::Measured { tables }) = &mut dry_run {
                 // The real run may differ from a dry run for good, as under another time zone.
@@ -200,10 +204,12 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
                 ));
                 held.limit = limit.clone().map(|limit| RowLimit::Measured(limit, digest));
             }
+
             approved.forget_over_limit_statement();
             request.impact =
                 self.engine.impact(self.decision).map(|impact| Impact { dry_run, limit, ..impact });
         }
+
         self.engine.emit(AdmissionEvent::RequestApproval(request));
     }
 
@@ -214,6 +220,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         if let Some(outcome) = self.cancel_if_basis_changed(&mut held) {
             return outcome;
         }
+
         if held.is_template_claim_rejected() {
             // The statement needs its own approval.
             if let (Some(template), HoldStage::Ended(reason)) = (held.template(), &held.stage) {
@@ -224,6 +231,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
             }
             return self.replace_approval_request(false, 0, None);
         }
+
         if let Verdict::Deny(denial) = &decision.policy.verdict
             && held.kind != HoldKind::Proposal
             && !matches!(held.stage, HoldStage::Ended(_))
@@ -232,6 +240,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
             self.cancel_request(&held, "policy now refuses the statement");
             return self.deny_or_propose_template(held.number, denial);
         }
+
         match &held.stage {
             HoldStage::Asked => self.send_request_after_dry_run(&mut held, None),
             HoldStage::Waiting | HoldStage::Using => {}
@@ -263,6 +272,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
                 );
             }
         }
+
         self.keep_waiting(held)
     }
 
@@ -291,6 +301,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
     fn use_grant_unless_impact_grew(&mut self, held: &mut Held<E>) -> Option<Outcome<E>> {
         let id = held.id.clone()?;
         let binding = self.grant_binding(held.basis);
+
         // This check only spares the client an error. The run itself is checked before it commits.
         if let Some(RowLimit::Measured(approved, _)) = &held.limit
             && held.voided_requests < REPEATED_REQUESTS_MAX
@@ -311,6 +322,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
                 ));
             }
         }
+
         let number = held.number;
         let epoch = held.decision.policy.epoch;
         self.engine.emit(AdmissionEvent::UseGrant { number, id, digest: binding.digest(), epoch });

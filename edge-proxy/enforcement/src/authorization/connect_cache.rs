@@ -42,7 +42,9 @@ impl PolicyInputs<'_> {
         {
             return Ok(cached.limits.clone());
         }
+
         let limits = authorize_connection(self.policies, &self.subject(actor), context)?;
+
         let mut cache = lock();
         if cache.len() >= CLIENTS_MAX {
             cache.clear();

@@ -169,6 +169,7 @@ impl Authorization {
         let usage = self.accounts.usage_in_last_hour(now);
         let (actor, limits) =
             self.client.check_may_connect(inputs, now, usage).map_err(|denial| denial.reason)?;
+
         if limits.read_only && !self.is_read_only {
             return Err("this principal's sessions are now read-only".into());
         }
@@ -176,6 +177,7 @@ impl Authorization {
         if role.map_err(|denial| denial.reason)? != self.role {
             return Err("this principal now uses a different database role".into());
         }
+
         *self.limits = limits;
         let has_changed = actor != self.actor;
         if has_changed {

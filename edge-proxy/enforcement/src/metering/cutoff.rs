@@ -79,6 +79,7 @@ impl CutoffReason {
                 },
             ),
         };
+
         let holds_retry = matches!(self, Self::Affected { holds_retry: true, .. });
         limit_reached_error(what, next, decision).with_held_retry(holds_retry)
     }
@@ -118,6 +119,7 @@ fn budget_exhausted_error(
             decision,
         );
     };
+
     let (span, next) = match budget.span {
         BudgetWindow::Delegation => return delegation_budget_error(unit, decision),
         BudgetWindow::Hour => {
@@ -125,6 +127,7 @@ fn budget_exhausted_error(
         }
         BudgetWindow::Day => ("a day", "wait for the budget to refill hourly over the next day"),
     };
+
     let what = format!("this principal's budget of {unit} for {span} is used up");
     let message = limit_reached_error(what, next, decision);
     message.with_rules(budget.rule.to_string(), None, decision.policy.epoch)
@@ -143,12 +146,14 @@ pub(crate) fn check_budgets(
     if budgets.is_empty() {
         return None;
     }
+
     if let Some(what) = accounts.exhausted_unit(&decision.facts, now) {
         return Some(delegation_budget_error(what, decision));
     }
     if !returns_rows(&decision.facts) || decision.facts.changes_rows() {
         return None;
     }
+
     let RemainingBudgets { rows, bytes } = accounts.remaining(budgets, now);
     let spent = |rest: Option<BudgetBalance>, what| {
         rest.filter(|rest| rest.remaining == 0)

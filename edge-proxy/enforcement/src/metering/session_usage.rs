@@ -206,6 +206,7 @@ impl<S: Default> SessionUsage<S> {
             limits.rows_max = tighter_limit(limits.rows_max, Some(template.terms.rows_max));
             portal.into_iter().for_each(|portal| self.open_cursor(portal, &limits, false));
         }
+
         let mut rows_left = limits.rows_max;
         let mut bytes_left = limits.bytes_max;
         let names: Vec<Box<[u8]>> = self.cursors_used_by(facts, portal).map(Into::into).collect();
@@ -215,6 +216,7 @@ impl<S: Default> SessionUsage<S> {
             rows_left = tighter_limit(rows_left, rest(cursor.limits.rows_max, cursor.rows));
             bytes_left = tighter_limit(bytes_left, rest(cursor.limits.bytes_max, cursor.bytes));
         }
+
         let balances = accounts.remaining(&limits.budgets, now);
         self.meter = Some(Box::new(StatementMeter {
             number: run.number,

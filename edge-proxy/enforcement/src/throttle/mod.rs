@@ -89,6 +89,7 @@ impl StatementThrottle {
         if self.stage == ThrottleStage::New {
             self.stage = self.take_token(kind, now);
         }
+
         if let ThrottleStage::Waits { until, refused, ref mut was_woken } = self.stage {
             if now < until {
                 return match std::mem::take(was_woken) {
@@ -98,9 +99,11 @@ impl StatementThrottle {
             }
             self.stage = if refused { ThrottleStage::Refused } else { ThrottleStage::Due };
         }
+
         if self.stage == ThrottleStage::Due {
             return ThrottleOutcome::Proceed;
         }
+
         let rate = self.rate.as_ref().map_or(0, |rate| rate.per_second());
         let reason = format!(
             "rate limit exceeded: this principal may run {rate} statements a second on this edge, and the backlog is over {} s",

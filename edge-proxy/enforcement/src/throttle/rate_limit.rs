@@ -56,6 +56,7 @@ impl TokenBucket {
         let each = NANOS_PER_SECOND / i64::from(self.per_second);
         // The statement's own token counts towards the burst.
         let room = (BURST_SECONDS * NANOS_PER_SECOND - each).max(0);
+
         let mut full_at = self.full_at.load(Ordering::Relaxed);
         loop {
             let base = full_at.max(now);
@@ -63,6 +64,7 @@ impl TokenBucket {
             if wait > DELAY_MAX_US * 1_000 {
                 return RateLimitOutcome::TooLate;
             }
+
             let next = base.saturating_add(each);
             let order = Ordering::Relaxed;
             match self.full_at.compare_exchange_weak(full_at, next, order, order) {

@@ -84,10 +84,12 @@ impl Changes {
                 return Ok((handle, true));
             }
         }
+
         let mut attempts = self.attempts.lock();
         if let Some(earlier) = attempts.get(&key).filter(|it| !it.state.borrow().did_not_run()) {
             return Ok((Handle { session: earlier.session.clone(), key }, true));
         }
+
         let own = attempts.iter().filter(|(other, _)| other.delegation == key.delegation);
         if own.filter(|(_, it)| it.finished_at.lock().is_none()).count() >= OPEN_PER_DELEGATION_MAX
         {
@@ -95,12 +97,14 @@ impl Changes {
                 format!("{OPEN_PER_DELEGATION_MAX} changes of this delegation are unfinished");
             return Err(Refusal::too_many_requests(&message, "wait for them, or cancel some"));
         }
+
         if attempts.len() >= ATTEMPTS_IN_MEMORY_MAX {
             let finished =
                 attempts.iter().filter_map(|(key, it)| Some(((*it.finished_at.lock())?, key)));
             let oldest = finished.min_by_key(|(at, _)| *at).map(|(_, key)| key.clone());
             oldest.and_then(|key| attempts.remove(&key));
         }
+
         let attempt = Arc::new(Attempt {
             session: self.gateway.new_session_id(),
             state: watch::Sender::new(ChangeState::Running),
@@ -109,6 +113,7 @@ impl Changes {
         });
         attempts.insert(key.clone(), Arc::clone(&attempt));
         let handle = Handle { key, session: attempt.session.clone() };
+
         let changes = Arc::clone(self);
         let caller = caller.clone();
         let own = handle.clone();
@@ -117,6 +122,7 @@ impl Changes {
                 changes.run_change_attempt(&caller, (&own, &attempt), (&database, &sql)).await;
             changes.finish_attempt(&own, &attempt, state).await;
         });
+
         Ok((handle, false))
     }
 
@@ -133,9 +139,11 @@ impl Changes {
             Ok(connection) => connection,
             Err(refusal) => return ChangeState::NotRun(refusal),
         };
+
         if let Err(refusal) = self.save_attempt(handle, None).await {
             return ChangeState::NotRun(refusal);
         }
+
         let cancel = connection.cancel_handle();
         let cancelling = async {
             attempt.cancelled.cancelled().await;
@@ -144,6 +152,7 @@ impl Changes {
                 tokio::time::sleep(CANCEL_RETRY_INTERVAL).await;
             }
         };
+
         let on_held = |id: &str| drop(attempt.state.send_replace(ChangeState::Held(id.to_owned())));
         let running = async {
             match connection.run(sql, 0, &on_held).await {
@@ -152,6 +161,7 @@ impl Changes {
             }
         };
         let result = tokio::select! { result = running => result, never = cancelling => never };
+
         match result {
             Ok(completed) => ChangeState::Done(completed),
             Err(Failed::Rejected(refusal) | Failed::NeedsApproval(refusal)) => {

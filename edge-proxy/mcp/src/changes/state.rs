@@ -95,6 +95,7 @@ fn awaiting_approval_output(
     let confirmer = request.and_then(|it| it.confirmer.as_deref());
     let steps: Vec<_> =
         confirmer.map(|id| format!("confirmation by {id}")).into_iter().chain(approval).collect();
+
     let next_step = match confirmer {
         Some(_) => format!(
             "tell the person you act for to review it in the console, or with `writ approvals show {id}`; then call wait with this handle"
@@ -103,6 +104,7 @@ fn awaiting_approval_output(
     };
     let waiting_for =
         if steps.is_empty() { "a decision".to_owned() } else { steps.join(", then ") };
+
     let link = console.map_or(Value::Null, |url| json!({ "url": format!("{url}/approvals/{id}") }));
     let fields = json!({ "status": "waiting", "request": id, "waiting_for": waiting_for, "next_step": next_step });
     let terms = request.map_or(

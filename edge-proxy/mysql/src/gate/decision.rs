@@ -92,6 +92,7 @@ pub(super) fn screening_of(
         else {
             continue;
         };
+
         for column in relation.columns.iter().filter(|it| used.columns.contains(&it.name)) {
             let name = ColumnRef {
                 schema: used.schema.clone(),
@@ -115,9 +116,11 @@ pub(super) fn screening_of(
             }
         }
     }
+
     if screened.is_empty() {
         return None;
     }
+
     rules.exempt.retain(|name| screened.iter().all(|it| it.column != *name));
     let PolicyContext { policies, subject, context, .. } = request.policy;
     rules.masked_tags = masked_detector_tags((policies, &subject, context), &screened, detect);
@@ -175,6 +178,7 @@ impl MysqlDecision {
         let is_masked = outcome.reads_masked_values(request.masks);
         let MysqlOutcome { mut analysis, decision: policy, sqlstate, data_check } = outcome;
         let mut insertable_masks = std::mem::take(&mut analysis.insertable_masks);
+
         let facts = &analysis.facts;
         let masks = request.masks;
         let tags_of = |column: &ColumnRef| request.database.sensitive.tags(column);
@@ -184,6 +188,7 @@ impl MysqlDecision {
             (masks, &tags_of),
             (is_masked, analysis.masked_sql.is_some()),
         );
+
         let touched = touched_columns(&profile);
         let redacts_record = request.policy.policies.redacts_record(&policy.rules);
         let redact_binds = redacts_record
@@ -195,6 +200,7 @@ impl MysqlDecision {
                 analysis.sql_without_literals()
             });
         }
+
         let is_verbatim =
             || text.windows(VERBATIM_COMMENT.len()).any(|it| it == VERBATIM_COMMENT.as_bytes());
         let replaces_screened = details.replaces_screened && !is_verbatim();
@@ -205,9 +211,11 @@ impl MysqlDecision {
             && analysis
                 .literals()
                 .any(|it| contains_any(&decode_hex_literal(it), &insertable_masks));
+
         let disclosure = indexed.and_then(|scope| plan_disclosures(scope, &analysis, request));
         let is_measured =
             has_row_count(facts) && request.policy.measures_changes(facts, &policy.limits);
+
         Self {
             has_exact_origins: analysis.column_flows.is_some(),
             has_redacted_literal: replaces_screened && analysis.literals().any(looks_redacted),

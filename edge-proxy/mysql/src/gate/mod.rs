@@ -96,6 +96,7 @@ impl MysqlGate {
         let state = source.latest_state().ok_or_else(database_removed_denial)?;
         let authorization =
             Authorization::connect(state.policy_inputs(), client, source.usage_ledger(), now)?;
+
         let terms = state.policies.session_terms(
             &state.policy_inputs().subject(authorization.actor()),
             &authorization.request_context(now),
@@ -105,6 +106,7 @@ impl MysqlGate {
                 "a rule requires a notice at login, and the MySQL protocol cannot show one";
             return Err(Denial { reason: reason.into(), next_step: MISSING_FEATURE_HINT.into() });
         }
+
         let masks = evaluate_masks(&state, &authorization, now)?;
         let mut gate = Self {
             source,
@@ -118,6 +120,7 @@ impl MysqlGate {
             version: 0,
             by_facts: HashMap::default(),
         };
+
         gate.timed = gate.timed_inputs(&gate.state, now);
         gate.login = gate.least_privileged_login(now);
         Ok((gate, terms))
@@ -176,6 +179,7 @@ impl MysqlGate {
         {
             return Ok(());
         }
+
         // E5: never go back to an older epoch.
         if state.config.epoch >= self.state.config.epoch {
             self.state = state;
@@ -183,10 +187,12 @@ impl MysqlGate {
         self.authorization.reauthorize(self.state.policy_inputs(), now)?;
         self.masks =
             evaluate_masks(&self.state, &self.authorization, now).map_err(|it| it.reason)?;
+
         self.timed = timed;
         self.version += 1;
         self.by_facts.clear();
         self.disclosures.take();
+
         self.check_login(now)
     }
 
@@ -210,6 +216,7 @@ impl MysqlGate {
         let rows_undone = undone.map(|it| it.rows);
         let context = RequestContext { rows_undone, ..self.authorization.request_context(now) };
         let request = self.request(&context, names);
+
         let is_cacheable = rows_undone.is_none();
         let mut details = FactDetails::default();
         let mut added = None;
@@ -225,17 +232,20 @@ impl MysqlGate {
         if self.stale_refusal(&outcome.analysis.facts).is_some() {
             outcome.sqlstate = sqlstate::UNAVAILABLE;
         }
+
         let actor = self.authorization.actor();
         let sensitive = self.state.tables.sensitive.list();
         let scope = || DisclosureScope::new(&self.state.config, actor, sensitive, &self.masks);
         let indexed = self.disclosures.get_or_init(|| scope().map(Box::new)).as_deref();
         let decision = Arc::new(MysqlDecision::new(text, outcome, details, (&request, indexed)));
+
         if is_cacheable && let Some(entry) = added {
             if self.by_facts.len() == CACHED_DECISIONS_MAX {
                 self.by_facts.clear();
             }
             self.by_facts.insert(StatementFacts::clone(&decision.facts), entry);
         }
+
         decision
     }
 
@@ -262,6 +272,7 @@ impl MysqlGate {
         if let Some(refusal) = self.stale_refusal(facts) {
             return (Arc::new(refusal), FactDetails::default());
         }
+
         let detect = self.source.value_detector();
         let sensitive = &self.state.tables.sensitive;
         let replaces = facts.rows.upserts || facts.kinds.contains(&StatementKind::Update);
@@ -276,6 +287,7 @@ impl MysqlGate {
             replaces_screened: replaces && screening_of(&facts.writes, request, detect).is_some(),
             may_quote_forbidden_key: self.may_quote_forbidden_key(&request.policy, facts),
         };
+
         (Arc::new(request.evaluate_policy(facts)), details)
     }
 
@@ -307,6 +319,7 @@ impl MysqlGate {
         };
         let mut analysis = StatementAnalysis::default();
         analysis.facts = facts;
+
         let decision = Arc::new(builtin_denial("protocol", denial, self.state.config.epoch));
         let context = self.authorization.request_context(now);
         let names = NameScope::default();
@@ -418,6 +431,7 @@ impl MysqlGate {
         parts.extend(chain.map(|it| {
             format!("{} {:?}", it.id, it.groups.iter().map(|it| it.as_str()).collect::<Vec<_>>())
         }));
+
         let used = decision.facts.reads.iter().chain(&decision.facts.writes);
         let definitions =
             used.filter_map(|it| self.state.tables.catalog.table(&it.schema, &it.name));
@@ -429,6 +443,7 @@ impl MysqlGate {
         parts.extend(
             definitions.map(|it| it.describe_definition()).chain(tags).collect::<BTreeSet<_>>(),
         );
+
         BasisDigest(digest_parts(
             parts.iter().map(String::as_bytes).chain([decision.forwarded_text()]),
         ))

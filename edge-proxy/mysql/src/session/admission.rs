@@ -59,6 +59,7 @@ impl MysqlSession {
         let Some(refusal) = self.check_rate_limit(&request, cx) else {
             return self.keep_admitting(request);
         };
+
         if let Err(reason) = self.gate.refresh(cx.now) {
             self.end(
                 &DiagnosticMessage::fatal(sqlstate::AUTHENTICATION, reason, "connect again"),
@@ -71,6 +72,7 @@ impl MysqlSession {
             self.end(&error, EndReason::Revoked, cx);
             return false;
         }
+
         self.enforcer.usage.set_usage_counting(self.gate.counts_usage());
         let decision = self.decide(&mut request, cx.now);
         let has_unknown_table =
@@ -81,6 +83,7 @@ impl MysqlSession {
             self.reload_catalog(cx);
             return self.keep_admitting(request);
         }
+
         if let Some(error) = refusal.or_else(|| self.find_obstacle(&request, &decision)) {
             abandon_pending_admission(
                 &mut self.engine(&request, cx),
@@ -89,12 +92,14 @@ impl MysqlSession {
             let run = record_unrunnable_statement(&mut self.engine(&request, cx), &decision, error);
             return self.refuse(run, Some(&request), cx);
         }
+
         if let (RequestForm::Prepare, Some(permit)) = (&request.form, PreparePermit::new(&decision))
         {
             self.enforcer.throttle.end_request();
             self.start_prepare(request, permit);
             return true;
         }
+
         if let Some(query) = &decision.data_check
             && request.data_check.as_ref().is_none_or(|it| it.0 != *query)
             && !self.enforcer.admission.is_pending()
@@ -103,6 +108,7 @@ impl MysqlSession {
             self.phase = Exchange::for_data_check(request);
             return true;
         }
+
         self.try_start(request, &decision, cx)
     }
 
@@ -156,6 +162,7 @@ impl MysqlSession {
             RequestForm::Prepare => RequestKind::Prepare,
             RequestForm::Execute(..) => RequestKind::Execute,
         };
+
         match self.enforcer.throttle.check(kind, cx.now) {
             ThrottleOutcome::Proceed => Some(None),
             ThrottleOutcome::Refuse(code, denial) => {
@@ -217,6 +224,7 @@ impl MysqlSession {
             |code, reason: &str, hint: &str| Some(DiagnosticMessage::error(code, reason, hint));
         let effects = &decision.session;
         let moves = self.gate.moves_to_main_login(decision);
+
         match &request.form {
             RequestForm::Prepare | RequestForm::Execute(..)
                 if moves || effects.kill.is_some() || effects.call.is_some() =>
@@ -288,6 +296,7 @@ impl MysqlSession {
         if request.undone.is_some() {
             return Some(RowEstimate::Counted(request.own_rows_undone));
         }
+
         let (_, decision) = request.decided.as_ref()?;
         let facts = &decision.facts;
         // The optimizer evaluates subqueries and function calls. A plan also shows whether a row has a given value (E3).
@@ -303,6 +312,7 @@ impl MysqlSession {
         {
             return None;
         }
+
         let database = self.default_database(request).map_or("", String::as_str);
         Some(RowEstimate::Planned(RowEstimateQuery::new(
             database,

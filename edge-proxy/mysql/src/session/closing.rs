@@ -100,6 +100,7 @@ impl MysqlSession {
         let (run, request) = exchange.run.as_ref().zip(exchange.request.as_ref())?;
         let before = Arc::clone(&run.decision);
         let columns = exchange.unmasked_columns.clone();
+
         let form = match request.form {
             RequestForm::Execute(id, _) => RequestForm::Execute(id, Default::default()),
             RequestForm::Query | RequestForm::Prepare => RequestForm::Query,
@@ -108,6 +109,7 @@ impl MysqlSession {
             undone: request.undone.clone(),
             ..StatementRequest::new(Arc::clone(&request.text), form)
         };
+
         if let Err(reason) = self.gate.refresh(cx.now) {
             return Some(reason);
         }
@@ -116,6 +118,7 @@ impl MysqlSession {
                 "the running statement reads {column}, which is now masked for you"
             ));
         }
+
         // DDL changes the catalog itself, so deciding it again says nothing about access.
         let now = self.decide(&mut copy, cx.now);
         match &now.policy.verdict {
@@ -198,6 +201,7 @@ impl MysqlSession {
                 }
             }
         }
+
         self.send_error(&error, cx);
         self.end_silently(reason, cx);
     }
@@ -229,6 +233,7 @@ impl MysqlSession {
             }
             _ => SessionState::Idle,
         };
+
         let mut text = String::new();
         if let Some(decision) = held.map(|it| it.decision()).or(run.map(|it| &*it.decision)) {
             let _ = decision.profile.map_profile(|profile| {
@@ -240,6 +245,7 @@ impl MysqlSession {
                 }
             });
         }
+
         ActivitySnapshot { state, statement_count: self.statement_count(), text }
     }
 }

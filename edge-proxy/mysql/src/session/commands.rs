@@ -31,9 +31,11 @@ impl MysqlSession {
     pub(super) fn read_command(&mut self, input: &mut BytesMut, cx: &mut MysqlStep<'_>) -> bool {
         /// Commands are not read while this many bytes of replies wait for the client.
         const UNSENT_BYTES_MAX: usize = 256 * 1024;
+
         if cx.out.to_client.len() >= UNSENT_BYTES_MAX {
             return false;
         }
+
         let packet = match read_packet(input, 0, self.packet_bytes_max) {
             Ok(Some(packet)) => packet,
             Ok(None) => return false,
@@ -55,6 +57,7 @@ impl MysqlSession {
                 return false;
             }
         };
+
         self.sequence = packet.next_sequence;
         let (code, body) =
             packet.payload.split_first().map_or((0, &[][..]), |(code, body)| (*code, body));
@@ -62,6 +65,7 @@ impl MysqlSession {
             let error = self.record_refused_command(&format!("command {code}"), refusal, cx);
             self.send_error(&error, cx);
         }
+
         let consumed = packet.consumed;
         input.advance(consumed);
         true
@@ -111,6 +115,7 @@ impl MysqlSession {
         let admit = |text: &[u8], form| {
             SessionPhase::Admitting(Box::new(StatementRequest::new(text.into(), form)))
         };
+
         match code {
             command::QUERY => self.phase = admit(body, RequestForm::Query),
             command::STMT_PREPARE => self.phase = admit(body, RequestForm::Prepare),
@@ -163,6 +168,7 @@ impl MysqlSession {
     ) -> Result<(), CommandRefusal> {
         let mut fields = FieldReader(body);
         let id = fields.long().ok_or_else(malformed_refusal)?;
+
         let unknown = || {
             (
                 sqlstate::UNKNOWN_STATEMENT,
@@ -171,11 +177,13 @@ impl MysqlSession {
             )
         };
         let prepared = self.prepared.get_mut(&id).ok_or_else(unknown)?;
+
         if code == command::STMT_RESET {
             prepared.parameters.long_data.clear();
             self.send_to_client(&ok_packet(self.server.status), cx);
             return Ok(());
         }
+
         let values = prepared.parameters.read_values(fields.0).ok_or_else(malformed_refusal)?;
         let request =
             StatementRequest::new(Arc::clone(&prepared.text), RequestForm::Execute(id, values));

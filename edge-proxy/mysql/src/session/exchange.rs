@@ -152,6 +152,7 @@ impl MysqlSession {
         {
             exchange.steps.push_back(ExchangeStep::PrepareAgain);
         }
+
         let moves = self.gate.moves_to_main_login(&decision);
         if moves {
             exchange
@@ -159,6 +160,7 @@ impl MysqlSession {
                 .extend((!decision.session.shows_triggers).then_some(ExchangeStep::Commit));
             exchange.steps.push_back(ExchangeStep::UseMainLogin);
         }
+
         let has_approved_limit = self.enforcer.has_approved_row_limit(&decision);
         if decision.is_measured
             || has_approved_limit
@@ -172,6 +174,7 @@ impl MysqlSession {
             }
         }
         exchange.steps.push_back(ExchangeStep::Statement);
+
         let mut rules = decision.screening.clone();
         self.server.screened_tags.extend(rules.iter().flat_map(|it| &it.masked_tags));
         if (decision.session.uses_variables || decision.session.reads_earlier_values)
@@ -182,6 +185,7 @@ impl MysqlSession {
                 .masked_tags
                 .clone_from(&self.server.screened_tags);
         }
+
         let form = ReplyForm {
             is_binary: request.values().is_some(),
             is_utf8: !self.server.names.is_latin1,
@@ -190,6 +194,7 @@ impl MysqlSession {
         exchange.screen = rules.map(|it| ResultScreen::new(it, form.is_binary));
         exchange.disclosures =
             decision.disclosure.clone().map(|it| DisclosureReader::new(it, form));
+
         exchange.unmasked_columns = self.gate.columns_read_unmasked(facts);
         if facts.rows.retention != ValueRetention::No {
             self.server.retained_columns.extend(exchange.unmasked_columns.iter().cloned());
@@ -197,6 +202,7 @@ impl MysqlSession {
         if self.gate.has_masked_data() && !facts.reads.is_empty() && !facts.may_write() {
             exchange.decided_under = Some(Arc::clone(&self.gate.state().tables.catalog));
         }
+
         exchange.request = Some(request);
         exchange.run = Some(run);
         exchange.permit = Some(permit);
@@ -243,6 +249,7 @@ impl MysqlSession {
                 self.send_step(step, exchange, cx)?;
                 continue;
             };
+
             // A server that ends a session can send its error with any sequence number.
             let sequence = if input.get(4) == Some(&0xff) && awaited.sequence == 1 {
                 input.get(3).copied()
@@ -266,9 +273,11 @@ impl MysqlSession {
                         ));
                     }
                 };
+
             if !self.confirm_catalog(exchange, cx)? {
                 break;
             }
+
             let consumed = packet.consumed;
             exchange.awaited.iter_mut().for_each(|it| it.sequence = packet.next_sequence);
             self.on_reply_packet(exchange, packet.payload, cx)?;
@@ -291,6 +300,7 @@ impl MysqlSession {
         if needs_access && let Some(closing) = self.closing.as_deref() {
             return Err(closing.clone());
         }
+
         let query = |sql: &[u8]| [&[command::QUERY], sql].concat();
         let decided = exchange.request.as_ref().and_then(|it| it.decided.as_ref());
         let payload = match step {
@@ -326,6 +336,7 @@ impl MysqlSession {
                 return Ok(());
             }
         };
+
         let is_prepare = matches!(step, ExchangeStep::Prepare | ExchangeStep::PrepareAgain);
         let mut sequence = 0;
         put_packet(&mut cx.out.to_server, &mut sequence, &payload);
@@ -380,8 +391,10 @@ impl MysqlSession {
         if decision.facts.session.contains(&SessionEffect::Definitions) {
             cx.out.effects.push(MysqlEffect::RunningDdl(true));
         }
+
         let row_count = self.server.replaced_row_count.take();
         self.server.has_own_query &= !decision.facts.kinds.iter().eq([&StatementKind::Select]);
+
         match &exchange.request.as_ref()?.form {
             RequestForm::Query => {
                 let version = self.gate.state().tables.catalog.version;
@@ -403,6 +416,7 @@ impl MysqlSession {
             request, run, last_packet, undo, is_cancelled, runs_again, own_status, ..
         } = exchange;
         let request = if runs_again && self.closing.is_none() { request } else { None };
+
         match (run.as_ref().and_then(|it| it.refusal.as_deref()), last_packet) {
             _ if request.is_some() => {}
             (Some(error), _) => self.send_error(error, cx),
@@ -418,6 +432,7 @@ impl MysqlSession {
             }
             (None, None) => {}
         }
+
         if let Some(mut run) = run {
             if run.error_code().is_none() {
                 run.note_command_tag(run.decision.command_tag(run.rows).as_bytes(), 0);
@@ -430,6 +445,7 @@ impl MysqlSession {
                 self.record_denial("SET", error, cx);
             }
         }
+
         self.phase = request.map_or(SessionPhase::Idle, SessionPhase::Admitting);
         if let Some(closing) = self.closing.take() {
             self.sequence = 1;

@@ -183,6 +183,7 @@ impl MysqlSession {
             cancels_in_flight: 0,
             closing: None,
         };
+
         session.apply_settings(settings);
         session
     }
@@ -350,6 +351,7 @@ impl MysqlSession {
         {
             return Arc::clone(decision);
         }
+
         let prepared = match &request.form {
             RequestForm::Execute(id, _) => self.prepared.get_mut(id),
             RequestForm::Query | RequestForm::Prepare => None,
@@ -365,12 +367,14 @@ impl MysqlSession {
             request.undone.as_ref(),
             now,
         );
+
         request.decided = Some((version, Arc::clone(&decision)));
         if request.undone.is_none()
             && let Some(prepared) = prepared
         {
             prepared.decided.clone_from(&request.decided);
         }
+
         decision
     }
 }

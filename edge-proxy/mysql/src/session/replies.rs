@@ -34,12 +34,14 @@ impl MysqlSession {
         else {
             return Ok(true);
         };
+
         if self.gate.source.ddl_progress() != DdlProgress::Loaded
             && !std::mem::replace(&mut exchange.has_reloaded, true)
         {
             self.reload_catalog(cx);
             return Ok(false);
         }
+
         if self
             .gate
             .source
@@ -53,6 +55,7 @@ impl MysqlSession {
                 )
             };
             self.gate.refresh(cx.now).map_err(revoked)?;
+
             let decision = self.decide(request, cx.now);
             if decision.is_denied() || decision.forwarded_text() != run.decision.forwarded_text() {
                 let reason = "a table of the statement was altered while the statement ran";
@@ -63,6 +66,7 @@ impl MysqlSession {
                 )));
             }
         }
+
         exchange.decided_under = None;
         Ok(true)
     }
@@ -77,6 +81,7 @@ impl MysqlSession {
         let step = awaited.step;
         let part = awaited.reader.advance(&payload).ok_or_else(invalid_reply_failure)?;
         let is_last = exchange.awaited.take_if(|it| it.reader == ReplyReader::Done).is_some();
+
         match part {
             ReplyPart::End { status, .. } => self.server.status = status,
             // An error has no status, and the failed statement may have begun a transaction.
@@ -94,6 +99,7 @@ impl MysqlSession {
             | ReplyPart::Error
             | ReplyPart::Metadata => {}
         }
+
         match (step, part) {
             (ExchangeStep::Statement, _) => self
                 .on_statement_packet(exchange, (part, is_last), payload, cx)
@@ -134,6 +140,7 @@ impl MysqlSession {
                 | ReplyPart::Prepared { .. },
             ) => {}
         }
+
         Ok(())
     }
 
@@ -148,6 +155,7 @@ impl MysqlSession {
         else {
             return;
         };
+
         let sent = Arc::clone(decision);
         let names = &self.server.names;
         if let RequestForm::Execute(id, _) = &request.form {
@@ -158,6 +166,7 @@ impl MysqlSession {
             }
             return;
         }
+
         let text = Arc::clone(&request.text);
         let decided = request.decided.clone();
         let scope = (names.database.clone(), names.is_latin1);
@@ -209,6 +218,7 @@ impl MysqlSession {
                         if std::mem::replace(&mut exchange.has_restored_settings, true) {
                             return Err((error, EndReason::Unavailable));
                         }
+
                         exchange.steps.push_front(ExchangeStep::ReadSettings);
                         exchange.steps.push_front(ExchangeStep::RestoreSettings);
                         exchange
@@ -220,6 +230,7 @@ impl MysqlSession {
             }
             _ => {}
         }
+
         Ok(())
     }
 

@@ -55,6 +55,7 @@ pub(super) fn explain_retry(
     }
     let id = error.decision.as_ref().and_then(|it| it.request.as_ref());
     let (Some(id), Verdict::Hold(terms)) = (id, &decision.policy.verdict) else { return };
+
     let details = latest_request.filter(|it| it.id == id.as_str());
     let link = details.and_then(|it| it.link.clone());
     let link = link.unwrap_or_else(|| format!("writ approvals show {id}"));
@@ -62,12 +63,14 @@ pub(super) fn explain_retry(
         (true, _) => "a confirmation by the responsible user".to_owned(),
         (false, approvers) => format!("an approval by {approvers}"),
     };
+
     error.message = match request.is_some_and(|it| it.has_exceeded_approval) {
         true => format!(
             "the statement was rolled back, because it changed more rows than were approved. It needs {needed} again: {link}"
         ),
         false => format!("the statement did not run, because it needs {needed}: {link}"),
     };
+
     error.hint = match details.and_then(|it| it.earlier_denial.as_ref()) {
         Some(denial) => format!("this is a new request, because {denial}"),
         None => {

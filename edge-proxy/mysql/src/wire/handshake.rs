@@ -118,17 +118,20 @@ impl Greeting {
         let mut fields = FieldReader(payload.strip_prefix(&[PROTOCOL_VERSION])?);
         let version = lossy(fields.terminated()?);
         let connection_id = fields.long()?;
+
         let first = fields.bytes(9)?.get(..8)?;
         let low = fields.short()?;
         let collation = fields.byte()?;
         let status = fields.short()?;
         let high = fields.short()?;
         let nonce_bytes = usize::from(fields.byte()?);
+
         fields.bytes(10)?;
         let second =
             fields.bytes(nonce_bytes.saturating_sub(8).max(13))?.get(..CHALLENGE_BYTES - 8)?;
         let challenge =
             AuthChallenge { method: lossy(fields.terminated()?), nonce: [first, second].concat() };
+
         Some(Self {
             version,
             connection_id,
@@ -199,9 +202,11 @@ impl LoginRequest {
         let has = |flag: u32| capabilities & flag != 0;
         let collation = *fields.bytes(TLS_REQUEST_BYTES - 4)?.get(4)?;
         let user = lossy(fields.terminated()?);
+
         let length =
             if has(capability::COUNTED_AUTH_DATA) { fields.count()? } else { fields.integer(1)? };
         let response = fields.bytes(length.try_into().ok()?)?.to_vec();
+
         let mut optional = |flag| {
             if has(flag) {
                 fields.terminated().map(lossy).unwrap_or_default()
@@ -211,10 +216,12 @@ impl LoginRequest {
         };
         let database = optional(capability::CONNECT_WITH_DB);
         let method = optional(capability::PLUGIN_AUTH);
+
         let mut pairs = FieldReader(fields.counted().unwrap_or_default());
         let attributes =
             std::iter::from_fn(|| Some((lossy(pairs.counted()?), lossy(pairs.counted()?))))
                 .collect();
+
         Some(Self { capabilities, collation, user, response, database, method, attributes })
     }
 

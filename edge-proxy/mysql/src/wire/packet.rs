@@ -47,8 +47,8 @@ pub fn read_packet(
             return Ok(None);
         };
         let length = u32::from_le_bytes([low, middle, high, 0]) as usize;
-        consumed += FRAME_HEADER_BYTES + length;
-        size += length;
+        consumed = consumed + FRAME_HEADER_BYTES + length;
+        size = size + length;
 
         if number != sequence {
             return Err(PacketError::OutOfOrder);
@@ -56,11 +56,13 @@ pub fn read_packet(
         if size > bytes_max {
             return Err(PacketError::TooLarge);
         }
+
         sequence = sequence.wrapping_add(1);
         if length < FRAME_BYTES_MAX {
             break;
         }
     }
+
     let Some(frames) = input.get(..consumed) else { return Ok(None) };
     let mut parts = frames
         .chunks(FRAME_HEADER_BYTES + FRAME_BYTES_MAX)
@@ -69,6 +71,7 @@ pub fn read_packet(
         true => parts.next().unwrap_or_default().into(),
         false => parts.collect::<Vec<_>>().concat().into(),
     };
+
     Ok(Some(Packet { payload, consumed, next_sequence: sequence }))
 }
 

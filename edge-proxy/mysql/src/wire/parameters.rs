@@ -85,6 +85,7 @@ impl ValueEncoding {
             Self::Text | Self::OtherString => return Some(value.to_vec()),
             Self::Null => return None,
         };
+
         Some(text.into_bytes())
     }
 }
@@ -126,15 +127,18 @@ impl ParameterState {
         let mut fields = FieldReader(payload);
         let count = usize::from(self.count);
         let long_data = std::mem::take(&mut self.long_data);
+
         // The flags ask for a cursor, and the number of iterations is always 1.
         fields.bytes(5)?;
         if count == 0 {
             return Some(BoundValues::default());
         }
+
         let mut nulls = fields.bytes(count.div_ceil(8))?.to_vec();
         if fields.byte()? != 0 {
             self.types = fields.bytes(2 * count)?.to_vec();
         }
+
         let mut values = Vec::new();
         let mut texts = Vec::with_capacity(count);
         let mut numeric = Vec::with_capacity(count);
@@ -143,6 +147,7 @@ impl ParameterState {
             let code = *self.types.get(2 * at)?;
             let flags = *self.types.get(2 * at + 1)?;
             let encoding = ValueEncoding::of_type(code)?;
+
             let null_byte = nulls.get_mut(at / 8)?;
             let null_bit = 1 << (at % 8);
             let value = match long_data.get(&index) {
@@ -153,6 +158,7 @@ impl ParameterState {
                 None if matches!(code, 9 | 13) => return None,
                 None => Some(encoding.read(&mut fields)?),
             };
+
             *null_byte =
                 if value.is_none() { *null_byte | null_bit } else { *null_byte & !null_bit };
             match (value, encoding) {
@@ -162,12 +168,14 @@ impl ParameterState {
                 }
                 (Some(value), _) => put_counted(&mut values, value),
             }
+
             numeric.push(
                 matches!(encoding, ValueEncoding::Integer(_) | ValueEncoding::Float(_))
                     || DECIMAL_TYPES.contains(&code),
             );
             texts.push(value.and_then(|it| encoding.to_text(it, flags & 0x80 != 0)));
         }
+
         Some(BoundValues {
             encoded: [&nulls[..], &[1], &self.types, &values].concat(),
             texts,

@@ -163,6 +163,7 @@ impl ReplyReader {
         let mut fields = FieldReader(payload);
         // A row can start with 0xfe too, but only before a value of 16 MiB.
         let is_eof = first == 0xfe && payload.len() < 9;
+
         let (part, next) = match *self {
             Self::Done => return None,
             _ if first == 0xff => (ReplyPart::Error, Self::Done),
@@ -191,6 +192,7 @@ impl ReplyReader {
                 (ReplyPart::Metadata, Self::descriptions(left.saturating_sub(1)))
             }
         };
+
         *self = next;
         Some(part)
     }

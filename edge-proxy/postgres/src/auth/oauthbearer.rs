@@ -27,11 +27,13 @@ pub fn parse_client_first(message: &[u8]) -> Result<Option<Secret<String>>, Diag
         .map_err(|_| malformed_error("The message is not valid UTF-8."))?;
     let mut parts = text.split(SEPARATOR);
     check_gs2_header(parts.next().unwrap_or_default())?;
+
     // The message ends with two separators, so the last two parts are empty.
     let rest: Vec<&str> = parts.collect();
     let [pairs @ .., "", ""] = rest.as_slice() else {
         return Err(malformed_error("Message did not contain a final terminator."));
     };
+
     let mut token = None;
     for pair in pairs {
         let (key, value) =
@@ -43,6 +45,7 @@ pub fn parse_client_first(message: &[u8]) -> Result<Option<Secret<String>>, Diag
             return Err(malformed_error("Message contains multiple auth values."));
         }
     }
+
     match token {
         None => Err(malformed_error("Message does not contain an auth value.")),
         Some("") => Ok(None),

@@ -83,6 +83,7 @@ impl ImplicitCodeJson {
                 is_deferrable,
             });
         }
+
         Ok(ImplicitCode {
             triggers,
             functions: self.functions.into_iter().map(function_body_from_row).collect(),

@@ -105,6 +105,7 @@ pub(super) fn fill_omitted_definitions(
     let mut unread = DefinitionOids::default();
     let mut unknown = ImplicitCode::default();
     let ImplicitCode { functions, versions, .. } = behind.unwrap_or(&mut unknown);
+
     for relation in
         relations.iter_mut().filter(|r| r.definition.as_deref() == Some(OMITTED_DEFINITION))
     {
@@ -114,6 +115,7 @@ pub(super) fn fill_omitted_definitions(
         let known = known.and_then(|before| before.relation_by_oid(oid)?.definition.clone());
         relation.definition = known.or_else(|| Some(opaque_placeholder(versions.views.get(&oid))));
     }
+
     for function in functions {
         let oid = function.oid;
         // An unparsed body is its author's source, which may happen to equal the placeholder.
@@ -122,6 +124,7 @@ pub(super) fn fill_omitted_definitions(
         if !(body || defaults) {
             continue;
         }
+
         unread.functions.insert(oid);
         let known = previous_catalog_if_same_version(before, versions, |v| v.printed.get(&oid));
         let known = known.and_then(|before| before.function_body(oid));
@@ -133,6 +136,7 @@ pub(super) fn fill_omitted_definitions(
             function.defaults = known.and_then(|known| known.defaults.clone()).or_else(closed);
         }
     }
+
     unread
 }
 

@@ -373,6 +373,7 @@ fn relation_from_row(row: RelationRow) -> Result<Relation, CatalogError> {
         "c" => RelationKind::CompositeType,
         _ => return Err(CatalogError::Letter { attribute: "kind of relation", code: kind }),
     };
+
     Ok(Relation {
         oid,
         schema,
@@ -413,14 +414,17 @@ pub fn parse_name_resolution_row(
     else {
         return Err(CatalogError::Columns { found: columns.len() });
     };
+
     let role = decode_hex_column(1, *role)?;
     let search_path: Vec<String> =
         serde_json::from_str(&decode_hex_column(2, *search_path)?).map_err(json_error)?;
+
     // Most databases have no schema named after the role.
     let implicit = |s: &str| s == "$user" || s.starts_with("pg_temp") || s == "pg_catalog";
     let mut missing_schemas = writ_sql::parse_search_path(&decode_hex_column(5, *setting)?)
         .ok_or(CatalogError::Text { column: 5 })?;
     missing_schemas.retain(|schema| !implicit(schema) && !search_path.contains(schema));
+
     let login = login
         .map_or(Ok(DEFAULT_SEARCH_PATH.to_owned()), |login| decode_hex_column(7, Some(login)))?;
     let mut login_path =
@@ -428,6 +432,7 @@ pub fn parse_name_resolution_row(
     for schema in login_path.iter_mut().filter(|schema| *schema == "$user") {
         schema.clone_from(&role);
     }
+
     Ok(NameResolutionRow {
         role,
         search_path,

@@ -166,6 +166,7 @@ fn describe_object_changes(
             .chain(new.map(|it| line(it, "added")))
             .collect();
     };
+
     let own_name = |it: &ObjectDefinition| {
         it.name.strip_prefix("column ").and_then(|it| it.rsplit('.').next()).map(str::to_owned)
     };
@@ -174,6 +175,7 @@ fn describe_object_changes(
     let renamed = is_renamed.then(|| {
         format!("{}: renamed to {}", old.name, new.name.split_once(' ').unwrap_or_default().1)
     });
+
     let was = if old.display_text == new.display_text || old.display_text.is_empty() {
         String::new()
     } else {
@@ -181,6 +183,7 @@ fn describe_object_changes(
     };
     let changed = ((&old.display_text, &old.digest) != (&new.display_text, &new.digest))
         .then(|| line(new, "changed") + &was);
+
     renamed.into_iter().chain(changed).collect()
 }
 
@@ -218,6 +221,7 @@ impl DatabaseSnapshot {
         });
         let (tagged, unclassified): (Vec<_>, Vec<_>) =
             sensitive.iter().partition(|it| it.tag.as_str() != UNCLASSIFIED);
+
         Self {
             catalog: Arc::clone(catalog),
             columns: catalog
@@ -257,6 +261,7 @@ impl DatabaseSnapshot {
                 .map(name)
                 .collect::<Vec<_>>()
         };
+
         self.catalog
             .relations()
             .iter()
@@ -291,6 +296,7 @@ impl DatabaseSnapshot {
     pub fn copy_source_search_queries(&self, used: &UsedColumns) -> Vec<(Vec<ColumnRef>, String)> {
         let untagged = self.samples.iter().filter(|(column, _)| !self.tags.contains_key(column));
         let sought: Vec<String> = untagged.flat_map(|it| it.1).map(ToString::to_string).collect();
+
         let uses = used.lock();
         let mut groups = BTreeMap::<_, Vec<ColumnRef>>::new();
         for column in
@@ -306,6 +312,7 @@ impl DatabaseSnapshot {
             };
             groups.entry((table.oid, rows_max)).or_default().push(column.clone());
         }
+
         let condition = format!("h.hash = ANY ('{{{}}}'::int8[])", sought.join(","));
         groups
             .into_iter()
@@ -338,6 +345,7 @@ impl DatabaseSnapshot {
                 .or_default()
                 .insert(Named(column.column.clone()), origin);
         }
+
         let uses = used.lock();
         let mut found = BTreeMap::new();
         for ColumnAssignment { table, column, source_tables, source_columns } in &uses.assignments {
@@ -349,6 +357,7 @@ impl DatabaseSnapshot {
                 }
                 _ => None,
             });
+
             for (column, origin) in filled.collect::<Vec<_>>() {
                 let known = origins.entry(table).or_default();
                 for table in self.catalog.relations_named(table).filter(is_user_table) {
@@ -368,6 +377,7 @@ impl DatabaseSnapshot {
                 known.insert(column, origin);
             }
         }
+
         found
     }
 
@@ -388,6 +398,7 @@ impl DatabaseSnapshot {
             if object.owner.starts_with("table ") && old_owner.is_some() != new_owner.is_some() {
                 continue;
             }
+
             let lines = describe_object_changes(
                 before.objects.get(identity),
                 self.objects.get(identity),
@@ -395,9 +406,11 @@ impl DatabaseSnapshot {
             );
             if object.is_code { &mut found.code } else { &mut found.schema }.extend(lines);
         }
+
         let shown = |column: &ColumnRef| display_name(&column.to_string());
         let tagged = self.tags.iter().filter(|(column, tag)| before.tags.get(column) != Some(tag));
         found.classified.extend(tagged.map(|(column, tag)| format!("{}: {tag}", shown(column))));
+
         let computed = self.columns_derived_from_sensitive(before, used);
         for column in
             self.samples.keys().chain(computed.keys()).filter(|it| !self.tags.contains_key(it))
@@ -417,6 +430,7 @@ impl DatabaseSnapshot {
                 found.copies.insert((column.clone(), tag.clone()));
             }
         }
+
         let unclassified = self
             .unclassified
             .difference(&before.unclassified)
@@ -424,6 +438,7 @@ impl DatabaseSnapshot {
         found
             .classified
             .extend(unclassified.map(|it| format!("{}: masked until it is classified", shown(it))));
+
         let mut bounded = DeploymentReport::default();
         bounded.merge(found);
         bounded

@@ -174,6 +174,7 @@ impl PostgresDecision {
     ) -> Self {
         let (rewritten, qualified) =
             if self.rewritten.is_some() { (sent, None) } else { (None, sent) };
+
         Self {
             rewritten,
             masking: self.masking.clone(),

@@ -110,6 +110,7 @@ impl DocumentParser<'_> {
         if depth > DEPTH_MAX {
             return None;
         }
+
         let start = self.position;
         let value = match self.peek()? {
             b'{' => DocumentValue::Object(self.parse_bracketed_list(b'}', |cursor| {
@@ -129,6 +130,7 @@ impl DocumentParser<'_> {
             _ if self.consume(b"true") || self.consume(b"false") => DocumentValue::Plain,
             _ => self.parse_number()?,
         };
+
         Some(DocumentNode { range: start..self.position, value })
     }
 
@@ -152,10 +154,12 @@ impl DocumentParser<'_> {
     ) -> Option<Vec<M>> {
         self.position += 1;
         self.skip_whitespace();
+
         let mut members = Vec::new();
         if self.consume(&[close]) {
             return Some(members);
         }
+
         loop {
             self.skip_whitespace();
             members.push(member(self)?);

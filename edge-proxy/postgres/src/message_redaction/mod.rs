@@ -169,6 +169,7 @@ impl MessageRedactor<'_> {
         let mut at = 0;
         let mut prose = 0;
         let mut misread = 0;
+
         while let Some(found) = text.get(at..).and_then(|rest| rest.find(['{', '[', '(', '"', '<']))
         {
             let start = at + found;
@@ -183,10 +184,12 @@ impl MessageRedactor<'_> {
                     continue;
                 }
             };
+
             self.redact_prose(text, prose..start, places);
             at = end;
             prose = end;
         }
+
         self.redact_prose(text, prose..text.len(), places);
         true
     }
@@ -210,6 +213,7 @@ impl MessageRedactor<'_> {
             self.redact_node(text, &node, false, places);
             return Some(node.range.end);
         }
+
         let row = rows::parse_row_literal(text, start)?;
         let masked = row.fields.iter().filter(|field| {
             let value = text.get((*field).clone()).unwrap_or_default();
@@ -230,16 +234,19 @@ impl MessageRedactor<'_> {
         let (name, after) = rest.split_at_checked(rest.find(['>', '<'])?)?;
         let after = after.strip_prefix('>')?;
         let name = name.split_whitespace().next()?;
+
         let is_name = |c: char| c.is_alphanumeric() || matches!(c, '_' | '-' | '.' | ':');
         if !name.starts_with(char::is_alphabetic) || !name.chars().all(is_name) {
             return None;
         }
+
         let from = text.len() - after.len();
         let (value, _) = after.split_once('<')?;
         let range = from..from + value.len();
         if value.trim().is_empty() {
             return Some(range.end);
         }
+
         if self.should_redact(name, value, true) {
             places.push((range.clone(), REDACTION_MARKER.to_owned()));
         } else {
@@ -274,6 +281,7 @@ impl MessageRedactor<'_> {
         let replaced = |places: &mut RangeReplacements| {
             places.push((node.range.clone(), format!("\"{REDACTION_MARKER}\"")))
         };
+
         match &node.value {
             documents::DocumentValue::Null => {}
             _ if all && node.is_scalar() => replaced(places),
@@ -299,6 +307,7 @@ impl MessageRedactor<'_> {
                     let raw = text.get(node.range.clone()).unwrap_or_default();
                     raw.trim_matches('"').to_owned()
                 };
+
                 // As in classification, an unclassified field next to personal data is treated as
                 // sensitive.
                 let personal = fields

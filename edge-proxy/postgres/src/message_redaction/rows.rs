@@ -24,6 +24,7 @@ pub(super) fn parse_row_literal(text: &str, start: usize) -> Option<RowLiteral> 
         b'{' => (b'}', 1),
         _ => return None,
     };
+
     let mut fields = Vec::new();
     let mut at = start + 1;
     loop {

@@ -92,6 +92,7 @@ impl ApprovalSupport for PolicyGate {
                 "it may use a temporary table, which no other connection can see".to_owned()
             );
         }
+
         let text = String::from_utf8_lossy(&decision.text);
         let scope = self.evaluator.with_impact_context(|context| {
             writ_sql::dry_run_scope(&text, &decision.facts, context)
@@ -100,6 +101,7 @@ impl ApprovalSupport for PolicyGate {
         if decision.guesses_per_row > 0 {
             return Err("it changes or tests columns that are masked for the requester".to_owned());
         }
+
         // A count answers a query, so the requester must be allowed to run that query unapproved.
         let query = StatementFacts {
             kinds: [StatementKind::Select].into(),
@@ -108,6 +110,7 @@ impl ApprovalSupport for PolicyGate {
             extent: WriteExtent::Bounded,
             ..StatementFacts::default()
         };
+
         let subject =
             self.evaluator.state.policy_inputs().subject(self.evaluator.authorization.actor());
         let context = self.evaluator.authorization.request_context(self.evaluator.now);

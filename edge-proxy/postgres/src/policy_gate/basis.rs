@@ -189,6 +189,7 @@ fn add_dependencies(
 ) {
     let CatalogDependencies { relations, functions, operators, casts, domains } = reached;
     let behind = catalog.implicit_code();
+
     for (oid, relation) in relations {
         add_relation_definition(relation, parts);
         let version = behind.versions.relations.get(oid).map_or("", String::as_str);
@@ -199,12 +200,14 @@ fn add_dependencies(
         if !defaults.is_empty() {
             parts.add(&("defaults", oid, defaults));
         }
+
         catalog.relation_hooks(*oid).for_each(|hook| parts.add(hook));
         let own = catalog.constraints(*oid).filter(|key| key.relation == *oid || key.has_action);
         for key in own {
             parts.add(&stored_form::of_constraint(key));
         }
     }
+
     for (oid, function) in functions {
         let version = behind.versions.functions.get(oid);
         parts.add(&(
@@ -213,6 +216,7 @@ fn add_dependencies(
             version,
         ));
     }
+
     operators.iter().for_each(|one| parts.add(one));
     casts.iter().for_each(|cast| parts.add(cast));
     domains.iter().for_each(|domain| parts.add(domain));

@@ -31,8 +31,10 @@ impl StatementEvaluator {
             Ok(masks) => masks,
             Err(denial) => return self.refuse_for_mask_error(text, denial.clone()),
         };
+
         let context = self.request_context(text, expected, now);
         let question = self.decision_request(&context, masks);
+
         let Ok(text) = std::str::from_utf8(text) else {
             let mut facts =
                 opaque_facts(OpaqueReason::Syntax("the statement is not valid UTF-8".into()));
@@ -42,6 +44,7 @@ impl StatementEvaluator {
         if let Some(decision) = self.decide_call_answered_by_edge(text, &question, expected) {
             return decision;
         }
+
         let analysis = question.analyze(text);
         let mut answered = DecisionSource::default();
         let decided = question.decide_analyzed(text, &analysis, |facts| {
@@ -49,6 +52,7 @@ impl StatementEvaluator {
             answered = from;
             policy
         });
+
         // Different SQL with the same facts may have a different row estimate.
         let shares = expected.is_none()
             && !self.state.policies.needs_row_estimates()
@@ -62,6 +66,7 @@ impl StatementEvaluator {
             self.scope.index_sql_with_same_facts(&decision, &known);
             return decision;
         }
+
         let analyzed = (text.as_bytes(), Some(&analysis));
         self.build_decision(analyzed, decided, answered.inputs, &question, expected)
     }
@@ -92,6 +97,7 @@ impl StatementEvaluator {
             let request = RoleCall::parse(text)?;
             (request.policy_facts(), request.replacement_sql(&self.state, self.login)?, None)
         };
+
         let mut decision = self.decide_on_facts(text.as_bytes(), facts, None, question, expected);
         decision.qualified = Some(sql_bytes(sent));
         decision.stop_request = stops;
@@ -108,6 +114,7 @@ impl StatementEvaluator {
     ) -> Option<ShapeTemplate> {
         let text = std::str::from_utf8(&decision.text).ok()?;
         let sent = decision.changed_sql().map(std::str::from_utf8).transpose().ok()?;
+
         // With a `Match` right, the literal itself is compared with the masked column.
         let matches = self.scope.masks.as_ref().is_ok_and(|masks| masks.may_match_any_column());
         if (matches && decision.is_rewritten_for_masking())
@@ -115,6 +122,7 @@ impl StatementEvaluator {
         {
             return None;
         }
+
         let assignments = decision.rewritten.is_none() && !decision.redact_binds;
         ShapeTemplate::new(text, sent, assignments, |probe| {
             let fresh = self.decide(probe.as_bytes(), None, now);
@@ -226,6 +234,7 @@ impl StatementEvaluator {
             _ => answer,
         };
         let (policy, sqlstate) = question.apply_session_rules(&facts, answer);
+
         let mut decided = DecisionOutcome::new(facts, policy, sqlstate);
         if let Some(PostgresDecision { rewritten: Some(sql), masking, .. }) = outer {
             decided.rewritten = Some(String::from_utf8_lossy(sql).into_owned());
@@ -245,12 +254,14 @@ impl StatementEvaluator {
         if staleness::is_stale_refusal(&decided.decision) {
             decided.sqlstate = sqlstate::UNAVAILABLE;
         }
+
         // This build exists to test the second barrier on its own.
         if cfg!(feature = "test-pass-through") && question.masks.is_for_limited_role() {
             decided.decision.verdict = Verdict::Allow;
             decided.rewritten = None;
             decided.qualified = None;
         }
+
         let redacts = self.state.policies.redacts_record(&decided.decision.rules);
         let by_triggers =
             writ_sql::trigger_writes(&decided.facts, question.catalog, question.names);
@@ -261,6 +272,7 @@ impl StatementEvaluator {
             question.masks,
             question.sensitive,
         );
+
         if !matches!(decision.policy.verdict, Verdict::Deny(_)) {
             let mut screen = self.screening_rules(&decision.facts, question.policy.context.now);
             if decision.masking.costs_disabled {
@@ -276,6 +288,7 @@ impl StatementEvaluator {
                 disclosure::plan_disclosures(scope, &decision, analysis, question)
             });
         }
+
         decision.may_sync_at_commit = decision.policy.strict
             && !self.state.policies.demands_strict_audit(&decision.policy.rules)
             && writ_sql::is_undone_by_rollback(&decision.facts, question.catalog, question.names);
@@ -284,11 +297,13 @@ impl StatementEvaluator {
             && question.policy.measures_changes(&decision.facts, &decision.policy.limits);
         decision.inputs = inputs;
         decision.row_estimate = expected;
+
         if redacts {
             decision.redact_binds = true;
             decision.common.profile =
                 decision.profile.without_text().unwrap_or(decision.common.profile);
         }
+
         decision
     }
 
@@ -377,6 +392,7 @@ fn matches_cached_decision(
     else {
         return false;
     };
+
     *known.policy == *decision
         && crate::gate::MaskingEffect { replaces_screened: None, ..known.masking.clone() }
             == *masking

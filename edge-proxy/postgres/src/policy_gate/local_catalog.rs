@@ -34,6 +34,7 @@ impl SessionLocalCatalog {
         let shared = &state.catalog;
         let ParsedCatalog { catalog, created_oids, has_fixed_snapshot, .. } =
             parse_partial_catalog(text, Some(shared)).map_err(|e| e.to_string())?;
+
         // Relations that other sessions have just created are treated as unclassified, as in the
         // shared catalog.
         let is_own = |relation: &Relation| created_oids.contains(&relation.oid);
@@ -49,11 +50,13 @@ impl SessionLocalCatalog {
         };
         let has_new_tables =
             catalog.relations().iter().any(|relation| is_new(&relation) || is_closed(relation));
+
         let carried = state.known_columns.follow_renames(shared, &catalog);
         let known = carried.as_ref().unwrap_or(&state.known_columns);
         let list = sensitive_columns(&catalog, known, is_own);
         let shared = (Arc::clone(&state.catalog), Arc::clone(&state.known_columns));
         let sensitive = SensitiveColumns::new(list).with_untrusted_text_columns(&catalog, known);
+
         Ok(Self {
             catalog: Arc::new(catalog),
             sensitive,

@@ -34,6 +34,7 @@ impl StatementEvaluator {
         {
             return LoginKind::Main;
         }
+
         let key = ScopeKey { login: LoginKind::Main, names: Arc::default(), ..self.scope_key() };
         let scope = self.state.get_or_create_scope(key, &self.authorization, self.now);
         *scope.chosen_login.get_or_init(|| {

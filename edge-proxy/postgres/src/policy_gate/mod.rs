@@ -124,6 +124,7 @@ impl PolicyGate {
         let state = source.state().ok_or_else(database_removed_denial)?;
         let authorization =
             Authorization::connect(state.policy_inputs(), client, source.ledger(), now)?;
+
         let detector = source.detector();
         let scope = DecisionScope::unshared(Ok(Arc::default()));
         let mut gate = Self {
@@ -148,6 +149,7 @@ impl PolicyGate {
                 connection: ConnectionDetails::default(),
             },
         };
+
         gate.evaluator.stale = gate.staleness(now);
         gate.evaluator.login = gate.evaluator.least_privileged_login();
         gate.set_names(names);
@@ -198,6 +200,7 @@ impl PolicyGate {
                 DecisionScope::unshared(masks.map(Arc::new))
             }
         };
+
         if self.evaluator.stale.affects_decisions() {
             // E5: decisions made while stale must not share a cache with fresh ones.
             self.evaluator.scope = DecisionScope::unshared(self.evaluator.scope.masks.clone());
@@ -213,10 +216,12 @@ impl PolicyGate {
         if let Some(decision) = self.evaluator.scope.get_by_text(text) {
             return decision;
         }
+
         let has_shape = self.shape.scan(text);
         if has_shape && let Some(decision) = self.evaluator.scope.get_by_shape(&self.shape, text) {
             return decision;
         }
+
         let decision = Arc::new(self.evaluator.decide(text, None, now));
         // Not cacheable: a rename depends on what the name recently referred to, and stopping a
         // session depends on whether it exists. A copy of the catalog is too large to keep.
@@ -227,6 +232,7 @@ impl PolicyGate {
         {
             return decision;
         }
+
         self.evaluator.scope.cache_decision(&decision);
         // Opaque reasons quote the SQL, and an estimate applies to one SQL string, so neither is
         // cached by shape. Whether a lock timeout is lowered depends on its value.
@@ -239,6 +245,7 @@ impl PolicyGate {
                 self.evaluator.build_shape_cache_template(&decision, now)
             });
         }
+
         decision
     }
 }
@@ -339,9 +346,11 @@ impl Gate for PolicyGate {
                 }
             }
         }
+
         // The prepared statements were decided with row estimates. Use the largest.
         let expected =
             prepared.iter().flatten().filter_map(|decision| decision.row_estimate?).max();
+
         let mut decision = self.evaluator.decide_execute(outer, facts, expected.map(Some), now);
         decision.qualified.clone_from(&outer.qualified);
         execute_prepared::inherit_leak_potential(&mut decision, prepared);
@@ -387,6 +396,7 @@ impl Gate for PolicyGate {
         let here = Arc::clone(&self.evaluator.names);
         let stamp = self.changes.version;
         self.set_names(SessionNames::clone(names));
+
         let decision = match (before.parameters.clone(), before.row_estimate) {
             (parameters @ ParameterValues::Bound(_), _) => {
                 let hints = StatementHints { parameters, ..StatementHints::default() };
@@ -397,6 +407,7 @@ impl Gate for PolicyGate {
         };
         let decision =
             crate::omitted_masks::rewrite_for_bind_values(self, decision, &before.parameters, now);
+
         self.set_names(SessionNames::clone(&here));
         self.changes.version = stamp;
         decision

@@ -17,6 +17,7 @@ impl StatementEvaluator {
         if !masks.masks_non_system_column() {
             return None;
         }
+
         let tags = match self.detector.as_deref() {
             None => [].into(),
             Some(detect) if self.state.policies.masks_depend_only_on_tags() => {
@@ -32,6 +33,7 @@ impl StatementEvaluator {
             // column.
             Some(detect) => (0..detect.tags().len()).collect(),
         };
+
         Some(Arc::new(RedactionRules::new(masks, tags)))
     }
 }

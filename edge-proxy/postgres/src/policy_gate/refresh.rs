@@ -59,6 +59,7 @@ impl PolicyGate {
         {
             self.switch_decision_cache_scope(now);
         }
+
         // Fast path for messages that arrive together: nothing has changed.
         if now == self.evaluator.now
             && self.evaluator.stale.is_fresh()
@@ -66,6 +67,7 @@ impl PolicyGate {
         {
             return Ok(());
         }
+
         self.evaluator.now = now;
         let stale = self.staleness(now);
         let as_before = decision_cache_period_number(&self.evaluator.state, now)
@@ -75,22 +77,26 @@ impl PolicyGate {
         if as_before && self.source.is_newest(&self.evaluator.state) {
             return Ok(());
         }
+
         let state = self.source.state().ok_or_else(|| database_removed_denial().reason)?;
         let stale = stale.with_freshness(self.source.catalog_freshness(false));
         if as_before && !stale.needs_reload() && self.evaluator.has_same_decision_inputs(&state) {
             self.evaluator.state = state;
             return Ok(());
         }
+
         if let Some(change) =
             state.roles.session_ending_change(&self.evaluator.state.roles, self.evaluator.login)
         {
             return Err(format!("the {} {change}", self.evaluator.login.as_str()));
         }
+
         let period = decision_cache_period_number(&state, now);
         self.changes.has_access_changed |= (period != self.evaluator.period
             && state.policies.depends_on_time())
             || state.config.policies != self.evaluator.state.config.policies
             || !manual_classifications(&state).eq(manual_classifications(&self.evaluator.state));
+
         // E5: never go back to an older epoch.
         if state.config.epoch >= self.evaluator.state.config.epoch {
             self.evaluator.state = state;
@@ -101,8 +107,10 @@ impl PolicyGate {
             self.evaluator.chain_digest =
                 Arc::new(basis::delegation_chain_digest(self.evaluator.authorization.actor()));
         }
+
         self.evaluator.stale = stale;
         self.switch_decision_cache_scope(now);
+
         let login = self.evaluator.least_privileged_login();
         if login != self.evaluator.login {
             let login = login.as_str();
@@ -110,6 +118,7 @@ impl PolicyGate {
                 "this principal's access has changed, so its sessions now use the {login}"
             ));
         }
+
         Ok(())
     }
 }

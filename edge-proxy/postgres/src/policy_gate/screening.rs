@@ -32,6 +32,7 @@ impl StatementEvaluator {
         now: Timestamp,
     ) -> Option<ScreeningRules> {
         let detect = self.detector.as_deref()?;
+
         let mut tables: BTreeMap<u32, BTreeSet<i16>> = BTreeMap::new();
         let mut columns = Vec::new();
         for read in &facts.reads {
@@ -42,6 +43,7 @@ impl StatementEvaluator {
                 // A view's columns come from its base tables, which are also listed.
                 continue;
             }
+
             let screened = tables.entry(relation.oid).or_default();
             for column in relation.columns.iter().filter(|c| read.columns.contains(&c.name)) {
                 if self.screens_column(relation, column) {
@@ -50,9 +52,11 @@ impl StatementEvaluator {
                 }
             }
         }
+
         if columns.is_empty() {
             return None;
         }
+
         let masked_tags = self.masked_tags(&columns, detect, now);
         (!masked_tags.is_empty()).then_some(ScreeningRules {
             tables,
@@ -93,6 +97,7 @@ pub(super) fn screened_columns_updated_by(
         return None;
     }
     let detect = evaluator.detector.as_deref()?;
+
     let mut columns = Vec::new();
     for write in &facts.writes {
         let Some(relation) = evaluator.catalog().relation(&write.schema, &write.name) else {
@@ -102,6 +107,7 @@ pub(super) fn screened_columns_updated_by(
         let screened = written.filter(|it| evaluator.screens_column(relation, it));
         columns.extend(screened.map(|it| column_ref(relation, &it.name)));
     }
+
     (!columns.is_empty() && !evaluator.masked_tags(&columns, detect, now).is_empty())
         .then(|| Arc::new(columns))
 }

@@ -82,12 +82,14 @@ impl StatementEvaluator {
         {
             return Some(refusal);
         }
+
         let ends = |kind: &Kind| matches!(kind, Kind::Transaction | Kind::Empty);
         if self.stale.catalog && !facts.kinds.iter().all(ends) {
             let reason = "the database's catalog could not be read for 30 seconds";
             let next = "retry in a moment; if the problem persists, ask the database's owner to check the edge's log";
             return Some(self.stale_refusal(STALE_CATALOG_RULE, reason, next));
         }
+
         if self.local_catalog.as_ref().is_some_and(|own| own.misses_committed_ddl(&self.state))
             && self.has_masked_data()
             && !facts.kinds.iter().all(ends)
@@ -97,6 +99,7 @@ impl StatementEvaluator {
             let next = "roll back and retry, or use READ COMMITTED for transactions that run DDL";
             return Some(self.stale_refusal(STALE_TRANSACTION_RULE, reason, next));
         }
+
         None
     }
 

@@ -25,18 +25,22 @@ pub(super) fn build_decision(
     let DecisionOutcome {
         facts, decision: policy, sqlstate, rewritten, masking, qualified, ..
     } = decided;
+
     let tags_of = |column: &ColumnRef| sensitive.tags(column);
     let mut profile =
         new_statement_profile(&facts, &policy, (masks, &tags_of), (masked, rewritten.is_some()));
     let touched = touched_columns(&profile);
+
     let redact_binds =
         may_involve_sensitive_columns(&touched, &facts) || may_copy_sensitive(&policy, &facts);
     profile.text = sql_for_audit_record(text, &facts, redact_binds);
     if redact_binds {
         redact_profile(&mut profile, &facts);
     }
+
     // The client's values do not reach these directly, so they are added after the record has decided what to hide.
     merge_writes(&mut profile.writes, relations_for_audit_record(by_triggers, masks, &tags_of));
+
     let leaked_bits = masks.leaked_bits_per_changed_row(&facts);
     PostgresDecision {
         guesses_per_row: leaked_bits.max(u32::from(decided.may_leak_via_constraint)),

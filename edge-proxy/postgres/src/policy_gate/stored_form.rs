@@ -16,6 +16,7 @@ pub(super) fn of_constraint(constraint: &RelationConstraint) -> impl Debug {
         referenced_columns,
         has_action,
     } = constraint;
+
     fmt::from_fn(move |f| {
         f.debug_struct("RelationConstraint")
             .field("relation", relation)
@@ -42,6 +43,7 @@ pub(super) fn of_function_body(function: &FunctionBody) -> impl Debug {
         trigger,
         has_scalar_args,
     } = function;
+
     fmt::from_fn(move |f| {
         f.debug_struct("FunctionBody")
             .field("oid", oid)

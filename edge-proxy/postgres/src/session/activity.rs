@@ -55,6 +55,7 @@ fn current_activity<'s>(
     if let Some((_, run)) = enforcer.admission.statement_awaiting_durability() {
         return (SessionState::Recording, Some(&run.decision));
     }
+
     let running = replies.pending.iter().find_map(|pending| match pending {
         PendingReply::Query(run) | PendingReply::Execute(run) | PendingReply::Wrap(run) => {
             Some(run)
@@ -67,6 +68,7 @@ fn current_activity<'s>(
     if matches!(*lease, ConnectionLease::None { is_requested: true, .. }) {
         return (SessionState::WaitingForConnection, None);
     }
+
     let doing = match replies.transaction {
         // Even Parse and Bind take locks, which a series keeps until the server has answered its Sync.
         TransactionStatus::Idle if !replies.is_idle() => SessionState::InTransaction,

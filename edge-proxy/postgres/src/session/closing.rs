@@ -57,6 +57,7 @@ pub fn may_commit_in_flight_write<G: Gate>(session: &Session<G>) -> bool {
         | ImplicitTransaction::Inside(_)
         | ImplicitTransaction::Rollback(_) => return false,
     }
+
     let replies = &session.protocol.replies;
     let SeriesProgress { mut has_written, has_ended_transaction } = replies.series;
     let mut is_idle = replies.transaction == TransactionStatus::Idle || has_ended_transaction;
@@ -68,6 +69,7 @@ pub fn may_commit_in_flight_write<G: Gate>(session: &Session<G>) -> bool {
             let facts = run.map(|run| &run.decision.facts);
             let has = |effect| facts.is_some_and(|it| it.session.contains(&effect));
             has_written |= facts.is_some_and(|it| may_change_data(it));
+
             // An open transaction may have earlier changes.
             let is_rollback =
                 has(SessionEffect::Undo) && facts.is_some_and(|it| it.statements == 1);
@@ -110,6 +112,7 @@ pub fn on_upstream_while_closing<G: Gate>(
     if !may_commit_in_flight_write(session) {
         return (0, true);
     }
+
     let mut at =
         session.protocol.frames.upstream_forward + session.protocol.frames.upstream_discard;
     let mut completed = 0;
@@ -140,6 +143,7 @@ pub fn on_upstream_while_closing<G: Gate>(
             _ => {}
         }
     }
+
     (0, input.len() >= CLOSING_REPLY_BYTES_MAX)
 }
 

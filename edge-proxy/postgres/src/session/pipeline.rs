@@ -119,6 +119,7 @@ impl<G: Gate> RequestHandler<'_, G> {
             }
             _ => frame::read_function_call(body).map(|call| self.run_pipeline(call, whole, cx)),
         };
+
         taken.unwrap_or_else(|| self.end_on_malformed_message(tag, cx))
     }
 
@@ -175,22 +176,26 @@ impl<G: Gate> RequestHandler<'_, G> {
             let refused = refuse_non_ascii_name(&mut self.session.gate);
             return self.refuse_extended_query(&refused, ProtocolKind::Parse, cx);
         }
+
         // No pending reply can affect the message,
         if !request.is_unblocked(self.session, cx) {
             return MessageOutcome::Wait;
         }
+
         // and names, definitions and the encoding are those that the server has now.
         if !(request.ensure_fresh(self.session, cx)
             && self.session.freshness.ensure_catalog_current(&self.session.gate, cx))
         {
             return MessageOutcome::Wait;
         }
+
         // The gate decides on exactly these bytes,
         let mut ruled = match request.decide(self.session, cx) {
             None => return MessageOutcome::Wait,
             Some(Err(refused)) => return self.refuse_request::<R>(&refused, whole, cx),
             Some(Ok(ruled)) => ruled,
         };
+
         // and the statement's limits can be enforced.
         match request.check_limits(self.session, &mut ruled, cx) {
             LimitCheck::Kept => {}
@@ -199,6 +204,7 @@ impl<G: Gate> RequestHandler<'_, G> {
                 return self.refuse_request::<R>(&refused, whole, cx);
             }
         }
+
         // It is approved where it has to be, and its record is as durable as its class asks for (C4, E6).
         match request.admit(self.session, &ruled, cx) {
             AdmissionOutcome::Wait => return MessageOutcome::Wait,
@@ -219,6 +225,7 @@ impl<G: Gate> RequestHandler<'_, G> {
                 request.send(self.session, permit, (ruled, run), whole, cx);
             }
         }
+
         MessageOutcome::Taken
     }
 

@@ -22,6 +22,7 @@ impl<G: Gate> Session<G> {
             Some(EndReason::Killed | EndReason::Revoked | EndReason::Drained)
         );
         self.protocol.finish_unexecuted_binds(&self.gate, &mut self.enforcer, cx);
+
         while let Some(pending) = self.protocol.replies.pending.pop_front() {
             if let Some(mut run) = pending.into_running() {
                 if put_out {

@@ -81,6 +81,7 @@ fn write_value(oid: u32, bytes: &[u8], out: &mut String) -> Option<()> {
         }
         _ => return None,
     };
+
     written.ok()
 }
 
@@ -138,6 +139,7 @@ fn write_numeric(bytes: &[u8], out: &mut String) -> Option<()> {
     let weight = i32::from(i16::from_be_bytes(take_array(&mut rest)?));
     let sign = u16::from_be_bytes(take_array(&mut rest)?);
     let scale = usize::from(u16::from_be_bytes(take_array(&mut rest)?));
+
     match sign {
         0 => {}
         NEGATIVE => out.push('-'),
@@ -146,6 +148,7 @@ fn write_numeric(bytes: &[u8], out: &mut String) -> Option<()> {
         0xF000 => return write_string(b"-Infinity", out),
         _ => return None,
     }
+
     if rest.len() != usize::from(count) * 2 {
         return None;
     }
@@ -154,10 +157,12 @@ fn write_numeric(bytes: &[u8], out: &mut String) -> Option<()> {
         let index = usize::try_from(weight - place).ok();
         index.and_then(|index| digits.get(index)).copied().unwrap_or(0)
     };
+
     write!(out, "{}", digit(weight.max(0))).ok()?;
     for place in (0..weight.max(0)).rev() {
         write!(out, "{:04}", digit(place)).ok()?;
     }
+
     if scale > 0 {
         let groups = i32::try_from(scale.div_ceil(4)).ok()?;
         let mut fraction = String::new();
@@ -166,6 +171,7 @@ fn write_numeric(bytes: &[u8], out: &mut String) -> Option<()> {
         }
         write!(out, ".{}", fraction.get(..scale)?).ok()?;
     }
+
     Some(())
 }
 

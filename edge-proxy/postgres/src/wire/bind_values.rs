@@ -25,6 +25,7 @@ impl BindValues for BindParameters<'_> {
                 _ => None,
             };
             index += 1;
+
             let value = match value {
                 None => BindValueRef::Null,
                 Some(bytes) if binary => match &readable {

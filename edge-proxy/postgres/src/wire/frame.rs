@@ -226,6 +226,7 @@ fn take_bind_values<'a>(
         let at = if formats == 1 { 0 } else { index };
         format_codes.get(at * 2 + 1) == Some(&1)
     };
+
     let count = usize::from(u16::from_be_bytes(take_array(rest)?));
     for index in 0..count {
         let length = i32::from_be_bytes(take_array(rest)?);
@@ -233,10 +234,12 @@ fn take_bind_values<'a>(
             each(is_binary(index), None);
             continue;
         }
+
         let length = usize::try_from(length).ok()?;
         each(is_binary(index), Some(rest.get(..length)?));
         *rest = rest.get(length..)?;
     }
+
     u32::try_from(count).ok()
 }
 

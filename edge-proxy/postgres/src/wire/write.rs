@@ -163,6 +163,7 @@ pub fn redacted_error(body: &[u8], left_out: ErrorRedaction, out: &mut BytesMut)
                 break;
             }
             let Some(value) = crate::wire::frame::take_cstr(&mut rest) else { break };
+
             let value =
                 if code == b'D' && left_out.redacts_row { REDACTED_ROW_DETAIL } else { value };
             match (left_out.positions, code) {
@@ -177,6 +178,7 @@ pub fn redacted_error(body: &[u8], left_out: ErrorRedaction, out: &mut BytesMut)
                 }
             }
         }
+
         out.put_u8(0);
     });
 }

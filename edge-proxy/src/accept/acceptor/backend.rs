@@ -88,6 +88,7 @@ pub(super) async fn open_upstream_link(
         let peer = BufferedPeer::new(stream, leftover);
         return Ok((UpstreamLink::Own { peer, cancel_key }, greeting));
     };
+
     let key = pool.intern_key(principal, parameters);
     let greeting = match pool.cached_greeting(&key) {
         Some(greeting) => greeting,
@@ -99,5 +100,6 @@ pub(super) async fn open_upstream_link(
             greeting
         }
     };
+
     Ok((UpstreamLink::Shared(PooledLink::new(key, Arc::clone(&greeting.parameters))), greeting))
 }

@@ -93,6 +93,7 @@ impl ClientAcceptor {
             );
             return None;
         };
+
         let (acceptor, bound_to) = self.tls_acceptor();
         let proxies = &self.transport.proxies;
         let opening = Box::pin(async move {
@@ -103,6 +104,7 @@ impl ClientAcceptor {
         });
         let opening = tokio::time::timeout(self.login.limits.login_timeout(), opening).await;
         drop(opens);
+
         match opening {
             Ok(Ok((HandshakeOutcome::Session(mut stream, startup), Err(refusal)))) => {
                 Box::pin(self.refuse_client(&mut stream, &startup, address, *refusal)).await;
@@ -207,6 +209,7 @@ impl ClientAcceptor {
             profile,
             terms,
         } = admitted;
+
         let greeting = greeting::encode_login_success_messages(
             &greeted.parameters,
             entered.registration.process_id,
@@ -216,6 +219,7 @@ impl ClientAcceptor {
         if stream.write_all(&greeting).await.is_err() || stream.flush().await.is_err() {
             return None;
         }
+
         let database = Arc::clone(&admitted.database);
         let rate = admitted.slot.rate_limiter();
         let terms = (&terms, gate.state().config.epoch);
@@ -226,6 +230,7 @@ impl ClientAcceptor {
             (origin.0.is_tls, origin.0.channel),
             &mut login,
         );
+
         let encoding = client_encoding(&greeted.parameters);
         let login_kind = gate.login_kind();
         let mut core = match &link {
@@ -242,6 +247,7 @@ impl ClientAcceptor {
                 .settings_affecting_sql_meaning()
                 .for_each(|(name, value)| core.note_startup_setting(name, value));
         }
+
         let parts = SessionTaskParts { session: core, client: stream, link, main_login, database };
         Some((SessionTask::new(parts, supervisor), recorded))
     }
@@ -297,11 +303,13 @@ impl ClientAcceptor {
         if matches!(stream, ClientStream::Plain(_)) && !self.transport.plaintext {
             return Err(tls_required_refusal());
         }
+
         let reserved = self.login.reserve_session_permit()?;
         let newest = || self.login.databases.config();
         let from = (origin.address.ip(), bound_to);
         let proven = self.authenticator.authenticate(stream, startup, &newest, from).await?;
         login.finish_step(LoginTraceStep::Authentication);
+
         let principal = proven.principal().clone();
         let database = startup.get("database").or(startup.get("user")).unwrap_or_default();
         let admitted = self
@@ -309,11 +317,13 @@ impl ClientAcceptor {
             .admit(reserved, proven, (database, DatabaseEngine::Postgresql), origin.channel)
             .await?;
         let AdmittedLogin { identity: proven, database: served, .. } = &admitted;
+
         let mut asked = ClientParameters::read(startup)?;
         let application = asked.application_name();
         let facts = (&principal, proven.sso_authentication_facts(), proven.delegation());
         let client =
             describe_client_for_policy(facts, (origin.address, origin.channel), &application);
+
         let now = (self.login.services.clock)();
         let current: Arc<dyn DatabaseStateSource> =
             Arc::clone(served) as Arc<dyn DatabaseStateSource>;
@@ -321,12 +331,14 @@ impl ClientAcceptor {
             |denial| ClientRefusal::new(sqlstate::REFUSED, denial.reason, denial.next_step),
         )?;
         asked.refuse_extension_settings(gate.catalog())?;
+
         let session = origin.session.clone();
         let deployment = self.login.begin_deployment(proven, served).await?;
         let is_pooled = deployment.is_none() && origin.script.is_none() && served.pool().is_some();
         // A pooled connection belongs to no single session, so it carries no session id.
         let own = (!is_pooled).then_some(&session);
         let label = served.database().label.label_for(&principal, own);
+
         let own_path = asked.sets_search_path();
         let terms = gate.session_limits_and_notices();
         terms.lock_timeout.into_iter().for_each(|max| asked.cap_lock_timeout(max));
@@ -335,10 +347,12 @@ impl ClientAcceptor {
         parameters.extend(backend::principal_startup_parameters(&gate, &self.mask_key));
         let main_login = (gate.login_kind() == LoginKind::Writer)
             .then(|| MainLoginLink::new(backend::main_login_parameters(&parameters)));
+
         gate.set_session_ownership_check(
             self.login.sessions.session_ownership_check(principal.clone()),
         );
         gate.set_application_name_label(label);
+
         let (link, greeting) = tokio::select! {
             biased;
             linked = backend::open_upstream_link(served, (&principal, is_pooled), parameters) => linked?,
@@ -349,6 +363,7 @@ impl ClientAcceptor {
             gate.track_used_columns(Arc::clone(&deployment.used_columns));
         }
         login.finish_step(LoginTraceStep::Connection);
+
         let database_role = greeting.names.role.clone();
         backend::verify_server_reported_role(&gate, &database_role, served)?;
         gate.set_initial_name_resolution(&greeting.names, own_path);

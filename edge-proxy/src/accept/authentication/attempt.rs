@@ -57,11 +57,13 @@ impl LoginAttempt<'_> {
                 (self.authenticator.clock)(),
             )
         };
+
         let is_token = kind == LoginFailureKind::Token;
         if !is_token && matches!(verdict(), LoginVerdict::Wait(_) | LoginVerdict::RefuseIfWrong(_))
         {
             tokio::time::sleep(Duration::from_millis(THROTTLE_DELAY.0)).await;
         }
+
         // Concurrent attempts may have reached the name's limit during the wait.
         let left = match verdict() {
             LoginVerdict::Refuse(left) => left,
@@ -70,6 +72,7 @@ impl LoginAttempt<'_> {
                 return Ok(());
             }
         };
+
         self.authenticator.metrics.logins_limited.add(1);
         Err(ClientRefusal::new(
             sqlstate::AUTHENTICATION,
@@ -131,6 +134,7 @@ impl LoginAttempt<'_> {
                 "then connect again; with a service's password, connect with user=service:NAME";
             ClientRefusal::new(sqlstate::BAD_PASSWORD, e.to_string(), hint)
         })?;
+
         let principal = token.principal();
         if !self.user_name_matches_principal(principal) {
             return Err(ClientRefusal::new(
@@ -139,6 +143,7 @@ impl LoginAttempt<'_> {
                 format!("connect with user={}", principal.name()),
             ));
         }
+
         Ok(VerifiedIdentity::new(PresentedCredential::Token(token.into()), LoginMethod::Token))
     }
 
@@ -165,6 +170,7 @@ impl LoginAttempt<'_> {
         } else {
             self.identity_from_token(password).await?
         };
+
         self.record_success();
         Ok(identity)
     }

@@ -91,12 +91,14 @@ impl Authenticator {
     ) -> Self {
         let mut mock_salt_key = [0; KEY_BYTES];
         random(&mut mock_salt_key);
+
         let number = || {
             let mut bytes = [0; 8];
             random(&mut bytes);
             u64::from_ne_bytes(bytes)
         };
         let throttle = Mutex::new(LoginThrottle::new([number(), number(), number(), number()]));
+
         let mock_salt_key = Secret::new(mock_salt_key);
         Self {
             clock,
@@ -267,8 +269,10 @@ impl AuthExchange<'_> {
             self.channel_binding.clone(),
             &nonce,
         );
+
         let (exchange, challenge) = exchange.on_client_first(mechanism, first)?;
         self.send(&login::sasl_continue(&challenge)).await?;
+
         let last = self.read_sasl_response().await?;
         self.attempt.throttle_login(LoginFailureKind::Password).await?;
         let proven = exchange.on_client_final(
@@ -282,6 +286,7 @@ impl AuthExchange<'_> {
             }
             with_password_hint(refused)
         })?;
+
         self.send(&login::sasl_final(proven.message())).await?;
         self.attempt.named_actor()
     }

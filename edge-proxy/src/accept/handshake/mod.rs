@@ -42,6 +42,7 @@ pub async fn run_handshake(tcp: TcpStream, tls: &TlsAcceptor) -> io::Result<Hand
     if tcp.peek(&mut first).await? == 0 {
         return Ok(HandshakeOutcome::Nothing("closed before sending any data".into()));
     }
+
     let [first] = first;
     let direct_tls = is_direct_tls(first);
     let mut stream = ClientStream::Plain(tcp);
@@ -55,6 +56,7 @@ pub async fn run_handshake(tcp: TcpStream, tls: &TlsAcceptor) -> io::Result<Hand
             ));
         }
     }
+
     let mut preamble = StartupNegotiation::new(direct_tls);
     loop {
         match read_startup_packet(&mut stream, &mut preamble).await? {

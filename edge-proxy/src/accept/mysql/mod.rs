@@ -71,6 +71,7 @@ impl MysqlAcceptor {
     ) -> Option<(Box<MysqlTask>, RecordedSession)> {
         let login = &self.shared.login;
         let mut trace = LoginTrace::begin(login.services.journal.telemetry(), peer).for_mysql();
+
         let permit = login.handshake_permits.try_acquire().ok()?;
         let greeted =
             tokio::time::timeout(login.limits.login_timeout(), self.greet(tcp, peer)).await;
@@ -84,6 +85,7 @@ impl MysqlAcceptor {
             }
         };
         trace.finish_step(LoginTraceStep::Tls);
+
         match self.admit(&mut client, &mut trace).await {
             Ok(opened) => Some(((opened.build_task)(client.packets.stream), opened.recorded)),
             Err(refusal) => {
@@ -108,6 +110,7 @@ impl MysqlAcceptor {
             true => read_client_address(proxies, &mut tcp, peer).await?,
             false => Ok(peer),
         };
+
         let (address, server) = match (address, self.server_greeting().await) {
             (Ok(address), Ok(server)) => (address, server),
             (Err(refusal), _) | (_, Err(refusal)) => {
@@ -120,6 +123,7 @@ impl MysqlAcceptor {
                 return Ok(None);
             }
         };
+
         let greeting = new_greeting(&server, &login.random);
         let tls = self.shared.tls.current();
         let (packets, request) = read_login_request(tcp, &greeting, tls.acceptor(false)).await?;
@@ -132,6 +136,7 @@ impl MysqlAcceptor {
             self.refuse(packets, (address, String::new()), refusal).await;
             return Ok(None);
         };
+
         let origin = ClientOrigin {
             address,
             is_tls: packets.stream.is_tls(),
@@ -191,6 +196,7 @@ impl MysqlAcceptor {
                 hint,
             ));
         };
+
         let current_config = &|| self.shared.login.databases.config();
         let attempt = LoginAttempt {
             authenticator: &self.shared.authenticator,
@@ -198,6 +204,7 @@ impl MysqlAcceptor {
             current_config,
             address: origin.address.ip(),
         };
+
         attempt.verify_clear_password(&password).await.map_err(|refusal| match password.expose().len() {
             PROMPT_BYTES_MAX => {
                 let hint = "the password prompt cuts a token after 79 characters; put it into MYSQL_PWD, or use `writ connect`";
@@ -221,11 +228,13 @@ impl MysqlAcceptor {
                 hint,
             ));
         }
+
         let reserved = login.reserve_session_permit()?;
         let identity =
             tokio::time::timeout(login.limits.login_timeout(), self.authenticate(client)).await;
         let identity = identity.unwrap_or_else(|_| Err(authentication_timeout_refusal()))?;
         trace.finish_step(LoginTraceStep::Authentication);
+
         let GreetedClient { packets, greeting, request, origin } = client;
         let start = SessionStart {
             request,
@@ -234,6 +243,7 @@ impl MysqlAcceptor {
             setup: None,
         };
         let opened = self.open_session((reserved, identity), start, trace).await?;
+
         // If the client has gone, its session finds that out.
         let _ = packets.write(&ok_packet(opened.status)).await;
         Ok(opened)

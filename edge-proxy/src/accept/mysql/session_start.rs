@@ -97,6 +97,7 @@ impl MysqlAcceptor {
         let mut trace =
             LoginTrace::begin(login.services.journal.telemetry(), origin.address).for_mysql();
         let reserved = login.reserve_session_permit()?;
+
         let current_config = &|| login.databases.config();
         let attempt = LoginAttempt {
             authenticator: &self.shared.authenticator,
@@ -105,12 +106,14 @@ impl MysqlAcceptor {
             address: origin.address.ip(),
         };
         let identity = attempt.verify_clear_password(&local.token).await?;
+
         let request = &LoginRequest {
             capabilities: capability::FOUND_ROWS | capability::MULTI_RESULTS,
             collation: UTF8MB4_COLLATION,
             attributes: vec![("program_name".to_owned(), local.application.to_owned())],
             ..LoginRequest::default()
         };
+
         let limit = local.rows_max.map_or(u64::MAX, |it| it as u64);
         let setup = Some(format!("SET autocommit = 1, sql_select_limit = {limit}"));
         self.open_session(
@@ -132,21 +135,25 @@ impl MysqlAcceptor {
         let admitted = login.admit(reserved, identity, served, origin.channel).await?;
         let identity = &admitted.identity;
         let database = Arc::clone(&admitted.database);
+
         let application = request.application_name().chars().filter(|it| matches!(it, ' '..='~'));
         let application: String = application.take(APPLICATION_NAME_BYTES_MAX).collect();
         let facts =
             (identity.principal(), identity.sso_authentication_facts(), identity.delegation());
         let described =
             describe_client_for_policy(facts, (origin.address, origin.channel), &application);
+
         let source = Arc::clone(&database) as Arc<dyn MysqlStateSource>;
         let now = (login.services.clock)();
         let (gate, terms) = MysqlGate::connect(source, described, now).map_err(|denial| {
             ClientRefusal::new(sqlstate::REFUSED, denial.reason, denial.next_step)
         })?;
         login.begin_deployment(identity, &database).await?;
+
         let account = gate.account_name().to_owned();
         let profile =
             admitted.session_profile(origin, gate.authorization().actor(), application, account);
+
         let attributes = [
             ("program_name", profile.application_name.clone()),
             ("writ_principal", profile.principal.to_string()),
@@ -159,11 +166,13 @@ impl MysqlAcceptor {
         let (server, settings) =
             connect_to_server((&database, gate.login_kind()), forwarded, setup).await?;
         trace.finish_step(LoginTraceStep::Connection);
+
         let registered = login.register_session(&admitted, &profile, CANCEL_KEY_BYTES)?;
         let process_id = registered.registration.process_id;
         let server_id = server.greeting.connection_id;
         let ids = self.ids.register([greeting_id.unwrap_or(server_id), server_id], process_id);
         let cancel = CancelRequest { process_id, key: registered.cancel_key.clone() };
+
         let rate = admitted.slot.rate_limiter();
         let epoch = gate.state().config.epoch;
         let status = server.status;
@@ -174,11 +183,13 @@ impl MysqlAcceptor {
             (true, origin.channel),
             trace,
         );
+
         let mut session = MysqlSession::new(gate, profile, (settings, status));
         session.set_rate(rate);
         if let Some(id) = &origin.script {
             session.start_script(id.clone());
         }
+
         let build_task = Box::new(move |client| {
             MysqlTask::new(session, (client, server), (database, ids), supervisor)
         });
@@ -197,11 +208,13 @@ async fn connect_to_server(
         tracing::warn!(database = %entry.name, login = login.as_str(), %reason, "could not connect a session to the database");
         unreachable_refusal(entry.name.as_str())
     };
+
     let is_alias = request.database == entry.name.as_str()
         && served.latest_state().is_some_and(|it| !it.tables.catalog.has_schema(&request.database));
     if request.database.is_empty() || is_alias {
         request.database.clone_from(&entry.dbname);
     }
+
     let target = served
         .connect_target_for_login(login)
         .ok_or_else(|| failed(&"the account is not configured"))?;
@@ -227,6 +240,7 @@ async fn connect_to_server(
             }
             other => failed(&other),
         })?;
+
     let mut refusal = None;
     if login != LoginKind::Main {
         let account = &target.database.username;
@@ -243,6 +257,7 @@ async fn connect_to_server(
             ClientRefusal::new(sqlstate::UNAVAILABLE, reason, hint)
         });
     }
+
     for statement in setup.into_iter().flatten() {
         server.query(statement).await.map_err(|it| failed(&it))?;
     }
@@ -251,5 +266,6 @@ async fn connect_to_server(
         server.close().await;
         return Err(refusal);
     }
+
     Ok((server, settings))
 }

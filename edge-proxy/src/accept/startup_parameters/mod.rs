@@ -47,6 +47,7 @@ impl ClientParameters {
                 }
             }
         }
+
         for (name, value) in &startup.parameters {
             let lower = name.to_ascii_lowercase();
             match lower.as_str() {
@@ -67,6 +68,7 @@ impl ClientParameters {
                 _ => return Err(disallowed_parameter_refusal(name)),
             }
         }
+
         Ok(asked)
     }
 
@@ -185,6 +187,7 @@ fn parse_options(text: &str) -> Result<Vec<(String, String)>, ClientRefusal> {
         let Some((name, value)) = setting else {
             return Err(disallowed_parameter_refusal("options"));
         };
+
         let name = name.to_ascii_lowercase().replace('-', "_");
         let temporary = name == "search_path" && mentions_pg_temp(value);
         if !is_forwardable(&name) || temporary {
@@ -192,6 +195,7 @@ fn parse_options(text: &str) -> Result<Vec<(String, String)>, ClientRefusal> {
         }
         settings.push((name, value.to_owned()));
     }
+
     Ok(settings)
 }
 

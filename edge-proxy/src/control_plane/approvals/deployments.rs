@@ -179,6 +179,7 @@ impl ApprovalClient {
         let followed = Arc::clone(
             self.deployments.running.lock().entry(deployment.id.clone()).or_insert_with(new),
         );
+
         let begin = || async {
             let before = match stored {
                 Some(before) => before,
@@ -198,6 +199,7 @@ impl ApprovalClient {
             ));
             Ok::<(), String>(())
         };
+
         followed.baseline_read.get_or_try_init(begin).await?;
         Ok(followed)
     }
@@ -207,6 +209,7 @@ impl ApprovalClient {
         let files = std::fs::read_dir(&self.deployments.directory).into_iter().flatten().flatten();
         let mut waiting: Vec<Delegation> =
             files.filter_map(|it| Some(load_deployment(it.path())?.0)).collect();
+
         while !waiting.is_empty() {
             for deployment in std::mem::take(&mut waiting) {
                 let served =
@@ -224,6 +227,7 @@ impl ApprovalClient {
                     _ => waiting.push(deployment),
                 }
             }
+
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
@@ -255,6 +259,7 @@ impl ApprovalClient {
             tokio::time::sleep(POLL_INTERVAL).await;
             is_running = (self.clock)() < deployment.expires_at
                 && !databases.config().is_some_and(|it| it.is_revoked(id));
+
             let uses = followed.used_columns.use_count();
             if uses > stored_uses
                 && self
@@ -266,6 +271,7 @@ impl ApprovalClient {
                 stored_uses = uses;
             }
         }
+
         self.deployments.running.lock().remove(&deployment.id);
         let mut backoff = RETRY_BACKOFF;
         for _ in 0..ATTEMPTS_MAX {
@@ -336,8 +342,10 @@ async fn build_report(
         let problems = mysql_deployments::read_account_problems(served).await?;
         return Ok(after.report_changes(before, &followed.used_columns, problems));
     }
+
     followed.terminate_backends(served).await?;
     let after = read_definitions_and_samples(served, Some(before), &followed.used_columns).await?;
+
     let problems = || served.state().and_then(|state| role_hardening_problems(&state));
     for _ in 0..GRANT_CHECKS_MAX {
         if problems().is_none_or(|it| it.is_empty()) {
@@ -346,6 +354,7 @@ async fn build_report(
         tokio::time::sleep(POLL_INTERVAL).await;
         served.refresh().await;
     }
+
     Ok(after.report_changes(before, &followed.used_columns, problems()))
 }
 
@@ -364,15 +373,18 @@ async fn read_definitions_and_samples(
         // A column stays masked until it is classified, so the report need not wait longer.
         let _ = tokio::time::timeout(CLASSIFICATION_WAIT_MAX, classified).await;
     }
+
     if served.database().engine == DatabaseEngine::Mysql {
         return mysql_deployments::read_definitions_and_samples(served, before).await;
     }
+
     let state = served
         .refresh()
         .await
         .then(|| served.state())
         .flatten()
         .ok_or("its catalog is not available")?;
+
     let mut connection = open_connection(served).await?;
     let rows = connection.query(OBJECTS_QUERY).await.map_err(|error| error.to_string())?;
     let mut snapshot = DatabaseSnapshot::new(&state, &rows);
@@ -382,11 +394,13 @@ async fn read_definitions_and_samples(
             snapshot.add_samples(&columns, &rows);
         }
     }
+
     for (columns, query) in snapshot.copy_source_search_queries(used) {
         if let Ok(rows) = connection.query(&query).await {
             snapshot.add_samples(&columns, &rows);
         }
     }
+
     connection.close().await;
     Ok(snapshot)
 }

@@ -220,6 +220,7 @@ impl ApprovalClient {
             key: ask.statement_id.clone(),
             instruction,
         });
+
         let approvals = self.clone();
         let rows_estimate =
             self.estimates.join_or_start(ask.binding.digest_without_session(), rows_estimate);
@@ -235,6 +236,7 @@ impl ApprovalClient {
                 news.notify(ApprovalUpdate::Ended(reason));
             }
         });
+
         asking
     }
 
@@ -353,6 +355,7 @@ impl ApprovalClient {
             let expires = self.time_until(state.expires_at_micros);
             news.notify(ApprovalUpdate::Pending { id, expires });
         }
+
         match approval_progress(state) {
             ApprovalProgress::Nothing => Ok(false),
             ApprovalProgress::Granted if followed.granted => Ok(false),
@@ -386,11 +389,13 @@ impl ApprovalClient {
                     Err(_) => {}
                 }
             }
+
             if let Some(states) = &mut followed.states
                 && let Some(Ok(approval)) = states.next().await
             {
                 return Some(approval);
             }
+
             followed.states = None;
             backoff.wait().await;
         }
@@ -439,6 +444,7 @@ impl ApprovalClient {
                 }
                 Err(reason) => Err(Status::unavailable(reason)),
             };
+
             match result.map_err(|status| status.code()) {
                 // The control plane does not know the request, this edge or this call, so it has
                 // nothing to release.
@@ -465,6 +471,7 @@ impl ApprovalClient {
                 Ok(mut client) => call_rpc_with_text_error(client.use_grant(request)).await,
                 Err(reason) => Err(reason),
             };
+
             news.notify(match used {
                 Ok(reply) => ApprovalUpdate::Used { rows_max: reply.rows_max },
                 // The outcome is unknown. The statement does not run, and the grant cannot be used
@@ -574,6 +581,7 @@ fn approval_progress(approval: &v1::Approval) -> ApprovalProgress {
         "" => ApprovalProgress::Ended(what.to_owned()),
         reason => ApprovalProgress::Ended(format!("{what}: {reason}")),
     };
+
     match approval.status() {
         v1::ApprovalStatus::Pending => ApprovalProgress::Nothing,
         v1::ApprovalStatus::Granted => ApprovalProgress::Granted,

@@ -30,6 +30,7 @@ pub(super) async fn read_definitions_and_samples(
 ) -> Result<DatabaseSnapshot, String> {
     let state = served.refresh().await.then(|| served.latest_state()).flatten();
     let tables = &state.as_ref().ok_or("its catalog is not available")?.tables;
+
     let opened = open_reader(served.main_login_target(), "", CATALOG_TIMEOUT_SECONDS).await;
     let mut connection = opened.map_err(|it| it.to_string())?;
     let listing = read_listing(&mut connection).await.map_err(|it| it.to_string())?;
@@ -38,6 +39,7 @@ pub(super) async fn read_definitions_and_samples(
         tables.sensitive.list(),
         listing.objects(),
     );
+
     connection.query("SET group_concat_max_len = 1000000").await.map_err(|it| it.to_string())?;
     for column in snapshot.columns_to_sample(before, &UsedColumns::default()).concat() {
         // The main login may be unable to read a table, and then so is the deployment.
@@ -47,6 +49,7 @@ pub(super) async fn read_definitions_and_samples(
             snapshot.add_samples(&[column], &rows);
         }
     }
+
     connection.close().await;
     Ok(snapshot)
 }

@@ -26,6 +26,7 @@ impl ApprovalClient {
         let mut intact: HashMap<ApprovalId, Arc<Catalog>> = HashMap::new();
         loop {
             tokio::time::sleep(TEMPLATE_CHECK_INTERVAL).await;
+
             let before = std::mem::take(&mut intact);
             for template in databases.templates().iter() {
                 let Some(database) = databases.get(&template.database) else { continue };
@@ -36,6 +37,7 @@ impl ApprovalClient {
                     intact.insert(template.id.clone(), now);
                     continue;
                 }
+
                 // This edge's catalog may be older than the template.
                 if database.refresh().await
                     && current_catalog(&database)

@@ -25,11 +25,13 @@ pub(crate) async fn read_account_report(
     let schemas = connection.query(SCHEMAS_QUERY).await?;
     let grants = connection.query(GRANTS_QUERY).await?;
     connection.close().await;
+
     let mut report = AccountReport {
         objects: schemas.iter().flatten().map(|it| grant_object(it, has_partial_revokes)).collect(),
         main: AccountGrants::new(&main.database.username, &grants).main_login_problems(),
         limited: Vec::new(),
     };
+
     for kind in LoginKind::LIMITED {
         let Some(login) = main.database.limited_login(kind) else { continue };
         match read_grants(ConnectTarget { database: &main.database.with_login(login), ..main })
@@ -47,6 +49,7 @@ pub(crate) async fn read_account_report(
             }),
         }
     }
+
     Ok(report)
 }
 
@@ -74,6 +77,7 @@ pub(crate) async fn set_up_accounts(
     for statement in statements {
         connection.query(statement).await?;
     }
+
     for login in logins {
         let target = ConnectTarget { database: &admin.with_login(login), credentials };
         let password = match login.credential {
@@ -92,6 +96,7 @@ pub(crate) async fn set_up_accounts(
             .await?;
         read_grants(target).await?;
     }
+
     connection.close().await;
     Ok(())
 }

@@ -154,16 +154,19 @@ impl MysqlCatalogSource {
         let inputs =
             CatalogInputs { listing: read_listing(&mut connection).await?, magnitudes: Vec::new() };
         self.poll_duration = started.elapsed();
+
         let is_redefined =
             self.known.as_ref().is_none_or(|(_, known)| known.listing != inputs.listing);
         if is_redefined || self.sizes_checked_at.elapsed() >= SIZE_CHECK_INTERVAL {
             self.rebuild_if_changed(&mut connection, inputs).await?;
         }
+
         let (server, _) = self.known.as_ref().ok_or(DatabaseReadError::Shape)?;
         let view = self
             .views
             .publish(Arc::clone(&server.catalog.shared), || EngineView::Mysql(server.clone()));
         self.observations.as_of.fetch_max(asked.0, Ordering::Relaxed);
+
         // Reuse the connection only after success: an error leaves it in an unknown state.
         self.connection = Some(connection);
         Ok(view)
@@ -177,6 +180,7 @@ impl MysqlCatalogSource {
         let mut estimates = connection.query(ROW_ESTIMATES_QUERY).await?;
         self.sizes_checked_at = Instant::now();
         self.peaks.raise_estimates(&mut estimates, self.sizes_checked_at);
+
         let magnitude = |row: &TextRow| {
             Some((row.get(..2)?.to_vec(), row.get(2)?.parse::<u64>().ok()?.checked_ilog2()?))
         };
@@ -184,6 +188,7 @@ impl MysqlCatalogSource {
         if self.known.as_ref().is_some_and(|(_, known)| **known == inputs) {
             return Ok(());
         }
+
         let inputs = Arc::new(inputs);
         let before = self.known.as_ref().map(|(it, _)| Arc::clone(&it.catalog));
         let rows = Arc::clone(&inputs);
@@ -193,6 +198,7 @@ impl MysqlCatalogSource {
             .ok()
             .flatten()
             .ok_or(DatabaseReadError::Shape)?;
+
         self.views.sample_new_catalog(&catalog.shared).await;
         let server = ServerDescription {
             catalog: Arc::new(catalog),
@@ -237,6 +243,7 @@ impl DatabaseWatch {
             Arc::clone(&credentials),
             classifier,
         );
+
         Self::spawn(database.name.clone(), idle_after, |views, observations| MysqlCatalogSource {
             database,
             credentials,

@@ -84,6 +84,7 @@ impl MysqlSampler {
         if !order.is_empty() {
             rows.extend(self.select(relation, &format!("{table}{order}")).await?);
         }
+
         let empty = empty_column_indexes(relation, rows);
         let has_value: Vec<_> = empty
             .iter()
@@ -99,6 +100,7 @@ impl MysqlSampler {
                 .await?;
             rows.extend(found.into_iter().map(|row| keep_only_columns(row, &empty)));
         }
+
         Ok(())
     }
 }
@@ -129,6 +131,7 @@ impl SampleConnection for MysqlSampler {
                 rows.into_iter().filter_map(|row| row.try_into().ok()).map(parse).collect();
             self.stats_valid_until = started + started.elapsed() * PAUSE_PER_POLL_DURATION;
         }
+
         Ok(self
             .stats
             .iter()
@@ -158,6 +161,7 @@ impl SampleConnection for MysqlSampler {
             }
             Err(lost @ MysqlQueryError::Lost(_)) => return Err(lost.into()),
         };
+
         // If the server refuses the further queries, the first rows are the sample.
         if rows.len() >= SAMPLE_ROWS_MAX as usize
             && let Err(lost @ MysqlQueryError::Lost(_)) =

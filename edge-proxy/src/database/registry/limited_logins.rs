@@ -67,6 +67,7 @@ impl DatabaseHandle {
             else {
                 return;
             };
+
             if outcome.excess != state.roles.excess {
                 *self.roles.excess.lock() = outcome.excess;
                 *self.state_inputs.lock() = None;

@@ -193,6 +193,7 @@ impl DatabaseRegistry {
         };
         *applied = Some(AppliedConfig { config: Arc::clone(config), policies, files });
         drop(applied);
+
         let mut served = self.databases.lock();
         served.retain(|name, one| {
             let keep = config.databases.get(name) == Some(&one.database);
@@ -207,6 +208,7 @@ impl DatabaseRegistry {
                 served.insert(name.clone(), self.start_serving(database.clone()));
             }
         }
+
         let all: Vec<_> = served.values().cloned().collect();
         drop(served);
         for one in all {
@@ -236,6 +238,7 @@ impl DatabaseRegistry {
             .map(|(max, metrics, background)| {
                 ConnectionPool::new(max, QUEUE_WAIT_MAX, metrics, background)
             });
+
         let name = database.name.clone();
         let idle_after = self.census.get().and_then(|it| it.1.idle_timeout_for(&name));
         let watch = self.start_watching(database.clone(), idle_after);
@@ -266,6 +269,7 @@ impl DatabaseRegistry {
                 }),
             ),
         });
+
         let views = served.watch.subscribe_to_catalog_view();
         let name = served.database.name.clone();
         let rebuilt = rebuild_state_on_catalog_change(Arc::downgrade(&served), views.clone());
@@ -277,6 +281,7 @@ impl DatabaseRegistry {
             Arc::downgrade(&served),
             Arc::clone(&served.roles.changed),
         );
+
         let task = tokio::spawn(async move {
             tokio::join!(rebuilt, reported, granted);
         });
@@ -404,6 +409,7 @@ impl DatabaseHandle {
         if !applied.config.databases.contains_key(&self.database.name) {
             return;
         }
+
         // Rebuilding from the same inputs would only discard cached decisions.
         let same = |of: &(Arc<EdgeConfig>, Arc<DatabaseView>)| {
             Arc::ptr_eq(&of.0, &applied.config) && Arc::ptr_eq(&of.1, &view)
@@ -412,6 +418,7 @@ impl DatabaseHandle {
             return;
         }
         *built_of = Some((Arc::clone(&applied.config), Arc::clone(&view)));
+
         let configured = applied.config.classifications.get(&self.database.name);
         let configured = configured.map_or(&[][..], Vec::as_slice);
         let privileges = match &view.engine {
@@ -431,6 +438,7 @@ impl DatabaseHandle {
                 return;
             }
         };
+
         let configured = self.override_bindings.lock().follow_renames(configured, &view.catalog);
         let known = KnownColumns::new(&configured, &view.findings);
         // A renamed table keeps its classification until it is sampled again.
@@ -441,6 +449,7 @@ impl DatabaseHandle {
         if view.is_classified {
             *classified = Some(Arc::clone(&view.catalog));
         }
+
         let mut state = DatabaseState::new(
             applied.config,
             applied.policies,
@@ -455,6 +464,7 @@ impl DatabaseHandle {
             }
             None => state,
         };
+
         self.state.store(Some(Arc::new(state)));
         self.ready.send_replace(true);
         self.roles.changed.notify_one();

@@ -42,6 +42,7 @@ pub(super) async fn report_classification_changes(
                 }
             }
         }
+
         if views.changed().await.is_err() {
             return;
         }

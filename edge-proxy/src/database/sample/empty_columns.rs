@@ -38,6 +38,7 @@ pub(super) async fn sample_empty_columns(
     if empty.is_empty() || is_whole_table || relation.kind == RelationKind::ForeignTable {
         return Ok(());
     }
+
     let has_value: Vec<String> = empty
         .iter()
         .filter_map(|at| relation.columns.get(*at))
@@ -49,6 +50,7 @@ pub(super) async fn sample_empty_columns(
         (100.0 * SEARCHED_ROWS / relation.row_estimate.max(live as f32).max(1.0)).min(100.0);
     let search =
         format!(" TABLESAMPLE SYSTEM ({percent}) REPEATABLE (0) WHERE {}", has_value.join(" OR "));
+
     let found = match run_query(upstream, &sample_query(relation, &search)).await {
         Ok(found) => found,
         // The columns stay empty, so the search is repeated after the next write.

@@ -139,9 +139,11 @@ impl TableFindings {
             self.schedule = before.schedule.back_off_after_failure();
             return self;
         }
+
         if self.outcome == SampleOutcome::Empty || before.outcome == SampleOutcome::Empty {
             return self;
         }
+
         let settled = before.schedule.row_count_at_sample() >= CONCLUSIVE_SAMPLE_ROWS_MIN;
         for (column, finding) in self.columns.iter().zip(&mut self.findings) {
             let Some(known) = before.finding_for(column) else { continue };
@@ -150,6 +152,7 @@ impl TableFindings {
                 *finding = with_added_tags_of(finding, known);
             }
         }
+
         if self.findings == before.findings {
             self.schedule = self.schedule.with_longer_backoff_than(&before.schedule);
         }
@@ -253,6 +256,7 @@ impl DatabaseFindings {
         self.by_table.retain(|oid, _| seen(oid));
         self.inherit_partition_tags(catalog);
         self.to_resample.retain(seen);
+
         let tables = || catalog.relations().iter().filter(|relation| can_be_sampled(relation));
         self.pending_since_start
             .get_or_insert_with(|| tables().map(|relation| relation.oid).collect());
@@ -260,6 +264,7 @@ impl DatabaseFindings {
             self.to_resample.contains(&relation.oid) || !self.has_current_findings_for(relation)
         };
         let mut due: Vec<&Relation> = tables().filter(is_due).collect();
+
         // In a large database the first pass takes a while. Tables that are known to have rows are needed soonest.
         let can_wait = |relation: &Relation| {
             relation.row_estimate <= 0.0
@@ -282,6 +287,7 @@ impl DatabaseFindings {
                 let Some(known) = self.by_table.get(&table.oid) else { continue };
                 let tagged = known.findings.iter().filter(|finding| finding.tag.is_some());
                 let tagged: Vec<ColumnClassification> = tagged.cloned().collect();
+
                 let Some(own) = self.by_table.get_mut(&part.oid) else { continue };
                 for (finding, of_table) in own.findings.iter_mut().flat_map(|finding| {
                     let same = tagged.iter().find(|t| t.column.column == finding.column.column);
@@ -340,6 +346,7 @@ impl DatabaseFindings {
         was_away: bool,
     ) {
         self.inherit_partition_tags(catalog);
+
         // A server that was paused may have lost its statistics. Any table may have grown then.
         let was_reset = std::mem::replace(&mut self.resets, counts.resets.clone()) != counts.resets;
         let outgrown = self.by_table.iter().filter(|(oid, examined)| match examined.outcome {
@@ -354,10 +361,12 @@ impl DatabaseFindings {
                         && (was_reset || examined.schedule.needs_resample_ignoring_backoff(now)))
             }
         });
+
         // The oldest samples come first, so that every table gets its turn.
         let mut outgrown: Vec<_> =
             outgrown.map(|(oid, it)| (it.schedule.sampled_at(), *oid)).collect();
         outgrown.sort_unstable();
+
         if was_away {
             self.maybe_grown.extend(outgrown.iter().map(|it| it.1));
         }
@@ -427,6 +436,7 @@ pub(super) async fn sample_due_tables(
     if due.is_empty() {
         return Ok(());
     }
+
     let counts = upstream.row_counts(catalog).await?;
     for relation in due {
         let rows = counts.stats_for(catalog, relation.oid);
@@ -437,10 +447,12 @@ pub(super) async fn sample_due_tables(
             Ok((seen, sampled)) => (seen, sampled, None),
             Err(error) => (SampleOutcome::Busy, Vec::new(), Some(error)),
         };
+
         if seen.needs_retry() && !findings.lock().had_same_sample_outcome(relation.oid, seen) {
             let table = format_args!("{}.{}", relation.schema, relation.name);
             tracing::warn!(%table, why = ?seen, "could not sample table; columns not identified by name or type are treated as sensitive");
         }
+
         let examined = classify_sample(relation, seen, &sampled, rows, classifier).await?;
         findings.lock().record_sample(relation.oid, examined);
         if let Some(error) = lost {
@@ -476,9 +488,11 @@ async fn classify_sample(
     let classifier = ColumnClassifierFn::clone(classifier);
     let classified = tokio::task::spawn_blocking(move || classifier(&[table]));
     let mut findings = classified.await.map_err(|_| DatabaseReadError::Classifier)?;
+
     let is_unmasked = |at: &usize| findings.get(*at).is_some_and(|it| it.tag.is_none());
     schedule.has_empty_column =
         empty_columns::empty_column_indexes(relation, rows).iter().any(is_unmasked);
+
     if outcome.needs_retry() {
         // Names alone may say that a column is sensitive, not that it is harmless.
         for (column, finding) in relation.columns.iter().zip(&mut findings) {
@@ -501,6 +515,7 @@ async fn classify_sample(
             }
         }
     }
+
     Ok(TableFindings {
         schema: relation.schema.clone(),
         name: relation.name.clone(),

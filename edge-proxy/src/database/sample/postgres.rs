@@ -69,6 +69,7 @@ async fn read_sample(
                             .await;
                     }
                 }
+
                 empty_columns::sample_empty_columns(upstream, relation, live, &mut rows).await?;
                 return Ok((SampleOutcome::Rows, rows));
             }
@@ -80,6 +81,7 @@ async fn read_sample(
                 if code == STATEMENT_TIMEOUT_SQLSTATE && !scatter.is_empty() {
                     continue;
                 }
+
                 let seen = match code {
                     LOCK_TIMEOUT_SQLSTATE => SampleOutcome::Locked,
                     STATEMENT_TIMEOUT_SQLSTATE => SampleOutcome::Busy,
@@ -90,6 +92,7 @@ async fn read_sample(
             Err(error) => return Err(error),
         }
     }
+
     Ok((empty_sample_outcome(relation, is_standby), Vec::new()))
 }
 

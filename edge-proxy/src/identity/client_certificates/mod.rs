@@ -99,6 +99,7 @@ pub(crate) fn verify_chain_and_principal(
         .split_first()
         .ok_or_else(|| certificate_refusal("is missing", RENEW_CERTIFICATE_HINT))?;
     ClientCas::from_rule(rule)?.verify_chain(own, between, now)?;
+
     let names = subject_names(own)
         .ok_or_else(|| certificate_refusal("cannot be parsed", RENEW_CERTIFICATE_HINT))?;
     let hint = format!(
@@ -107,6 +108,7 @@ pub(crate) fn verify_chain_and_principal(
     let principal = names
         .principal(rule.names, config)
         .map_err(|e| ClientRefusal::new(sqlstate::AUTHENTICATION, e.to_string(), hint))?;
+
     if user == principal.name() || user == principal.to_string() {
         return Ok(principal);
     }
@@ -183,6 +185,7 @@ fn refusal_from_tls_error(error: Error) -> ClientRefusal {
     let Error::InvalidCertificate(error) = error else {
         return certificate_refusal(&format!("cannot be checked: {error}"), RENEW_CERTIFICATE_HINT);
     };
+
     match error {
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
             certificate_refusal("has expired", RENEW_CERTIFICATE_HINT)

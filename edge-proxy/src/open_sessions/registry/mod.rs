@@ -243,6 +243,7 @@ impl SessionRegistry {
         else {
             return false;
         };
+
         if stop.terminates {
             let ended_by = principal.to_string();
             let reason = statement.to_owned();
@@ -250,6 +251,7 @@ impl SessionRegistry {
             let killed = TerminationNotice { ended_by, reason, event: None, next_step };
             return handle.events.send(SessionEvent::Killed(Arc::new(killed))).is_ok();
         }
+
         // If the rate limit is exceeded, an earlier request is already cancelling the statement.
         !cancels.try_take_token(now)
             || handle.events.send(SessionEvent::Cancel(oneshot::channel().0)).is_ok()

@@ -58,6 +58,7 @@ impl MysqlTask {
         let mut journal = supervisor.services.journal.for_session(session.profile());
         journal.masked_columns_report = client.masked_columns_report();
         journal.trace().into_iter().for_each(|it| it.engine = database.database().engine);
+
         Box::new(Self {
             journal,
             server: ServerLink::new(server, session.gate().login_kind()),
@@ -105,6 +106,7 @@ impl MysqlTask {
         if let Some(event) = self.supervisor.incoming.try_recv() {
             return Poll::Ready(Some(event));
         }
+
         // E6
         if let Some(seq) = self.session.awaited_record_seq()
             && let Poll::Ready(durable) = self.supervisor.services.spool.poll_durable(seq, cx)
@@ -116,14 +118,17 @@ impl MysqlTask {
                     .then_some(SessionEvent::SyncFailed),
             );
         }
+
         if let Some(Poll::Ready(finished)) = self.pending.as_mut().map(|it| it.as_mut().poll(cx)) {
             self.pending = None;
             self.on_work_finished(finished);
             return Poll::Ready(None);
         }
+
         if self.poll_io(cx) {
             return Poll::Ready(None);
         }
+
         // Sessions are idle most of the time, so return empty buffers to the pool.
         [
             &mut self.client.inbox,
@@ -141,12 +146,14 @@ impl MysqlTask {
         let Self { session, client, server: ServerLink { peer: server, .. }, outbox, .. } = self;
         let ended_before = (client.eof, server.eof);
         let was_backlogged = outbox.to_client.len() >= BACKLOG_BYTES_MAX;
+
         if matches!(client.poll_send(&mut outbox.to_client, cx), Poll::Ready(Err(_))) {
             // The reply must still be read, for its outcome.
             client.eof = true;
             outbox.to_client.clear();
         }
         server.eof |= matches!(server.poll_send(&mut outbox.to_server, cx), Poll::Ready(Err(_)));
+
         let has_room = outbox.to_client.len() < BACKLOG_BYTES_MAX;
         // The core limits the size of a packet that it waits for.
         let reads_client =
@@ -155,6 +162,7 @@ impl MysqlTask {
             has_room && (server.inbox.len() < BACKLOG_BYTES_MAX || session.wants_reply());
         let has_read =
             [reads_client && client.receive_or_end(cx), reads_server && server.receive_or_end(cx)];
+
         has_read.contains(&true)
             || ended_before != (client.eof, server.eof)
             || (was_backlogged && has_room)
@@ -167,6 +175,7 @@ impl MysqlTask {
         let unread = self.client.inbox.len() + self.server.peer.inbox.len();
         acquire_buffer(&mut self.outbox.to_client);
         acquire_buffer(&mut self.outbox.to_server);
+
         loop {
             let mut cx = MysqlStep { now, journal: &mut self.journal, out: &mut self.outbox };
             self.session.advance(&mut self.client.inbox, &mut self.server.peer.inbox, &mut cx);
@@ -180,9 +189,11 @@ impl MysqlTask {
                 break;
             }
         }
+
         if unread != self.client.inbox.len() + self.server.peer.inbox.len() {
             self.supervisor.reset_idle_timeout(now);
         }
+
         let held = self.session.is_held();
         self.supervisor
             .update_hold_metrics_and_watch(held, |number| self.session.is_running(number));
@@ -228,6 +239,7 @@ impl MysqlTask {
         let is_between_packets = self.outbox.to_server.is_empty();
         let client = &mut self.client.stream;
         let server = &mut self.server.peer.stream;
+
         let to_client = async {
             client.write_all(&self.outbox.to_client).await?;
             client.shutdown().await
@@ -240,6 +252,7 @@ impl MysqlTask {
             server.write_all(&quit).await?;
             server.shutdown().await
         };
+
         let timeout = self.supervisor.client_flush_timeout();
         let _ = tokio::join!(
             tokio::time::timeout(timeout, to_client),

@@ -104,6 +104,7 @@ impl MysqlTask {
             };
             document.map_err(|it| it.to_string())?.map_err(|it| it.to_string())
         };
+
         // Building a catalog would delay the other sessions of this thread.
         let task = self.supervisor.services.background_runtime.spawn(document);
         self.pending = Some(Box::pin(async {

@@ -226,6 +226,7 @@ impl SessionTask {
         let login = self.session.gate_mut().login_kind();
         let events = self.supervisor.events.clone();
         let principal = self.session.profile().principal.clone();
+
         self.supervisor.services.background_runtime.spawn(async move {
             let rows = async {
                 let request = EstimateRequest {

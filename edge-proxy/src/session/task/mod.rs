@@ -127,6 +127,7 @@ impl SessionTask {
         if let (Some(trace), UpstreamLink::Own { cancel_key, .. }) = (journal.trace(), &link) {
             trace.set_server(&database.database().dbname, &cancel_key.server);
         }
+
         let mut outbox = Outbox::default();
         outbox.reports_decisions = matches!(client, ClientStream::Local(..));
         Box::new(Self {
@@ -173,6 +174,7 @@ impl SessionTask {
             SessionWakeup::SyncFailed => self.on_sync_failed(),
             SessionWakeup::Event(event) => self.on_event(event),
         }
+
         self.enforce_buffer_budget();
         self.process_input();
     }
@@ -190,6 +192,7 @@ impl SessionTask {
             if let Some(event) = self.supervisor.incoming.try_recv() {
                 return Poll::Ready(SessionWakeup::Event(event));
             }
+
             if let Poll::Ready(acquired) = self.link.poll_pool_acquire(cx) {
                 return Poll::Ready(SessionWakeup::Acquired(Box::new(acquired)));
             }
@@ -198,6 +201,7 @@ impl SessionTask {
             {
                 return Poll::Ready(SessionWakeup::MainLogin(Box::new(connected)));
             }
+
             // E6
             if let Some(seq) = recorded
                 && let Poll::Ready(durable) = self.supervisor.services.spool.poll_durable(seq, cx)
@@ -206,11 +210,13 @@ impl SessionTask {
                     durable.map_or(SessionWakeup::SyncFailed, SessionWakeup::Durable),
                 );
             }
+
             if let Poll::Ready(io) =
                 poll_io(&mut self.client, self.link.peer_mut(), &mut self.outbox, cx)
             {
                 return Poll::Ready(SessionWakeup::Io(io));
             }
+
             self.supervisor.incoming.poll_recv(cx).map(SessionWakeup::Event)
         })
     }
@@ -242,11 +248,13 @@ impl SessionTask {
         let now = self.supervisor.now();
         acquire_buffer(&mut self.outbox.to_client);
         acquire_buffer(self.outbox.upstream_bytes_mut());
+
         loop {
             let from_upstream = self.process_replies(now);
             if from_upstream > 0 {
                 self.release_if_contended();
             }
+
             let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
             let from_client = if self.supervisor.closing.is_some() {
                 0
@@ -254,6 +262,7 @@ impl SessionTask {
                 self.session.on_client_bytes(&self.client.inbox, &mut cx)
             };
             self.client.inbox.advance(from_client);
+
             if self.main_login.as_ref().is_some_and(|it| it.is_in_use())
                 && self.client.inbox.is_empty()
             {
@@ -262,6 +271,7 @@ impl SessionTask {
                     &mut cx,
                 );
             }
+
             let effects = std::mem::take(&mut self.outbox.effects);
             let idle = effects.is_empty() && from_client == 0 && from_upstream == 0;
             for effect in effects {
@@ -272,6 +282,7 @@ impl SessionTask {
             }
             self.supervisor.reset_idle_timeout(now);
         }
+
         let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
         let is_over = !self.session.is_withholding_result() && self.session.end_reason().is_none();
         if self.link.peer_mut().is_some_and(|side| side.eof) && is_over {
@@ -286,12 +297,14 @@ impl SessionTask {
                 &mut cx,
             );
         }
+
         for effect in std::mem::take(&mut self.outbox.effects) {
             self.execute_effect(effect);
         }
         if self.link.peer_mut().is_none() && !self.outbox.upstream_bytes_mut().is_empty() {
             self.acquire_connection();
         }
+
         self.release_connection();
         self.update_metrics_and_trace(before, now);
     }

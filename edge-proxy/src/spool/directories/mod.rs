@@ -134,6 +134,7 @@ pub async fn ship_orphaned_spools(
 ) {
     let mut failed = BTreeSet::new();
     let mut shipping = JoinSet::new();
+
     loop {
         while shipping.try_join_next().is_some() {}
         for number in spools.unshipped_spools() {
@@ -154,6 +155,7 @@ pub async fn ship_orphaned_spools(
                 Ok(Err(_)) | Err(_) => {}
             }
         }
+
         tokio::select! {
             () = shutdown.cancelled() => return,
             () = tokio::time::sleep(ORPHAN_SCAN_INTERVAL) => {}
@@ -172,10 +174,12 @@ async fn ship_and_close(spool: Spool, route: LakeRoute, shutdown: CancellationTo
             tokio::time::sleep(SHIPPED_POLL_INTERVAL).await;
         }
     };
+
     tokio::select! {
         () = shipper::run(spool.clone(), ports, shutdown) => return,
         () = all => {}
     }
+
     let closed = tokio::task::spawn_blocking(move || spool.close()).await;
     match closed {
         Ok(Ok(())) => {

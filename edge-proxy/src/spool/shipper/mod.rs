@@ -202,6 +202,7 @@ pub async fn run(spool: Spool, ports: ShipPorts, shutdown: CancellationToken) {
                 Err(ShipError::Connection("the set of enrolled lakes changed".to_owned()))
             }
         };
+
         if ports.metrics.connections.get() > agreed {
             backoff.reset();
         }
@@ -300,6 +301,7 @@ fn find_resume_point(
         None if *seq == 0 => ChainState::default(),
         None => return Err(ChainDivergence::Forked { seq: *seq }.into()),
     };
+
     if spool.last_seq() == 0 && lake.seq > 0 {
         spool.resume_from(source, lake.seq, lake.chain)?;
         tracing::info!(
@@ -308,6 +310,7 @@ fn find_resume_point(
         );
         return Ok(lake.seq);
     }
+
     let acked = spool.acknowledged_position().seq;
     let last = spool.last_seq();
     if lake.seq < acked {
@@ -319,6 +322,7 @@ fn find_resume_point(
     if spool.chain_hash_at(lake.seq) != Some(lake.chain) {
         return Err(ChainDivergence::Forked { seq: lake.seq }.into());
     }
+
     // L1: this replaces any acknowledgement that was lost, so records are not sent twice.
     spool.acknowledge(lake.seq);
     Ok(lake.seq)
@@ -334,6 +338,7 @@ async fn send_batches(
 ) -> Result<(), ShipError> {
     let mut durable = spool.watch_durable();
     let mut sent = from;
+
     loop {
         let up_to = wait_for_durable(spool, sent, &mut durable).await;
         while sent < up_to {
@@ -343,6 +348,7 @@ async fn send_batches(
                 ReadLimits { up_to, bytes_max: BATCH_BYTES_MAX, records_max: BATCH_RECORDS_MAX };
             let records = spool.read_after_with_limits(sent, limits)?;
             let Some(last) = records.last() else { break };
+
             sent = last.seq;
             flight.sent.lock().push_back(sent);
             if send.send(build_batch(spool.source_name(), records, &ports.metrics)).await.is_err() {

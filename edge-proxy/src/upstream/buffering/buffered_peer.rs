@@ -63,6 +63,7 @@ pub(crate) fn poll_io(
             return Poll::Ready(Err(FailedPeer::Upstream));
         }
     }
+
     let mut read = false;
     if !client.eof
         && client.inbox.len() < client.receive_buffer_limit()
@@ -74,6 +75,7 @@ pub(crate) fn poll_io(
             Poll::Pending => {}
         }
     }
+
     if let Some(upstream) = &mut upstream
         && !upstream.eof
         && outbox.to_client.len() < BACKLOG_BYTES_MAX
@@ -88,9 +90,11 @@ pub(crate) fn poll_io(
             Poll::Pending => upstream.poll_batch_timeout(cx),
         }
     }
+
     if read {
         return Poll::Ready(Ok(()));
     }
+
     // Sessions are idle most of the time, so return empty buffers to the pool.
     release_buffer(&mut client.inbox);
     if let Some(upstream) = upstream {
@@ -178,6 +182,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BufferedPeer<S> {
             }
         }
         bytes.clear();
+
         if self.unflushed {
             match Pin::new(&mut self.stream).poll_flush(cx) {
                 Poll::Ready(Ok(())) => self.unflushed = false,
@@ -200,6 +205,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BufferedPeer<S> {
         let spare = self.inbox.spare_capacity_mut();
         let room = spare.len().min(room);
         let Some(spare) = spare.get_mut(..room) else { return Poll::Pending };
+
         let mut buffer = ReadBuf::uninit(spare);
         match Pin::new(&mut self.stream).poll_read(cx, &mut buffer) {
             Poll::Pending => Poll::Pending,

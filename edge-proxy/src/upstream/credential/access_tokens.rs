@@ -80,6 +80,7 @@ pub(super) async fn fetch_cloud_sql_token() -> StoreAnswer {
         ]))
         .await;
     }
+
     let host =
         non_empty_env("GCE_METADATA_HOST").unwrap_or_else(|| "metadata.google.internal".to_owned());
     let url = format!("http://{host}/computeMetadata/v1/instance/service-accounts/default/token");
@@ -102,6 +103,7 @@ pub(super) async fn fetch_azure_token() -> StoreAnswer {
         Some("cn") => AZURE_CHINA_RESOURCE,
         _ => AZURE_RESOURCE,
     };
+
     let mut fields = Vec::from_iter(non_empty_env("AZURE_CLIENT_ID").map(|it| ("client_id", it)));
     match (non_empty_env("AZURE_FEDERATED_TOKEN_FILE"), non_empty_env("AZURE_CLIENT_SECRET")) {
         (Some(file), _) => fields.extend([
@@ -119,6 +121,7 @@ pub(super) async fn fetch_azure_token() -> StoreAnswer {
             .await;
         }
     }
+
     let tenant = non_empty_env("AZURE_TENANT_ID").ok_or_else(|| {
         StoreError::Refused("needs AZURE_TENANT_ID in the edge's environment".to_owned())
     })?;

@@ -66,6 +66,7 @@ impl CredentialAllowList {
                 it.strip_suffix('*').map_or(it == name, |prefix| name.starts_with(prefix))
             })
         };
+
         let mut missing = Vec::new();
         match credential_allow_list_name(&database.credential) {
             None if self.hosts.is_empty() => return Ok(()),
@@ -81,6 +82,7 @@ impl CredentialAllowList {
                 .filter(|it| !self.has_host(it))
                 .map(|it| format!("\"{it}\" to credential_hosts")),
         );
+
         if missing.is_empty() {
             Ok(())
         } else {

@@ -148,6 +148,7 @@ impl AwsIdentity {
             .unwrap_or_else(|| format!("https://secretsmanager.{region}.{domain}"))
             .parse()
             .map_err(|why| StoreError::Refused(format!("has an invalid endpoint URL ({why})")))?;
+
         let keys = self.load_access_keys().await.map_err(StoreError::Unavailable)?;
         let signer =
             RequestSigner::new(&keys, &region, "secretsmanager", OffsetDateTime::now_utc());
@@ -164,6 +165,7 @@ impl AwsIdentity {
             "{ALGORITHM} Credential={}, SignedHeaders={names}, Signature={signature}",
             signer.key_id_with_scope()
         );
+
         let request = store::build_http_client(url.as_str())?
             .post(url.clone())
             .header("authorization", authorization)
@@ -171,11 +173,13 @@ impl AwsIdentity {
         let request =
             headers.into_iter().fold(request, |request, (name, value)| request.header(name, value));
         let (status, answer) = store::fetch_json(request).await?;
+
         let secret = if status.is_success() { answer["SecretString"].as_str() } else { None };
         let text = secret.ok_or_else(|| store::provider_error(status, &answer["__type"]))?;
         if !text.is_empty() && !text.trim_start().starts_with('{') {
             return Ok((StoredLogin::new(None, text), SecretLifetime::Unlimited));
         }
+
         let fields: Value = serde_json::from_str(text).unwrap_or_default();
         let password = fields["password"]
             .as_str()

@@ -116,6 +116,7 @@ impl CredentialSources {
             )
         };
         let unreadable = |error: io::Error| format!("cannot be read ({error})");
+
         let path = dir.join(name);
         // Check the path first, so that errors do not reveal whether files outside the directory
         // exist.
@@ -123,12 +124,14 @@ impl CredentialSources {
         if below.components().any(|part| part == Component::ParentDir) {
             return Err(outside());
         }
+
         // Symbolic links are followed, and may not lead out.
         let home = tokio::fs::canonicalize(dir).await.map_err(unreadable)?;
         let path = tokio::fs::canonicalize(path).await.map_err(unreadable)?;
         if !path.starts_with(home) {
             return Err(outside());
         }
+
         tokio::fs::read(path).await.map_err(unreadable)
     }
 }

@@ -87,6 +87,7 @@ impl SecretCache {
             }
             Arc::clone(all.entry(name.to_owned()).or_default())
         };
+
         let mut slot = slot.lock().await;
         let is_fresh = |it: &&CacheEntry| {
             it.answered_at > asked_at
@@ -95,6 +96,7 @@ impl SecretCache {
         if let Some(entry) = slot.as_ref().filter(is_fresh) {
             return entry.login.clone();
         }
+
         let late =
             |_| StoreError::Unavailable(format!("did not answer within {RESPONSE_WAIT_MAX:?}"));
         let answer = tokio::time::timeout(RESPONSE_WAIT_MAX, read).await.map_err(late).flatten();
@@ -103,6 +105,7 @@ impl SecretCache {
         } else {
             SECRET_CACHE_TTL
         };
+
         let (login, expires_at) = match (answer, slot.take().filter(CacheEntry::is_usable)) {
             (Ok((login, SecretLifetime::Expires(after))), _) => {
                 (Ok(login), asked_at.checked_add(after))
@@ -122,6 +125,7 @@ impl SecretCache {
                 (Err(reason), None)
             }
         };
+
         slot.insert(CacheEntry { login, answered_at: Instant::now(), ttl, expires_at })
             .login
             .clone()

@@ -87,10 +87,12 @@ pub(super) async fn log_in(
     let database = target.database;
     request.user =
         used.prepare_login_attempt(target).await?.unwrap_or_else(|| database.username.clone());
+
     let mut plain = PacketStream::new(stream::connect_tcp(database).await?, 0);
     let payload = plain.read_login_packet().await.map_err(io_error)?;
     let greeting =
         Greeting::parse(&payload).ok_or_else(|| unexpected_packet_error(database, &payload))?;
+
     let password = match database.credential {
         CredentialRef::None => Secret::new(String::new()),
         _ => used.password(target).await?,
@@ -108,6 +110,7 @@ pub(super) async fn log_in(
         &password,
     )?;
     request.capabilities = request.capabilities & capability::FORWARDED | capability::MYSQL;
+
     let mut packets = if database.tls == UpstreamTls::Disable {
         PacketStream::new(UpstreamStream::Plain(plain.stream), plain.sequence)
     } else {
@@ -126,6 +129,7 @@ pub(super) async fn log_in(
         let tls = tls::handshake(target, plain.stream, Some(used)).await?;
         PacketStream::new(UpstreamStream::Tls(Box::new(tls)), plain.sequence)
     };
+
     packets.write(&request.encode()).await.map_err(io_error)?;
     let status = authenticate(&mut packets, database, &password).await?;
     Ok(MysqlConnection { packets, greeting, status, warning_count: 0 })
@@ -157,5 +161,6 @@ async fn authenticate(
         };
         packets.write(&response).await.map_err(io_error)?;
     }
+
     Err(ConnectError::MysqlProtocol("the server sent too many packets during login".to_owned()))
 }

@@ -97,6 +97,7 @@ impl MysqlConnection {
             |reason| MysqlQueryError::Lost(io::Error::new(io::ErrorKind::InvalidData, reason));
         self.packets.sequence = 0;
         self.packets.write(&[&[command::QUERY], sql].concat()).await?;
+
         let mut reader = ReplyReader::Result;
         let mut rows = Vec::new();
         let mut bytes = 0;
@@ -124,6 +125,7 @@ impl MysqlConnection {
                 | ReplyPart::Prepared { .. } => {}
             }
         }
+
         Ok(rows)
     }
 

@@ -346,6 +346,7 @@ impl ConnectionPool {
             self.metrics.pool_timeouts.add(1);
             return Err(AcquireError::Busy);
         }
+
         let right = PoolPermit(self, key.held_permit_count());
         loop {
             match self.choose_reuse_or_connect(key) {
@@ -412,6 +413,7 @@ impl ConnectionPool {
         });
         state.greetings.insert(key.clone(), greeting.clone());
         state.evict_unused_keys();
+
         Box::new(PooledConnection {
             peer: BufferedPeer::new(stream, leftover),
             cancel_key,

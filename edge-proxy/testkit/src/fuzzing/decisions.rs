@@ -66,6 +66,7 @@ pub fn decisions(data: &[u8]) {
     let who = choices.one_of(&["user:dana", "agent:copilot", "user:ada"]);
     let gate = || gate_on(fresh_state(), who, NOW).expect("may connect");
     let mut session = gate();
+
     let mut statement = choices.below(STATEMENTS.len());
     let mut classes = usize::from(choices.byte());
     for _ in 0..STATEMENTS_MAX {
@@ -79,12 +80,14 @@ classes = choices.byte().into();
             1 => statement = (statement + 1) % STATEMENTS.len(),
             _ => {}
         }
+
         let mut parts = STATEMENTS[statement].split('#');
         let mut text = parts.next().unwrap_or_default().to_owned();
         for (n, part) in (0..).zip(parts) {
             text += choices.one_of(LITERALS[classes / 3_usize.pow(n) % 3]);
             text += part;
         }
+
         assert_eq!(
             session.decide(text.as_bytes(), NOW),
             gate().decide(text.as_bytes(), NOW),

@@ -52,35 +52,42 @@ fn check_body_round_trip(body: &[u8]) {
     if let Some(text) = frame::query_text(body) {
         assert_eq!([text, nul].concat(), body);
     }
+
     if let Some(parts) = frame::read_parse_message(body) {
         let whole = [parts.name, nul, parts.text, nul, parts.types].concat();
         assert_same_or_truncated(&[parts.name], &whole, body);
     }
+
     if let Some(parts) = frame::read_bind(body) {
         let whole = [parts.portal, nul, parts.statement, nul, parts.tail].concat();
         assert_same_or_truncated(&[parts.portal, parts.statement], &whole, body);
         check_bind_values(parts.tail);
     }
+
     if let Some((portal, limit)) = frame::read_execute(body) {
         assert_same_or_truncated(&[portal], &[portal, nul, &limit.to_be_bytes()].concat(), body);
     }
     if let Some((what, name)) = frame::read_describe_or_close(body) {
         assert_same_or_truncated(&[name], &[&[what][..], name, nul].concat(), body);
     }
+
     if let Some(call) = frame::read_function_call(body) {
         assert_eq!(call.oid.to_be_bytes(), body[..4]);
         assert_eq!(frame::for_each_bind_value(&call.tail, |_, _| {}), Some(call.arguments));
         // One more count: of the results' formats.
         assert_eq!(call.tail.len() + 4, body.len() + 2);
     }
+
     if let Some(columns) = frame::read_data_row(body) {
         let bytes: usize = columns.iter().map(|c| 4 + c.map_or(0, <[u8]>::len)).sum();
         assert_eq!(bytes + 2, body.len());
     }
+
     for code in *b"CMDst" {
         let _ = frame::error_field(body, code);
     }
     let _ = frame::command_tag_row_count(body);
+
     for more in [&body[..body.len().saturating_sub(1)], &[body, nul].concat()] {
         check_exact_body_length(body, more);
     }
@@ -123,6 +130,7 @@ fn check_bind_values(tail: &[u8]) {
 fn fuzz_client_bytes(choices: &mut Choices<'_>) {
     let sizes = [1 + choices.below(16), 1 + choices.below(16)];
     let bytes = choices.rest();
+
     let play = |sizes: &[usize]| {
         let mut rig = Rig::new();
         for piece in split_into_chunks(bytes, sizes) {
@@ -130,9 +138,11 @@ fn fuzz_client_bytes(choices: &mut Choices<'_>) {
         }
         rig
     };
+
     let mut whole = play(&[bytes.len().max(1)]);
     let mut parts = play(&sizes);
     assert_same_output(&mut whole, &mut parts);
+
     for rig in [&whole, &parts] {
         let waiting = rig.unread_client_bytes();
         if let (FrameScan::Frame(header), None) =
@@ -158,6 +168,7 @@ fn fuzz_server_bytes(choices: &mut Choices<'_>) {
         (0..choices.below(2)).map(|_| query(choices.one_of(&texts))).collect();
     let limit = choices.below(4) as u64;
     let bytes = choices.rest();
+
     let play = |sizes: &[usize]| {
         let mut rig = Rig::new();
         rig.with(|s, _| s.gate_mut().limits.rows_max = (limit > 0).then_some(limit));
@@ -167,9 +178,11 @@ fn fuzz_server_bytes(choices: &mut Choices<'_>) {
         }
         rig
     };
+
     let mut whole = play(&[bytes.len().max(1)]);
     let mut parts = play(&sizes);
     assert_same_output(&mut whole, &mut parts);
+
     for rig in [&whole, &parts] {
         let waiting = rig.unread_server_bytes();
         if let (FrameScan::Frame(header), None) =

@@ -86,6 +86,7 @@ fn generate_results(choices: &mut Choices<'_>) -> Results {
     let protocol = [How::Simple, How::Extended, How::Copy][choices.below(3)];
     let limit = choices.below(4) as u64;
     let columns = choices.below(4);
+
     let mut rows = Vec::new();
     let mut secrets = 0;
     let mut count = 0;
@@ -103,6 +104,7 @@ fn generate_results(choices: &mut Choices<'_>) -> Results {
             rows.push(frame(b'D', &[&number[..], &body].concat()));
         }
     }
+
     let rows = rows.concat();
     let done = complete(&format!("SELECT {count}"));
     let reply = match protocol {
@@ -113,6 +115,7 @@ fn generate_results(choices: &mut Choices<'_>) -> Results {
         }
         How::Copy => [frame(b'H', b"\0\0\0"), [rows, frame(b'c', b"")].concat(), done, ready(b'I')],
     };
+
     let rows_max = (limit > 0).then_some(limit);
     Results { protocol, rows_max, reply: reply.concat(), secrets, rows: count }
 }

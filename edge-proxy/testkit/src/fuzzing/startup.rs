@@ -61,8 +61,10 @@ fn generate_packet(choices: &mut Choices<'_>) -> Vec<u8> {
         ];
         body.extend_from_slice(choices.one_of(&words));
     }
+
     let more = choices.below(4);
     body.extend_from_slice(choices.bytes(more));
+
     // Most say how long they are.
     let lie = [0, 0, 0, 0, 1, usize::MAX, STARTUP_BYTES_MAX, 1 << 31][choices.below(8)];
     let length = u32::try_from((HEAD_BYTES + body.len()).wrapping_add(lie) & 0xffff_ffff);
@@ -84,6 +86,7 @@ fn negotiation_actions(direct: bool, piece: usize, bytes: &[u8]) -> Vec<StartupA
     let mut answers = Vec::new();
     let mut from = 0;
     let mut to = 0;
+
     loop {
         let packet = &bytes[from..to];
         match preamble.next_action(packet) {
@@ -145,6 +148,7 @@ fn check_scram_needs_password(choices: &mut Choices<'_>) {
     let mechanism = choices.one_of(&[SCRAM, SCRAM_PLUS, "OAUTHBEARER"]);
     let nobodys = ScramVerifier::mock(&Secret::new([1; 32]), "dana");
     let awaits = ExpectClientFirst::new(&nobodys, link, &[2; NONCE_BYTES]);
+
     let header =
         choices.one_of(&["n,,", "y,,", "p=tls-server-end-point,,", "p=tls-unique,,", "n,a=x,", ""]);
     let start = choices.one_of(&["n=,r=", "n=dana,r=", "m=1,n=,r=", ""]);
@@ -153,6 +157,7 @@ fn check_scram_needs_password(choices: &mut Choices<'_>) {
     let Ok((awaits, challenge)) = awaits.on_client_first(mechanism, &first) else { return };
     let nonce = challenge.split(',').next().expect("a nonce");
     assert!(nonce.starts_with("r=") && nonce.len() > NONCE_BYTES, "{challenge}");
+
     let binding = choices.one_of(&["c=biws", "c=eSws", "c=", ""]);
     let proof = [",p=", ",x=1,p=", ""][choices.below(3)];
     let rest = choices.rest();

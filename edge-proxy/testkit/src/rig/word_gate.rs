@@ -93,6 +93,7 @@ fn add_row_facts(word: &str, facts: &mut StatementFacts) {
     if word.starts_with("late") {
         facts.functions.insert("public.late".to_owned());
     }
+
     if word == "end" || word.starts_with("keep") || word.starts_with("read") {
         facts.reads.insert(RelationUse {
             oid: if word == "end" { 1 } else { 20_000 },
@@ -214,6 +215,7 @@ impl WordGate {
             "declare" | "fetch" | "close" => Some(StatementKind::Cursor),
             _ => Some(StatementKind::Select),
         });
+
         let last = shown.split(' ').next_back().unwrap_or_default().to_owned();
         facts.cursors.extend(match word {
             "declare" => Some(CursorUse::Declare { name: last, hold: false }),
@@ -221,6 +223,7 @@ impl WordGate {
             "close" => Some(CursorUse::Close(Some(last))),
             _ => None,
         });
+
         // `prepare NAME WORD` is decided by its first word, and what it prepares by its last.
         let name = shown.split(' ').nth(1).unwrap_or_default().to_owned();
         match word {
@@ -231,10 +234,12 @@ impl WordGate {
             }
             _ => {}
         }
+
         // What somebody makes later.
         if word == "unknown" && self.epoch < EPOCH_OF_THE_UNKNOWN {
             facts.opaque.insert(OpaqueReason::UnknownRelation("later".into()));
         }
+
         if matches!(word, "set" | "encode") {
             facts.session.insert(SessionEffect::Names);
         }
@@ -251,10 +256,12 @@ impl WordGate {
             facts.session.insert(SessionEffect::TransactionEnd);
             facts.statements = 2;
         }
+
         // `CREATE TABLE b …`
         if word == "CREATE" {
             facts.defines.extend(shown.split(' ').nth(2).map(str::to_owned));
         }
+
         add_setting_facts(word, shown, &mut facts);
         add_row_facts(word, &mut facts);
         facts
@@ -272,6 +279,7 @@ impl WordGate {
         if !facts.opaque.is_empty() {
             verdict = self::verdict("deny");
         }
+
         Arc::new(PostgresDecision {
             masking: writ_edge_postgres::gate::MaskingEffect::default(),
             rewritten: word

@@ -102,15 +102,18 @@ impl SimulatedEdge {
         let mut turn =
             if self.signed_epoch.is_none() { Some(first.acquire().await?) } else { None };
         self.counts.attempts.fetch_add(1, Ordering::Relaxed);
+
         let epoch = self.epoch;
         let held = self.signed_epoch.clone();
         let hello = v1::EdgeHello { epoch, held, ..v1::EdgeHello::default() };
         let mut line = self.connector.subscribe(hello).await?;
+
         let people = (0..USERS_PER_EDGE)
             .map(|n| session_credentials::fnv1a_hash(&format!("user:p{}", self.number + n)));
         let grounds = session_credentials::sort_dedup_truncate(people.collect());
         let heartbeat =
             v1::EdgeHeartbeat { sessions: USERS_PER_EDGE as u64, grounds, ..Default::default() };
+
         let mut beat = tokio::time::interval(HEARTBEAT_INTERVAL);
         let mut is_served = false;
         loop {
@@ -123,9 +126,11 @@ impl SimulatedEdge {
             };
             let Some(message) = message else { return Ok(()) };
             let Some(signed) = self.extract_signed_epoch(message)? else { continue };
+
             self.epoch = v1::EpochStatement::decode(&*signed.statement)?.epoch;
             self.signed_epoch = Some(signed);
             line.queue_message(Said::Ack(v1::EpochAck { epoch: self.epoch }))?;
+
             self.counts.acknowledged.fetch_add(1, Ordering::Relaxed);
             self.counts.configured_connections.fetch_add(u64::from(!is_served), Ordering::Relaxed);
             is_served = true;

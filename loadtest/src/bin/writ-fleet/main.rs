@@ -134,16 +134,19 @@ async fn measure_revocation(
         };
         let sessions: Vec<_> = ports.by_ref().take(SESSIONS_PER_SERVICE).map(begin).collect();
         tokio::time::sleep(DELAY_BEFORE_DISABLE).await;
+
         let goal = counts.acknowledged.load(Ordering::Relaxed) + args.simulated as u64;
         let begun = Instant::now();
         admin.disable_principal(service).await?;
         wait_for_all_edges(admin, &counts.acknowledged, goal).await?;
         changes.push(begun.elapsed());
+
         for ended in try_join_all(sessions).await? {
             revocations.push(ended?.checked_duration_since(begun).context("it ended before")?);
         }
         eprintln!("round {round}: all have it after {:.2?}", changes[round]);
     }
+
     println!(
         "\n| from the command on | samples | median | 99 % | longest |\n|---|---|---|---|---|"
     );
@@ -158,19 +161,23 @@ async fn main() -> Result<()> {
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let files = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files })?;
+
     let mut admin = FleetAdminClient::new()?;
     let counts = Arc::new(EdgeCounters::default());
     let root = tempfile::tempdir_in("/dev/shm")?;
     let simulated = args.simulated as u64;
+
     let people = (0..args.people).map(|n| format!("user:p{n}"));
     let all = people.chain((0..args.rounds).map(|n| format!("service:s{n}")));
     let add = async |id| admin.clone().add_developer(id).await.map(drop);
     stream::iter(all).map(add).buffer_unordered(SETUP_CONCURRENCY).try_collect::<()>().await?;
     eprintln!("{} people; enrolling {simulated} edges", args.people);
+
     let enrol =
         |number| SimulatedEdge::enrol(admin.clone(), number, root.path(), Arc::clone(&counts));
     let edges = stream::iter(0..args.simulated).map(enrol).buffer_unordered(SETUP_CONCURRENCY);
     let edges: Vec<SimulatedEdge> = edges.try_collect().await?;
+
     let before = resident_bytes(args.pid)?;
     let begun = Instant::now();
     let first = Arc::new(Semaphore::new(SETUP_CONCURRENCY));
@@ -179,9 +186,11 @@ async fn main() -> Result<()> {
     let real = args.ports.len();
     println!("{simulated} simulated edges and {real} real ones; {} people.", args.people);
     println!("All have their first configuration after {:.1?}.", begun.elapsed());
+
     measure_revocation(&args, &mut admin, &counts).await?;
     let each = (resident_bytes(args.pid)? - before) / simulated as f64;
     println!("\nMemory of the node for each connected edge: {:.1} KB.", each / 1_000.0);
+
     let goal = counts.configured_connections.load(Ordering::Relaxed) + simulated;
     let snapshots = counts.snapshots.load(Ordering::Relaxed);
     let begun = Instant::now();
@@ -189,6 +198,7 @@ async fn main() -> Result<()> {
     let restart = move || Command::new("sh").args(["-c", &args.restart]).status();
     ensure!(tokio::task::spawn_blocking(restart).await??.success(), "it was not started again");
     wait_for_all_edges(&mut admin, &counts.configured_connections, goal).await?;
+
     let resent = counts.snapshots.load(Ordering::Relaxed) - snapshots;
     let attempts = counts.attempts.load(Ordering::Relaxed) - attempts;
     println!(

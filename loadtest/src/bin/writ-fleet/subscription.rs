@@ -106,6 +106,7 @@ impl RawSubscription {
                 let whole = std::mem::replace(&mut self.received, rest).freeze();
                 return Ok(Some(Message::decode(whole.slice(HEADER_BYTES..end))?));
             }
+
             let data = tokio::select! {
                 biased;
                 ended = &mut self.connection => bail!("the connection is gone: {ended:?}"),

@@ -42,14 +42,17 @@ impl InviteForm {
         if !user.is_in_any_group(ADMINS) {
             return Err(PageError::forbidden("Members of `admins` can invite people."));
         }
+
         let mut client = user.control_plane_client();
         let identities = client.list_identities(v1::Empty {}).await?.into_inner();
         let providers = client.list_providers(v1::Empty {}).await?.into_inner().names;
+
         let name = field_value(fields, "name");
         // A name that is taken must not turn the form into an invitation for that account.
         let exists = (refusal.is_none() || !field_value(fields, "exists").is_empty())
             && identities.principals.iter().any(|it| it.id.strip_prefix("user:") == Some(name));
         let groups: Vec<String> = chosen_groups(fields).into_iter().collect();
+
         let content = html! {
             @if let Some(error) = &refusal { (error.render_notice()) }
             @if !providers.is_empty() {
@@ -69,6 +72,7 @@ impl InviteForm {
                 .buttons { button.primary { "Create the invitation" } a.button href="/access/principals" { "Cancel" } }
             }
         };
+
         let page = view::dialog("Invite a person", &content);
         Ok(Page { status: refusal.map_or(page.status, |it| it.status), ..page })
     }
@@ -85,6 +89,7 @@ pub(crate) async fn submit_form(
         Err(PageError { request: Some(request), .. }) => return Ok(render_waiting(name, &request)),
         Err(error) => return InviteForm { fields, refusal: Some(error) }.render(&user).await,
     };
+
     let cluster = reply.cluster.map(|it| v1::ClusterAddress {
         urls: it.urls,
         ca_sha256: it.ca_sha256,
@@ -94,6 +99,7 @@ pub(crate) async fn submit_form(
         &reply.invitation,
         &v1::TokenDetails { cluster, ..Default::default() },
     );
+
     let content = html! {
         p { "Send this link only to " (PrincipalName(&id)) ". It works once, until " (time::render_time(reply.expires_at_micros)) ", and is not shown again." }
         (copyable("link", &browser_login::invitation_url(&user.console, &reply.invitation)))
@@ -119,6 +125,7 @@ async fn add_and_invite(
             "Choose a user name such as `sam` or `sam.smith@example.com`.",
         ));
     }
+
     if field_value(fields, "exists").is_empty() {
         // Adding an identical account succeeds, and the invitation would give it to another person.
         let known = user.control_plane_client().list_identities(v1::Empty {}).await?.into_inner();
@@ -127,6 +134,7 @@ async fn add_and_invite(
                 "`{id}` already exists. Choose another name, or invite that person from their own page."
             )));
         }
+
         let display_name = Some(field_value(fields, "display_name").trim())
             .filter(|it| !it.is_empty())
             .unwrap_or(id)
@@ -137,6 +145,7 @@ async fn add_and_invite(
         user.submit_command(Command::AddPrincipal(v1::AddPrincipal { principal: Some(principal) }))
             .await?;
     }
+
     let request = v1::InviteRequest { principal: id.to_owned(), valid_ms: 0 };
     Ok(user.control_plane_client().invite(request).await?.into_inner())
 }

@@ -60,6 +60,7 @@ fn render_page(user: &SignedInUser, query: &AccessQuery, kind: &str, list: &Mark
         .into_iter()
         .chain(principals)
         .collect();
+
     let content = html! {
         .toolbar {
             (view::heading("Access", "Who can reach your databases, and who is connected now."))
@@ -96,6 +97,7 @@ pub(crate) async fn show_sessions(
 ) -> PageResult {
     let edges = load_edge_sessions(&user).await?;
     let databases = user.environments().await?.databases;
+
     let all = edges
         .iter()
         .flat_map(|edge| edge.sessions.iter().map(move |session| (&edge.edge, session)));
@@ -107,6 +109,7 @@ pub(crate) async fn show_sessions(
     let (shown, pages) = view::paginate(&sessions, query.page, |page| {
         query_url("/access", &[("search", &query.search), ("page", page)])
     });
+
     // A user who gets no list of databases sees only the sessions of databases that the user owns.
     // Several environments may have the name. The control plane checks the exact database.
     let may_end = |name: &str| {
@@ -114,6 +117,7 @@ pub(crate) async fn show_sessions(
             databases.iter().filter(|it| it.name == name).map(|it| it.owner.as_str()).collect();
         user.is_in_any_group(ADMINS) || owners.is_empty() || user.is_in_any_group(&owners)
     };
+
     let rows = html! { @for (edge, session) in shown { (render_session_row(edge, session, may_end(&session.database))) } };
     let list = html! {
         @for edge in edges.iter().filter(|edge| !edge.problem.is_empty() || edge.omitted_sessions > 0) {
@@ -141,6 +145,7 @@ fn render_session_row(edge: &str, session: &v1::LiveSession, may_end: bool) -> M
         SessionState::WaitingForConnection => (Tone::Warning, "Waiting for a connection"),
         SessionState::Unspecified => (Tone::Neutral, "Unknown"),
     };
+
     html! {
         tr {
             th.name scope="row" { (text::render_actor(&session.principal, &session.on_behalf_of.join(","))) }
@@ -170,6 +175,7 @@ pub(crate) async fn show_principals(
         .into_iter()
         .find(|(kind, _)| *kind == query.kind)
         .unwrap_or(PRINCIPAL_KIND_TABS[0]);
+
     let mut principals = load_principals(&user).await?;
     principals.retain(|it| {
         it.id.starts_with(kind)
@@ -178,6 +184,7 @@ pub(crate) async fn show_principals(
                 &[&it.id, &it.display_name, &it.shown_groups(user.now()).join(" ")],
             )
     });
+
     let url = |page: &str| {
         query_url(
             "/access/principals",
@@ -185,6 +192,7 @@ pub(crate) async fn show_principals(
         )
     };
     let (shown, pages) = view::paginate(&principals, query.page, url);
+
     let rows = html! {
         @for it in shown {
             tr {
@@ -201,6 +209,7 @@ pub(crate) async fn show_principals(
             }
         }
     };
+
     let list = html! {
         section.card {
             h2 { (label) " " span.muted { (principals.len()) } }
@@ -223,6 +232,7 @@ pub(crate) async fn show_end_session_dialog(
     let session = session.ok_or_else(|| {
         PageError::not_found("This session has already ended, or its edge is not answering.")
     })?;
+
     Ok(view::dialog(
         "End this session?",
         &html! {
@@ -272,6 +282,7 @@ pub(crate) async fn show_disable_dialog(
     let principal = load_principals(&user).await?.into_iter().find(|it| it.id == query.id);
     let principal = principal
         .ok_or_else(|| PageError::not_found("There is no such person, agent or service."))?;
+
     Ok(view::dialog(
         "Disable this account?",
         &html! {

@@ -47,6 +47,7 @@ pub(crate) async fn show_principal(
     let principal = identities.principals.iter().find(|it| it.id == id);
     let principal = principal
         .ok_or_else(|| PageError::not_found("There is no such person, agent or service."))?;
+
     let request = v1::DescribeAccessRequest {
         principal: id.clone(),
         skip,
@@ -54,6 +55,7 @@ pub(crate) async fn show_principal(
         search: String::new(),
     };
     let access = home::describe_access(&user, request).await;
+
     let content = html! {
         header.heading {
             p.muted { a href=(query_url("/access/principals", &[("kind", id.split(':').next().unwrap_or_default())])) { "Access" } " / " (Untrusted(&id)) }
@@ -87,6 +89,7 @@ async fn render_account(user: &SignedInUser, principal: &v1::Principal) -> Marku
     let query =
         format!("SELECT max(time) AS last FROM sessions WHERE actor_user = {}", sql_literal(id));
     let last = async { user.lake_session().await?.query_row(query).await }.await;
+
     html! {
         section.card {
             h2 { "Account" }

@@ -95,6 +95,7 @@ impl AuditFilter {
             to,
             after,
         } = self;
+
         query_url(
             path,
             &[
@@ -169,10 +170,12 @@ impl AuditFilter {
             &self.column,
             &["column_name", "relation_name", "schema_name"],
         ));
+
         if !self.tag.trim().is_empty() {
             let prefix = format!("{}.", self.tag.trim().trim_end_matches(['*', '.']));
             conditions.push(format!("strpos(tag || '.', {}) = 1", sql_literal(&prefix)));
         }
+
         match self.sensitive.as_str() {
             "" => {}
             "masked" => conditions.push(format!("{SENSITIVE_READ_CONDITION} AND masked")),
@@ -183,6 +186,7 @@ impl AuditFilter {
                 ));
             }
         }
+
         Ok(conditions)
     }
 
@@ -207,6 +211,7 @@ impl AuditFilter {
         let mut conditions: Vec<String> =
             [common.clone()].into_iter().chain(equality_conditions(&exact)).collect();
         conditions.extend(self.text_conditions("statement_text"));
+
         // A dry run is a second record of a held statement, so it is listed only on request.
         if self.decision == "dry_run" {
             conditions.push("effect = 'dry_run'".to_owned());
@@ -214,6 +219,7 @@ impl AuditFilter {
             conditions.push("effect <> 'dry_run'".to_owned());
             conditions.extend(equality_conditions(&[("decision", &self.decision)]));
         }
+
         if !self.sensitive.is_empty() {
             conditions.push("effect = 'forwarded'".to_owned());
         }
@@ -223,6 +229,7 @@ impl AuditFilter {
                 "statement_id IN (SELECT statement_id FROM access WHERE {common} AND {access})"
             ));
         }
+
         Ok(format!("statements WHERE {}", conditions.join(" AND ")))
     }
 

@@ -150,6 +150,7 @@ pub(super) async fn load_statements_page(
 ) -> PageResult<(u64, Vec<LakeRow>, Option<String>)> {
     let source = filter.statements_from_where_sql()?;
     let total = lake.count_rows(&source).await?;
+
     let before = filter
         .after
         .parse::<u64>()
@@ -161,11 +162,13 @@ pub(super) async fn load_statements_page(
         PAGE_ROWS + 1
     );
     let mut rows = lake.query_rows(query).await?;
+
     let older = rows.get(PAGE_ROWS).map(|_| {
         AuditFilter { after: rows[PAGE_ROWS - 1].text("lake_index").to_owned(), ..filter.clone() }
             .url(path)
     });
     rows.truncate(PAGE_ROWS);
+
     add_decided_sql(lake, &mut rows).await?;
     Ok((total, rows, older))
 }
@@ -181,6 +184,7 @@ pub(super) async fn add_decided_sql(
     if hidden.is_empty() {
         return Ok(());
     }
+
     let ids: Vec<String> = hidden.iter().map(|row| sql_literal(row.text("approval_id"))).collect();
     // The approval of a template or a deployment has other SQL than the statements that use it.
     let query = format!(
@@ -188,6 +192,7 @@ pub(super) async fn add_decided_sql(
         ids.join(", ")
     );
     let requests = lake.query_rows(query).await?;
+
     for row in hidden {
         if let Some(request) =
             requests.iter().find(|it| it.text("approval_id") == row.text("approval_id"))
@@ -206,6 +211,7 @@ pub(crate) async fn show_statements(
     let mut lake = user.lake_session().await?;
     let (total, rows, older) =
         load_statements_page(&mut lake, &filter, "environment, database, rows", "/audit").await?;
+
     let list = match rows.is_empty() {
         true => view::empty_state(
             "No statement matches",
@@ -217,6 +223,7 @@ pub(crate) async fn show_statements(
             &html! { @for row in &rows { (render_statement_row(row)) } },
         ),
     };
+
     let decisions = [("", "All")]
         .into_iter()
         .chain(DECISIONS.map(|(name, label, _)| (name, label)))
@@ -236,6 +243,7 @@ pub(crate) async fn show_statements(
             @if !value.is_empty() { (input(label, "text", name, value)) }
         }
     };
+
     let export = html! { @if total > 0 { a.button.small href=(AuditFilter { after: String::new(), ..filter.clone() }.url("/audit/csv")) { "Export CSV" } } };
     let results = render_results(&lake, (&pluralize(total, "statement"), export), &list, older);
     Ok(render_page("/audit", &filter, &fields, &results))
@@ -248,6 +256,7 @@ pub(crate) async fn download_statements(
 ) -> PageResult<Response> {
     let source = with_default_period(user.now(), filter).statements_from_where_sql()?;
     let mut lake = user.lake_session().await?;
+
     let shortened = format!(
         "CASE WHEN length(statement_text) > {CSV_STATEMENT_CHARS_MAX} THEN left(statement_text, {CSV_STATEMENT_CHARS_MAX}) || ' [truncated]' ELSE statement_text END AS statement_text"
     );
@@ -259,12 +268,14 @@ pub(crate) async fn download_statements(
             CSV_ROWS_MAX + 1
         ))
         .await?;
+
     if rows.len() as u64 > CSV_ROWS_MAX {
         return Err(PageError::invalid(format!(
             "More than {} statements match. Choose a shorter period, or export them with `writ audit sql`.",
             format_thousands(CSV_ROWS_MAX)
         )));
     }
+
     let mut file = CsvFile::new(CSV_COLUMNS);
     rows.iter().for_each(|row| {
         file.add_row(CSV_COLUMNS.map(|it| Some(row.text(it)).filter(|it| !it.is_empty())))
@@ -318,6 +329,7 @@ pub(crate) async fn show_approvals(
     let filter = with_default_period(user.now(), filter);
     let source = filter.approvals_from_where_sql()?;
     let skipped = parse_page_cursor(&filter)?.unwrap_or(0);
+
     let mut lake = user.lake_session().await?;
     let total = lake.count_rows(&source).await?;
     let query = format!(
@@ -325,10 +337,12 @@ pub(crate) async fn show_approvals(
          left(statement_text, 400) AS sql FROM {source} ORDER BY time DESC, approval_id LIMIT {PAGE_ROWS} OFFSET {skipped}"
     );
     let rows = lake.query_rows(query).await?;
+
     let shown = u64::from(skipped) + PAGE_ROWS as u64;
     let older = (shown < total).then(|| {
         AuditFilter { after: shown.to_string(), ..filter.clone() }.url("/audit/approvals")
     });
+
     let listed = writ_proto::v1::ListApprovalsRequest { all: true, recent: 0 };
     let known = user.control_plane_client().list_approvals(listed).await?.into_inner().approvals;
     let body = html! {
@@ -343,6 +357,7 @@ pub(crate) async fn show_approvals(
             }
         }
     };
+
     let list = match rows.is_empty() {
         true => view::empty_state(
             "No approval request matches",
@@ -354,6 +369,7 @@ pub(crate) async fn show_approvals(
             &body,
         ),
     };
+
     let statuses = [("", "All")].into_iter().chain(STATUSES.map(|(name, label, _)| (name, label)));
     let fields = html! {
         (input("Person", "text", "person", &filter.person))
@@ -363,6 +379,7 @@ pub(crate) async fn show_approvals(
         (render_environment_filter(&user, &filter.environment).await?)
         (render_database_filter(&user, &filter.database).await?)
     };
+
     Ok(render_page(
         "/audit/approvals",
         &filter,
@@ -411,6 +428,7 @@ pub(crate) async fn show_completeness(
     let filter = with_default_period(user.now(), filter);
     let mut lake = user.lake_session().await?;
     require_full_audit_access(&lake)?;
+
     let source = format!("gaps WHERE kind = 'gap' AND {}", filter.period_condition()?);
     let total = lake.count_rows(&source).await?;
     let gaps = lake
@@ -418,11 +436,13 @@ pub(crate) async fn show_completeness(
             "SELECT time, source, reason FROM {source} ORDER BY time DESC LIMIT {PAGE_ROWS}"
         ))
         .await?;
+
     let query = format!(
         "SELECT time, number, tree_size, root FROM checkpoints WHERE {} ORDER BY number DESC LIMIT 10",
         filter.period_condition()?
     );
     let checkpoints = lake.query_rows(query).await?;
+
     let gap_rows = html! {
         @for gap in &gaps {
             tr { td { (time::render_optional_time(gap.time("time"))) } td { (Untrusted(gap.text("source"))) } td.wide { (Excerpt(gap.text("reason"), 300)) } }
@@ -438,6 +458,7 @@ pub(crate) async fn show_completeness(
             }
         }
     };
+
     let content = html! {
         section.card aria-labelledby="total" {
             h2 #total { (pluralize(total, "gap")) }

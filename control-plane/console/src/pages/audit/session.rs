@@ -32,6 +32,7 @@ pub(crate) async fn show_timeline(
     let condition = format!("session_id = {}", sql_literal(&id));
     let session =
         lake.query_row(format!("SELECT * FROM sessions WHERE {condition} LIMIT 1")).await?;
+
     let query = format!(
         "SELECT lake_index, time, decision, effect, reason, sqlstate, command_tag, duration_us, ended_at, approval_id, left(statement_text, 400) AS sql \
          FROM statements WHERE {condition} AND lake_index >= {from} ORDER BY lake_index LIMIT {}",
@@ -39,6 +40,7 @@ pub(crate) async fn show_timeline(
     );
     let mut statements = lake.query_rows(query).await?;
     super::add_decided_sql(&mut lake, &mut statements).await?;
+
     let next = statements.get(STATEMENTS_MAX);
     let ended_at = session.as_ref().and_then(|it| it.time("ended_at"));
     let timeline = html! {
@@ -62,6 +64,7 @@ pub(crate) async fn show_timeline(
             .card { (view::empty_state("No record of this session", "Records arrive within a few seconds. You may not be permitted to read those of this session.")) }
         }
     };
+
     let content = html! {
         header.heading { p.muted { a href="/audit" { "Audit log" } " / Session" } h1 { "Session " code { (text::Untrusted(&id)) } } }
         (live_region("timeline", &timeline))

@@ -65,6 +65,7 @@ pub(crate) async fn show_statement(
     let row = row.ok_or_else(|| {
         PageError::not_found("This statement does not exist, or you may not read its record.")
     })?;
+
     let query = format!(
         "SELECT schema_name, relation_name, column_name, operation, tag, masked FROM access \
          WHERE source = {} AND seq = {} AND time = {} ORDER BY tag IS NULL, 1, 2, 3, 4 LIMIT {}",
@@ -74,6 +75,7 @@ pub(crate) async fn show_statement(
         COLUMNS_MAX + 1,
     );
     let columns = lake.query_rows(query).await?;
+
     let approval = match row.text("approval_id") {
         "" => None,
         id => {
@@ -84,6 +86,7 @@ pub(crate) async fn show_statement(
             .await?
         }
     };
+
     let (proof, is_final) = render_proof_section(&user, &mut lake, &row, &columns).await;
     let content = html! {
         header.heading {
@@ -149,6 +152,7 @@ fn column_table(columns: &[LakeRow]) -> Markup {
             }
         }
     };
+
     html! {
         (view::table("Columns", &["Column", "Use", "Sensitive data"], &rows))
         @if columns.len() > COLUMNS_MAX { p.hint { "Only the first " (COLUMNS_MAX) " columns are shown." } }
@@ -179,6 +183,7 @@ fn check_proof_matches_row(
     else {
         return Err(differs());
     };
+
     let session = &intent.session;
     let profile = &intent.profile;
     let behalf: Vec<String> = session.on_behalf_of.iter().map(ToString::to_string).collect();
@@ -194,11 +199,13 @@ fn check_proof_matches_row(
         ("effect", intent.effect.as_str().to_owned()),
         ("approval_id", intent.approval.iter().map(ToString::to_string).collect()),
     ];
+
     let has_text = match &profile.text {
         TextValue::Clear(text) => row.text("statement_text") == text,
         // The lake shows a placeholder such as `(redacted)`.
         _ => row.text("statement_text").starts_with('('),
     };
+
     let is_recorded = |shown: &LakeRow| {
         let relations =
             if shown.text("operation") == "read" { &profile.reads } else { &profile.writes };
@@ -211,6 +218,7 @@ fn check_proof_matches_row(
                 .flat_map(|it| &it.columns)
                 .any(|it| it.name == shown.text("column_name") && it.masked == is_masked)
     };
+
     let is_same = fields.iter().all(|(column, value)| row.text(column) == value)
         && row.time("time") == Some(at.0)
         && has_text
@@ -232,6 +240,7 @@ async fn render_proof_section(
             true,
         );
     }
+
     let proof = match tokio::time::timeout(
         PROOF_WAIT,
         load_record_proof(&user.console, lake, index),
@@ -253,6 +262,7 @@ async fn render_proof_section(
             );
         }
     };
+
     let checkpoint = &proof.checkpoint.content;
     let markup = html! {
         @match proof.verify().and_then(|()| check_proof_matches_row(&proof, row, columns)) {
@@ -284,6 +294,7 @@ pub(crate) async fn download_proof(
     let proof = load_record_proof(&user.console, &mut lake, index).await?;
     let proof =
         proof.ok_or_else(|| PageError::not_found("No checkpoint covers this record yet."))?;
+
     let document = json!({
         "index": index,
         "record": hex::encode(&proof.record),
@@ -294,6 +305,7 @@ pub(crate) async fn download_proof(
         "signed_checkpoint": hex::encode(proof.checkpoint.to_bytes()),
         "public_key": proof.key.to_string(),
     });
+
     let disposition = format!("attachment; filename=\"writ-proof-{index}.json\"");
     Ok(([(header::CONTENT_DISPOSITION, disposition)], Json(document)).into_response())
 }

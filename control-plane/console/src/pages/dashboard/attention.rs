@@ -63,6 +63,7 @@ async fn request_items(user: &SignedInUser) -> PageResult<Vec<Item>> {
     let request = v1::ListApprovalsRequest { all: true, recent: 0 };
     let approvals =
         user.control_plane_client().list_approvals(request).await?.into_inner().approvals;
+
     let waiting =
         approvals.iter().filter(|it| can_vote_now(it) && !it.awaits_review()).count() as u64;
     let text = html! { (pluralize(waiting, "request")) " for you to decide" };
@@ -72,6 +73,7 @@ async fn request_items(user: &SignedInUser) -> PageResult<Vec<Item>> {
         text,
         url: "/inbox".to_owned(),
     });
+
     let item = |approval: &v1::Approval| {
         let url = format!("/approvals/{}", approval.id);
         if approval.awaits_review() {
@@ -87,6 +89,7 @@ async fn request_items(user: &SignedInUser) -> PageResult<Vec<Item>> {
         let is_observed = approval.is_for_observe_mode() && approval.access_ends_at_micros != 0;
         is_observed.then_some(Item { tone: Tone::Warning, label: "Observe mode", text, url })
     };
+
     Ok(inbox.into_iter().chain(approvals.iter().filter_map(item)).collect())
 }
 
@@ -94,6 +97,7 @@ async fn system_items(user: &SignedInUser) -> PageResult<Vec<Item>> {
     let mut items = Vec::new();
     let mut client = user.control_plane_client();
     let url = || "/system".to_owned();
+
     if user.is_in_any_group(OPERATORS) {
         let fleet = client.list_edges(v1::Empty {}).await?.into_inner();
         for node in &fleet.edges {
@@ -103,6 +107,7 @@ async fn system_items(user: &SignedInUser) -> PageResult<Vec<Item>> {
             items.extend((tone != Tone::Good).then(|| Item { tone, label, text, url: url() }));
         }
     }
+
     if user.is_in_any_group(READERS) {
         let alerts = user
             .console
@@ -125,6 +130,7 @@ async fn system_items(user: &SignedInUser) -> PageResult<Vec<Item>> {
             Item { tone: Tone::Warning, label: "Channel failing", text, url: url() }
         }));
     }
+
     Ok(items)
 }
 
@@ -135,6 +141,7 @@ async fn audit_items(lake: &mut LakeSession, filter: &AuditFilter) -> PageResult
         denied.statements_from_where_sql()?
     );
     let refusals = lake.query_rows(query).await?;
+
     let mut items: Vec<Item> = refusals
         .iter()
         .map(|row| Item {
@@ -144,6 +151,7 @@ async fn audit_items(lake: &mut LakeSession, filter: &AuditFilter) -> PageResult
             url: denied.statements_url(|it| row.text("actor_user").clone_into(&mut it.actor)),
         })
         .collect();
+
     let gaps = lake
         .count_rows(&format!("gaps WHERE kind = 'gap' AND {}", filter.period_condition()?))
         .await?;
@@ -156,5 +164,6 @@ async fn audit_items(lake: &mut LakeSession, filter: &AuditFilter) -> PageResult
                 .url("/audit/completeness"),
         }
     }));
+
     Ok(items)
 }

@@ -66,17 +66,20 @@ impl StatementCounts {
     async fn load(lake: &mut LakeSession, filter: &AuditFilter, now: i64) -> PageResult<Self> {
         let source = filter.statements_from_where_sql()?;
         let groups = lake.query_rows(format!("SELECT decision, actor_kind, count(*) AS n, min(time) AS first FROM {source} GROUP BY 1, 2")).await?;
+
         // The chart starts at the first statement, so that a new installation has more than one column.
         let first = groups.iter().filter_map(|row| row.time("first")).min().unwrap_or(now).min(now);
         let interval = INTERVALS
             .into_iter()
             .find(|it| now / it - first / it < CHART_COLUMNS_MAX)
             .unwrap_or(2 * DAY);
+
         let query = format!(
             "SELECT floor(extract(epoch FROM time) / {})::bigint AS bucket, decision, count(*) AS n FROM {source} GROUP BY 1, 2",
             interval / SECOND
         );
         let rows = lake.query_rows(query).await?;
+
         let column = |bucket: i64| {
             let name = bucket.to_string();
             let count = |decision| {
@@ -88,6 +91,7 @@ impl StatementCounts {
             });
             ChartColumn { start: bucket * interval, segments: segments.into() }
         };
+
         let last = now / interval;
         let columns =
             ((first / interval).min(last + 1 - CHART_COLUMNS_MIN)..=last).map(column).collect();
@@ -114,6 +118,7 @@ pub(crate) async fn show_dashboard(
     let length = PERIODS.iter().find(|(name, ..)| *name == period).map(|(.., length)| *length);
     let length =
         length.ok_or_else(|| PageError::invalid("the period must be 1h, 24h, 7d, 30d or 90d"))?;
+
     // The lake records each distinct query, so the start moves in steps.
     let now = user.now();
     let step = if length > HOUR { HOUR } else { MINUTE };
@@ -123,9 +128,11 @@ pub(crate) async fn show_dashboard(
         environment: query.environment,
         ..AuditFilter::default()
     };
+
     let mut lake = user.lake_session().await?;
     let attention = attention::render(&user, &mut lake, &filter).await?;
     let counts = StatementCounts::load(&mut lake, &filter, now).await?;
+
     let panels = html! {
         (attention)
         (view::render_record_scope_notice(lake.readable_record_scope()))
@@ -138,6 +145,7 @@ pub(crate) async fn show_dashboard(
         (render_approvals(&mut lake, &filter).await?)
         p.hint { "From " (time::render_time(from)) " to " (time::render_time(now)) }
     };
+
     let content = html! {
         .toolbar {
             (view::heading("Dashboard", "Activity in all databases behind Writ."))
@@ -149,6 +157,7 @@ pub(crate) async fn show_dashboard(
         }
         (live_region("panels", &panels))
     };
+
     Ok(Page::new("Dashboard", content).with_refresh(Some(if counts.interval < MINUTE {
         10
     } else {
@@ -191,6 +200,7 @@ fn render_timeline(counts: &StatementCounts, filter: &AuditFilter) -> Markup {
             }
         }
     };
+
     html! {
         section.card {
             h2 { "Statements by decision " span.muted { "per " (interval) } }
@@ -246,8 +256,10 @@ async fn render_sensitive_data(lake: &mut LakeSession, filter: &AuditFilter) -> 
          GROUP BY 1, 2, 3, 4 ORDER BY unmasked_reads DESC, masked_reads DESC, 1, 2, 3, 4 LIMIT {SENSITIVE_COLUMNS_MAX}"
     );
     let columns = lake.query_rows(query).await?;
+
     // Records keep arriving, so the totals come second. They are then never below a row.
     let totals = lake.query_row(format!("SELECT {READ_COUNTS_SQL} FROM {source}")).await?;
+
     let rows = html! {
         @for row in &columns {
             @let [database, schema, table, column] = ["database", "schema_name", "relation_name", "column_name"].map(|it| row.text(it).to_owned());
@@ -257,6 +269,7 @@ async fn render_sensitive_data(lake: &mut LakeSession, filter: &AuditFilter) -> 
             }
         }
     };
+
     Ok(html! {
         section.card {
             h2 { "Statements that read sensitive data" }
@@ -276,11 +289,13 @@ async fn render_approvals(lake: &mut LakeSession, filter: &AuditFilter) -> PageR
     let source = filter.approvals_from_where_sql()?;
     let groups =
         lake.query_rows(format!("SELECT status, count(*) AS n FROM {source} GROUP BY 1")).await?;
+
     let query = format!(
         "SELECT (1000000 * percentile_cont(0.5) WITHIN GROUP (ORDER BY extract(epoch FROM coalesce(granted_at, last_event_at) - time)))::bigint AS median \
          FROM {source} AND status IN ('granted', 'used', 'denied')"
     );
     let median = lake.query_row(query).await?.and_then(|row| row.text("median").parse().ok());
+
     let count = |statuses: &str| {
         groups
             .iter()
@@ -292,6 +307,7 @@ async fn render_approvals(lake: &mut LakeSession, filter: &AuditFilter) -> PageR
         AuditFilter { status: status.to_owned(), ..filter.clone() }.url("/audit/approvals")
     };
     let segments = STATUSES.map(|(statuses, _, tone)| (tone, count(statuses)));
+
     Ok(html! {
         section.card {
             h2 { "Approvals" }
@@ -315,6 +331,7 @@ async fn render_completeness(
             html! { p.muted { "Only auditors and administrators can check this." } },
         ));
     }
+
     let gaps = lake
         .count_rows(&format!("gaps WHERE kind = 'gap' AND {}", filter.period_condition()?))
         .await?;
@@ -323,10 +340,12 @@ async fn render_completeness(
             "SELECT tree_size, time FROM checkpoints ORDER BY number DESC LIMIT 1".to_owned(),
         )
         .await?;
+
     let nodes =
         user.control_plane_client().list_edges(writ_proto::v1::Empty {}).await?.into_inner().edges;
     let troubled =
         nodes.iter().filter(|node| !node.connected || !node.diverged.is_empty()).count() as u64;
+
     let url = AuditFilter { from: filter.from.clone(), ..AuditFilter::default() }
         .url("/audit/completeness");
     Ok(section(html! {

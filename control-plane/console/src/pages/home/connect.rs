@@ -97,12 +97,15 @@ async fn render_page(
         .await?
         .into_inner()
         .addresses;
+
     let environments = user.environments().await?.environments;
     let issues_tokens = environments
         .iter()
         .any(|it| it.name == database.environment && it.console_connect.unwrap_or(true));
+
     let mcp = client.list_delegations(v1::Empty {}).await?.into_inner().endpoints;
     let mcp = mcp.iter().find(|it| it.environment == database.environment);
+
     let settings =
         edges.first().and_then(|it| it.rsplit_once(':')).map(|(host, port)| ClientSettings {
             host,
@@ -111,6 +114,7 @@ async fn render_page(
             user: user.principal.id.strip_prefix("user:").unwrap_or_default(),
             token: token.as_ref().map_or(TOKEN_PLACEHOLDER, |it| &it.token),
         });
+
     let content = html! {
         header.heading {
             p.muted { a href="/" { "Databases" } " / " (Untrusted(&reference.to_string())) }
@@ -152,6 +156,7 @@ fn render_settings(
     let entry = |title: &str, value: &str| {
         detail_entry(title, &html! { .copyable.inline { code { (value) } (copy_button(title)) } })
     };
+
     html! {
         section.card {
             h2 { "Settings " span.muted { (engine_label(&database.engine)) } }
@@ -189,6 +194,7 @@ fn examples(
     const IN_DIRECTORY: &str = "Run this in the directory that has the CA certificate.";
     const FULL_PATH: &str = "Replace the name of the CA certificate with its full path.";
     const DBEAVER: &str = "Create a connection, choose Connect by URL, and paste this URL with the full path of the CA certificate. Enter the user and the password from the settings.";
+
     let ClientSettings { host, port, database, user, token } = *settings;
     let [sh_host, sh_database, sh_user] = [host, database, user].map(shell_word);
     let [url_database, url_user] = [database, user]
@@ -199,6 +205,7 @@ fn examples(
             "host={py_host}, port={port}, {name}={py_database}, user={py_user},\n    password=\"{token}\","
         )
     };
+
     if is_mysql(engine) {
         let command = |name, verify| {
             format!(
@@ -223,6 +230,7 @@ fn examples(
             ),
         ];
     }
+
     let jdbc = format!(
         "jdbc:postgresql://{host}:{port}/{url_database}?sslmode=verify-full&sslrootcert={CA_FILE}"
     );

@@ -48,6 +48,7 @@ pub(crate) async fn show_home(
     if has_nothing && access.offers.is_empty() && user.is_in_any_group(&["auditors"]) {
         return Ok(redirect(&user.console, "/dashboard"));
     }
+
     let pending = user
         .control_plane_client()
         .list_approvals(v1::ListApprovalsRequest::default())
@@ -56,6 +57,7 @@ pub(crate) async fn show_home(
         .approvals;
     let waiting = pending.iter().filter(|it| can_vote_now(it)).count() as u64;
     let slack = slack::SlackLinkCalls(&user).load().await?;
+
     let offered = |emergency| access.offers.iter().any(|it| it.emergency == emergency);
     let regions = html! {
         @if waiting > 0 { p.notice.warning { a href="/inbox" { strong { (pluralize(waiting, "request")) } } @if waiting == 1 { " waits" } @else { " wait" } " for your decision." } }
@@ -64,6 +66,7 @@ pub(crate) async fn show_home(
         (render_page_links(&access, skip, |skip| query_url("/", &[("search", &search), ("skip", skip)])))
         .columns.even { (render_temporary_access(&user, &pending, &slack)) (render_agents(&user).await?) }
     };
+
     let content = html! {
         .toolbar {
             (view::heading("Databases", "The databases that you may use, and what you may do in each."))
@@ -77,6 +80,7 @@ pub(crate) async fn show_home(
         }
         (live_region("home", &regions))
     };
+
     let now = user.now();
     let is_changing =
         !pending.is_empty() || user.principal.temporary.iter().any(|it| now < it.until_micros);
@@ -154,6 +158,7 @@ pub(super) fn render_permissions(access: &v1::DatabaseAccess) -> Markup {
         ("Change schema", access.change_schema()),
     ];
     let tags = [("Masked", &access.masked_tags), ("Unmasked", &access.unmasked_tags)];
+
     html! {
         @if access.read() == Permission::Unspecified {
             p.muted { "No edge has reported this database's tables yet." }
@@ -203,6 +208,7 @@ fn render_temporary_access(
     let end = |id: &str, label| {
         render_end_button(&user.csrf_field(), &format!("/approvals/{id}/end"), id, label)
     };
+
     let rows = html! {
         @for it in active {
             li {
@@ -217,6 +223,7 @@ fn render_temporary_access(
             }
         }
     };
+
     html! {
         section.card {
             h2 { "Your access" }

@@ -68,6 +68,7 @@ async fn render_form(
             ..view::dialog(title, &content)
         });
     };
+
     let usual = DURATION_MINUTES.map(|it| it * 60_000).into_iter().filter(|it| *it < longest);
     let durations: std::collections::BTreeSet<u64> =
         usual.chain(offers.iter().map(|it| it.duration_max_ms)).collect();
@@ -75,6 +76,7 @@ async fn render_form(
         durations.into_iter().map(|it| (it.to_string(), DurationMs(it).describe())).collect();
     let chosen =
         Some(form.duration_ms).filter(|it| *it > 0).unwrap_or(DEFAULT_DURATION_MS.min(longest));
+
     let content = html! {
         @if let Some(error) = &error { (error.render_notice()) }
         @if form.emergency {

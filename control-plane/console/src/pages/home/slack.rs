@@ -78,6 +78,7 @@ async fn render_page(user: &SignedInUser, code: Option<v1::SlackLinkCode>) -> Pa
             form method="post" action="/slack/unlink" { (user.csrf_field()) button { "Unlink" } }
         } @else { p.muted { "With a link, you can decide requests in Slack, and get a direct message when your own are decided." } }
     };
+
     let content = html! {
         (view::heading("Slack", "Decide requests in Slack, and hear about your own."))
         section.card { (live_region("slack-link", &status)) }

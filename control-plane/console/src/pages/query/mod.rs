@@ -116,13 +116,16 @@ pub(crate) async fn run_template(
     let database = DatabaseRef::try_from(field_value(&fields, "database").to_owned())
         .map_err(PageError::invalid)?;
     let name = field_value(&fields, "template");
+
     let templates = query_runs::load_schema(&user, (&database, address), name).await?.templates;
     let template = templates.iter().find(|it| it.name == name);
     let template = template
         .ok_or_else(|| PageError::not_found("This template has ended, or you may not use it."))?;
+
     let values: Vec<_> = field_values(&fields, "value").map(|it| Some(it.to_owned())).collect();
     let sql = writ_sql::fill_template(&template.sql, &values)
         .ok_or_else(|| PageError::invalid("Fill in every field."))?;
+
     let statement = v1::QueryStatement { sql, is_export: false };
     let id = query_runs::start_run(
         &user,
@@ -247,12 +250,14 @@ async fn render_page(
             html! { h1 { "Query" } .card { (view::empty_state(title, advice)) } },
         ));
     };
+
     let database = DatabaseRef::from(entry);
     let tables = query_runs::load_schema(user, (&database, address), &query.search).await;
     let table_list = live_region("tables", &schema::render_tables(user, entry, &tables));
     if query.part == "schema" {
         return Ok(Page::new("Query", table_list));
     }
+
     let names: Vec<String> =
         databases.iter().map(|(it, _)| DatabaseRef::from(it).to_string()).collect();
     let content = html! {

@@ -51,6 +51,7 @@ async fn render_run(user: &SignedInUser, run: &QueryRun) -> Markup {
         }
         Some((at, Ok(result))) => render_success(user, run, (result, &state), at - run.started_at),
     };
+
     html! {
         section.card.result aria-label="Result" data-url=(url) data-running[state.outcome.is_none()] {
             (body)
@@ -73,6 +74,7 @@ async fn render_progress(user: &SignedInUser, run: &QueryRun, state: &RunState) 
     };
     let request = request.map(tonic::Response::into_inner);
     let pending = request.as_ref().filter(|it| it.status() == ApprovalStatus::Pending);
+
     html! {
         .result-head {
             p.state { span.spinner {} strong {
@@ -138,6 +140,7 @@ fn render_error(error: &v1::QueryError, is_cancelled_by_user: bool) -> Markup {
         code if code == sqlstate::REFUSED.0 => (Tone::Bad, "Refused."),
         _ => (Tone::Bad, "The statement failed."),
     };
+
     html! {
         div class={ "notice stack " (tone.css_class()) } {
             p.state { strong { (title) } " " (Message(&error.message)) }
@@ -261,6 +264,7 @@ fn render_history(user: &SignedInUser) -> Markup {
         }
         (Some((_, Err(_))), _) => badge(Tone::Bad, "Failed"),
     };
+
     html! {
         @if !runs.is_empty() {
             section.card {

@@ -51,6 +51,7 @@ fn render_table(table: &v1::SchemaTable, engine: &str, hides_schema: bool) -> Ma
         quote_name(&table.name, engine)
     );
     let masked = table.columns.iter().filter(|it| !it.mask_tag.is_empty()).count();
+
     html! {
         li {
             details {

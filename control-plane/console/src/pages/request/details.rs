@@ -47,6 +47,7 @@ pub(super) fn render_request_details(
     let client = [&request.application_name, &request.client_address]
         .into_iter()
         .filter(|it| !it.is_empty());
+
     html! {
         h3 { "Details" }
         dl.facts {
@@ -91,6 +92,7 @@ pub(super) fn render_config_change(id: &str, change: &v1::ConfigChange) -> Marku
         Some('-') => "bad",
         _ => "",
     };
+
     html! {
         h3 { "Changes" }
         @for action in &change.actions { p { (Message(action)) } }

@@ -51,6 +51,7 @@ impl LineageGraph {
             graph.add_node(&flow.column, format!("{}, {how}", flow.tag), "sensitive", None);
             graph.add_node(&flow.into, "receives a copy".to_owned(), "direct", Some(&flow.column));
         }
+
         // A table can be listed before the one that leads to it.
         for _ in 0..COLUMNS_MAX {
             for write in &impact.writes {
@@ -116,6 +117,7 @@ impl LineageGraph {
         let width = last * NODE_SPACING.0 + NODE_SIZE.0 + 2;
         let height =
             self.max_nodes_per_column().saturating_sub(1) * NODE_SPACING.1 + NODE_SIZE.1 + 2;
+
         let arrow = |(from, to): &(usize, usize)| {
             let (x1, y1) = self.node_position(*from);
             let (x2, y2) = self.node_position(*to);
@@ -126,6 +128,7 @@ impl LineageGraph {
             let middle = x1.midpoint(x2);
             format!("M{x1} {y1}C{middle} {y1} {middle} {y2} {x2} {y2}m-5 -4l5 4l-5 4")
         };
+
         html! {
             .scroll.lineage role="group" aria-label="Lineage graph" tabindex="0" {
                 svg aria-hidden="true" width=(width) viewBox={ "0 0 " (width) " " (height) } {
@@ -183,6 +186,7 @@ pub(super) async fn render_recent_table_users(
     else {
         return Some(html! {});
     };
+
     let lookup = {
         let mut known = user.session.recent_users.lock();
         let (_, lookup) = match known.take().filter(|(id, _)| *id == approval.id) {
@@ -199,6 +203,7 @@ pub(super) async fn render_recent_table_users(
         };
         lookup.clone()
     };
+
     let list = tokio::time::timeout(LAKE_WAIT, lookup).await.ok()?;
     Some(list.unwrap_or_else(
         || html! { span.muted { "Unknown. The lake is not available, or you may not read it." } },

@@ -74,6 +74,7 @@ pub(crate) async fn submit_vote(
     let reason = form.reason.trim().to_owned();
     let id = approval.id.clone();
     let lacks_reason = reason.is_empty();
+
     let command = match form.vote {
         VoteChoice::Confirm => Command::ConfirmApproval(v1::ConfirmApproval { id: id.clone() }),
         VoteChoice::Approve | VoteChoice::Deny => Command::VoteApproval(v1::VoteApproval {
@@ -83,6 +84,7 @@ pub(crate) async fn submit_vote(
             sessions: form.sessions,
         }),
     };
+
     let needs_login =
         can_vote_now(&approval) && approval.request.as_ref().is_some_and(|it| it.step_up);
     let cast = if approve && needs_login {
@@ -95,6 +97,7 @@ pub(crate) async fn submit_vote(
         let reply = user.submit_command(command).await;
         reply.map(|_| login::redirect(&user.console, &next))
     };
+
     match cast {
         Ok(response) => Ok(response),
         // The vote may have been counted, so the page must not say otherwise.
@@ -131,12 +134,14 @@ async fn render_page(
     let approval = load_approval(user, id).await?;
     let request = approval.request.clone().unwrap_or_default();
     let view = query.view.unwrap_or_else(|| InboxView::for_approval(&approval, user));
+
     let run = approval.deployment_run();
     let runs = if approval.sessions_executed > 0 || run.is_some() {
         outcome::load_executed_statements(user, &approval).await
     } else {
         Some(Ok(Vec::new()))
     };
+
     let is_known = matches!(&runs, Some(Ok(runs)) if runs.len() >= approval.sessions_executed.min(20) as usize && runs.iter().all(|run| run.time("ended_at").is_some()));
     let is_recent = user.now() - outcome::decided_at(&approval) < OUTCOME_POLL_WINDOW;
     let users = impact::render_recent_table_users(user, &approval).await;
@@ -145,6 +150,7 @@ async fn render_page(
         .is_some_and(|it| it.ended_at.is_none_or(|at| user.now() - at.0 < 2 * time::MINUTE));
     let refresh =
         (is_active || runs.is_none() || users.is_none() || (!is_known && is_recent)).then_some(2);
+
     let (own_runs, deployed) =
         if run.is_some() { (Some(Ok(Vec::new())), runs) } else { (runs, None) };
     let can_vote = can_vote_now(&approval);
@@ -174,6 +180,7 @@ async fn render_page(
             } @else { (live_region("decision", &html! {})) }
         }
     };
+
     let approvals = inbox::load_approvals(user).await?;
     let page =
         inbox::render_page(user, &approvals, (query, view), Some((&approval.id, &details))).await;
@@ -208,6 +215,7 @@ fn vote_form(
     let is_confirmation = approval.awaits_confirmation();
     let (vote, label) =
         if is_confirmation { ("confirm", "Confirm: ") } else { ("approve", "Approve: ") };
+
     html! {
         .decision {
             form method="post" action=(url) {

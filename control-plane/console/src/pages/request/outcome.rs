@@ -40,10 +40,12 @@ pub(super) async fn load_executed_statements(
     } else {
         approval.deployment_statements_query(deployment::STATEMENTS_MAX)
     };
+
     // The task outlives the wait, so that the next update finds an open connection.
     let user = user.clone();
     let now = user.now();
     let task = tokio::spawn(async move { user.lake_session().await?.query_rows(query).await });
+
     let is_reported = approval.deployment_run().is_some_and(|run| run.report.is_some());
     let age = Duration::from_micros((now - decided_at(approval)).try_into().unwrap_or(0));
     let wait = age.clamp(LAKE_WAIT_MIN, LAKE_WAIT_MAX);
@@ -65,6 +67,7 @@ fn status_summary<'a>(
     {
         return verdict;
     }
+
     match approval.status() {
         ApprovalStatus::Pending if approval.awaits_review() && !has_voted => (
             Tone::Warning,

@@ -57,10 +57,12 @@ fn is_codice_fiscale(text: &str) -> bool {
         1, 0, 5, 7, 9, 13, 15, 17, 19, 21, 2, 4, 18, 20, 11, 3, 6, 8, 12, 14, 16, 10, 22, 25, 24,
         23,
     ];
+
     let text = text.to_ascii_uppercase();
     if !CODICE_FISCALE.matches(&text) {
         return false;
     }
+
     let sum: u32 = text
         .chars()
         .take(15)
@@ -77,6 +79,7 @@ fn is_codice_fiscale(text: &str) -> bool {
             }
         })
         .sum();
+
     text.chars().last().map(base36_value) == Some(10 + sum % 26)
 }
 

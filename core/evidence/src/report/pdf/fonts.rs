@@ -112,6 +112,7 @@ pub(super) fn wrap_text(
         encode_win_ansi(&piece.text).into_iter().map(move |code| Letter { pen, code })
     });
     let letters: Vec<Letter> = letters.collect();
+
     let seen = |letter: &Letter| if letter.is_blank() { 0 } else { letter.glyph_width() };
     let mut lines = Vec::<Vec<Letter>>::new();
     let mut x = 0;
@@ -129,6 +130,7 @@ pub(super) fn wrap_text(
             x += letter.glyph_width();
         }
     }
+
     lines
 }
 

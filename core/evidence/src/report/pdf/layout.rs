@@ -137,11 +137,13 @@ pub(super) fn layout_report(report: &Report) -> Vec<LayoutBox> {
         LayoutBox::new(ALERT_BOX).with_column((INDENT, CONTENT_WIDTH - 2 * INDENT), texts)
     };
     let mut strips: Vec<LayoutBox> = report.integrity_warning.iter().map(alarm).collect();
+
     strips.push(LayoutBox::full_width(
         OPENING_BOX,
         (1_700, (Font::Bold, TEXT_COLOR)),
         &plain_text(&report.title),
     ));
+
     let heading = |frame, text: String| {
         LayoutBox::full_width(frame, (1_200, (Font::Bold, TEXT_COLOR)), &plain_text(text))
     };
@@ -154,6 +156,7 @@ pub(super) fn layout_report(report: &Report) -> Vec<LayoutBox> {
     strips.push(heading(HEADING_BOX, "Conclusion".to_owned()));
     strips.push(LayoutBox::full_width(OPENING_BOX, (1_050, BODY_TEXT.1), &report.conclusion));
     strips.extend(report.results.iter().map(layout_summary_field));
+
     for (number, section) in (1..).zip(&report.sections) {
         let frame = if number == 1 { PAGE_HEADING_BOX } else { HEADING_BOX };
         strips.push(heading(frame, format!("{number}. {}", section.title)));
@@ -167,6 +170,7 @@ pub(super) fn layout_report(report: &Report) -> Vec<LayoutBox> {
             }
         }
     }
+
     strips
 }
 
@@ -192,11 +196,13 @@ fn layout_table_rows(table: &ReportTable) -> Vec<LayoutBox> {
         *x += width;
         Some((*x - width, width - COLUMN_GAP))
     });
+
     let name = |strip: LayoutBox, (place, name): (_, &&str)| {
         strip.with_column(place, [((NOTE_TEXT.0, (Font::Bold, MUTED_COLOR)), &plain_text(*name))])
     };
     let head = places.clone().zip(table.header).fold(LayoutBox::new(TABLE_HEADER_BOX), name);
     let head = (!table.header.is_empty()).then_some(head);
+
     let cell = |strip: LayoutBox, (place, cell): (_, &TableCell)| {
         // Omit links to files, which do not work in print.
         let is_text = |note: &&RichText| !note.iter().all(|piece| piece.link.is_some());
@@ -207,5 +213,6 @@ fn layout_table_rows(table: &ReportTable) -> Vec<LayoutBox> {
         LayoutBox { repeated_header: head.clone().map(Box::new), ..LayoutBox::new(TABLE_ROW_BOX) };
     let rows =
         table.rows.iter().map(|row| places.clone().zip(&row.cells).fold(empty.clone(), cell));
+
     head.into_iter().chain(rows).collect()
 }

@@ -37,10 +37,12 @@ fn assemble_pdf(pages: &[String], report: &Report, setup: &ExportOptions) -> Vec
     let ids =
         |at: i32| (Ref::new(FIRST_PAGE_OBJECT + 2 * at), Ref::new(FIRST_PAGE_OBJECT + 2 * at + 1));
     let all = || (0..).zip(pages).map(|(at, _)| ids(at).0);
+
     let mut catalog = pdf.catalog(CATALOG_REF);
     catalog.pages(PAGE_TREE_REF).lang(TextStr("en"));
     catalog.viewer_preferences().display_doc_title(true);
     catalog.finish();
+
     let count = i32::try_from(pages.len()).unwrap_or(i32::MAX);
     pdf.pages(PAGE_TREE_REF).kids(all()).count(count).media_box(Rect::new(
         0.0,
@@ -51,14 +53,17 @@ fn assemble_pdf(pages: &[String], report: &Report, setup: &ExportOptions) -> Vec
     pdf.document_info(INFO_REF)
         .title(TextStr(&report.title))
         .producer(TextStr(&setup.writ_version));
+
     for (at, font) in (FIRST_FONT_OBJECT..).zip(Font::ALL) {
         let name = Name(font.base_font_name().as_bytes());
         pdf.type1_font(Ref::new(at)).base_font(name).encoding_predefined(Name(b"WinAnsiEncoding"));
     }
+
     for (at, content) in (0..).zip(pages) {
         let (id, its_content) = ids(at);
         let mut page = pdf.page(id);
         page.parent(PAGE_TREE_REF).contents(its_content);
+
         let mut resources = page.resources();
         let mut fonts = resources.fonts();
         for (at, font) in (FIRST_FONT_OBJECT..).zip(Font::ALL) {
@@ -66,8 +71,10 @@ fn assemble_pdf(pages: &[String], report: &Report, setup: &ExportOptions) -> Vec
         }
         fonts.finish();
         resources.finish();
+
         page.finish();
         pdf.stream(its_content, content.as_bytes());
     }
+
     pdf.finish()
 }

@@ -68,6 +68,7 @@ pub(super) fn render_page_streams(strips: &[LayoutBox], of: &str) -> Vec<String>
         pages.draw_box(strip, top);
         top += strip.height;
     }
+
     let count = pages.0.len();
     let whole = |(number, page): (usize, String)| {
         let texts = layout_footer(format!("{of} · page {number} of {count}")).texts;

@@ -32,6 +32,7 @@ impl DmlAnalyzer<'_, '_> {
             true => relation.columns.iter().map(|c| c.name.clone()).collect(),
             false => named,
         };
+
         let keys = match insert.on_conflict_clause.as_deref() {
             None => Some(Vec::new()),
             Some(conflict) => conflict_keys(conflict),
@@ -42,6 +43,7 @@ impl DmlAnalyzer<'_, '_> {
         else {
             return;
         };
+
         let mut row_of = |cells: &[Node]| {
             let (at, text, values) =
                 build_mask_row_insert_guard(relation, &masked, &columns, &keys, cells)?;
@@ -49,6 +51,7 @@ impl DmlAnalyzer<'_, '_> {
             self.analyzer.rewriter.is_changed = true;
             Some((at, expression))
         };
+
         if let Some(cells) = select_list_over_values(select) {
             if let Some((at, expression)) = row_of(&cells)
                 && let Some(Some(NodeEnum::ResTarget(target))) =
@@ -58,6 +61,7 @@ impl DmlAnalyzer<'_, '_> {
             }
             return;
         }
+
         for row in &mut select.values_lists {
             let Some(NodeEnum::List(row)) = row.node.as_mut() else { continue };
             if let Some((at, expression)) = row_of(&row.items)

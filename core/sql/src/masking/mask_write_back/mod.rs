@@ -238,6 +238,7 @@ impl DmlAnalyzer<'_, '_> {
         if masked.is_empty() {
             return;
         }
+
         let backs = masked_assignments(targets, (relation, entry), masked);
         let values: Vec<Node> =
             backs.iter().filter_map(|back| assigned_value_at(targets, back.index)).collect();
@@ -245,6 +246,7 @@ impl DmlAnalyzer<'_, '_> {
         let extent = SetListExtent::from_set_list(self.analyzer, targets, relation);
         let Analyzer { rewriter, .. } = self.analyzer;
         let is_saved_row = extent == SetListExtent::WholeRow;
+
         let mut rows: BTreeMap<usize, BTreeMap<i32, String>> = BTreeMap::new();
         for (n, back) in backs.iter().enumerate() {
             let Some(text) = guarded_value_sql(&backs, n, &entry.alias, extent) else {
@@ -267,6 +269,7 @@ impl DmlAnalyzer<'_, '_> {
                     rows.entry(first).or_default().insert(column, text);
                 }
             }
+
             if let Some(value) = values.get(n)
                 && !mask_expressions::is_constant(back.mask)
             {
@@ -277,6 +280,7 @@ impl DmlAnalyzer<'_, '_> {
                 }));
             }
         }
+
         for (first, texts) in rows {
             rewriter.guard_multi_column_assignment(targets, first, &texts, &values);
         }
@@ -312,10 +316,12 @@ impl MaskRewriter<'_> {
                 )?;
                 Some((looked_at, usize::try_from(part.ncolumns).ok()?))
             });
+
         let Some((source, count)) = source else {
             return self
                 .refuse_rewrite("cannot check the values that are assigned to masked columns");
         };
+
         self.is_changed = true;
         for target in targets.iter_mut().skip(first).take(count) {
             if let Some(part) = client_values::multi_assignment_mut(target) {
@@ -357,6 +363,7 @@ impl MaskRewriter<'_> {
             if let Some(value) = target.val.as_deref() {
                 named.node(&mut value.clone());
             }
+
             for fields in named.0 {
                 let (table, column) = match fields.as_slice() {
                     [column] => (None, column),
@@ -381,6 +388,7 @@ impl MaskRewriter<'_> {
                         _ => None,
                     }
                 });
+
                 if let Some(source) = hidden.into_iter().next() {
                     return self.refuse_rewrite(format!(
                         "{}.{} would be overwritten with masks, because {source} is masked for you",
@@ -414,6 +422,7 @@ impl SetListExtent {
                 || assigned.contains(&it.name)
                 || key.is_some_and(|key| key.columns.contains(&it.number))
         };
+
         match (assigned.len() > 1, relation.columns.iter().all(is_covered)) {
             (true, true) => Self::WholeRow,
             (false, false) => Self::OneColumn,
@@ -506,16 +515,19 @@ fn write_back_guard_sql(
     let seen = back.value_sql(n, back)?;
     let own = back.equals_mask_sql(&seen, alias);
     let value = back.cast_to_column_type(&seen);
+
     if back.could_mask_be_real_value() && extent == SetListExtent::OneColumn {
         return None;
     }
     if mask_expressions::is_constant(back.mask) {
         return Some(raise_if_sql(&own, MASK_OVERWRITE_ERROR, &value));
     }
+
     let name = format!("{}.{}", quote_ident(alias), quote_ident(&back.column.name));
     if !back.could_mask_be_real_value() || extent == SetListExtent::WholeRow {
         return Some(format!("CASE WHEN {own} THEN {name} ELSE {value} END"));
     }
+
     let others = backs.iter().enumerate().filter(|(other, _)| *other != n);
     // A mask that is not an ordinary value is the strongest evidence.
     let (ordinary, telling): (Vec<_>, Vec<_>) =
@@ -526,6 +538,7 @@ fn write_back_guard_sql(
     let mut evidence: Vec<String> = others.collect();
     // NULL replaces NULL, so the intent does not matter.
     evidence.push(format!("{value} IS NULL"));
+
     let checked = raise_if_sql(&own, MASK_OVERWRITE_ERROR, &value);
     Some(format!("CASE WHEN {own} AND ({}) THEN {name} ELSE {checked} END", evidence.join(" OR ")))
 }

@@ -95,6 +95,7 @@ pub(crate) fn omit_mask_assignments(
             continue;
         }
         let Some(value) = target.val.as_deref_mut() else { continue };
+
         if is_target_column(value, &column.name, entry) {
             omitted.push(index);
         } else if mask_expressions::is_constant(mask) {
@@ -109,7 +110,9 @@ pub(crate) fn omit_mask_assignments(
             candidates.push(found);
         }
     }
+
     walk.dml().guard_set_list_write_back(targets, (relation, entry), &masked);
+
     // An ordinary value such as 0 counts as a mask only beside another one, or if the whole row is saved.
     let is_whole_row =
         SetListExtent::from_set_list(walk, targets, relation) == SetListExtent::WholeRow;
@@ -126,9 +129,11 @@ pub(crate) fn omit_mask_assignments(
             walk.rewriter.write_backs.push(write_back);
         }
     }
+
     if omitted.is_empty() {
         return;
     }
+
     walk.rewriter.is_changed = true;
     let all = std::mem::take(targets).into_iter().enumerate();
     targets.extend(all.filter(|(index, _)| !omitted.contains(index)).map(|(_, target)| target));
@@ -139,6 +144,7 @@ pub(crate) fn omit_mask_assignments(
             relation.columns.iter().rfind(is_plain).and_then(|it| build_self_assignment(it, entry)),
         );
     }
+
     if targets.is_empty() || add_cte_for_unused_parameters(&parameters, with).is_none() {
         walk.rewriter
             .refuse_rewrite("the statement only assigns masks, so it would change nothing");
@@ -258,6 +264,7 @@ pub(crate) fn inline_excluded_values(
     let Some(relation) = relation else { return };
     let Some(NodeEnum::SelectStmt(select)) = query.and_then(|it| it.node.as_ref()) else { return };
     let [Node { node: Some(NodeEnum::List(row)) }] = select.values_lists.as_slice() else { return };
+
     let masked = walk.dml().write_target_masks(relation);
     for target in targets {
         let Some(NodeEnum::ResTarget(target)) = target.node.as_mut() else { continue };
@@ -266,6 +273,7 @@ pub(crate) fn inline_excluded_values(
         else {
             continue;
         };
+
         let is_excluded = parse::strings(&named.fields) == ["excluded", target.name.as_str()];
         let cell =
             columns.iter().position(|it| *it == target.name).and_then(|at| row.items.get(at));

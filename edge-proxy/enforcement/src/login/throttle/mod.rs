@@ -171,6 +171,7 @@ impl LoginThrottle {
         let above = |key, most| {
             self.failures.get(key, now).filter(|(number, _)| *number >= most).map(|(_, left)| left)
         };
+
         if let Some(left) = above(of_name, FAILURES_PER_USER_AND_NETWORK_MAX) {
             return LoginVerdict::Refuse(left);
         }
@@ -180,6 +181,7 @@ impl LoginThrottle {
         if let Some(left) = above(of_network, FAILURES_PER_NETWORK_MAX) {
             return LoginVerdict::RefuseIfWrong(left);
         }
+
         match above(everywhere, FAILURES_PER_USER_MAX) {
             Some(_) => LoginVerdict::Wait(THROTTLE_DELAY),
             None => LoginVerdict::Go,

@@ -197,9 +197,11 @@ impl ExpectClientFirst {
                 ));
             }
         };
+
         let text = validate_message_text(message)?;
         let (header, bare) = split_gs2_header(text)?;
         check_channel_binding_flag(header, end_point.is_some(), &channel_binding)?;
+
         let mut attributes = bare.split(',');
         match attributes.next() {
             Some(first) if first.starts_with("m=") => {
@@ -212,6 +214,7 @@ impl ExpectClientFirst {
             Some(first) if first.starts_with("n=") => {}
             _ => return Err(malformed_error("Attribute expected, but another one was found.")),
         }
+
         let clients = attributes.next().and_then(|second| second.strip_prefix("r="));
         let clients = clients.filter(|nonce| is_printable_nonce(nonce));
         let clients =
@@ -219,9 +222,11 @@ impl ExpectClientFirst {
         if !attributes.all(is_extension_attribute) {
             return Err(malformed_error("Malformed attribute after the nonce."));
         }
+
         let nonce = format!("{clients}{nonce}");
         let salt = STANDARD.encode(salt);
         let answer = format!("r={nonce},s={salt},i={ITERATIONS}");
+
         let expected_binding = [header.as_bytes(), end_point.unwrap_or_default()].concat();
         let auth_message_prefix = format!("{bare},{answer}");
         let expected_binding = STANDARD.encode(expected_binding);
@@ -244,6 +249,7 @@ impl ExpectClientFinal {
             .ok_or_else(|| malformed_error("The proof is missing or is not the last attribute."))?;
         let proof: ScramKey = decode_base64(proof)
             .ok_or_else(|| malformed_error("Malformed proof in client-final-message."))?;
+
         let mut attributes = unproven.split(',');
         let binding = attributes.next().and_then(|first| first.strip_prefix("c="));
         let binding = binding.ok_or_else(|| malformed_error("The channel binding is missing."))?;
@@ -252,6 +258,7 @@ impl ExpectClientFinal {
         if !attributes.all(is_extension_attribute) {
             return Err(malformed_error("Malformed attribute after the nonce."));
         }
+
         if !constant_time_eq(binding.as_bytes(), self.expected_binding.as_bytes()) {
             return Err(fatal_error(
                 sqlstate::AUTHENTICATION,
@@ -266,6 +273,7 @@ impl ExpectClientFinal {
                 "Nonce does not match.",
             ));
         }
+
         let auth_message = [self.auth_message_prefix.as_bytes(), b",", unproven.as_bytes()];
         let Some(server_key) = verifier.matching_server_key(&proof, &auth_message) else {
             let text = format!("password authentication failed for user \"{user}\"");

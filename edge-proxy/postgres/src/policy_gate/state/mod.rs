@@ -74,6 +74,7 @@ impl DatabaseState {
         let known = known.extend_overrides_to_partitions(&catalog);
         let sensitive = SensitiveColumns::new(sensitive_columns(&catalog, &known, |_| false));
         let sensitive = sensitive.with_untrusted_text_columns(&catalog, &known);
+
         Self {
             config,
             policies,
@@ -130,6 +131,7 @@ impl DatabaseState {
             departed_nodes: _,
             lists_lakes: _,
         } = &**config;
+
         Arc::ptr_eq(&self.policies, policies)
             && Arc::ptr_eq(&self.catalog, catalog)
             && Arc::ptr_eq(&self.known_columns, known_columns)
@@ -201,6 +203,7 @@ impl DatabaseState {
             sensitive,
             catalog,
         )?;
+
         if login != LoginKind::Main {
             masks.restrict_to_limited_role();
         }
@@ -218,6 +221,7 @@ impl DatabaseState {
         if let Some(scope) = scopes.get(&key) {
             return Arc::clone(scope);
         }
+
         // Evict scopes of past periods, which are never used again, and of outdated chains, which
         // rarely are.
         let is_over = |known: &ScopeKey| {
@@ -229,6 +233,7 @@ impl DatabaseState {
         if scopes.len() >= SCOPES_MAX {
             scopes.clear();
         }
+
         let masks = self.masks(key.login, authorization, now, self.sensitive.list(), &self.catalog);
         let masks = masks.map(|masks| intern_masks(scopes.values(), masks));
         let scope = Arc::new(DecisionScope::new(masks, &self.scope_cache.cache_usage));

@@ -74,11 +74,13 @@ impl<G: Gate> StatementDecider<'_, G> {
                 if !self.session.protocol.replies.check_all_answered_or_flush(cx) {
                     return None;
                 }
+
                 let planned =
                     protocol == ProtocolKind::Execute && resolves_names_at_bind(&decision.facts);
                 let Some(permit) = PreparePermit::new(decision) else {
                     return Some(Err("policy now refuses the statement".to_owned()));
                 };
+
                 if !planned
                     && self.session.freshness.lock_objects_by_preparing(
                         permit,
@@ -113,6 +115,7 @@ impl<G: Gate> StatementDecider<'_, G> {
                     *seal = RecheckState::Reading;
                     return None;
                 }
+
                 *seal = RecheckState::Done;
                 Some(Ok(()))
             }
@@ -137,6 +140,7 @@ impl<G: Gate> StatementDecider<'_, G> {
         {
             return LimitCheck::Kept;
         }
+
         if decision.facts.rows.retention == ValueRetention::KeptBehindEnd {
             return LimitCheck::Refused(gate.refuse(
                 sqlstate::REFUSED,
@@ -144,10 +148,12 @@ impl<G: Gate> StatementDecider<'_, G> {
                 "send the COMMIT or ROLLBACK by itself, then the rest",
             ));
         }
+
         let looked = freshness.rechecks.get_or_insert_default();
         let mut seal = std::mem::take(&mut looked.recheck);
         let sealed = self.advance_approval_recheck(&mut seal, decision, ProtocolKind::Simple, cx);
         self.session.freshness.rechecks.get_or_insert_default().recheck = seal;
+
         match sealed {
             None => LimitCheck::Wait,
             Some(Ok(())) => LimitCheck::Kept,
@@ -204,6 +210,7 @@ impl FreshnessTracker {
         if texts.is_empty() {
             return false;
         }
+
         let out = cx.out.prepare_buffer(permit);
         for text in &texts {
             write::parse_frame(PROBE_STATEMENT_NAME, text.as_bytes(), &[], out);
@@ -211,6 +218,7 @@ impl FreshnessTracker {
         }
         // Use Flush, because Sync would end an implicit transaction.
         write::empty_frame(b'H', out);
+
         let replies = 2 * texts.len();
         protocol
             .replies

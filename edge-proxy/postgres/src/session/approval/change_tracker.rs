@@ -142,15 +142,18 @@ fn may_hold_blocking_locks(facts: &StatementFacts) -> bool {
                 | K::Unknown
         )
     };
+
     // Creating an object that references existing relations, such as a foreign key, locks those
     // relations.
     let on_others = facts.kinds.contains(&K::Create)
         && !facts.kinds.contains(&K::Select)
         && !(facts.reads.is_empty() && facts.ddl.kinds.iter().all(|kind| kind == "table"));
+
     let advises = |name: &String| name.starts_with("pg_catalog.pg_advisory");
     let is_temporary = |name: &str| name.starts_with("pg_temp");
     let of_its_own =
         !facts.writes.is_empty() && facts.writes.iter().all(|write| is_temporary(&write.schema));
+
     let stops = facts.kinds.iter().any(stops) || on_others || facts.functions.iter().any(advises);
     facts.session.contains(&SessionEffect::RowLocks) || facts.rows.upserts || (stops && !of_its_own)
 }

@@ -37,18 +37,21 @@ pub(in crate::session) fn poll_destroys_no_data<G: Gate>(
     let Some(query) = gate.destroyed_data(decision).map(|it| it.data_exists_sql()) else {
         return Some(false);
     };
+
     if freshness.probe.is_some() || !protocol.replies.check_all_answered_or_flush(cx) {
         return None;
     }
     if protocol.replies.is_transaction_failed() {
         return Some(false);
     }
+
     let check = std::mem::take(&mut changes.data_check);
     if let Some(is_empty) = check.is_empty
         && check.query == query
     {
         return Some(is_empty);
     }
+
     probe::start_data_loss_probe(freshness, &query, &mut protocol.replies, enforcer, cx);
     changes.data_check.query = query;
     None

@@ -87,6 +87,7 @@ pub(crate) fn advance_dry_run<G: Gate>(
         }
         Some(unchanged) => unchanged,
     };
+
     changes.dry_run = Some(Box::new(next));
     None
 }
@@ -108,6 +109,7 @@ fn record_dry_run_intent(
     cx: &mut StepContext<'_>,
 ) -> Result<DryRunStep, String> {
     let obstacles = gate.check_dry_run(decision)?;
+
     let number = enforcer.recorder.next_statement_number();
     let values = bind.unwrap_or_default();
     let protocol = if bind.is_some() { ProtocolKind::Execute } else { ProtocolKind::Simple };
@@ -119,9 +121,11 @@ fn record_dry_run_intent(
         values: bind,
         is_masked: decision.is_masked(),
     };
+
     let seq = enforcer.recorder.write_intent(decision, &parts, cx.journal, cx.now);
     let seq = seq.map_err(|_full| "the edge's audit spool is full")?;
     cx.out.effects.push(Effect::Sync(seq));
+
     let count = frame::for_each_bind_value(values.tail, |_, _| {}).unwrap_or(0);
     let request = DryRunRequest {
         sql: String::from_utf8_lossy(decision.sql_to_send()).into_owned(),

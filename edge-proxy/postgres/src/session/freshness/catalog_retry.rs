@@ -31,6 +31,7 @@ fn may_change_with_newer_catalog(decision: &PostgresDecision) -> bool {
         | R::DynamicSql(_)
         | R::UnverifiedCall(_) => false,
     };
+
     let opaque = &decision.facts.opaque;
     let refused = matches!(decision.policy.verdict, Verdict::Deny(_));
     refused && !opaque.is_empty() && opaque.iter().all(by_names)
@@ -52,6 +53,7 @@ impl<G: Gate> StatementDecider<'_, G> {
         {
             return false;
         }
+
         // Retry each statement once, however long the reload took. The list is cleared when the
         // message is consumed.
         let looked = &mut freshness.rechecks.get_or_insert_default().rechecked_texts;
@@ -59,6 +61,7 @@ impl<G: Gate> StatementDecider<'_, G> {
             return false;
         }
         looked.push(text.into());
+
         if freshness.stale.catalog_in_transaction {
             // This session uses a session-local catalog, which must be read again to see other
             // sessions' DDL.

@@ -224,11 +224,13 @@ impl<G: Gate> ReplyHandler<'_, G> {
             ReplyHandling::Looking => return self.poll_catalog_check(input, cx),
             ReplyHandling::Pass => {}
         }
+
         let running = |pending: &PendingReply| match pending {
             PendingReply::Query(run) | PendingReply::Execute(run) => run.refusal.is_none(),
             _ => false,
         };
         let runs = protocol.replies.pending.iter().any(running);
+
         let waited = freshness.ddl_race.verified_at.elapsed(cx.now);
         let worth = waited > FAST_REPLY_THRESHOLD
             && waited.0 >= gate.catalog_check_time().0.saturating_mul(REPLY_TO_CHECK_TIME_RATIO);
@@ -236,6 +238,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
         let looks_names_up = freshness.ddl_race.at_result_start || freshness.ddl_race.resolves_late;
         let is_slow = looks_names_up
             && waited.min(freshness.ddl_race.resumed_at.elapsed(cx.now)) >= SLOW_REPLY_THRESHOLD;
+
         let definitions = freshness.ddl_race.catalog_freshness(gate);
         // Check only at the start of a result, so that long-running DDL does not cause constant
         // checks.
@@ -243,10 +246,12 @@ impl<G: Gate> ReplyHandler<'_, G> {
             && matches!(definitions, CatalogFreshness::Changing | CatalogFreshness::Changed);
         let replaced =
             freshness.ddl_race.config_refreshed || definitions == CatalogFreshness::Replaced;
+
         if !runs || !gate.has_masked_data() {
             freshness.ddl_race.note_reply_forwarded();
             return false;
         }
+
         if worth || is_slow || unsettled {
             freshness.start_catalog_check(cx);
             return true;
@@ -255,6 +260,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
             // The catalog is current, but the statement may have been decided against an older one.
             return self.discard_result_if_outdated(input, cx);
         }
+
         freshness.ddl_race.note_reply_forwarded();
         false
     }
@@ -277,6 +283,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
         let Session { gate, enforcer, protocol, freshness, .. } = self.session;
         freshness.ddl_race.note_reply_forwarded();
         freshness.ddl_race.catalog_checked = true;
+
         let running = |pending: &PendingReply| match pending {
             PendingReply::Query(run) | PendingReply::Execute(run) if run.refusal.is_none() => {
                 Some(Arc::clone(&run.decision))
@@ -284,11 +291,13 @@ impl<G: Gate> ReplyHandler<'_, G> {
             _ => None,
         };
         let running: Vec<_> = protocol.replies.pending.iter().filter_map(running).collect();
+
         // Uncommitted DDL is only in the session-local catalog, which cannot be read now. Compare
         // other sessions' definitions in the shared catalog instead. Such a session runs one
         // statement at a time.
         let defines = freshness.stale.catalog_in_transaction;
         let stood = defines.then(|| dependency_digest(gate, &running));
+
         if gate.refresh(cx.now).is_err()
             && commits_without_returning_rows(protocol, &running, enforcer)
         {
@@ -299,6 +308,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
         if !self.session.refresh_config(cx) {
             return true;
         }
+
         let Session { gate, protocol, freshness, .. } = self.session;
         let unread = std::mem::take(&mut freshness.ddl_race.check_failed);
         let stands = match stood {
@@ -320,6 +330,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
                 .all(|decision| is_decision_unchanged(gate, decision, &protocol.prepared, cx)),
         };
         freshness.ddl_race.config_refreshed = false;
+
         if !stands
             && commits_without_returning_rows(
                 &self.session.protocol,
@@ -332,6 +343,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
         } else if !stands {
             self.send_race_error(running.len() == 1, cx);
         }
+
         self.session.end_reason.is_some()
     }
 
@@ -345,6 +357,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
                 .is_some_and(|run| may_leave_state_after_rollback(&run.decision))
         };
         let lasts = protocol.replies.pending.iter().any(lasts);
+
         if enforcer.usage.meter.is_some()
             && !lasts
             && let Some(run) =
@@ -360,6 +373,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
                 cx,
             );
         }
+
         let begins =
             |it: &StatementFacts| it.kinds.contains(&StatementKind::Transaction) && it.may_write();
         let begins = protocol
@@ -379,11 +393,13 @@ impl<G: Gate> ReplyHandler<'_, G> {
                 cx,
             );
         }
+
         let front = protocol.replies.pending.iter_mut().find_map(|pending| match pending {
             PendingReply::Query(run) | PendingReply::Execute(run) => Some(run),
             _ => None,
         });
         let Some(run) = front else { return };
+
         let message = ddl_race_error(&run.decision, false);
         cx.out.send_diagnostic(&message, protocol.charset, b'E');
         run.refusal = Some(Box::new(message));
@@ -513,15 +529,18 @@ fn commits_without_returning_rows(
     let ends = |it: &Arc<PostgresDecision>| {
         it.facts.session.contains(&writ_model::facts::SessionEffect::TransactionEnd)
     };
+
     let is_limited = |it: &Arc<PostgresDecision>| {
         it.policy.limits.rows_affected_max.is_some() || enforcer.has_approved_row_limit(it)
     };
     let can_undo = protocol.replies.transaction == TransactionStatus::Open
         || (enforcer.usage.meter.is_some() && running.iter().any(is_limited));
+
     let is_silent = |it: &Arc<PostgresDecision>| {
         !may_leave_state_after_rollback(it)
             && !writ_sql::may_return_rows(&String::from_utf8_lossy(&it.text))
     };
+
     (running.iter().any(ends) || (!can_undo && running.iter().any(|it| it.facts.may_write())))
         && running
             .iter()

@@ -200,9 +200,11 @@ fn send_probe(
         write::close_frame(b'P', PROBE_STATEMENT_NAME, out);
         write::close_frame(b'S', PROBE_STATEMENT_NAME, out);
     }
+
     texts.iter().for_each(|text| encode_probe_messages(PROBE_STATEMENT_NAME, text, out));
     // In the middle of a series, Sync would end the client's implicit transaction: Flush does not.
     write::empty_frame(if in_series { b'H' } else { b'S' }, out);
+
     for _ in 1..REPLIES_PER_PROBE_STATEMENT * texts.len() + 2 * usize::from(left) {
         replies.pending.push_back(PendingReply::Own { last: false });
     }
@@ -276,6 +278,7 @@ impl<G: Gate> StatementDecider<'_, G> {
             // The current statement is refused, and the next one retries the reload.
             return DecisionReadiness::Yes;
         }
+
         if self.session.freshness.stale.catalog_in_transaction {
             // The session-local catalog is a snapshot, and the transaction may stay open for hours.
             if !self.session.refresh_config(cx) {
@@ -285,6 +288,7 @@ impl<G: Gate> StatementDecider<'_, G> {
             let changed = gate.is_local_catalog_stale();
             freshness.stale.catalog |= freshness.should_probe_again(changed, cx.now);
         }
+
         let own = self.session.freshness.stale.names || self.session.freshness.stale.catalog;
         if has_temporary_relations(&self.session.gate) {
             // E5: the code behind temporary relations depends on definitions that other sessions
@@ -296,6 +300,7 @@ impl<G: Gate> StatementDecider<'_, G> {
             let changed = gate.version() != freshness.names_version;
             freshness.stale.names |= freshness.should_probe_again(changed, cx.now);
         }
+
         let Session { gate, enforcer, protocol, freshness, masking, .. } = self.session;
         if !(freshness.stale.names || freshness.stale.catalog)
             || protocol.replies.stays_in_failed_block()
@@ -304,6 +309,7 @@ impl<G: Gate> StatementDecider<'_, G> {
             // it.
             return DecisionReadiness::Yes;
         }
+
         let retained = masking.screening.retained_data();
         if !retained.is_some_and(|retained| retained.runs_code_at_commit())
             && text.is_some_and(|text| can_skip_probe(gate, text, own, &protocol.replies, cx))
@@ -311,6 +317,7 @@ impl<G: Gate> StatementDecider<'_, G> {
             freshness.stale.names &= own;
             return DecisionReadiness::Yes;
         }
+
         if !protocol.replies.pending.is_empty() {
             protocol.replies.flush(cx);
             return DecisionReadiness::Wait;
@@ -318,6 +325,7 @@ impl<G: Gate> StatementDecider<'_, G> {
         if protocol.replies.skipping_to_sync {
             return DecisionReadiness::Yes;
         }
+
         if freshness.stale.names {
             freshness.start_probe(ProbeKind::Names, &mut protocol.replies, enforcer, cx);
         } else if protocol.replies.transaction == TransactionStatus::Open
@@ -348,12 +356,14 @@ impl<G: Gate> ReplyHandler<'_, G> {
             }
             return;
         }
+
         let undone = |probe: &Probe| {
             probe.kind == ProbeKind::Undo && probe.answer_count == probe.statements.len()
         };
         if probe.as_ref().is_some_and(undone) {
             return;
         }
+
         freshness.probes_cancelled = 0;
         let complete = |probe: &Probe| {
             let rows = probe.statements.iter().filter(|text| yields_row(text)).count();
@@ -367,6 +377,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
             self.session.on_probe_failed("the database gave no answer", cx);
             return;
         };
+
         let taken = frame::read_data_row(&row)
             .ok_or_else(|| "the answer is malformed".to_owned())
             .and_then(|columns| freshness.apply_probe_result(kind, &columns, gate, protocol, cx));
@@ -470,6 +481,7 @@ impl FreshnessTracker {
             | ProbeKind::LoginChange
             | ProbeKind::Data => {}
         }
+
         Ok(())
     }
 }

@@ -94,6 +94,7 @@ impl FreshnessTracker {
             self.start_catalog_check(cx);
             return true;
         }
+
         let stamp = gate.version();
         let known = self.checked_descriptions.take().filter(|known| known.version == stamp);
         let mut known = known.unwrap_or_else(|| CheckedDescriptions::new(stamp));

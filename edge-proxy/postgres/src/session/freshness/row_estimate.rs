@@ -55,6 +55,7 @@ impl<G: Gate> StatementDecider<'_, G> {
         if freshness.estimate.as_ref().is_some_and(|e| matches!(e.state, EstimateState::Awaited)) {
             return None;
         }
+
         let decision = gate.decide(text, cx.now);
         if freshness.reload == CatalogReloadState::Failed {
             freshness.reload = CatalogReloadState::Done;
@@ -69,6 +70,7 @@ impl<G: Gate> StatementDecider<'_, G> {
         if self.reload_catalog_to_retry_refusal(text, &decision, cx) {
             return None;
         }
+
         let Session { gate, freshness, .. } = self.session;
         if !gate.needs_estimate(&decision) {
             return Some(decision);
@@ -83,6 +85,7 @@ impl<G: Gate> StatementDecider<'_, G> {
         {
             return Some(gate.decide_with_estimate(text, *rows, cx.now));
         }
+
         freshness.estimate = Some(PlannerEstimate {
             text: text.into(),
             requested_at: cx.now,

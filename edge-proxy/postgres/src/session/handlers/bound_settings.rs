@@ -67,10 +67,12 @@ pub(crate) fn decide_at_bind(
     if decision.facts.settings.is_empty() || !decision.facts.settings.contains(UNBOUND_SETTING) {
         return None;
     }
+
     let mut names = Vec::new();
     frame::for_each_bind_value(bind, |_, value| {
         names.push(value.and_then(writ_sql::setting_name_from_bind_value))
     });
+
     let hints =
         StatementHints { parameters: ParameterValues::Bound(names), ..StatementHints::default() };
     let bound = gate.decide_with_hints(&decision.text, hints, now);
@@ -79,6 +81,7 @@ pub(crate) fn decide_at_bind(
     {
         return Some(bound);
     }
+
     let what = "the statement must be rewritten for this setting, but is already prepared";
     Some(gate.refuse(writ_model::sqlstate::REFUSED, what, "write the setting's name as a constant"))
 }

@@ -120,10 +120,12 @@ impl<G: Gate> Session<G> {
         if facts.leaves_no_session_state() {
             return;
         }
+
         self.freshness.ddl_race.note_run_time_name_resolution(facts);
         self.protocol.replies.block.note_statement_forwarded(facts);
         self.lease.pin_if_stateful(facts);
         self.changes.track_statement(decision);
+
         // An opaque statement may change anything (E2).
         let unknown = !facts.opaque.is_empty();
         if unknown || facts.session.contains(&SessionEffect::Names) {
@@ -142,6 +144,7 @@ impl<G: Gate> Session<G> {
             self.freshness.ddl_race.note_possible_commit(cx);
             self.freshness.stale.note_possible_rollback();
         }
+
         self.masking.screening.save_rules_for_later_reads(decision);
         self.masking.screening.track_retained_data(decision, &self.gate, &self.freshness);
         for cursor in &facts.cursors {
@@ -149,6 +152,7 @@ impl<G: Gate> Session<G> {
                 self.enforcer.usage.open_cursor(name.as_bytes(), &decision.policy.limits, *hold);
             }
         }
+
         if !facts.deallocates.is_empty() {
             self.protocol.prepared.generation += 1;
         }
@@ -158,6 +162,7 @@ impl<G: Gate> Session<G> {
                 known.push(Arc::clone(decision));
             }
         }
+
         if facts.kinds.contains(&StatementKind::Cursor)
             || facts.kinds.contains(&StatementKind::Discard)
         {
@@ -184,6 +189,7 @@ impl<G: Gate> RequestHandler<'_, G> {
             enforcer.throttle.end_request();
             return Some(0);
         }
+
         // A message that is already buffered needs no more memory.
         let fits = total_len <= client_message_bytes_max(tag)
             && (total_len <= protocol.frames.message_limit || rest.len() >= total_len);
@@ -202,23 +208,27 @@ impl<G: Gate> RequestHandler<'_, G> {
                 return None;
             }
         }
+
         if self.session.protocol.replies.copy_in == CopyInState::Running
             && !matches!(tag, b'c' | b'f' | b'S' | b'H')
         {
             self.end_on_invalid_message_in_copy(tag, cx);
             return None;
         }
+
         let Session { enforcer, protocol, .. } = self.session;
         if protocol.replies.must_wait_for_metered_statement(tag, &enforcer.usage) {
             protocol.replies.flush(cx);
             return None;
         }
+
         let whole = rest.get(..total_len)?;
         if self.session.enforcer.throttle.is_limited()
             && let Some(waits) = self.apply_rate_limit(header, cx)
         {
             return waits;
         }
+
         let Session { enforcer, protocol, lease, .. } = self.session;
         if !matches!(tag, b'X' | b'c' | b'f')
             && lease.must_await_connection(&protocol.replies, enforcer, cx)
@@ -229,6 +239,7 @@ impl<G: Gate> RequestHandler<'_, G> {
             protocol.replies.flush(cx);
             return None;
         }
+
         let step = self.on_message(tag, whole, cx);
         if step == MessageOutcome::Taken {
             self.session.freshness.reset_per_message_state();
@@ -301,6 +312,7 @@ impl<G: Gate> RequestHandler<'_, G> {
             b'E' => (false, ProtocolKind::Execute),
             _ => (false, ProtocolKind::Parse),
         };
+
         if self.session.lease.must_await_connection(
             &self.session.protocol.replies,
             &self.session.enforcer,
@@ -314,6 +326,7 @@ impl<G: Gate> RequestHandler<'_, G> {
         if simple && !self.session.protocol.replies.check_all_answered_or_flush(cx) {
             return None;
         }
+
         match self.session.admit(decision, protocol, None, cx) {
             AdmissionOutcome::Refuse(run) => send_failing_substitute(
                 &mut self.session.protocol,
@@ -325,6 +338,7 @@ impl<G: Gate> RequestHandler<'_, G> {
             ),
             AdmissionOutcome::Go(..) | AdmissionOutcome::Wait => return None,
         }
+
         self.session.enforcer.throttle.end_request();
         self.session.protocol.frames.client_discard = header.total_len;
         Some(0)

@@ -107,11 +107,13 @@ pub(crate) fn refuse_redefinition_under_cursor(
     if !changes {
         return None;
     }
+
     let in_text = facts.statements > 1 && runs_user_code_through_cursor(screening, facts);
     // Sync commits an implicit transaction, but is not a statement that could be refused.
     let at_sync = replies.awaits_sync
         && replies.transaction == TransactionStatus::Idle
         && screening.retained_data().is_some_and(|taken| taken.runs_code_at_commit());
+
     (in_text || at_sync).then(|| {
         gate.refuse(
             sqlstate::REFUSED,

@@ -21,6 +21,7 @@ impl<G: Gate> RequestHandler<'_, G> {
             let decision = refuse_non_ascii_name(gate);
             return self.refuse_extended_query(&decision, ProtocolKind::Parse, cx);
         }
+
         if what == b'S'
             && (protocol.replies.is_pooled_statement_pending(name, lease)
                 || protocol.replies.awaits_deallocate(name, cx))
@@ -36,9 +37,11 @@ impl<G: Gate> RequestHandler<'_, G> {
                 Some(Ok(())) => {}
             }
         }
+
         let Session { protocol, .. } = self.session;
         cx.out.control_buffer().extend_from_slice(whole);
         protocol.replies.mark_series_open();
+
         let prepared = if what == b'S' { protocol.prepared.statements.get(name) } else { None };
         let described = prepared.map(|prepared| {
             Box::new(DescribeTarget { name: name.into(), types: Arc::clone(&prepared.types) })
@@ -56,14 +59,17 @@ impl<G: Gate> RequestHandler<'_, G> {
             let decision = refuse_non_ascii_name(gate);
             return self.refuse_extended_query(&decision, ProtocolKind::Parse, cx);
         }
+
         if what == b'S'
             && (protocol.replies.is_pooled_statement_pending(name, lease)
                 || protocol.replies.awaits_deallocate(name, cx))
         {
             return MessageOutcome::Wait;
         }
+
         cx.out.control_buffer().extend_from_slice(whole);
         protocol.replies.mark_series_open();
+
         let undo = if what == b'S' {
             lease.note_prepared(name, None);
             protocol.prepared.set_statement(name, None)

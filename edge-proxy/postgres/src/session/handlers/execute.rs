@@ -74,9 +74,11 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
             let next = "use FETCH for a cursor, or bind again";
             return Some(Err(session.gate.refuse(sqlstate::UNKNOWN_PORTAL, what, next)));
         };
+
         let bind = Arc::clone(&portal.bind);
         let types = portal.types.clone();
         let grant = portal.grant;
+
         let stands =
             portal.version == session.gate.version() && portal.decision.facts.executes.is_empty();
         let decision = match stands {
@@ -90,6 +92,7 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
             let what = "names, definitions or rules changed between Bind and Execute";
             return Some(Err(session.gate.refuse(sqlstate::REFUSED, what, "bind again")));
         };
+
         if let Some(refused) = refuse_redefinition_under_cursor(
             &mut session.gate,
             &decision.facts,
@@ -98,6 +101,7 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         ) {
             return Some(Err(refused));
         }
+
         match session.protocol.prepared.refuse_portal_fetch(&decision.facts, &mut session.gate) {
             Some(_) if session.protocol.replies.awaits_reply_dropping_portals(0, cx) => None,
             Some(refused) => Some(Err(refused)),
@@ -116,11 +120,13 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         {
             return check;
         }
+
         let facts = &ruled.decision.facts;
         let policy = &ruled.decision.policy;
         if matches!(policy.verdict, Verdict::Deny(_)) {
             return LimitCheck::Kept;
         }
+
         // A suspended portal resumes even if its names have been redefined in the meantime.
         let suspends = self.row_limit > 0 && is_exposed_to_ddl_race(&session.gate, facts);
         ruled.metered = suspends
@@ -134,11 +140,13 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
             )
             || ruled.decision.is_measured
             || session.enforcer.has_approved_row_limit(&ruled.decision);
+
         if ruled.metered
             && let Some((what, next)) = why_limits_unenforceable(facts, &policy.limits)
         {
             return LimitCheck::Refused(session.gate.refuse(sqlstate::REFUSED, what, next));
         }
+
         match session.protocol.replies.must_delay_execute(
             &ruled.decision,
             ruled.metered,
@@ -164,6 +172,7 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         {
             return planned;
         }
+
         let bind = BindParameters { tail: bind, types: types.as_deref().unwrap_or_default() };
         if let Some(grant) = *grant {
             admit_fetch_under_used_grant(
@@ -196,9 +205,11 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
                 cx,
             );
         }
+
         if let Some(portal) = session.protocol.prepared.portals.get_mut(self.portal) {
             portal.grant = permit.grant();
         }
+
         if !decision.mask_write_backs.is_empty() || decision.rewritten.is_some() {
             let portal = session.protocol.prepared.portals.get(self.portal);
             let bind = portal.map(|portal| Arc::clone(&portal.bind));
@@ -210,15 +221,18 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
                 cx,
             );
         }
+
         session.masking.screening.describe_portal_if_inspected(
             self.portal,
             &decision,
             &mut session.protocol.replies,
             cx,
         );
+
         session.lease.sync_statement_names(&decision.facts, &mut session.protocol, cx);
         cx.out.statement_buffer(permit).extend_from_slice(whole);
         session.protocol.replies.mark_series_open();
+
         session.track_session_effects(&decision, cx);
         if !decision.facts.settings.is_empty() {
             bound_settings::note_setting_values(

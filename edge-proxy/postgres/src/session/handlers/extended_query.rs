@@ -155,9 +155,11 @@ impl<G: Gate> StatementMessage<G> for frame::ParseMessage<'_> {
         let types = self.types.into();
         let version = gate.version();
         let prepared = PreparedStatement { decision, types, described_types: None, version };
+
         if lease.handle_pooled_parse(self.name, &prepared, protocol, cx) {
             return;
         }
+
         if prepared.decision.changed_sql().is_none() && self.text.is_ascii() {
             cx.out.prepare_buffer(permit).extend_from_slice(whole);
         } else {
@@ -165,6 +167,7 @@ impl<G: Gate> StatementMessage<G> for frame::ParseMessage<'_> {
             write::parse_frame(self.name, text, self.types, cx.out.prepare_buffer(permit));
         }
         protocol.replies.mark_series_open();
+
         let undo = protocol.prepared.set_statement(self.name, Some(prepared));
         protocol.replies.pending.push_back(PendingReply::Parse(undo, None));
     }
@@ -200,6 +203,7 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
         let names = &session.protocol.prepared;
         let is_prepared_by_sql = names.by_sql.contains_key(self.statement);
         let known = if is_prepared_by_sql { None } else { names.statements.get(self.statement) };
+
         match known.cloned() {
             Some(prepared) => {
                 Some(session.decider().revalidate_prepared(self.statement, prepared, cx)?.map(
@@ -270,16 +274,19 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
         let is_binary = frame::has_binary_bind_values(self.tail);
         let types = is_binary.then(|| Arc::clone(renewed.prepared.known_parameter_types()));
         let decision = protocol.store_revalidated(self.statement, renewed, lease, cx);
+
         // The server plans the statement now, which may run functions.
         lease.pin_if_stateful(&decision.facts);
         cx.out.prepare_buffer(permit).extend_from_slice(whole);
         protocol.replies.mark_series_open();
+
         if self.portal.is_empty() {
             // The unnamed portal is replaced even if the Bind fails.
             enforcer.usage.forget_cursor(self.portal);
         } else {
             protocol.prepared.bound_portals.insert(truncate_portal_name(self.portal).into());
         }
+
         let version = gate.version();
         let bind = self.tail.into();
         let names = Arc::clone(gate.names());
@@ -288,6 +295,7 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
             admitted.1.decision = Arc::clone(&decision);
             protocol.recorded_binds.push_back((self.portal.into(), *admitted));
         }
+
         let generation = protocol.prepared.generation;
         let portal = Portal { decision, version, generation, names, bind, types, grant };
         enforcer.usage.open_cursor(self.portal, &portal.decision.policy.limits, false);
@@ -334,11 +342,13 @@ impl<G: Gate> StatementDecider<'_, G> {
                 bind_decision: None,
             }));
         }
+
         let fresh = self.decide_again(&prepared.decision.text, cx)?;
         let fresh = bound_settings::decide_at_parse(&mut self.session.gate, fresh, cx.now);
         if matches!(fresh.policy.verdict, Verdict::Deny(_)) {
             return Some(Err(fresh));
         }
+
         let differs = fresh.sql_to_send() != prepared.decision.sql_to_send();
         let prepared = PreparedStatement { decision: fresh, version, ..prepared };
         let needs_prepare = differs || !self.session.lease.backend_has_statement(name, &prepared);
@@ -377,15 +387,18 @@ impl<G: Gate> StatementDecider<'_, G> {
         let Some(prepared) = protocol.prepared.statements.get(name).cloned() else {
             return Some(Err(protocol.prepared.refuse_unknown_statement_name(name, gate)));
         };
+
         if lease.backend_has_statement(name, &prepared) {
             return Some(Ok(()));
         }
+
         // E1: decide the statement again before sending it, however long ago it was prepared.
         if self.refresh_names_before_bind(name, cx) == DecisionReadiness::Wait
             || !self.session.refresh_config(cx)
         {
             return None;
         }
+
         Some(self.revalidate_prepared(name, prepared, cx)?.map(|renewed| {
             drop(self.session.protocol.store_revalidated(
                 name,

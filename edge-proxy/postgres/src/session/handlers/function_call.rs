@@ -92,12 +92,14 @@ impl<G: Gate> StatementDecider<'_, G> {
             let what = "the OID in the fast-path function call is unknown";
             return Some(refuse_with_select_hint(&mut self.session.gate, what));
         };
+
         let decision = self.decide_decoded_sql(text.as_bytes(), cx)?;
         let Session { gate, enforcer, protocol, freshness, .. } = self.session;
         // Deciding loads the latest catalog, in which the function may have been renamed.
         if gate.function_call_text(call.oid, call.arguments) != Some(text) {
             return Some(refuse_with_select_hint(gate, "the function was renamed concurrently"));
         }
+
         Some(protocol.replies.refuse_masked_or_metered_call(
             decision,
             gate,

@@ -28,6 +28,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
         self.session.protocol.replies.copy_in = CopyInState::No;
         self.session.freshness.stale.note_possible_rollback();
         self.session.masking.guesses.on_command_failed(&self.session.protocol.replies);
+
         if code == sqlstate::CANCELLED.0.as_bytes()
             && let Some(PendingReply::Query(run) | PendingReply::Execute(run)) =
                 self.session.protocol.replies.pending.front_mut()
@@ -35,6 +36,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
             run.note_cancelled_by_server();
         }
         self.session.changes.note_rollback();
+
         match self.session.protocol.replies.pending.front_mut() {
             None | Some(PendingReply::Sync | PendingReply::OwnSync) => {
                 self.forward_error(whole, body, None, ErrorPositions::Kept, cx);
@@ -53,6 +55,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
                 let refusal = front.refusal().cloned();
                 let positions = self.session.protocol.error_position_mapping(body);
                 self.forward_error(whole, body, refusal.as_ref(), positions, cx);
+
                 self.session
                     .protocol
                     .replies
@@ -75,6 +78,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
                         cx,
                     );
                 }
+
                 if self.session.protocol.replies.skipping_to_sync {
                     // E1: the waiting message will be skipped, and the next one needs its own
                     // admission.
@@ -95,6 +99,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
         let before = cx.out.to_client.len();
         let own = if refusal.is_none() { masked_row_rejected_error(body) } else { None };
         let refusal = refusal.or(own.as_ref());
+
         let cleared = if refusal.is_none() {
             redact_diagnostic_fields(
                 &self.session.gate,
@@ -105,6 +110,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
         } else {
             None
         };
+
         let cleared = truncate_error_fields(
             self.session.enforcer.usage.meter.as_deref(),
             cleared.as_deref().unwrap_or(body),
@@ -114,6 +120,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
         let cleared = login
             .and_then(|it| it.add_privilege_hint_to_error(cleared.as_deref().unwrap_or(body)))
             .or(cleared);
+
         let body = cleared.as_deref().unwrap_or(body);
         let hides =
             self.session.protocol.must_redact_row_else_note_read(body, &self.session.gate, cx);
@@ -125,6 +132,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
             }
             None => cx.out.to_client.extend_from_slice(whole),
         }
+
         self.session.enforcer.usage.bytes_to_client += (cx.out.to_client.len() - before) as u64;
     }
 }
@@ -157,12 +165,14 @@ impl ProtocolState {
         if !quotes || field(b'D').is_empty() {
             return false;
         }
+
         let text = |name| {
             let text = self.charset.decode(field(name)).ok()?;
             String::from_utf8(text.into_owned()).ok()
         };
         // A missing or undecodable name could be any relation.
         let Some((schema, table)) = text(b's').zip(text(b't')) else { return true };
+
         let is_hidden = gate.must_redact_rows(&schema, &table);
         if !is_hidden {
             gate.note_row_quoted((&schema, &table), cx.now);
@@ -184,10 +194,12 @@ impl ProtocolState {
             .iter()
             .position(|p| matches!(p, PendingReply::Sync | PendingReply::OwnSync))
             .unwrap_or(self.replies.pending.len());
+
         self.replies.block.is_open_until_sync = false;
         self.replies.skipping_to_sync = end == self.replies.pending.len();
         // A reading of row counts is skipped with its statement.
         freshness.probe.take_if(|probe| probe.counts_rows());
+
         let mut runs = Vec::new();
         let mut skips_query = false;
         for mut pending in self.replies.pending.drain(..end).rev().collect::<Vec<_>>() {
@@ -201,6 +213,7 @@ impl ProtocolState {
             skips_query |= matches!(pending, PendingReply::Query(_));
             runs.extend(pending.into_running());
         }
+
         if skips_query && self.replies.skipping_to_sync {
             // One of the edge's own messages failed before a Query. The client waits for
             // ReadyForQuery and will not send Sync.
@@ -208,6 +221,7 @@ impl ProtocolState {
             self.replies.pending.push_back(PendingReply::Sync);
             self.replies.skipping_to_sync = false;
         }
+
         runs.reverse();
         runs
     }

@@ -102,6 +102,7 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
         }) {
             return check;
         }
+
         let policy = &ruled.decision.policy;
         let denied = matches!(policy.verdict, Verdict::Deny(_));
         ruled.metered = !denied
@@ -114,6 +115,7 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
                 &session.enforcer.usage,
             ) || ruled.decision.is_measured
                 || session.enforcer.has_approved_row_limit(&ruled.decision));
+
         match ruled
             .metered
             .then(|| {
@@ -157,6 +159,7 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
             &mut session.enforcer,
             cx,
         );
+
         // Admission may have set a limit since `bounds` ran.
         if metered || session.enforcer.has_approved_row_limit(&decision) {
             session.enforcer.start_meter(&run, None, session.gate.budgets(), cx.now);
@@ -177,12 +180,14 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
                 cx,
             );
         }
+
         session.lease.sync_statement_names(&decision.facts, &mut session.protocol, cx);
         session.lease.note_unnamed_dropped(&mut session.protocol.prepared);
         write::query_frame(
             session.protocol.encoded_sql(&decision),
             cx.out.statement_buffer(permit),
         );
+
         session.track_session_effects(&decision, cx);
         session.protocol.replies.push_query(run);
     }
@@ -209,12 +214,14 @@ impl ReplyTracker {
         if let Some(why) = why_limits_unenforceable(facts, &decision.policy.limits) {
             return Some(why);
         }
+
         if self.has_unfinished_series_work() && self.needs_implicit_tx(decision) {
             return Some((
                 "changed rows cannot be counted in the middle of an extended-query series",
                 "send Sync first",
             ));
         }
+
         // Another session's statement with the same name cannot be closed while a statement is
         // metered.
         (facts.changes_prepared_statements() && !lease.is_dedicated()).then_some((

@@ -39,16 +39,19 @@ impl<G: Gate> Session<G> {
             let used = self.on_upstream_bytes(rest, cx);
             return if used < rest.len() { used } else { used + self.on_upstream_bytes(next, cx) };
         }
+
         if !input.is_empty()
             && self.protocol.frames.upstream_forward == 0
             && self.reply_handler().must_withhold_result(input, cx)
         {
             return 0;
         }
+
         // Account for other sessions' use of shared budgets.
         if self.enforcer.usage.must_charge_eagerly() {
             self.enforcer.usage.charge(self.gate.budgets(), cx.now);
         }
+
         match self.freshness.ddl_race.is_discarding_replies() {
             true => self.reply_handler().discard_replies(input, cx),
             false => self.reply_handler().forward_replies(input, cx),
@@ -81,6 +84,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
             {
                 break None;
             }
+
             if protocol.frames.upstream_forward > 0 {
                 used += subtract_up_to(&mut protocol.frames.upstream_forward, rest.len());
                 continue;
@@ -91,10 +95,12 @@ impl<G: Gate> ReplyHandler<'_, G> {
                 from = used;
                 continue;
             }
+
             let header = match protocol.replies.parse_next_frame_header(rest, freshness) {
                 Ok(Some(header)) => header,
                 other => break other.err(),
             };
+
             let screen = masking.screening.rules_for_reply(header.tag, &protocol.replies);
             if screen.is_some() {
                 forward_byte_range_to_client(&mut enforcer.usage, input, from, used, cx);
@@ -103,6 +109,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
                     break None;
                 }
             }
+
             let Some(action) = self.meter_and_index_frame(header, rest, cx) else { break None };
             let Session { gate, enforcer, protocol, freshness, masking, .. } = self.session;
             let usage = &mut enforcer.usage;
@@ -112,11 +119,13 @@ impl<G: Gate> ReplyHandler<'_, G> {
                 protocol.frames.upstream_discard = header.total_len;
                 continue;
             }
+
             if screen.is_none() && freshness.is_streamed_message(header.tag) {
                 usage.rows_seen += u64::from(usage.is_counting);
                 protocol.frames.upstream_forward = header.total_len;
                 continue;
             }
+
             let Some(whole) = rest.get(..header.total_len) else { break None };
             if let Some(screen) = screen {
                 masking.screening.screen_and_forward(&screen, whole, gate, replies, usage, cx);
@@ -132,6 +141,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
             }
             used += header.total_len;
         };
+
         forward_byte_range_to_client(&mut self.session.enforcer.usage, input, from, used, cx);
         self.report_fault_and_charge_usage(fault, cx);
         used
@@ -174,18 +184,21 @@ impl<G: Gate> ReplyHandler<'_, G> {
                     break;
                 }
             };
+
             let Session { protocol, freshness, .. } = self.session;
             if freshness.is_streamed_message(header.tag) {
                 protocol.frames.upstream_discard = header.total_len;
                 used += subtract_up_to(&mut protocol.frames.upstream_discard, rest.len());
                 continue;
             }
+
             let Some(whole) = rest.get(..header.total_len) else { break };
             used += header.total_len;
             if self.is_forwarded_while_discarding(header.tag, cx) {
                 self.dispatch_reply(header.tag, whole, cx);
                 continue;
             }
+
             let start = cx.out.to_client.len();
             let counted = self.session.enforcer.usage.bytes_to_client;
             match self.session.protocol.replies.is_pass_through(header.tag) {
@@ -202,6 +215,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
             }
             self.session.enforcer.usage.bytes_to_client = counted;
         }
+
         used
     }
 
@@ -221,6 +235,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
     fn dispatch_reply(&mut self, tag: u8, whole: &[u8], cx: &mut StepContext<'_>) {
         let Session { gate, enforcer, protocol, freshness, masking, .. } = self.session;
         let body = whole.get(HEADER_BYTES..).unwrap_or_default();
+
         match (tag, protocol.replies.pending.front()) {
             (b'N' | b'E', Some(PendingReply::Own { .. }))
                 if freshness.probe.as_ref().is_some_and(Probe::counts_rows) =>
@@ -314,6 +329,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
         {
             return;
         }
+
         protocol.replies.copy_in = CopyInState::No;
         let mut rest = body;
         let command =
@@ -321,11 +337,13 @@ impl<G: Gate> ReplyHandler<'_, G> {
         if command == b"PREPARE" && !login.has_connection_set_aside() {
             protocol.prepared.note_prepare_succeeded(&protocol.replies.pending);
         }
+
         match tag {
             b'C' => masking.guesses.on_command_complete(command, gate, &protocol.replies, cx),
             b's' => charge_suspended_portal_guesses(gate, &protocol.replies, cx),
             _ => {}
         }
+
         if self.session.enforcer.usage.meter.is_some()
             && self.meter_command_complete(whole, command, cx) == FrameAction::Drop
         {
@@ -336,6 +354,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
             }
             return;
         }
+
         self.session.protocol.send_command_complete(whole, &mut self.session.enforcer.usage, cx);
         match self.session.protocol.replies.pending.front_mut() {
             Some(PendingReply::Query(run)) if tag != b's' => {
@@ -362,6 +381,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
             }
             _ => self.end_on_unexpected_reply("an unexpected command completion", cx),
         }
+
         self.note_statement_end(cx);
     }
 
@@ -391,12 +411,14 @@ impl<G: Gate> ReplyHandler<'_, G> {
             Some(b'T') => TransactionStatus::Open,
             _ => TransactionStatus::Failed,
         });
+
         if self.session.protocol.replies.transaction != TransactionStatus::Idle {
             if self.session.protocol.replies.pending.is_empty() {
                 self.session.freshness.ddl_race.on_transaction_status(true, cx);
             }
             return;
         }
+
         self.session
             .changes
             .end_transaction(failed, self.session.protocol.replies.pending.is_empty());
@@ -404,16 +426,19 @@ impl<G: Gate> ReplyHandler<'_, G> {
         if let Some(login) = &mut self.session.login.limited {
             login.end_transaction(&self.session.protocol.replies.pending);
         }
+
         if !self.session.protocol.replies.pending.is_empty() {
             // Messages sent after this Sync are already in the next transaction. Their changes are
             // handled when it ends.
             return;
         }
+
         // The transaction's DDL is now either committed or gone.
         self.session.freshness.ddl_race.on_transaction_status(false, cx);
         self.session.masking.screening.drop_non_holdable_cursors(&mut self.session.enforcer.usage);
         self.session.freshness.stale.note_possible_rollback();
         self.session.freshness.stale.names_in_transaction = false;
+
         if self.session.freshness.stale.catalog_in_transaction {
             self.session.freshness.stale.catalog_in_transaction = false;
             // Dropping the session's own catalog cannot fail.
@@ -434,6 +459,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
         {
             return;
         }
+
         match protocol.replies.pending.front() {
             Some(PendingReply::Query(_)) => {
                 if let Some(run) =
@@ -466,6 +492,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
                 return;
             }
         }
+
         protocol.replies.copy_in = CopyInState::No;
         masking.guesses.on_transaction_status(body, gate, cx);
         self.on_transaction_status(body, cx);
@@ -541,6 +568,7 @@ impl ReplyTracker {
             }
             _ => false,
         };
+
         if expected
             && let Some(PendingReply::Close(undo)) = self.pending.pop_front()
             && let Some(portal) = undo.portal()

@@ -98,6 +98,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
         else {
             return;
         };
+
         match (take_implicit_tx(&mut self.session.enforcer.usage), status) {
             (ImplicitTransaction::Begin(permit), b'T') => {
                 let Session { enforcer, protocol, freshness, .. } = self.session;
@@ -110,11 +111,13 @@ impl<G: Gate> ReplyHandler<'_, G> {
                     &mut enforcer.usage,
                     cx,
                 );
+
                 write::query_frame(
                     protocol.encoded_sql(&decision),
                     cx.out.statement_buffer(permit),
                 );
                 self.session.track_session_effects(&decision, cx);
+
                 set_implicit_tx(
                     &mut self.session.enforcer.usage,
                     ImplicitTransaction::Inside(BytesMut::new()),
@@ -148,6 +151,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
                 return;
             }
         }
+
         let Session { gate, enforcer, protocol, masking, .. } = self.session;
         send_to_client(&mut enforcer.usage, whole, cx);
         record_statement_outcome(gate, &run, false, &mut protocol.prepared, enforcer, cx);
@@ -193,6 +197,7 @@ impl ReplyTracker {
         let Some(PendingReply::Query(run)) = self.pending.pop_front() else {
             return FrameAction::Pass;
         };
+
         let ok = body.first() == Some(&b'T') && run.sqlstate.is_none() && run.refusal.is_none();
         if ok {
             write::query_frame(b"COMMIT", cx.out.control_buffer());
@@ -202,6 +207,7 @@ impl ReplyTracker {
             write::query_frame(b"ROLLBACK", cx.out.control_buffer());
             set_implicit_tx(usage, ImplicitTransaction::Rollback(1));
         }
+
         self.pending.push_back(PendingReply::Wrap(run));
         FrameAction::Drop
     }

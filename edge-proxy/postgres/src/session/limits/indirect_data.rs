@@ -21,6 +21,7 @@ pub(crate) fn truncate_error_fields(
     body: &[u8],
 ) -> Option<Vec<u8>> {
     meter.filter(|it| it.limits.needs_output_counting() && body.len() > FIELD_BYTES_MAX)?;
+
     let mut rest = body;
     let mut out = Vec::new();
     while let Some([code]) = frame::take_array(&mut rest)
@@ -38,6 +39,7 @@ pub(crate) fn truncate_error_fields(
         }
         out.push(0);
     }
+
     out.push(0);
     Some(out)
 }

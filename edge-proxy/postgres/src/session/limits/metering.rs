@@ -104,6 +104,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
     ) -> FrameAction {
         let Session { enforcer, protocol, freshness, masking, changes, .. } = self.session;
         let Some(meter) = &mut enforcer.usage.meter else { return FrameAction::Pass };
+
         // A notice can carry data, so it counts as a row.
         let is_data = matches!(header.tag, b'D' | b'd' | b'N') && freshness.probe.is_none();
         if meter.stage != MeterStage::Counting {
@@ -114,12 +115,14 @@ impl<G: Gate> ReplyHandler<'_, G> {
                 is_data || (has_begun && matches!(header.tag, b'T' | b't' | b'n' | b'H' | b'c'));
             return if silent { FrameAction::Drop } else { FrameAction::Pass };
         }
+
         // Rows are streamed. A notice is seen repeatedly until it is complete, and must be counted
         // only once.
         let is_there = header.tag != b'N' || rest.len() >= header.total_len;
         if !is_data || !is_there {
             return FrameAction::Pass;
         }
+
         if header.tag == b'N' {
             enforcer.usage.rows_seen += u64::from(enforcer.usage.is_counting);
         }
@@ -149,6 +152,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
         let Session { gate, enforcer, protocol, masking, changes, .. } = self.session;
         let Some(meter) = &mut enforcer.usage.meter else { return FrameAction::Pass };
         meter.engine.completed_count = meter.engine.completed_count.saturating_add(1);
+
         if meter.stage == MeterStage::Counting
             && let Some(run) =
                 protocol.replies.pending.front().and_then(PendingReply::running_statement)
@@ -177,6 +181,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
                 );
             }
         }
+
         let statements = match protocol.replies.pending.front() {
             Some(PendingReply::Query(run)) => run.decision.facts.statements,
             _ => 0,
@@ -191,6 +196,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
                 FrameAction::Pass
             };
         }
+
         if matches!(protocol.replies.pending.front(), Some(PendingReply::Execute(_))) {
             protocol.replies.fail_tx_after_over_limit_execute(&mut enforcer.usage, cx);
         }
@@ -262,6 +268,7 @@ impl ReplyTracker {
             | CutoffReason::Approved(_) => guesses.on_row_limit_exceeded(self),
             _ => guesses.on_command_failed(self),
         }
+
         if let Some(meter) = &mut usage.meter {
             meter.stage = MeterStage::Cut;
         }

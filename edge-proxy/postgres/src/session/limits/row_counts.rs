@@ -202,6 +202,7 @@ pub(crate) fn on_row_count_notice_or_error<G: Gate>(
         }
         return;
     }
+
     freshness.probe = None;
     protocol.replies.pending.retain(|pending| !matches!(pending, PendingReply::Own { .. }));
     let is_first =
@@ -210,5 +211,6 @@ pub(crate) fn on_row_count_notice_or_error<G: Gate>(
         // The server skips the Query, and everything else until Sync.
         write::empty_frame(b'S', cx.out.control_buffer());
     }
+
     session.reply_handler().on_error_response(whole, body, cx);
 }

@@ -37,6 +37,7 @@ impl<G: Gate> RequestHandler<'_, G> {
             b'E' => RequestKind::Execute,
             _ => return None,
         };
+
         match self.session.enforcer.throttle.check(kind, cx.now) {
             ThrottleOutcome::Proceed => return None,
             ThrottleOutcome::Wait => {}

@@ -106,6 +106,7 @@ pub fn set_initial_login<G: Gate>(session: &mut Session<G>, kind: LoginKind) {
         kind.as_str(),
         session.profile().database
     );
+
     session.login.limited = Some(Box::new(LimitedSession {
         kind,
         hint,
@@ -128,6 +129,7 @@ pub(super) fn note_statement_forwarded(
 ) {
     let Some(login) = login_state.limited.as_deref_mut() else { return };
     let facts = &decision.facts;
+
     let reads_activity =
         facts.reads.iter().any(|it| it.name == "pg_stat_activity" && it.schema == "pg_catalog");
     if reads_activity
@@ -145,9 +147,11 @@ pub(super) fn note_statement_forwarded(
         };
         cx.out.send_diagnostic(&notice, protocol.charset, b'N');
     }
+
     if login.kind != LoginKind::Writer {
         return;
     }
+
     login.transfer_count = 0;
     login.has_run_statement = true;
     if login.main_login.is_none() {

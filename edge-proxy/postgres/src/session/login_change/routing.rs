@@ -112,6 +112,7 @@ pub(crate) fn route_statement_to_login<G: Gate>(
         }
         (_, false) => return None,
     };
+
     match outcome {
         Ok(waits) => waits.then_some(LimitCheck::Wait),
         Err((what, next_step)) => {
@@ -145,6 +146,7 @@ fn route_from_writer_role<G: Gate>(
             if !session.protocol.replies.check_all_answered_or_flush(cx) {
                 return Ok(true);
             }
+
             if is_maintenance(facts)
                 && !facts.writes.is_empty()
                 && session.changes.settings.most_significant_change() == SettingChange::Any
@@ -152,6 +154,7 @@ fn route_from_writer_role<G: Gate>(
                 let reason = "this session has changed settings that could affect the rows which the statement stores for everybody";
                 return Err((reason.to_owned(), "run it in a new session"));
             }
+
             let is_free = writer_session(&session.login)
                 .is_some_and(|login| can_change_login(&session.protocol.replies, login));
             if is_free && !may_reference_temp_relation(&session.gate, decision) {
@@ -292,6 +295,7 @@ pub(crate) fn route_and_recheck_approved<G: Gate>(
         if !session.protocol.replies.check_all_answered_or_flush(cx) {
             return None;
         }
+
         // At Execute the portal exists, and cannot move.
         let is_free = protocol != ProtocolKind::Execute
             && !may_reference_temp_relation(&session.gate, decision)
@@ -313,11 +317,13 @@ pub(crate) fn route_and_recheck_approved<G: Gate>(
             return Some(Err(IN_TRANSACTION_MESSAGE.to_owned()));
         }
     }
+
     // C4: the names were resolved on another connection when the statement was approved.
     let is_same = held.decision().sql_to_send() == decision.sql_to_send()
         && held.decision().policy.rules == decision.policy.rules;
     if !is_same && writer_session(&session.login).is_some_and(|login| login.main_login.is_some()) {
         return Some(Err(MEANING_DIFFERS_MESSAGE.to_owned()));
     }
+
     session.decider().advance_approval_recheck(&mut held.recheck, decision, protocol, cx)
 }

@@ -177,6 +177,7 @@ pub fn on_main_login_connect_result<G: Gate>(
 ) {
     let Some(login) = session.login.limited.as_deref_mut() else { return };
     let Some(transfer) = &mut login.transfer else { return };
+
     match connected {
         Ok(names) => {
             let lease = std::mem::replace(
@@ -190,6 +191,7 @@ pub fn on_main_login_connect_result<G: Gate>(
         }
         Err(reason) => login.failure = Some(reason),
     }
+
     restore_session_state(
         &mut session.login,
         &mut session.protocol.replies,

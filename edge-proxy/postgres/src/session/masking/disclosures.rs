@@ -74,6 +74,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
         {
             collector.record_deferred_error(&mut enforcer.recorder, cx.journal, cx.now);
         }
+
         let run = match (header.tag, pending.front()) {
             // The edge describes a portal just before its Execute.
             (b'T', Some(PendingReply::Description)) => {
@@ -87,11 +88,13 @@ impl<G: Gate> ReplyHandler<'_, G> {
         };
         // The server's answer to a refused statement is the error that the edge provoked.
         let Some(run) = run.filter(|it| it.refusal.is_none() || header.tag != b'E') else { return };
+
         let plan = || masking.screening.disclosure_plan(&run.decision);
         let Some(collector) = enforcer.disclosure_collector(run.number, plan, cx.journal, cx.now)
         else {
             return;
         };
+
         let reader = &mut masking.on_demand.get_or_insert_default().disclosed_rows;
         match (header.tag, rest.get(..header.total_len).map(frame::body)) {
             (b'T', Some(body)) => {

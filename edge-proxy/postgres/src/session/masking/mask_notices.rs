@@ -69,9 +69,11 @@ impl MaskingState {
             warn_masks_stored(protocol, decision, enforcer, cx);
             self.warn_computed_on_masks(decision, protocol, &mut enforcer.usage, cx);
         }
+
         if decision.mask_write_backs.is_empty() {
             return;
         }
+
         let mut values = Vec::new();
         frame::for_each_bind_value(bind, |_, value| values.push(value));
         let values = WrittenBackValues(values);
@@ -80,11 +82,13 @@ impl MaskingState {
             .iter()
             .filter(|back| values.is_assigned_value_a_mask(back))
             .collect();
+
         let left = back.iter().filter(|column| !column.is_ordinary_value || back.len() > 1);
         let left: Vec<&str> = left.map(|column| column.column.as_str()).collect();
         if left.is_empty() {
             return;
         }
+
         let notice = DiagnosticMessage {
             severity: "NOTICE",
             code: SqlState("00000"),
@@ -155,12 +159,14 @@ fn warn_masks_stored(
     } else {
         return;
     };
+
     let read =
         decision.touched_columns.iter().filter(|column| !column.tag.is_empty() && !column.written);
     // `excluded.column` counts as a read, but it is the client's own value.
     if decision.facts.rows.upserts && read.clone().next().is_none() {
         return;
     }
+
     let read = read.map(|c| format!("{}.{}.{}", c.schema, c.relation, c.column));
     let notice = DiagnosticMessage {
         severity: "NOTICE",

@@ -182,6 +182,7 @@ impl ScreeningState {
                 known.push(opened);
             }
         }
+
         let may_store = freshness.stale.names || has_temporary_relations(gate);
         if may_store
             && !facts.reads.is_empty()
@@ -212,10 +213,12 @@ impl ScreeningState {
             && !(decision.facts.statements == 1
                 && decision.facts.session.contains(&SessionEffect::Undo))
             && !replies.stays_in_failed_block();
+
         let run = self.retained_data().map(|taken| taken.cursors_run_by(&decision.facts, ends));
         for name in run.unwrap_or_default() {
             let known = self.retained_data().and_then(|taken| taken.cursors.get_mut(&name));
             let Some(known) = known else { continue };
+
             let mut replaced = false;
             // At the limit, further cursors with this name were not tracked.
             let mut outdated = known.len() >= PREPARES_PER_NAME_MAX;
@@ -236,6 +239,7 @@ impl ScreeningState {
                     opened.version = stamp;
                 }
             }
+
             let name = String::from_utf8_lossy(&name);
             let what = match (outdated, replaced) {
                 (false, false) => continue,
@@ -248,6 +252,7 @@ impl ScreeningState {
             };
             return Some(gate.refuse(sqlstate::REFUSED, &what, "close it and open it again"));
         }
+
         None
     }
 }

@@ -55,6 +55,7 @@ impl UncommittedGuesses {
         if decision.guesses_per_row == 0 && !looks {
             return None;
         }
+
         let bits = gate.budgets().bits_left(&decision.policy.limits, cx.now)?;
         let enough = if looks {
             // A multi-row change makes many guesses at once, and may not have been rolled back yet.
@@ -69,6 +70,7 @@ impl UncommittedGuesses {
         if enough {
             return None;
         }
+
         let message = DiagnosticMessage::error(
             sqlstate::LIMIT_REACHED,
             format!(
@@ -93,11 +95,13 @@ impl UncommittedGuesses {
             Some(false) => return self.discard_after_commit(),
             None => {}
         }
+
         self.last_bits = 0;
         let Some(PendingReply::Query(run) | PendingReply::Execute(run)) = replies.pending.front()
         else {
             return;
         };
+
         if run.decision.leaks_after_commit {
             let freed = match command_tag_counts_changed_rows(tag)
                 && !run.decision.facts.uncounted_changes
@@ -107,6 +111,7 @@ impl UncommittedGuesses {
             };
             charge_leaked_bits(gate, freed.saturating_sub(count_upsert_guesses(&run.decision)), cx);
         }
+
         let bits = u64::from(run.decision.guesses_per_row);
         if bits > 0 {
             let uncounted =

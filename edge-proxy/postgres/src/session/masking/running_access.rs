@@ -46,6 +46,7 @@ pub fn lost_access_reason<G: Gate>(
     if running.is_empty() {
         return None;
     }
+
     let stamp = gate.version();
     if let Err(reason) = gate.refresh(cx.now) {
         return Some(reason);
@@ -53,10 +54,12 @@ pub fn lost_access_reason<G: Gate>(
     if gate.version() != stamp {
         freshness.ddl_race.note_config_refreshed(&protocol.replies);
     }
+
     // New definitions and their classifications are a matter for `ddl_race`, which keeps the session.
     if !gate.take_access_change() {
         return None;
     }
+
     let names = Arc::clone(gate.names());
     let is_lost = |before: &Arc<PostgresDecision>| {
         // The same facts are decided, because the statement itself may have changed what its names mean.

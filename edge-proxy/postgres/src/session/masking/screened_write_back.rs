@@ -26,8 +26,10 @@ fn writes_back_redacted_text(
     if !(may_have(&decision.text) || may_have(bind)) || text.contains(VERBATIM_COMMENT) {
         return false;
     }
+
     let mut parameters = Vec::new();
     frame::for_each_bind_value(bind, |_, value| parameters.push(value));
+
     let is_screened = |given: GivenValue<'_>| {
         let number = given.token.strip_prefix('$').and_then(|it| it.parse::<usize>().ok());
         let parameter = number.and_then(|number| *parameters.get(number.checked_sub(1)?)?);
@@ -44,6 +46,7 @@ fn writes_back_redacted_text(
         };
         reaches && looks_redacted(value)
     };
+
     writ_sql::find_literals_and_parameters(&text)
         .is_none_or(|values| values.into_iter().any(is_screened))
 }

@@ -172,6 +172,7 @@ impl ScreeningState {
             Some(row) => send_frame_parts(usage, b'D', &[&row], cx),
             None => send_to_client(usage, whole, cx),
         }
+
         match tag {
             b'T' => return self.set_plan_from_row_description(frame::body(whole), replies),
             b'H' => {
@@ -180,6 +181,7 @@ impl ScreeningState {
             }
             _ => {}
         }
+
         usage.rows_seen += u64::from(usage.is_counting);
         let passed = cx.out.to_client.get_mut(start..).unwrap_or_default();
         let Some(detect) = gate.detector() else { return };

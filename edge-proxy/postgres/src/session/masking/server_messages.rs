@@ -150,10 +150,12 @@ impl<G: Gate> ReplyHandler<'_, G> {
         if self.session.protocol.replies.pending.is_empty() && !self.session.refresh_config(cx) {
             return;
         }
+
         let Session { gate, enforcer, protocol, masking, .. } = self.session;
         let Some(hidden) = gate.redaction_rules() else {
             return send_to_client(&mut enforcer.usage, whole, cx);
         };
+
         let mut rest = body;
         let sender = frame::take_array::<4>(&mut rest).unwrap_or_default();
         let channel = frame::take_cstr(&mut rest).unwrap_or_default();
@@ -161,6 +163,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
         let Some(seen) = redact_bytes(gate, payload, &hidden, protocol) else {
             return send_to_client(&mut enforcer.usage, whole, cx);
         };
+
         if !std::mem::replace(&mut masking.screening.sent_mask_notice, true) {
             let start = cx.out.to_client.len();
             cx.out.send_diagnostic(&redaction_notice(), protocol.charset, b'N');
@@ -207,14 +210,17 @@ pub(crate) fn redact_diagnostic_fields(
                 .concat(),
         );
     }
+
     let of_value = frame::error_field(body, b'C').is_some_and(|code| code.starts_with(b"22"));
     let of_code = is_raised_by_user_code(body);
     // PostgreSQL's own data errors can quote a value that screening would hide in a result.
     if !(of_code || of_value && is_running_statement_screened(&protocol.replies)) {
         return None;
     }
+
     let hidden = gate.redaction_rules()?;
     let is_of_server = is_server_message_of_stored_code(body) && !field(b'C').starts_with(b"P0");
+
     let mut rest = body;
     let mut out = Vec::with_capacity(body.len());
     let mut changed = false;
@@ -241,11 +247,13 @@ pub(crate) fn redact_diagnostic_fields(
             }
             _ => None,
         };
+
         changed |= seen.is_some();
         out.push(code);
         out.extend_from_slice(seen.as_deref().unwrap_or(value));
         out.push(0);
     }
+
     out.push(0);
     changed.then_some(out)
 }

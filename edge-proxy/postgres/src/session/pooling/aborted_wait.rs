@@ -106,11 +106,13 @@ impl<G: Gate> Session<G> {
             b'C' | b'D' => return Some(aborted_wait_error(code)),
             _ => return None,
         };
+
         let message = aborted_wait_error(code);
         let decision: Arc<PostgresDecision> =
             decision.unwrap_or_else(|| self.gate.refuse(code, &message.message, &message.hint));
         let types = types.as_deref().unwrap_or_default();
         let bind = bind.map(|tail| BindParameters { tail, types });
+
         let run = writ_enforcement::record_unrunnable_statement(
             &mut self.admission_engine(protocol, bind, cx),
             &decision,
@@ -124,6 +126,7 @@ impl<G: Gate> Session<G> {
             &mut self.enforcer,
             cx,
         );
+
         Some(message)
     }
 }
@@ -144,11 +147,13 @@ impl<G: Gate> RequestHandler<'_, G> {
             send_ready_for_query(&mut enforcer.usage, cx);
             return true;
         }
+
         let ConnectionLease::None { abort_code, .. } = lease else { return false };
         let Some(code) = abort_code.take() else { return false };
         if lease.clear_connection_request() {
             cx.out.effects.push(Effect::StopAcquiring);
         }
+
         let held = self.session.abandon_admission("cancelled by the client", cx);
         let error = held.or_else(|| self.session.record_statement_not_run(tag, whole, code, cx));
         let Session { enforcer, protocol, freshness, lease, .. } = self.session;
@@ -158,6 +163,7 @@ impl<G: Gate> RequestHandler<'_, G> {
             enforcer.usage.bytes_to_client += (cx.out.to_client.len() - before) as u64;
             protocol.replies.skipping_to_sync = !matches!(tag, b'Q' | b'F');
         }
+
         match tag {
             b'Q' => lease.note_unnamed_dropped(&mut protocol.prepared),
             b'P' => protocol.prepared.forget_unnamed_statement(whole),
@@ -166,6 +172,7 @@ impl<G: Gate> RequestHandler<'_, G> {
         if matches!(tag, b'Q' | b'F' | b'S') {
             send_ready_for_query(&mut enforcer.usage, cx);
         }
+
         freshness.reset_per_message_state();
         enforcer.throttle.end_request();
         true

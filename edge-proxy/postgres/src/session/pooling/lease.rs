@@ -162,6 +162,7 @@ impl ConnectionLease {
         let ConnectionLease::None { is_requested, abort_code } = self else {
             return matches!(*self, ConnectionLease::Changing);
         };
+
         if replies.skipping_to_sync || abort_code.is_some() {
             // The message is answered without a connection.
             return true;
@@ -169,6 +170,7 @@ impl ConnectionLease {
         if votes {
             return false;
         }
+
         if !std::mem::replace(is_requested, true) {
             cx.out.effects.push(Effect::Acquire);
         }
@@ -299,11 +301,13 @@ impl ConnectionLease {
         };
         write::close_frame(b'S', name, out);
         write::parse_frame(name, text, &prepared.types, out);
+
         let before = protocol.prepared.statements.get(name).cloned().map(Box::new);
         let undo = match undo {
             UndoRecord::Nothing => UndoRecord::Statement(name.into(), before),
             undo => undo,
         };
+
         protocol.replies.pending.push_back(PendingReply::Renewal(UndoRecord::Nothing));
         protocol.replies.pending.push_back(PendingReply::Renewal(undo));
         protocol.replies.mark_series_open();
@@ -405,6 +409,7 @@ impl ConnectionLease {
         if self.is_dedicated() {
             return false;
         }
+
         if !name.is_empty()
             && let ConnectionLease::Shared {
                 backend: BackendStatements { changed_by_sql: false, .. },
@@ -418,6 +423,7 @@ impl ConnectionLease {
             }
             return false;
         }
+
         if !name.is_empty()
             && self.backend_has_identical_statement(name, prepared)
             && !protocol.replies.may_be_in_failed_transaction()
@@ -430,6 +436,7 @@ impl ConnectionLease {
             protocol.replies.pending.push_back(PendingReply::Known(undo));
             return true;
         }
+
         self.close_conflicting_statement(name, &mut protocol.replies, cx);
         self.note_prepared(name, Some(prepared));
         false

@@ -48,6 +48,7 @@ fn pin_reason_for_statement_kind(kind: StatementKind) -> Option<&'static str> {
 pub(crate) fn pin_reason(facts: &StatementFacts) -> Option<&'static str> {
     let held = |cursor: &CursorUse| matches!(cursor, CursorUse::Declare { hold: true, .. });
     let session = |effect| facts.session.contains(&effect);
+
     if !facts.opaque.is_empty() {
         Some("a part that is not known")
     } else if !facts.settings.is_empty() || session(SessionEffect::ReadWrite) {

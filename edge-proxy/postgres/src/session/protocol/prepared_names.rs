@@ -183,6 +183,7 @@ impl PreparedNames {
             self.portals.clear();
             return self.bound_portals.clear();
         }
+
         let mut later = HashSet::<&[u8], ahash::RandomState>::default();
         let mut changed = HashSet::<&[u8], ahash::RandomState>::default();
         for pending in unanswered {
@@ -190,6 +191,7 @@ impl PreparedNames {
             let Some(UndoRecord::Portal(name, before)) = pending.undo_record_mut() else {
                 continue;
             };
+
             // The name's previous portal is gone, unless an earlier pending message created it.
             if changed.insert(name) {
                 *before = None;
@@ -198,6 +200,7 @@ impl PreparedNames {
                 later.insert(&**name);
             }
         }
+
         self.portals.retain(|name| later.contains(name));
         let later: HashSet<&[u8], ahash::RandomState> =
             later.into_iter().map(truncate_portal_name).collect();

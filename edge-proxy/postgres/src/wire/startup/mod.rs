@@ -181,12 +181,14 @@ impl StartupNegotiation {
         let Some(length) = take_array(&mut rest) else {
             return StartupAction::Read(LENGTH_BYTES.saturating_sub(received.len()));
         };
+
         // A length that does not fit in a usize is too large anyway.
         let length = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
         let head = LENGTH_BYTES + CODE_BYTES;
         if length < head {
             return StartupAction::Close(format!("a start-up packet of {length} bytes"));
         }
+
         let Some(code) = take_array(&mut rest) else {
             return StartupAction::Read(head.saturating_sub(received.len()));
         };
@@ -194,6 +196,7 @@ impl StartupNegotiation {
         if length > LENGTH_BYTES + STARTUP_BYTES_MAX {
             return reject_oversized(length, code);
         }
+
         match received.len() {
             less if less < length => StartupAction::Read(length - less),
             more if more > length => {
@@ -215,6 +218,7 @@ impl StartupNegotiation {
                 if self.tls {
                     return StartupAction::Decline;
                 }
+
                 // One encryption is enough.
                 self.tls = true;
                 self.gssenc_settled = true;
@@ -296,12 +300,14 @@ fn parse_parameters(
     let mut startup =
         StartupMessage { parameters: Vec::new(), requested, unknown_options: Vec::new() };
     let mut rest = body;
+
     loop {
         let name = take_cstr(&mut rest).ok_or(LAYOUT)?;
         if name.is_empty() {
             return if rest.is_empty() { Ok(startup) } else { Err(LAYOUT) };
         }
         let value = take_cstr(&mut rest).ok_or(LAYOUT)?;
+
         let text = |bytes| std::str::from_utf8(bytes).map(str::to_owned);
         // Stricter than PostgreSQL, which allows other encodings: Writ's names are UTF-8.
         let not_utf8 = |_| "a start-up parameter is not UTF-8";

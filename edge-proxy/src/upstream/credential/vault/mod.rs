@@ -130,11 +130,13 @@ fn login_from_response(
         // Vault is sealed, in standby or overloaded.
         status => return Err(StoreError::Unavailable(format!("returned {status}"))),
     }
+
     if !answer["data"].is_object() {
         return Err(StoreError::Unavailable(
             "did not return a KV version 2 secret or a static role".into(),
         ));
     }
+
     let data = &answer["data"];
     // A static role has no lease. Its `ttl` is the time until the next rotation.
     let (fields, username, lifetime) = match reference.is_static_role() {
@@ -153,6 +155,7 @@ fn login_from_response(
                 .map_or(SecretLifetime::Unlimited, SecretLifetime::Expires),
         ),
     };
+
     match fields[reference.field()].as_str().filter(|it| !it.is_empty()) {
         Some(password) => Ok((StoredLogin::new(username, password), lifetime)),
         None if fields.is_null() => {
@@ -178,18 +181,21 @@ impl VaultAddress {
             Some(("http", rest)) => (false, rest),
             _ => return Err(wrong("is not https://HOST:PORT")),
         };
+
         let rest = rest.strip_suffix('/').unwrap_or(rest);
         let authority: axum::http::uri::Authority =
             rest.parse().map_err(|_| wrong("is not https://HOST:PORT"))?;
         if rest.contains('@') {
             return Err(wrong("must not contain a user name; the token identifies the edge"));
         }
+
         let host = authority.host().trim_matches(['[', ']']).to_owned();
         let loopback =
             host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
         if !tls && !loopback {
             return Err(wrong("would send the token in clear text; use https"));
         }
+
         let port = authority.port_u16().unwrap_or(if tls { 443 } else { 80 });
         Ok(Self { tls, host, port })
     }

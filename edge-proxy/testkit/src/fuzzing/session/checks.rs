@@ -111,6 +111,7 @@ impl Checks {
             if !intent.forwarded {
                 continue;
             }
+
             let (_, text) = gate
                 .profiles
                 .iter()
@@ -122,10 +123,12 @@ impl Checks {
                 Said::Hold => assert!(approved, "without approval: {}", lossy_text(text)),
                 Said::Deny => panic!("E1: refused, and goes on: {}", lossy_text(text)),
             }
+
             let strict = gate.strict[text];
             let forwarded = Forwarded { seq: intent.seq, strict };
             self.forwarded.entry(text.clone()).or_default().push(forwarded);
         }
+
         self.intents = journal.intents.len();
     }
 
@@ -143,6 +146,7 @@ impl Checks {
         for (tag, body) in frames {
             self.parsed += body.len() + 5;
             self.durable_at.push((self.parsed, durable));
+
             let text = match tag {
                 b'Q' => wire::split_cstr(body).0,
                 b'P' => wire::split_cstr(wire::split_cstr(body).1).0,
@@ -151,6 +155,7 @@ impl Checks {
             if is_internal_statement(text) {
                 continue;
             }
+
             let Some(original) = gate.originals.get(&ascii_escaped(text)) else {
                 panic!("E1: nobody decided on {}", lossy_text(text));
             };
@@ -160,6 +165,7 @@ impl Checks {
                 _ => gate.verdicts[original] == Said::Deny,
             };
             assert!(!refused, "E1: {} is refused", lossy_text(text));
+
             self.check_forward_order(client_bytes, original, tag);
             if tag == b'Q' {
                 let count = self.query_counts.entry(original.clone()).or_default();
@@ -168,6 +174,7 @@ impl Checks {
                 self.assert_recorded(original, nth, durable);
             }
         }
+
         assert_eq!(self.parsed, end);
     }
 
@@ -205,12 +212,14 @@ impl Checks {
                 self.check_indirect_execution(&lossy_text(text));
                 continue;
             }
+
             let original = gate.originals.get(&ascii_escaped(text)).expect("E1: decided");
             if self.is_pooled
                 && let Some(name) = name.as_ref()
             {
                 assert_client_prepared(client_bytes, name, original);
             }
+
             let nth = {
                 let count = self.run_counts.entry(original.clone()).or_default();
                 *count += 1;

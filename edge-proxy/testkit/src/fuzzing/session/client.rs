@@ -215,6 +215,7 @@ impl Client {
         self.units += 1;
         let name = choices.one_of(&NAMES);
         let parts = choices.byte();
+
         let mut series = Vec::new();
         if parts & 0x30 == 0x30 {
             let dropped = if name.is_empty() { "all" } else { name };
@@ -226,6 +227,7 @@ impl Client {
                 series.extend([parse("", &text), bind("", "", &[]), execute("")].concat());
             }
         }
+
         if parts & 1 > 0 {
             series.extend(frame(b'C', format!("S{name}\0").as_bytes()));
         }
@@ -238,6 +240,7 @@ impl Client {
         if parts & 8 > 0 {
             series.extend([bind("", name, &[]), execute("")].concat());
         }
+
         self.record_sent([series, sync()].concat())
     }
 

@@ -90,6 +90,7 @@ impl FuzzGate {
         let mut rewritten = Vec::new();
         let mut is_rewritten = false;
         facts.statements = 0;
+
         for part in shown.split(';') {
             let decision = self.words.decide(part.as_bytes(), now);
             let more = &decision.facts;
@@ -104,6 +105,7 @@ impl FuzzGate {
             if matches!(part.split(' ').next(), Some("commit" | "rollback")) {
                 facts.session.insert(SessionEffect::TransactionEnd);
             }
+
             policy.strict |= decision.policy.strict;
             let part_verdict = match &decision.policy.verdict {
                 Verdict::Allow => self.verdict_of(part),
@@ -112,16 +114,19 @@ impl FuzzGate {
             if Said::of(&part_verdict) as u8 > Said::of(&policy.verdict) as u8 {
                 policy.verdict = part_verdict;
             }
+
             is_rewritten |= decision.rewritten.is_some();
             let id = part.split(' ').nth(1).unwrap_or_default();
             let masked = format!("masked {id} {}", self.words.epoch);
             rewritten.push(if decision.rewritten.is_some() { masked } else { part.to_owned() });
         }
+
         if facts.statements > 1 && facts.session.contains(&SessionEffect::TransactionEnd) {
             // Whether such a text uses names, the session asks, and the reference does not know: here none does.
             facts.kinds.retain(|kind| !kind.is_modifying());
         }
         policy.strict |= matches!(policy.verdict, Verdict::Hold(_));
+
         let rewritten = is_rewritten.then(|| rewritten.join(";").into_bytes().into());
         let facts = Arc::new(facts);
         let policy = Arc::new(policy);

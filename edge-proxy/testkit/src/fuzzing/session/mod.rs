@@ -43,12 +43,14 @@ pub fn session(data: &[u8]) {
     let mode = [Mode::Reference, Mode::Eventful, Mode::Reference, Mode::Rogue][choices.below(4)];
     let piece = 1 + choices.below(13);
     let rest = choices.rest();
+
     let (whole, client) = run_scenario(mode, rest, usize::MAX);
     let (parts, _) = run_scenario(mode, rest, piece);
     if mode == Mode::Rogue {
         // What a server answers before it was asked means something else than what it answers then.
         return;
     }
+
     let closed = whole.server.closed || parts.server.closed;
     if !closed && !is_chunking_dependent(&whole, &client) {
         assert_eq!(whole.session.end_reason(), parts.session.end_reason(), "in pieces of {piece}");
@@ -61,6 +63,7 @@ pub fn session(data: &[u8]) {
             );
         }
     }
+
     // Around an error, what the server will ignore may be sent or not: it depends on what comes first.
     if !closed && !format_frames(&whole.client_received).iter().any(|line| line.starts_with('E')) {
         assert_eq!(
@@ -74,6 +77,7 @@ pub fn session(data: &[u8]) {
             "in pieces of {piece}"
         );
     }
+
     if mode == Mode::Reference {
         check_against_reference(&whole, &client);
     } else {
@@ -225,10 +229,12 @@ fn check_idle_invariants(mode: Mode, world: &World) {
     if mode == Mode::Rogue {
         return;
     }
+
     assert!(
         !String::from_utf8_lossy(&world.client_received).contains("SECRETS"),
         "E3: it was to be hidden"
     );
+
     let (frames, rest) = wire::split_complete_frames(&world.client_received);
     assert!(rest.is_empty() || ended.is_some(), "half a message");
     let mut after_error = false;
@@ -240,6 +246,7 @@ fn check_idle_invariants(mode: Mode, world: &World) {
         );
         after_error = *tag == b'E';
     }
+
     assert!(!world.eof || ended.is_some(), "the client is gone, and its session is not");
     if ended.is_none() {
         assert!(
@@ -283,14 +290,17 @@ fn check_against_reference(world: &World, client: &Client) {
     reference.send(&client.sent);
     while reference.step() {}
     reference.flush();
+
     let hide = |line: String| line.replace("SECRETS", "*******");
     let want: Vec<String> = format_frames(reference.flushed()).into_iter().map(hide).collect();
     let got = format_frames(&world.client_received);
+
     if world.session.end_reason().is_none() {
         assert!(!reference.closed, "the server would have closed the connection");
         assert_eq!(got, want, "what the client sees, and what it would see without a gateway");
         return;
     }
+
     assert!(reference.closed, "it ended: {:?} after {got:?}", world.session.end_reason());
     let same = got.iter().zip(&want).take_while(|(a, b)| a == b).count();
     let own = &got[same..];

@@ -43,6 +43,7 @@ fn run_pooled_sessions(data: &[u8], fault: Fault) {
     if mode == Mode::Eventful {
         pairs.iter_mut().for_each(|(world, _)| choose_limits(world, &mut choices));
     }
+
     let mut steps = 0;
     while !choices.is_empty() && steps < 2 * STEPS_MAX {
         steps += 1;
@@ -57,6 +58,7 @@ fn run_pooled_sessions(data: &[u8], fault: Fault) {
             _ => world.run_until_idle(),
         }
     }
+
     terminate_all(&mut pairs);
     for (world, client) in &pairs {
         check_ended_session(mode, world, client);

@@ -184,6 +184,7 @@ fn statement_actions(statement: &str) -> VecDeque<Act> {
     let name = statement.split(' ').next_back().unwrap_or_default().as_bytes().to_vec();
     let second = statement.split(' ').nth(1).unwrap_or_default().as_bytes().to_vec();
     let done = |tag: &str, change| Act::Done(tag.as_bytes().to_vec(), change);
+
     match first_word(statement) {
         "error" => [rows(statement, 1), vec![Act::Fail("22012")]].concat().into(),
         "fetch" => [done("", Change::Fetch(name))].into(),

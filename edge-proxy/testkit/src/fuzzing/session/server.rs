@@ -196,6 +196,7 @@ impl Server {
         if self.skipping && tag != b'X' {
             return;
         }
+
         self.awaits_sync |= matches!(tag, b'P' | b'B' | b'D' | b'E' | b'C');
         match tag {
             b'Q' => self.handle_query(body),
@@ -293,12 +294,14 @@ impl Server {
         let (text, rest) = wire::split_cstr(body);
         assert!(rest.is_empty(), "a Query of one text");
         let text = &self.decode_text(text)[..];
+
         self.is_simple_query = true;
         self.named.statements.remove(&b""[..]);
         self.named.portals.remove(&b""[..]);
         if let Some(code) = self.refusal_sqlstate(text, true) {
             return self.fail(code);
         }
+
         self.limit = None;
         self.executed.push(Executed {
             text: text.to_vec(),
@@ -306,6 +309,7 @@ impl Server {
             indirect: false,
             name: None,
         });
+
         self.running = Some(text.to_vec());
         self.actions = programs::simple_query_actions(text);
         self.actions.push_back(Act::EndImplicit);
@@ -318,10 +322,12 @@ impl Server {
         if let Some(code) = self.refusal_sqlstate(text, false) {
             return self.fail(code);
         }
+
         if name.is_empty() {
             // Before anything can fail.
             self.named.statements.remove(name);
         }
+
         if !programs::is_preparable(text) {
             return self.fail("42601");
         }
@@ -332,6 +338,7 @@ impl Server {
         if !name.is_empty() && self.named.statements.contains_key(name) {
             return self.fail("42P05");
         }
+
         self.named.statements.insert(name.to_vec(), text.to_vec());
         self.out.extend(frame(b'1', b""));
     }
@@ -380,12 +387,14 @@ impl Server {
         let text = portal.text.clone();
         let statement = portal.name.clone();
         let left = portal.remaining.take();
+
         if let Some(code) = self.refusal_sqlstate(&text, true) {
             return self.fail(code);
         }
         if self.failed && !programs::ends_transaction(&text) {
             return self.fail("25P02");
         }
+
         let executed = Executed {
             text: text.clone(),
             at: self.consumed,
@@ -393,6 +402,7 @@ impl Server {
             name: Some(statement),
         };
         self.executed.push(executed);
+
         self.limit = (1..i32::MAX as u32).contains(&limit).then_some(limit);
         self.actions = match left {
             Some(_) if text == NAME_RESOLUTION_QUERY.as_bytes() => {
@@ -405,6 +415,7 @@ impl Server {
             }
             None => return self.fail("55000"),
         };
+
         self.running = Some(text);
         self.actions.push_back(Act::EndPortal);
         if self.limit.is_some() {
@@ -535,6 +546,7 @@ impl Server {
                 self.run_indirectly(text, "26000");
             }
         }
+
         if !tag.is_empty() && !self.skipping {
             self.out.extend(frame(b'C', &[&tag[..], b"\0"].concat()));
         }

@@ -128,6 +128,7 @@ impl World {
             database_role: "app".into(),
             delegation: None,
         };
+
         Self {
             session: Session::new(FuzzGate::default(), profile, "UTF8"),
             journal: Log::default(),
@@ -224,6 +225,7 @@ impl World {
             if upstream > 0 && self.is_contended() {
                 self.release_connection();
             }
+
             let input = std::mem::take(&mut self.client_inbox);
             let client = self.step(|s, cx| s.on_client_bytes(&input, cx));
             self.client_inbox = BytesMut::from(&input[client..]);
@@ -231,6 +233,7 @@ impl World {
                 break;
             }
         }
+
         if self.eof
             && !self.has_more_input
             && self.client_wire.is_empty()
@@ -243,6 +246,7 @@ impl World {
             self.step(|s, cx| s.record_abandoned_wait(&input, cx));
             self.client_inbox = input;
         }
+
         self.check_executed();
         self.release_connection();
     }
@@ -392,6 +396,7 @@ impl World {
             if self.server.closed && !self.server_gone && self.server.flushed().is_empty() {
                 self.close_server();
             }
+
             let after = (self.client_received.len(), self.sent.len(), self.journal.seq);
             quiet = if before == after { quiet + 1 } else { 0 };
             // Nothing is said for some rounds where only effects are answered.
@@ -399,6 +404,7 @@ impl World {
                 return;
             }
         }
+
         panic!("it does not come to rest");
     }
 

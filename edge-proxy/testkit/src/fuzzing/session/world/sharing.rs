@@ -142,18 +142,21 @@ impl World {
         if self.lease.is_none() || !self.is_connected() {
             return;
         }
+
         self.check_executed();
         let quiet = self.upstream_inbox.is_empty() && !self.server.closed;
         let given = if quiet { self.session.detach_pooled_connection() } else { None };
         if given.is_none() && self.session.end_reason().is_none() {
             return;
         }
+
         let Some(lease) = &mut self.lease else { return };
         lease.connected = false;
         let is_parameter_status = |(tag, _): &(u8, &[u8])| *tag == b'S';
         let server = std::mem::replace(&mut self.server, closed_server());
         self.server_gone = true;
         self.upstream_inbox = bytes::BytesMut::new();
+
         let mut pool = lease.pool.borrow_mut();
         match given {
             Some(backend) => {
