@@ -207,6 +207,33 @@ fn every_file_has_a_module_doc_and_stays_within_the_line_limit() {
 }
 
 #[test]
+fn statements_are_not_packed() {
+    let mut packed = Vec::new();
+    for (file, text) in sources().into_iter().filter(|it| !it.0.starts_with("xtask/tests/")) {
+        for (number, line) in (1..).zip(text.lines()) {
+            if is_packed(line) {
+                packed.push(format!("{file}:{number}"));
+            }
+        }
+    }
+
+    assert!(is_packed("let (a, b) = (1, 2);") && is_packed("a.filter(|_| b)"), "control");
+    assert!(packed.is_empty(), "write one binding for each `let`, and `if`: {packed:?}");
+}
+
+/// Returns true for `let (a, b) = (x, y);`, the same assignment, and a filter that ignores its argument.
+fn is_packed(line: &str) -> bool {
+    let code = line.trim();
+    let starts_with_tuple = code.trim_start_matches("let ").starts_with('(');
+    let is_refutable = code.contains(" else");
+    let binds_tuple = code.contains(") = (") && code.ends_with(");") && !is_refutable;
+    // A filter may count how often a call succeeds.
+    let hides_condition = code.contains(".filter(|_|") && !code.contains(".count()");
+
+    (starts_with_tuple && binds_tuple) || hides_condition
+}
+
+#[test]
 fn functions_are_short() {
     let mut long = BTreeSet::new();
     for (file, text) in sources() {
