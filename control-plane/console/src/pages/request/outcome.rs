@@ -171,9 +171,10 @@ pub(super) fn render_outcome(
     runs: Option<PageResult<Vec<LakeRow>>>,
 ) -> Markup {
     let (tone, title, detail) = status_summary(user, approval);
+    let script_outcome = approval.script_outcome();
     html! {
         div class={ "notice outcome " (tone.css_class()) } {
-            p { strong { (title) } " " (Message(detail)) (approval.script_outcome().unwrap_or_default()) }
+            p { strong { (title) } " " (Message(script_outcome.as_deref().unwrap_or(detail))) }
             @if approval.status() != ApprovalStatus::Pending {
                 @for vote in &approval.votes {
                     p {
