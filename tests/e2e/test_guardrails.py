@@ -254,8 +254,8 @@ def test_policy_permits_ddl_per_schema_and_calls_per_function(dev):
                      'unless { resource in Schema::"shop/scratch" };\n'
                      '@id("smoke.call")\n'
                      'permit (principal == User::"dana", action == Action::"Call", resource == Function::"shop/public/smoke_twice");\n')
-    # A session gets the main login only once the edge has found the new schema.
-    until("the main login", lambda: dev.psql("DEVELOPER", "SELECT session_user") == "shop_app")
+    # A session gets the main login only once the edge has found the new schema. A session that is open then ends.
+    until("the main login", lambda: dev.psql("DEVELOPER", "SELECT session_user") == "shop_app", ignore=AssertionError)
     connection, cursor = dev.connect()
     cursor.execute("CREATE TABLE scratch.t (id int)")
     cursor.execute("CREATE INDEX ON scratch.t (id)")

@@ -1,12 +1,11 @@
 """A query string that the edge splits behaves as it does on the server (E11)."""
 
-import re
 import threading
 
 import psycopg2
 import pytest
 
-from approvals.helpers import approve, wait_for_edge
+from approvals.helpers import approved_script, run_script
 from corpus.wire import Url, Wire, bind, cstring, execute, message, parse
 from testkit.dev import SSN, until
 
@@ -83,20 +82,14 @@ def test_each_part_is_decided_on_what_the_earlier_ones_did(dev):
     assert dev.direct(stock) == before, "a refused part rolls the earlier ones back"
 
 
-def test_one_approval_covers_a_query_string_with_held_statements(dev):
-    script = "CREATE TABLE notes (n int); INSERT INTO notes VALUES (1); ALTER TABLE notes ADD m int; SELECT count(*) FROM notes"
-    request = re.search(r"apr-\w+", dev.psql("DEVELOPER", script, check=False).stderr)[0]
-    assert script in dev.writ("approvals", "show", request, token="DBA1").stdout
-    assert dev.direct("SELECT to_regclass('notes') IS NULL") == "t"
+def test_a_query_string_with_held_ddl_is_refused_at_once_and_runs_as_a_script(dev):
+    statements = ["CREATE TABLE notes (n int)", "INSERT INTO notes VALUES (1)", "ALTER TABLE notes ADD m int", "SELECT count(*) FROM notes"]
+    before = dev.pending()
+    assert "writ approvals request --file" in dev.psql("DEVELOPER", "; ".join(statements), check=False).stderr
+    assert dev.pending() == before and dev.direct("SELECT to_regclass('notes') IS NULL") == "t"
 
-    approve(dev, request)
-    wait_for_edge(dev)
-    assert dev.psql("DEVELOPER", script) == "CREATE TABLE\nINSERT 0 1\nALTER TABLE\n1"
-
-    # A single statement waits as it does by itself.
-    held = dev.hold("BEGIN; SET LOCAL lock_timeout = '9s'; DROP TABLE notes; COMMIT")
-    approve(dev, held.id)
-    assert held.end()[0].endswith("DROP TABLE\nCOMMIT")
+    result = run_script(dev, approved_script(dev, statements))
+    assert [it["command"] for it in result["statements"]] == ["CREATE TABLE", "INSERT 0 1", "ALTER TABLE", "SELECT 1"]
 
 
 def test_a_query_string_is_split_only_once_the_state_of_its_transaction_is_known(dev):

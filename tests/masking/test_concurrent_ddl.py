@@ -39,7 +39,7 @@ def test_creating_or_replacing_a_function_requires_approval(dev):
     denied(dev, dev.hold(replacing))
     agent = dev.psql("AGENT", replacing, check=False)
     assert agent.returncode != 0, agent.stderr
-    denied(dev, dev.hold("BEGIN", function("smoke_new", READS_SSN)))
+    assert "needs an approval" in dev.psql("DEVELOPER", "BEGIN", function("smoke_new", READS_SSN), check=False).stderr
     assert dev.psql("DEVELOPER", "SELECT smoke_title(1)") == title
     approved(function("smoke_title", "SELECT upper(title) FROM products WHERE id = i", "OR REPLACE"))
     assert dev.psql("DEVELOPER", "SELECT smoke_title(1)") == title.upper()
