@@ -135,7 +135,7 @@ def test_an_unverified_function_can_be_approved(dev):
     held = dev.hold(asking)
     approve(dev, held.id, "ADMIN")
     assert "3" in held.end()[0]
-    request = approved_script(dev, [query.replace("*", "/* writ:request-approval */ *"), "SELECT 1"], approvers=["ADMIN"])
+    request = approved_script(dev, [asking, "SELECT 1"], approvers=["ADMIN"])
     assert run_script(dev, request)["statements"][0]["rows"] == [["1", "3"]]
 
     dev.as_superuser("CREATE FUNCTION on_ddl() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN EXECUTE 'SELECT 1'; END $$;"

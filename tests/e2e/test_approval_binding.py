@@ -222,3 +222,31 @@ def test_a_statement_that_cannot_wait_fails_with_its_request_and_then_passes_onc
     third = attempt()
     assert third not in (first, second)
     dev.writ("approvals", "deny", third, "--reason", "no", token="DBA1")
+
+
+def test_a_retry_cannot_differ_in_what_approvers_do_not_see(dev):
+    tables(dev)
+    lock = f"UPDATE {SMALL} SET id = id WHERE id = 1"
+
+    def attempt(sql, *values, setup="SELECT 1", zone="UTC"):
+        with psycopg.connect(dev.url("DEVELOPER"), options=f"-c TimeZone={zone}") as connection:
+            connection.execute(setup)
+            connection.execute(lock)
+            try:
+                connection.execute(sql, values)
+                return "ran"
+            except psycopg.errors.InsufficientPrivilege as error:
+                return str(error)
+            finally:
+                connection.rollback()
+
+    assert "temporary table" in attempt(f"UPDATE {BIG} SET id = id + (SELECT max(n) FROM own)", setup="CREATE TEMP TABLE own (n int)")
+    assert "cannot see" in attempt(f"UPDATE {BIG} SET id = id + length(current_setting('application_name'))")
+
+    # psycopg sends an int as smallint, and a str without a type.
+    sql = f"UPDATE {BIG} SET id = id + CASE WHEN %t > '5' THEN 0 ELSE 0 END"
+    request = re.search(r"apr-\w+", attempt(sql, "10"))[0]
+    assert approve(dev, request).returncode == 0
+    for other in attempt(sql, 10), attempt(sql, "10", zone="Pacific/Kiritimati"):
+        dev.writ("approvals", "deny", re.search(r"apr-\w+", other)[0], "--reason", "no", token="DBA1")
+    assert attempt(sql, "10") == "ran", "control"

@@ -135,6 +135,50 @@ def test_a_script_that_could_not_run_is_refused_before_anybody_is_asked(dev, sho
 
 
 @postgresql_only
+def test_a_script_cannot_store_masks_through_its_own_rename_or_view(dev, shop):
+    for setup in "ALTER TABLE customers RENAME TO people", "CREATE VIEW people AS SELECT * FROM customers":
+        result = run_script(dev, approved(shop, setup, "CREATE TABLE kept AS SELECT id, ssn FROM people"))
+        assert "masked for you" in result["outcome"] and result["outcome"].endswith("The script was rolled back.")
+
+    control = approved(shop, "CREATE VIEW people AS SELECT id FROM customers", "CREATE TABLE kept AS SELECT id FROM people")
+    assert run_script(dev, control)["status"] == "succeeded"
+
+
+@postgresql_only
+def test_only_a_plain_begin_and_commit_around_a_script_are_accepted(dev, shop):
+    table = shop.create_table(3)
+    assert "controls the transaction" in refused(shop, "BEGIN", f"DELETE FROM {table}", "ROLLBACK TO\nCOMMIT")
+
+    request = approved(shop, "SET lock_timeout = '7s'", "-- Start.\nBEGIN", f"DELETE FROM {table}", "/* Done. */ END")
+    assert run_script(dev, request)["status"] == "succeeded" and shop.count(table) == 0
+
+
+@postgresql_only
+def test_a_temporary_table_does_not_end_the_check_of_definitions(dev, shop):
+    small, large = shop.create_table(1), shop.create_table(3)
+    shop.direct(f"CREATE VIEW of_{small} AS SELECT id, n FROM {small}")
+    shop.wait_for_table(f"of_{small}")
+
+    statements = ["CREATE TEMP TABLE staged (n int)", "INSERT INTO staged VALUES (1)", shop.sleep_sql(2), f"DELETE FROM of_{small}"]
+    process = start(shop, approved(shop, *statements, is_transaction=False))
+    shop.direct(f"CREATE OR REPLACE VIEW of_{small} AS SELECT id, n FROM {large}")
+    assert process.wait(60) == 1 and shop.count(large) == 3
+
+    assert run_script(dev, approved(shop, *statements, is_transaction=False))["status"] == "succeeded", "control"
+
+
+def test_each_statement_keeps_its_comments(dev, shop):
+    function = f"f_{next(NAMES)}"
+    shop.direct(f"CREATE FUNCTION {function}() RETURNS int DETERMINISTIC RETURN 7" if shop.is_mysql else
+                f"CREATE FUNCTION {function}() RETURNS int LANGUAGE plpgsql AS $$ BEGIN EXECUTE 'SELECT 1'; RETURN 7; END $$")
+    until("the function", lambda: "writ:request-approval" in refused(shop, "SELECT 1", f"SELECT {function}()"))
+
+    statements = ["/* one; */ SELECT 1", f"SELECT {function}() /* writ:request-approval */"]
+    request = approved_script(dev, statements, "--no-transaction", database=shop.database, approvers=["ADMIN"])
+    assert [it["rows"] for it in run_script(dev, request)["statements"]] == [[["1"]], [["7"]]]
+
+
+@postgresql_only
 def test_an_index_is_built_concurrently_without_a_transaction(dev, shop):
     table = shop.create_table(3)
     statements = ["SET lock_timeout = '7s'", f"CREATE INDEX CONCURRENTLY by_{table} ON {table} (n)", "SELECT current_user"]

@@ -122,7 +122,7 @@ def connecting(page, site):
     page.run(dana, "cp ")
     assert "***@" in dana.output(page.take("PGPASSWORD")[0] + "\n" + page.take("sslrootcert", {"7401": site.block + 1})[0], query)
     dana.write("cleanup.sql", "ALTER TABLE products ADD COLUMN weight int;\n")
-    with held(dana, *page.take("approvals request"), ["ALTER TABLE"]) as request:
+    with held(dana, page.take("approvals request")[0], ["The whole script was committed."]) as request:
         site("dora").output(f"writ approvals approve {request}")
 
 

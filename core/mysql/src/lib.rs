@@ -27,7 +27,9 @@ pub use crate::masking::{
 };
 pub use crate::row_count::replace_row_count;
 pub use crate::statements::{BEHAVIOR_VARIABLES, SUPPORTED_SQL_MODES, UTF8_CHARACTER_SETS};
-pub use crate::syntax::lexer::{ServerVersion, Token, TokenKind, Tokens, tokenize};
+pub use crate::syntax::lexer::{
+    ServerVersion, Token, TokenKind, Tokens, split_statements, tokenize,
+};
 pub use crate::syntax::tokens::quote_name;
 
 /// The state of a session that determines how its SQL is read.

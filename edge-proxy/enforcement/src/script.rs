@@ -18,8 +18,17 @@ use crate::approval::{ApprovalPurpose, ApproverView, RequestContent};
 use crate::decision::{EngineDecision, TouchedColumn};
 use crate::diagnostic::DiagnosticMessage;
 
+/// Some editors put this character at the start of a file.
+const BYTE_ORDER_MARK: char = '\u{feff}';
 /// The statements that begin a transaction with no options.
 const PLAIN_BEGIN: [&str; 4] = ["BEGIN", "BEGIN TRANSACTION", "BEGIN WORK", "START TRANSACTION"];
+
+/// The reason for which a script cannot store what it reads from masked columns. It follows the statement's name.
+pub(crate) const STORES_MASKS_PROBLEM: &str =
+    "reads columns that are masked for you, and would change data based on the masked values";
+/// The hint that goes with [`STORES_MASKS_PROBLEM`].
+pub(crate) const STORES_MASKS_HINT: &str =
+    "run it with `writ migrate`, whose sessions see the real values";
 
 /// An engine's gate, while it checks a script. No method has a default (C9).
 pub trait ScriptPlanner {
@@ -62,7 +71,7 @@ pub struct StatementPreview<D> {
 pub struct PlannedStatement {
     /// Its SQL.
     pub sql: String,
-    /// True if it may change definitions.
+    /// True if it may change definitions that other sessions see.
     pub is_ddl: bool,
     /// The result of [`ScriptPlanner::digest_definitions`].
     pub definitions: [u8; 32],
@@ -129,7 +138,7 @@ pub fn plan_script<P: ScriptPlanner>(
         let sql = String::from_utf8_lossy(&preview.decision.text);
         statements.push(PlannedStatement {
             sql: sql.to_string(),
-            is_ddl: preview.decision.facts.session.contains(&SessionEffect::Definitions),
+            is_ddl: may_change_shared_definitions(&preview.decision.facts),
             definitions: planner.digest_definitions(&sql, now),
         });
     }
@@ -161,14 +170,15 @@ fn preview_statements<P: ScriptPlanner>(
     sql: &str,
     now: Timestamp,
 ) -> Result<Vec<StatementPreview<P::Decision>>, DiagnosticMessage> {
-    let texts = planner.split_script(sql).map_err(|reason| {
-        let hint = "send plain SQL, without the commands of a client such as psql";
-        DiagnosticMessage::error(
-            sqlstate::SYNTAX_ERROR,
-            format!("could not parse the script: {reason}"),
-            hint,
-        )
-    })?;
+    let texts =
+        planner.split_script(sql.trim_start_matches(BYTE_ORDER_MARK)).map_err(|reason| {
+            let hint = "send plain SQL, without the commands of a client such as psql";
+            DiagnosticMessage::error(
+                sqlstate::SYNTAX_ERROR,
+                format!("could not parse the script: {reason}"),
+                hint,
+            )
+        })?;
     if texts.len() > STATEMENTS_MAX as usize {
         let reason =
             format!("the script has {} statements, and the limit is {STATEMENTS_MAX}", texts.len());
@@ -182,22 +192,42 @@ fn preview_statements<P: ScriptPlanner>(
     Ok(texts.iter().map(|text| planner.preview(text, now)).collect())
 }
 
-/// Removes a BEGIN and a COMMIT that enclose the whole script. The edge sends its own.
+/// Returns SQL without the comments at its start.
+#[must_use]
+pub fn skip_leading_comments(mut sql: &str) -> &str {
+    loop {
+        sql = sql.trim_start();
+        let rest = if sql.starts_with("--") || sql.starts_with('#') {
+            sql.split_once(['\n', '\r'])
+        } else {
+            sql.strip_prefix("/*").and_then(|it| it.split_once("*/"))
+        };
+
+        match rest {
+            Some((_, rest)) => sql = rest,
+            None => return sql,
+        }
+    }
+}
+
+/// Removes a BEGIN and a COMMIT that enclose the whole script, apart from its first settings. The edge sends its own.
 fn remove_begin_and_commit<D: EngineDecision>(previews: &mut Vec<StatementPreview<D>>) {
+    let has_kind = |preview: &StatementPreview<D>, kind: StatementKind| {
+        preview.decision.facts.kinds.iter().eq([&kind])
+    };
     let is_one_of = |preview: &StatementPreview<D>, commands: &[&str]| {
-        // Comments can come before the statement.
         let sql = String::from_utf8_lossy(&preview.decision.text);
-        let last_line = sql.lines().last().unwrap_or_default().trim().to_ascii_uppercase();
-        preview.decision.facts.kinds.iter().eq([&StatementKind::Transaction])
-            && commands.contains(&last_line.as_str())
+        let command = skip_leading_comments(&sql).trim_end().to_ascii_uppercase();
+        has_kind(preview, StatementKind::Transaction) && commands.contains(&command.as_str())
     };
 
-    if let [first, .., last] = previews.as_slice()
+    let start = previews.iter().take_while(|it| has_kind(it, StatementKind::Set)).count();
+    if let Some([first, .., last]) = previews.get(start..)
         && is_one_of(first, &PLAIN_BEGIN)
-        && is_one_of(last, &["COMMIT"])
+        && is_one_of(last, &["COMMIT", "END"])
     {
         previews.pop();
-        previews.remove(0);
+        previews.remove(start);
     }
 }
 
@@ -228,10 +258,12 @@ fn check_statements<P: ScriptPlanner>(
             Verdict::Allow => {}
             Verdict::Hold(terms) => holds.add(terms, &policy),
             Verdict::Deny(denial) => {
-                return Err(refusal(
-                    &format!("would be refused: {}", denial.reason),
-                    &denial.next_step,
-                ));
+                let rules: Vec<&str> = policy.rules.iter().map(|it| it.as_str()).collect();
+                let problem = match rules.as_slice() {
+                    [] => format!("would be refused: {}", denial.reason),
+                    _ => format!("would be refused by {}: {}", rules.join(", "), denial.reason),
+                };
+                return Err(refusal(&problem, &denial.next_step));
             }
         }
         if let Some((problem, hint)) = find_obstacle(preview, is_transaction) {
@@ -240,6 +272,14 @@ fn check_statements<P: ScriptPlanner>(
         has_new_objects |= is_ddl(&decision.facts);
     }
     Ok(holds)
+}
+
+fn may_change_shared_definitions(facts: &StatementFacts) -> bool {
+    use StatementKind as K;
+    let only_creates = facts.kinds.iter().all(|it| matches!(it, K::Create | K::Select));
+    let creates_temporary_table = only_creates && is_ddl(facts) && !facts.has_permanent_ddl();
+
+    facts.session.contains(&SessionEffect::Definitions) && !creates_temporary_table
 }
 
 fn is_ddl(facts: &StatementFacts) -> bool {
@@ -256,7 +296,7 @@ fn find_obstacle<D: EngineDecision>(
     let facts = &*preview.decision.facts;
     let has = |kinds: &[K]| kinds.iter().any(|it| facts.kinds.contains(it));
     let changes_names = facts.session.contains(&SessionEffect::Names)
-        && (!facts.settings.is_empty() || !(is_ddl(facts) || has(&[K::Maintenance])));
+        && (!facts.settings.is_empty() || !(is_ddl(facts) || has(&[K::Maintenance, K::Grant])));
 
     if has(&[K::Transaction]) || facts.settings.contains("autocommit") {
         Some((
@@ -276,10 +316,7 @@ fn find_obstacle<D: EngineDecision>(
     } else if facts.parameters > 0 && facts.ddl.code.is_empty() {
         Some(("has parameters", "replace them with literal values"))
     } else if preview.reads_masked && stores_what_it_reads(facts) {
-        Some((
-            "reads columns that are masked for you, and would change data based on the masked values",
-            "run it with `writ migrate`, whose sessions see the real values",
-        ))
+        Some((STORES_MASKS_PROBLEM, STORES_MASKS_HINT))
     } else if is_transaction && preview.needs_autocommit {
         Some((
             "cannot be part of a transaction",
@@ -291,7 +328,7 @@ fn find_obstacle<D: EngineDecision>(
 }
 
 /// Returns false for a view, which stores no data, and for ALTER, which works on the real values.
-fn stores_what_it_reads(facts: &StatementFacts) -> bool {
+pub(crate) fn stores_what_it_reads(facts: &StatementFacts) -> bool {
     use StatementKind as K;
     let only_alters = facts.kinds.iter().all(|it| matches!(it, K::Alter | K::AlterNew));
     let writes = !facts.writes.is_empty() && !only_alters;

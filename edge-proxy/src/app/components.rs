@@ -25,7 +25,7 @@ use crate::database::{CensusPorts, classifier};
 use crate::drain::DrainController;
 use crate::health::{EdgeHealth, database_errors, databases_behind_pooler, unready_databases};
 use crate::limits::ResourceLimiter;
-use crate::login::{LoginService, PENDING_HANDSHAKES_MAX};
+use crate::login::{LoginService, PENDING_HANDSHAKES_MAX, SCRIPT_CHECKS_MAX};
 use crate::mask_key::MaskKey;
 use crate::open_sessions::registry::{SessionEvent, SessionRegistry};
 use crate::spool::directories::{self, SpoolDirectories};
@@ -271,6 +271,7 @@ impl EdgeComponents {
                 config.sessions_max.min(Semaphore::MAX_PERMITS),
             )),
             handshake_permits: Arc::new(Semaphore::new(PENDING_HANDSHAKES_MAX)),
+            script_check_permits: Semaphore::new(SCRIPT_CHECKS_MAX),
             limits: Arc::clone(limits),
             services: Arc::new(shared),
             new_session_id: Arc::clone(&ports.new_session_id),

@@ -56,9 +56,11 @@ pub(crate) fn describe_client_for_policy(
 
 /// Returns the name under which a client's sessions and statement rate are limited. An agent has
 /// separate limits for each person, so that one person's agent cannot lock out another's.
-pub(crate) fn session_and_rate_limit_key(proven: &VerifiedIdentity) -> PrincipalId {
-    let own = proven.principal();
-    let for_person = proven.delegation().map(|it| format!("{own}/{}", it.person.name()));
+pub(crate) fn session_and_rate_limit_key(
+    own: &PrincipalId,
+    delegation: Option<&Delegation>,
+) -> PrincipalId {
+    let for_person = delegation.map(|it| format!("{own}/{}", it.person.name()));
     for_person.and_then(|name| name.parse().ok()).unwrap_or_else(|| own.clone())
 }
 

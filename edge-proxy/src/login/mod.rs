@@ -38,6 +38,8 @@ pub type RandomSource = Arc<dyn Fn(&mut [u8]) + Send + Sync>;
 /// Maximum number of connections that have not yet sent a startup message. Each has
 /// the login timeout to send it.
 pub const PENDING_HANDSHAKES_MAX: usize = 4_096;
+/// The most scripts that an edge checks at once. Each check opens a connection to the database, outside its pool.
+pub const SCRIPT_CHECKS_MAX: usize = 2;
 
 /// A new session's entry in the registry, with its cancel key and mailbox.
 pub(crate) struct RegisteredSession {
@@ -92,6 +94,8 @@ pub struct LoginService {
     /// A semaphore with [`PENDING_HANDSHAKES_MAX`] permits, for connections that have not sent a startup
     /// message.
     pub handshake_permits: Arc<Semaphore>,
+    /// A semaphore with [`SCRIPT_CHECKS_MAX`] permits, for scripts that are being checked.
+    pub script_check_permits: Semaphore,
     /// Resource limits for principals and sessions.
     pub limits: Arc<ResourceLimiter>,
     /// The services that all sessions share.
@@ -175,15 +179,14 @@ impl LoginService {
         channel: SessionChannel,
     ) -> Result<AdmittedLogin, ClientRefusal> {
         let delegation = self.delegation_for_audit_record(&proven, channel)?;
-        let (slot, served) = self
-            .take_session_slot(&delegation::session_and_rate_limit_key(&proven), database)
-            .await?;
+        let key = delegation::session_and_rate_limit_key(proven.principal(), proven.delegation());
+        let (slot, served) = self.take_session_slot(&key, database).await?;
         let guards = (reserved, served.catalog_watcher().register_client());
         Ok(AdmittedLogin { identity: Arc::new(proven), database: served, slot, delegation, guards })
     }
 
     /// Finds the session's database, and counts the session against the principal's limits.
-    async fn take_session_slot(
+    pub(crate) async fn take_session_slot(
         &self,
         principal: &PrincipalId,
         (wanted, engine): (&str, DatabaseEngine),

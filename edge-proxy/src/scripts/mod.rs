@@ -16,18 +16,20 @@ use writ_enforcement::script::ScriptPlan;
 use writ_enforcement::{ApprovalPurpose, ApprovalSubmission, RequestContent};
 use writ_model::approval::GrantBinding;
 use writ_model::approval::script::{SCRIPT_APPLICATION_NAME, Script};
-use writ_model::{BasisDigest, Epoch, SessionChannel, SessionId, sqlstate};
+use writ_model::{ApprovalId, BasisDigest, Epoch, SessionChannel, SessionId, sqlstate};
 use writ_proto::v1::{self, query_update::Update};
 
 use self::run::ScriptRunner;
 use crate::accept::script_client::TokenCaller;
 use crate::control_plane::approvals::ApprovalRequester;
+use crate::control_plane::approvals::scripts::ScriptGrant;
 use crate::database::registry::DatabaseHandle;
 use crate::local_client::LocalConnector;
 use crate::local_client::caller_gate::CallerGate;
 use crate::local_client::collector::to_wire_error;
 use crate::local_client::results::StatementError;
-use crate::login::delegation::describe_client_for_policy;
+use crate::login::delegation::{describe_client_for_policy, session_and_rate_limit_key};
+use crate::refusal::ClientRefusal;
 
 /// One request for a script, or one run of it.
 pub(crate) struct ScriptJob {
@@ -38,6 +40,12 @@ pub(crate) struct ScriptJob {
     pub(crate) updates: UnboundedSender<Update>,
     /// Cancelled when the caller no longer wants the script to run.
     pub(crate) stop: CancellationToken,
+}
+
+/// The stage that a script has reached before any of its statements runs.
+enum ScriptStage<'a> {
+    Requested(ApprovalId),
+    Started { runner: Box<ScriptRunner<'a>>, grant: ScriptGrant, session: SessionId },
 }
 
 /// Serves a connection to the PostgreSQL port until it closes.
@@ -79,9 +87,30 @@ fn refusal(message: String, hint: &str) -> StatementError {
 impl ScriptJob {
     /// Requests the script's approval, or runs it if it names one.
     pub(crate) async fn serve(self, script: v1::QueryScript) {
-        let last =
-            self.request_or_run(script).await.unwrap_or_else(|it| Update::Error(to_wire_error(it)));
-        self.send(last);
+        let outcome = match self.request_or_start(script).await {
+            Ok(ScriptStage::Requested(id)) => Ok(Update::Requested(id.to_string())),
+            Ok(ScriptStage::Started { runner, grant, session }) => {
+                runner.run(grant, session).await.map(Update::Result)
+            }
+            Err(error) => {
+                self.record_refusal(&error);
+                Err(error)
+            }
+        };
+        self.send(outcome.unwrap_or_else(|it| Update::Error(to_wire_error(it))));
+    }
+
+    /// Records a script that got no request or did not start. It has no session, so it counts as a refused connection.
+    fn record_refusal(&self, error: &StatementError) {
+        // A syntax error quotes the SQL, which can contain sensitive values.
+        let is_syntax_error = error.sqlstate == sqlstate::SYNTAX_ERROR.0;
+        let reason = if is_syntax_error { "it could not be parsed" } else { &error.message };
+        let code = if is_syntax_error { sqlstate::SYNTAX_ERROR } else { sqlstate::REFUSED };
+        let refusal = ClientRefusal::new(code, format!("a script was refused: {reason}"), "");
+
+        let TokenCaller { verified, address, database, .. } = &self.caller;
+        let names = [verified.principal().to_string(), database.clone()];
+        self.connector.acceptor.login.record_refusal(*address, names, refusal);
     }
 
     fn send(&self, update: Update) {
@@ -93,10 +122,19 @@ impl ScriptJob {
         SessionChannel::Script { is_from_console: self.is_from_console, uses_main_login }
     }
 
-    async fn request_or_run(&self, script: v1::QueryScript) -> Result<Update, StatementError> {
+    async fn request_or_start(
+        &self,
+        script: v1::QueryScript,
+    ) -> Result<ScriptStage<'_>, StatementError> {
         let v1::QueryScript { sql, is_transaction, approval } = script;
         let login = &self.connector.acceptor.login;
-        let database = self.connector.ready_database(&self.caller.database).await?;
+
+        // Until the script has its own session, the caller's limits count it as one.
+        let verified = &self.caller.verified;
+        let key = session_and_rate_limit_key(verified.principal(), verified.delegation());
+        let name = self.caller.database.as_str();
+        let (_slot, database) =
+            login.take_session_slot(&key, (name, self.connector.engine(name))).await?;
         let (gate, plan) = self.plan(&database, sql, is_transaction).await?;
 
         let ScriptPlan { script, statements, mut request, epoch } = plan;
@@ -122,7 +160,7 @@ impl ScriptJob {
                 .propose_script(&submission, &requester)
                 .await
                 .map_err(|it| refusal(it, ""))?;
-            return Ok(Update::Requested(id.to_string()));
+            return Ok(ScriptStage::Requested(id));
         }
 
         let grant = approvals.start_script(submission, requester).await.map_err(|reason| {
@@ -131,8 +169,8 @@ impl ScriptJob {
                 "`writ approvals show` has its state",
             )
         })?;
-        let runner = ScriptRunner::new(self, database, gate, script, statements);
-        runner.run(grant, session).await.map(Update::Result)
+        let runner = Box::new(ScriptRunner::new(self, database, gate, script, statements));
+        Ok(ScriptStage::Started { runner, grant, session })
     }
 
     /// Checks the script against the current definitions.
@@ -159,6 +197,7 @@ impl ScriptJob {
         let now = (self.connector.acceptor.login.services.clock)();
         let mut gate = CallerGate::connect(Arc::clone(database), client, now)?;
 
+        let _permit = self.connector.acceptor.login.script_check_permits.acquire().await;
         self.read_current_definitions(database, &mut gate).await?;
         gate.read_session_names(database).await?;
 

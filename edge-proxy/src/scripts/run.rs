@@ -8,7 +8,7 @@ use std::time::Duration;
 use prost::Message;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use writ_enforcement::script::PlannedStatement;
+use writ_enforcement::script::{PlannedStatement, skip_leading_comments};
 use writ_model::approval::script::{SCRIPT_APPLICATION_NAME, Script, ScriptProgress, ScriptStatus};
 use writ_model::{ApprovalId, SessionId, sqlstate};
 use writ_proto::v1::{self, query_update::Update};
@@ -247,6 +247,8 @@ impl<'a> ScriptRunner<'a> {
                 ..Default::default()
             };
         }
+
+        let sql = skip_leading_comments(&sql).to_owned();
         self.job.send(Update::Step(v1::ScriptStep { number, sql, result: Some(result) }));
         Ok(())
     }

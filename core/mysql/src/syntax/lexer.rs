@@ -94,9 +94,7 @@ pub fn tokenize(
         return Err(OpaqueReason::Limit("its length".into()));
     }
 
-    let tokens = Tokens { sql: Vec::with_capacity(text.len()), ..Tokens::default() };
-    let mut lexer =
-        Lexer { rest: text, version, is_latin1, tokens, open: Vec::new(), is_in_comment: false };
+    let mut lexer = Lexer::new(text, version, is_latin1);
     while !lexer.rest.is_empty() {
         lexer.read_next()?;
     }
@@ -110,6 +108,36 @@ pub fn tokenize(
 
     while lexer.tokens.list.pop_if(|it| it.kind == TokenKind::Symbol(b';')).is_some() {}
     Ok(lexer.tokens)
+}
+
+/// Splits UTF-8 text at its semicolons. Each statement keeps its comments, and empty statements are left out.
+pub fn split_statements(text: &str, version: ServerVersion) -> Result<Vec<&str>, OpaqueReason> {
+    tokenize(text.as_bytes(), version, false)?;
+
+    let mut lexer = Lexer::new(text.as_bytes(), version, false);
+    let mut statements = Vec::new();
+    let mut start = 0;
+    let mut has_token = false;
+    while !lexer.rest.is_empty() {
+        let position = text.len() - lexer.rest.len();
+        let count = lexer.tokens.list.len();
+        lexer.read_next()?;
+
+        let Some(token) = lexer.tokens.list.get(count) else { continue };
+        if token.kind != TokenKind::Symbol(b';') {
+            has_token = true;
+            continue;
+        }
+        if std::mem::take(&mut has_token) {
+            statements.extend(text.get(start..position).map(str::trim));
+        }
+        start = text.len() - lexer.rest.len();
+    }
+
+    if has_token {
+        statements.extend(text.get(start..).map(str::trim));
+    }
+    Ok(statements)
 }
 
 pub(crate) fn syntax_error(what: &str) -> OpaqueReason {
@@ -151,6 +179,11 @@ struct Lexer<'t> {
 }
 
 impl<'t> Lexer<'t> {
+    fn new(text: &'t [u8], version: ServerVersion, is_latin1: bool) -> Self {
+        let tokens = Tokens { sql: Vec::with_capacity(text.len()), ..Tokens::default() };
+        Self { rest: text, version, is_latin1, tokens, open: Vec::new(), is_in_comment: false }
+    }
+
     fn after(&self, count: usize) -> &'t [u8] {
         self.rest.get(count..).unwrap_or_default()
     }

@@ -12,6 +12,8 @@ use crate::syntax_tree::parse;
 pub struct NormalizedStatement {
     /// The statement's byte range in the query string.
     pub range: Range<usize>,
+    /// The same, with the comments and whitespace between the statement and the semicolons around it.
+    pub range_with_comments: Range<usize>,
     /// The statement's tokens, each followed by a NUL, which cannot occur in SQL.
     pub words: String,
 }
@@ -60,8 +62,8 @@ pub fn normalize_statements(text: &str) -> Result<Vec<NormalizedStatement>, Stri
             last = end;
         }
 
-        let range = first.unwrap_or(range.start)..last;
-        found.push(NormalizedStatement { range, words });
+        let start = first.unwrap_or(range.start);
+        found.push(NormalizedStatement { range: start..last, range_with_comments: range, words });
     }
 
     Ok(found)

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use writ_audit::{ProtocolKind, StatementEffect};
-use writ_model::{ApprovalId, Denial, Verdict};
+use writ_model::{ApprovalId, Denial, Verdict, sqlstate};
 use writ_policy::session::BUDGET_EXHAUSTED_RULE;
 use writ_policy::session::READ_UNTRUSTED_TEXT_RULE;
 
@@ -15,6 +15,7 @@ use crate::decision::{EngineDecision, StatementDecision};
 use crate::diagnostic::DiagnosticMessage;
 use crate::metering::cutoff::check_budgets;
 use crate::recording::{IntentParts, RunningStatement};
+use crate::script;
 use crate::usage::Budgets;
 
 pub(super) type Outcome<E> = AdmissionOutcome<<E as Engine>::Decision>;
@@ -142,6 +143,12 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
     fn apply_verdict_and_budgets(&mut self) -> Outcome<E> {
         let number = self.next_statement_number();
         let decision = self.decision;
+        if self.engine.context().enforcer.admission.runs_script()
+            && let Some(error) = self.check_script_statement()
+        {
+            return self.record_and_refuse(number, None, error);
+        }
+
         let exhausted = self.engine.check_leak_budget(decision).or_else(|| {
             let cx = self.engine.context();
             check_budgets(decision, cx.budgets, cx.now)
@@ -154,6 +161,20 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
             }
             (Verdict::Hold(terms), None) => self.hold_for_approval(number, terms),
         }
+    }
+
+    /// Repeats the plan's check of masked values, because the plan could not see the script's own views and renames.
+    #[cold]
+    fn check_script_statement(&self) -> Option<DiagnosticMessage> {
+        let decision = self.decision;
+        let stores_masks = !decision.is_denied()
+            && script::stores_what_it_reads(&decision.facts)
+            && self.engine.reads_masked_columns(decision);
+
+        stores_masks.then(|| {
+            let reason = format!("the statement {}", script::STORES_MASKS_PROBLEM);
+            DiagnosticMessage::error(sqlstate::REFUSED, reason, script::STORES_MASKS_HINT)
+        })
     }
 
     /// Writes the intent, and admits the statement once the record is as durable as its class requires. The record has the

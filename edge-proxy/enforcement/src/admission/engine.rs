@@ -34,6 +34,9 @@ pub trait Engine {
     /// Returns an error if the statement could reveal more about masked values than its budget has left (E3).
     fn check_leak_budget(&self, decision: &Self::Decision) -> Option<DiagnosticMessage>;
 
+    /// Returns true if the statement reads a column that is masked for the principal.
+    fn reads_masked_columns(&self, decision: &Self::Decision) -> bool;
+
     /// Evaluates a refused statement that is the engine's call to propose a template. Returns the request and
     /// the decision to record, or `None` for any other statement.
     fn proposed_template(

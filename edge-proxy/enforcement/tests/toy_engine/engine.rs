@@ -158,6 +158,9 @@ impl<J: Journal> Engine for ToySession<'_, J> {
     fn check_leak_budget(&self, _: &ToyDecision) -> Option<DiagnosticMessage> {
         None
     }
+    fn reads_masked_columns(&self, _: &ToyDecision) -> bool {
+        false
+    }
     fn proposed_template(&mut self, _: &Arc<ToyDecision>) -> Option<SubmissionResult<ToyDecision>> {
         None
     }

@@ -4,7 +4,7 @@ use writ_decision::hardening::mysql::needs_main_login;
 use writ_enforcement::script::{ScriptPlanner, StatementPreview};
 use writ_model::approval::impact::Impact;
 use writ_model::{Decision, OpaqueReason, StatementFacts, StatementKind, Timestamp};
-use writ_mysql::{NameScope, TokenKind, tokenize};
+use writ_mysql::{NameScope, split_statements};
 
 use super::MysqlGate;
 use super::decision::MysqlDecision;
@@ -32,20 +32,14 @@ impl ScriptPlanner for MysqlGate {
     }
 
     fn split_script(&self, sql: &str) -> Result<Vec<String>, String> {
-        let version = self.state.tables.catalog.version;
-        let tokens =
-            tokenize(sql.as_bytes(), version, false).map_err(|it| it.detail().to_owned())?;
         // Approvers would take it for an ordinary comment.
         if sql.contains("/*!") || sql.contains("/*M!") {
             return Err("it has an executable comment".to_owned());
         }
 
-        let statements =
-            tokens.list.split(|it| it.kind == TokenKind::Symbol(b';')).filter_map(|statement| {
-                let range = statement.first()?.start as usize..statement.last()?.end as usize;
-                Some(String::from_utf8_lossy(tokens.sql.get(range)?).into_owned())
-            });
-        Ok(statements.collect())
+        let version = self.state.tables.catalog.version;
+        let statements = split_statements(sql, version).map_err(|it| it.detail().to_owned())?;
+        Ok(statements.into_iter().map(str::to_owned).collect())
     }
 
     fn preview(&mut self, sql: &str, now: Timestamp) -> StatementPreview<MysqlDecision> {

@@ -374,6 +374,10 @@ impl<'s> Engine for CurrentStatement<'s, '_> {
         None
     }
 
+    fn reads_masked_columns(&self, decision: &MysqlDecision) -> bool {
+        self.session.gate.reads_masked_column(&decision.facts)
+    }
+
     fn proposed_template(
         &mut self,
         _: &Arc<MysqlDecision>,

@@ -107,6 +107,9 @@ pub trait ApprovalSupport {
     /// Returns true if the session's open transaction has changed an object that the statement uses.
     fn uses_uncommitted_definitions(&self, decision: &PostgresDecision) -> bool;
 
+    /// Returns true if the statement reads a column that is masked for the principal.
+    fn reads_masked_columns(&self, decision: &PostgresDecision) -> bool;
+
     /// Returns true if the time zone or the date style could change the statement's meaning.
     fn may_use_time_settings(&self, decision: &PostgresDecision) -> bool;
 

@@ -157,6 +157,18 @@ impl ApprovalSupport for PolicyGate {
         self.evaluator.local_catalog.is_some() && digest(&own) != digest(&committed)
     }
 
+    fn reads_masked_columns(&self, decision: &PostgresDecision) -> bool {
+        let Ok(masks) = &self.evaluator.scope.masks else { return true };
+        let catalog = self.evaluator.catalog();
+
+        decision.facts.reads.iter().any(|read| {
+            catalog.relation_by_oid(read.oid).is_some_and(|relation| {
+                let masked = writ_sql::relation_masks(catalog, masks, relation);
+                masked.keys().any(|column| read.columns.contains(column))
+            })
+        })
+    }
+
     fn may_use_time_settings(&self, decision: &PostgresDecision) -> bool {
         writ_sql::may_use_date_or_time(
             &String::from_utf8_lossy(&decision.text),

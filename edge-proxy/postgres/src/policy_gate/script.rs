@@ -24,19 +24,6 @@ fn needs_autocommit(sql: &str) -> bool {
     }
 }
 
-impl StatementEvaluator {
-    fn reads_masked_columns(&self, facts: &StatementFacts) -> bool {
-        let Ok(masks) = &self.scope.masks else { return true };
-        facts.reads.iter().any(|read| {
-            let relation = self.catalog().relation_by_oid(read.oid);
-            relation.is_some_and(|relation| {
-                let masked = writ_sql::relation_masks(self.catalog(), masks, relation);
-                masked.keys().any(|column| read.columns.contains(column))
-            })
-        })
-    }
-}
-
 impl ScriptPlanner for PolicyGate {
     type Decision = PostgresDecision;
 
@@ -46,7 +33,9 @@ impl ScriptPlanner for PolicyGate {
 
     fn split_script(&self, sql: &str) -> Result<Vec<String>, String> {
         let statements = writ_sql::normalize_statements(sql)?.into_iter();
-        Ok(statements.map(|it| sql.get(it.range).unwrap_or_default().trim().to_owned()).collect())
+        Ok(statements
+            .map(|it| sql.get(it.range_with_comments).unwrap_or_default().trim().to_owned())
+            .collect())
     }
 
     fn preview(&mut self, sql: &str, now: Timestamp) -> StatementPreview<PostgresDecision> {
@@ -54,7 +43,7 @@ impl ScriptPlanner for PolicyGate {
         StatementPreview {
             needs_main_login: needs_main_login(&decision.facts),
             needs_autocommit: needs_autocommit(sql),
-            reads_masked: self.evaluator.reads_masked_columns(&decision.facts),
+            reads_masked: self.reads_masked_columns(&decision),
             decision,
         }
     }

@@ -125,6 +125,10 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
         session.masking.guesses.check_leak_budget(decision, &session.gate, cx)
     }
 
+    fn reads_masked_columns(&self, decision: &PostgresDecision) -> bool {
+        self.session.gate.reads_masked_columns(decision)
+    }
+
     fn proposed_template(
         &mut self,
         decision: &Arc<PostgresDecision>,
@@ -203,10 +207,14 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
                 _ => ApprovalPurpose::Waits,
             };
         let blocks_others = session.gate.deployment().is_some() && session.changes.may_hold_locks;
+
+        // Approvers see neither the types of parameters nor a usual time zone, but both can change the meaning.
+        let types = bind.unwrap_or_default().types;
+        let time_zone = session.changes.settings.startup_time_zone();
         HoldPlan {
             purpose,
             approver_view: shown,
-            context: decision.joined_rule_ids(),
+            context: format!("{} {types:?} {time_zone}", decision.joined_rule_ids()),
             expires_after: blocks_others.then_some(deployment::HOLD_TIMEOUT_WITH_LOCKS),
         }
     }

@@ -74,9 +74,9 @@ pub fn decisions(data: &[u8]) {
         match choices.below(8) {
             _ if choices.is_empty() => return,
             0 => {
-statement = choices.below(STATEMENTS.len());
-classes = choices.byte().into();
-}
+                statement = choices.below(STATEMENTS.len());
+                classes = choices.byte().into();
+            }
             1 => statement = (statement + 1) % STATEMENTS.len(),
             _ => {}
         }

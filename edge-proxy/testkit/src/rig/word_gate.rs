@@ -322,6 +322,9 @@ impl WordGate {
 }
 
 impl ApprovalSupport for WordGate {
+    fn reads_masked_columns(&self, _: &PostgresDecision) -> bool {
+        false
+    }
     fn uses_uncommitted_definitions(&self, _: &PostgresDecision) -> bool {
         false
     }

@@ -5,7 +5,8 @@ use writ_enforcement::DiagnosticMessage;
 use writ_model::facts::SessionEffect;
 use writ_model::{ApprovalId, StatementFacts, StatementKind, sqlstate};
 
-use super::settings::MeaningfulSettings;
+use super::settings::{MeaningfulSettings, reads_session_state};
+use super::temporary_tables::may_reference_temp_relation;
 use crate::gate::{Gate, PostgresDecision};
 use crate::session::Session;
 use crate::session::approval::dry_run::DryRunStep;
@@ -106,9 +107,12 @@ impl ChangeTracker {
             || self.settings.preserves_statement_meaning(decision, bind, || {
                 gate.may_use_time_settings(decision)
             });
+
         let dependency = if gate.uses_uncommitted_definitions(decision) {
             "DDL that the transaction has not committed"
-        } else if !has_known_settings {
+        } else if may_reference_temp_relation(gate, decision) {
+            "a temporary table, whose rows an approver cannot see"
+        } else if !has_known_settings || reads_session_state(&decision.facts) {
             "settings whose values an approver cannot see"
         } else {
             return None;

@@ -6,3 +6,4 @@ pub(crate) mod deployment;
 pub(crate) mod dry_run;
 pub(crate) mod settings;
 pub(crate) mod template;
+pub(crate) mod temporary_tables;

@@ -232,6 +232,8 @@ pub(crate) struct MeaningfulSettings {
     largest_change: SettingChange,
     /// True if older statements were dropped.
     is_truncated: bool,
+    /// The statement that has the same effect as the startup parameter `TimeZone`, or nothing.
+    startup_time_zone: Box<str>,
 }
 
 impl MeaningfulSettings {
@@ -305,6 +307,10 @@ impl MeaningfulSettings {
     pub(crate) fn note_startup_parameter(&mut self, name: &str, text: &str, is_of_drivers: bool) {
         let change = SettingChange::from_statement(&name.to_ascii_lowercase(), text);
         self.largest_change = self.largest_change.max(change);
+        if name.eq_ignore_ascii_case("timezone") {
+            self.startup_time_zone = text.into();
+        }
+
         if !is_of_drivers || change != SettingChange::None {
             self.push_statement(text, change != SettingChange::Any && !text.contains('\\'));
             self.end_transaction(false);
@@ -333,6 +339,10 @@ impl MeaningfulSettings {
             writ_sql::parse_constant_settings(&it.text).is_some_and(|it| !it.is_empty())
         };
         !self.is_truncated && self.statements.iter().all(is_literal)
+    }
+
+    pub(crate) fn startup_time_zone(&self) -> &str {
+        &self.startup_time_zone
     }
 
     pub(crate) fn most_significant_change(&self) -> SettingChange {

@@ -14,6 +14,9 @@ use super::{LimitedSession, transfer};
 use crate::gate::{Gate, PostgresDecision};
 use crate::session::approval::change_tracker::OUTSIDE_TRANSACTION_HINT;
 use crate::session::approval::settings::SettingChange;
+use crate::session::approval::temporary_tables::{
+    may_reference_temp_relation, mentions_temp_schema,
+};
 use crate::session::freshness::FreshnessTracker;
 use crate::session::login_change::LoginState;
 use crate::session::pipeline::LimitCheck;
@@ -25,8 +28,6 @@ use crate::session::{Session, StepContext};
 /// The most moves for one statement. Names resolve a little differently on each connection, so two
 /// decisions could contradict each other forever.
 const LOGIN_CHANGES_MAX: u8 = 3;
-/// The length in bytes from which a name may be the truncated form of a longer one.
-const TRUNCATED_NAME_BYTES_MIN: usize = 60;
 
 const NOT_APPROVED_MESSAGE: &str = "this transaction runs on the main login because of an approval, and the statement is not part of it";
 const MEANING_DIFFERS_MESSAGE: &str =
@@ -58,34 +59,6 @@ fn is_permitted_on_main_login(decision: &PostgresDecision) -> bool {
     let facts = &decision.facts;
     is_maintenance(facts)
         || (is_cancel_or_terminate_query(facts) && decision.stop_request.is_none())
-}
-
-fn mentions_temp_schema(decision: &PostgresDecision) -> bool {
-    // The edge has qualified every name.
-    let sent = String::from_utf8_lossy(decision.sql_to_send());
-    sent.contains("pg_temp.") || sent.contains("pg_temp\".")
-}
-
-/// Returns true if a statement may name a temporary relation of the current connection. On the other connection,
-/// that name would mean a permanent relation or none.
-fn may_reference_temp_relation(gate: &impl Gate, decision: &PostgresDecision) -> bool {
-    let temporary = &gate.names().temp_relations;
-    if temporary.is_empty() {
-        return false;
-    }
-    let text = String::from_utf8_lossy(&decision.text).to_lowercase().replace("\"\"", "\"");
-    let is_word = |name: &str| {
-        let is_part = |c: char| c.is_alphanumeric() || c == '_';
-        text.match_indices(name).any(|(at, _)| {
-            let before = text.get(..at).unwrap_or_default();
-            let after = text.get(at + name.len()..).unwrap_or_default();
-            !before.ends_with(is_part)
-                && (!after.starts_with(is_part) || name.len() >= TRUNCATED_NAME_BYTES_MIN)
-        })
-    };
-    mentions_temp_schema(decision)
-        || text.contains("u&")
-        || temporary.iter().any(|name| is_word(&name.to_lowercase()))
 }
 
 /// Returns true if the writer role cannot run a statement. Work on temporary tables stays with them.

@@ -155,6 +155,9 @@ impl FuzzGate {
 }
 
 impl ApprovalSupport for FuzzGate {
+    fn reads_masked_columns(&self, _: &PostgresDecision) -> bool {
+        false
+    }
     fn uses_uncommitted_definitions(&self, _: &PostgresDecision) -> bool {
         false
     }
