@@ -29,8 +29,12 @@ const WIDE_TYPES: &[&str] = &[
 /// The most Rust and Python files in one directory.
 const DIRECTORY_FILES_MAX: usize = 25;
 
-/// The most methods of one type. A free function counts if the type is its first parameter.
+/// The most methods of one type. A free function counts if the type is its first parameter, and the methods
+/// of a wrapper count for the object that it borrows.
 const METHODS_MAX: usize = 80;
+/// Objects over the limit, with their numbers of methods. Do not add to this list, and do not raise a number.
+const LARGE_TYPES: &[(&str, usize)] =
+    &[("core/sql: Analyzer", 128), ("edge-proxy/postgres: Session", 144)];
 /// Plain data that many free functions take as their input. Only their own methods count. Do not add to this list.
 const PLAIN_INPUTS: &[&str] =
     &["audit-lake/pg-dialect: CallArgs", "cli: ClientSettings", "control-plane/core: ControlState"];
@@ -136,21 +140,62 @@ fn type_defined_by(line: &str) -> Option<&str> {
 #[test]
 fn types_have_few_methods() {
     let sources = sources();
-    let mut counts = BTreeMap::<String, usize>::new();
     let in_crates =
         || sources.iter().filter_map(|(file, text)| Some((file.split_once("/src/")?.0, text)));
     let ours: BTreeSet<&str> =
         in_crates().flat_map(|it| it.1.lines()).filter_map(type_defined_by).collect();
+
+    let mut wrapped = BTreeMap::new();
+    for (package, text) in in_crates() {
+        wrapped.extend(wrappers(text).into_iter().map(|(name, object)| ((package, name), object)));
+    }
+
+    let mut counts = BTreeMap::<String, usize>::new();
     for (package, text) in in_crates() {
         for (name, is_free) in receivers(text).into_iter().filter(|it| ours.contains(it.0)) {
-            let name = format!("{package}: {name}");
+            let object = wrapped.get(&(package, name)).unwrap_or(&name);
+            let name = format!("{package}: {object}");
             let counts_here = !(is_free && PLAIN_INPUTS.contains(&&*name));
             *counts.entry(name).or_default() += usize::from(counts_here);
         }
     }
-    assert!(counts["edge-proxy/postgres: Session"] > 40, "control");
+
     counts.retain(|_, count| *count > METHODS_MAX);
-    assert!(counts.is_empty(), "move state and its logic to a type of their own: {counts:?}");
+    let known = LARGE_TYPES.iter().map(|(name, count)| (name.to_string(), *count)).collect();
+    assert_eq!(
+        counts, known,
+        "pass functions only the parts that they use; lower the numbers that fell"
+    );
+}
+
+/// Returns each struct whose only field is a mutable reference, and the type that it refers to.
+fn wrappers(text: &str) -> Vec<(&str, &str)> {
+    let lines: Vec<&str> = text.lines().filter(|line| is_code(line)).collect();
+    let mut found = Vec::new();
+    for window in lines.windows(3) {
+        let definition = match window {
+            [header, _, _] if header.ends_with(");") => {
+                header.rsplit_once("(&'").map(|it| (header, it.1))
+            }
+            [header, field, "}"] if header.contains("struct ") => {
+                field.split_once(": &'").map(|it| (header, it.1))
+            }
+            _ => None,
+        };
+        let Some((header, reference)) = definition else { continue };
+
+        let object =
+            reference.split_once(" mut ").and_then(|it| it.1.split(['<', ',', ')']).next());
+        found.extend(type_defined_by(header).zip(object));
+    }
+    found
+}
+
+#[test]
+fn a_wrapper_has_only_one_mutable_reference() {
+    let text = "struct A<'a> {\n    /// Doc.\n    s: &'a mut S<G>,\n}\nstruct B<'a>(&'a mut T);\n\
+                struct C<'a> {\n    s: &'a mut S,\n    n: u8,\n}\n";
+    assert_eq!(wrappers(text), [("A", "S"), ("B", "T")]);
 }
 
 /// Returns the type of each method's receiver, and of each free function's first parameter with `true`.
