@@ -154,7 +154,7 @@ async fn start_services(config: LakeConfig, ports: LakePorts) -> Result<RunningL
     let clock = Arc::clone(&ports.clock);
     let rule = lake.retention().to_recorded_rule();
     let chain_end_file = OwnChainEndFile::read(&config.data_dir.join(KEYS_DIRECTORY));
-    let recorder = LakeRecorder::new(lake.ingest(), (&config.name, &chain_end_file), clock, rule);
+    let recorder = LakeRecorder::new(lake.ingest(), &config.name, &chain_end_file, clock, rule);
     let begun = recorder.record_startup().await;
 
     let follower = start_follower(node, identity, config_follower_ports(&ports.clock))?;
@@ -184,12 +184,8 @@ async fn start_services(config: LakeConfig, ports: LakePorts) -> Result<RunningL
         running.serve_metrics(listener, shared, workers.watch_pool());
     }
     running.spawn_until_stopped(begun);
-    running.spawn_ingest_and_sql_servers(
-        (ingest_listener, workers),
-        sql_listener,
-        configs,
-        (connector, recorder, ports.clock),
-    );
+    let sql = SqlServerParts { listener: sql_listener, connector, recorder, clock: ports.clock };
+    running.spawn_ingest_and_sql_servers(ingest_listener, workers, sql, configs);
 
     Ok(running)
 }
@@ -248,6 +244,14 @@ pub(crate) fn bound_address(
     })
 }
 
+/// The listener and the dependencies that only the SQL server uses.
+struct SqlServerParts {
+    listener: TcpListener,
+    connector: SessionConnector,
+    recorder: Arc<LakeRecorder>,
+    clock: Clock,
+}
+
 impl RunningLake {
     /// Supervises the SQL process, if there is one, and sends the worker roster to whichever
     /// process runs SQL.
@@ -283,11 +287,12 @@ impl RunningLake {
 
     fn spawn_ingest_and_sql_servers(
         &mut self,
-        (ingest_listener, workers): (TcpListener, Arc<WorkerRegistry>),
-        sql_listener: TcpListener,
+        ingest_listener: TcpListener,
+        workers: Arc<WorkerRegistry>,
+        sql: SqlServerParts,
         configs: tls::PortTlsConfigs,
-        (connector, recorder, clock): (SessionConnector, Arc<LakeRecorder>, Clock),
     ) {
+        let SqlServerParts { listener: sql_listener, connector, recorder, clock } = sql;
         let (ingest_tls, ingest_tls_seen) = watch::channel(configs.ingest);
         let (sql_tls, sql_tls_seen) = watch::channel(configs.sql);
 
@@ -308,7 +313,9 @@ impl RunningLake {
             let stop = self.stop.clone();
             let serving = grpc::serve(
                 ingest_listener,
-                (lake.ingest(), lake.mirror(), workers),
+                lake.ingest(),
+                lake.mirror(),
+                workers,
                 config,
                 ingest_tls_seen,
                 stop,

@@ -99,7 +99,8 @@ impl Eraser {
     /// Opens the lake exclusively and finds the selected records. Erases nothing yet.
     pub async fn open_and_find_records(
         config: &StorageConfig,
-        (filter, now): (ErasureFilter, Timestamp),
+        filter: ErasureFilter,
+        now: Timestamp,
         progress: ProgressCallback<'_>,
     ) -> Result<Self, LakeError> {
         let refused = |why: String| Err(StoreError::NotErased(why).into());
@@ -220,7 +221,7 @@ impl Eraser {
 
         move || {
             bucket.zip(since_ms).map_or(Ok(RemainingVersions::default()), |(it, since_ms)| {
-                it.find_remaining_versions((first, &indexes), since_ms)
+                it.find_remaining_versions(first, &indexes, since_ms)
             })
         }
     }
@@ -259,7 +260,7 @@ impl Eraser {
 
             let parts = data_files::read_batches(table.directory(), std::slice::from_ref(&file));
             let parts = parts.map(|part| erase_from_batch(&part?, &erasure.order));
-            let added = data_files::write(table.directory(), (file.first, file.count), parts)?;
+            let added = data_files::write(table.directory(), file.first, file.count, parts)?;
             progress(file.end_index(), records);
 
             let change = TableChange::Erase { erasure: erasure.clone(), added, replaced: file };
@@ -269,8 +270,7 @@ impl Eraser {
 
         let Some(mirror) = mirror else { return Ok(()) };
         let files = table.visible_files().map(|listed| listed.file.clone()).collect();
-        let left =
-            LakeState::new((directory, key.public_key()), files, (position, None), checkpoint);
+        let left = LakeState::new(directory, key.public_key(), files, position, None, checkpoint);
         mirror.sync_bucket(&left)
     }
 }

@@ -204,7 +204,10 @@ impl IngestService for IngestHandler {
         request: Request<v1::ResumeRequest>,
     ) -> Result<Response<v1::ResumeReply>, Status> {
         let claimed = &request.get_ref().source;
-        check_source_matches_cert(&IngestPeer::from_request(&request, &self.config)?.source, claimed)?;
+        check_source_matches_cert(
+            &IngestPeer::from_request(&request, &self.config)?.source,
+            claimed,
+        )?;
 
         if let Some(mirror) = self.mirror.clone() {
             // A former writer would answer with an old position, which the source would report as a rollback.
@@ -251,7 +254,9 @@ impl IngestService for IngestHandler {
 /// Serves ingest until `stop` is cancelled. Every batch already received is still acknowledged.
 pub(crate) async fn serve(
     listener: TcpListener,
-    (ingest, mirror, workers): (IngestHandle, Option<Arc<BucketMirror>>, Arc<WorkerRegistry>),
+    ingest: IngestHandle,
+    mirror: Option<Arc<BucketMirror>>,
+    workers: Arc<WorkerRegistry>,
     config: watch::Receiver<Arc<EdgeConfig>>,
     tls: watch::Receiver<Arc<ServerConfig>>,
     stop: CancellationToken,

@@ -154,7 +154,8 @@ fn open_data_file(
 fn first_source_seq_after(
     directory: &Path,
     file: &DataFile,
-    (source, after): (&str, u64),
+    source: &str,
+    after: u64,
 ) -> Result<Option<u64>, StoreError> {
     let builder = open_data_file(directory, file)?;
     let columns = ProjectionMask::columns(builder.parquet_schema(), ["source", "seq"]);
@@ -172,7 +173,8 @@ fn first_source_seq_after(
 fn read_source_records_after(
     directory: &Path,
     file: &DataFile,
-    (source, after): (&str, u64),
+    source: &str,
+    after: u64,
 ) -> Result<ParquetRecordBatchReader, StoreError> {
     let builder = open_data_file(directory, file)?;
     let mask =
@@ -219,7 +221,7 @@ fn stream_source_records(
     // Search the newest files first, because the requested records are recent.
     let mut from = VecDeque::new();
     for file in files.iter().rev() {
-        let first = first_source_seq_after(&directory, file, (source, after))?;
+        let first = first_source_seq_after(&directory, file, source, after)?;
         if first.is_some() {
             from.push_front(file);
         }
@@ -231,7 +233,7 @@ fn stream_source_records(
     let mut records = Vec::new();
     let mut bytes = 0;
     for file in from {
-        for batch in read_source_records_after(&directory, file, (source, after))? {
+        for batch in read_source_records_after(&directory, file, source, after)? {
             for record in batch_to_framed_records(&batch?) {
                 bytes += record.record.len();
                 records.push(record);

@@ -94,7 +94,8 @@ impl StorageConfig {
 
     fn derive_task(
         &self,
-        (lake, key): (&Arc<LakeState>, &Arc<SigningKey>),
+        lake: &Arc<LakeState>,
+        key: &Arc<SigningKey>,
         clock: &Clock,
         publisher: Option<Arc<TablePublisher>>,
     ) -> Option<DeriveTask> {
@@ -175,9 +176,10 @@ impl LockedStorage {
         let (mut opened, checkpoint) = open_table(&directory, mirror.clone(), now).await?;
         opened.table.replaced_file_ttl = config.replaced_file_ttl;
         let with_bucket = config.bucket.clone().zip(mirror.clone());
-        let publisher = with_bucket.map(|it| {
+        let publisher = with_bucket.map(|(bucket, mirror)| {
             Arc::new(TablePublisher::new(
-                it,
+                bucket,
+                mirror,
                 directory.clone(),
                 Arc::clone(&key),
                 config.replaced_file_ttl,
@@ -274,9 +276,11 @@ impl Lake {
         let public_key = key.public_key();
         let retired = opened.table.retirement().cloned();
         let shared = LakeState::new(
-            (directory, public_key),
+            directory,
+            public_key,
             opened.files,
-            (position.clone(), retired),
+            position.clone(),
+            retired,
             checkpoint,
         );
         let shared = Arc::new(shared.with_erasures(opened.table.erasures().to_vec()));
@@ -302,10 +306,11 @@ impl Lake {
         )
         .await?;
 
-        let derive = config.derive_task((&shared, &key), &clock, publisher);
+        let derive = config.derive_task(&shared, &key, &clock, publisher);
         let submitter = CheckpointSubmitter::open(
             config.witnesses.as_ref(),
-            (&shared, &key),
+            &shared,
+            &key,
             mirror.clone(),
             Arc::clone(&clock),
         )?;

@@ -599,7 +599,7 @@ mod tests {
             name: "mine.cedar".to_owned(),
             text: "permit (".to_owned(),
         };
-        let problem = check_policies_compile(&[file]).expect_err("does not parse");
+        let problem = check_policies_compile(&[file]).expect_err("does not parse").to_string();
         assert!(problem.contains("mine.cedar"), "{problem}");
     }
 }

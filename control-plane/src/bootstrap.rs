@@ -90,8 +90,9 @@ pub(crate) async fn bootstrap(
     // C6: the first administrator's credential. Later administrators are invited, which the log
     // records.
     if first && let Ok(admin) = leader.state().resolve_actor_chain(&admin) {
-        let times = (leader.now(), leader.now().plus(config.token_valid.min(TOKEN_LIFETIME_MAX)));
-        let token = sign((keys, ids), &admin, Audience::ControlPlane, times)?;
+        let now = leader.now();
+        let expires_at = leader.now().plus(config.token_valid.min(TOKEN_LIFETIME_MAX));
+        let token = sign(keys, ids, &admin, Audience::ControlPlane, now, expires_at)?;
         write_owner_only_file(&admin_token_file, token.as_bytes())?;
     }
 

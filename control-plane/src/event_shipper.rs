@@ -210,7 +210,8 @@ impl EventShipper {
                 continue;
             }
 
-            let last = events.last().map(|last| (last.seq, last.hash())).unwrap_or_default();
+            let (last, last_hash) =
+                events.last().map(|last| (last.seq, last.hash())).unwrap_or_default();
             let ShippingCursor { source, mut chain } = self.cursor.clone();
             let records = events.iter().map(|e| frame_record(&mut chain, &source, e)).collect();
             let batch = v1::ShipBatch { source, records };
@@ -237,6 +238,7 @@ impl EventShipper {
             let head = log_head::sign(
                 &self.cursor.source,
                 last,
+                last_hash,
                 &self.connector.keys.current_key_set().current.config,
             );
             let kept = tokio::time::timeout(COMMIT_TIMEOUT, heads.keep_head(head)).await;

@@ -41,7 +41,8 @@ impl KubernetesApi {
             &self.url,
             Some(self.read_credential("ca.crt")?.as_bytes()),
             ProxyUse::Never,
-        )?;
+        )
+        .map_err(|error| error.to_string())?;
         let client = builder.timeout(REQUEST_TIMEOUT).build().map_err(failed)?;
         let api = &self.url;
         let namespace = self.read_credential("namespace")?;

@@ -39,11 +39,11 @@ impl LakeLogin {
             principal.ok_or_else(|| LakeError("the detections have no principal".into()))?;
         let actor = Actor { principal, chain: Vec::new() };
         let now = (self.clock)();
-        let period = (now, now.plus(TOKEN_LIFETIME));
-        let token = tokens::sign((&self.keys, &self.ids), &actor, Audience::Lake, period);
+        let expires_at = now.plus(TOKEN_LIFETIME);
+        let token = tokens::sign(&self.keys, &self.ids, &actor, Audience::Lake, now, expires_at);
         let token = token.map_err(|error| LakeError(error.to_string()))?;
-        let login = (actor.principal.id.name(), token.as_str());
-        let opening = LakeConnection::open(&self.address, &self.ca_file, login, application);
+        let user = actor.principal.id.name();
+        let opening = LakeConnection::open(&self.address, &self.ca_file, user, &token, application);
         tokio::time::timeout(LAKE_TIMEOUT, opening).await.map_err(|_| timed_out())?
     }
 }

@@ -6,6 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use writ_model::Timestamp;
 use writ_model::config::PolicyFile;
 use writ_node::Clock;
+use writ_policy::PolicyError;
 
 use crate::console::ConsoleFactory;
 use crate::ids::RandomSource;
@@ -32,7 +33,9 @@ impl ControlPlanePorts {
     /// compiler.
     #[must_use]
     pub fn production() -> Self {
-        Self::with_policy_check(check_policies_compile)
+        Self::with_policy_check(|files| {
+            check_policies_compile(files).map_err(|error| error.to_string())
+        })
     }
 
     /// Returns the system clock and system randomness with a custom policy check.
@@ -55,8 +58,6 @@ impl ControlPlanePorts {
 }
 
 /// Checks that a policy set compiles. The error names the location of the problem.
-pub fn check_policies_compile(files: &[PolicyFile]) -> Result<(), String> {
-    writ_policy::Policies::compile(&writ_policy::with_default_pack(files))
-        .map(|_| ())
-        .map_err(|e| e.to_string())
+pub fn check_policies_compile(files: &[PolicyFile]) -> Result<(), PolicyError> {
+    writ_policy::Policies::compile(&writ_policy::with_default_pack(files)).map(|_| ())
 }

@@ -182,10 +182,12 @@ impl QueryRunner {
     }
 
     async fn caller_gate(&self, user: &TokenCaller) -> Result<CallerGate, StatementError> {
-        let facts = (user.verified.principal(), user.verified.authentication(), None);
         let client = describe_client_for_policy(
-            facts,
-            (user.address, SessionChannel::Console),
+            user.verified.principal(),
+            user.verified.authentication(),
+            None,
+            user.address,
+            SessionChannel::Console,
             CONSOLE_APPLICATION_NAME,
         );
         let now = (self.connector.acceptor.login.services.clock)();
@@ -277,7 +279,7 @@ impl QueryRunner {
         let client = self.connector.connect(&user.database, login, &[]).await;
         let mut client =
             client.map_err(|error| StatementError { kind: FailureKind::Rejected, ..error })?;
-        let result = run_until_stopped(&mut client, call, (&sql, is_export), limits).await?;
+        let result = run_until_stopped(&mut client, call, &sql, is_export, limits).await?;
 
         let is_partial = result.has_more_rows
             || result.rows.iter().flat_map(|it| &it.values).any(|it| it.is_truncated);
@@ -326,7 +328,8 @@ impl QueryRunner {
 async fn run_until_stopped(
     client: &mut LocalClient,
     call: &mut RelayCall,
-    (sql, is_export): (&str, bool),
+    sql: &str,
+    is_export: bool,
     limits: ResultLimits,
 ) -> Result<v1::QueryResult, StatementError> {
     let keyword = first_keyword(sql);

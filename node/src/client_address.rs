@@ -22,14 +22,21 @@ pub fn current_http_client_ip() -> Option<IpAddr> {
 #[derive(Debug, Clone, Default)]
 pub struct ProxyNetworks(Vec<IpNet>);
 
+/// An option's entry is neither a network nor an address.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("invalid network `{text}` in {option}; use a form such as 10.0.1.0/24")]
+pub struct InvalidNetworkError {
+    option: String,
+    text: String,
+}
+
 impl ProxyNetworks {
     /// Parses the value of `option`: networks in CIDR notation, and single addresses.
-    pub fn parse(option: &str, texts: &[String]) -> Result<Self, String> {
+    pub fn parse(option: &str, texts: &[String]) -> Result<Self, InvalidNetworkError> {
         let network = |text: &String| {
             let parsed = text.parse().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
-            parsed.map_err(|_| {
-                format!("invalid network `{text}` in {option}; use a form such as 10.0.1.0/24")
-            })
+            parsed
+                .map_err(|_| InvalidNetworkError { option: option.to_owned(), text: text.clone() })
         };
         texts.iter().map(network).collect::<Result<_, _>>().map(Self)
     }

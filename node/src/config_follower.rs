@@ -346,7 +346,7 @@ impl ConfigFollower {
                         return Err(format_error_chain(&status));
                     }
                     Some(Ok(v1::ControlToEdge { message: Some(FromControl::Part(part)) })) => {
-                        if let Some(whole) = joined.add(&part)? {
+                        if let Some(whole) = joined.add(&part).map_err(|error| error.to_string())? {
                             self.handle_message(whole.message, &send).await?;
                         }
                     }

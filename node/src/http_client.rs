@@ -16,9 +16,33 @@ pub enum ProxyUse {
     ForHttps,
 }
 
+/// The reason why an HTTP request failed. It never contains the URL.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum HttpError {
+    /// The CA file cannot be parsed.
+    #[error("{0}")]
+    InvalidCa(String),
+    /// The CA file has no certificate.
+    #[error("the CA file has no PEM certificate")]
+    EmptyCa,
+    /// The client cannot be built.
+    #[error("{0}")]
+    Client(String),
+    /// The request was not sent, or the response was not received.
+    #[error("{0}")]
+    Transport(String),
+    /// The body of the response has more than this number of bytes.
+    #[error("the response is larger than {} KiB", .0 / 1024)]
+    ResponseTooLarge(usize),
+}
+
 /// Returns a builder of a client for the server at `url`. The client trusts the certificates in
 /// `ca_pem` if there are any, and otherwise the system's. Fails if `ca_pem` has no certificate.
-pub fn builder(url: &str, ca_pem: Option<&[u8]>, proxy: ProxyUse) -> Result<ClientBuilder, String> {
+pub fn builder(
+    url: &str,
+    ca_pem: Option<&[u8]>,
+    proxy: ProxyUse,
+) -> Result<ClientBuilder, HttpError> {
     // reqwest uses the process's provider. An error means that one is already installed.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let is_https = url.get(..6).is_some_and(|scheme| scheme.eq_ignore_ascii_case("https:"));
@@ -31,19 +55,22 @@ pub fn builder(url: &str, ca_pem: Option<&[u8]>, proxy: ProxyUse) -> Result<Clie
         ProxyUse::ForHttps | ProxyUse::Never => builder.no_proxy(),
     };
     let Some(pem) = ca_pem else { return Ok(builder) };
-    let roots = Certificate::from_pem_bundle(pem).map_err(describe_error)?;
+    let roots =
+        Certificate::from_pem_bundle(pem).map_err(describe_error).map_err(HttpError::InvalidCa)?;
     if roots.is_empty() {
-        return Err("the CA file has no PEM certificate".to_owned());
+        return Err(HttpError::EmptyCa);
     }
     Ok(roots.into_iter().fold(builder, ClientBuilder::add_root_certificate))
 }
 
 /// Reads the body of `response`. Fails if it has more than `bytes_max` bytes.
-pub async fn read_body(mut response: Response, bytes_max: usize) -> Result<Vec<u8>, String> {
+pub async fn read_body(mut response: Response, bytes_max: usize) -> Result<Vec<u8>, HttpError> {
     let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await.map_err(describe_error)? {
+    while let Some(chunk) =
+        response.chunk().await.map_err(describe_error).map_err(HttpError::Transport)?
+    {
         if body.len() + chunk.len() > bytes_max {
-            return Err(format!("the response is larger than {} KiB", bytes_max / 1024));
+            return Err(HttpError::ResponseTooLarge(bytes_max));
         }
         body.extend_from_slice(&chunk);
     }
@@ -56,10 +83,19 @@ pub async fn post_text(
     body: String,
     timeout: Duration,
     bytes_max: usize,
-) -> Result<(u16, Vec<u8>), String> {
-    let client =
-        builder(url, None, ProxyUse::ForHttps)?.timeout(timeout).build().map_err(describe_error)?;
-    let response = client.post(url).body(body).send().await.map_err(describe_error)?;
+) -> Result<(u16, Vec<u8>), HttpError> {
+    let client = builder(url, None, ProxyUse::ForHttps)?
+        .timeout(timeout)
+        .build()
+        .map_err(describe_error)
+        .map_err(HttpError::Client)?;
+    let response = client
+        .post(url)
+        .body(body)
+        .send()
+        .await
+        .map_err(describe_error)
+        .map_err(HttpError::Transport)?;
     Ok((response.status().as_u16(), read_body(response, bytes_max).await?))
 }
 
@@ -89,7 +125,7 @@ mod tests {
         let get = async |path| client.get(format!("{url}{path}")).send().await.expect("a response");
         assert_eq!(get("/moved").await.status(), 307);
         assert_eq!(read_body(get("/long").await, 2_048).await.map(|body| body.len()), Ok(2_048));
-        let error = read_body(get("/long").await, 1_024).await.expect_err("too long");
+        let error = read_body(get("/long").await, 1_024).await.expect_err("too long").to_string();
         assert_eq!(error, "the response is larger than 1 KiB");
     }
 

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -118,9 +118,10 @@ struct RenewedCertificate {
 
 impl RenewedCertificate {
     fn load(files: &(PathBuf, PathBuf)) -> Result<Self, TlsFileError> {
+        let (chain_file, key_file) = files;
         Ok(Self {
             files: files.clone(),
-            acceptor: load_tls_acceptor(files)?,
+            acceptor: load_tls_acceptor(chain_file, key_file)?,
             read_at: Instant::now(),
             has_failed: false,
         })
@@ -142,11 +143,9 @@ impl RenewedCertificate {
     }
 }
 
-fn load_tls_acceptor(
-    (chain_file, key_file): &(PathBuf, PathBuf),
-) -> Result<TlsAcceptor, TlsFileError> {
-    let failed = |path: &PathBuf, error: &dyn std::fmt::Display| TlsFileError {
-        path: path.clone(),
+fn load_tls_acceptor(chain_file: &Path, key_file: &Path) -> Result<TlsAcceptor, TlsFileError> {
+    let failed = |path: &Path, error: &dyn std::fmt::Display| TlsFileError {
+        path: path.to_owned(),
         source: io::Error::other(error.to_string()),
     };
     let chain = CertificateDer::pem_file_iter(chain_file).and_then(Iterator::collect);

@@ -155,12 +155,7 @@ impl NodeIdentity {
             PeerRole::ControlPlane => places.merge_with_configured(url),
             _ => url.to_owned(),
         };
-        lazy_tls_channel(
-            (&urls, places),
-            self.ca_pem.as_bytes(),
-            expected,
-            Some(self.tls_identity()),
-        )
+        lazy_tls_channel(&urls, places, self.ca_pem.as_bytes(), expected, Some(self.tls_identity()))
     }
 
     /// Like `channel`, but retries requests on another node if one fails.
@@ -200,7 +195,8 @@ impl NodeIdentity {
 
 /// Returns a lazily connecting channel to one URL, or to any URL in a comma-separated list.
 fn lazy_tls_channel(
-    (list, places): (&str, &KnownEndpoints),
+    list: &str,
+    places: &KnownEndpoints,
     ca_pem: &[u8],
     expected: impl Into<ExpectedPeer>,
     own: Option<Identity>,
@@ -293,7 +289,8 @@ async fn enroll(config: &NodeConfig, key: &KeyPair) -> Result<NodeIdentity, Node
     let ca_pem = std::fs::read(&config.ca_file)
         .map_err(|source| NodeError::File { path: config.ca_file.clone(), source })?;
     let channel = lazy_tls_channel(
-        (&config.control_plane, &KnownEndpoints::default()),
+        &config.control_plane,
+        &KnownEndpoints::default(),
         &ca_pem,
         PeerRole::ControlPlane,
         None,
@@ -328,8 +325,8 @@ pub(super) async fn renew_certificate(
     let own = (now < identity.expires_at).then(|| identity.tls_identity());
     let ca_pem = identity.ca_pem.as_bytes();
     let urls = identity.endpoints.merge_with_configured(&config.control_plane);
-    let place = (urls.as_str(), &identity.endpoints);
-    let channel = lazy_tls_channel(place, ca_pem, PeerRole::ControlPlane, own)?;
+    let channel =
+        lazy_tls_channel(&urls, &identity.endpoints, ca_pem, PeerRole::ControlPlane, own)?;
     let certificate = EdgeServiceClient::new(channel)
         .renew(v1::RenewRequest { csr_pem, name: config.name.clone() })
         .await

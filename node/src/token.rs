@@ -113,7 +113,8 @@ impl TokenClaims {
         actor: &Actor,
         by: Option<&Actor>,
         aud: Audience,
-        (now, expires_at): (Timestamp, Timestamp),
+        now: Timestamp,
+        expires_at: Timestamp,
         token_id: String,
     ) -> Self {
         Self {
@@ -431,13 +432,14 @@ mod tests {
 
         fn issue_token(&self, who: &str, by: Option<&str>, lasts_seconds: i64) -> String {
             let actor = |who: &str| self.config.actor(&id(who)).expect("an actor");
-            let times = (NOW, Timestamp(NOW.0 + lasts_seconds * 1_000_000));
+            let expires_at = Timestamp(NOW.0 + lasts_seconds * 1_000_000);
             let by = by.map(actor);
             let claims = TokenClaims::new(
                 &actor(who),
                 by.as_ref(),
                 edge_audience("prod"),
-                times,
+                NOW,
+                expires_at,
                 "j".into(),
             );
             issue(&claims, "t1", &self.pkcs8).expect("issued")

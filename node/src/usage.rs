@@ -84,7 +84,8 @@ pub fn count_to_wire(
     process: &str,
     principal: &PrincipalId,
     of: &UsageCounter,
-    (minute, usage): (i64, Usage),
+    minute: i64,
+    usage: Usage,
 ) -> v1::UsageCount {
     let process = process.to_owned();
     let principal = principal.to_string();
@@ -222,7 +223,7 @@ impl UsageTable {
             last = *change;
             let UsageKey { process, principal, counter, minute } = count;
             let (usage, _) = self.counts.get(count)?;
-            Some(count_to_wire(process, principal, counter, (*minute, *usage)))
+            Some(count_to_wire(process, principal, counter, *minute, *usage))
         });
         let counts: Vec<_> = counts.collect();
         (!counts.is_empty()).then_some((v1::UsageReport { counts }, last))
@@ -243,7 +244,7 @@ impl UsageTable {
     #[must_use]
     pub fn to_report(&self) -> v1::UsageReport {
         let counts = self.counts.iter().map(|(count, (usage, _))| {
-            count_to_wire(&count.process, &count.principal, &count.counter, (count.minute, *usage))
+            count_to_wire(&count.process, &count.principal, &count.counter, count.minute, *usage)
         });
         v1::UsageReport { counts: counts.collect() }
     }

@@ -37,18 +37,30 @@ pub fn split_into_chunks(message: v1::ControlToEdge) -> Vec<v1::ControlToEdge> {
     parts
 }
 
+/// The reason why chunks cannot be reassembled.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ChunkError {
+    /// The message is too large.
+    #[error("a message from the control plane exceeds {REASSEMBLED_BYTES_MAX} bytes")]
+    TooLarge,
+    /// The joined bytes are not a message.
+    #[error("could not decode a chunked message: {0}")]
+    Undecodable(prost::DecodeError),
+    /// The message is itself a chunk.
+    #[error("a chunked message contains a nested chunk")]
+    Nested,
+}
+
 /// The chunks of a message received so far on one connection.
 #[derive(Debug, Default)]
 pub struct ChunkAssembler(Vec<u8>);
 
 impl ChunkAssembler {
     /// Adds a chunk. Returns the complete message after its last chunk.
-    pub fn add(&mut self, part: &v1::Part) -> Result<Option<v1::ControlToEdge>, String> {
+    pub fn add(&mut self, part: &v1::Part) -> Result<Option<v1::ControlToEdge>, ChunkError> {
         let bytes = self.0.len().saturating_add(part.bytes.len());
         if bytes > REASSEMBLED_BYTES_MAX {
-            return Err(format!(
-                "a message from the control plane exceeds {REASSEMBLED_BYTES_MAX} bytes"
-            ));
+            return Err(ChunkError::TooLarge);
         }
         self.0.extend_from_slice(&part.bytes);
         if !part.is_last {
@@ -56,9 +68,9 @@ impl ChunkAssembler {
         }
         let whole = std::mem::take(&mut self.0);
         let message = v1::ControlToEdge::decode(whole.as_slice());
-        let message = message.map_err(|e| format!("could not decode a chunked message: {e}"))?;
+        let message = message.map_err(ChunkError::Undecodable)?;
         match message.message {
-            Some(Said::Part(_)) => Err("a chunked message contains a nested chunk".to_owned()),
+            Some(Said::Part(_)) => Err(ChunkError::Nested),
             _ => Ok(Some(message)),
         }
     }

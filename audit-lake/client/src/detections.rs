@@ -53,7 +53,7 @@ impl LakeReader {
             match message {
                 SimpleQueryMessage::RowDescription(described) => {
                     let names: Vec<&str> = described.iter().map(|it| it.name()).collect();
-                    findings.check_columns(&names).map_err(LakeError)?;
+                    findings.check_columns(&names).map_err(|error| LakeError(error.to_string()))?;
                 }
                 SimpleQueryMessage::Row(row) => {
                     // An edge's clock can be ahead.

@@ -172,8 +172,8 @@ impl LakeReader {
         let is_never_certain = format!("bool_or({is_certain}) IS NOT TRUE");
 
         Ok(DisclosedReport {
-            certain: self.list_statements((&is_certain, "true"), range).await?,
-            possible: self.list_statements((&is_either, &is_never_certain), range).await?,
+            certain: self.list_statements(&is_certain, "true", range).await?,
+            possible: self.list_statements(&is_either, &is_never_certain, range).await?,
             caveats: self.find_caveats("true", range).await?,
         })
     }
@@ -212,7 +212,7 @@ impl LakeReader {
 
         Ok(ExposureReport {
             tags: self.query_rows(&query).await?.iter().map(exposure).collect::<Result<_>>()?,
-            statements: self.list_statements((&has_values, "true"), range).await?,
+            statements: self.list_statements(&has_values, "true", range).await?,
             caveats: self.find_caveats(&is_theirs, range).await?,
         })
     }
@@ -248,7 +248,8 @@ impl LakeReader {
     /// `condition` selects disclosures, and `having` selects among their statements.
     async fn list_statements(
         &self,
-        (condition, having): (&str, &str),
+        condition: &str,
+        having: &str,
         range: &SearchRange,
     ) -> Result<StatementList> {
         let SearchRange { period, limit } = range;

@@ -55,14 +55,15 @@ impl LakeConnection {
     pub async fn open(
         addresses: &str,
         ca_file: &Path,
-        login: (&str, &str),
+        user: &str,
+        token: &str,
         application_name: &str,
     ) -> Result<Self> {
         let mut attempts = Vec::new();
         for address in endpoints::split_urls(addresses) {
             attempts.push((
                 address.to_owned(),
-                Self::open_one(address, ca_file, login, application_name)
+                Self::open_one(address, ca_file, user, token, application_name)
                     .map_err(|LakeError(reason)| reason),
             ));
         }
@@ -72,7 +73,8 @@ impl LakeConnection {
     async fn open_one(
         address: &str,
         ca_file: &Path,
-        (user, token): (&str, &str),
+        user: &str,
+        token: &str,
         application_name: &str,
     ) -> Result<Self> {
         let (host, port) = endpoints::split_host_and_port(address)

@@ -95,12 +95,12 @@ impl LakeReader {
             "record",
         )?;
 
-        let path = self.compute_inclusion_path((index, size), &removed, cache).await?;
+        let path = self.compute_inclusion_path(index, size, &removed, cache).await?;
         let mut proof = RecordProof { index, record, path, checkpoint, key };
         if proof.verify().is_err() {
             // The cache is outdated if the lake was restored from a copy.
             cache.0.lock().clear();
-            proof.path = self.compute_inclusion_path((index, size), &removed, cache).await?;
+            proof.path = self.compute_inclusion_path(index, size, &removed, cache).await?;
         }
 
         Ok(Some(proof))
@@ -109,7 +109,8 @@ impl LakeReader {
     /// Returns the path of leaf `index` in the tree of `size` leaves.
     async fn compute_inclusion_path(
         &self,
-        (index, size): (u64, u64),
+        index: u64,
+        size: u64,
         removed: &MerkleFrontier,
         cache: &SubtreeCache,
     ) -> Result<Vec<MerkleHash>> {

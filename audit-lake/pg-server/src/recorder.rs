@@ -129,7 +129,8 @@ impl LakeRecorder {
     /// Creates the recorder for the lake named `lake`.
     pub fn new(
         ingest: IngestHandle,
-        (lake, chain_end_file): (&str, &Arc<OwnChainEndFile>),
+        lake: &str,
+        chain_end_file: &Arc<OwnChainEndFile>,
         clock: Clock,
         rule: RetentionRule,
     ) -> Arc<Self> {

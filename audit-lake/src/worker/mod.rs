@@ -150,7 +150,7 @@ pub async fn start(config: WorkerConfig, clock: Clock) -> Result<RunningWorker, 
     let admit = move |request| admit_enrolled_lake(request, &known, &clock);
     let worker = build_worker(&files, spill, others)?;
     let stuck_work = StuckWorkDetector::default();
-    tokio::spawn(serve(listener, tls, (worker, admit, stuck_work.clone()), stop.clone()));
+    tokio::spawn(serve(listener, tls, worker, admit, stuck_work.clone(), stop.clone()));
 
     let (accepted_at, last_accepted) = watch::channel(None);
     if let Some(address) = metrics_listen {
@@ -246,11 +246,9 @@ fn admit_enrolled_lake(
 async fn serve(
     listener: TcpListener,
     tls: watch::Receiver<Arc<rustls::ServerConfig>>,
-    (worker, admit, leftovers): (
-        Worker,
-        impl tonic::service::Interceptor + Clone + Send + Sync + 'static,
-        StuckWorkDetector,
-    ),
+    worker: Worker,
+    admit: impl tonic::service::Interceptor + Clone + Send + Sync + 'static,
+    leftovers: StuckWorkDetector,
     stop: CancellationToken,
 ) {
     let (accepting, incoming) = grpc::incoming_connections(listener, tls, stop.clone());

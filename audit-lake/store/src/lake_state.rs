@@ -67,9 +67,11 @@ pub struct LakeStatus {
 impl LakeState {
     /// Creates the state of a newly opened lake.
     pub fn new(
-        (directory, key): (PathBuf, PublicKey),
+        directory: PathBuf,
+        key: PublicKey,
         files: Vec<DataFile>,
-        (position, retired): (LakePosition, Option<SignedRetirement>),
+        position: LakePosition,
+        retired: Option<SignedRetirement>,
         checkpoint: Option<Checkpoint>,
     ) -> Self {
         Self {

@@ -48,7 +48,7 @@ impl World {
         };
         let actor = config.actor(&id).expect("an actor");
         let claims =
-            TokenClaims::new(&actor, None, Audience::Lake, (NOW, seconds_later(7_200)), "j".into());
+            TokenClaims::new(&actor, None, Audience::Lake, NOW, seconds_later(7_200), "j".into());
         let pkcs8 = pair.to_pkcs8().expect("pkcs8");
         let token = issue(&claims, "t1", pkcs8.as_ref()).expect("issued");
         let (config, config_seen) = watch::channel(Arc::new(config));

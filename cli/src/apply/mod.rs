@@ -46,7 +46,7 @@ pub(crate) async fn run(settings: &ClientSettings, args: &ApplyArgs) -> Result<C
     let manifest = Manifest { is_dry_run: args.dry_run, ..manifest };
 
     let mut admin = client::connect(settings).await?;
-    let planned = build_plan((settings, &mut admin), &manifest, args).await?;
+    let planned = build_plan(settings, &mut admin, &manifest, args).await?;
 
     let shown = planned.steps.iter().map(|(step, result)| ShownChange::from_step(step, *result));
     let shown: Vec<_> =
@@ -89,7 +89,7 @@ pub(crate) async fn run(settings: &ClientSettings, args: &ApplyArgs) -> Result<C
     }
 
     propose_templates_early(settings, &planned, args).await;
-    let more = execute_plan((settings, &mut admin), planned, args, &mut value).await?;
+    let more = execute_plan(settings, &mut admin, planned, args, &mut value).await?;
 
     let epoch = &value["epoch"];
     let text = format!(
@@ -113,7 +113,7 @@ async fn propose_templates_early(
     }
 
     for Step { label, change: (database, proposal), .. } in templates {
-        print_note(&match templates::submit_proposal(settings, (database, None), proposal).await {
+        print_note(&match templates::submit_proposal(settings, database, None, proposal).await {
             Ok(id) => format!("The {label} waits for its own approval: writ approvals show {id}"),
             // An edge cannot analyze it for a database that does not exist yet.
             Err(failure) => format!(
@@ -131,7 +131,8 @@ async fn propose_templates_early(
 
 /// Makes the changes, and adds the results to `value`. Returns the user's next steps as text.
 async fn execute_plan(
-    (settings, admin): (&ClientSettings, &mut AdminClient),
+    settings: &ClientSettings,
+    admin: &mut AdminClient,
     ApplyPlan { mut steps, templates }: ApplyPlan,
     args: &ApplyArgs,
     value: &mut Value,
@@ -143,7 +144,7 @@ async fn execute_plan(
             let files: Vec<_> =
                 apply.policies.iter().flat_map(|it| it.files.clone()).map(Into::into).collect();
             apply.plan =
-                policy::plan::plan_text_for_approver((settings, &args.approval.lake), &files).await;
+                policy::plan::plan_text_for_approver(settings, &args.approval.lake, &files).await;
         }
     }
 
@@ -160,7 +161,7 @@ async fn execute_plan(
 
     let mut text = String::new();
     for Step { label, change: (database, proposal), .. } in templates {
-        let id = templates::submit_proposal(settings, (&database, None), &proposal).await.map_err(
+        let id = templates::submit_proposal(settings, &database, None, &proposal).await.map_err(
             |failure| {
                 Failure::other(format!(
                     "the other sections are applied, but the {label} was not proposed: {failure}"
@@ -203,7 +204,8 @@ async fn execute_plan(
 
 /// Returns the steps that have an effect. The control plane has checked that it would accept them.
 async fn build_plan(
-    (settings, admin): (&ClientSettings, &mut AdminClient),
+    settings: &ClientSettings,
+    admin: &mut AdminClient,
     manifest: &Manifest,
     args: &ApplyArgs,
 ) -> Result<ApplyPlan> {

@@ -83,7 +83,7 @@ pub(crate) async fn run(
                 "" => format!("{column} is harmless"),
                 tag => format!("{column} holds {tag}"),
             };
-            let command = build_classification_override((name, &column), tag, reason, ahead)?;
+            let command = build_classification_override(name, &column, tag, reason, ahead)?;
             let mut admin = client::connect(settings).await?;
             print_submit_result(settings, &what, client::submit(&mut admin, command).await?)
         }
@@ -527,7 +527,8 @@ pub(crate) fn split_column_path(column: &str) -> Result<[String; 3]> {
 }
 
 fn build_classification_override(
-    (database, column): (String, &str),
+    database: String,
+    column: &str,
     tag: String,
     reason: String,
     ahead: bool,

@@ -72,8 +72,8 @@ pub(super) async fn run(
     }
     let name = databases.first().map(|it| it.name.clone());
 
-    if let Some(found) = super::mysql::find_database(dir, choices)? {
-        let entry = super::mysql::build_entry(dir, found).await?;
+    if let Some((entry_name, target)) = super::mysql::find_database(dir, choices)? {
+        let entry = super::mysql::build_entry(dir, entry_name, target).await?;
         // Accounts are created only in the private MariaDB.
         let logins = super::mariadb::PrivateMariadb { dir, settings: choices }.limited_logins();
         let [restricted, writer] = logins.map(|it| choices.database_url.is_none().then_some(it));
@@ -298,7 +298,8 @@ async fn offers_tls(PgTarget { host, port, .. }: &PgTarget) -> Result<bool> {
 /// Returns a join token if the node has no certificate or was removed, and `None` otherwise. If the
 /// directory of an enrolled node was deleted, the token lets it re-enroll with a new key.
 pub(super) async fn join_token_if_needed(
-    (admin, dir): (&mut AdminClient, &Path),
+    admin: &mut AdminClient,
+    dir: &Path,
     kind: v1::NodeKind,
     name: &str,
     has_certificate: bool,

@@ -140,7 +140,8 @@ pub(super) fn find_database(
 /// Returns the parts of the database's entry that say how to reach it.
 pub(super) async fn build_entry(
     dir: &Path,
-    (name, target): (String, MysqlTarget),
+    name: String,
+    target: MysqlTarget,
 ) -> Result<v1::Database> {
     let tls = match target.tls {
         Some(tls) => tls,

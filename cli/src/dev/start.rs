@@ -340,7 +340,7 @@ async fn join_token_for(
         _ => (v1::NodeKind::Lake, LAKE_NAME),
     };
     let has_certificate = writ_node::is_enrolled(&dir.join(plane.name()));
-    bootstrap::join_token_if_needed((admin, dir), kind, name, has_certificate).await
+    bootstrap::join_token_if_needed(admin, dir, kind, name, has_certificate).await
 }
 
 fn certificate_host_names() -> Vec<String> {

@@ -169,7 +169,7 @@ async fn check_mysql_database(
     report.pass_if_no_findings("MySQL ports", "every MySQL database has a port on an edge");
 
     let AccountReport { main, limited, .. } =
-        read_account_report(settings, (&reference, None)).await?;
+        read_account_report(settings, &reference, None).await?;
     let list = |problems: &[AccountProblem]| {
         let lines: Vec<String> = problems
             .iter()

@@ -25,11 +25,14 @@ const RESPONSE_BYTES_MAX: usize = 4_096;
 async fn not_ready_reason(address: SocketAddr, path: &str) -> Option<String> {
     let url = format!("http://{address}{path}");
     let get = async {
-        let client = http_client::builder(&url, None, ProxyUse::Never)?.timeout(PROBE_TIMEOUT);
+        let client = http_client::builder(&url, None, ProxyUse::Never)
+            .map_err(|error| error.to_string())?
+            .timeout(PROBE_TIMEOUT);
         let request = client.build().map_err(http_client::describe_error)?.get(&url);
         let response = request.send().await.map_err(http_client::describe_error)?;
         let status = response.status();
-        http_client::read_body(response, RESPONSE_BYTES_MAX).await.map(|body| (status, body))
+        let body = http_client::read_body(response, RESPONSE_BYTES_MAX).await;
+        body.map(|body| (status, body)).map_err(|error| error.to_string())
     };
     match get.await {
         Ok((status, _)) if status == 200 => None,

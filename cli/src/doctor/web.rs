@@ -17,7 +17,8 @@ const EXPIRY_WARNING_MICROS: i64 = 7 * 24 * 3_600 * 1_000_000;
 /// Returns the expiry of the certificate at `url`, in microseconds.
 async fn fetch_cert_expiry(url: &str) -> Result<i64, String> {
     // The request has no credential, and this machine need not trust the issuer.
-    let client = http_client::builder(url, None, ProxyUse::ForHttps)?
+    let client = http_client::builder(url, None, ProxyUse::ForHttps)
+        .map_err(|error| error.to_string())?
         .danger_accept_invalid_certs(true)
         .tls_info(true);
     let client = client.timeout(PROBE_TIMEOUT).build().map_err(http_client::describe_error)?;

@@ -52,7 +52,8 @@ impl JobTokenSource {
         }
 
         let fetch = async {
-            let client = http_client::builder(self.url.as_str(), None, ProxyUse::ForHttps)?
+            let client = http_client::builder(self.url.as_str(), None, ProxyUse::ForHttps)
+                .map_err(|error| error.to_string())?
                 .timeout(TIMEOUT)
                 .build();
             let request = client
@@ -65,9 +66,9 @@ impl JobTokenSource {
                 .and_then(reqwest::Response::error_for_status)
                 .map_err(http_client::describe_error)?;
 
-            let body: Value =
-                serde_json::from_slice(&http_client::read_body(reply, REPLY_BYTES_MAX).await?)
-                    .unwrap_or_default();
+            let body = http_client::read_body(reply, REPLY_BYTES_MAX).await;
+            let body = body.map_err(|error| error.to_string())?;
+            let body: Value = serde_json::from_slice(&body).unwrap_or_default();
             body["value"]
                 .as_str()
                 .map(str::to_owned)

@@ -33,7 +33,7 @@ impl ListenerOptions {
             }
         };
         let proxies = ProxyNetworks::parse("trusted_proxies", &self.trusted_proxies)
-            .map_err(Failure::usage)?;
+            .map_err(|error| Failure::usage(error.to_string()))?;
         Ok(HttpConfig { listen, tls, proxies })
     }
 }

@@ -303,7 +303,7 @@ pub(super) async fn erase(settings: &ClientSettings, erase: &EraseArgs) -> Resul
     let storage = config_from_file(file)?.storage_config();
     let progress = ProgressReporter::new();
     let looked = |done, all| progress.report("scanned up to record", done, all);
-    let eraser = Eraser::open_and_find_records(&storage, (of, now()), &looked).await;
+    let eraser = Eraser::open_and_find_records(&storage, of, now(), &looked).await;
     let eraser = eraser.map_err(|error| Failure::other(error.to_string()))?;
     let tally = eraser.counts();
 

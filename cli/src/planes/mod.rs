@@ -69,8 +69,14 @@ pub(crate) async fn run_edge(args: &EdgeServerArgs) -> Result<CommandOutcome> {
         return sd_notify::replace_edge(config).await;
     }
     file.take_over |= args.take_over;
-    let node = (&*file.control_plane, &*file.ca_file, &*file.data_dir);
-    use_workload_token(&mut file.join_token, file.workload_token_file.as_deref(), node).await?;
+    use_workload_token(
+        &mut file.join_token,
+        file.workload_token_file.as_deref(),
+        &file.control_plane,
+        &file.ca_file,
+        &file.data_dir,
+    )
+    .await?;
     run_until_shutdown(startup::start_edge(file).await?).await
 }
 
@@ -78,7 +84,9 @@ pub(crate) async fn run_edge(args: &EdgeServerArgs) -> Result<CommandOutcome> {
 async fn use_workload_token(
     join_token: &mut Option<String>,
     token_file: Option<&Path>,
-    (control_plane, ca_file, data_dir): (&str, &Path, &Path),
+    control_plane: &str,
+    ca_file: &Path,
+    data_dir: &Path,
 ) -> Result<()> {
     if let Some(token_file) = token_file
         && !writ_node::is_enrolled(data_dir)
@@ -96,16 +104,26 @@ pub(crate) async fn run_lake(
     match command {
         None => {
             let mut file: LakeFile = load_given_or_default_path(config.as_deref())?;
-            let node = (&*file.control_plane, &*file.ca_file, &*file.data_dir);
-            use_workload_token(&mut file.join_token, file.workload_token_file.as_deref(), node)
-                .await?;
+            use_workload_token(
+                &mut file.join_token,
+                file.workload_token_file.as_deref(),
+                &file.control_plane,
+                &file.ca_file,
+                &file.data_dir,
+            )
+            .await?;
             lake::run_server(file).await
         }
         Some(LakeCommand::Worker(worker)) => {
             let mut file: WorkerFile = load_given_or_default_path(worker.config.as_deref())?;
-            let node = (&*file.control_plane, &*file.ca_file, &*file.data_dir);
-            use_workload_token(&mut file.join_token, file.workload_token_file.as_deref(), node)
-                .await?;
+            use_workload_token(
+                &mut file.join_token,
+                file.workload_token_file.as_deref(),
+                &file.control_plane,
+                &file.ca_file,
+                &file.data_dir,
+            )
+            .await?;
             lake::run_worker(file).await
         }
         Some(LakeCommand::Promote(lake)) => {

@@ -192,7 +192,7 @@ pub(super) async fn start_edge(file: EdgeFile) -> Result<RunningPlane> {
     let traces = TracingSettings::from_env(file.otlp_endpoint, file.otlp_people, variable)
         .map_err(|problem| Failure::usage(format!("traces: {problem}")))?;
     let allowed = CredentialAllowList::new(file.credential_sources, &file.credential_hosts)
-        .map_err(Failure::usage)?;
+        .map_err(|error| Failure::usage(error.to_string()))?;
     let config = EdgeProcessConfig {
         traces,
         mcp,
@@ -258,7 +258,7 @@ fn client_transport(file: &EdgeFile) -> Result<writ_edge_proxy::ClientTransport>
     };
     Ok(writ_edge_proxy::ClientTransport {
         plaintext: file.plaintext,
-        proxies: proxies.map_err(Failure::usage)?,
+        proxies: proxies.map_err(|error| Failure::usage(error.to_string()))?,
         mysql_listen: file.mysql_listen.iter().map(mysql_port).collect::<Result<_>>()?,
     })
 }

@@ -66,13 +66,9 @@ pub(crate) async fn run(settings: &ClientSettings, args: &InitArgs) -> Result<Co
     // The control plane runs in this process until the other planes have enrolled.
     let path = setup.write_config(&config)?;
     let running = planes::start(Plane::ControlPlane, &path).await?;
-    let populated = machine::run_interruptible(enroll_admin_and_planes(
-        &mut setup,
-        &path,
-        others,
-        (&host, args),
-    ))
-    .await;
+    let populated =
+        machine::run_interruptible(enroll_admin_and_planes(&mut setup, &path, others, &host, args))
+            .await;
     running.shutdown().await;
     let login = populated?;
 
@@ -128,7 +124,8 @@ async fn enroll_admin_and_planes(
     setup: &mut PendingSetup,
     config_file: &Path,
     others: Vec<NewConfig>,
-    (host, args): (&str, &InitArgs),
+    host: &str,
+    args: &InitArgs,
 ) -> Result<SavedLogin> {
     let config: ControlPlaneFile = planes::load(config_file)?;
     let url = format!("https://{}", config.address());
@@ -155,7 +152,7 @@ async fn enroll_admin_and_planes(
 
     for config in others {
         let token = issue_join_token(&settings, config.plane, &args.environment).await?;
-        join::write_config_and_enroll(setup, config, &token, (host, None)).await?;
+        join::write_config_and_enroll(setup, config, &token, host, None).await?;
     }
 
     // The login key replaces this token.

@@ -51,7 +51,8 @@ pub(super) async fn set_up_node(
         &mut setup,
         config,
         token,
-        (&host, args.name.as_deref()),
+        &host,
+        args.name.as_deref(),
     ))
     .await?;
     setup.commit_and_start_services(args)?;
@@ -92,7 +93,8 @@ pub(super) async fn write_config_and_enroll(
     setup: &mut PendingSetup,
     mut config: NewConfig,
     token: &ClusterToken,
-    (host, name): (&str, Option<&str>),
+    host: &str,
+    name: Option<&str>,
 ) -> Result<String> {
     let plane = config.plane;
     let name = name.or(Some(token.replaces.as_str()).filter(|name| !name.is_empty()));

@@ -94,7 +94,8 @@ impl SignedInUser {
         let opening = LakeConnection::open(
             addresses,
             &self.console.settings.ca_file,
-            (&self.principal.id, &login.token),
+            &self.principal.id,
+            &login.token,
             "writ console",
         );
         let lake = tokio::time::timeout(CONNECT_TIMEOUT, opening)

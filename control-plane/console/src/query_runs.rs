@@ -140,7 +140,8 @@ impl QueryRun {
 
 fn query_request(
     console: &Console,
-    (database, address): (&DatabaseRef, SocketAddr),
+    database: &DatabaseRef,
+    address: SocketAddr,
     work: Work,
 ) -> v1::QueryRequest {
     v1::QueryRequest {
@@ -164,12 +165,14 @@ fn request_stream(
 /// Returns the tables and templates that the user may use. `target` has the browser's address.
 pub(crate) async fn load_schema(
     user: &SignedInUser,
-    target: (&DatabaseRef, SocketAddr),
+    database: &DatabaseRef,
+    address: SocketAddr,
     search: &str,
 ) -> PageResult<v1::QuerySchema> {
     let request = query_request(
         &user.console,
-        target,
+        database,
+        address,
         Work::Schema(v1::QuerySchemaSearch { text: search.to_owned() }),
     );
 
@@ -197,7 +200,8 @@ pub(crate) async fn load_schema(
 pub(crate) fn start_run(
     user: &SignedInUser,
     nonce: &str,
-    (database, address): (DatabaseRef, SocketAddr),
+    database: DatabaseRef,
+    address: SocketAddr,
     statement: v1::QueryStatement,
 ) -> PageResult<String> {
     start_work(user, nonce, database, address, statement.clone(), Work::Statement(statement))
@@ -247,7 +251,7 @@ fn start_work(
         Work::Statement(_) | Work::Schema(_) => None,
     };
 
-    let request = query_request(&user.console, (&database, address), work);
+    let request = query_request(&user.console, &database, address, work);
     let mut client = user.console_client();
     let clock = Arc::clone(&user.console.ports.clock);
     let memory = Arc::clone(&user.console.result_memory);
@@ -263,7 +267,7 @@ fn start_work(
         let mut steps = Vec::new();
         let outcome =
             follow_updates(client.run_query(requests).await, &own_state, &mut steps).await;
-        store_outcome(&own_state, (clock().0, outcome), is_export, steps, (&memory, &principal));
+        store_outcome(&own_state, clock().0, outcome, is_export, steps, &memory, &principal);
         tokio::time::sleep(RESULT_RETENTION).await;
         own_state.send_modify(|it| it.data = None);
     });
@@ -333,10 +337,12 @@ async fn follow_updates(
 
 fn store_outcome(
     state: &watch::Sender<RunState>,
-    (now, mut outcome): (i64, Result<v1::QueryResult, v1::QueryError>),
+    now: i64,
+    mut outcome: Result<v1::QueryResult, v1::QueryError>,
     is_export: bool,
     steps: Vec<v1::ScriptStep>,
-    (memory, principal): (&ResultMemory, &str),
+    memory: &ResultMemory,
+    principal: &str,
 ) {
     let (row_count, kept) = match &mut outcome {
         _ if !steps.is_empty() => {

@@ -110,7 +110,7 @@ impl Detector {
     }
 
     /// Raises an alert about the detections themselves, or repeats it.
-    async fn report_problem(&self, (rule, title): (&str, &str), summary: String) {
+    async fn report_problem(&self, rule: &str, title: &str, summary: String) {
         let source = AlertSource {
             rule: rule.to_owned(),
             title: title.to_owned(),

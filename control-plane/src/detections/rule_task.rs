@@ -52,7 +52,7 @@ impl RuleTask {
             if examined.is_err() && lake.take_outage_to_report(OUTAGE_ATTEMPTS_MAX) {
                 let summary = "The lake does not answer, so no detection rule runs. The rules examine the missed records once it does.";
                 detector
-                    .report_problem((LAKE_ALERTS, "Detections stopped"), summary.to_owned())
+                    .report_problem(LAKE_ALERTS, "Detections stopped", summary.to_owned())
                     .await;
             }
         }
@@ -149,9 +149,7 @@ impl RuleTask {
         let has_lost_records = !is_new && progress.next_record > position.end;
         if has_lost_records {
             let summary = "The lake has fewer records than the detection rules have already examined. It was restored from a copy, or records were removed.";
-            self.detector
-                .report_problem((LAKE_ALERTS, "Lake rolled back"), summary.to_owned())
-                .await;
+            self.detector.report_problem(LAKE_ALERTS, "Lake rolled back", summary.to_owned()).await;
         }
 
         let first = progress.next_record.min(position.end);
@@ -196,7 +194,7 @@ impl RuleTask {
                 "The rule {name} {}. Run `writ detections list` for details. The rule continues where it stopped once it works.",
                 error.summary()
             );
-            self.detector.report_problem((name, "Detection rule failed"), summary).await;
+            self.detector.report_problem(name, "Detection rule failed", summary).await;
         }
     }
 }

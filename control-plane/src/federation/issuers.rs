@@ -106,6 +106,7 @@ impl IssuerClient {
         let proxy = if kubernetes.is_some() { ProxyUse::Never } else { ProxyUse::ForHttps };
         let http =
             http_client::builder(&issuer.url, issuer.ca_pem.as_deref().map(str::as_bytes), proxy)
+                .map_err(|error| error.to_string())
                 .and_then(|builder| builder.build().map_err(http_client::describe_error))
                 .map_err(|reason| issuer_unavailable(&issuer.url, &reason))?;
         Ok(Self {
@@ -147,7 +148,7 @@ impl IssuerClient {
             *reply.status_mut() = response.status();
             *reply.headers_mut() = response.headers().clone();
             let body = http_client::read_body(response, RESPONSE_BYTES_MAX).await;
-            *reply.body_mut() = body.map_err(|reason| self.unavailable_error(&reason))?;
+            *reply.body_mut() = body.map_err(|error| self.unavailable_error(&error.to_string()))?;
             Ok(reply)
         };
         let late = |_| self.unavailable_error(&format!("no response within {REQUEST_TIMEOUT:?}"));

@@ -216,7 +216,7 @@ impl FederationService {
         let expires_at = now.plus(self.token_valid);
         let claims = TokenClaims {
             authentication: Some(authentication),
-            ..TokenClaims::new(actor, None, Audience::ControlPlane, (now, expires_at), login)
+            ..TokenClaims::new(actor, None, Audience::ControlPlane, now, expires_at, login)
         };
         let key = &self.keys.current_key_set().current.token;
         let token = token::issue(&claims, &key.id, key.pkcs8.expose())

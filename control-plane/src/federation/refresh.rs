@@ -47,6 +47,16 @@ impl RefreshGrant {
     }
 }
 
+/// A user's account at an identity provider.
+pub(super) struct ProviderAccount {
+    /// The provider through which the user logged in.
+    pub(super) provider: ProviderName,
+    /// The issuer of the ID token.
+    pub(super) issuer: String,
+    /// The subject of the ID token.
+    pub(super) subject: String,
+}
+
 fn login_ended_error() -> LoginError {
     LoginError::Refused("your login has ended or was revoked; run `writ login`".to_owned())
 }
@@ -55,12 +65,14 @@ impl FederationService {
     /// Returns the refresh token for a new login, or `None` if the provider issued none.
     pub(super) fn issue_initial_refresh_token(
         &self,
-        (provider, issuer, subject): (ProviderName, String, String),
+        account: ProviderAccount,
         actor: &Actor,
-        (login, authentication): (&str, &AuthenticationFacts),
+        login: &str,
+        authentication: &AuthenticationFacts,
         tokens: &ProviderTokens,
     ) -> Result<Option<String>, LoginError> {
         let Some(provider_token) = tokens.refresh_token().cloned() else { return Ok(None) };
+        let ProviderAccount { provider, issuer, subject } = account;
         let grant = RefreshGrant {
             provider,
             issuer,
@@ -147,7 +159,7 @@ impl FederationService {
             grant.provider_token = rotated.clone();
         }
         let claims = self.refreshed_claims(&client, grant, &tokens).await?;
-        let actor = self.upsert_user((&grant.provider, &client), claims, &tokens, None).await?;
+        let actor = self.upsert_user(&grant.provider, &client, claims, &tokens, None).await?;
         if actor.principal.id != grant.principal || actor.token_generation() != grant.generation {
             return Err(login_ended_error());
         }

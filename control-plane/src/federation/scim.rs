@@ -127,7 +127,7 @@ impl FederationService {
         let (endpoint, id) = path.split_once('/').unwrap_or((path, ""));
 
         let read = |kinds: &[ResourceKind], id: &str, query| {
-            self.read_resources(token, &base_url, (kinds.to_vec(), id.to_owned()), query)
+            self.read_resources(token, &base_url, kinds.to_vec(), id.to_owned(), query)
         };
 
         let kind =
@@ -176,7 +176,8 @@ impl FederationService {
         &self,
         token: EventHash,
         base_url: &str,
-        (kinds, id): (Vec<ResourceKind>, String),
+        kinds: Vec<ResourceKind>,
+        id: String,
         query: ScimQuery,
     ) -> Result<Value, ScimError> {
         let state = self.leader.state();

@@ -8,6 +8,7 @@ use writ_control_core::federation::claims::Claims;
 use writ_model::{Actor, DurationMs, ProviderName, Timestamp};
 
 use super::oidc::{BrowserFlow, DevicePoll, OidcClient, ProviderTokens};
+use super::refresh::ProviderAccount;
 use super::{FederationService, LoginError, LoginToken};
 
 /// The purpose under which a [`LoginAttempt`] is sealed.
@@ -208,10 +209,10 @@ impl FederationService {
 
         let subject = claims.subject()?.to_owned();
         let actor =
-            self.upsert_user((&provider, &client), claims, &tokens, Some(login.clone())).await?;
-        let account = (provider, issuer, subject);
+            self.upsert_user(&provider, &client, claims, &tokens, Some(login.clone())).await?;
+        let account = ProviderAccount { provider, issuer, subject };
         let refresh_token =
-            self.issue_initial_refresh_token(account, &actor, (&login, &authentication), &tokens)?;
+            self.issue_initial_refresh_token(account, &actor, &login, &authentication, &tokens)?;
 
         Ok(LoginProgress::Done {
             token: self.sign_login_token(&actor, login, authentication)?,
@@ -236,7 +237,8 @@ impl FederationService {
     /// Creates or updates the user with these verified claims, and returns that user.
     pub(super) async fn upsert_user(
         &self,
-        (provider, client): (&ProviderName, &OidcClient),
+        provider: &ProviderName,
+        client: &OidcClient,
         claims: Claims,
         tokens: &ProviderTokens,
         login: Option<String>,

@@ -172,7 +172,8 @@ impl FleetTracker {
     /// a delegation has read a new tag.
     pub(crate) fn record_usage(
         &self,
-        (environment, edge): (&EnvironmentName, &EdgeId),
+        environment: &EnvironmentName,
+        edge: &EdgeId,
         report: v1::UsageReport,
         now: Timestamp,
     ) -> Option<v1::UsageReport> {

@@ -63,7 +63,8 @@ impl QueryRelay {
     pub(crate) async fn find_edge(
         self: &Arc<Self>,
         connections: &EdgeConnections,
-        (id, user): (String, &PrincipalId),
+        id: String,
+        user: &PrincipalId,
         mut edges: Vec<EdgeId>,
     ) -> Result<ClaimedQuery, Status> {
         edges.truncate(OFFERS_MAX);

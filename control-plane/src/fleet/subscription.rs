@@ -354,8 +354,7 @@ impl Subscription {
     /// delegation's reads go out at once, because they decide its next write.
     fn handle_budget_usage(&self, report: v1::UsageReport, now: writ_model::Timestamp) {
         let Some(environment) = &self.subscriber.environment else { return };
-        let Some(reads) =
-            self.fleet.record_usage((environment, &self.subscriber.name), report, now)
+        let Some(reads) = self.fleet.record_usage(environment, &self.subscriber.name, report, now)
         else {
             return;
         };

@@ -98,7 +98,7 @@ impl AccessEvaluator {
         actor: &'a Actor,
         database: &'a SimulatedDatabase,
     ) -> Option<SimulatedSession<'a>> {
-        SimulatedSession::connect(&self.policies, (actor, database), &self.context).ok()
+        SimulatedSession::connect(&self.policies, actor, database, &self.context).ok()
     }
 
     fn describe(
@@ -200,7 +200,7 @@ impl AccessEvaluator {
         let methods: Vec<String> =
             self.context.authentication.iter().flat_map(|it| it.amr.iter().cloned()).collect();
         let offers =
-            self.policies.access_offers(user, state.groups.iter(), (self.context.now, &methods));
+            self.policies.access_offers(user, state.groups.iter(), self.context.now, &methods);
         let offers = offers.into_iter().filter(|(access, _)| !user.groups.contains(&access.group));
         offers
             .map(|(access, terms)| v1::AccessOffer {

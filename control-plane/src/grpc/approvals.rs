@@ -112,11 +112,10 @@ impl AdminHandler {
             .principal;
         let amr: Vec<String> =
             caller.authentication_facts().iter().flat_map(|it| it.amr.iter().cloned()).collect();
-        let permitted = self.visibility.compiled_policies(&state)?.decide_access_request(
-            &user,
-            &access,
-            (now, &amr),
-        );
+        let permitted = self
+            .visibility
+            .compiled_policies(&state)?
+            .decide_access_request(&user, &access, now, &amr);
         let (rule, terms) = permitted
             .map_err(|it| Status::permission_denied(format!("{}; {}", it.reason, it.next_step)))?;
 

@@ -119,7 +119,8 @@ impl CallGuard {
             false => self.forwarder.serve_or_forward(
                 call,
                 request,
-                (operation.routing, size.bytes() + MESSAGE_HEADER_BYTES),
+                operation.routing,
+                size.bytes() + MESSAGE_HEADER_BYTES,
             ),
         })
     }

@@ -242,7 +242,8 @@ impl LeaderForwarder {
         self: &Arc<Self>,
         mut service: S,
         request: http::Request<Body>,
-        (routing, bytes_max): (Routing, usize),
+        routing: Routing,
+        bytes_max: usize,
     ) -> GrpcResponseFuture
     where
         S: LocalService,
@@ -266,7 +267,7 @@ impl LeaderForwarder {
         }
 
         Box::pin(async move {
-            let answer = relay.route_to_leader(service, request, (routing, bytes_max)).await;
+            let answer = relay.route_to_leader(service, request, routing, bytes_max).await;
             Ok(answer.unwrap_or_else(Status::into_http))
         })
     }
@@ -275,7 +276,8 @@ impl LeaderForwarder {
         &self,
         mut service: S,
         request: http::Request<Body>,
-        (routing, bytes_max): (Routing, usize),
+        routing: Routing,
+        bytes_max: usize,
     ) -> Result<http::Response<Body>, Status>
     where
         S: LocalService,
@@ -312,7 +314,7 @@ impl LeaderForwarder {
         };
 
         let answer = self
-            .retry_until_leader_replies(&mut service, (&parts, &mut asked, &id), &client, give_up)
+            .retry_until_leader_replies(&mut service, &parts, &mut asked, &id, &client, give_up)
             .await;
         if !is_status || !is_retryable(&answer) {
             return Ok(answer);
@@ -327,7 +329,9 @@ impl LeaderForwarder {
     async fn retry_until_leader_replies<S>(
         &self,
         service: &mut S,
-        (parts, asked, id): (&http::request::Parts, &mut ForwardedBody, &RequestDigest),
+        parts: &http::request::Parts,
+        asked: &mut ForwardedBody,
+        id: &RequestDigest,
         client: &OriginalClient,
         give_up: Instant,
     ) -> http::Response<Body>

@@ -115,8 +115,7 @@ impl AdminHandler {
             .resolve_actor_chain(principal)
             .map_err(|e| Status::unauthenticated(e.to_string()))?;
         let expires_at = now.plus(self.token_valid.min(TOKEN_LIFETIME_MAX)).min(ends);
-        let times = (now, expires_at);
-        let token = sign((&self.keys, &self.ids), &actor, Audience::ControlPlane, times)
+        let token = sign(&self.keys, &self.ids, &actor, Audience::ControlPlane, now, expires_at)
             .map_err(|e| Status::internal(e.to_string()))?;
         Ok(v1::LogInReply {
             principal: principal.to_string(),

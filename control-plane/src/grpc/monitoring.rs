@@ -50,8 +50,10 @@ impl MonitoringRpcs {
         } = finding;
 
         let state = self.0.leader.state();
-        let context = (&caller.actor_name(), self.0.leader.log_time());
-        let refusal = closed.is_none().then(|| state.check_may_close_alert(context, alert).err());
+        let actor = caller.actor_name();
+        let now = self.0.leader.log_time();
+        let refusal =
+            closed.is_none().then(|| state.check_may_close_alert(&actor, now, alert).err());
         v1::Alert {
             number: *number,
             rule: source.rule.clone(),

@@ -82,7 +82,7 @@ impl<'a> ItemWriter<'a> {
             let members = state.principals.keys().filter(|it| state.is_member(it, &[reviewer]));
             members.cloned().map(ActorName::Principal).collect()
         });
-        members.iter().all(|it| state.check_may_review((it, at), id, group).is_err())
+        members.iter().all(|it| state.check_may_review(it, at, id, group).is_err())
     }
 
     fn write_item(
@@ -94,7 +94,7 @@ impl<'a> ItemWriter<'a> {
         let decision = item.decision.as_ref();
         let status = state.review_status(id, item);
         let refusal =
-            state.check_may_review((&ActorName::Principal(caller.clone()), at), id, group).err();
+            state.check_may_review(&ActorName::Principal(caller.clone()), at, id, group).err();
 
         let found = if status.is_open() {
             self.examination.and_then(|it| it.find(id, group))

@@ -151,9 +151,9 @@ impl AdminHandler {
         // both.
         let mut ended = Err(session_not_found(&session, &of_edges));
         for (number, (edge, live)) in claims.enumerate() {
-            let order = (session.as_str(), reason.as_str());
-            let at_edge =
-                self.kill_session_at_edge(caller, order, edge.clone(), live.clone()).await;
+            let at_edge = self
+                .kill_session_at_edge(caller, &session, &reason, edge.clone(), live.clone())
+                .await;
             if number == 0 || at_edge.is_err() {
                 ended = at_edge;
             }
@@ -164,7 +164,8 @@ impl AdminHandler {
     async fn kill_session_at_edge(
         &self,
         caller: &Caller,
-        (session, reason): (&str, &str),
+        session: &str,
+        reason: &str,
         edge: String,
         live: v1::LiveSession,
     ) -> Result<v1::KillSessionReply, Status> {

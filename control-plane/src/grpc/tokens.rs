@@ -96,7 +96,7 @@ impl AdminHandler {
             .resolve_actor_chain(&target)
             .map_err(|e| Status::failed_precondition(e.to_string()))?;
         let by = (!own).then(|| caller.actor());
-        let mut claims = TokenClaims::new(&actor, by, audience, (now, expires_at), token_id);
+        let mut claims = TokenClaims::new(&actor, by, audience, now, expires_at, token_id);
         if own && let Some(authentication) = caller.authentication_facts() {
             // The shared id lets one revocation end everything that a federated login opened.
             caller.token_id().clone_into(&mut claims.jti);

@@ -184,7 +184,9 @@ fn reauthorize_retry(
 /// Decides commands from the front of `waiting` until the batch is full.
 fn decide_batch(
     state: Arc<ControlState>,
-    (clock, remembered, known_to_all): (&LogClock, &OutcomeLookup, &PeerFeatureLevel),
+    clock: &LogClock,
+    remembered: &OutcomeLookup,
+    known_to_all: &PeerFeatureLevel,
     waiting: &mut VecDeque<QueuedCommand>,
 ) -> DecidedBatch {
     let batch = EventBatch { after: state.last, events: Vec::new(), dedup_entries: Vec::new() };
@@ -257,7 +259,7 @@ impl BatchWriter {
             let is_quick =
                 waiting.len() == 1 && waiting.iter().all(QueuedCommand::can_decide_inline);
             let work = move || {
-                (decide_batch(state, (&clock, &remembered, &known_to_all), &mut waiting), waiting)
+                (decide_batch(state, &clock, &remembered, &known_to_all, &mut waiting), waiting)
             };
 
             // Deciding on a hundred thousand columns is slow, and Raft needs the runtime's threads.

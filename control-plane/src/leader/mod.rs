@@ -192,9 +192,12 @@ impl LeaderHandle {
 
         let at = self.log_time();
         let summary = truncate_reason(&summary);
-        let entry = (described.name.clone(), summary.clone());
-        let Some(note) = self.refusal_limiter.refusal_command_if_under_limit(&sender, entry, at)
-        else {
+        let Some(note) = self.refusal_limiter.refusal_command_if_under_limit(
+            &sender,
+            described.name.clone(),
+            summary.clone(),
+            at,
+        ) else {
             return outcome;
         };
         for command in [note, described.into_alert(summary, at)] {
@@ -244,7 +247,8 @@ impl LeaderHandle {
     ) {
         if let Some(note) = self.refusal_limiter.refusal_command_if_under_limit(
             limited_by,
-            (command, reason),
+            command,
+            reason,
             self.log_time(),
         ) && let Err(error) = self.enqueue_and_wait(actor, note).await
         {

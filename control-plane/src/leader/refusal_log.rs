@@ -63,7 +63,8 @@ impl RefusalRateLimiter {
     pub(crate) fn refusal_command_if_under_limit(
         &self,
         who: &str,
-        (command, reason): (String, String),
+        command: String,
+        reason: String,
         at: Timestamp,
     ) -> Option<Command> {
         let mut all = self.0.lock();
@@ -108,7 +109,8 @@ mod tests {
         let note = |at: i64| {
             refused.refusal_command_if_under_limit(
                 "user:dana",
-                (name.clone(), "no".to_owned()),
+                name.clone(),
+                "no".to_owned(),
                 Timestamp(at),
             )
         };

@@ -26,7 +26,8 @@ pub(super) async fn client_for(url: &Url, allow_private: bool) -> Result<Client,
         resolved => resolved.map_err(|e| e.to_string())?,
     };
     // A WebSocket needs HTTP/1.1.
-    http_client::builder(url.as_str(), None, ProxyUse::ForHttps)?
+    http_client::builder(url.as_str(), None, ProxyUse::ForHttps)
+        .map_err(|error| error.to_string())?
         .http1_only()
         .resolve_to_addrs(url.host_str().unwrap_or_default(), &addresses)
         .build()
@@ -35,7 +36,8 @@ pub(super) async fn client_for(url: &Url, allow_private: bool) -> Result<Client,
 
 /// Posts a JSON document at the time `now`. Fails unless the status is a success.
 pub(super) async fn post(
-    (url, allow_private): (Url, bool),
+    url: Url,
+    allow_private: bool,
     headers: Vec<(&str, String)>,
     body: String,
     now: Timestamp,

@@ -108,7 +108,8 @@ impl MailTarget {
     /// Sends the message to the recipients that are not `finished`, and adds those that need no further attempt.
     pub(super) async fn send(
         &self,
-        (url, allow_private): (&Url, bool),
+        url: &Url,
+        allow_private: bool,
         message: &Notification,
         link: Option<&str>,
         finished: &mut FinishedRecipients,

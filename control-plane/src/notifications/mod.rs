@@ -63,6 +63,15 @@ enum Delivery {
     Slack(SlackDelivery),
 }
 
+/// What a channel remembers between delivery attempts.
+#[derive(Default)]
+struct DeliveryProgress {
+    /// The recipients of the current message that need no further attempt.
+    finished: FinishedRecipients,
+    /// The state of a Slack app, which is kept from one message to the next.
+    memory: PostingMemory,
+}
+
 /// Delivers the notifications of all channels.
 pub(crate) struct Notifier {
     pub(crate) leader: Arc<LeaderHandle>,
@@ -122,8 +131,8 @@ impl Notifier {
         message: &Notification,
     ) -> Result<(), DeliveryError> {
         let delivery = Delivery::Plain(message.clone());
-        let mut progress = Default::default();
-        self.send((channel, &delivery), &mut progress, TEST_TIMEOUT).await?;
+        let mut progress = DeliveryProgress::default();
+        self.send(channel, &delivery, &mut progress, TEST_TIMEOUT).await?;
         if let Some(ChannelTarget::SlackApp(target)) =
             &self.decrypt_target(&channel.name, &channel.sealed_target)
         {
@@ -136,8 +145,9 @@ impl Notifier {
 
     async fn send(
         &self,
-        (channel, delivery): (&Channel, &Delivery),
-        (finished, memory): &mut (FinishedRecipients, PostingMemory),
+        channel: &Channel,
+        delivery: &Delivery,
+        progress: &mut DeliveryProgress,
         timeout: Duration,
     ) -> Result<(), DeliveryError> {
         let target = self.decrypt_target(&channel.name, &channel.sealed_target);
@@ -146,16 +156,18 @@ impl Notifier {
 
         let allow_private = channel.allow_private;
         let now = self.leader.now();
+        let DeliveryProgress { finished, memory } = progress;
         let sending = async {
             match (delivery, &target) {
                 (Delivery::Plain(message), _) => {
                     let link = self.console_link(&message.path);
-                    target.send(allow_private, message, link.as_deref(), (now, finished)).await
+                    target.send(allow_private, message, link.as_deref(), now, finished).await
                 }
                 (Delivery::Slack(delivery), ChannelTarget::SlackApp(target)) => {
                     posting::deliver(
                         self,
-                        (channel, SlackApi { target, allow_private, now }),
+                        channel,
+                        SlackApi { target, allow_private, now },
                         delivery,
                         memory,
                     )
@@ -232,7 +244,7 @@ impl Notifier {
     ) -> Result<Infallible, String> {
         let mut changes = self.leader.watch_state();
         let mut saved = *delivered;
-        let mut progress = Default::default();
+        let mut progress = DeliveryProgress::default();
 
         loop {
             let state =
@@ -252,7 +264,7 @@ impl Notifier {
             for envelope in page.iter().take_while(|envelope| envelope.seq <= state.last) {
                 // The latest state has the messages that earlier events of this page have posted.
                 for delivery in plan_deliveries(&self.leader.state(), channel, envelope) {
-                    self.deliver_with_retry((channel, &delivery), envelope, &mut progress).await;
+                    self.deliver_with_retry(channel, &delivery, envelope, &mut progress).await;
                     has_sent = true;
                 }
                 *delivered = envelope.seq;
@@ -274,15 +286,16 @@ impl Notifier {
     /// Retries until the target accepts or refuses `delivery`, or its event is too old.
     async fn deliver_with_retry(
         &self,
-        (channel, delivery): (&Channel, &Delivery),
+        channel: &Channel,
+        delivery: &Delivery,
         event: &EventEnvelope,
-        progress: &mut (FinishedRecipients, PostingMemory),
+        progress: &mut DeliveryProgress,
     ) {
         let name = &channel.name;
         let mut backoff = RETRY_BACKOFF;
-        progress.0.clear();
+        progress.finished.clear();
 
-        while let Err(error) = self.send((channel, delivery), progress, SEND_TIMEOUT).await {
+        while let Err(error) = self.send(channel, delivery, progress, SEND_TIMEOUT).await {
             let problem = error.to_string();
             let is_late = self.leader.now().since(event.at) > MESSAGE_AGE_MAX;
             let (DeliveryError::Temporary(_, pause), false) = (error, is_late) else {

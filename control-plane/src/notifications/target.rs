@@ -116,12 +116,13 @@ impl ChannelTarget {
         allow_private: bool,
         message: &Notification,
         link: Option<&str>,
-        (now, finished): (Timestamp, &mut FinishedRecipients),
+        now: Timestamp,
+        finished: &mut FinishedRecipients,
     ) -> Result<(), DeliveryError> {
         let url = self.url()?;
         let (body, headers) = match self {
             Self::Email(mail) => {
-                return mail.send((&url, allow_private), message, link, finished).await;
+                return mail.send(&url, allow_private, message, link, finished).await;
             }
             Self::SlackApp(target) => {
                 let api = SlackApi { target, allow_private, now };
@@ -147,7 +148,7 @@ impl ChannelTarget {
             }
         };
 
-        http::post((url, allow_private), headers, body, now).await.map(drop)
+        http::post(url, allow_private, headers, body, now).await.map(drop)
     }
 }
 

@@ -167,7 +167,8 @@ impl KeyGeneration {
 
     /// Parses the storage format, for the key directory `dir`. Errors name `path`.
     pub(super) fn parse(
-        (dir, path): (&Path, &Path),
+        dir: &Path,
+        path: &Path,
         bytes: &[u8],
         random: &RandomSource,
     ) -> Result<Self, KeysError> {
@@ -204,7 +205,8 @@ impl KeyGeneration {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
             if name.starts_with("token-") && path.extension().is_some_and(|end| end == "json") {
                 all.push(Self::parse(
-                    (dir, &path),
+                    dir,
+                    &path,
                     &read_if_exists(&path)?.unwrap_or_default(),
                     random,
                 )?);

@@ -21,7 +21,8 @@ fn signing_input(event: EventSeq, hash: EventHash) -> Vec<u8> {
 /// events.
 pub(crate) fn sign(
     source: &str,
-    (event, hash): (EventSeq, EventHash),
+    event: EventSeq,
+    hash: EventHash,
     key: &SigningKey,
 ) -> v1::LogHead {
     v1::LogHead {

@@ -13,12 +13,14 @@ pub const TOKEN_LIFETIME_MAX: DurationMs = DurationMs::from_seconds(7 * 24 * 60 
 
 /// Signs a token that `actor` requested for itself.
 pub(crate) fn sign(
-    (keys, ids): (&ControlPlaneKeys, &IdGenerator),
+    keys: &ControlPlaneKeys,
+    ids: &IdGenerator,
     actor: &Actor,
     audience: Audience,
-    (now, expires_at): (Timestamp, Timestamp),
+    now: Timestamp,
+    expires_at: Timestamp,
 ) -> Result<String, TokenError> {
-    let claims = TokenClaims::new(actor, None, audience, (now, expires_at), ids.new_id("tok", now));
+    let claims = TokenClaims::new(actor, None, audience, now, expires_at, ids.new_id("tok", now));
     sign_claims(&keys.current_key_set().current.token, &claims)
 }
 

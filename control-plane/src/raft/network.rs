@@ -92,7 +92,8 @@ impl PeerNetwork {
     /// Probes node `id`. Returns `None` if it does not reply within `within`.
     async fn probe(
         &self,
-        (id, address): (u64, &str),
+        id: u64,
+        address: &str,
         load: TrafficClass,
         within: Duration,
     ) -> Option<Result<v1::EventsHeldReply, Status>> {
@@ -109,11 +110,10 @@ impl PeerNetwork {
         address: &str,
     ) -> Option<(PeerReport, Timestamp)> {
         let asked = (self.connector.clock)();
-        let ask = |load| self.probe((id, address), load, PROBE_TIMEOUT);
+        let ask = |load| self.probe(id, address, load, PROBE_TIMEOUT);
         let (held, _) = tokio::join!(ask(TrafficClass::Small), ask(TrafficClass::Large));
         let v1::EventsHeldReply { level, now_micros, last_backup_micros, .. } = held?.ok()?;
-        let report =
-            PeerReport::new(level, Timestamp(now_micros), (asked, (self.connector.clock)()));
+        let report = PeerReport::new(level, Timestamp(now_micros), asked, (self.connector.clock)());
         Some((report, Timestamp(last_backup_micros)))
     }
 
@@ -121,7 +121,7 @@ impl PeerNetwork {
     /// or unreachable node yields false.
     pub(super) async fn is_known_down(&self, id: u64, address: &str) -> bool {
         matches!(
-            self.probe((id, address), TrafficClass::Small, CONNECTION_REFUSAL_TIMEOUT).await,
+            self.probe(id, address, TrafficClass::Small, CONNECTION_REFUSAL_TIMEOUT).await,
             Some(Err(_))
         )
     }
@@ -279,7 +279,8 @@ impl PeerRaftClient {
     /// Raft log.
     async fn send_snapshot(
         mut client: ReplicationClient,
-        (call, vote): (v1::NodeCall, RaftVote),
+        call: v1::NodeCall,
+        vote: RaftVote,
         snapshot: Snapshot,
     ) -> Result<RaftVote, Status> {
         let Snapshot { meta, snapshot } = snapshot;
@@ -389,7 +390,7 @@ impl RaftNetworkV2<Types> for PeerRaftClient {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let client = self.client(TrafficClass::Large)?;
-        let install = Self::send_snapshot(client, (self.call_header(), vote), snapshot);
+        let install = Self::send_snapshot(client, self.call_header(), vote, snapshot);
         tokio::select! {
             installed = install => match installed {
                 Ok(vote) => Ok(SnapshotResponse::new(vote)),

@@ -83,7 +83,8 @@ impl ReplicationHandler {
     async fn receive_snapshot_events(
         &self,
         mut parts: Streaming<v1::InstallPart>,
-        (last, last_hash): (EventSeq, Vec<u8>),
+        last: EventSeq,
+        last_hash: Vec<u8>,
     ) -> Result<(), Status> {
         let held = self.state.borrow().last;
         let mut links = self.store.chain_links(held).map_err(error_status)?.unwrap_or_default();
@@ -226,7 +227,7 @@ impl ReplicationService for ReplicationHandler {
         let last = EventSeq(last_event);
         let (last_log_id, last_membership, _) =
             codec::decode_applied_position(&position).map_err(error_status)?;
-        self.receive_snapshot_events(parts, (last, last_hash)).await?;
+        self.receive_snapshot_events(parts, last, last_hash).await?;
 
         let meta = SnapshotMeta { last_log_id, last_membership };
         let snapshot =

@@ -66,7 +66,7 @@ impl LogActivity {
         let at = envelope.at;
         if DecisionInputEvent::KINDS.contains(&event.kind().as_str()) {
             let change = serde_json::from_str(envelope.payload_json())?;
-            self.history.apply_event(change, envelope.epoch.0, (at.0, envelope.actor.to_string()));
+            self.history.apply_event(change, envelope.epoch.0, at.0, envelope.actor.to_string());
         }
 
         if let (ActorName::Principal(actor), Some((groups, action))) =

@@ -171,7 +171,7 @@ impl UsageInputs {
                         |it: &GroupName| already_left.contains(it) || (leaves && it == group);
                     logins
                         .each_ref()
-                        .map(|it| self.terms_of(policies, (id, &has_left), request, (*at, it)))
+                        .map(|it| self.terms_of(policies, id, &has_left, request, *at, it))
                 };
 
                 let what = match request {
@@ -190,9 +190,11 @@ impl UsageInputs {
     fn terms_of(
         &self,
         policies: &Policies,
-        (id, has_left): (&PrincipalId, &dyn Fn(&GroupName) -> bool),
+        id: &PrincipalId,
+        has_left: &dyn Fn(&GroupName) -> bool,
         request: &PolicyRequest,
-        login: (Timestamp, &[String]),
+        at: Timestamp,
+        amr: &[String],
     ) -> Option<(HoldTerms, bool)> {
         let mut actor = self.state.resolve_actor_chain(id).ok()?;
         actor.principal.groups.retain(|it| !has_left(it));
@@ -201,7 +203,7 @@ impl UsageInputs {
             PolicyRequest::Access { group, duration, emergency } => {
                 let access = RequestedAccess { group, duration, emergency };
                 Some((
-                    policies.decide_access_request(&actor.principal, &access, login).ok()?.1,
+                    policies.decide_access_request(&actor.principal, &access, at, amr).ok()?.1,
                     true,
                 ))
             }
@@ -212,8 +214,8 @@ impl UsageInputs {
                 let subject = PolicySubject { actor, database, is_protected: true, epoch };
 
                 // The requester must be able to see the database.
-                let connect = policies.decide_connect(&subject, &RequestContext::at_time(login.0));
-                let terms = policies.decide_deployment(&subject, duration, login).ok()?.1;
+                let connect = policies.decide_connect(&subject, &RequestContext::at_time(at));
+                let terms = policies.decide_deployment(&subject, duration, at, amr).ok()?.1;
                 Some((terms, connect.verdict == Verdict::Allow))
             }
         }

@@ -86,7 +86,7 @@ async fn call_with_garbage(mut channel: Channel, token: &str, path: &str) -> Cod
     Status::from_header_map(response.headers()).map_or(Code::Ok, |it| it.code())
 }
 
-async fn assert_allowed_methods(role: &str, (channel, token): (Channel, &str), expected: &[&str]) {
+async fn assert_allowed_methods(role: &str, channel: Channel, token: &str, expected: &[&str]) {
     let mut admitted = BTreeSet::new();
     for operation in OPERATIONS {
         match call_with_garbage(channel.clone(), token, &operation.path()).await {
@@ -110,7 +110,7 @@ async fn each_role_can_call_only_its_own_methods() {
     let world = World::new().await;
     world.add_shop().await;
     let bearer = async |role, token: &str, expected: &[&str]| {
-        assert_allowed_methods(role, (world.channel(), token), expected).await
+        assert_allowed_methods(role, world.channel(), token, expected).await
     };
     bearer("nobody", "", &[]).await;
     bearer("a forged token", &format!("{}A", world.admin_token()), &[]).await;
@@ -167,6 +167,6 @@ async fn each_role_can_call_only_its_own_methods() {
         let identity = enroll_or_load(&config).await.expect("enrolled");
         let channel =
             identity.channel(&config.control_plane, PeerRole::ControlPlane).expect("a channel");
-        assert_allowed_methods(name, (channel, ""), &[expected]).await;
+        assert_allowed_methods(name, channel, "", &[expected]).await;
     }
 }

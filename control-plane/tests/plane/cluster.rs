@@ -74,8 +74,8 @@ impl Clients {
 
     /// Initializes the empty directory `dir` for a new node that will listen on `port`. Equivalent
     /// to `writ cluster invite` on the node `first`, followed by `writ cluster join`.
-    pub(crate) async fn join(&self, first: &str, its: &Path, (dir, port): (&Path, u16)) -> u64 {
-        let (joining, _, reply) = self.request_join(first, its, (dir, port)).await.expect("let in");
+    pub(crate) async fn join(&self, first: &str, its: &Path, dir: &Path, port: u16) -> u64 {
+        let (joining, _, reply) = self.request_join(first, its, dir, port).await.expect("let in");
         joining.save_keys_and_identity(&reply).expect("settled")
     }
 
@@ -84,7 +84,8 @@ impl Clients {
         &self,
         first: &str,
         its: &Path,
-        (dir, port): (&Path, u16),
+        dir: &Path,
+        port: u16,
     ) -> Result<(PendingJoin, v1::JoinClusterRequest, v1::JoinClusterReply), Status> {
         let proof = sign_node_invitation_proof(its, (ports().clock)()).expect("the keys");
         let mut machine =
@@ -200,7 +201,7 @@ impl Three {
         let first = self.first_url();
         let its = self.world.dir.path().join("control");
         let place = dir.path().join("control");
-        let id = self.clients.join(&first, &its, (&place, port)).await;
+        let id = self.clients.join(&first, &its, &place, port).await;
         let mut node = Node { dir, running: None, port, id, clock_offset_us: Arc::default() };
         node.start().await.expect("started");
         self.others.push(node);
@@ -269,7 +270,7 @@ async fn node_that_lost_its_log_or_was_removed_cannot_rejoin() {
     let its = three.world.dir.path().join("control");
     let place = dir.path().join("control");
     let (_, request, reply) =
-        clients.request_join(&urls[0], &its, (&place, port)).await.expect("let in");
+        clients.request_join(&urls[0], &its, &place, port).await.expect("let in");
     let id = v1::NodeRequest { id: reply.id };
     clients.cluster(&urls[0]).remove_node(id).await.expect("removed");
     let mut stranger = ClusterServiceClient::new(clients.channel(&urls[0]));
@@ -341,7 +342,7 @@ async fn node_started_from_a_cloned_disk_stops_itself() {
     let its = three.world.dir.path().join("control");
     let copy = tempfile::tempdir().expect("a directory");
     let place = copy.path().join("control");
-    let taken = clients.request_join(&first, &its, (&place, three.others[0].port)).await;
+    let taken = clients.request_join(&first, &its, &place, three.others[0].port).await;
     let taken = taken.expect_err("another node is there");
     assert_eq!(taken.code(), Code::AlreadyExists, "{taken}");
     assert!(std::fs::read_dir(&place).expect("made").next().is_none(), "nothing is left");

@@ -130,7 +130,7 @@ async fn start_three_nodes(root: &TempDir) -> (Clients, Vec<Node>) {
     for number in 2..=3 {
         let port = free_port();
         let first = nodes[0].url();
-        let id = clients.join(&first, &nodes[0].dir, (&dir(number), port)).await;
+        let id = clients.join(&first, &nodes[0].dir, &dir(number), port).await;
         nodes.push(Node::start(dir(number), port));
         clients.wait_for_promotion(&first, id).await;
     }

@@ -323,7 +323,7 @@ pub fn encode_intent(header: RecordHeader<'_>, intent: &IntentRef<'_>, out: &mut
         || Arc::clone(&intent.profile.stripped),
         |whole| encode_length_prefixed(&whole),
     );
-    put_intent_record(header, intent, (&whole, intent.binds), out);
+    put_intent_record(header, intent, &whole, intent.binds, out);
 }
 
 /// Appends an intent record with a detachable section, with the same bytes as
@@ -336,7 +336,7 @@ pub fn encode_detachable_intent(
 ) {
     let bare = &*intent.profile.stripped;
     let Some(SaltedDigest { digest_and_salt }) = seal else {
-        return put_intent_record(header, intent, (bare, intent.binds), out);
+        return put_intent_record(header, intent, bare, intent.binds, out);
     };
 
     let binds = match intent.binds {
@@ -346,7 +346,7 @@ pub fn encode_detachable_intent(
     };
 
     let begun = detachable::begin_detachable_record(out);
-    put_intent_record(header, intent, (bare, binds), out);
+    put_intent_record(header, intent, bare, binds, out);
     detachable::patch_hashed_length(begun, out);
 
     out.extend_from_slice(digest_and_salt);
@@ -357,7 +357,8 @@ pub fn encode_detachable_intent(
 fn put_intent_record(
     header: RecordHeader<'_>,
     intent: &IntentRef<'_>,
-    (profile, binds): (&[u8], BindValuesRef<'_>),
+    profile: &[u8],
+    binds: BindValuesRef<'_>,
     out: &mut Vec<u8>,
 ) {
     let (version, session) = intent.session.0.split_first().unwrap_or((&1, &[]));

@@ -17,7 +17,8 @@ const NAMES_SHOWN_MAX: usize = 5;
 pub(crate) fn apply_deployment_guard(
     request: &DecisionRequest<'_>,
     terms: &DeploymentTerms,
-    (text, facts): (&str, &StatementFacts),
+    text: &str,
+    facts: &StatementFacts,
     answer: Decision,
 ) -> Decision {
     if matches!(answer.verdict, Verdict::Deny(_)) {

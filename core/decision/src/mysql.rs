@@ -261,10 +261,10 @@ impl MysqlRequest<'_> {
         if self.policy.context.deployment().is_some() {
             return decision;
         }
-        if let Some(refusal) = missing_feature_refusal(&self.policy, (facts, &used), &decision) {
+        if let Some(refusal) = missing_feature_refusal(&self.policy, facts, &used, &decision) {
             return refusal;
         }
-        let decision = apply_observe_mode((&self.policy, self.masks), sensitive, facts, decision);
+        let decision = apply_observe_mode(&self.policy, self.masks, sensitive, facts, decision);
         self.policy.apply_session_rules(decision, facts, "")
     }
 
@@ -341,10 +341,11 @@ fn has_untrusted_call(facts: &StatementFacts) -> bool {
 /// Returns a refusal if `decision` would skip a rule, because Writ lacks a feature for this engine.
 pub(crate) fn missing_feature_refusal(
     policy: &PolicyContext<'_>,
-    statement: (&StatementFacts, &[ColumnSensitivity]),
+    facts: &StatementFacts,
+    used: &[ColumnSensitivity],
     decision: &Decision,
 ) -> Option<Decision> {
-    let (rules, feature) = find_missing_feature(policy, statement, decision)?;
+    let (rules, feature) = find_missing_feature(policy, facts, used, decision)?;
     let reason =
         format!("a rule for this statement needs {feature}, which Writ does not have for MySQL");
     let denial = Denial { reason, next_step: MISSING_FEATURE_HINT.to_owned() };
@@ -356,7 +357,8 @@ pub(crate) fn missing_feature_refusal(
 /// Returns the rules that would be skipped for lack of a feature, and that feature.
 fn find_missing_feature(
     policy: &PolicyContext<'_>,
-    (facts, used): (&StatementFacts, &[ColumnSensitivity]),
+    facts: &StatementFacts,
+    used: &[ColumnSensitivity],
     decision: &Decision,
 ) -> Option<(Vec<writ_model::RuleId>, &'static str)> {
     use StatementKind as K;

@@ -26,7 +26,8 @@ pub fn user_function_name(reason: &OpaqueReason) -> Option<(&str, &str)> {
 
 /// Returns the decision to enforce.
 pub(crate) fn apply_observe_mode(
-    (policy, masks): (&PolicyContext<'_>, &ColumnMasks),
+    policy: &PolicyContext<'_>,
+    masks: &ColumnMasks,
     sensitive: &SensitiveColumns,
     facts: &StatementFacts,
     decision: Decision,

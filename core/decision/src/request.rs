@@ -125,7 +125,8 @@ impl DecisionRequest<'_> {
             Some(_) => decision,
             None => self.policy.apply_session_rules(
                 observe::apply_observe_mode(
-                    (&self.policy, self.masks),
+                    &self.policy,
+                    self.masks,
                     self.sensitive,
                     facts,
                     decision,
@@ -168,7 +169,7 @@ impl DecisionRequest<'_> {
         let facts = analysis.facts().clone();
         let (decision, sqlstate) = self.apply_session_rules(
             &facts,
-            deployment::apply_deployment_guard(self, terms, (text, &facts), answer(&facts)),
+            deployment::apply_deployment_guard(self, terms, text, &facts, answer(&facts)),
         );
         let rewritten = match self.label_application_name_in_sql(analysis, None) {
             Ok(Some(sql)) if labels::needs_only_label_rewrite(&facts) => Some(sql),

@@ -166,7 +166,9 @@ impl KnownColumns {
 
             let override_tags = known.column_tags_of_relation(&relation.schema, &relation.name);
             let override_tags =
-                override_tags.filter(|tags| !tags.is_empty() && known.tagged_by_override.contains(&here));
+                override_tags.and_then(|override_tags| override_tags.get(&column.name).cloned());
+            let override_tags = override_tags
+                .filter(|tags| !tags.is_empty() && known.tagged_by_override.contains(&here));
 
             match before {
                 Some((before, tags)) => {

@@ -250,7 +250,8 @@ impl<'a> SimulatedSession<'a> {
     /// Opens a session, or returns the decision that refuses the connection.
     pub fn connect(
         policies: &'a Policies,
-        (actor, database): (&'a Actor, &'a SimulatedDatabase),
+        actor: &'a Actor,
+        database: &'a SimulatedDatabase,
         context: &'a RequestContext,
     ) -> Result<Self, Box<Decision>> {
         let is_protected = database.is_protected;
@@ -327,7 +328,7 @@ impl<'a> SimulatedSession<'a> {
         let decision = policy.evaluate(facts, used);
         let refusal = match self.subject.database.engine {
             DatabaseEngine::Postgresql => None,
-            DatabaseEngine::Mysql => missing_feature_refusal(&policy, (facts, used), &decision),
+            DatabaseEngine::Mysql => missing_feature_refusal(&policy, facts, used, &decision),
         };
         refusal.unwrap_or_else(|| {
             policy.apply_session_rules(decision, facts, self.role.as_deref().unwrap_or_default())

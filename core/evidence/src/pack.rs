@@ -236,7 +236,7 @@ impl<'p> PackWriter<'p> {
         mut borders: BTreeSet<u64>,
         mut create: FileFactory<'p>,
     ) -> Result<Self, PackError> {
-        let fold = RecordFold::new((options, FORMAT_VERSION), checkpoints, BTreeSet::new());
+        let fold = RecordFold::new(options, FORMAT_VERSION, checkpoints, BTreeSet::new());
         borders.insert(checkpoints.start_index());
         let records =
             GzEncoder::new(HashingWriter::new(create(RECORDS_FILE)?), Compression::fast());

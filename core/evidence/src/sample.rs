@@ -109,6 +109,11 @@ fn record_leaf_hash(line: &RecordLine) -> Option<MerkleHash> {
     }
 }
 
+/// A sample cannot be drawn, because the pack's records are unreadable or malformed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct SampleError(String);
+
 /// Draws a sample. `evidence` must be the result of verifying the same pack.
 pub fn draw_sample(
     files: &dyn PackFiles,
@@ -116,7 +121,7 @@ pub fn draw_sample(
     population: Population,
     seed: &str,
     size: usize,
-) -> Result<Sample, String> {
+) -> Result<Sample, SampleError> {
     let rows = evidence.tables.statements.iter().filter(|row| population.contains(row));
     let rows: BTreeMap<u64, &StatementRow> = rows.map(|row| (row.lake_index, row)).collect();
 
@@ -129,7 +134,8 @@ pub fn draw_sample(
             whole.extend(matches!(line, RecordLine::Whole { .. }).then_some(index));
         }
         Ok(())
-    })?;
+    })
+    .map_err(SampleError)?;
 
     let drawn = draw_sample_indexes(&leaves, seed, size);
     let mut tree = MerkleTree::with_proofs_for(drawn.iter().copied().collect::<BTreeSet<u64>>());
@@ -139,7 +145,8 @@ pub fn draw_sample(
             (_, leaf) => (0, leaf.ok_or("line has no leaf hash")?),
         };
         tree.push(level, hash).ok_or_else(|| "subtree is misaligned".to_owned())
-    })?;
+    })
+    .map_err(SampleError)?;
 
     let root = evidence.checkpoints.last.content.root;
     let records = tree.size();

@@ -179,23 +179,25 @@ impl FromStr for MaskKind {
             ("token", None) => Ok(Self::Token),
             ("partial", inside) => parse_partial_mask(inside.unwrap_or_default()),
             ("hash", None) => Ok(Self::Hash { characters: HASH_CHARACTERS_DEFAULT }),
-            ("hash", Some(inside)) => {
-                let range = (HASH_CHARACTERS_MIN, HASH_CHARACTERS_MAX);
-                Ok(Self::Hash {
-                    characters: parse_bounded_number("hash", inside, range, "characters")?,
-                })
-            }
+            ("hash", Some(inside)) => Ok(Self::Hash {
+                characters: parse_bounded_number(
+                    "hash",
+                    inside,
+                    HASH_CHARACTERS_MIN,
+                    HASH_CHARACTERS_MAX,
+                    "characters",
+                )?,
+            }),
             ("bucket", inside) => parse_bucket_size(inside.unwrap_or_default()).map(Self::Bucket),
             ("noise", inside) => {
-                let range = (1, NOISE_PERCENT_MAX);
+                let inside = inside.unwrap_or_default();
                 let percent =
-                    parse_bounded_number("noise", inside.unwrap_or_default(), range, "percent")?;
+                    parse_bounded_number("noise", inside, 1, NOISE_PERCENT_MAX, "percent")?;
                 Ok(Self::Noise { percent })
             }
             ("shift", inside) => {
-                let range = (1, SHIFT_DAYS_MAX);
-                let days =
-                    parse_bounded_number("shift", inside.unwrap_or_default(), range, "days")?;
+                let inside = inside.unwrap_or_default();
+                let days = parse_bounded_number("shift", inside, 1, SHIFT_DAYS_MAX, "days")?;
                 Ok(Self::Shift { days })
             }
             ("json", None) => Ok(Self::Json { paths: BTreeSet::new() }),
@@ -213,7 +215,8 @@ impl FromStr for MaskKind {
 fn parse_bounded_number<N: FromStr + PartialOrd + Copy + fmt::Display>(
     kind: &'static str,
     inside: &str,
-    (min, max): (N, N),
+    min: N,
+    max: N,
     unit: &str,
 ) -> Result<N, MaskKindError> {
     let number = inside.trim().parse().ok().filter(|n: &N| *n >= min && *n <= max);

@@ -26,13 +26,36 @@ impl fmt::Display for ServerAddress {
     }
 }
 
+/// The reason why a database's list of servers is invalid.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ServerListError {
+    /// An entry has an opening bracket but no closing one.
+    #[error("`{0}` is missing a closing ]")]
+    UnclosedBracket(String),
+    /// An entry's port is not a port number.
+    #[error("`{port}` in `{entry}` is not a valid port")]
+    InvalidPort {
+        /// The text in the place of the port.
+        port: String,
+        /// The whole entry.
+        entry: String,
+    },
+    /// An entry has an empty host, or port 0.
+    #[error("`{0}` lacks a host or a port")]
+    Incomplete(String),
+    /// The list has too many entries.
+    #[error("{0} servers are listed, but the maximum is {SERVERS_MAX}")]
+    TooMany(usize),
+}
+
 impl ServerAddress {
     /// Parses `host`, `host:port`, `address` or `[address]:port`. `port` is the default port.
-    fn parse(text: &str, port: u16) -> Result<Self, String> {
+    fn parse(text: &str, port: u16) -> Result<Self, ServerListError> {
         let (host, own_port) = match text.strip_prefix('[') {
             Some(rest) => {
-                let (host, rest) =
-                    rest.split_once(']').ok_or(format!("`{text}` is missing a closing ]"))?;
+                let (host, rest) = rest
+                    .split_once(']')
+                    .ok_or_else(|| ServerListError::UnclosedBracket(text.to_owned()))?;
                 (host, rest.strip_prefix(':').or((!rest.is_empty()).then_some(rest)))
             }
             // More than one colon: an IPv6 address without a port.
@@ -44,13 +67,14 @@ impl ServerAddress {
 
         let port = match own_port {
             None => port,
-            Some(own) => {
-                own.parse().map_err(|_| format!("`{own}` in `{text}` is not a valid port"))?
-            }
+            Some(own) => own.parse().map_err(|_| ServerListError::InvalidPort {
+                port: own.to_owned(),
+                entry: text.to_owned(),
+            })?,
         };
 
         if host.is_empty() || port == 0 {
-            return Err(format!("`{text}` lacks a host or a port"));
+            return Err(ServerListError::Incomplete(text.to_owned()));
         }
         Ok(Self { host: host.to_owned(), port })
     }
@@ -148,16 +172,13 @@ impl FromStr for SessionAttrs {
 impl Database {
     /// Parses `host` into the list of servers, in the order in which they are tried. Entries are
     /// separated by commas and may have their own port.
-    pub fn servers(&self) -> Result<Vec<ServerAddress>, String> {
+    pub fn servers(&self) -> Result<Vec<ServerAddress>, ServerListError> {
         let parts = self.host.split(',').map(str::trim);
         let servers: Result<Vec<_>, _> =
             parts.map(|part| ServerAddress::parse(part, self.port)).collect();
         let servers = servers?;
         if servers.len() > SERVERS_MAX {
-            return Err(format!(
-                "{} servers are listed, but the maximum is {SERVERS_MAX}",
-                servers.len()
-            ));
+            return Err(ServerListError::TooMany(servers.len()));
         }
         Ok(servers)
     }

@@ -232,7 +232,7 @@ impl<'a> StatementAnalyzer<'a> {
     }
 
     /// Returns true if a CTE or a temporary table with this name could be confused with a table.
-    pub(crate) fn shadows_table(&self, (schema, name): (&str, &str)) -> bool {
+    pub(crate) fn shadows_table(&self, schema: &str, name: &str) -> bool {
         let name = name.to_lowercase();
         system_schema(schema).is_some()
             || self.catalog.tables_of(schema).any(|it| it.name.to_lowercase() == name)

@@ -410,7 +410,7 @@ impl<'a> StatementAnalyzer<'a> {
 
         let database = self.names.database.as_deref().unwrap_or_default();
         let mut cte_names = self.scan.ctes.iter().map(|it| &it.name);
-        if let Some(name) = cte_names.find(|it| self.shadows_table((database, it))) {
+        if let Some(name) = cte_names.find(|it| self.shadows_table(database, it)) {
             self.facts.opaque.insert(OpaqueReason::UnknownNode(format!(
                 "a CTE with the name of a table, {name},"
             )));

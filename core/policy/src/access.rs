@@ -68,7 +68,8 @@ impl Policies {
         &self,
         user: &Principal,
         access: &RequestedAccess,
-        (now, amr): (Timestamp, &[String]),
+        now: Timestamp,
+        amr: &[String],
     ) -> Result<(RuleId, HoldTerms), Denial> {
         let RequestedAccess { group, duration, emergency } = access;
         let refused = |reason, next: &str| Denial { reason, next_step: next.to_owned() };
@@ -95,7 +96,7 @@ impl Policies {
         };
 
         let what = format!("{} to {group}", if *emergency { "emergency access" } else { "access" });
-        let rules = permitting_rules(ask(), user, (&what, "group"), *duration)?;
+        let rules = permitting_rules(ask(), user, &what, "group", *duration)?;
         let rule = rules.into_iter().min_by_key(|rule| rule.duration_max);
         rule.and_then(|rule| Some((rule.id.clone(), rule.hold.as_ref()?.terms.clone())))
             .ok_or_else(no_approvers_denial)
@@ -106,7 +107,8 @@ impl Policies {
         &self,
         user: &Principal,
         known: impl Iterator<Item = &'g GroupName>,
-        login: (Timestamp, &[String]),
+        now: Timestamp,
+        amr: &[String],
     ) -> Vec<(RequestedAccess, HoldTerms)> {
         let rules = || self.access.policies().filter_map(|it| self.rules.get(it.id()));
         let durations: BTreeSet<DurationMs> = rules().map(|it| it.duration_max).collect();
@@ -124,7 +126,7 @@ impl Policies {
         let longest = |(group, emergency): (&GroupName, bool)| {
             let decide = |duration| {
                 let access = RequestedAccess { group: group.clone(), duration, emergency };
-                let (_, terms) = self.decide_access_request(user, &access, login).ok()?;
+                let (_, terms) = self.decide_access_request(user, &access, now, amr).ok()?;
                 Some((access, terms))
             };
             durations.iter().copied().map_while(decide).last()
@@ -138,7 +140,8 @@ impl Policies {
         &self,
         subject: &PolicySubject<'_>,
         duration: DurationMs,
-        (now, amr): (Timestamp, &[String]),
+        now: Timestamp,
+        amr: &[String],
     ) -> Result<(Vec<RuleId>, HoldTerms), Denial> {
         let requester = &subject.actor.principal;
         let ask = || {
@@ -158,8 +161,8 @@ impl Policies {
 
         let what = format!("a deployment to {}", subject.database.name);
         // A long run must not escape the approvers of a rule that permits only short ones.
-        permitting_rules(ask(), requester, (&what, "database"), duration)?;
-        let rules = permitting_rules(ask(), requester, (&what, "database"), DurationMs(0))?;
+        permitting_rules(ask(), requester, &what, "database", duration)?;
+        let rules = permitting_rules(ask(), requester, &what, "database", DurationMs(0))?;
 
         let holds = rules.iter().filter_map(|rule| rule.hold.clone()).collect();
         let terms =
@@ -183,7 +186,8 @@ fn no_approvers_denial() -> Denial {
 fn permitting_rules<'p>(
     answer: Result<AuthorizationResult<'p>, BuildError>,
     requester: &Principal,
-    (what, resource): (&str, &str),
+    what: &str,
+    resource: &str,
     duration: DurationMs,
 ) -> Result<Vec<&'p CompiledRule>, Denial> {
     let mut rules = match answer.map_err(|error| denial_from_build_error(&error).1)? {

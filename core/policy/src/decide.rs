@@ -80,7 +80,7 @@ impl Policies {
                 }
             }
 
-            self.evaluate_column_rules(asker, (s, c), (facts, sensitive), tally)?;
+            self.evaluate_column_rules(asker, s, c, facts, sensitive, tally)?;
             for (id, principal) in principals {
                 tally.current_principal = Some(id.clone());
                 for question in &held {
@@ -96,8 +96,10 @@ impl Policies {
     fn evaluate_column_rules(
         &self,
         tables: &PolicyEvaluator<'_>,
-        (s, c): (&PolicySubject<'_>, &RequestContext),
-        (facts, sensitive): (&StatementFacts, &[ColumnSensitivity]),
+        s: &PolicySubject<'_>,
+        c: &RequestContext,
+        facts: &StatementFacts,
+        sensitive: &[ColumnSensitivity],
         tally: &mut DecisionBuilder,
     ) -> CheckResult {
         if self.actions_with_column_rules(facts).is_empty() {

@@ -73,6 +73,26 @@ impl std::fmt::Display for ParseError {
 
 impl std::error::Error for ParseError {}
 
+/// The reason why a tree could not be printed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum PrintError {
+    /// The deparser failed with this message.
+    Deparser(String),
+    /// The deparser could not allocate its result.
+    OutOfMemory,
+}
+
+impl std::fmt::Display for PrintError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Deparser(message) => f.write_str(message),
+            Self::OutOfMemory => f.write_str("out of memory while printing the statement"),
+        }
+    }
+}
+
+impl std::error::Error for PrintError {}
+
 /// The parser's memory context for one input. The thread must not parse anything else while it
 /// exists.
 struct ParserMemory(c::MemoryContext);
@@ -132,16 +152,16 @@ pub fn encode(tree: &pb::ParseResult) -> Vec<u8> {
 /// of stack, whatever the size of the thread's stack.
 ///
 /// The deparser has bugs. A caller that relies on the result must parse it again and compare.
-pub fn print(tree: &pb::ParseResult) -> Result<String, String> {
+pub fn print(tree: &pb::ParseResult) -> Result<String, PrintError> {
     let mut bytes = encode(tree);
     let encoded = c::PgQueryProtobuf { len: bytes.len(), data: bytes.as_mut_ptr().cast() };
     // SAFETY: `bytes` outlives the call; the library turns its own long jumps into an error in the result.
     let printed = unsafe { pg_query_deparse_protobuf(encoded) };
     if let Some(error) = ParserFailure::take(printed.error) {
-        return Err(error.to_string());
+        return Err(PrintError::Deparser(error.to_string()));
     }
     if printed.query.is_null() {
-        return Err("out of memory while printing the statement".to_owned());
+        return Err(PrintError::OutOfMemory);
     }
     // SAFETY: a C string that the library allocated for the caller; it is read before it is freed, and freed once.
     unsafe {

@@ -40,7 +40,8 @@ pub use charset::{Charset, CharsetError};
 pub use ddl::deployment_guard::{DestroyedData, GuardedEffects, guarded_effects};
 pub use hints::{ParameterValues, StatementHints, UNBOUND_SETTING, setting_name_from_bind_value};
 pub use impact::{
-    DryRunObstacle, DryRunScope, ImpactContext, assess_impact, dry_run_scope, is_undone_by_rollback,
+    DryRunObstacle, DryRunRefusal, DryRunScope, ImpactContext, assess_impact, dry_run_scope,
+    is_undone_by_rollback,
 };
 pub use index_order::{indexes_ordered_by_masks, probes_index_order};
 pub use lineage::assignments::column_assignments;
@@ -70,13 +71,15 @@ pub use sql_text::ascii::to_ascii_sql;
 pub use sql_text::escape_strings::convert_to_escape_strings;
 pub use sql_text::given_values::{GivenValue, find_literals_and_parameters};
 pub use sql_text::literal_settings::{may_depend_on_date_order, parse_constant_settings};
-pub use sql_text::normalize::{NormalizedStatement, may_return_rows, normalize_statements};
+pub use sql_text::normalize::{
+    NormalizeError, NormalizedStatement, may_return_rows, normalize_statements,
+};
 pub use sql_text::redact::{LITERAL_PLACEHOLDER, redact_literals};
 pub use sql_text::shape::{SHAPED_TEXT_BYTES_MAX, ShapeTemplate, StatementShape};
 pub use sql_text::split::{QueryPart, TransactionCommand, split_query_string};
 pub use sql_text::template::{
-    check_template, fill_template, matches_template, may_use_date_or_time, suggest_template,
-    template_key,
+    TemplateSqlError, check_template, fill_template, matches_template, may_use_date_or_time,
+    suggest_template, template_key,
 };
 pub use sql_text::transaction_history::{RecordedQuery, annotate_uncommitted_queries};
 pub use statements::lock_timeout::{LOCK_TIMEOUT, cap_lock_timeout, is_timeout_within};
@@ -525,10 +528,10 @@ impl Analysis {
     ) -> Result<RewriteOutcome, OpaqueReason> {
         let constants = side_channels::masks_for_estimates(masks, &self.facts);
         let with_estimates =
-            constants.and_then(|it| self.rewrite_with_masks(catalog, names, (&it, true)).ok());
+            constants.and_then(|it| self.rewrite_with_masks(catalog, names, &it, true).ok());
         match with_estimates.filter(|it| it.mask_computations.is_empty()) {
             Some(outcome) => Ok(outcome),
-            None => self.rewrite_with_masks(catalog, names, (masks, false)),
+            None => self.rewrite_with_masks(catalog, names, masks, false),
         }
     }
 
@@ -536,7 +539,8 @@ impl Analysis {
         &self,
         catalog: &Catalog,
         names: &NameContext,
-        (masks, keeps_estimates): (&ColumnMasks, bool),
+        masks: &ColumnMasks,
+        keeps_estimates: bool,
     ) -> Result<RewriteOutcome, OpaqueReason> {
         let expects =
             self.reads_masked_columns(catalog, masks) || self.explains_prepared_statement(masks);
@@ -588,8 +592,9 @@ impl Analysis {
                 return Err(OpaqueReason::Limit(TOO_LONG_TO_REWRITE.to_owned()));
             }
 
-            let stripped = (tells, expects && !keeps_estimates);
-            let costs_disabled = side_channels::strip_leaking_options(&mut tree, masks, stripped);
+            let hides_costs = expects && !keeps_estimates;
+            let costs_disabled =
+                side_channels::strip_leaking_options(&mut tree, masks, tells, hides_costs);
             let write_backs = std::mem::take(&mut walk.rewriter.write_backs);
             let is_precaution = !expects && !tells && !writes_masked_columns(masks, &self.facts);
 

@@ -215,7 +215,8 @@ pub(crate) fn options_may_leak(
 pub(crate) fn strip_leaking_options(
     tree: &mut pb::ParseResult,
     masks: &ColumnMasks,
-    (work, costs): (bool, bool),
+    work: bool,
+    costs: bool,
 ) -> bool {
     let is_alone = tree.stmts.len() == 1;
     let mut lost_costs = false;

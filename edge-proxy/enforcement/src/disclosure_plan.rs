@@ -150,7 +150,7 @@ impl DisclosureScope {
                 continue;
             }
             scope.tags.insert(tag.clone());
-            if !is_masked(masks, (&column.schema, &column.relation), &column.column) {
+            if !is_masked(masks, &column.schema, &column.relation, &column.column) {
                 let schema = scope.unmasked.entry(column.schema.clone()).or_default();
                 let relation = schema.entry(column.relation.clone()).or_default();
                 relation.insert(column.column.clone(), tag.clone());
@@ -167,7 +167,8 @@ impl DisclosureScope {
     pub fn plan<'c>(
         &self,
         facts: &StatementFacts,
-        (catalog, masks): (&'c Catalog, &ColumnMasks),
+        catalog: &'c Catalog,
+        masks: &ColumnMasks,
         relatives_of: impl Fn(&'c Relation) -> Vec<&'c Relation>,
         mut flow_of: impl FnMut(&Relation, &Column) -> ValueFlow,
     ) -> Option<Arc<DisclosurePlan>> {
@@ -200,7 +201,7 @@ impl DisclosureScope {
                         false if facts.writes.iter().any(|it| is_same(&it)) => ValueFlow::default(),
                         false => continue,
                     };
-                    columns.push(self.watch_column((relation, column), tag, flow));
+                    columns.push(self.watch_column(relation, column, tag, flow));
                 }
             }
         }
@@ -218,13 +219,13 @@ impl DisclosureScope {
     ) -> Option<&Tag> {
         let tag_in = |it: &&Relation| self.unmasked.get(&it.schema)?.get(&it.name)?.get(column);
         let tag = relatives.iter().find_map(tag_in)?;
-        (!relatives.iter().any(|it| is_masked(masks, (&it.schema, &it.name), column)))
-            .then_some(tag)
+        (!relatives.iter().any(|it| is_masked(masks, &it.schema, &it.name, column))).then_some(tag)
     }
 
     fn watch_column(
         &self,
-        (relation, column): (&Relation, &Column),
+        relation: &Relation,
+        column: &Column,
         tag: &Tag,
         flow: ValueFlow,
     ) -> WatchedColumn {
@@ -288,18 +289,17 @@ fn find_relation<'c>(catalog: &'c Catalog, used: &RelationUse) -> Option<&'c Rel
     catalog.relation(&used.schema, &used.name).or_else(|| catalog.relation_by_oid(used.oid))
 }
 
-fn is_masked(masks: &ColumnMasks, (schema, relation): (&str, &str), column: &str) -> bool {
+fn is_masked(masks: &ColumnMasks, schema: &str, relation: &str, column: &str) -> bool {
     masks.masks_of_relation(schema, relation).is_some_and(|it| it.contains_key(column))
 }
 
 fn reads_samples(read: &RelationUse, masks: &ColumnMasks) -> bool {
-    let relation = (read.schema.as_str(), read.name.as_str());
     let is_sample = |column: &String| {
         (SAMPLE_COLUMN_PREFIXES.iter().any(|it| column.starts_with(it))
             || (read.name == "pg_stat_activity" && column == "query"))
-            && !is_masked(masks, relation, column)
+            && !is_masked(masks, &read.schema, &read.name, column)
     };
-    SAMPLE_TABLES.contains(&relation)
+    SAMPLE_TABLES.contains(&(read.schema.as_str(), read.name.as_str()))
         || (read.schema == "pg_catalog" && read.columns.iter().any(is_sample))
 }
 

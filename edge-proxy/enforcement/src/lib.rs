@@ -40,7 +40,9 @@ pub use approval::{
     RequestContent,
 };
 pub use authorization::connect_cache::ConnectCache;
-pub use authorization::{Authorization, ConnectingClient, PolicyInputs, STALE_CONFIGURATION_RULE};
+pub use authorization::{
+    Authorization, AuthorizationError, ConnectingClient, PolicyInputs, STALE_CONFIGURATION_RULE,
+};
 pub use decision::{
     DecisionVersion, EngineDecision, StatementDecision, TouchedColumn, set_recorded_decision,
 };

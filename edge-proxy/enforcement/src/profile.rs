@@ -24,8 +24,10 @@ pub type ColumnTags<'a> = &'a dyn Fn(&ColumnRef) -> &'a [Tag];
 pub fn new_statement_profile(
     facts: &StatementFacts,
     policy: &Decision,
-    (masks, tags_of): (&ColumnMasks, ColumnTags<'_>),
-    (is_masked, is_rewritten): (bool, bool),
+    masks: &ColumnMasks,
+    tags_of: ColumnTags<'_>,
+    is_masked: bool,
+    is_rewritten: bool,
 ) -> StatementProfile {
     let reads = relations_for_audit_record(&facts.reads, masks, tags_of);
     let mut profile = StatementProfile {
@@ -111,7 +113,8 @@ pub fn statement_text_for_record(
 pub fn encode_decision_inputs(
     facts: &StatementFacts,
     tags_of: ColumnTags<'_>,
-    (policies, context): (&Policies, &RequestContext),
+    policies: &Policies,
+    context: &RequestContext,
     redact: impl Fn(&str) -> String,
 ) -> Arc<EncodedInputs> {
     let mut recorded = RecordedFacts::new(facts, |relation: &RelationUse, column: &String| {

@@ -73,6 +73,21 @@ pub struct IntentParts<'a, V> {
     pub is_masked: bool,
 }
 
+/// The fields of an outcome that the caller of [`StatementRecorder::write_outcome`] determines.
+#[derive(Debug)]
+pub(crate) struct OutcomeParts<'a> {
+    /// The statement's row count, up to the cutoff if there was one.
+    pub(crate) rows: u64,
+    /// The number of bytes sent to the client.
+    pub(crate) bytes_out: u64,
+    /// True if the statement was cancelled.
+    pub(crate) cancelled: bool,
+    /// The command tag, or the rule that reports an exhausted budget.
+    pub(crate) command_tag: &'a str,
+    /// The measured counts of changed rows, or an empty string if there are none.
+    pub(crate) rows_changed: &'a str,
+}
+
 /// A statement that admission has recorded, and whose outcome is not written yet.
 #[derive(Debug)]
 pub struct RunningStatement<D> {
@@ -283,8 +298,7 @@ impl StatementRecorder {
     pub(crate) fn write_outcome<D>(
         &mut self,
         run: &RunningStatement<D>,
-        (rows, bytes_out): (u64, u64),
-        (cancelled, command_tag, rows_changed): (bool, &str, &str),
+        parts: &OutcomeParts<'_>,
         journal: &mut dyn Journal,
         now: Timestamp,
     ) {
@@ -296,12 +310,12 @@ impl StatementRecorder {
                 &OutcomeRef {
                     statement,
                     sqlstate: run.error_code(),
-                    rows,
-                    bytes_out,
+                    rows: parts.rows,
+                    bytes_out: parts.bytes_out,
                     duration_us,
-                    cancelled,
-                    command_tag,
-                    rows_changed,
+                    cancelled: parts.cancelled,
+                    command_tag: parts.command_tag,
+                    rows_changed: parts.rows_changed,
                 },
             );
         }
@@ -310,7 +324,8 @@ impl StatementRecorder {
     /// Writes the outcome of a dry run. `rows` is the number of rows changed in all tables, if it was measured.
     pub fn write_dry_run_outcome(
         &mut self,
-        (number, started): (u64, Timestamp),
+        number: u64,
+        started: Timestamp,
         rows: Option<u64>,
         journal: &mut dyn Journal,
         now: Timestamp,

@@ -23,7 +23,9 @@ pub trait ValueDetector: Send + Sync {
 
 /// Returns the tags that policy would mask in any of these columns, as indexes into [`ValueDetector::tags`].
 pub fn masked_detector_tags(
-    (policies, subject, context): (&Policies, &PolicySubject<'_>, &RequestContext),
+    policies: &Policies,
+    subject: &PolicySubject<'_>,
+    context: &RequestContext,
     columns: &[ColumnRef],
     detect: &dyn ValueDetector,
 ) -> BTreeSet<usize> {

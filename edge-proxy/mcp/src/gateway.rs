@@ -155,7 +155,8 @@ pub trait Gateway: Send + Sync {
     async fn tables(
         &self,
         caller: &Caller,
-        database_and_search: (&str, &str),
+        database: &str,
+        search: &str,
         count: usize,
     ) -> Result<(Vec<TableDescription>, bool), Refusal>;
     /// Returns the approved templates that the caller may use.

@@ -88,20 +88,41 @@ impl ToolRunner for EdgeClient {
     }
 }
 
+/// The reason why serving on standard input and output failed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum StdioError {
+    /// The HTTP client for the edge cannot be built.
+    HttpClient(String),
+    /// The MCP handshake with the client failed.
+    Handshake(String),
+    /// The task that serves the client panicked or was cancelled.
+    Task(String),
+}
+
+impl std::fmt::Display for StdioError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let (Self::HttpClient(message) | Self::Handshake(message) | Self::Task(message)) = self;
+        f.write_str(message)
+    }
+}
+
+impl std::error::Error for StdioError {}
+
 /// Serves one client on standard input and output until it disconnects. Calls go to the MCP server
 /// at `url`, with `token`.
-pub async fn serve(url: String, token: Secret<String>) -> Result<(), String> {
-    let http = http_client::builder(&url, None, ProxyUse::ForHttps)?;
+pub async fn serve(url: String, token: Secret<String>) -> Result<(), StdioError> {
+    let http = http_client::builder(&url, None, ProxyUse::ForHttps)
+        .map_err(|error| StdioError::HttpClient(error.to_string()))?;
     let http = http
         .timeout(CALL_TIME_MAX + CALL_TIMEOUT_GRACE)
         .build()
-        .map_err(http_client::describe_error)?;
+        .map_err(|error| StdioError::HttpClient(http_client::describe_error(error)))?;
     let server = ToolServer(Arc::new(EdgeClient { http, url, token }));
     let running = server.serve((tokio::io::stdin(), tokio::io::stdout())).await;
     running
-        .map_err(|error| error.to_string())?
+        .map_err(|error| StdioError::Handshake(error.to_string()))?
         .waiting()
         .await
         .map(drop)
-        .map_err(|error| error.to_string())
+        .map_err(|error| StdioError::Task(error.to_string()))
 }

@@ -254,7 +254,7 @@ impl Tools {
             .gateway
             .fill_template(&template, &values)
             .ok_or_else(|| Refusal::unavailable("the template is not valid"))?;
-        self.submit_change(caller, (template.database, &sql), arguments).await
+        self.submit_change(caller, template.database, &sql, arguments).await
     }
 
     /// Returns the database that a call names, or the only one.
@@ -303,7 +303,7 @@ impl Tools {
         let search = arguments.optional_string("search")?;
 
         let (mut tables, mut has_more) =
-            self.gateway.tables(caller, (&database, search), TABLES_MAX).await?;
+            self.gateway.tables(caller, &database, search, TABLES_MAX).await?;
         // The best match is always shown, if only in part.
         while let Some(first) =
             tables.first_mut().filter(|it| serialized_size_in_result(it) > LIST_CHARS_MAX)
@@ -373,13 +373,14 @@ impl Tools {
         arguments.reject_unknown(&["database", "sql", "idempotency_key"])?;
         let sql = arguments.required_string("sql")?;
         let database = self.resolve_database(caller, arguments)?;
-        self.submit_change(caller, (database, sql), arguments).await
+        self.submit_change(caller, database, sql, arguments).await
     }
 
     async fn submit_change(
         &self,
         caller: &Caller,
-        (database, sql): (String, &str),
+        database: String,
+        sql: &str,
         arguments: &Arguments<'_>,
     ) -> Result<ToolOutput, Refusal> {
         let began = tokio::time::Instant::now();
@@ -388,7 +389,7 @@ impl Tools {
             &[&database, sql.trim(), arguments.optional_string("idempotency_key")?],
         );
         let (handle, is_repeated) =
-            self.changes.propose(caller, key, (database, sql.to_owned())).await?;
+            self.changes.propose(caller, key, database, sql.to_owned()).await?;
 
         let patience = CALL_TIME_MAX.saturating_sub(began.elapsed());
         let output = self

@@ -56,7 +56,7 @@ pub(crate) fn plan_disclosures(
     };
 
     let catalog = &*request.database.catalog.shared;
-    scope.plan(facts, (catalog, request.masks), |relation| vec![relation], flow_of)
+    scope.plan(facts, catalog, request.masks, |relation| vec![relation], flow_of)
 }
 
 /// The properties of a statement that determine how its reply is read.

@@ -63,7 +63,7 @@ pub(crate) fn plan_disclosures(
     };
 
     let relatives_of = |relation| writ_sql::relations_sharing_rows(catalog, relation);
-    scope.plan(facts, (catalog, request.masks), relatives_of, flow_of)
+    scope.plan(facts, catalog, request.masks, relatives_of, flow_of)
 }
 
 fn mentions(lineage: &Lineage, source: SourceColumn) -> bool {

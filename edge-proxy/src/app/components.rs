@@ -18,7 +18,7 @@ use writ_proto::v1;
 use crate::accept::acceptor::ClientAcceptor;
 use crate::accept::authentication::Authenticator;
 use crate::control_plane::approvals::ApprovalClient;
-use crate::control_plane::commands::run_command_loop;
+use crate::control_plane::commands::{CommandTargets, run_command_loop};
 use crate::control_plane::shared_usage::SharedUsage;
 use crate::database::registry::DatabaseRegistry;
 use crate::database::{CensusPorts, classifier};
@@ -102,8 +102,8 @@ impl EdgeComponents {
         let sessions = Arc::new(SessionRegistry::default());
         let drain = Arc::new(DrainController::open(&config.data_dir, Arc::clone(&sessions))?);
         let identity = watch::Sender::new(Arc::new(identity));
-        let credentials =
-            CredentialSources::new(config.credentials.clone()).map_err(StartError::Vault)?;
+        let credentials = CredentialSources::new(config.credentials.clone())
+            .map_err(|error| StartError::Vault(error.to_string()))?;
 
         let databases = Arc::new(DatabaseRegistry::new(
             classifier::column_classifier(),
@@ -171,16 +171,15 @@ impl EdgeComponents {
             Arc::clone(&ports.clock),
         );
 
-        let commands = run_command_loop(
-            followed,
-            self.identity.clone(),
-            Arc::clone(databases),
-            Arc::clone(&self.sessions),
-            Arc::clone(drain),
-            usage,
-            (self.stop_shipping.clone(), queries),
-        );
-        self.tasks.spawn(commands);
+        let targets = CommandTargets {
+            identity: self.identity.clone(),
+            databases: Arc::clone(databases),
+            sessions: Arc::clone(&self.sessions),
+            drain: Arc::clone(drain),
+            shipping: self.stop_shipping.clone(),
+            queries,
+        };
+        self.tasks.spawn(run_command_loop(followed, targets, usage));
         Ok(config_seen)
     }
 
@@ -207,7 +206,7 @@ impl EdgeComponents {
         FollowPorts {
             clock: Arc::clone(&ports.clock),
             apply: Arc::new(move |config| {
-                databases.apply_config(&config)?;
+                databases.apply_config(&config).map_err(|error| error.to_string())?;
                 swept.end_revoked_sessions(&config);
                 swept.broadcast(|| SessionEvent::Recheck);
                 Ok(())
@@ -289,7 +288,7 @@ impl EdgeComponents {
         let timeout = self.limits.login_timeout();
         Ok(ClientAcceptor {
             tls: crate::accept::tls::ServerTlsProvider::new(self.identity.subscribe())
-                .map_err(StartError::Tls)?,
+                .map_err(|error| StartError::Tls(error.to_string()))?,
             authenticator: Authenticator::new(Arc::clone(&clock), random, metrics, timeout),
             transport: self.config.transport.clone(),
             cancels: Arc::new(CancelRouter::new(Arc::clone(&self.sessions), clock)),
@@ -368,11 +367,12 @@ fn start_trace_exporter(
     metrics: &EdgeMetrics,
 ) -> Result<(Option<Telemetry>, Option<SpanExporter>), StartError> {
     let Some(settings) = &config.traces else { return Ok((None, None)) };
-    let ports = (Arc::clone(&ports.clock), Arc::clone(&ports.random));
+    let clock = Arc::clone(&ports.clock);
+    let random = Arc::clone(&ports.random);
     let edge = config.name.as_str();
     let environment = config.environment.as_str();
-    let started = Telemetry::start(settings, edge, environment, ports, metrics);
-    let (telemetry, exporter) = started.map_err(StartError::Traces)?;
+    let started = Telemetry::start(settings, edge, environment, clock, random, metrics);
+    let (telemetry, exporter) = started.map_err(|error| StartError::Traces(error.to_string()))?;
     Ok((Some(telemetry), Some(exporter)))
 }
 

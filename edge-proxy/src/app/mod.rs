@@ -240,9 +240,9 @@ async fn start_accepting_clients(
         tasks.spawn(metrics_port::serve(listener, router, stopped.clone()));
     }
     if let Some(listener) = sockets.mcp {
-        let edge = (config.name.to_string(), &*config.data_dir);
+        let name = config.name.to_string();
         let connector = LocalConnector::new(&acceptor, &workers);
-        tasks.spawn(listener.serve(edge, connector, stopped.clone()));
+        tasks.spawn(listener.serve(name, &config.data_dir, connector, stopped.clone()));
     }
 
     for (database, listener, _) in sockets.mysql {

@@ -28,17 +28,30 @@ fn any_membership_expires_during(config: &EdgeConfig, period: &RangeInclusive<Ti
     memberships.any(|membership| period.contains(&membership.until))
 }
 
+/// The parts of the edge that the control plane's messages act on.
+pub(crate) struct CommandTargets {
+    /// Receives the edge's identity when it changes.
+    pub(crate) identity: watch::Sender<Arc<NodeIdentity>>,
+    /// The databases that this edge serves.
+    pub(crate) databases: Arc<DatabaseRegistry>,
+    /// Open sessions.
+    pub(crate) sessions: Arc<SessionRegistry>,
+    /// The drain state.
+    pub(crate) drain: Arc<DrainController>,
+    /// Stops the shipping of audit records when it is cancelled.
+    pub(crate) shipping: CancellationToken,
+    /// The queue of queries that the control plane offers to this edge.
+    pub(crate) queries: mpsc::Sender<v1::QueryOffer>,
+}
+
 /// Dispatches messages from the control plane, and periodically reports budget usage, until the
 /// edge stops.
 pub(crate) async fn run_command_loop(
     mut followed: FollowerHandle,
-    identity: watch::Sender<Arc<NodeIdentity>>,
-    databases: Arc<DatabaseRegistry>,
-    sessions: Arc<SessionRegistry>,
-    drain: Arc<DrainController>,
+    targets: CommandTargets,
     usage: SharedUsage,
-    (shipping, queries): (CancellationToken, mpsc::Sender<v1::QueryOffer>),
 ) {
+    let CommandTargets { identity, databases, sessions, drain, shipping, queries } = targets;
     let mut asked = JoinSet::new();
     let mut tell = tokio::time::interval(USAGE_REPORT_INTERVAL);
     let mut expiry = tokio::time::interval(EXPIRY_CHECK_INTERVAL);

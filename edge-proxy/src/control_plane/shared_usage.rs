@@ -83,7 +83,8 @@ impl SharedUsage {
     pub(crate) fn save_and_build_report(&self) -> Option<v1::UsageReport> {
         let now = (self.clock)();
         let counts = self.ledger.local_usage(now).into_iter().flat_map(|(principal, of, steps)| {
-            let wire = |step| count_to_wire(&self.process, &principal, &of, step);
+            let wire =
+                |(minute, usage)| count_to_wire(&self.process, &principal, &of, minute, usage);
             steps.into_iter().map(wire).collect::<Vec<_>>()
         });
         let own = v1::UsageReport { counts: counts.collect() };

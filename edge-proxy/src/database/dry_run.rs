@@ -71,7 +71,8 @@ impl DryRuns {
     pub(crate) async fn run(
         &self,
         target: ConnectTarget<'_>,
-        (principal, catalog): (&PrincipalId, &Catalog),
+        principal: &PrincipalId,
+        catalog: &Catalog,
         request: &DryRunRequest,
     ) -> DryRunResult {
         let Ok(mut recent) = tokio::time::timeout(QUEUE_WAIT_MAX, self.recent.lock()).await else {
@@ -91,7 +92,7 @@ impl DryRuns {
             let mut upstream =
                 open_internal_connection(target, &READER_CONNECT_LIMITS, STATEMENT_TIME_MAX)
                     .await?;
-            let result = measure_impact(&mut upstream, (principal, catalog), request).await;
+            let result = measure_impact(&mut upstream, principal, catalog, request).await;
             // Closing would roll back too, but the locks must be gone before anybody is asked.
             let _ = run_query(&mut upstream, "ROLLBACK").await;
             upstream.close().await;
@@ -124,7 +125,8 @@ fn failure_reason(error: &DatabaseReadError) -> String {
 
 async fn measure_impact(
     upstream: &mut UpstreamConnection,
-    (principal, catalog): (&PrincipalId, &Catalog),
+    principal: &PrincipalId,
+    catalog: &Catalog,
     request: &DryRunRequest,
 ) -> Result<DryRunResult, DatabaseReadError> {
     let DryRunRequest { sql, bind, types, names, settings, obstacles, .. } = request;

@@ -29,7 +29,7 @@ pub use activity::{DatabaseClient, WatchSettings};
 pub(crate) use census::record_census_end as end_census;
 pub use census::{AuditRecordSink, CensusPorts};
 pub use estimate::{EstimateRequest, estimate_rows, estimate_rows_without_values};
-pub use watch::DatabaseWatch;
+pub use watch::{DatabaseWatch, RefreshError};
 use writ_model::Catalog;
 use writ_model::config::{BEHIND_POOLER_REASON, ColumnClassification};
 

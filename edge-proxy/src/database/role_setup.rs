@@ -30,7 +30,7 @@ pub async fn set_up_accounts(
     statements: &[String],
     logins: &[&LimitedLogin],
 ) -> Result<(), RoleSetupError> {
-    accounts::set_up_accounts((admin, credentials), statements, logins).await.map_err(|error| {
+    accounts::set_up_accounts(admin, credentials, statements, logins).await.map_err(|error| {
         match accounts::is_access_denied(&error) {
             true => RoleSetupError::NotPermitted(error.to_string()),
             false => RoleSetupError::Failed(error.to_string()),

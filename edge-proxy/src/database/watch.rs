@@ -40,6 +40,22 @@ pub(super) struct ServerObservations {
     pub(super) error: parking_lot::Mutex<Option<String>>,
 }
 
+/// The reason why a new view of a database is not available.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum RefreshError {
+    /// The task that reads the database has stopped.
+    #[error("the database is no longer being watched")]
+    NotWatched,
+    /// Reading the database failed with this message.
+    #[error("{0}")]
+    ReadFailed(String),
+    /// The read did not finish in time.
+    #[error(
+        "the catalog was not read within {REFRESH_WAIT_MAX:?}; check the database's load and the network"
+    )]
+    TimedOut,
+}
+
 type RefreshResult = Result<Arc<DatabaseView>, String>;
 type RefreshReplySender = oneshot::Sender<RefreshResult>;
 
@@ -143,19 +159,14 @@ impl DatabaseWatch {
 
     /// Returns a view that is at least as new as this call. Calls that arrive during a read share
     /// the next read.
-    pub async fn refresh(&self) -> Result<Arc<DatabaseView>, String> {
+    pub async fn refresh(&self) -> Result<Arc<DatabaseView>, RefreshError> {
         let _client = self.register_client();
         let (reply, answer) = oneshot::channel();
-        let gone = |_| "the database is no longer being watched".to_owned();
         let answer = async {
-            self.refreshes.send(reply).await.map_err(|_| gone(()))?;
-            answer.await.map_err(|_| gone(()))?
+            self.refreshes.send(reply).await.map_err(|_| RefreshError::NotWatched)?;
+            answer.await.map_err(|_| RefreshError::NotWatched)?.map_err(RefreshError::ReadFailed)
         };
-        tokio::time::timeout(REFRESH_WAIT_MAX, answer).await.unwrap_or_else(|_| {
-            Err(format!(
-                "the catalog was not read within {REFRESH_WAIT_MAX:?}; check the database's load and the network"
-            ))
-        })
+        tokio::time::timeout(REFRESH_WAIT_MAX, answer).await.map_err(|_| RefreshError::TimedOut)?
     }
 }
 

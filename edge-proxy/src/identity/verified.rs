@@ -167,11 +167,12 @@ mod tests {
         let ed25519_public = pair.public_key().as_ref().to_vec();
         config.token_keys = vec![TokenKey { id: "t1".into(), ed25519_public }];
         let asked = Audience::Edge("prod".parse().expect("a name"));
-        let times = (NOW, Timestamp(NOW.0 + 1_000_000));
+        let expires_at = Timestamp(NOW.0 + 1_000_000);
         let actor = |id: &str| config.actor(&id.parse().expect("an id")).expect("an actor");
         let by = actor("user:ada");
         let actor = actor("service:robot");
-        let claims = TokenClaims::new(&actor, Some(&by), asked.clone(), times, "j".into());
+        let claims =
+            TokenClaims::new(&actor, Some(&by), asked.clone(), NOW, expires_at, "j".into());
         let pkcs8 = pair.to_pkcs8().expect("pkcs8");
         let token = issue(&claims, "t1", pkcs8.as_ref()).expect("issued");
         TokenVerifier::from(&*config).verify(&token, &asked, NOW).expect("verified")

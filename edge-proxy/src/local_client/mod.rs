@@ -104,7 +104,7 @@ impl LocalConnector {
             let acceptor = MysqlAcceptor::new(acceptor, served.database().name.clone());
             self.spawn_session(acceptor.serve_local_client(login, stream, answer))?;
             let key = answered.await.map_err(|_| shutdown_error())??;
-            return Ok(LocalClient::Mysql(MysqlClient::new((ours, reports), (services, key))));
+            return Ok(LocalClient::Mysql(MysqlClient::new(ours, reports, services, key)));
         }
 
         let LocalLogin { user, token, application, origin, .. } = login;

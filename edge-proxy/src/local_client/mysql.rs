@@ -40,8 +40,10 @@ impl Drop for MysqlClient {
 
 impl MysqlClient {
     pub(crate) fn new(
-        (stream, reports): (DuplexStream, UnboundedReceiver<DiagnosticMessage>),
-        (services, key): (Arc<SessionServices>, CancelRequest),
+        stream: DuplexStream,
+        reports: UnboundedReceiver<DiagnosticMessage>,
+        services: Arc<SessionServices>,
+        key: CancelRequest,
     ) -> Self {
         let cancel = Arc::new(move || drop(services.sessions.cancel(&key, (services.clock)())));
         Self { packets: PacketStream::new(stream, 0), reports, cancel, is_running: false }

@@ -34,14 +34,31 @@ pub(crate) struct ClientOrigin {
     pub(crate) script: Option<writ_model::ApprovalId>,
 }
 
+impl ClientOrigin {
+    /// Describes a client that has logged in from this origin to the gate.
+    pub(crate) fn describe_client(
+        &self,
+        identity: &VerifiedIdentity,
+        application_name: &str,
+    ) -> ConnectingClient {
+        describe_client_for_policy(
+            identity.principal(),
+            identity.sso_authentication_facts(),
+            identity.delegation(),
+            self.address,
+            self.channel,
+            application_name,
+        )
+    }
+}
+
 /// Describes an authenticated client to the gate.
 pub(crate) fn describe_client_for_policy(
-    (principal, authentication, delegation): (
-        &PrincipalId,
-        Option<&AuthenticationFacts>,
-        Option<&Delegation>,
-    ),
-    (address, channel): (SocketAddr, SessionChannel),
+    principal: &PrincipalId,
+    authentication: Option<&AuthenticationFacts>,
+    delegation: Option<&Delegation>,
+    address: SocketAddr,
+    channel: SessionChannel,
     application_name: &str,
 ) -> ConnectingClient {
     ConnectingClient {

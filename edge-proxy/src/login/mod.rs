@@ -46,7 +46,23 @@ pub(crate) struct RegisteredSession {
     pub(crate) registration: SessionRegistration,
     pub(crate) cancel_key: Secret<Vec<u8>>,
     opened_at: Timestamp,
-    events: (EventSender, EventReceiver),
+    events: EventSender,
+    incoming: EventReceiver,
+}
+
+/// The facts that are recorded at the start of a session.
+#[derive(Clone, Copy)]
+pub(crate) struct SessionOpening<'a> {
+    /// The session's identity and origin.
+    pub(crate) profile: &'a SessionProfile,
+    /// The session's limits and notices.
+    pub(crate) terms: &'a SessionTerms,
+    /// The epoch of the configuration that admitted the session.
+    pub(crate) epoch: Epoch,
+    /// True if the session is recorded as using TLS.
+    pub(crate) tls: bool,
+    /// How the client reached the edge.
+    pub(crate) channel: SessionChannel,
 }
 
 /// Returns the controls on a user's session, for its audit record. A deployment is a program's session.
@@ -175,12 +191,13 @@ impl LoginService {
         &self,
         reserved: OwnedSemaphorePermit,
         proven: VerifiedIdentity,
-        database: (&str, DatabaseEngine),
+        database: &str,
+        engine: DatabaseEngine,
         channel: SessionChannel,
     ) -> Result<AdmittedLogin, ClientRefusal> {
         let delegation = self.delegation_for_audit_record(&proven, channel)?;
         let key = delegation::session_and_rate_limit_key(proven.principal(), proven.delegation());
-        let (slot, served) = self.take_session_slot(&key, database).await?;
+        let (slot, served) = self.take_session_slot(&key, database, engine).await?;
         let guards = (reserved, served.catalog_watcher().register_client());
         Ok(AdmittedLogin { identity: Arc::new(proven), database: served, slot, delegation, guards })
     }
@@ -189,7 +206,8 @@ impl LoginService {
     pub(crate) async fn take_session_slot(
         &self,
         principal: &PrincipalId,
-        (wanted, engine): (&str, DatabaseEngine),
+        wanted: &str,
+        engine: DatabaseEngine,
     ) -> Result<(SessionSlot, Arc<DatabaseHandle>), ClientRefusal> {
         let limited = |(limit, refused)| {
             self.services.metrics.count_limit_refusal(limit);
@@ -276,20 +294,20 @@ impl LoginService {
         if let Some(event) = self.drain.current_drain_or_removal_event() {
             let _ = events.send(event);
         }
-        Ok(RegisteredSession { registration, cancel_key, opened_at, events: (events, incoming) })
+        Ok(RegisteredSession { registration, cancel_key, opened_at, events, incoming })
     }
 
-    /// Records the start of a session, and returns its supervisor, which enforces `terms` and the end of its delegation.
+    /// Records the start of a session, and returns its supervisor, which enforces its terms and the end of its delegation.
     pub(crate) fn open_session(
         &self,
-        (admitted, registered): (AdmittedLogin, RegisteredSession),
-        profile: &SessionProfile,
-        (terms, epoch): (&SessionTerms, Epoch),
-        (tls, channel): (bool, SessionChannel),
+        admitted: AdmittedLogin,
+        registered: RegisteredSession,
+        opening: SessionOpening<'_>,
         trace: &mut LoginTrace,
     ) -> (RecordedSession, SessionSupervisor) {
         let AdmittedLogin { identity, slot, guards, .. } = admitted;
-        let RegisteredSession { registration, opened_at, events, .. } = registered;
+        let RegisteredSession { registration, opened_at, events, incoming, .. } = registered;
+        let SessionOpening { profile, terms, epoch, tls, channel } = opening;
 
         // A client can claim the console's application name, but not this.
         let method = match channel {
@@ -314,9 +332,10 @@ impl LoginService {
         self.services.metrics.login.observe_since(trace.started_at());
 
         let ending =
-            identity.delegation().map(|it| self.spawn_delegation_expiry_task(it, events.0.clone()));
+            identity.delegation().map(|it| self.spawn_delegation_expiry_task(it, events.clone()));
         let buffers = BufferShare::new(self.limits.buffer_budget());
-        let mut supervisor = SessionSupervisor::new(Arc::clone(&self.services), events, buffers);
+        let mut supervisor =
+            SessionSupervisor::new(Arc::clone(&self.services), events, incoming, buffers);
         supervisor.start_time_limits(terms, opened_at);
 
         (

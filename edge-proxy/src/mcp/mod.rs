@@ -66,7 +66,8 @@ impl McpListener {
     /// Returns the task that serves MCP clients until `stopped` becomes true.
     pub(crate) fn serve(
         self,
-        (name, data_dir): (String, &Path),
+        name: String,
+        data_dir: &Path,
         connector: LocalConnector,
         mut stopped: watch::Receiver<bool>,
     ) -> impl Future<Output = ()> + use<> {
@@ -103,10 +104,12 @@ impl EdgeGateway {
         caller: &Caller,
         database: Arc<DatabaseHandle>,
     ) -> Result<CallerGate, Refusal> {
-        let facts = (&caller.agent, caller.authentication.as_ref(), Some(&caller.delegation));
         let client = describe_client_for_policy(
-            facts,
-            (caller.address, SessionChannel::Query),
+            &caller.agent,
+            caller.authentication.as_ref(),
+            Some(&caller.delegation),
+            caller.address,
+            SessionChannel::Query,
             MCP_APPLICATION_NAME,
         );
         CallerGate::connect(database, client, self.now()).map_err(to_mcp_refusal)
@@ -215,7 +218,8 @@ impl Gateway for EdgeGateway {
     async fn tables(
         &self,
         caller: &Caller,
-        (database, search): (&str, &str),
+        database: &str,
+        search: &str,
         count: usize,
     ) -> Result<(Vec<TableDescription>, bool), Refusal> {
         let database = self.connector.ready_database(database).await.map_err(to_mcp_refusal)?;

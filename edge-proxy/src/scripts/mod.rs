@@ -134,7 +134,7 @@ impl ScriptJob {
         let key = session_and_rate_limit_key(verified.principal(), verified.delegation());
         let name = self.caller.database.as_str();
         let (_slot, database) =
-            login.take_session_slot(&key, (name, self.connector.engine(name))).await?;
+            login.take_session_slot(&key, name, self.connector.engine(name)).await?;
         let (gate, plan) = self.plan(&database, sql, is_transaction).await?;
 
         let ScriptPlan { script, statements, mut request, epoch } = plan;
@@ -188,10 +188,12 @@ impl ScriptJob {
             ));
         }
 
-        let identity = (verified.principal(), verified.authentication(), verified.delegation());
         let client = describe_client_for_policy(
-            identity,
-            (*address, self.channel(false)),
+            verified.principal(),
+            verified.authentication(),
+            verified.delegation(),
+            *address,
+            self.channel(false),
             SCRIPT_APPLICATION_NAME,
         );
         let now = (self.connector.acceptor.login.services.clock)();

@@ -59,7 +59,7 @@ impl SessionTask {
         self.dry_run = (!request.is_recheck).then(|| Arc::clone(&shared));
         self.supervisor.services.background_runtime.spawn(async move {
             let run = async || match served.connect_target_for_login(login) {
-                Some(target) => served.dry_runs.run(target, (&principal, &catalog), &request).await,
+                Some(target) => served.dry_runs.run(target, &principal, &catalog, &request).await,
                 None => DryRunResult::not_measured("the session's role is no longer configured"),
             };
             let result = Box::new(shared.get_or_init(run).await.clone());

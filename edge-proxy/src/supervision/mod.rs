@@ -126,7 +126,8 @@ pub(crate) struct SessionSupervisor {
 impl SessionSupervisor {
     pub(crate) fn new(
         services: Arc<SessionServices>,
-        (events, incoming): (EventSender, EventReceiver),
+        events: EventSender,
+        incoming: EventReceiver,
         buffers: BufferShare,
     ) -> Self {
         Self {
@@ -272,7 +273,8 @@ impl SessionSupervisor {
         &self,
         journal: &mut SpoolJournal,
         began: Timestamp,
-        (has_decided, values_screened): (bool, u64),
+        has_decided: bool,
+        values_screened: u64,
         waits: impl FnOnce() -> SessionWaits,
     ) {
         if values_screened > 0 {

@@ -16,7 +16,7 @@ use writ_proto::otlp::{
     ExportTraceServiceRequest, Resource, ResourceSpans, Scope, ScopeSpans, Span,
 };
 
-use super::settings::TracingSettings;
+use super::settings::{TracingSettings, TracingSettingsError};
 use super::spans::{FinishedOperation, text_attr};
 use super::{TraceIdRandom, random_id};
 use crate::telemetry::metrics::Counter;
@@ -62,8 +62,9 @@ impl SpanExporter {
         resource: Vec<(String, String)>,
         finished: mpsc::Receiver<FinishedOperation>,
         random: TraceIdRandom,
-        (exported, dropped): (Counter, Counter),
-    ) -> Result<Self, String> {
+        exported: Counter,
+        dropped: Counter,
+    ) -> Result<Self, TracingSettingsError> {
         let shutdown = CancellationToken::new();
         let attributes = resource.into_iter().map(|(key, value)| text_attr(&key, value)).collect();
         let sending = SpanExportTask {

@@ -19,7 +19,7 @@ use std::sync::Arc;
 pub use export::{FLUSH_WAIT_MAX, SpanExporter};
 pub use login::{LoginTrace, LoginTraceStep};
 pub use session::{SessionTrace, SessionWaits};
-pub use settings::{RootSampler, TraceSampler, TracingSettings};
+pub use settings::{RootSampler, TraceSampler, TracingSettings, TracingSettingsError};
 use spans::FinishedOperation;
 use tokio::sync::mpsc;
 use writ_edge_postgres::trace_context::TraceContext;
@@ -62,14 +62,20 @@ impl Telemetry {
         settings: &TracingSettings,
         edge: &str,
         environment: &str,
-        (clock, random): (Clock, TraceIdRandom),
+        clock: Clock,
+        random: TraceIdRandom,
         metrics: &EdgeMetrics,
-    ) -> Result<(Self, SpanExporter), String> {
+    ) -> Result<(Self, SpanExporter), TracingSettingsError> {
         let (sender, finished) = mpsc::channel(EXPORT_QUEUE_MAX);
         let resource = settings.resource_attributes(edge, environment);
-        let counters = (metrics.spans_exported.clone(), metrics.spans_dropped.clone());
-        let exporter =
-            SpanExporter::start(settings, resource, finished, Arc::clone(&random), counters)?;
+        let exporter = SpanExporter::start(
+            settings,
+            resource,
+            finished,
+            Arc::clone(&random),
+            metrics.spans_exported.clone(),
+            metrics.spans_dropped.clone(),
+        )?;
         let dropped = metrics.spans_dropped.clone();
         let sampler = settings.sampler;
         Ok((Self(Arc::new(TelemetryState { sender, dropped, clock, random, sampler })), exporter))

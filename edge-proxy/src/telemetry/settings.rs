@@ -45,6 +45,48 @@ pub struct TracingSettings {
     pub include_identities: bool,
 }
 
+/// The reason why the tracing settings are invalid. It never contains the value of a header.
+#[derive(Debug, thiserror::Error)]
+pub enum TracingSettingsError {
+    /// A setting has a value that is not supported.
+    #[error("invalid value {value:?} for {name}; use {expected}")]
+    InvalidValue {
+        /// The name of the setting.
+        name: String,
+        /// The value that was given.
+        value: String,
+        /// A description of the valid values.
+        expected: String,
+    },
+    /// This variable is not a list of names and values.
+    #[error("{0} is not a valid list; use name=value,name=value")]
+    InvalidList(String),
+    /// The header with this name is not valid gRPC metadata.
+    #[error("OTEL_EXPORTER_OTLP_HEADERS: invalid header {0:?}; use name=value,…")]
+    InvalidHeader(String),
+    /// There are no CA certificates to verify this endpoint.
+    #[error(
+        "no CA certificates found to verify {0}: set OTEL_EXPORTER_OTLP_CERTIFICATE to a PEM file"
+    )]
+    NoCaFile(String),
+    /// The file of CA certificates cannot be read.
+    #[error("{}: {error}", .path.display())]
+    UnreadableCaFile {
+        /// The path of the file.
+        path: PathBuf,
+        /// The cause.
+        error: std::io::Error,
+    },
+    /// The TLS library rejected the CA certificates.
+    #[error("invalid CA certificates for {url}: {error}")]
+    RejectedCa {
+        /// The collector's URL.
+        url: String,
+        /// The cause.
+        error: tonic::transport::Error,
+    },
+}
+
 impl TracingSettings {
     /// Returns settings that sample every trace and export to `endpoint`.
     #[must_use]
@@ -67,7 +109,7 @@ impl TracingSettings {
         endpoint: Option<String>,
         include_identities: bool,
         variable: impl Fn(&str) -> Option<String>,
-    ) -> Result<Option<Self>, String> {
+    ) -> Result<Option<Self>, TracingSettingsError> {
         let non_empty = |name: &str| variable(name).filter(|value| !value.trim().is_empty());
         let of_traces = |what: &str| {
             let own = non_empty(&format!("OTEL_EXPORTER_OTLP_TRACES_{what}"));
@@ -82,13 +124,13 @@ impl TracingSettings {
             Some("none") => return Ok(None),
             None | Some("otlp") => {}
             Some(other) => {
-                return Err(invalid_value_message("OTEL_TRACES_EXPORTER", other, "otlp or none"));
+                return Err(invalid_value_error("OTEL_TRACES_EXPORTER", other, "otlp or none"));
             }
         }
 
         if let Some(other) = of_traces("PROTOCOL").filter(|protocol| protocol != "grpc") {
             let next = "grpc, with the collector's gRPC port (usually 4317)";
-            return Err(invalid_value_message("OTEL_EXPORTER_OTLP_PROTOCOL", &other, next));
+            return Err(invalid_value_error("OTEL_EXPORTER_OTLP_PROTOCOL", &other, next));
         }
 
         let mut resource = match non_empty("OTEL_RESOURCE_ATTRIBUTES") {
@@ -130,16 +172,16 @@ impl TracingSettings {
     }
 
     /// Builds the collector's endpoint without connecting to it.
-    pub(super) fn collector_endpoint(&self) -> Result<Endpoint, String> {
+    pub(super) fn collector_endpoint(&self) -> Result<Endpoint, TracingSettingsError> {
         let url = self.endpoint.as_str();
         let next = "http://host:port, or https://host:port";
         let encrypted = match url.split_once("://") {
             Some(("http", _)) => false,
             Some(("https", _)) => true,
-            _ => return Err(invalid_value_message("otlp_endpoint", url, next)),
+            _ => return Err(invalid_value_error("otlp_endpoint", url, next)),
         };
         let endpoint = Endpoint::from_shared(url.to_owned())
-            .map_err(|_| invalid_value_message("otlp_endpoint", url, next))?
+            .map_err(|_| invalid_value_error("otlp_endpoint", url, next))?
             .connect_timeout(CONNECT_TIMEOUT)
             .timeout(self.timeout);
         if !encrypted {
@@ -149,27 +191,26 @@ impl TracingSettings {
         let tls = ClientTlsConfig::new().ca_certificate(roots);
         endpoint
             .tls_config(tls)
-            .map_err(|error| format!("invalid CA certificates for {url}: {error}"))
+            .map_err(|error| TracingSettingsError::RejectedCa { url: url.to_owned(), error })
     }
 
-    fn read_ca_certificates(&self) -> Result<Vec<u8>, String> {
+    fn read_ca_certificates(&self) -> Result<Vec<u8>, TracingSettingsError> {
         let system = || SYSTEM_CA_BUNDLE_PATHS.iter().map(Path::new).find(|path| path.exists());
         let Some(path) = self.ca_file.as_deref().or_else(system) else {
-            return Err(format!(
-                "no CA certificates found to verify {}: set OTEL_EXPORTER_OTLP_CERTIFICATE to a PEM file",
-                self.endpoint
-            ));
+            return Err(TracingSettingsError::NoCaFile(self.endpoint.clone()));
         };
-        std::fs::read(path).map_err(|error| format!("{}: {error}", path.display()))
+        std::fs::read(path).map_err(|error| TracingSettingsError::UnreadableCaFile {
+            path: path.to_owned(),
+            error,
+        })
     }
 
     /// Returns the headers as gRPC metadata.
     pub(super) fn grpc_metadata(
         &self,
-    ) -> Result<Vec<(AsciiMetadataKey, AsciiMetadataValue)>, String> {
+    ) -> Result<Vec<(AsciiMetadataKey, AsciiMetadataValue)>, TracingSettingsError> {
         let header = |(key, value): &(String, Secret<String>)| {
-            let bad =
-                || format!("OTEL_EXPORTER_OTLP_HEADERS: invalid header {key:?}; use name=value,…");
+            let bad = || TracingSettingsError::InvalidHeader(key.clone());
             let name = AsciiMetadataKey::from_bytes(key.to_ascii_lowercase().as_bytes());
             let value = value.expose().parse::<AsciiMetadataValue>();
             Ok((name.map_err(|_| bad())?, value.map_err(|_| bad())?))
@@ -218,7 +259,7 @@ pub enum RootSampler {
 }
 
 impl TraceSampler {
-    fn parse(name: Option<String>, argument: Option<String>) -> Result<Self, String> {
+    fn parse(name: Option<String>, argument: Option<String>) -> Result<Self, TracingSettingsError> {
         let name = name.unwrap_or_else(|| "parentbased_always_on".to_owned());
         let (parent_based, root) = match name.strip_prefix("parentbased_") {
             Some(root) => (true, root),
@@ -234,14 +275,14 @@ impl TraceSampler {
                 let next = "a number from 0 to 1";
                 RootSampler::Share(
                     share.ok_or_else(|| {
-                        invalid_value_message("OTEL_TRACES_SAMPLER_ARG", &text, next)
+                        invalid_value_error("OTEL_TRACES_SAMPLER_ARG", &text, next)
                     })?,
                 )
             }
             _ => {
                 let next =
                     "always_on, always_off or traceidratio, optionally prefixed with parentbased_";
-                return Err(invalid_value_message("OTEL_TRACES_SAMPLER", &name, next));
+                return Err(invalid_value_error("OTEL_TRACES_SAMPLER", &name, next));
             }
         };
 
@@ -267,20 +308,30 @@ impl TraceSampler {
     }
 }
 
-fn invalid_value_message(name: &str, value: &str, next: &str) -> String {
-    format!("invalid value {value:?} for {name}; use {next}")
+fn invalid_value_error(name: &str, value: &str, expected: &str) -> TracingSettingsError {
+    TracingSettingsError::InvalidValue {
+        name: name.to_owned(),
+        value: value.to_owned(),
+        expected: expected.to_owned(),
+    }
 }
 
-fn parse_milliseconds(name: &str, text: Option<String>) -> Result<Option<Duration>, String> {
+fn parse_milliseconds(
+    name: &str,
+    text: Option<String>,
+) -> Result<Option<Duration>, TracingSettingsError> {
     let Some(text) = text else { return Ok(None) };
     let number =
-        text.parse().map_err(|_| invalid_value_message(name, &text, "a number of milliseconds"))?;
+        text.parse().map_err(|_| invalid_value_error(name, &text, "a number of milliseconds"))?;
     Ok(Some(Duration::from_millis(number)))
 }
 
 /// Parses a `name=value,…` list with percent-encoded values. Values may be secret, so errors never
 /// include them.
-fn parse_key_values(variable: &str, list: &str) -> Result<Vec<(String, String)>, String> {
+fn parse_key_values(
+    variable: &str,
+    list: &str,
+) -> Result<Vec<(String, String)>, TracingSettingsError> {
     let pair = |pair: &str| {
         let (name, value) = pair.split_once('=')?;
         let name = name.trim();
@@ -288,7 +339,7 @@ fn parse_key_values(variable: &str, list: &str) -> Result<Vec<(String, String)>,
     };
     let pairs = list.split(',').filter(|one| !one.trim().is_empty()).map(pair);
     let pairs: Option<Vec<_>> = pairs.collect();
-    pairs.ok_or_else(|| format!("{variable} is not a valid list; use name=value,name=value"))
+    pairs.ok_or_else(|| TracingSettingsError::InvalidList(variable.to_owned()))
 }
 
 fn percent_decode(text: &str) -> Option<String> {
@@ -317,6 +368,7 @@ mod tests {
             found.map(|(_, value)| (*value).to_owned())
         };
         TracingSettings::from_env(option.map(str::to_owned), true, variable)
+            .map_err(|error| error.to_string())
     }
 
     const AT: (&str, &str) = ("OTEL_EXPORTER_OTLP_ENDPOINT", "http://collector:4317");

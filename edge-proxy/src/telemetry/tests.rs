@@ -91,7 +91,7 @@ impl World {
             bytes.iter_mut().rev().zip(next.iter().rev()).for_each(|(to, from)| *to = *from);
         });
         let metrics = EdgeMetrics::default();
-        let started = Telemetry::start(settings, "edge-1", "prod", (clock, random), &metrics);
+        let started = Telemetry::start(settings, "edge-1", "prod", clock, random, &metrics);
         let (telemetry, exporter) = started.expect("settings");
         Self { now, metrics, telemetry, exporter }
     }

@@ -32,8 +32,10 @@ pub(crate) use connection_counts::server_database_key;
 pub(crate) use credential::UNRESTRICTED_SOURCES;
 use credential::UsedCredentials;
 pub(crate) use credential::read_password;
-pub use credential::vault::{VaultClient, VaultConfig};
-pub use credential::{ConnectTarget, CredentialAllowList, CredentialSources, CredentialsConfig};
+pub use credential::vault::{VaultAddressError, VaultClient, VaultConfig};
+pub use credential::{
+    ConnectTarget, CredentialAllowList, CredentialSources, CredentialsConfig, HostPatternError,
+};
 pub use error::{ConnectError, QueryError, ServerError};
 use frames::{BackendFrame, FrameIoError, split_cstr};
 pub use query::{QueryParameters, ResultRow};
@@ -131,7 +133,7 @@ async fn connect_to_first_suitable_server(
     used: &mut UsedCredentials,
 ) -> Result<UpstreamConnection, ConnectError> {
     let database = target.database;
-    let servers = database.servers().map_err(ConnectError::NoServer)?;
+    let servers = database.servers().map_err(|error| ConnectError::NoServer(error.to_string()))?;
     if let [server] = servers.as_slice() {
         let attrs = database.session_attrs;
         return connect_to_server(target, server, startup, attrs, limits.connect, used).await;

@@ -201,7 +201,8 @@ fn check_host_name(
         names.extend(own.subject().iter_common_name().next().and_then(|it| it.as_str().ok()));
     }
 
-    let parent = if is_address { None } else { host.split_once('.').map(|it| format!("*.{}", it.1)) };
+    let parent =
+        if is_address { None } else { host.split_once('.').map(|it| format!("*.{}", it.1)) };
     if names.iter().any(|it| {
         it.eq_ignore_ascii_case(&host)
             || parent.as_ref().is_some_and(|own| it.eq_ignore_ascii_case(own))

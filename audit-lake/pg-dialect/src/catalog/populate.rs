@@ -149,8 +149,10 @@ impl PgCatalog {
             "relowner={} relpersistence=p relispopulated=t relreplident=d reltuples=-1 relacl={{=r/{}}}",
             OWNER_ROLE.0, OWNER_ROLE.1
         );
-        self.table_mut("pg_class")?
-            .add_row_from_pairs(&format!("oid={number} relnatts={} {all} {pairs}", columns.len()))?;
+        self.table_mut("pg_class")?.add_row_from_pairs(&format!(
+            "oid={number} relnatts={} {all} {pairs}",
+            columns.len()
+        ))?;
 
         for ((name, kind), place) in columns.iter().zip(1..) {
             let of_type = self.row_by_oid("pg_type", kind.to_wire().oid().into()).map(|it| {

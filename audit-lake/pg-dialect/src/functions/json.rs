@@ -113,7 +113,7 @@ pub(super) const ALL: &[FunctionEntry] = &[
     .with_growing_result(),
     per_row("JSON_object_agg of(any, any) JSON", |a| {
         let members = a.items(0).iter().zip(a.items(1)).map(|(name, value)| {
-            format_key_value_pair(a, (name, element_type(a, 0)), (value, element_type(a, 1)), " : ")
+            format_key_value_pair(a, name, element_type(a, 0), value, element_type(a, 1), " : ")
         });
         normalize_if_jsonb(a, format!("{{ {} }}", a.join_strings(members, ", ")?))
     })
@@ -294,8 +294,10 @@ fn element_type<'a>(a: &CallArgs<'a>, at: usize) -> &'a PgType {
 
 fn format_key_value_pair(
     a: &CallArgs<'_>,
-    (name, of_name): (&PgValue<'_>, &PgType),
-    (value, kind): (&PgValue<'_>, &PgType),
+    name: &PgValue<'_>,
+    of_name: &PgType,
+    value: &PgValue<'_>,
+    kind: &PgType,
     colon: &str,
 ) -> Result<String> {
     if name.is_null() {
@@ -321,7 +323,7 @@ fn build_object_from_args<'a>(a: &CallArgs<'a>, comma: &str, colon: &str) -> Res
         return Err(pg_error(INVALID_VALUE, "argument list must have even number of elements"));
     }
     let members = a.values.chunks(2).zip(a.kinds.chunks(2)).map(|(pair, kinds)| {
-        format_key_value_pair(a, (&pair[0], &kinds[0]), (&pair[1], &kinds[1]), colon)
+        format_key_value_pair(a, &pair[0], &kinds[0], &pair[1], &kinds[1], colon)
     });
     normalize_if_jsonb(a, format!("{{{}}}", a.join_strings(members, comma)?))
 }

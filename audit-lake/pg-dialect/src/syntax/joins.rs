@@ -236,7 +236,8 @@ impl SyntaxRewriter {
             return named.columns();
         }
 
-        let written_name = schema.as_ref().map_or_else(|| own.clone(), |schema| format!("{schema}.{own}"));
+        let written_name =
+            schema.as_ref().map_or_else(|| own.clone(), |schema| format!("{schema}.{own}"));
         let schema = schema.as_deref().unwrap_or("public");
         *name = ObjectName::from(vec![quoted_ident(schema), quoted_ident(&own)]);
         catalog::column_names(schema, &own)?.ok_or_else(|| {

@@ -340,10 +340,12 @@ impl ExprContext<'_> {
             {
                 self.build_call("with precision", vec![expr, lit(decimals)])
             }
-            _ if modifiers.iter().any(|number| *number < 1) && *to == PgType::Text => Err(pg_error(
-                INVALID_VALUE,
-                format!("invalid length in {}", quote_for_error(type_name)),
-            )),
+            _ if modifiers.iter().any(|number| *number < 1) && *to == PgType::Text => {
+                Err(pg_error(
+                    INVALID_VALUE,
+                    format!("invalid length in {}", quote_for_error(type_name)),
+                ))
+            }
             _ => Err(unsupported(format!("the type {}", quote_for_error(type_name)))),
         }
     }

@@ -83,13 +83,14 @@ impl TypeResolver {
         };
 
         while let Some((how, next)) = later.pop() {
+            let (operator, quantifier) = how;
             let mut all = vec![plan, self.plan_set_expr(next, context)?];
             while let Some((_, next)) =
-                later.pop_if(|(its, _)| *its == how && how.0 == SetOperator::Union)
+                later.pop_if(|(its, _)| *its == how && operator == SetOperator::Union)
             {
                 all.push(self.plan_set_expr(next, context)?);
             }
-            plan = apply_set_operator(how, self.unify_column_types(all)?)?;
+            plan = apply_set_operator(operator, quantifier, self.unify_column_types(all)?)?;
         }
 
         Ok(plan)
@@ -147,7 +148,7 @@ impl TypeResolver {
         let all = if count == 1 {
             all.remove(0)
         } else {
-            apply_set_operator((SetOperator::Union, SetQuantifier::All), all)?
+            apply_set_operator(SetOperator::Union, SetQuantifier::All, all)?
         };
         LogicalPlanBuilder::from(all)
             .sort_by([ident(&number)])?
@@ -209,7 +210,8 @@ impl TypeResolver {
 }
 
 fn apply_set_operator(
-    (operator, quantifier): (SetOperator, SetQuantifier),
+    operator: SetOperator,
+    quantifier: SetQuantifier,
     mut all: Vec<LogicalPlan>,
 ) -> Result<LogicalPlan> {
     let is_all = match quantifier {

@@ -114,7 +114,8 @@ impl Session {
     async fn plan_statement(
         &mut self,
         statement: &PreparedStatement,
-        (values, formats): (&[Option<Bytes>], &FormatCodes),
+        values: &[Option<Bytes>],
+        formats: &FormatCodes,
         snapshot: SnapshotChoice,
     ) -> Result<Option<(RemoteQuery, PlanSummary)>> {
         let bytes = limits::check_parameter_sizes(values)? + statement.text.len();
@@ -151,7 +152,7 @@ impl Session {
     ) -> Result<()> {
         loop {
             let planned = self
-                .plan_statement(statement, (&[], &FormatCodes::default()), SnapshotChoice::Newest)
+                .plan_statement(statement, &[], &FormatCodes::default(), SnapshotChoice::Newest)
                 .await?;
             let planned = planned.map(|(_, outline)| outline);
             let found =
@@ -212,7 +213,7 @@ impl Session {
             false => SnapshotChoice::Newest,
         };
         let Some((answer, planned)) =
-            self.plan_statement(&statement, (&values, of_values), sees).await?
+            self.plan_statement(&statement, &values, of_values, sees).await?
         else {
             return Ok(portal);
         };

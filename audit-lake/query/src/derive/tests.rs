@@ -175,7 +175,7 @@ impl FakeLakeView {
         let first = u64::try_from(rows[0].lake_index).expect("an index");
         let batch = columns::to_batch(rows).expect("a batch");
         let records = self.directory().join(writ_lake_store::delta::table::DIRECTORY);
-        let listed = data_files::write(&records, (first, rows.len() as u64), [Ok(batch)]);
+        let listed = data_files::write(&records, first, rows.len() as u64, [Ok(batch)]);
         listed.expect("written").file
     }
 
@@ -188,7 +188,8 @@ impl FakeLakeView {
         derive_next_part(
             self.directory(),
             &files,
-            (records * RECORD_BYTES as u64, None),
+            records * RECORD_BYTES as u64,
+            None,
             &key(),
             derive_tables,
             &|_| (),
@@ -204,8 +205,9 @@ impl FakeLakeView {
         let mut findings = Vec::new();
         let log = DeltaLog { files, ..DeltaLog::default() };
         let keys = [key().public_key()];
-        let manifest = read_verified_manifest(self.directory(), &keys);
-        check_derived(self.directory(), (manifest, &keys), (&log, 0), derive_tables, &mut findings);
+        let manifest =
+            read_verified_manifest(self.directory(), &keys).map_err(|error| error.to_string());
+        check_derived(self.directory(), manifest, &keys, &log, 0, derive_tables, &mut findings);
         findings
     }
 

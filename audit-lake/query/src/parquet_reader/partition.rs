@@ -2,7 +2,6 @@
 //! first, and then the other columns for the matching rows.
 
 use std::collections::VecDeque;
-use std::fs::File;
 use std::sync::Arc;
 
 use arrow::array::{BooleanArray, RecordBatch, RecordBatchOptions};
@@ -19,7 +18,7 @@ use parquet::file::metadata::PageIndexPolicy;
 use writ_lake_store::records::empty_strings::pad_empty_buffers;
 
 use super::predicate::ScanPredicate;
-use super::row_group::{DecodedBatch, ScanRowGroup};
+use super::row_group::{DecodedBatch, OpenRowGroup, ScanRowGroup};
 use super::row_selection::WantedRows;
 use super::{ReadExec, TimeSlice};
 use crate::scan::ScanFile;
@@ -140,12 +139,13 @@ impl PartitionReader {
             return exec_err!("{} is not a local file", object.location);
         };
         let hints = hints.iter().map(|hint| ScanPredicate::new(hint, &read.table));
-        let wanted =
-            self.apply_predicates((group, &file), &hints.collect::<Result<Vec<_>>>()?).await?;
+        let opened = OpenRowGroup { group, file: &file };
+        let wanted = self.apply_predicates(opened, &hints.collect::<Result<Vec<_>>>()?).await?;
         if wanted.count() > 0 {
             self.rows = Box::new(group.decode_columns(
                 &file,
-                (&read.columns, &[]),
+                &read.columns,
+                &[],
                 &wanted,
                 self.time_slice.rows,
             )?);
@@ -158,18 +158,18 @@ impl PartitionReader {
     /// only a row that passes those can fail the statement.
     async fn apply_predicates(
         &mut self,
-        (group, file): (&ScanRowGroup, &File),
+        opened: OpenRowGroup<'_>,
         hints: &[ScanPredicate],
     ) -> Result<WantedRows> {
         let conditions = &self.scan.definition.conditions;
         let mut all: Vec<(usize, &ScanPredicate)> =
             conditions.iter().chain(hints).enumerate().collect();
-        all.sort_by_cached_key(|(_, condition)| condition.cost_per_rejected_row(group));
+        all.sort_by_cached_key(|(_, condition)| condition.cost_per_rejected_row(opened.group));
 
-        let mut wanted = WantedRows::all(group.row_count());
+        let mut wanted = WantedRows::all(opened.group.row_count());
         let mut failed = Vec::new();
         for (at, condition) in all {
-            match condition.filter_rows((group, file), &wanted, &mut self.time_slice).await {
+            match condition.filter_rows(opened, &wanted, &mut self.time_slice).await {
                 Ok(left) if left.count() == 0 => return Ok(left),
                 Ok(left) => wanted = left,
                 Err(_) => failed.push(at),
@@ -177,9 +177,8 @@ impl PartitionReader {
         }
 
         for (_, condition) in conditions.iter().enumerate().filter(|(at, _)| failed.contains(at)) {
-            wanted = condition
-                .filter_wanted_rows_only((group, file), &wanted, &mut self.time_slice)
-                .await?;
+            wanted =
+                condition.filter_wanted_rows_only(opened, &wanted, &mut self.time_slice).await?;
         }
         Ok(wanted)
     }

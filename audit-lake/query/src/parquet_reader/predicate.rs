@@ -1,7 +1,6 @@
 //! One conjunct of a scan's filter, evaluated in the cheapest possible way: from row group
 //! statistics, once per dictionary value, or row by row.
 
-use std::fs::File;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -22,7 +21,7 @@ use datafusion::physical_expr::utils::{collect_columns, reassign_expr_columns, s
 use datafusion::physical_expr_common::physical_expr::is_volatile;
 
 use super::TimeSlice;
-use super::row_group::{DecodedBatch, ScanRowGroup};
+use super::row_group::{DecodedBatch, OpenRowGroup, ScanRowGroup};
 use super::row_selection::WantedRows;
 
 /// The fixed cost of evaluating a row, in bytes, on top of the size of its columns.
@@ -201,11 +200,11 @@ impl ScanPredicate {
     /// error may come from an unwanted row.
     pub(super) async fn filter_rows(
         &self,
-        (group, file): (&ScanRowGroup, &File),
+        opened: OpenRowGroup<'_>,
         wanted: &WantedRows,
         turn: &mut TimeSlice,
     ) -> Result<WantedRows> {
-        let left = self.filter_by_terms((group, file), wanted, turn).await?;
+        let left = self.filter_by_terms(opened, wanted, turn).await?;
         self.rows_evaluated.fetch_add(wanted.count() as u64, Ordering::Relaxed);
         self.removed.fetch_add((wanted.count() - left.count()) as u64, Ordering::Relaxed);
         Ok(left)
@@ -213,10 +212,11 @@ impl ScanPredicate {
 
     async fn filter_by_terms(
         &self,
-        (group, file): (&ScanRowGroup, &File),
+        opened: OpenRowGroup<'_>,
         wanted: &WantedRows,
         turn: &mut TimeSlice,
     ) -> Result<WantedRows> {
+        let OpenRowGroup { group, file } = opened;
         if self.terms.iter().any(|term| term.evaluate_on_statistics(group) == Some(true)) {
             return Ok(wanted.clone());
         }
@@ -228,7 +228,7 @@ impl ScanPredicate {
         let mut known: Vec<Option<DictionaryResults>> = self.terms.iter().map(|_| None).collect();
         let mut kept = BooleanBufferBuilder::new(wanted.decoded_row_mask().len());
         for rows in
-            group.decode_columns(file, (&self.combined.columns, &as_keys), wanted, turn.rows)?
+            group.decode_columns(file, &self.combined.columns, &as_keys, wanted, turn.rows)?
         {
             let rows = rows?;
             let mut is_open = false;
@@ -261,12 +261,13 @@ impl ScanPredicate {
     /// therefore fails the statement.
     pub(super) async fn filter_wanted_rows_only(
         &self,
-        (group, file): (&ScanRowGroup, &File),
+        opened: OpenRowGroup<'_>,
         wanted: &WantedRows,
         turn: &mut TimeSlice,
     ) -> Result<WantedRows> {
+        let OpenRowGroup { group, file } = opened;
         let mut kept = BooleanBufferBuilder::new(wanted.decoded_row_mask().len());
-        for rows in group.decode_columns(file, (&self.combined.columns, &[]), wanted, turn.rows)? {
+        for rows in group.decode_columns(file, &self.combined.columns, &[], wanted, turn.rows)? {
             let rows = rows?;
             let columns = self.combined.input_columns(&rows);
             kept.append_buffer(&self.combined.evaluate(

@@ -31,6 +31,13 @@ pub(super) struct ScanRowGroup {
     pub(super) number: usize,
 }
 
+/// A row group, with the open file that contains it.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct OpenRowGroup<'a> {
+    pub(super) group: &'a ScanRowGroup,
+    pub(super) file: &'a File,
+}
+
 /// A decoded batch, with a mask of its wanted rows.
 #[derive(Debug)]
 pub(super) struct DecodedBatch {
@@ -82,7 +89,8 @@ impl ScanRowGroup {
     pub(super) fn decode_columns(
         &self,
         file: &File,
-        (columns, as_keys): (&[usize], &[usize]),
+        columns: &[usize],
+        as_keys: &[usize],
         wanted: &WantedRows,
         at_once: usize,
     ) -> Result<impl Iterator<Item = Result<DecodedBatch>> + use<>> {

@@ -54,7 +54,8 @@ struct PublisherState {
 impl TablePublisher {
     /// Creates the publisher of the lake in `lake`. It writes only while `mirror` confirms that the lake is the writer.
     pub fn new(
-        (bucket, mirror): (Arc<Bucket>, Arc<BucketMirror>),
+        bucket: Arc<Bucket>,
+        mirror: Arc<BucketMirror>,
         lake: PathBuf,
         key: Arc<SigningKey>,
         replaced_file_ttl: Duration,

@@ -229,7 +229,8 @@ impl Bucket {
     /// `since_ms`, in milliseconds of Unix time. No such data file starts before index `first`.
     pub fn find_remaining_versions(
         &self,
-        (first, indexes): (u64, &[u64]),
+        first: u64,
+        indexes: &[u64],
         since_ms: u64,
     ) -> Result<RemainingVersions, StoreError> {
         let Some(client) = &self.versions else { return Ok(RemainingVersions::default()) };

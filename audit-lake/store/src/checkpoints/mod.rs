@@ -78,16 +78,29 @@ pub fn render(signed: &SignedCheckpoint) -> String {
     serde_json::to_string_pretty(&file).unwrap_or_default() + "\n"
 }
 
+/// The reason why a checkpoint file is invalid.
+#[derive(Debug, thiserror::Error)]
+pub enum CheckpointFileError {
+    /// The file is not the JSON of a checkpoint.
+    #[error("{0}")]
+    Json(serde_json::Error),
+    /// The signed bytes are not written in hexadecimal.
+    #[error("`signed` is not hexadecimal")]
+    NotHexadecimal,
+    /// The signed bytes are not a checkpoint.
+    #[error("{0}")]
+    Undecodable(writ_audit::DecodeError),
+    /// The readable fields differ from the signed bytes.
+    #[error("its readable fields disagree with what is signed; it was edited")]
+    Edited,
+}
+
 /// Parses a checkpoint file. Fails if its readable fields differ from the signed bytes.
-pub fn parse(text: &str) -> Result<SignedCheckpoint, String> {
-    let file: CheckpointJson = serde_json::from_str(text).map_err(|error| error.to_string())?;
-    let bytes = hex::decode(&file.signed).map_err(|_| "`signed` is not hexadecimal".to_owned())?;
-    let signed = SignedCheckpoint::decode(&bytes).map_err(|error| error.to_string())?;
-    if render(&signed) == text {
-        Ok(signed)
-    } else {
-        Err("its readable fields disagree with what is signed; it was edited".to_owned())
-    }
+pub fn parse(text: &str) -> Result<SignedCheckpoint, CheckpointFileError> {
+    let file: CheckpointJson = serde_json::from_str(text).map_err(CheckpointFileError::Json)?;
+    let bytes = hex::decode(&file.signed).map_err(|_| CheckpointFileError::NotHexadecimal)?;
+    let signed = SignedCheckpoint::decode(&bytes).map_err(CheckpointFileError::Undecodable)?;
+    if render(&signed) == text { Ok(signed) } else { Err(CheckpointFileError::Edited) }
 }
 
 /// Writes a checkpoint. The file and its directory entry are durable when this returns.
@@ -101,5 +114,8 @@ pub fn write(lake: &Path, signed: &SignedCheckpoint) -> Result<(), StoreError> {
 pub fn read(path: &Path) -> Result<SignedCheckpoint, StoreError> {
     let text = std::fs::read_to_string(path)
         .map_err(|source| StoreError::File { path: path.to_owned(), source })?;
-    parse(&text).map_err(|reason| StoreError::Checkpoint { path: path.to_owned(), reason })
+    parse(&text).map_err(|error| StoreError::Checkpoint {
+        path: path.to_owned(),
+        reason: error.to_string(),
+    })
 }

@@ -366,7 +366,7 @@ impl RecordsTable {
         rows: &[RecordRow],
     ) -> Result<CommittedFile, StoreError> {
         let parts = rows.chunks(ROWS_PER_BATCH).map(|rows| Ok(columns::to_batch(rows)?));
-        data_files::write(&self.directory, (first, rows.len() as u64), parts)
+        data_files::write(&self.directory, first, rows.len() as u64, parts)
     }
 
     /// Atomically commits a change (L3), and returns it. `checkpoint` is the latest checkpoint's

@@ -264,17 +264,37 @@ impl SignedDerivedManifest {
     }
 }
 
+/// The reason why the manifest of the derived tables cannot be trusted.
+#[derive(Debug, thiserror::Error)]
+pub enum DerivedManifestError {
+    /// The file cannot be read.
+    #[error("{0}")]
+    Unreadable(std::io::Error),
+    /// The file is not the JSON of a manifest.
+    #[error("{0}")]
+    Json(serde_json::Error),
+    /// None of the lake's keys signed the manifest.
+    #[error("the lake's key did not sign it")]
+    Unsigned,
+    /// The manifest is signed, but is not well formed.
+    #[error("its parts are inconsistent or out of order")]
+    Inconsistent,
+}
+
 /// Reads and verifies the manifest of the lake in `lake`. The error explains why it cannot be
 /// trusted. A missing manifest, or one of another version, counts as empty.
-pub fn read_verified_manifest(lake: &Path, keys: &[PublicKey]) -> Result<DerivedManifest, String> {
+pub fn read_verified_manifest(
+    lake: &Path,
+    keys: &[PublicKey],
+) -> Result<DerivedManifest, DerivedManifestError> {
     let path = lake.join(DIRECTORY).join(MANIFEST_FILE);
     let bytes = match std::fs::read(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(DerivedManifest::default()),
-        read => read.map_err(|error| error.to_string())?,
+        read => read.map_err(DerivedManifestError::Unreadable)?,
     };
 
     let manifest: serde_json::Value =
-        serde_json::from_slice(&bytes).map_err(|error| error.to_string())?;
+        serde_json::from_slice(&bytes).map_err(DerivedManifestError::Json)?;
     let is_other = |manifest: &serde_json::Value| {
         manifest.get("projection").is_some_and(|manifest| *manifest != tables::definition_hash())
     };
@@ -283,17 +303,13 @@ pub fn read_verified_manifest(lake: &Path, keys: &[PublicKey]) -> Result<Derived
     }
 
     let manifest: SignedDerivedManifest =
-        serde_json::from_value(manifest).map_err(|error| error.to_string())?;
+        serde_json::from_value(manifest).map_err(DerivedManifestError::Json)?;
     if !manifest.is_signed_by(keys) {
-        return Err("the lake's key did not sign it".to_owned());
+        return Err(DerivedManifestError::Unsigned);
     }
 
     let derived = manifest.derived;
-    if derived.is_well_formed() {
-        Ok(derived)
-    } else {
-        Err("its parts are inconsistent or out of order".to_owned())
-    }
+    if derived.is_well_formed() { Ok(derived) } else { Err(DerivedManifestError::Inconsistent) }
 }
 
 /// Returns the current manifest, or an empty one if it cannot be trusted.
@@ -338,7 +354,8 @@ pub struct DeriveTimes {
 pub fn derive_next_part(
     lake: &Path,
     files: &Arc<Vec<DataFile>>,
-    (bytes, patience): (u64, Option<DeriveTimes>),
+    bytes: u64,
+    patience: Option<DeriveTimes>,
     key: &SigningKey,
     derive: Deriver,
     before_visible: &dyn Fn(&DerivedManifest),

@@ -102,7 +102,8 @@ impl DeriveTask {
         let is_more = derive_next_part(
             &lake.directory,
             &lake.files(),
-            (bytes, Some(times)),
+            bytes,
+            Some(times),
             key,
             *derive,
             &upload,

@@ -67,35 +67,37 @@ impl Write for HashingWriter {
 /// Removes the file on failure.
 pub fn write(
     directory: &Path,
-    (first, count): (u64, u64),
+    first: u64,
+    count: u64,
     parts: impl IntoIterator<Item = Result<RecordBatch, StoreError>>,
 ) -> Result<CommittedFile, StoreError> {
-    create_data_file(directory, (first, count), |path| {
+    create_data_file(directory, first, count, |path| {
         write_batches(path, columns::schema(), count, parts)
     })
 }
 
 /// Writes the records of the adjacent files `run` to a new, uncommitted file.
 pub(crate) fn merge(directory: &Path, run: &[DataFile]) -> Result<CommittedFile, StoreError> {
-    let records =
-        (run.first().map_or(0, |file| file.first), run.iter().map(|file| file.count).sum());
+    let first = run.first().map_or(0, |file| file.first);
+    let count = run.iter().map(|file| file.count).sum();
     let paths: Vec<PathBuf> = run.iter().map(|file| directory.join(&file.path)).collect();
     let Some(groups) = CopyableRowGroups::open_if_worth_copying(&paths)? else {
-        return write(directory, records, read_batches(directory, run));
+        return write(directory, first, count, read_batches(directory, run));
     };
     let long_values = run
         .iter()
         .map(|file| file.long_values)
         .fold(LongValueSizes::default(), LongValueSizes::combine);
     let record_bytes = run.iter().filter_map(|file| file.record_bytes).sum();
-    create_data_file(directory, records, |path| {
+    create_data_file(directory, first, count, |path| {
         Ok(WrittenFile { long_values, record_bytes, ..groups.copy_to_file(path)? })
     })
 }
 
 fn create_data_file(
     directory: &Path,
-    (first, count): (u64, u64),
+    first: u64,
+    count: u64,
     write: impl FnOnce(&Path) -> Result<WrittenFile, StoreError>,
 ) -> Result<CommittedFile, StoreError> {
     let name = generate_file_name(first, count);
@@ -334,9 +336,9 @@ mod tests {
         let part = || Ok(columns::to_batch(&rows).expect("a batch"));
         let files = || std::fs::read_dir(directory.path()).expect("a directory").count();
         let full = || Err(StoreError::State("the disk is full".to_owned()));
-        write(directory.path(), (0, 2), [part(), full()]).expect_err("full");
+        write(directory.path(), 0, 2, [part(), full()]).expect_err("full");
         assert_eq!(files(), 0);
-        let listed = write(directory.path(), (0, 2), [part(), part()]).expect("written");
+        let listed = write(directory.path(), 0, 2, [part(), part()]).expect("written");
         assert_eq!((files(), listed.file.record_bytes), (1, Some(200)));
         let bytes = std::fs::read(directory.path().join(&listed.file.path)).expect("the file");
         assert_eq!(crate::delta::log::sha256_hex(&bytes), listed.sha256);
@@ -356,7 +358,7 @@ mod tests {
             let rows: Vec<RecordRow> = (0..300).map(row).collect();
             let file = |(number, rows): (u64, &[RecordRow])| {
                 let part = columns::to_batch(rows).map_err(StoreError::from);
-                write(directory.path(), (number * 100, 100), [part]).expect("written").file
+                write(directory.path(), number * 100, 100, [part]).expect("written").file
             };
             let run: Vec<DataFile> = (0..).zip(rows.chunks(100)).map(file).collect();
             let CommittedFile { file, sha256 } = merge(directory.path(), &run).expect("merged");

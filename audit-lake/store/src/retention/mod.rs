@@ -147,7 +147,7 @@ impl RetentionJob {
                 let rest = parts.filter_map(|part| {
                     part.map(|part| rows_at_or_after_index(&part, end)).transpose()
                 });
-                Some(data_files::write(&self.table, (end, cut.end_index() - end), rest)?)
+                Some(data_files::write(&self.table, end, cut.end_index() - end, rest)?)
             }
             _ => None,
         };

@@ -41,7 +41,8 @@ impl TrustedCheckpoints {
     /// `kept` elsewhere. Then checks the links.
     pub(super) fn load_rest_and_check_links(
         &mut self,
-        (lake, known): (&Path, u64),
+        lake: &Path,
+        known: u64,
         keys: &[PublicKey],
         kept: &[SignedCheckpoint],
     ) -> Result<(), VerifyError> {

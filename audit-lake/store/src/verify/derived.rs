@@ -25,8 +25,10 @@ use crate::records::columns;
 /// running.
 pub fn check(
     lake: &Path,
-    (manifest, keys): (Result<DerivedManifest, String>, &[PublicKey]),
-    (log, begun): (&DeltaLog, u64),
+    manifest: Result<DerivedManifest, String>,
+    keys: &[PublicKey],
+    log: &DeltaLog,
+    begun: u64,
     derive: Deriver,
     findings: &mut Vec<Finding>,
 ) {

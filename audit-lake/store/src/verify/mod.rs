@@ -175,7 +175,8 @@ pub fn verify_lake(
     let table = lake.join(table::DIRECTORY);
     // Checkpoints first: a running lake may commit meanwhile, but it never seals what is not committed.
     let mut seals = retry_if_files_vanish(|| checkpoint_chain::read(lake, keys))?;
-    let manifest = crate::derived::read_verified_manifest(lake, keys);
+    let manifest =
+        crate::derived::read_verified_manifest(lake, keys).map_err(|error| error.to_string());
     let heads = retry_if_files_vanish(|| log_heads::read(lake))?;
     let snapshots = snapshots::list_versions(&table).unwrap_or_default();
 
@@ -188,7 +189,7 @@ pub fn verify_lake(
             "the log has no such commit, but a lake would start from this snapshot".to_owned();
         log.findings.push(Finding::SnapshotDamaged { version, reason });
     }
-    seals.load_rest_and_check_links((lake, log.checkpoint), keys, external)?;
+    seals.load_rest_and_check_links(lake, log.checkpoint, keys, external)?;
 
     let mut report = VerifyReport {
         lake: std::mem::take(&mut log.lake),
@@ -205,7 +206,7 @@ pub fn verify_lake(
     check_erasure_orders(&mut log, keys, &mut report);
 
     let from = since.map_or(0, |since| seals.records_sealed_at(since));
-    let begun = records::verify_files(&table, &log, (&seals, heads), (from, progress), &mut report);
+    let begun = records::verify_files(&table, &log, &seals, heads, from, progress, &mut report);
     report.roots = tree_sizes
         .iter()
         .filter(|it| **it <= report.sealed)
@@ -214,7 +215,7 @@ pub fn verify_lake(
     report.removed = log.first_retained_position().frontier.size();
     report.skipped = begun - report.removed;
 
-    derived::check(lake, (manifest, keys), (&log, begun), derive, &mut report.findings);
+    derived::check(lake, manifest, keys, &log, begun, derive, &mut report.findings);
     report.leftovers.extend(unreferenced_files(&table, &log)?);
 
     // Commits are sequential, so a file that is being written is newer than the last commit.

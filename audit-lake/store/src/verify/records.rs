@@ -54,8 +54,10 @@ struct RecordVerifier<'a> {
 pub(super) fn verify_files(
     table: &Path,
     log: &DeltaLog,
-    (checkpoints, heads): (&TrustedCheckpoints, LogHeadVerifier),
-    (from, progress): (u64, ProgressCallback<'_>),
+    checkpoints: &TrustedCheckpoints,
+    heads: LogHeadVerifier,
+    from: u64,
+    progress: ProgressCallback<'_>,
     report: &mut VerifyReport,
 ) -> u64 {
     let files: Vec<&CommittedFile> = log.files.values().collect();

@@ -135,7 +135,8 @@ impl WitnessingState {
         &mut self,
         witness: &Witness,
         reply: WitnessReply,
-        (records, now): (u64, Timestamp),
+        records: u64,
+        now: Timestamp,
         may_repeat: bool,
     ) -> bool {
         let Some(progress) = self.witnesses.get_mut(&witness.name) else { return false };
@@ -287,8 +288,8 @@ mod tests {
         (0..records).for_each(|_| tree.push(MerkleHash([0; 32])));
         state.witnesses.entry(witness.name.clone()).or_default();
         state.start_round(&tree, CheckpointNote::sign(&origin, &tree, &key));
-        state.apply_reply(&witness, reply.clone(), (records, Timestamp(1)), true)
-            && !state.apply_reply(&witness, reply, (records, Timestamp(1)), false)
+        state.apply_reply(&witness, reply.clone(), records, Timestamp(1), true)
+            && !state.apply_reply(&witness, reply, records, Timestamp(1), false)
     }
 
     #[test]

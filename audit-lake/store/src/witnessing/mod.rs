@@ -55,7 +55,8 @@ impl CheckpointSubmitter {
     /// Loads the stored state, and adapts it to the policy. Returns `None` if the lake has no witnesses.
     pub fn open(
         config: Option<&WitnessConfig>,
-        (lake, key): (&Arc<LakeState>, &Arc<SigningKey>),
+        lake: &Arc<LakeState>,
+        key: &Arc<SigningKey>,
         mirror: Option<Arc<BucketMirror>>,
         clock: Clock,
     ) -> Result<Option<Self>, StoreError> {
@@ -145,7 +146,8 @@ impl CheckpointSubmitter {
                                 WitnessReply::TIMEOUT,
                                 WitnessReply::BYTES_MAX,
                             )
-                            .await,
+                            .await
+                            .map_err(|error| error.to_string()),
                         )
                     }
                     Err(reason) => WitnessReply::Failed(reason),
@@ -161,7 +163,7 @@ impl CheckpointSubmitter {
             let now = (self.clock)();
             waiting.retain(|witness| {
                 replies.next().is_some_and(|reply| {
-                    self.state.apply_reply(witness, reply, (records, now), attempts_left > 0)
+                    self.state.apply_reply(witness, reply, records, now, attempts_left > 0)
                 })
             });
         }
@@ -184,7 +186,8 @@ impl CheckpointSubmitter {
                 proofs::prove_consistency(
                     &self.lake,
                     progress.known_tree(),
-                    (progress.size, note.size),
+                    progress.size,
+                    note.size,
                     stop,
                 )
             };

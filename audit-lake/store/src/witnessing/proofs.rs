@@ -22,7 +22,8 @@ use crate::records::data_files::records_per_read_batch;
 pub(super) fn prove_consistency(
     lake: &LakeState,
     known: MerkleFrontier,
-    (old, new): (u64, u64),
+    old: u64,
+    new: u64,
     stop: &CancellationToken,
 ) -> Result<Vec<MerkleHash>, String> {
     if old == 0 || old >= new {

@@ -37,7 +37,9 @@ impl Worker {
     async fn start(
         authority: &Authority,
         own: Certified,
-        (data_dir, place, lake): (PathBuf, &Place, SocketAddr),
+        data_dir: PathBuf,
+        place: &Place,
+        lake: SocketAddr,
     ) -> Self {
         authority.init_data_dir(&data_dir, own);
         let LakeConfig { name, host_names, control_plane, ca_file, ingest_listen: listen, .. } =
@@ -145,7 +147,9 @@ impl Cluster {
                 Worker::start(
                     &authority,
                     own,
-                    (dir.path().join(name), &place, running.ingest_address()),
+                    dir.path().join(name),
+                    &place,
+                    running.ingest_address(),
                 )
                 .await,
             );
@@ -325,12 +329,9 @@ async fn only_enrolled_lakes_and_workers_exchange_work() {
             .map(|who| authority.certify(&[&format!("writ://{who}")]));
     authority.enrol("l", &lake, "");
     authority.enrol("e", &edge, "prod");
-    let places = (
-        cluster.distributed.dir.path().join("w"),
-        &cluster.place,
-        cluster.distributed.running.ingest_address(),
-    );
-    let worker = Worker::start(&authority, own, places).await;
+    let data_dir = cluster.distributed.dir.path().join("w");
+    let lake_address = cluster.distributed.running.ingest_address();
+    let worker = Worker::start(&authority, own, data_dir, &cluster.place, lake_address).await;
     let ask = async |who| {
         let channel = channel_to(&authority, worker.running.address(), who);
         let mut client = create_worker_client(BoxCloneSyncChannel::new(channel));

@@ -33,7 +33,7 @@ pub fn statements(edge: &mut Source, id: &str) -> Vec<ChainedRecord> {
 }
 
 pub async fn erase(config: &StorageConfig, of: ErasureFilter) -> Result<ErasureCounts, String> {
-    let eraser = Eraser::open_and_find_records(config, (of, NOW), &|_, _| ())
+    let eraser = Eraser::open_and_find_records(config, of, NOW, &|_, _| ())
         .await
         .map_err(|e| e.to_string())?;
     let tally = eraser.counts();

@@ -165,7 +165,7 @@ impl Authority {
         let pkcs8 = self.token_key.to_pkcs8().expect("pkcs8");
         let issued = Timestamp(NOW.0 - HOUR_US);
         let ends = Timestamp(NOW.0 + lasts_s * 1_000_000);
-        let claims = TokenClaims::new(&actor, None, audience, (issued, ends), "j1".into());
+        let claims = TokenClaims::new(&actor, None, audience, issued, ends, "j1".into());
         token::issue(&claims, "t1", pkcs8.as_ref()).expect("token")
     }
 }

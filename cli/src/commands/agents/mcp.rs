@@ -18,7 +18,7 @@ use crate::settings::{ClientSettings, decode_claims, path_beside_saved_login, wr
 /// Runs `writ mcp`.
 pub(crate) async fn run(settings: &ClientSettings, args: McpArgs) -> Result<CommandOutcome> {
     if let Some(McpCommand::Config { client, http, environment, agent }) = args.command {
-        return print_mcp_client_config(settings, client, http, (environment, agent)).await;
+        return print_mcp_client_config(settings, client, http, environment, agent).await;
     }
     let token = reuse_or_issue_delegation_token(settings, &args).await?;
     let url = match args.url {
@@ -32,7 +32,9 @@ pub(crate) async fn run(settings: &ClientSettings, args: McpArgs) -> Result<Comm
     if !Url::parse(&url).is_ok_and(|url| is_tls_or_loopback(&url)) {
         return Err(Failure::usage(format!("invalid MCP URL {url}; use https://HOST/mcp")));
     }
-    writ_edge_mcp::stdio::serve(url, Secret::new(token)).await.map_err(Failure::other)?;
+    writ_edge_mcp::stdio::serve(url, Secret::new(token))
+        .await
+        .map_err(|error| Failure::other(error.to_string()))?;
     // The runtime would wait for its thread that reads standard input.
     std::process::exit(0)
 }
@@ -86,7 +88,8 @@ async fn print_mcp_client_config(
     settings: &ClientSettings,
     client: McpClient,
     is_http: bool,
-    (environment, agent): (Option<String>, Option<String>),
+    environment: Option<String>,
+    agent: Option<String>,
 ) -> Result<CommandOutcome> {
     let server = match (is_http, std::env::var("WRIT_MCP_URL")) {
         (true, Ok(url)) if environment.is_none() => json!({ "type": "http", "url": url }),

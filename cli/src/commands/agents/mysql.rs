@@ -17,7 +17,8 @@ use crate::settings::{ClientSettings, write_private};
 pub(super) async fn connection_env_vars(
     settings: &ClientSettings,
     databases: &[v1::Database],
-    (user, token): (&str, &str),
+    user: &str,
+    token: &str,
     dir: &Path,
 ) -> Result<Vec<(&'static str, String)>> {
     let ca = std::path::absolute(settings.ca_path()?).unwrap_or_default().display().to_string();

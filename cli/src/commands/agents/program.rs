@@ -59,7 +59,7 @@ pub(super) async fn run(settings: &ClientSettings, args: &RunAgent) -> Result<Co
 
         let postgres = of_engine(DatabaseEngine::Postgresql);
         let mut variables =
-            connection_env_vars(settings, &mut admin, (&delegation, &postgres), args.edge.clone())
+            connection_env_vars(settings, &mut admin, &delegation, &postgres, args.edge.clone())
                 .await?;
 
         let mysql = of_engine(DatabaseEngine::Mysql);
@@ -74,7 +74,8 @@ pub(super) async fn run(settings: &ClientSettings, args: &RunAgent) -> Result<Co
                 super::mysql::connection_env_vars(
                     settings,
                     &mysql,
-                    (name_without_kind(agent), &reply.token),
+                    name_without_kind(agent),
+                    &reply.token,
                     dir,
                 )
                 .await?,
@@ -111,7 +112,8 @@ pub(super) async fn run(settings: &ClientSettings, args: &RunAgent) -> Result<Co
 async fn connection_env_vars(
     settings: &ClientSettings,
     admin: &mut AdminClient,
-    (delegation, databases): (&v1::Delegation, &[v1::Database]),
+    delegation: &v1::Delegation,
+    databases: &[v1::Database],
     edge: Option<String>,
 ) -> Result<Vec<(&'static str, String)>> {
     let ca = std::path::absolute(settings.ca_path()?).unwrap_or_default().display().to_string();

@@ -71,7 +71,7 @@ pub(crate) fn read_proposal(path: &Path) -> Result<(String, TemplateProposal)> {
         principals,
     };
 
-    template.validate().map_err(invalid)?;
+    template.validate().map_err(|error| invalid(error.to_string()))?;
     Ok((database, TemplateProposal { sql: sql.trim().to_owned(), template }))
 }
 
@@ -151,7 +151,8 @@ pub(crate) async fn run(
 /// Proposes a template through an edge, and returns the ID of the request.
 pub(crate) async fn submit_proposal(
     settings: &ClientSettings,
-    (database, edge): (&str, Option<String>),
+    database: &str,
+    edge: Option<String>,
     proposal: &TemplateProposal,
 ) -> Result<String> {
     let edge = match edge {
@@ -169,7 +170,7 @@ async fn propose(
 ) -> Result<CommandOutcome> {
     let (database, proposal) = read_proposal(path)?;
     let mut admin = client::connect(settings).await?;
-    let id = submit_proposal(settings, (&database, edge), &proposal).await?;
+    let id = submit_proposal(settings, &database, edge, &proposal).await?;
 
     let approval = match wait {
         true => script::wait_for_decision(&mut admin, &id).await?,

@@ -178,7 +178,7 @@ pub(crate) async fn run(settings: &ClientSettings, args: &MigrateArgs) -> Result
     ));
 
     let was_used = Arc::new(AtomicBool::new(false));
-    let route = EdgeRoute::for_deployment(settings, (&reference, engine), edge, token).await;
+    let route = EdgeRoute::for_deployment(settings, &reference, engine, edge, token).await;
     let route = route.map(Arc::new);
     let used_route = route.as_ref().ok().cloned();
     let status =

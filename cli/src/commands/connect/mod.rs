@@ -32,7 +32,7 @@ use crate::settings::{ClientSettings, path_beside_saved_login, read_or_create_se
 /// Runs `writ connect`.
 pub(crate) async fn run(settings: &ClientSettings, args: &ConnectArgs) -> Result<CommandOutcome> {
     let route = Arc::new(
-        EdgeRoute::find(settings, (&args.database, args.engine), args.edge.as_deref()).await?,
+        EdgeRoute::find(settings, &args.database, args.engine, args.edge.as_deref()).await?,
     );
     if let Some(port) = args.listen {
         return serve_local_port(settings, route, port, args.any_local_user).await;

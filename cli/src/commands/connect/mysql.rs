@@ -151,10 +151,11 @@ impl GreetedEdge {
 /// Makes a call in a session of the logged-in principal, and returns the edge's answer.
 pub(crate) async fn call_mysql_edge<T: serde::de::DeserializeOwned>(
     settings: &ClientSettings,
-    (database, edge): (&str, Option<&str>),
+    database: &str,
+    edge: Option<&str>,
     call: EdgeCall,
 ) -> Result<T> {
-    let route = EdgeRoute::find(settings, (database, DatabaseEngine::Mysql), edge).await?;
+    let route = EdgeRoute::find(settings, database, DatabaseEngine::Mysql, edge).await?;
     let request = LoginRequest {
         capabilities: capability::REQUIRED | capability::MYSQL,
         collation: UTF8MB4_COLLATION,

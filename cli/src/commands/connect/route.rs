@@ -57,7 +57,8 @@ impl EdgeRoute {
     /// applies if the user has only an edge's token, with which the control plane cannot be asked.
     pub(super) async fn find(
         settings: &ClientSettings,
-        (database, engine): (&str, DatabaseEngine),
+        database: &str,
+        engine: DatabaseEngine,
         edge: Option<&str>,
     ) -> Result<Self> {
         edge.map(split_edge_address).transpose()?;
@@ -86,7 +87,8 @@ impl EdgeRoute {
     /// Makes the route use a deployment's token, which is never replaced by one of the user's own.
     pub(super) async fn for_deployment(
         settings: &ClientSettings,
-        (database, engine): (&str, DatabaseEngine),
+        database: &str,
+        engine: DatabaseEngine,
         edge: Option<&str>,
         token: String,
     ) -> Result<Self> {
@@ -95,7 +97,7 @@ impl EdgeRoute {
             None => find_fastest_edge(settings, database).await?,
         };
         let route =
-            Self::find(&settings.with_token(token), (database, engine), Some(&address)).await?;
+            Self::find(&settings.with_token(token), database, engine, Some(&address)).await?;
         Ok(Self {
             settings: settings.clone(),
             is_pinned: edge.is_some(),

@@ -228,7 +228,8 @@ impl EvidenceReader {
     pub(super) async fn write_pack(
         &self,
         setup: &ExportOptions,
-        (seals, gone): (&CheckpointRange, &MerkleFrontier),
+        seals: &CheckpointRange,
+        gone: &MerkleFrontier,
         borders: BTreeSet<u64>,
         beside: &StagingDirectory,
     ) -> Result<Evidence> {

@@ -64,7 +64,8 @@ pub(crate) async fn run(
             };
 
             let drawn = draw_sample(&PackDirectory::new(&dir), &evidence, from, &seed, size);
-            papers::print_sample(settings.format, &drawn.map_err(Failure::other)?);
+            let drawn = drawn.map_err(|error| Failure::other(error.to_string()))?;
+            papers::print_sample(settings.format, &drawn);
             Ok(CommandOutcome::Done)
         }
     }
@@ -177,7 +178,7 @@ async fn export(settings: &ClientSettings, export: &args::Export) -> Result<Comm
         }
     }
 
-    let evidence = lake.write_pack(&setup, (&seals, &gone), borders, &beside).await?;
+    let evidence = lake.write_pack(&setup, &seals, &gone, borders, &beside).await?;
     if let Some((unused, ..)) = evidence.answered_items().iter().find(|it| it.2.is_empty()) {
         return Err(Failure::usage(format!(
             "the response to `{}` of test `{}` answers no exception or gap in this period; correct or remove it",

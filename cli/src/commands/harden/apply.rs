@@ -77,10 +77,11 @@ fn entry_with_limited_roles(
 /// Sets up `roles` with `script`, and makes the edges use them.
 pub(super) async fn apply_script(
     settings: &ClientSettings,
-    (entry, name): (v1::Database, &str),
+    entry: v1::Database,
+    name: &str,
     roles: &[ChosenRole],
     script: SetupScript<'_>,
-    (dir, administrator): SetupOptions,
+    SetupOptions { credentials_dir: dir, administrator }: SetupOptions,
 ) -> Result<()> {
     if entry.username.is_empty() {
         return Err(Failure::other("only an administrator can set up a database's roles"));
@@ -156,10 +157,10 @@ async fn create_roles(
     // An administrator chose the host and the secret, so the edge's lists apply here too.
     let lists: crate::planes::CredentialLists = crate::planes::load_given_or_default_path(None)?;
     let allowed = CredentialAllowList::new(lists.credential_sources, &lists.credential_hosts)
-        .map_err(Failure::usage)?;
+        .map_err(|error| Failure::usage(error.to_string()))?;
     let credentials =
         CredentialSources::new(CredentialsConfig { dir, vault: vault_cli_config(), allowed })
-            .map_err(Failure::usage)?;
+            .map_err(|error| Failure::usage(error.to_string()))?;
 
     let (done, rights) = match script {
         SetupScript::Postgresql(sql) => (

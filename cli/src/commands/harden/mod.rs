@@ -143,13 +143,16 @@ pub(crate) async fn run(settings: &ClientSettings, args: HardenArgs) -> Result<C
     // Only administrators receive an entry's login roles.
     let entry = client::find_database(&mut admin, &name).await?;
     let mut roles = resolve_limited_roles(&entry, LoginOptions::from_args(login))?;
-    let setup = (credentials_dir, admin_username.zip(admin_password_variable));
+    let administrator = admin_username.zip(admin_password_variable);
+    let setup = SetupOptions { credentials_dir, administrator };
 
     if client::engine_of(&entry)? == DatabaseEngine::Mysql {
-        let place = (name.as_str(), edge.as_deref());
+        let edge = edge.as_deref();
         return match check {
-            true => mysql::check(settings, place, &roles).await,
-            false => mysql::set_up(settings, (entry, place), &roles, apply.then_some(setup)).await,
+            true => mysql::check(settings, &name, edge, &roles).await,
+            false => {
+                mysql::set_up(settings, entry, &name, edge, &roles, apply.then_some(setup)).await
+            }
         };
     }
 
@@ -169,7 +172,7 @@ pub(crate) async fn run(settings: &ClientSettings, args: HardenArgs) -> Result<C
 
     let script = RoleState::setup_script(&states);
     if apply {
-        apply_script(settings, (entry, &name), &roles, SetupScript::Postgresql(&script), setup)
+        apply_script(settings, entry, &name, &roles, SetupScript::Postgresql(&script), setup)
             .await?;
         let states =
             read_role_states(&connect_to_edge(settings, &edge, &name).await?, &roles).await?;
@@ -181,7 +184,7 @@ pub(crate) async fn run(settings: &ClientSettings, args: HardenArgs) -> Result<C
             none,
         );
     } else {
-        print_script(settings, (&entry, &name), &roles, &script);
+        print_script(settings, &entry, &name, &roles, &script);
     }
     Ok(CommandOutcome::Done)
 }
@@ -193,13 +196,20 @@ enum SetupScript<'a> {
     Mysql(&'a [String]),
 }
 
-/// The values of `--credentials-dir`, and the name and the password variable of the role that runs the script.
-type SetupOptions = (Option<std::path::PathBuf>, Option<(String, String)>);
+/// The options of `--apply`.
+#[cfg_attr(not(feature = "edge"), expect(dead_code, reason = "only --apply uses it"))]
+struct SetupOptions {
+    /// The value of `--credentials-dir`.
+    credentials_dir: Option<std::path::PathBuf>,
+    /// The name and the password variable of the role that runs the script.
+    administrator: Option<(String, String)>,
+}
 
 #[cfg(not(feature = "edge"))]
 async fn apply_script(
     _: &ClientSettings,
-    _: (v1::Database, &str),
+    _: v1::Database,
+    _: &str,
     _: &[ChosenRole],
     _: SetupScript<'_>,
     _: SetupOptions,
@@ -209,7 +219,8 @@ async fn apply_script(
 
 fn print_script(
     settings: &ClientSettings,
-    (entry, name): (&v1::Database, &str),
+    entry: &v1::Database,
+    name: &str,
     roles: &[ChosenRole],
     script: &str,
 ) {

@@ -14,15 +14,13 @@ use crate::failure::{CommandOutcome, Result};
 use crate::output::{print_note, print_rows_wrapped};
 use crate::settings::ClientSettings;
 
-/// A database's name, and the address of the edge to ask.
-type DatabaseAtEdge<'a> = (&'a str, Option<&'a str>);
-
 /// Asks an edge to check the privileges of the database's accounts.
 pub(crate) async fn read_account_report(
     settings: &ClientSettings,
-    place: DatabaseAtEdge<'_>,
+    database: &str,
+    edge: Option<&str>,
 ) -> Result<AccountReport> {
-    call_mysql_edge(settings, place, EdgeCall::AccountReport).await
+    call_mysql_edge(settings, database, edge, EdgeCall::AccountReport).await
 }
 
 fn print_problems(settings: &ClientSettings, problems: &[AccountProblem]) {
@@ -38,10 +36,11 @@ fn print_problems(settings: &ClientSettings, problems: &[AccountProblem]) {
 
 pub(super) async fn check(
     settings: &ClientSettings,
-    place: DatabaseAtEdge<'_>,
+    database: &str,
+    edge: Option<&str>,
     roles: &[ChosenRole],
 ) -> Result<CommandOutcome> {
-    let mut problems = read_account_report(settings, place).await?.limited;
+    let mut problems = read_account_report(settings, database, edge).await?.limited;
     let is_wanted =
         |role: &&ChosenRole| !role.is_in_use && (role.is_named || role.kind == LoginKind::Writer);
     problems.extend(roles.iter().filter(is_wanted).map(|role| AccountProblem {
@@ -56,8 +55,7 @@ pub(super) async fn check(
     }
 
     print_note(&format!(
-        "`writ databases harden {} --apply` creates missing accounts and resets their own privileges. Revoke roles and grants to PUBLIC by hand.",
-        place.0
+        "`writ databases harden {database} --apply` creates missing accounts and resets their own privileges. Revoke roles and grants to PUBLIC by hand."
     ));
     Ok(CommandOutcome::No)
 }
@@ -65,11 +63,13 @@ pub(super) async fn check(
 /// Prints the script, or runs it if there are `options`.
 pub(super) async fn set_up(
     settings: &ClientSettings,
-    (entry, place): (v1::Database, DatabaseAtEdge<'_>),
+    entry: v1::Database,
+    database: &str,
+    edge: Option<&str>,
     roles: &[ChosenRole],
     options: Option<SetupOptions>,
 ) -> Result<CommandOutcome> {
-    let objects = read_account_report(settings, place).await?.objects;
+    let objects = read_account_report(settings, database, edge).await?.objects;
     let statements: Vec<String> =
         roles.iter().flat_map(|it| setup_statements(it.kind, &it.name, &objects)).collect();
 
@@ -83,16 +83,17 @@ pub(super) async fn set_up(
             .chain(roles.iter().map(unlock));
         print_script(
             settings,
-            (&entry, place.0),
+            &entry,
+            database,
             roles,
             &lines.chain(passwords).collect::<String>(),
         );
         return Ok(CommandOutcome::Done);
     };
 
-    apply_script(settings, (entry, place.0), roles, SetupScript::Mysql(&statements), options)
+    apply_script(settings, entry, database, roles, SetupScript::Mysql(&statements), options)
         .await?;
-    print_problems(settings, &read_account_report(settings, place).await?.limited);
+    print_problems(settings, &read_account_report(settings, database, edge).await?.limited);
     Ok(CommandOutcome::Done)
 }
 
@@ -102,7 +103,7 @@ pub(super) async fn query_session_account(
     database: &str,
 ) -> Result<(String, String)> {
     let (kind, account): (String, String) =
-        call_mysql_edge(settings, (database, None), EdgeCall::SessionLogin).await?;
+        call_mysql_edge(settings, database, None, EdgeCall::SessionLogin).await?;
     let of_server =
         if kind == LoginKind::Main.as_str() { "" } else { ", and the server refuses DDL" };
     Ok((account, format!("{kind}: only the edge enforces masks{of_server}")))

@@ -29,7 +29,7 @@ pub(crate) async fn run(
                     && alert.closed_by.is_empty()
                     && alert.why_caller_cannot_close.is_empty()
                 {
-                    contain(settings, &alert, (end_sessions, disable)).await?;
+                    contain(settings, &alert, end_sessions, disable).await?;
                 }
                 client
                     .close_alert(v1::CloseAlertRequest { number: *number, reason: reason.clone() })
@@ -52,7 +52,8 @@ async fn fetch(client: &mut MonitoringClient, number: u64) -> Result<v1::Alert> 
 async fn contain(
     settings: &ClientSettings,
     alert: &v1::Alert,
-    (end_sessions, disable): (bool, bool),
+    end_sessions: bool,
+    disable: bool,
 ) -> Result<()> {
     let mut admin = client::connect(settings).await?;
     if disable && alert.subject.is_empty() {

@@ -239,7 +239,7 @@ fn run_test_file(
             resolve_actor(&principals, &case.principal).map_err(|error| error.to_string())?;
         let context = case.context.to_request_context(&actor)?;
         let masks = masks.entry((case.principal.clone(), case.context.clone())).or_default();
-        case.check_expectation(&database.explain(policies, (&actor, &context), masks, &case.sql))
+        case.check_expectation(&database.explain(policies, &actor, &context, masks, &case.sql))
     };
 
     let result = |case: &PolicyCase| CaseResult {

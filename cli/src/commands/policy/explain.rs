@@ -69,11 +69,12 @@ impl SnapshotDatabase {
     pub(super) fn explain(
         &self,
         policies: &Policies,
-        (actor, context): (&Actor, &RequestContext),
+        actor: &Actor,
+        context: &RequestContext,
         masks: &mut SessionMasks,
         sql: &str,
     ) -> ExplainedStatement {
-        let session = match SimulatedSession::connect(policies, (actor, &self.entry), context) {
+        let session = match SimulatedSession::connect(policies, actor, &self.entry, context) {
             Ok(session) => session,
             Err(refusal) => {
                 let outcome =
@@ -137,7 +138,8 @@ pub(super) async fn run(
 
     let explained = SnapshotDatabase::new(&snapshot).explain(
         &files::compile(&files)?,
-        (&actor, &context),
+        &actor,
+        &context,
         &mut None,
         sql,
     );

@@ -24,7 +24,7 @@ pub(super) async fn load(admin: &mut AdminClient) -> Result<PolicyHistory> {
         if DecisionInputEvent::KINDS.contains(&event.kind.as_str()) {
             let change = serde_json::from_str(&event.payload_json)
                 .map_err(super::installation::decode_error)?;
-            history.apply_event(change, event.epoch, (event.at_micros, event.actor));
+            history.apply_event(change, event.epoch, event.at_micros, event.actor);
         }
     }
     Ok(history)
@@ -122,7 +122,8 @@ pub(super) async fn roll_back(
     let history = load(&mut admin).await?;
     let number = number.map_or_else(|| previous_version(&history), Ok)?;
     let reply = super::submit_policy_set(
-        (settings, &mut admin),
+        settings,
+        &mut admin,
         version_files(&history, number)?,
         policy_digest(version_files(&history, history.current_version())?),
         approval,

@@ -100,7 +100,7 @@ pub(super) async fn fetch_catalog(
 ) -> Result<CatalogSnapshot> {
     let name = qualified_database_name(database);
     if database.engine == DatabaseEngine::Mysql {
-        let snapshot = call_mysql_edge(settings, (&name, None), EdgeCall::CatalogSnapshot).await;
+        let snapshot = call_mysql_edge(settings, &name, None, EdgeCall::CatalogSnapshot).await;
         return snapshot.map_err(|error| {
             Failure::other(format!("could not read the schema of {name}: {error}"))
         });

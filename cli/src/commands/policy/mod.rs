@@ -163,14 +163,15 @@ async fn apply(settings: &ClientSettings, arguments: ApplyPolicyArgs) -> Result<
     print_submit_result(
         settings,
         &what,
-        submit_policy_set((settings, &mut admin), &files, replaces.unwrap_or_default(), &approval)
+        submit_policy_set(settings, &mut admin, &files, replaces.unwrap_or_default(), &approval)
             .await?,
     )
 }
 
 /// Replaces the set in force, which must have the digest `replaces` unless that is empty.
 async fn submit_policy_set(
-    (settings, admin): (&ClientSettings, &mut AdminClient),
+    settings: &ClientSettings,
+    admin: &mut AdminClient,
     files: &[PolicyFile],
     replaces: String,
     PolicyApprovalArgs { wait, lake }: &PolicyApprovalArgs,
@@ -185,7 +186,7 @@ async fn submit_policy_set(
     // A plan takes time, so it is made only for a new request.
     let plan = match admin.submit(command("")).await {
         Err(status) if client::pending_approval_id(&status) == Some("") => {
-            plan::plan_text_for_approver((settings, lake), files).await
+            plan::plan_text_for_approver(settings, lake, files).await
         }
         Err(status) if client::pending_approval_id(&status).is_some() => String::new(),
         reply => return Ok(reply?.into_inner()),

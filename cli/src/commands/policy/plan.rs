@@ -27,7 +27,7 @@ pub(super) async fn run(settings: &ClientSettings, arguments: &PlanArgs) -> Resu
         None => files::read(&arguments.paths)?,
     };
     let report =
-        replay_traffic((settings, &arguments.lake), &files, DurationMs(arguments.since)).await?;
+        replay_traffic(settings, &arguments.lake, &files, DurationMs(arguments.since)).await?;
     report.print(settings.format, arguments.format);
     Ok(if report.widens_access() || report.replayed_count() == 0 {
         CommandOutcome::No
@@ -51,11 +51,12 @@ async fn fetch_proposed_files(settings: &ClientSettings, id: String) -> Result<V
 /// Returns the plan for an approval request, or the reason why there is none. A lake that is down must not
 /// block a change of policy.
 pub(crate) async fn plan_text_for_approver(
-    lake: (&ClientSettings, &LakeAddress),
+    settings: &ClientSettings,
+    lake: &LakeAddress,
     files: &[PolicyFile],
 ) -> String {
     print_note("replaying recent statements for the approver");
-    let mut text = match replay_traffic(lake, files, APPROVAL_REPLAY_PERIOD).await {
+    let mut text = match replay_traffic(settings, lake, files, APPROVAL_REPLAY_PERIOD).await {
         Ok(report) => report.render_paragraphs(PlanFormat::List).join("\n\n"),
         Err(failure) => format!("The effect is unknown, because there is no plan: {failure}"),
     };
@@ -64,7 +65,8 @@ pub(crate) async fn plan_text_for_approver(
 }
 
 async fn replay_traffic(
-    (settings, lake): (&ClientSettings, &LakeAddress),
+    settings: &ClientSettings,
+    lake: &LakeAddress,
     files: &[PolicyFile],
     period: DurationMs,
 ) -> Result<PlanReport> {
@@ -81,7 +83,7 @@ async fn replay_traffic(
             .ok_or_else(|| Failure::other("the policy in force does not compile; upgrade writ"))?;
 
     let keys = replayer.context_columns();
-    let traffic = traffic::load((settings, lake), period, TrafficScope::Everyone, keys).await?;
+    let traffic = traffic::load(settings, lake, period, TrafficScope::Everyone, keys).await?;
     if traffic.groups.is_empty() {
         return Err(Failure::other(format!(
             "no statement was recorded in the last {}; use a longer --since",
@@ -89,8 +91,7 @@ async fn replay_traffic(
         )));
     }
 
-    let mut report =
-        PlanReport::new(period, (replayer.current_policies(), &proposed), active_digest);
+    let mut report = PlanReport::new(period, replayer.current_policies(), &proposed, active_digest);
     report.warnings =
         unknown.into_iter().chain(proposed.warnings().iter().map(ToString::to_string)).collect();
 

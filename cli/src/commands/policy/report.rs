@@ -73,7 +73,8 @@ pub(super) struct PlanReport {
 impl PlanReport {
     pub(super) fn new(
         period: DurationMs,
-        (current, proposed): (&Policies, &Policies),
+        current: &Policies,
+        proposed: &Policies,
         active_digest: String,
     ) -> Self {
         let before = current.rule_sources();

@@ -254,7 +254,7 @@ pub(super) async fn run(
         .collect();
 
     let traffic =
-        traffic::load((settings, lake), DurationMs(*since), TrafficScope::Actor(service), &[])
+        traffic::load(settings, lake, DurationMs(*since), TrafficScope::Actor(service), &[])
             .await?;
     let rules: Vec<String> = suggest_rules(&traffic, &holds)
         .iter()

@@ -19,7 +19,8 @@ pub(super) fn period_start(length: DurationMs) -> Timestamp {
 
 /// Reads the statements of the last `period`. `more_keys` are further columns to group by.
 pub(super) async fn load(
-    (settings, lake): (&ClientSettings, &LakeAddress),
+    settings: &ClientSettings,
+    lake: &LakeAddress,
     period: DurationMs,
     scope: TrafficScope<'_>,
     more_keys: &[&str],

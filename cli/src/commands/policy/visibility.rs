@@ -46,7 +46,7 @@ pub(crate) async fn run(
         .map_err(|error| Failure::other(error.to_string()))?
         .with_groups_at(Timestamp(now_micros()));
 
-    let seen = column_rows(&policies, (&actor, &database.into()), &known)?;
+    let seen = column_rows(&policies, &actor, &database.into(), &known)?;
     let wanted = |row: &Value| match &column {
         Some(column) => row["column"] == json!(column),
         None => row["holds"] != json!("harmless") || row["sees"] != json!(UNMASKED_LABEL),
@@ -63,13 +63,14 @@ pub(crate) async fn run(
 /// Returns one row per column. Fails if the principal may not connect, or if its masks cannot be determined.
 fn column_rows(
     policies: &Policies,
-    (actor, database): (&Actor, &SimulatedDatabase),
+    actor: &Actor,
+    database: &SimulatedDatabase,
     known: &[ColumnClassification],
 ) -> Result<Vec<Value>> {
     let delegated = default_agent_delegation(actor).map(Into::into);
     let context = RequestContext { delegated, ..RequestContext::at_time(Timestamp(now_micros())) };
     let session =
-        SimulatedSession::connect(policies, (actor, database), &context).map_err(|refusal| {
+        SimulatedSession::connect(policies, actor, database, &context).map_err(|refusal| {
             let reason =
                 if let Verdict::Deny(it) = &refusal.verdict { it.reason.as_str() } else { "" };
             Failure::other(format!(
@@ -144,7 +145,7 @@ mod tests {
             column("salaries", "amount", Some("pii.salary")),
         ];
         let text = |row: Value| format!("{} {}", row["column"], row["sees"]).replace('"', "");
-        Ok(column_rows(&policies, (&actor, &database), &known)?.into_iter().map(text).collect())
+        Ok(column_rows(&policies, &actor, &database, &known)?.into_iter().map(text).collect())
     }
 
     #[test]

@@ -105,8 +105,8 @@ impl SiemReceiver {
         }
 
         let tls = tls_config(stream)?;
-        let http =
-            http_client::builder(url.as_str(), None, ProxyUse::ForHttps).map_err(Failure::other)?;
+        let http = http_client::builder(url.as_str(), None, ProxyUse::ForHttps)
+            .map_err(|error| Failure::other(error.to_string()))?;
         // Each batch gets a new connection, so that an idle one which the receiver closed is no error.
         let http = http.use_preconfigured_tls(tls.clone()).pool_max_idle_per_host(0).build();
 

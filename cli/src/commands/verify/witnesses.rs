@@ -66,7 +66,8 @@ pub(super) async fn ask_all<'p>(
                 WitnessReply::TIMEOUT,
                 WitnessReply::BYTES_MAX,
             )
-            .await;
+            .await
+            .map_err(|error| error.to_string());
             (witness, note, WitnessReply::from_response(response))
         });
         for (witness, note, reply) in futures::future::join_all(calls.collect::<Vec<_>>()).await {

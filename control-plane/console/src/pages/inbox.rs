@@ -208,7 +208,7 @@ pub(crate) async fn show_inbox(
         && !has(InboxView::Waiting)
         && approvals.iter().all(|it| is_own_request(it, &user));
     let view = query.view.unwrap_or(if only_asks { InboxView::Mine } else { InboxView::Waiting });
-    Ok(render_page(&user, &approvals, (&query, view), None).await)
+    Ok(render_page(&user, &approvals, &query, view, None).await)
 }
 
 /// Returns the pending and the recently ended requests that the user may see, oldest first.
@@ -221,7 +221,8 @@ pub(super) async fn load_approvals(user: &SignedInUser) -> PageResult<Vec<v1::Ap
 pub(super) fn render_heading(
     query: &InboxQuery,
     user: &SignedInUser,
-    (approvals, reviews): (&[v1::Approval], &OpenReviews),
+    approvals: &[v1::Approval],
+    reviews: &OpenReviews,
     view: Option<InboxView>,
 ) -> Markup {
     let tabs = InboxView::ALL.map(|tab| {
@@ -244,7 +245,8 @@ pub(super) fn render_heading(
 pub(super) async fn render_page(
     user: &SignedInUser,
     approvals: &[v1::Approval],
-    (query, view): (&InboxQuery, InboxView),
+    query: &InboxQuery,
+    view: InboxView,
     open: Option<(&str, &Markup)>,
 ) -> Page {
     let members = |view: InboxView| {
@@ -261,7 +263,7 @@ pub(super) async fn render_page(
     let open_id = open.as_ref().map(|(id, _)| *id);
     let content = html! {
         .stack.inbox-top.has-request[open.is_some()] {
-            (render_heading(query, user, (approvals, &reviews), Some(view)))
+            (render_heading(query, user, approvals, &reviews, Some(view)))
             @if open.is_none() && view == InboxView::Waiting { (reviews.render_notice()) }
             @if open.is_none() { (query.render_form(view, approvals)) }
         }

@@ -92,7 +92,7 @@ pub(crate) async fn show_reviews(
     let page = ReviewsPage { user: &user };
     let content = html! {
         .stack {
-            (inbox::render_heading(&InboxQuery::default(), &user, (&approvals, &open), None))
+            (inbox::render_heading(&InboxQuery::default(), &user, &approvals, &open, None))
             @if !reply.usage_problem.is_empty() {
                 p.notice.warning { "The last use is not known, because " (Message(&reply.usage_problem)) "." }
             }

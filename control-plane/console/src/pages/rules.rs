@@ -111,7 +111,7 @@ pub(crate) async fn show_rules(Extension(user): CurrentUser) -> PageResult {
         (rule.effect != "hold", !rule.is_recorded, std::cmp::Reverse(usage_of(rule).hits))
     });
 
-    let rows = html! { @for rule in &rules { (render_rule_row(rule, usage_of(rule), (&from, is_complete))) } };
+    let rows = html! { @for rule in &rules { (render_rule_row(rule, usage_of(rule), &from, is_complete)) } };
     let content = html! {
         (view::heading("Rules", &format!("The policy in force, and how often each rule decided in the last {PERIOD_DAYS} days.")))
         (view::render_record_scope_notice(lake.readable_record_scope()))
@@ -133,11 +133,7 @@ pub(crate) async fn show_rules(Extension(user): CurrentUser) -> PageResult {
 }
 
 /// `is_complete` is false if the user may read only some records, so that a rule may have hits elsewhere.
-fn render_rule_row(
-    rule: &v1::Rule,
-    usage: &RuleUsage,
-    (since, is_complete): (&str, bool),
-) -> Markup {
+fn render_rule_row(rule: &v1::Rule, usage: &RuleUsage, since: &str, is_complete: bool) -> Markup {
     let decided = usage.approved + usage.denied;
     let wait = usage.median_wait();
 

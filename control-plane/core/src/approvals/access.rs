@@ -95,21 +95,32 @@ pub(super) fn admin_approval_terms(
 
 pub(super) fn build_access_request(
     state: &ControlState,
-    by: (&ApprovalId, &PrincipalId),
+    id: &ApprovalId,
+    user: &PrincipalId,
     permitted: &PermittedAccess,
 ) -> Result<ApprovalRequest, Refusal> {
     let PermittedAccess { access, reason, rule, terms, basis } = permitted.clone();
     Ok(ApprovalRequest {
         reason,
-        ..base_request_without_sql(state, by, (rule, terms), basis, RequestSubject::Access(access))?
+        ..base_request_without_sql(
+            state,
+            id,
+            user,
+            rule,
+            terms,
+            basis,
+            RequestSubject::Access(access),
+        )?
     })
 }
 
 /// Returns the fields that all requests without a statement share.
 pub(super) fn base_request_without_sql(
     state: &ControlState,
-    (id, user): (&ApprovalId, &PrincipalId),
-    (rule, terms): (RuleId, HoldTerms),
+    id: &ApprovalId,
+    user: &PrincipalId,
+    rule: RuleId,
+    terms: HoldTerms,
     binding_digest: BindingDigest,
     subject: RequestSubject,
 ) -> Result<ApprovalRequest, Refusal> {
@@ -166,7 +177,7 @@ pub(super) fn decide_request(
 
     let access = &permitted.access;
     let who = &user.principal.id;
-    let request = accept_request(build_access_request(state, (id, who), permitted)?)?;
+    let request = accept_request(build_access_request(state, id, who, permitted)?)?;
     check_policy_and_groups_unchanged(state, &request)?;
 
     if request.reason.trim().is_empty()
@@ -193,7 +204,7 @@ pub(super) fn decide_request(
                 "{id} already requests this group; wait for it, or withdraw it with `writ access revoke {id}`"
             )));
         }
-        check_pending_limits(state, (&edge, &request.environment), &user)?;
+        check_pending_limits(state, &edge, &request.environment, &user)?;
     } else if own().filter(|it| it.awaits_review()).count() >= UNREVIEWED_EMERGENCIES_MAX {
         return Err(Refusal::Conflict(format!(
             "{UNREVIEWED_EMERGENCIES_MAX} emergencies of {who} are unreviewed; ask an approver to review them"

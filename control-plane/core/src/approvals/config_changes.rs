@@ -127,7 +127,7 @@ pub(crate) fn decide_approved_change(
 
     let is_granted = voted.iter().any(|it| matches!(it, Event::ApprovalGranted { .. }));
     Ok(if is_granted && change.applies_on_approval() {
-        prepend_grant_use_events(state, at, (id, &needed), events)
+        prepend_grant_use_events(state, at, id, &needed, events)
     } else {
         Vec::new()
     })
@@ -148,13 +148,14 @@ pub(crate) fn consume_grant(
     let Some(Approval { id, .. }) = state.open_config_change_requests(at).find(covers) else {
         return Err(Refusal::NeedsApproval(Box::new(needed)));
     };
-    Ok(prepend_grant_use_events(state, at, (id, &needed), events))
+    Ok(prepend_grant_use_events(state, at, id, &needed, events))
 }
 
 fn prepend_grant_use_events(
     state: &ControlState,
     at: Timestamp,
-    (id, needed): (&ApprovalId, &UnapprovedChange),
+    id: &ApprovalId,
+    needed: &UnapprovedChange,
     events: Vec<Event>,
 ) -> Vec<Event> {
     let used = Event::ApprovalUsed {
@@ -205,8 +206,10 @@ pub(super) fn decide_request(
             .collect(),
         ..base_request_without_sql(
             state,
-            (id, author),
-            (parse_name(TWO_ADMIN_RULE_ID)?, terms),
+            id,
+            author,
+            parse_name(TWO_ADMIN_RULE_ID)?,
+            terms,
             *digest,
             RequestSubject::Config(Box::new(change.clone())),
         )?
@@ -214,11 +217,7 @@ pub(super) fn decide_request(
     check_request(&request)?;
 
     let edge = parse_name(PLACEHOLDER_EDGE_NAME)?;
-    check_pending_limits(
-        state,
-        (&edge, &request.environment),
-        &state.resolve_actor_chain(author)?,
-    )?;
+    check_pending_limits(state, &edge, &request.environment, &state.resolve_actor_chain(author)?)?;
 
     let expires_at = at.plus(request.expires);
     Ok(vec![Event::ApprovalRequested {

@@ -107,7 +107,7 @@ pub(crate) fn decide(
             config_changes::decide_request(state, (actor, at), id, change)
         }
         ApprovalCommand::ObserveService { id, service, duration, reason } => {
-            observe::decide_request(state, (actor, at), (id, service), *duration, reason)
+            observe::decide_request(state, (actor, at), id, service, *duration, reason)
         }
         ApprovalCommand::SuspendTemplate { id } => {
             templates::suspend_outdated_template(state, actor, id)
@@ -193,7 +193,7 @@ fn request_approval(
         return Ok(Vec::new());
     }
 
-    check_pending_limits(state, (edge, &request.environment), &requester)?;
+    check_pending_limits(state, edge, &request.environment, &requester)?;
     if state.approvals.contains_key(id) {
         return Err(Refusal::Conflict(format!("approval {id} already exists; try again")));
     }
@@ -230,7 +230,8 @@ fn request_approval(
 /// else.
 pub(super) fn check_pending_limits(
     state: &ControlState,
-    (edge, environment): (&EdgeId, &EnvironmentName),
+    edge: &EdgeId,
+    environment: &EnvironmentName,
     requester: &Actor,
 ) -> Result<(), Refusal> {
     let person = requester.chain_ids().last().unwrap_or(&requester.principal.id);

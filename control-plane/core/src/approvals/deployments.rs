@@ -206,8 +206,10 @@ fn decide_request(
 
     let common = base_request_without_sql(
         state,
-        (id, &requester.principal.id),
-        (rule.clone(), terms),
+        id,
+        &requester.principal.id,
+        rule.clone(),
+        terms,
         basis,
         RequestSubject::Deployment(Box::new(deployment)),
     )?;
@@ -224,7 +226,7 @@ fn decide_request(
 
     let edge = parse_name(PLACEHOLDER_EDGE_NAME)?;
     let expires_at = at.plus(request.expires);
-    check_pending_limits(state, (&edge, &request.environment), &requester)?;
+    check_pending_limits(state, &edge, &request.environment, &requester)?;
 
     Ok(vec![Event::ApprovalRequested {
         id: id.clone(),

@@ -136,7 +136,7 @@ pub(super) fn claim_grant(
             Some("the template is not granted or has expired")
         }
         RequestSubject::Template(template) => {
-            templates::template_run_refusal_reason(state, at, (approval, template), request)?
+            templates::template_run_refusal_reason(state, at, approval, template, request)?
         }
         RequestSubject::Script(_) => scripts::find_claim_obstacle(approval, at, edge, request),
         RequestSubject::Statement { .. }

@@ -30,7 +30,8 @@ impl ApprovalRequest {
 pub(super) fn decide_request(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
-    (id, service): (&ApprovalId, &PrincipalId),
+    id: &ApprovalId,
+    service: &PrincipalId,
     duration: DurationMs,
     reason: &str,
 ) -> Result<Vec<Event>, Refusal> {
@@ -68,16 +69,12 @@ pub(super) fn decide_request(
         terms: admin_approval_terms(state, administrator)?,
         basis: state.policy_and_groups_digest(service),
     };
-    let mut request = build_access_request(state, (id, service), &permitted)?;
+    let mut request = build_access_request(state, id, service, &permitted)?;
     request.on_behalf_of.push(administrator.clone());
     let request = accept_request(request)?;
 
     let edge = parse_name(PLACEHOLDER_EDGE_NAME)?;
-    check_pending_limits(
-        state,
-        (&edge, &request.environment),
-        &state.resolve_actor_chain(service)?,
-    )?;
+    check_pending_limits(state, &edge, &request.environment, &state.resolve_actor_chain(service)?)?;
 
     let granted = Event::ApprovalGranted { id: id.clone(), usable_until: at.plus(duration) };
     let at_once =

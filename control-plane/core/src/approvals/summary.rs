@@ -16,16 +16,16 @@ const LISTED_NAMES_MAX: usize = 3;
 /// Returns a sentence such as "dana wants to DELETE about 12 of 4,001 rows in orders, in prod".
 #[must_use]
 pub fn describe_request(request: &ApprovalRequest) -> String {
-    describe_with_verbs(request, ("wants to", "wants"))
+    describe_with_verbs(request, "wants to", "wants")
 }
 
 /// Returns the same sentence about a request that is no longer pending.
 #[must_use]
 pub fn describe_past_request(request: &ApprovalRequest) -> String {
-    describe_with_verbs(request, ("asked to", "asked for"))
+    describe_with_verbs(request, "asked to", "asked for")
 }
 
-fn describe_with_verbs(request: &ApprovalRequest, (wants_to, wants): (&str, &str)) -> String {
+fn describe_with_verbs(request: &ApprovalRequest, wants_to: &str, wants: &str) -> String {
     let behalf =
         request.on_behalf_of.last().map(|id| format!(", acting for {},", principal_label(id)));
     let who = principal_label(&request.principal);

@@ -43,7 +43,8 @@ pub(super) fn is_recent_or_unfinished_run(seat: &Waiter, at: Timestamp) -> bool 
 pub(super) fn template_run_refusal_reason(
     state: &ControlState,
     at: Timestamp,
-    (approval, template): (&Approval, &Template),
+    approval: &Approval,
+    template: &Template,
     request: &ApprovalRequest,
 ) -> Result<Option<&'static str>, Refusal> {
     let runs = approval

@@ -87,7 +87,9 @@ fn check_subject(request: &ApprovalRequest) -> Result<(), Refusal> {
         RequestSubject::Script(_) => {
             Err(Refusal::Invalid(format!("a script must have 1 to {STATEMENTS_MAX} statements")))
         }
-        RequestSubject::Template(template) => template.validate().map_err(Refusal::Invalid),
+        RequestSubject::Template(template) => {
+            template.validate().map_err(|error| Refusal::Invalid(error.to_string()))
+        }
         RequestSubject::Deployment(deployment) => {
             super::deployments::validate_request(deployment, &request.reason)
         }

@@ -164,8 +164,9 @@ pub(crate) fn adopt_sensitive_tags(
         effective.get(place)?.tag.as_ref()
     };
 
-    let news =
-        reported.iter().filter(|entry| entry.tag.is_some() && tag(&entry.column) != entry.tag.as_ref());
+    let news = reported
+        .iter()
+        .filter(|entry| entry.tag.is_some() && tag(&entry.column) != entry.tag.as_ref());
     let (overrides, found): (Vec<_>, Vec<_>) =
         news.cloned().partition(|entry| entry.source == ClassificationSource::Override);
     let mut events: Vec<Event> = overrides
@@ -232,8 +233,10 @@ fn split_report_into_events(
 pub(crate) fn decide_override(
     state: &ControlState,
     database: &DatabaseKey,
-    (column, ahead): (&ColumnRef, bool),
-    (tag, is_new_tag): (Option<&Tag>, bool),
+    column: &ColumnRef,
+    ahead: bool,
+    tag: Option<&Tag>,
+    is_new_tag: bool,
     reason: &str,
 ) -> Result<Vec<Event>, Refusal> {
     if !ahead {

@@ -98,8 +98,10 @@ pub(crate) fn decide(
             classifications::decide_override(
                 state,
                 key,
-                (column, *allow_unknown),
-                (tag.as_ref(), *allow_unknown_tag),
+                column,
+                *allow_unknown,
+                tag.as_ref(),
+                *allow_unknown_tag,
                 reason,
             )
         }

@@ -23,7 +23,7 @@ pub(super) fn add_trust(
     if federation.has_trust(trust) {
         return Ok(Vec::new());
     }
-    add_trust_events((state, at), trust)
+    add_trust_events(trust, state, at)
 }
 
 pub(super) fn bootstrap_provider(
@@ -40,7 +40,7 @@ pub(super) fn bootstrap_provider(
     principals::find_principal(state, admin)?;
     let trust = Trust::Provider { name: name.clone(), settings: settings.clone() };
     check_trust(state, &trust)?;
-    let mut events = add_trust_events((state, at), &trust)?;
+    let mut events = add_trust_events(&trust, state, at)?;
     events.push(Event::FirstAdministratorNamed { provider: name.clone(), id: admin.clone() });
     Ok(events)
 }
@@ -135,8 +135,9 @@ fn check_principal_kind(
 
 /// Returns the events that put a checked trust into effect.
 fn add_trust_events(
-    (state, at): (&ControlState, Timestamp),
     trust: &Trust,
+    state: &ControlState,
+    at: Timestamp,
 ) -> Result<Vec<Event>, Refusal> {
     let mut events = vec![Event::TrustAdded { trust: Box::new(trust.clone()), proposal: None }];
     match trust {
@@ -177,7 +178,7 @@ pub(super) fn remove_trust(
     match removal {
         TrustRemoval::Provider { name } => {
             let issuer = &federation.provider(name)?.settings.issuer.url;
-            events.extend(withdraw_mapped_groups((state, at), issuer, |_| true)?);
+            events.extend(withdraw_mapped_groups(issuer, state, at, |_| true)?);
             let users = federation.accounts.iter().filter(|(_, known)| known.issuer == *issuer);
             events.extend(users.map(|(id, _)| Event::TokensEnded { id: id.clone() }));
         }
@@ -188,8 +189,7 @@ pub(super) fn remove_trust(
                 return Err(not_found("group mapping", &name));
             }
             let issuer = &provider.settings.issuer.url;
-            events
-                .extend(withdraw_mapped_groups((state, at), issuer, |granted| granted == mapping)?);
+            events.extend(withdraw_mapped_groups(issuer, state, at, |granted| granted == mapping)?);
         }
         TrustRemoval::ScimToken { provider } => {
             if federation.provider(provider)?.directory.token.is_none() {
@@ -210,8 +210,9 @@ pub(super) fn remove_trust(
 /// Returns the events that take away the groups that users of `issuer` hold through the selected
 /// mappings.
 fn withdraw_mapped_groups(
-    (state, at): (&ControlState, Timestamp),
     issuer: &str,
+    state: &ControlState,
+    at: Timestamp,
     is_withdrawn: impl Fn(&GroupMapping) -> bool,
 ) -> Result<Vec<Event>, Refusal> {
     let accounts =

@@ -49,7 +49,7 @@ pub(super) fn log_in_user(
 
     let id = match state.credentials.federation.user_for_account(issuer, subject) {
         Some(id) => id.clone(),
-        None => choose_id_for_new_account(state, (name, provider), claims)?,
+        None => choose_id_for_new_account(state, name, provider, claims)?,
     };
 
     let mut granted = mappings_allowed_by_scim(state, at, &id, provider.provisioned_mappings(&id));
@@ -79,7 +79,7 @@ pub(super) fn log_in_user(
     let known = state.credentials.federation.accounts.get(&id);
     let account = ExternalAccount { issuer: issuer.clone(), subject: subject.to_owned(), granted };
     if known.is_some() {
-        events.extend(check_name_matches_provider((state, at), (name, provider), &id, claims)?);
+        events.extend(check_name_matches_provider(name, provider, state, at, &id, claims)?);
     }
     if known != Some(&account) {
         events.push(Event::ExternalAccountSet { id: id.clone(), account });
@@ -99,8 +99,10 @@ pub(super) fn log_in_user(
 ///
 /// C7: an administrator can give any name to an account of their own in these ways.
 fn check_name_matches_provider(
-    (state, at): (&ControlState, Timestamp),
-    (name, provider): (&ProviderName, &IdentityProvider),
+    name: &ProviderName,
+    provider: &IdentityProvider,
+    state: &ControlState,
+    at: Timestamp,
     id: &PrincipalId,
     claims: &Claims,
 ) -> Result<Option<Event>, Refusal> {
@@ -144,7 +146,8 @@ fn check_name_matches_provider(
 /// exception is the first administrator, once.
 fn choose_id_for_new_account(
     state: &ControlState,
-    (name, provider): (&ProviderName, &IdentityProvider),
+    name: &ProviderName,
+    provider: &IdentityProvider,
     claims: &Claims,
 ) -> Result<PrincipalId, Refusal> {
     let id = provider.user_id(claims)?;

@@ -95,7 +95,8 @@ impl ControlState {
 
 pub(crate) fn invite(
     state: &ControlState,
-    (actor, at): (&ActorName, Timestamp),
+    actor: &ActorName,
+    at: Timestamp,
     hash: EventHash,
     id: &PrincipalId,
     expires_at: Timestamp,
@@ -130,7 +131,8 @@ pub(crate) fn invite(
 /// Redeems an invitation and registers `key` as a login key. `actor` must be the invited user.
 pub(crate) fn redeem(
     state: &ControlState,
-    (actor, at): (&ActorName, Timestamp),
+    actor: &ActorName,
+    at: Timestamp,
     hash: EventHash,
     key: &TokenKey,
 ) -> Result<Vec<Event>, Refusal> {
@@ -201,7 +203,8 @@ fn has_small_order(key: &[u8]) -> bool {
 /// tokens by logging in.
 pub(crate) fn issue_service_or_agent_token(
     state: &ControlState,
-    (actor, at): (&ActorName, Timestamp),
+    actor: &ActorName,
+    at: Timestamp,
     issued: &IssuedToken,
 ) -> Result<Vec<Event>, Refusal> {
     let id = &issued.principal;

@@ -129,19 +129,21 @@ pub(crate) fn decide(
         }
         IdentityCommand::SetPassword { id, salt, keys, environments } => {
             in_person()?;
-            password::set(state, id, (*salt, keys), environments)
+            password::set(state, id, *salt, keys, environments)
         }
         IdentityCommand::RemovePassword { id, number } => {
             administers()?;
             password::remove(state, id, *number)
         }
         IdentityCommand::Invite { hash, principal, expires_at } => {
-            invitation::invite(state, by, *hash, principal, *expires_at)
+            invitation::invite(state, actor, at, *hash, principal, *expires_at)
         }
-        IdentityCommand::UseInvitation { hash, key } => invitation::redeem(state, by, *hash, key),
+        IdentityCommand::UseInvitation { hash, key } => {
+            invitation::redeem(state, actor, at, *hash, key)
+        }
         IdentityCommand::IssueToken { token } => match &token.delegation {
             Some(delegation) => delegations::start(state, by, token, &delegation.terms),
-            None => invitation::issue_service_or_agent_token(state, by, token),
+            None => invitation::issue_service_or_agent_token(state, actor, at, token),
         },
         IdentityCommand::RevokeToken { id } => tokens::revoke(state, actor, at, id),
         IdentityCommand::Review { accounts } => review::decide_access_review(state, by, accounts),

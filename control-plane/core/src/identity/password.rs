@@ -109,7 +109,8 @@ pub struct ServicePasswords {
 pub(crate) fn set(
     state: &ControlState,
     id: &PrincipalId,
-    (salt, keys): (Salt, &SealedKeys),
+    salt: Salt,
+    keys: &SealedKeys,
     environments: &BTreeSet<EnvironmentName>,
 ) -> Result<Vec<Event>, Refusal> {
     find_principal(state, id)?;

@@ -72,7 +72,8 @@ impl ControlState {
     /// Fails unless `actor` may close `alert`.
     pub fn check_may_close_alert(
         &self,
-        (actor, at): (&ActorName, Timestamp),
+        actor: &ActorName,
+        at: Timestamp,
         alert: &Alert,
     ) -> Result<(), Refusal> {
         let id = require_group_member(self, actor, &[GROUP_ADMINS, GROUP_AUDITORS])?;
@@ -125,16 +126,16 @@ pub(super) fn decide_findings(
 
 pub(super) fn decide_close(
     state: &ControlState,
-    context: CommandContext<'_>,
+    (actor, at): CommandContext<'_>,
     number: u64,
     reason: &str,
 ) -> Result<Vec<Event>, Refusal> {
-    require_group_member(state, context.0, &[GROUP_ADMINS, GROUP_AUDITORS])?;
+    require_group_member(state, actor, &[GROUP_ADMINS, GROUP_AUDITORS])?;
     let alert = state.alert(number)?;
     if let Some(closed) = &alert.closed {
         return Err(Refusal::Conflict(format!("{} has already closed alert {number}", closed.by)));
     }
-    state.check_may_close_alert(context, alert)?;
+    state.check_may_close_alert(actor, at, alert)?;
     check_length("the reason", reason)?;
     if reason.trim().is_empty() {
         return Err(Refusal::Invalid("give a reason for closing the alert".to_owned()));

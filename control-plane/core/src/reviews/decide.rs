@@ -42,9 +42,9 @@ pub(crate) fn decide(
             Ok(start_events(state, at))
         }
         ReviewCommand::Decide { membership, keep, note, usage, unrestricted_in } => {
-            state.check_may_review((actor, at), &membership.id, &membership.group)?;
+            state.check_may_review(actor, at, &membership.id, &membership.group)?;
             check_length("the note", note)?;
-            decide_item(state, at, membership, (*keep, note, *usage), *unrestricted_in)
+            decide_item(state, at, membership, *keep, note, *usage, *unrestricted_in)
         }
     }
 }
@@ -96,7 +96,9 @@ fn decide_item(
     state: &ControlState,
     at: Timestamp,
     Membership { id, group }: &Membership,
-    (keep, note, usage): (bool, &str, Option<MembershipUsage>),
+    keep: bool,
+    note: &str,
+    usage: Option<MembershipUsage>,
     unrestricted_in: Option<BindingDigest>,
 ) -> Result<Vec<Event>, Refusal> {
     let item = state.log.reviews.item(id, group).ok_or_else(|| Refusal::NotFound {
@@ -143,7 +145,8 @@ impl ControlState {
     /// Fails unless `actor` may decide on the membership of `member` in `group`. Administrators can stand in for any reviewer.
     pub fn check_may_review(
         &self,
-        (actor, at): (&ActorName, Timestamp),
+        actor: &ActorName,
+        at: Timestamp,
         member: &PrincipalId,
         group: &GroupName,
     ) -> Result<(), Refusal> {

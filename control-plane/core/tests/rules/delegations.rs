@@ -11,7 +11,7 @@ use crate::world::*;
 
 const HOUR: u64 = 3_600_000;
 
-fn delegate(world: &World, (from, to): (&str, &str), purpose: &str, valid_ms: u64) -> Command {
+fn delegate(world: &World, from: &str, to: &str, purpose: &str, valid_ms: u64) -> Command {
     let expires_at = world.now.plus(DurationMs(valid_ms));
     let terms = Delegation {
         id: "dlg-1".parse().expect("an id"),
@@ -31,7 +31,7 @@ fn delegate(world: &World, (from, to): (&str, &str), purpose: &str, valid_ms: u6
 /// Returns a request by the agent of Ben, who is a DBA and not the agent's sponsor.
 fn pending_agent_request(change: impl FnOnce(&mut ApprovalRequest)) -> (World, ApprovalId) {
     let mut world = World::new();
-    world.ok(person("user:ben"), delegate(&world, ("user:ben", "agent:copilot"), "clean up", HOUR));
+    world.ok(person("user:ben"), delegate(&world, "user:ben", "agent:copilot", "clean up", HOUR));
     let delegation =
         RequestDelegation { id: "dlg-1".parse().expect("an id"), purpose: "clean up".into() };
     let mut request = request("agent:copilot", &["user:ben"]);
@@ -60,7 +60,7 @@ fn approve(id: &ApprovalId) -> Command {
 #[test]
 fn only_a_user_delegates_and_only_in_their_own_name() {
     let mut world = World::new();
-    for (actor, chain, purpose, valid_ms) in [
+    for (actor, (from, to), purpose, valid_ms) in [
         ("user:admin", ("user:ben", "agent:copilot"), "x", HOUR),
         ("agent:copilot", ("user:dana", "agent:copilot"), "x", HOUR),
         ("service:batch", ("service:batch", "agent:copilot"), "x", HOUR),
@@ -68,9 +68,9 @@ fn only_a_user_delegates_and_only_in_their_own_name() {
         ("user:ben", ("user:ben", "agent:copilot"), " ", HOUR),
         ("user:ben", ("user:ben", "agent:copilot"), "x", 25 * HOUR),
     ] {
-        world.refused(person(actor), delegate(&world, chain, purpose, valid_ms));
+        world.refused(person(actor), delegate(&world, from, to, purpose, valid_ms));
     }
-    world.ok(person("user:ben"), delegate(&world, ("user:ben", "agent:copilot"), "x", HOUR));
+    world.ok(person("user:ben"), delegate(&world, "user:ben", "agent:copilot", "x", HOUR));
 }
 
 #[test]

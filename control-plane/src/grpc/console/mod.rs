@@ -72,8 +72,7 @@ impl ConsoleService for ConsoleRpcs {
         let (database, job) = self.0.query_job(&caller, first)?;
         let edges = self.0.fleet.edges_for_query(&self.0.leader.state(), &database);
         let id = self.0.ids.new_secret("query");
-        let claimed =
-            self.0.queries.find_edge(&self.0.connections, (id, caller.id()), edges).await?;
+        let claimed = self.0.queries.find_edge(&self.0.connections, id, caller.id(), edges).await?;
         Ok(Response::new(claimed.run(job, requests, self.0.stop.clone())))
     }
 }
@@ -84,7 +83,8 @@ impl AdminHandler {
         &self,
         state: &'s ControlState,
         caller: &Caller,
-        (proof, name): (&str, &str),
+        proof: &str,
+        name: &str,
     ) -> Result<&'s Environment, Status> {
         self.verify_console_proof(proof)?;
         if caller.id().kind() != PrincipalKind::User {
@@ -107,7 +107,7 @@ impl AdminHandler {
         let audience = Audience::Edge(environment.name.clone());
         let now = self.leader.now();
         let id = caller.login_id().map_or_else(|| self.ids.new_id("tok", now), str::to_owned);
-        let mut claims = TokenClaims::new(caller.actor(), None, audience, (now, expires_at), id);
+        let mut claims = TokenClaims::new(caller.actor(), None, audience, now, expires_at, id);
         claims.authentication = caller.authentication_facts().cloned();
         self.sign_for_caller(caller, &claims).map_err(|error| Status::internal(error.to_string()))
     }
@@ -132,7 +132,7 @@ impl AdminHandler {
         let state = self.leader.state();
         let now = self.leader.now();
 
-        let environment = self.console_environment(&state, caller, (console, environment))?;
+        let environment = self.console_environment(&state, caller, console, environment)?;
         if !environment.console.connect {
             return Err(Status::permission_denied(format!(
                 "the console issues no tokens for {}; connect with `writ connect`",
@@ -160,7 +160,7 @@ impl AdminHandler {
     ) -> Result<(writ_model::config::Database, v1::QueryJob), Status> {
         let v1::QueryRequest { console, environment, database, client_address, work } = request;
         let state = self.leader.state();
-        let environment = self.console_environment(&state, caller, (&console, &environment))?;
+        let environment = self.console_environment(&state, caller, &console, &environment)?;
         if !environment.console.query {
             return Err(Status::permission_denied(format!(
                 "the query page is off in {}; an administrator can set `console_query: true` for that environment",

@@ -49,8 +49,8 @@ impl AdminHandler {
                 "{user} cannot use the console; only users can"
             )));
         }
-        let token = (token, caller.token_expires_at());
-        let (code, expires_at) = self.issue_one_time_code(caller, token, String::new())?;
+        let (code, expires_at) =
+            self.issue_one_time_code(caller, token, caller.token_expires_at(), String::new())?;
         let url = format!("{console}/login/link?code={code}");
         Ok(v1::ConsoleLink { url, expires_at_micros: expires_at.0 })
     }
@@ -59,7 +59,8 @@ impl AdminHandler {
     pub(crate) fn issue_one_time_code(
         &self,
         caller: &Caller,
-        (token, token_expires_at): (&str, Timestamp),
+        token: &str,
+        token_expires_at: Timestamp,
         oauth_binding: String,
     ) -> Result<(String, Timestamp), Status> {
         let user = caller.id().clone();

@@ -64,7 +64,8 @@ impl AdminHandler {
         let permitted = self.visibility.compiled_policies(&state)?.decide_deployment(
             &subject,
             deployment.duration,
-            (now, &amr),
+            now,
+            &amr,
         );
         let (rules, terms) = permitted
             .map_err(|it| Status::permission_denied(format!("{}; {}", it.reason, it.next_step)))?;
@@ -142,7 +143,8 @@ impl AdminHandler {
                     caller.actor(),
                     None,
                     audience,
-                    (now, terms.expires_at),
+                    now,
+                    terms.expires_at,
                     id.to_string(),
                 )
             };

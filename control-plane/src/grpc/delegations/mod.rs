@@ -73,7 +73,7 @@ impl AdminHandler {
             // Policy sees how the person logged in, as it does in the person's own sessions.
             authentication: caller.authentication_facts().cloned(),
             delegation: Some(terms),
-            ..TokenClaims::new(&actor, None, audience, (now, issued.expires_at), issued.id)
+            ..TokenClaims::new(&actor, None, audience, now, issued.expires_at, issued.id)
         };
         let token =
             self.sign_for_caller(caller, &claims).map_err(|e| Status::internal(e.to_string()))?;
@@ -82,7 +82,7 @@ impl AdminHandler {
             return Ok(v1::StartDelegationReply { delegation, token, code: String::new() });
         }
         let (code, _) =
-            self.issue_one_time_code(caller, (&token, issued.expires_at), oauth_binding)?;
+            self.issue_one_time_code(caller, &token, issued.expires_at, oauth_binding)?;
         Ok(v1::StartDelegationReply { delegation, token: String::new(), code })
     }
 

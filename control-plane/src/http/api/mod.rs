@@ -179,7 +179,9 @@ impl RouteHandler {
         }
         let mut reply =
             client.unary(request, path, DynamicCodec(method.output())).await?.into_inner();
-        let next = page.zip(route.list).map(|(page, list)| page.trim_to_page(&mut reply, list));
+        let next = page
+            .zip(route.list)
+            .map(|(page, (list, key_fields))| page.trim_to_page(&mut reply, list, key_fields));
         let mut reply = to_json(&reply)?;
         if let Some((reply, next)) = reply.as_object_mut().zip(next) {
             reply.insert("next_page_token".to_owned(), next.into());

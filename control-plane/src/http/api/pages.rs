@@ -51,7 +51,8 @@ impl PageRequest {
     pub(super) fn trim_to_page(
         &self,
         reply: &mut DynamicMessage,
-        (list, key_fields): (&str, &[&str]),
+        list: &str,
+        key_fields: &[&str],
     ) -> String {
         let Some(items) = reply.get_field_by_name_mut(list).and_then(Value::as_list_mut) else {
             return String::new();

@@ -104,9 +104,11 @@ impl SlackApi<'_> {
             Url::parse(&format!("{}{method}", self.target.api_url)).map_err(|it| it.to_string())?;
         let headers = vec![("authorization", format!("Bearer {token}"))];
         let response =
-            http::post((url, self.allow_private), headers, body.to_string(), self.now).await?;
+            http::post(url, self.allow_private, headers, body.to_string(), self.now).await?;
 
-        let answer = http_client::read_body(response, ANSWER_BYTES_MAX).await?;
+        let answer = http_client::read_body(response, ANSWER_BYTES_MAX)
+            .await
+            .map_err(|error| error.to_string())?;
         let answer: Value = serde_json::from_slice(&answer)
             .map_err(|_| format!("the answer to {method} is not JSON"))?;
         if answer["ok"] == true {
@@ -168,7 +170,8 @@ impl SlackApi<'_> {
     /// Shows a message in a Slack channel to one user only.
     pub(super) async fn post_ephemeral(
         self,
-        (conversation, user): (&str, &str),
+        conversation: &str,
+        user: &str,
         message: &Value,
     ) -> Result<(), DeliveryError> {
         let body = json!({ "channel": conversation, "user": user, "text": message["text"], "blocks": message["blocks"] });

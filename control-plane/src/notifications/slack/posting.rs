@@ -79,7 +79,8 @@ pub(in crate::notifications) struct PostingMemory {
 /// Makes one attempt at a delivery.
 pub(in crate::notifications) async fn deliver(
     notifier: &Notifier,
-    (channel, api): (&Channel, SlackApi<'_>),
+    channel: &Channel,
+    api: SlackApi<'_>,
     delivery: &SlackDelivery,
     memory: &mut PostingMemory,
 ) -> Result<(), DeliveryError> {
@@ -97,7 +98,7 @@ pub(in crate::notifications) async fn deliver(
             let content =
                 render_request(&state, approval, link(id).as_deref(), notifier.leader.log_time());
             if content != memory.last_sent {
-                post_or_update(notifier, (channel, api, workspace), approval, &content).await?;
+                post_or_update(notifier, channel, api, workspace, approval, &content).await?;
                 memory.last_sent = content;
             }
             return Ok(());
@@ -132,11 +133,13 @@ pub(in crate::notifications) async fn deliver(
 
 async fn post_or_update(
     notifier: &Notifier,
-    (channel, api, workspace): (&Channel, SlackApi<'_>, &String),
+    channel: &Channel,
+    api: SlackApi<'_>,
+    workspace: &str,
     approval: &Approval,
     content: &Value,
 ) -> Result<(), DeliveryError> {
-    let is_own = |it: &&SlackMessage| it.channel == channel.name && it.workspace == *workspace;
+    let is_own = |it: &&SlackMessage| it.channel == channel.name && it.workspace == workspace;
     if let Some(posted) = approval.slack_messages.iter().find(is_own) {
         return api.update_message(posted, content).await;
     }
@@ -147,7 +150,7 @@ async fn post_or_update(
 
     let message = SlackMessage {
         channel: channel.name.clone(),
-        workspace: workspace.clone(),
+        workspace: workspace.to_owned(),
         conversation,
         ts,
     };

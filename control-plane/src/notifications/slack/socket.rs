@@ -171,8 +171,9 @@ impl AppListener {
                     let click = &envelope["payload"];
                     let refusal = handle_click(&notifier, &workspace, click).await?;
                     let api = SlackApi { target: &target, allow_private, now: notifier.leader.now() };
-                    let to = (text_at(click, "/container/channel_id"), text_at(click, "/user/id"));
-                    if let Err(error) = api.post_ephemeral(to, &refusal).await {
+                    let conversation = text_at(click, "/container/channel_id");
+                    let user = text_at(click, "/user/id");
+                    if let Err(error) = api.post_ephemeral(conversation, user, &refusal).await {
                         tracing::warn!(%error, "could not tell a Slack user that a vote was refused");
                     }
                     None

@@ -74,7 +74,8 @@ impl LimitedRoles {
     #[must_use]
     pub fn misconfiguration_denial(
         &self,
-        (database, catalog): (&Database, &Catalog),
+        database: &Database,
+        catalog: &Catalog,
         kind: LoginKind,
         facts: &StatementFacts,
     ) -> Option<Denial> {

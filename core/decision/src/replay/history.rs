@@ -83,7 +83,8 @@ impl PolicyHistory {
         &mut self,
         change: DecisionInputEvent,
         epoch: u64,
-        (at_micros, actor): (i64, String),
+        at_micros: i64,
+        actor: String,
     ) {
         use DecisionInputEvent as E;
         match change {

@@ -332,7 +332,7 @@ impl RecordedDecision<'_> {
         context: &RequestContext,
     ) -> ReplayedDecision {
         let refused = ReplayedDecision::refused;
-        let session = match SimulatedSession::connect(policies, (actor, self.database), context) {
+        let session = match SimulatedSession::connect(policies, actor, self.database, context) {
             Ok(session) => session,
             Err(decision) => return refused(*decision),
         };

@@ -140,7 +140,8 @@ pub(crate) struct RecordFold<'s> {
 impl<'s> RecordFold<'s> {
     /// Creates a fold that also keeps the Merkle root at each size in `borders`.
     pub(crate) fn new(
-        (options, format): (&'s ExportOptions, u32),
+        options: &'s ExportOptions,
+        format: u32,
         seals: &CheckpointRange,
         mut borders: BTreeSet<u64>,
     ) -> Self {
@@ -251,7 +252,7 @@ impl<'s> RecordFold<'s> {
             }
             RecordBody::Outcome(outcome) => self.statements.apply_outcome(at, &outcome),
             RecordBody::SessionOpened(opened) if at < settings.period_end => {
-                self.sessions.on_session_opened(&mut self.names, (at, index), &opened, in_period);
+                self.sessions.on_session_opened(&mut self.names, at, index, &opened, in_period);
             }
             RecordBody::SessionClosed(closed) => {
                 self.sessions.on_session_closed(at, &closed.session)
@@ -267,7 +268,7 @@ impl<'s> RecordFold<'s> {
                 })
             }
             RecordBody::Question(query) if at < settings.period_end => {
-                self.add_lake_query((at, index), &query, in_period);
+                self.add_lake_query(at, index, &query, in_period);
             }
             RecordBody::ControlEvent(body) if at < settings.period_end => {
                 self.events.push(TimedEvent { at, body });
@@ -295,7 +296,8 @@ impl<'s> RecordFold<'s> {
 
     fn add_lake_query(
         &mut self,
-        (time, lake_index): (Moment, u64),
+        time: Moment,
+        lake_index: u64,
         query: &LakeQuery,
         in_period: bool,
     ) {

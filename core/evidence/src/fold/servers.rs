@@ -103,12 +103,7 @@ impl ServerFold {
                 let to = from.start_of_day().plus_micros(DAY_US).min(settings.period_end);
                 let day =
                     names.intern(from.start_of_day().to_string().get(..10).unwrap_or_default());
-                rows.push(reconcile_daily_connections(
-                    &segments,
-                    (from, to),
-                    database.clone(),
-                    day,
-                ));
+                rows.push(reconcile_daily_connections(&segments, from, to, database.clone(), day));
                 from = to;
             }
         }
@@ -288,7 +283,8 @@ fn tighten_bypass_bounds(segment: &mut [BypassBounds]) {
 
 fn reconcile_daily_connections(
     segments: &[Vec<BypassBounds>],
-    (from, to): (Moment, Moment),
+    from: Moment,
+    to: Moment,
     database: crate::text::SharedStr,
     day: crate::text::SharedStr,
 ) -> ServerDay {

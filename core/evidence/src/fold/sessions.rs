@@ -30,7 +30,8 @@ impl<'s> SessionFold<'s> {
     pub(super) fn on_session_opened(
         &mut self,
         names: &mut StringInterner,
-        (at, index): (Moment, u64),
+        at: Moment,
+        index: u64,
         opened: &SessionOpened,
         in_period: bool,
     ) {

@@ -341,7 +341,7 @@ fn fold_and_verify_records(
     verdict: &mut VerificationReport,
 ) -> Option<Evidence> {
     let anchored = trusted.anchors.iter().map(|anchor| anchor.records).collect();
-    let mut fold = RecordFold::new((&manifest.setup, manifest.format), seals, anchored);
+    let mut fold = RecordFold::new(&manifest.setup, manifest.format, seals, anchored);
     if let Err(error) = feed_records_to_fold(files, &mut fold) {
         verdict.add_failure(RECORDS_FILE, error);
         return None;

@@ -174,7 +174,7 @@ fn a_records_file_from_another_pack_is_detected() {
     let (mut other, first, _) = Lake::sample_quarter();
     other.run_statement(intent("another", "user:dana"), 1);
     let last = other.sign_checkpoint();
-    let (other, _) = Pack::export(&other, (&first, &last), &export_options(false), [].into());
+    let (other, _) = Pack::export(&other, &first, &last, &export_options(false), [].into());
     assert_eq!(other.verify().findings, [], "the control");
     let mut pack = whole.clone();
     pack.0.insert("records.jsonl.gz".to_owned(), other.0["records.jsonl.gz"].clone());
@@ -196,7 +196,7 @@ fn slow_a_rewritten_and_re_signed_history_fails_the_anchor_check() {
         assert_eq!(code, i32::from(!findings.is_empty()), "{findings:?}: {text}");
         findings.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
     };
-    let (pack, _) = Pack::export(&lake, (&first, &last), &export_options(false), [].into());
+    let (pack, _) = Pack::export(&lake, &first, &last, &export_options(false), [].into());
     assert_eq!(check(&pack, &lake.key, &anchor), "", "the control");
     // Whoever has the key rebuilds all of it, with one record less at the begin.
     let mut forged = Lake::starting_on("2026-01-10");
@@ -208,13 +208,12 @@ fn slow_a_rewritten_and_re_signed_history_fails_the_anchor_check() {
     forged.advance_to("2026-07-01T08:00");
     forged.record_failed_login("x");
     let its_last = forged.sign_checkpoint();
-    let (pack, _) =
-        Pack::export(&forged, (&its_first, &its_last), &export_options(false), [].into());
+    let (pack, _) = Pack::export(&forged, &its_first, &its_last, &export_options(false), [].into());
     assert_eq!(pack.verify().findings, [], "by itself it is sound");
     let found = check(&pack, &lake.key, &anchor);
     assert!(found.contains("its history was rewritten"), "{found}");
     // Another key is told as well, and an anchor that no subtree ends at.
-    let (pack, _) = Pack::export(&lake, (&first, &last), &export_options(false), [].into());
+    let (pack, _) = Pack::export(&lake, &first, &last, &export_options(false), [].into());
     let other = SigningKey::from_seed(&[9; 32]).expect("a seed");
     let keys = [other.public_key()];
     let version = VERSION;
@@ -254,7 +253,7 @@ fn an_anchor_before_the_period_verifies_only_if_given_at_export() {
     let anchors = [anchor];
     let check = |borders: &[u64]| {
         let borders = borders.iter().copied().collect();
-        let (pack, _) = Pack::export(&whole, (&first, &last), &export_options(false), borders);
+        let (pack, _) = Pack::export(&whole, &first, &last, &export_options(false), borders);
         let trusted =
             TrustRoots { keys: &[], anchors: &anchors, witnesses: None, version: VERSION };
         verify(&pack, &trusted).expect("read").findings
@@ -372,7 +371,7 @@ fn slow_a_forged_record_that_keeps_the_original_leaf_hash_is_detected() {
     let (lake, first, last) = lake_with_all_events();
     for with_text in [false, true] {
         let (whole, evidence) =
-            Pack::export(&lake, (&first, &last), &export_options(with_text), [].into());
+            Pack::export(&lake, &first, &last, &export_options(with_text), [].into());
         assert_eq!(whole.verify().findings, [], "the control");
         let (code, text) = run_script(&whole, &[]);
         assert_eq!(code, 0, "the control: {text}");
@@ -418,8 +417,8 @@ fn slow_a_forged_record_that_keeps_the_original_leaf_hash_is_detected() {
         }
     }
     // What a pack leaves out is left out of all: whole texts stand beside no hash.
-    let (with_text, _) = Pack::export(&lake, (&first, &last), &export_options(true), [].into());
-    let (without, _) = Pack::export(&lake, (&first, &last), &export_options(false), [].into());
+    let (with_text, _) = Pack::export(&lake, &first, &last, &export_options(true), [].into());
+    let (without, _) = Pack::export(&lake, &first, &last, &export_options(false), [].into());
     for ((kind, whole, _), (_, _, line)) in
         first_record_per_kind(&with_text).into_iter().zip(first_record_per_kind(&without))
     {
@@ -446,7 +445,7 @@ fn slow_a_period_not_enclosed_by_its_checkpoints_is_detected() {
         let mut setup = export_options(false);
         setup.settings.period_start = start;
         setup.settings.period_end = end;
-        let (pack, _) = Pack::export(&lake, (&first, &last), &setup, [].into());
+        let (pack, _) = Pack::export(&lake, &first, &last, &setup, [].into());
         assert_detected("a longer period", &pack, "records.jsonl.gz", says);
     }
 }
@@ -456,14 +455,14 @@ fn an_early_outcome_cutoff_in_the_manifest_is_detected() {
     let (lake, first, last) = Lake::sample_quarter();
     let mut setup = export_options(false);
     setup.settings.outcome_before = hours_after("2026-04-02", 0);
-    let (pack, _) = Pack::export(&lake, (&first, &last), &setup, [].into());
+    let (pack, _) = Pack::export(&lake, &first, &last, &setup, [].into());
     assert_detected("an early limit", &pack, "manifest.json", "outcome_before");
 }
 
 #[test]
 fn a_forged_value_in_any_column_of_any_table_is_detected() {
     let (lake, first, last) = lake_with_all_events();
-    let (whole, _) = Pack::export(&lake, (&first, &last), &export_options(true), [].into());
+    let (whole, _) = Pack::export(&lake, &first, &last, &export_options(true), [].into());
     let mut pack = whole.clone();
     let mut changed = Vec::new();
     for shape in TABLE_SCHEMAS {
@@ -528,8 +527,7 @@ fn slow_an_omitted_event_before_the_period_must_be_reported_as_a_gap() {
         |bytes: &Vec<u8>| Record::decode(bytes).is_ok_and(|r| r.body.kind() == "control_event");
     let mut events = lake.records.iter_mut().filter(|r| r.bytes.as_ref().is_some_and(is_event));
     events.nth(1).expect("an event").bytes = None;
-    let (mut pack, _) =
-        Pack::export(&lake, (&first, &last), &export_options(false), BTreeSet::new());
+    let (mut pack, _) = Pack::export(&lake, &first, &last, &export_options(false), BTreeSet::new());
     assert_eq!(run_script(&pack, &[]).0, 0, "the control: it says so");
     let mut results: Value = serde_json::from_str(&pack.read_text("results.json")).expect("JSON");
     assert!(

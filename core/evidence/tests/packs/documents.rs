@@ -96,7 +96,8 @@ fn export_fedramp(
         setup.settings.period_end = hours_after("2026-04-01", 24 * (day + 1));
         setup.settings.outcome_before = setup.settings.period_end;
     }
-    Pack::export(lake, seals, &setup, [].into())
+    let (first, last) = seals;
+    Pack::export(lake, first, last, &setup, [].into())
 }
 
 #[test]

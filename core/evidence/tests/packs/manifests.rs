@@ -79,7 +79,7 @@ fn slow_a_pack_built_with_invalid_export_options_is_rejected() {
     for (number, change) in changes.into_iter().enumerate() {
         let mut setup = export_options(false);
         change(&mut setup);
-        let pack = Pack::export(&lake, (&first, &last), &setup, [].into()).0;
+        let pack = Pack::export(&lake, &first, &last, &setup, [].into()).0;
         assert_detected(&format!("change {number}"), &pack, MANIFEST_FILE, "");
     }
 }
@@ -88,7 +88,7 @@ fn slow_a_pack_built_with_invalid_export_options_is_rejected() {
 fn slow_a_forged_report_is_detected_in_a_pack_from_another_writ_version() {
     let (lake, first, last) = Lake::sample_quarter();
     let setup = ExportOptions { writ_version: "writ 9".to_owned(), ..export_options(false) };
-    let whole = Pack::export(&lake, (&first, &last), &setup, [].into()).0;
+    let whole = Pack::export(&lake, &first, &last, &setup, [].into()).0;
     assert_eq!((whole.verify().findings, run_script(&whole, &[]).0), (vec![], 0), "the control");
     let pack = with_file(&whole, "report.html", b"Exceptions: none\n".into());
     assert_detected("another report", &pack, "report.html", "");

@@ -22,7 +22,7 @@ fn export_quarter(during: impl FnOnce(&mut Lake)) -> Evidence {
     during(&mut lake);
     lake.advance_to("2026-07-01T08:00");
     let last = lake.sign_checkpoint();
-    let (pack, evidence) = Pack::export(&lake, (&first, &last), &export_options(false), [].into());
+    let (pack, evidence) = Pack::export(&lake, &first, &last, &export_options(false), [].into());
     assert_eq!(pack.verify().findings, []);
     let (code, text) = run_script(&pack, &[]);
     assert_eq!(code, 0, "{text}");
@@ -165,7 +165,7 @@ fn slow_responses_appear_in_every_report_and_cannot_be_edited_there() {
         response("bulk", "", "Not an exception."),
     ];
     let options = ExportOptions { responses, ..export_options(false) };
-    let (pack, evidence) = Pack::export(&lake, (&first, &last), &options, [].into());
+    let (pack, evidence) = Pack::export(&lake, &first, &last, &options, [].into());
     let answered: Vec<usize> = evidence.answered_items().iter().map(|it| it.2.len()).collect();
     assert_eq!(answered, [1, 1, 0]);
     assert!(pack.read_text("report.html").contains("Management has responded to 2 of 6."));

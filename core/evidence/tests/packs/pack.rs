@@ -62,7 +62,8 @@ impl Pack {
     /// Exports a lake between two checkpoints.
     pub(crate) fn export(
         lake: &Lake,
-        (first, last): (&SignedCheckpoint, &SignedCheckpoint),
+        first: &SignedCheckpoint,
+        last: &SignedCheckpoint,
         setup: &ExportOptions,
         borders: BTreeSet<u64>,
     ) -> (Self, Evidence) {
@@ -99,7 +100,7 @@ impl Pack {
 
     pub(crate) fn sample_quarter(with_text: bool) -> (Self, Evidence) {
         let (lake, first, last) = Lake::sample_quarter();
-        Self::export(&lake, (&first, &last), &export_options(with_text), BTreeSet::new())
+        Self::export(&lake, &first, &last, &export_options(with_text), BTreeSet::new())
     }
 
     pub(crate) fn verify(&self) -> VerificationReport {

@@ -372,7 +372,7 @@ fn random_pack(seed: u64) -> (Pack, Evidence) {
             setup.responses.push(response(test, item, text));
         }
     }
-    Pack::export(&lake, (&first, &last), &setup, [].into())
+    Pack::export(&lake, &first, &last, &setup, [].into())
 }
 
 /// Returns the cases of the script's SQL that `evidence` exercises.

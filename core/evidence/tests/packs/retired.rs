@@ -12,7 +12,7 @@ fn a_pack_verifies_after_retention_and_reports_the_missing_events() {
     let mut frontier = MerkleFrontier::default();
     lake.records.drain(..37).for_each(|record| frontier.push(record.leaf));
     lake.deleted_frontier = Some(frontier);
-    let (pack, evidence) = Pack::export(&lake, (&first, &last), &export_options(false), [].into());
+    let (pack, evidence) = Pack::export(&lake, &first, &last, &export_options(false), [].into());
     assert_eq!(pack.verify().findings, []);
     // Who there was is known by events, and the first of them went too.
     assert!(evidence.completeness_gaps()[0].contains("events 1 to 5 are missing"));
@@ -26,7 +26,7 @@ fn omitted_events_are_reported_as_a_completeness_gap() {
     // Whoever exports may hide records from before the period, and not that there are any.
     let hidden = lake.records.iter_mut().find(|record| record.index == 2).expect("an event");
     hidden.bytes = None;
-    let (pack, evidence) = Pack::export(&lake, (&first, &last), &export_options(false), [].into());
+    let (pack, evidence) = Pack::export(&lake, &first, &last, &export_options(false), [].into());
     assert_eq!(pack.verify().findings, []);
     assert!(
         evidence.completeness_gaps()[0].contains("events 3 to 3"),

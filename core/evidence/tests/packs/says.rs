@@ -95,7 +95,7 @@ fn slow_detachable_records_verify_with_and_without_their_sql_text() {
     let (lake, first, last) = Lake::build_quarter(true);
     for with_text in [false, true] {
         let (pack, evidence) =
-            Pack::export(&lake, (&first, &last), &export_options(with_text), [].into());
+            Pack::export(&lake, &first, &last, &export_options(with_text), [].into());
         assert_eq!(pack.verify().findings, []);
         let (code, text) = run_script(&pack, &[]);
         assert_eq!(code, 0, "{text}");
@@ -145,7 +145,7 @@ fn slow_detachable_records_verify_with_and_without_their_sql_text() {
 fn a_pack_exported_with_sql_text_reports_records_whose_text_was_erased() {
     let (mut lake, first, last) = Lake::build_quarter(true);
     let export =
-        |lake: &Lake| Pack::export(lake, (&first, &last), &export_options(true), [].into()).0;
+        |lake: &Lake| Pack::export(lake, &first, &last, &export_options(true), [].into()).0;
     let says = "Records without SQL text and values: 1";
     assert!(!export(&lake).read_text("report.html").contains(says), "the control");
     let of_period = lake.records.iter_mut().filter(|it| it.index >= first.content.tree_size);
@@ -180,7 +180,7 @@ fn a_period_that_the_records_do_not_cover_is_not_complete() {
     let (lake, first, last) = crate::lake::Lake::sample_quarter();
     let mut setup = export_options(false);
     setup.settings.period_end = crate::lake::hours_after("2026-07-02", 0);
-    let (_, evidence) = Pack::export(&lake, (&first, &last), &setup, [].into());
+    let (_, evidence) = Pack::export(&lake, &first, &last, &setup, [].into());
     let late = "a gateway has not reported since the period ended (edge-1)";
     let untold = "connection counts could not be reconciled (shop 2026-07-01)";
     let unread = "a connection counter has not been read since the period ended (shop)";
@@ -206,7 +206,7 @@ fn accounts_too_young_for_a_review_do_not_pass_the_review_test() {
     let first = lake.sign_checkpoint();
     lake.advance_to("2026-07-02");
     let last = lake.sign_checkpoint();
-    let (pack, evidence) = Pack::export(&lake, (&first, &last), &export_options(false), [].into());
+    let (pack, evidence) = Pack::export(&lake, &first, &last, &export_options(false), [].into());
     let reviewed = evidence.result("reviewed").expect("a result");
     assert_eq!((reviewed.status, reviewed.findings.cases), (TestStatus::NotTested, 0));
     assert_eq!(run_script(&pack, &[]).0, 0);
@@ -253,7 +253,7 @@ fn a_confirmation_replaces_an_approver_only_for_an_agent_and_only_if_the_rule_sa
     lake.add_confirmed_request("own-request", "user:dana", 0);
     lake.advance_to("2026-07-01T08:00");
     let last = lake.sign_checkpoint();
-    let (pack, evidence) = Pack::export(&lake, (&first, &last), &export_options(false), [].into());
+    let (pack, evidence) = Pack::export(&lake, &first, &last, &export_options(false), [].into());
     let found = &evidence.result("four-eyes").expect("the test").findings;
     assert_eq!(found.items, ["own-request", "vote-missing"].map(str::to_owned).into());
     assert_eq!((found.cases, evidence.tables.approvals.len()), (2, 3));

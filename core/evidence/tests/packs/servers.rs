@@ -56,7 +56,7 @@ impl Rig {
     fn export_pack(&mut self) -> (Pack, Evidence) {
         self.lake.advance_to("2026-07-01T08:00");
         let last = self.lake.sign_checkpoint();
-        Pack::export(&self.lake, (&self.first, &last), &export_options(false), [].into())
+        Pack::export(&self.lake, &self.first, &last, &export_options(false), [].into())
     }
 
     /// Verifies a pack and summarizes each day. `2 of 3` means that two of three sessions came

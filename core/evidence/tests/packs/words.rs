@@ -195,7 +195,8 @@ fn export_fedramp(lake: &Lake, seals: [&writ_audit::SignedCheckpoint; 2]) -> Pac
     let mut setup = export_options(true);
     setup.framework = Framework::Fedramp;
     setup.published_at = Some("https://trust.example/q2/".to_owned());
-    Pack::export(lake, seals.into(), &setup, [].into()).0
+    let [first, last] = seals;
+    Pack::export(lake, first, last, &setup, [].into()).0
 }
 
 #[test]

@@ -67,20 +67,52 @@ pub struct TemplateProposal {
     pub template: Template,
 }
 
-fn validate_name_syntax(name: &str) -> Result<(), String> {
+/// The reason why a template is invalid.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum TemplateError {
+    /// The name of the template or of a parameter has the wrong syntax.
+    #[error(
+        "invalid name {0:?}; use up to {NAME_BYTES_MAX} lowercase letters, digits and underscores"
+    )]
+    InvalidName(String),
+    /// A built-in tool has the same name.
+    #[error("the name {0} belongs to a built-in MCP tool; choose another")]
+    ReservedName(String),
+    /// A parameter name is repeated or reserved.
+    #[error("parameter names must be distinct, and none may be idempotency_key")]
+    ParameterConflict,
+    /// The description is too long.
+    #[error("the description is too long; shorten it to {DESCRIPTION_BYTES_MAX} bytes")]
+    DescriptionTooLong,
+    /// The row limit is zero.
+    #[error("max_rows must be at least 1")]
+    ZeroRows,
+    /// The number of runs per hour is zero or too high.
+    #[error("runs_per_hour must be between 1 and {RUNS_PER_HOUR_MAX}")]
+    RateOutOfRange,
+    /// The lifetime is zero or too long.
+    #[error("expires_in must be at most 365d")]
+    LifetimeOutOfRange,
+    /// No group or principal is listed.
+    #[error("nobody may use the template; list groups or principals")]
+    NoUsers,
+    /// There are too many parameters, users or schemas.
+    #[error("a template can have at most {LIST_ITEMS_MAX} parameters, users and schemas")]
+    ListTooLong,
+}
+
+fn validate_name_syntax(name: &str) -> Result<(), TemplateError> {
     let is_word = name.starts_with(|c: char| c.is_ascii_lowercase())
         && name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_');
     if !is_word || name.len() > NAME_BYTES_MAX {
-        return Err(format!(
-            "invalid name {name:?}; use up to {NAME_BYTES_MAX} lowercase letters, digits and underscores"
-        ));
+        return Err(TemplateError::InvalidName(name.to_owned()));
     }
     Ok(())
 }
 
 impl Template {
     /// Checks the names and the limits. The error says what to correct.
-    pub fn validate(&self) -> Result<(), String> {
+    pub fn validate(&self) -> Result<(), TemplateError> {
         [&self.name]
             .into_iter()
             .chain(&self.parameters)
@@ -89,23 +121,23 @@ impl Template {
         let users = self.groups.len() + self.principals.len();
         let distinct: BTreeSet<&String> = self.parameters.iter().collect();
         let problem = if RESERVED_NAMES.contains(&self.name.as_str()) {
-            format!("the name {} belongs to a built-in MCP tool; choose another", self.name)
+            TemplateError::ReservedName(self.name.clone())
         } else if distinct.len() < self.parameters.len()
             || self.parameters.iter().any(|name| name == "idempotency_key")
         {
-            "parameter names must be distinct, and none may be idempotency_key".to_owned()
+            TemplateError::ParameterConflict
         } else if self.description.len() > DESCRIPTION_BYTES_MAX {
-            format!("the description is too long; shorten it to {DESCRIPTION_BYTES_MAX} bytes")
+            TemplateError::DescriptionTooLong
         } else if self.rows_max == 0 {
-            "max_rows must be at least 1".to_owned()
+            TemplateError::ZeroRows
         } else if !(1..=RUNS_PER_HOUR_MAX).contains(&self.runs_per_hour) {
-            format!("runs_per_hour must be between 1 and {RUNS_PER_HOUR_MAX}")
+            TemplateError::RateOutOfRange
         } else if self.lifetime.0 == 0 || self.lifetime > LIFETIME_MAX {
-            "expires_in must be at most 365d".to_owned()
+            TemplateError::LifetimeOutOfRange
         } else if users == 0 {
-            "nobody may use the template; list groups or principals".to_owned()
+            TemplateError::NoUsers
         } else if users.max(self.parameters.len()).max(self.search_path.len()) > LIST_ITEMS_MAX {
-            format!("a template can have at most {LIST_ITEMS_MAX} parameters, users and schemas")
+            TemplateError::ListTooLong
         } else {
             return Ok(());
         };

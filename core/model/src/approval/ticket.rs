@@ -15,31 +15,59 @@ const SEARCHED_CHARS_MAX: usize = 1_000;
 /// The maximum length of a reference, in bytes.
 const REFERENCE_BYTES_MAX: usize = 100;
 
-fn compile(pattern: &str) -> Result<Regex, String> {
+/// The reason why a pattern cannot identify a ticket.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum PatternError {
+    /// The pattern is too long.
+    #[error("it has more than {PATTERN_BYTES_MAX} bytes")]
+    TooLong,
+    /// The pattern does not compile.
+    #[error("{0}")]
+    Regex(regex_lite::Error),
+    /// The pattern matches an empty text.
+    #[error("it matches an empty text")]
+    MatchesEmptyText,
+}
+
+/// The reason why the ticket references of a request were not found.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum TicketError {
+    /// Too many patterns apply to the request.
+    #[error("more than {PATTERNS_MAX} ticket patterns apply")]
+    TooManyPatterns,
+    /// A pattern is invalid.
+    #[error(transparent)]
+    InvalidPattern(#[from] PatternError),
+    /// Nothing in the text matches this pattern.
+    #[error("a ticket reference that matches {0} is required")]
+    MissingReference(String),
+}
+
+fn compile(pattern: &str) -> Result<Regex, PatternError> {
     let build = |text: &str| {
-        RegexBuilder::new(text).size_limit(COMPILED_BYTES_MAX).build().map_err(|it| it.to_string())
+        RegexBuilder::new(text).size_limit(COMPILED_BYTES_MAX).build().map_err(PatternError::Regex)
     };
     if pattern.len() > PATTERN_BYTES_MAX {
-        return Err(format!("it has more than {PATTERN_BYTES_MAX} bytes"));
+        return Err(PatternError::TooLong);
     }
     // Compiling it alone also rejects a pattern that would close the group below.
     if build(pattern)?.is_match("") {
-        return Err("it matches an empty text".to_owned());
+        return Err(PatternError::MatchesEmptyText);
     }
     build(&format!(r"\b{{start-half}}(?:{pattern})\b{{end-half}}"))
 }
 
 /// Checks that `pattern` is a regular expression that can identify a ticket. An error says what is wrong with it.
-pub fn validate_pattern(pattern: &str) -> Result<(), String> {
+pub fn validate_pattern(pattern: &str) -> Result<(), PatternError> {
     compile(pattern).map(drop)
 }
 
 /// Returns one reference from `text` for each pattern, separated by commas, or `None` if there are no patterns.
 ///
 /// A reference consists of whole words. Fails with a sentence that names the first pattern without a match.
-pub fn find_references(patterns: &[String], text: &str) -> Result<Option<String>, String> {
+pub fn find_references(patterns: &[String], text: &str) -> Result<Option<String>, TicketError> {
     if patterns.len() > PATTERNS_MAX {
-        return Err(format!("more than {PATTERNS_MAX} ticket patterns apply"));
+        return Err(TicketError::TooManyPatterns);
     }
     let text: String = text.chars().take(SEARCHED_CHARS_MAX + REFERENCE_BYTES_MAX + 1).collect();
     let is_reference = |it: &regex_lite::Match<'_>| {
@@ -50,15 +78,17 @@ pub fn find_references(patterns: &[String], text: &str) -> Result<Option<String>
     let mut references: Vec<&str> = Vec::new();
     for pattern in patterns {
         let found = compile(pattern)?.find_iter(&text).find(is_reference).map(|it| it.as_str());
-        let found = found
-            .ok_or_else(|| format!("a ticket reference that matches {pattern} is required"))?;
+        let found = found.ok_or_else(|| TicketError::MissingReference(pattern.clone()))?;
         references.extend(Some(found).filter(|it| !references.contains(it)));
     }
     Ok(Some(references.join(",")).filter(|it| !it.is_empty()))
 }
 
 /// Like [`find_references`], in the comments at the start of a request's SQL.
-pub fn find_references_in_sql(patterns: &[String], sql: &str) -> Result<Option<String>, String> {
+pub fn find_references_in_sql(
+    patterns: &[String],
+    sql: &str,
+) -> Result<Option<String>, TicketError> {
     find_references(patterns, &super::leading_comments(sql).join("\n"))
 }
 

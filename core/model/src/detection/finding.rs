@@ -82,6 +82,11 @@ impl Finding {
     }
 }
 
+/// A rule's result lacks a column that a finding needs.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("the result has no column `{0}`")]
+pub struct MissingColumnError(String);
+
 /// Collects the findings of one run.
 #[derive(Debug)]
 pub struct FindingCollector<'r> {
@@ -104,11 +109,11 @@ impl<'r> FindingCollector<'r> {
     }
 
     /// Fails unless a result with these columns has those that a finding needs.
-    pub fn check_columns(&self, columns: &[&str]) -> Result<(), String> {
+    pub fn check_columns(&self, columns: &[&str]) -> Result<(), MissingColumnError> {
         let mut needed = self.rule.key.iter().map(String::as_str).chain(["summary"]);
         needed
             .find(|it| !columns.contains(it))
-            .map_or(Ok(()), |name| Err(format!("the result has no column `{name}`")))
+            .map_or(Ok(()), |name| Err(MissingColumnError(name.to_owned())))
     }
 
     /// Adds a row from time `at`. `value` returns the text of a column, or `None` if it is NULL or missing.

@@ -3,7 +3,7 @@
 mod finding;
 mod rule;
 
-pub use finding::{FINDING_ROWS_MAX, Finding, FindingCollector};
+pub use finding::{FINDING_ROWS_MAX, Finding, FindingCollector, MissingColumnError};
 pub use rule::{DetectionRule, RuleError, RuleFile, Severity};
 
 /// The principal under which the control plane runs the rules. Only lakes know it, and nobody can add it.

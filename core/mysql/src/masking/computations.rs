@@ -113,7 +113,8 @@ impl StatementMasker<'_, '_> {
                 if mask.is_some_and(|it| {
                     self.is_computed_on(
                         used,
-                        (column, expressions::keeps_null(column, it)),
+                        column,
+                        expressions::keeps_null(column, it),
                         &mut search,
                     )
                 }) {
@@ -129,7 +130,8 @@ impl StatementMasker<'_, '_> {
     fn is_computed_on(
         &self,
         used: &UsedTable<'_>,
-        (column, keeps_null): (&TableColumn, bool),
+        column: &TableColumn,
+        keeps_null: bool,
         search: &mut ComputationSearch,
     ) -> bool {
         let analyzer @ StatementAnalyzer { tokens, scan, tables, .. } = self.analyzer;

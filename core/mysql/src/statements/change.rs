@@ -189,14 +189,14 @@ impl<'a> StatementAnalyzer<'a> {
             triggers.add_to_facts(&mut self.facts);
             self.trigger_inserts.extend(triggers.inserts);
             for TriggerChange { table, deletes, assigned } in triggers.changes {
-                self.add_cascades(table, (deletes, &assigned), &mut BTreeSet::new(), &[]);
+                self.add_cascades(table, deletes, &assigned, &mut BTreeSet::new(), &[]);
             }
 
             // A view can give any name to a column.
             let assigned =
                 if is_view && !assigned.is_empty() { &table.column_names() } else { &assigned };
             let deletes = self.facts.kinds.contains(&StatementKind::Delete);
-            let rows = self.add_cascades(table, (deletes, assigned), &mut BTreeSet::new(), &[]);
+            let rows = self.add_cascades(table, deletes, assigned, &mut BTreeSet::new(), &[]);
             self.facts.cascade_rows = self.facts.cascade_rows.max(rows);
         }
     }
@@ -212,7 +212,8 @@ impl<'a> StatementAnalyzer<'a> {
     fn add_cascades(
         &mut self,
         parent: &'a MysqlTable,
-        (deletes, assigned): (bool, &BTreeSet<String>),
+        deletes: bool,
+        assigned: &BTreeSet<String>,
         seen: &mut BTreeSet<(u32, &'a str, bool)>,
         ancestors: &[u32],
     ) -> u32 {
@@ -241,7 +242,7 @@ impl<'a> StatementAnalyzer<'a> {
             let is_new = path.len() <= CASCADE_DEPTH_MAX
                 && seen.insert((child.oid, &key.name, deletes_children));
             let further = if is_new {
-                self.add_cascades(child, (deletes_children, &columns), seen, &path)
+                self.add_cascades(child, deletes_children, &columns, seen, &path)
             } else {
                 0
             };

@@ -277,7 +277,7 @@ impl<'a> StatementAnalyzer<'a> {
             return Err(OpaqueReason::UnknownNode(
                 "a temporary table with a name outside ASCII".into(),
             ));
-        } else if self.shadows_table((&full.0, &full.1)) {
+        } else if self.shadows_table(&full.0, &full.1) {
             return Err(OpaqueReason::UnknownNode(
                 "a temporary table with the name of another table".into(),
             ));

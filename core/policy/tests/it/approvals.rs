@@ -89,7 +89,7 @@ fn temporary_access_requests_need_a_matching_access_rule_not_a_blanket_permit() 
             duration: DurationMs::from_seconds(hours * 3_600),
             emergency,
         };
-        policies.decide_access_request(&principal(id, groups), &access, (Timestamp(0), &[])).is_ok()
+        policies.decide_access_request(&principal(id, groups), &access, Timestamp(0), &[]).is_ok()
     };
     assert!(may("user:dana", &["developers"], "pii-readers", 4, false));
     assert!(!may("user:dana", &["developers"], "pii-readers", 5, false));

@@ -187,7 +187,7 @@ impl<'a> Analyzer<'a> {
         let Self { resolver, collector, clause, .. } = self;
         let RangeSource::Relation { schema, name, columns, only } = &entry.source else { return };
         let Some(relation) = resolver.catalog.relation(schema, name) else {
-            update_relation_uses(&mut collector.reads, (schema, name), |(_, uses)| match column {
+            update_relation_uses(&mut collector.reads, schema, name, |(_, uses)| match column {
                 Some(column) => {
                     uses.insert(column.to_owned());
                 }
@@ -235,7 +235,7 @@ impl FactCollector {
     /// Adds the reads in `facts` to those of this query string.
     pub(crate) fn include_reads(&mut self, facts: &StatementFacts) {
         for read in &facts.reads {
-            update_relation_uses(&mut self.reads, (&read.schema, &read.name), |(oid, columns)| {
+            update_relation_uses(&mut self.reads, &read.schema, &read.name, |(oid, columns)| {
                 *oid = read.oid;
                 columns.extend(read.columns.iter().cloned());
             });
@@ -381,7 +381,7 @@ impl FactCollector {
     /// Records a read of a system relation outside the snapshot, even if no column is used.
     pub(crate) fn record_system_read(&mut self, entry: &RangeEntry) {
         if let RangeSource::Relation { schema, name, .. } = &entry.source {
-            update_relation_uses(&mut self.reads, (schema, name), |_| {});
+            update_relation_uses(&mut self.reads, schema, name, |_| {});
         }
     }
 }
@@ -449,7 +449,7 @@ impl Analyzer<'_> {
 }
 
 fn add_column_uses(uses: &mut ColumnsByRelation, relation: &Relation, columns: &[String]) {
-    update_relation_uses(uses, (&relation.schema, &relation.name), |(oid, known)| {
+    update_relation_uses(uses, &relation.schema, &relation.name, |(oid, known)| {
         *oid = relation.oid;
         for column in columns {
             let exists =
@@ -465,7 +465,8 @@ fn add_column_uses(uses: &mut ColumnsByRelation, relation: &Relation, columns: &
 /// is rare.
 fn update_relation_uses(
     uses: &mut ColumnsByRelation,
-    (schema, name): (&str, &str),
+    schema: &str,
+    name: &str,
     change: impl FnOnce(&mut (u32, BTreeSet<String>)),
 ) {
     match uses.get_mut(schema).and_then(|relations| relations.get_mut(name)) {

@@ -96,21 +96,35 @@ impl DryRunScope {
     }
 }
 
+/// The reason why a statement must not have a dry run.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum DryRunRefusal {
+    /// The text is not a single statement that changes rows of permanent tables.
+    #[error("only a single INSERT, UPDATE, DELETE or MERGE on permanent tables is measured")]
+    NotSingleWrite,
+    /// Part of the statement cannot be analyzed.
+    #[error("Writ cannot analyze all of the statement")]
+    Opaque,
+    /// A table or function that the statement reaches is unsafe in a dry run. The text says why.
+    #[error("{0}")]
+    UnsafeObject(String),
+    /// The code that the statement reaches exceeds the limits of the analysis.
+    #[error("its triggers are too complex")]
+    TooComplex,
+}
+
 /// Returns the scope of a statement's dry run, or the reason why it must not have one.
 pub fn dry_run_scope(
     text: &str,
     facts: &StatementFacts,
     context: ImpactContext<'_>,
-) -> Result<DryRunScope, String> {
+) -> Result<DryRunScope, DryRunRefusal> {
     let is_plain = facts.kinds.iter().all(|kind| ROLLBACK_SAFE_KINDS.contains(kind));
     if facts.statements != 1 || !is_plain || facts.writes.is_empty() {
-        return Err(
-            "only a single INSERT, UPDATE, DELETE or MERGE on permanent tables is measured"
-                .to_owned(),
-        );
+        return Err(DryRunRefusal::NotSingleWrite);
     }
     if !facts.opaque.is_empty() {
-        return Err("Writ cannot analyze all of the statement".to_owned());
+        return Err(DryRunRefusal::Opaque);
     }
 
     let uses_defaults = facts.kinds.contains(&Kind::Insert)
@@ -132,7 +146,8 @@ pub fn dry_run_scope(
     };
 
     parse::with_enough_stack("", 0, check)
-        .unwrap_or_else(|_| Err("its triggers are too complex".to_owned()))
+        .map_err(|_| DryRunRefusal::TooComplex)?
+        .map_err(DryRunRefusal::UnsafeObject)
 }
 
 /// Returns true if the query only changes rows, and a rollback undoes everything that it and its triggers do (E6).

@@ -5,7 +5,9 @@ mod locks;
 
 use std::collections::{BTreeSet, VecDeque};
 
-pub use dry_run::{DryRunObstacle, DryRunScope, dry_run_scope, is_undone_by_rollback};
+pub use dry_run::{
+    DryRunObstacle, DryRunRefusal, DryRunScope, dry_run_scope, is_undone_by_rollback,
+};
 use writ_model::approval::impact::{
     DependentView, ENTRIES_MAX, Impact, SensitiveFlow, WriteCause, WrittenTable,
 };

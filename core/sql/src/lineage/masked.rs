@@ -251,7 +251,8 @@ pub(super) fn drop_uses_if_grouped_by_key<'a>(
     pass: &mut LineagePass<'a>,
     before: usize,
     items: &'a [Node],
-    (scope, columns): (&LineageScope<'a, '_>, &[TracedColumn]),
+    scope: &LineageScope<'a, '_>,
+    columns: &[TracedColumn],
 ) {
     if pass.masks.is_none() || items.is_empty() {
         return;

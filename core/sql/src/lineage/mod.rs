@@ -258,7 +258,7 @@ impl<'a> LineagePass<'a> {
         for item in &select.group_clause {
             self.trace_sort_or_group_key(IndirectUse::Group, item, &scope, &columns);
         }
-        masked::drop_uses_if_grouped_by_key(self, before, &select.group_clause, (&scope, &columns));
+        masked::drop_uses_if_grouped_by_key(self, before, &select.group_clause, &scope, &columns);
 
         let before = self.lineage.uses.len();
         for item in &select.distinct_clause {
@@ -274,7 +274,8 @@ impl<'a> LineagePass<'a> {
             self,
             before,
             &select.distinct_clause,
-            (&scope, &columns),
+            &scope,
+            &columns,
         );
 
         self.trace_order_by(select, &scope, &columns);

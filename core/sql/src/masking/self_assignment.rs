@@ -20,7 +20,8 @@ impl DmlAnalyzer<'_, '_> {
     pub(crate) fn analyze_set_list(
         &mut self,
         targets: &mut Vec<Node>,
-        (relation, entry): (Option<&Relation>, &RangeEntry),
+        relation: Option<&Relation>,
+        entry: &RangeEntry,
         with: &mut Option<pb::WithClause>,
     ) {
         client_values::split_row_assignments(targets);
@@ -39,7 +40,7 @@ impl DmlAnalyzer<'_, '_> {
         }
 
         if let Some(relation) = relation {
-            omission::omit_mask_assignments(self.analyzer, targets, (relation, entry), with);
+            omission::omit_mask_assignments(self.analyzer, targets, relation, entry, with);
         }
     }
 

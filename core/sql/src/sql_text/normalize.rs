@@ -18,9 +18,20 @@ pub struct NormalizedStatement {
     pub words: String,
 }
 
+/// The reason why a text cannot be split into statements.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum NormalizeError {
+    /// The text does not parse, or exceeds a limit.
+    #[error("{}", .0.detail())]
+    Parser(writ_model::OpaqueReason),
+    /// The scanner failed with this message.
+    #[error("{0}")]
+    Scanner(String),
+}
+
 /// Returns the statements of `text` in order. Fails with the parser's message if `text` does not
 /// parse.
-pub fn normalize_statements(text: &str) -> Result<Vec<NormalizedStatement>, String> {
+pub fn normalize_statements(text: &str) -> Result<Vec<NormalizedStatement>, NormalizeError> {
     if text.trim().is_empty() {
         // The scanner's bindings do not expect a text without tokens.
         return Ok(Vec::new());
@@ -38,9 +49,10 @@ pub fn normalize_statements(text: &str) -> Result<Vec<NormalizedStatement>, Stri
         };
         Ok(Some(tree.stmts.iter().map(|s| range(s.stmt_location, s.stmt_len)).collect::<Vec<_>>()))
     });
-    let ranges = ranges.map_err(|reason| reason.detail().to_owned())?;
+    let ranges = ranges.map_err(NormalizeError::Parser)?;
 
-    let tokens = pg_query::scan_tokens(text).map_err(|error| error.to_string())?;
+    let tokens =
+        pg_query::scan_tokens(text).map_err(|error| NormalizeError::Scanner(error.to_string()))?;
     let mut tokens = tokens.iter().peekable();
     let mut found = Vec::with_capacity(ranges.len());
     for range in ranges {

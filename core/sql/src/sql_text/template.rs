@@ -174,21 +174,38 @@ fn flag_column_ordinal_contexts(tokens: &[SqlToken]) -> Vec<bool> {
     marks
 }
 
+/// The reason why a template's SQL is invalid.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum TemplateSqlError {
+    /// The text cannot be split into tokens.
+    #[error("the template has no valid SQL")]
+    InvalidSql,
+    /// A value for a parameter could be read as the position of a column.
+    #[error("a parameter in ORDER BY, GROUP BY or DISTINCT ON could select a column")]
+    ColumnOrdinal,
+    /// The SQL does not use exactly the parameters that the template names.
+    #[error("the template names {count} parameters, but its SQL uses [{used}]")]
+    ParameterMismatch {
+        /// The number of parameters that the template names.
+        count: usize,
+        /// The parameters in the SQL, as in `$1, $3`.
+        used: String,
+    },
+}
+
 /// Checks that `template` has exactly the parameters `$1` to `$count`, and that no value for one can
 /// change its structure.
-pub fn check_template(template: &str, count: usize) -> Result<(), String> {
-    let tokens = tokenize(template).ok_or("the template has no valid SQL")?;
+pub fn check_template(template: &str, count: usize) -> Result<(), TemplateSqlError> {
+    let tokens = tokenize(template).ok_or(TemplateSqlError::InvalidSql)?;
     let is_positional = flag_column_ordinal_contexts(&tokens);
     if tokens.iter().zip(is_positional).any(|(token, is_in)| is_in && token.kind == Token::Param) {
-        return Err(
-            "a parameter in ORDER BY, GROUP BY or DISTINCT ON could select a column".to_owned()
-        );
+        return Err(TemplateSqlError::ColumnOrdinal);
     }
     let used: std::collections::BTreeSet<usize> =
         tokens.iter().filter_map(SqlToken::parameter_number).collect();
     if !used.iter().copied().eq(1..=count) {
         let used = used.iter().map(|number| format!("${number}")).collect::<Vec<_>>().join(", ");
-        return Err(format!("the template names {count} parameters, but its SQL uses [{used}]"));
+        return Err(TemplateSqlError::ParameterMismatch { count, used });
     }
     Ok(())
 }

@@ -97,18 +97,18 @@ impl DmlAnalyzer<'_, '_> {
 
                 let kept = persisted_reads::upsert_copies_data(&mut conflict.target_list);
                 walk.collector.record_persisted_rows(kept, &walk.clause);
-                let proposed = (columns.as_slice(), insert.select_stmt.as_deref());
                 omission::inline_excluded_values(
                     walk,
                     &mut conflict.target_list,
                     found.as_ref(),
-                    proposed,
+                    &columns,
+                    insert.select_stmt.as_deref(),
                 );
 
-                let target = (found.as_ref(), &entry);
                 walk.dml().analyze_set_list(
                     &mut conflict.target_list,
-                    target,
+                    found.as_ref(),
+                    &entry,
                     &mut insert.with_clause,
                 );
                 conflict.where_clause.children(walk);
@@ -167,11 +167,7 @@ impl DmlAnalyzer<'_, '_> {
 
             let condition = update.where_clause.as_deref();
             let set = assigned_columns(&update.target_list);
-            walk.dml().record_update_or_delete_extent(
-                condition,
-                relation,
-                (found.as_ref(), &entry),
-            );
+            walk.dml().record_update_or_delete_extent(condition, relation, found.as_ref(), &entry);
             walk.dml().record_target_write(found.as_ref(), &entry, &set);
 
             let alone = update.from_clause.is_empty();
@@ -185,7 +181,8 @@ impl DmlAnalyzer<'_, '_> {
             );
             walk.dml().analyze_set_list(
                 &mut update.target_list,
-                (found.as_ref(), &entry),
+                found.as_ref(),
+                &entry,
                 &mut update.with_clause,
             );
             walk.dml().analyze_write_where(
@@ -210,8 +207,7 @@ impl DmlAnalyzer<'_, '_> {
             );
 
             let condition = delete.where_clause.as_deref();
-            let target = (found.as_ref(), &entry);
-            walk.dml().record_update_or_delete_extent(condition, relation, target);
+            walk.dml().record_update_or_delete_extent(condition, relation, found.as_ref(), &entry);
             let before = std::mem::replace(&mut walk.clause.deletes_rows, true);
             walk.dml().record_target_write(found.as_ref(), &entry, &all_columns(found.as_ref()));
             walk.clause.deletes_rows = before;
@@ -285,7 +281,8 @@ impl DmlAnalyzer<'_, '_> {
                     clause.children(walk);
                     walk.dml().analyze_set_list(
                         &mut set,
-                        (found.as_ref(), &entry),
+                        found.as_ref(),
+                        &entry,
                         &mut merge.with_clause,
                     );
                     clause.target_list = set;

@@ -27,7 +27,8 @@ impl DmlAnalyzer<'_, '_> {
         &mut self,
         condition: Option<&Node>,
         relation: &pb::RangeVar,
-        (found, entry): (Option<&Relation>, &RangeEntry),
+        found: Option<&Relation>,
+        entry: &RangeEntry,
     ) {
         let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
         let target = WriteTarget { alias: &entry.alias, relation: found };

@@ -83,7 +83,7 @@ pub(crate) fn parse_query(text: &str) -> Result<Box<pb::SelectStmt>, OpaqueReaso
 /// Prints a tree as SQL, and verifies that the SQL parses back to the same tree.
 pub(crate) fn print(tree: pb::ParseResult) -> Result<String, OpaqueReason> {
     let failed = |why: String| OpaqueReason::Rewrite(why);
-    let text = writ_sql_tree::print(&tree).map_err(|why| match why.as_str() {
+    let text = writ_sql_tree::print(&tree).map_err(|why| match why.to_string().as_str() {
         // Both say that the printer's stack is used up.
         "could not parse protobuf" | "stack depth limit exceeded" => failed(
             "the statement has too long a chain of operators, joins or unions; split it".into(),

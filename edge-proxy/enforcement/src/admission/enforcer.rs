@@ -11,7 +11,7 @@ use crate::admission::Admission;
 use crate::decision::{EngineDecision, StatementDecision};
 use crate::disclosure::{DisclosureCollector, DisclosurePlan};
 use crate::metering::session_usage::SessionUsage;
-use crate::recording::{Journal, RunningStatement, StatementRecorder};
+use crate::recording::{Journal, OutcomeParts, RunningStatement, StatementRecorder};
 use crate::throttle::StatementThrottle;
 use crate::usage::Budgets;
 
@@ -129,10 +129,8 @@ impl<D: EngineDecision, S: Default> Enforcer<D, S> {
         journal: &mut dyn Journal,
         now: Timestamp,
     ) {
-        let output = (
-            self.usage.rows_before_cutoff(run.number).unwrap_or(run.rows),
-            self.usage.take_sent_byte_count(),
-        );
+        let rows = self.usage.rows_before_cutoff(run.number).unwrap_or(run.rows);
+        let bytes_out = self.usage.take_sent_byte_count();
         self.record_disclosures(journal, now);
         // The intent was written before, so only the outcome can tell a budget from another limit.
         let tag = if self.usage.has_exhausted_budget(run.number) {
@@ -141,8 +139,14 @@ impl<D: EngineDecision, S: Default> Enforcer<D, S> {
             &run.tag
         };
         let rows_changed = self.usage.recorded_counts(run.number);
-        let summary = (cancelled, tag, rows_changed.as_deref().unwrap_or_default());
-        self.recorder.write_outcome(run, output, summary, journal, now);
+        let parts = OutcomeParts {
+            rows,
+            bytes_out,
+            cancelled,
+            command_tag: tag,
+            rows_changed: rows_changed.as_deref().unwrap_or_default(),
+        };
+        self.recorder.write_outcome(run, &parts, journal, now);
 
         if self.usage.is_dump {
             self.usage.is_dump = blocks_no_writes(&run.decision.facts);

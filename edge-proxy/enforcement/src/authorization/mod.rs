@@ -130,6 +130,26 @@ impl<'a> PolicyInputs<'a> {
     }
 }
 
+/// The reason why an open session is no longer authorized.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum AuthorizationError {
+    /// The connection would now be denied, for this reason.
+    #[error("{0}")]
+    Denied(String),
+    /// The session may write, but the principal no longer may.
+    #[error("this principal's sessions are now read-only")]
+    ReadOnly,
+    /// The principal is now mapped to another database role.
+    #[error("this principal now uses a different database role")]
+    RoleChanged,
+    /// The session's deployment has expired.
+    #[error("the deployment has reached its time limit")]
+    DeploymentExpired,
+    /// The session's delegation has expired.
+    #[error("the delegation has ended; its person can start a new one")]
+    DelegationExpired,
+}
+
 /// The proof that a client may connect, with the identity and the limits of its session.
 pub struct Authorization {
     client: ConnectingClient,
@@ -165,17 +185,19 @@ impl Authorization {
         &mut self,
         inputs: PolicyInputs<'_>,
         now: Timestamp,
-    ) -> Result<bool, String> {
+    ) -> Result<bool, AuthorizationError> {
         let usage = self.accounts.usage_in_last_hour(now);
-        let (actor, limits) =
-            self.client.check_may_connect(inputs, now, usage).map_err(|denial| denial.reason)?;
+        let (actor, limits) = self
+            .client
+            .check_may_connect(inputs, now, usage)
+            .map_err(|denial| AuthorizationError::Denied(denial.reason))?;
 
         if limits.read_only && !self.is_read_only {
-            return Err("this principal's sessions are now read-only".into());
+            return Err(AuthorizationError::ReadOnly);
         }
         let role = mapped_role(inputs.database, &actor, self.client.delegated.as_deref());
-        if role.map_err(|denial| denial.reason)? != self.role {
-            return Err("this principal now uses a different database role".into());
+        if role.map_err(|denial| AuthorizationError::Denied(denial.reason))? != self.role {
+            return Err(AuthorizationError::RoleChanged);
         }
 
         *self.limits = limits;
@@ -189,12 +211,12 @@ impl Authorization {
 
     /// Takes over the tags that the delegation has read in any session, and returns true if some are new. Fails if the
     /// delegation has ended.
-    pub fn refresh_delegation_tags(&mut self, now: Timestamp) -> Result<bool, String> {
+    pub fn refresh_delegation_tags(&mut self, now: Timestamp) -> Result<bool, AuthorizationError> {
         let Some(known) = &mut self.client.delegated else { return Ok(false) };
         if now >= known.delegation.expires_at {
             return Err(match known.delegation.deployment {
-                Some(_) => "the deployment has reached its time limit".into(),
-                None => "the delegation has ended; its person can start a new one".into(),
+                Some(_) => AuthorizationError::DeploymentExpired,
+                None => AuthorizationError::DelegationExpired,
             });
         }
         let has_read = self.accounts.tags_read(now);

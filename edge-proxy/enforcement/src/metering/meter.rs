@@ -111,7 +111,8 @@ impl<S> StatementMeter<S> {
     pub fn on_rows_changed(
         &mut self,
         facts: &StatementFacts,
-        (reported, stored): (u64, u64),
+        reported: u64,
+        stored: u64,
         budgets: &impl Budgets,
         now: Timestamp,
     ) -> Option<CutoffReason> {

@@ -246,7 +246,7 @@ impl<S: Default> SessionUsage<S> {
         if self.is_counting && (rows > 0 || bytes > 0) {
             // A statement with a budget runs alone, so all of this usage belongs to it.
             let budgets = self.meter.as_ref().map_or(&[][..], |meter| &meter.limits.budgets);
-            accounts.charge(now, (rows, bytes), budgets);
+            accounts.charge(now, rows, bytes, budgets);
         }
         if let Some(meter) = self.meter.as_mut().filter(|m| !m.limits.budgets.is_empty()) {
             meter.balances = accounts.remaining(&meter.limits.budgets, now);

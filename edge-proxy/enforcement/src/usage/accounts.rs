@@ -65,7 +65,7 @@ impl UsageAccounts {
     pub fn note_tags_read<'t>(&self, tags: impl IntoIterator<Item = &'t Tag>, now: Timestamp) {
         let Some((delegation, account)) = self.delegation() else { return };
         let is_new = |tag: &&Tag| {
-            account.try_charge_delegation((&delegation.id, DelegationMeter::Read(tag)), (1, 1), now)
+            account.try_charge_delegation(&delegation.id, DelegationMeter::Read(tag), 1, 1, now)
         };
         if tags.into_iter().filter(is_new).count() > 0 {
             self.ledger.request_urgent_report();
@@ -96,7 +96,7 @@ impl Budgets for UsageAccounts {
         left
     }
 
-    fn charge(&self, now: Timestamp, (rows, bytes): (u64, u64), budgets: &[Budget]) {
+    fn charge(&self, now: Timestamp, rows: u64, bytes: u64, budgets: &[Budget]) {
         for (_, account) in &self.accounts {
             account.charge(now, rows, bytes);
         }
@@ -138,8 +138,14 @@ impl Budgets for UsageAccounts {
         }
 
         self.delegation().is_none_or(|(delegation, account)| {
-            let meter = (&delegation.id, DelegationMeter::RowsChanged);
-            account.try_charge_delegation(meter, (rows, delegation.budget.rows_changed), now)
+            let max = delegation.budget.rows_changed;
+            account.try_charge_delegation(
+                &delegation.id,
+                DelegationMeter::RowsChanged,
+                rows,
+                max,
+                now,
+            )
         })
     }
 
@@ -147,8 +153,10 @@ impl Budgets for UsageAccounts {
     fn charge_statement(&self, facts: &StatementFacts, now: Timestamp) {
         if let Some((delegation, account)) = self.delegation() {
             account.try_charge_delegation(
-                (&delegation.id, DelegationMeter::Statements),
-                (statement_cost(facts), u64::MAX),
+                &delegation.id,
+                DelegationMeter::Statements,
+                statement_cost(facts),
+                u64::MAX,
                 now,
             );
         }

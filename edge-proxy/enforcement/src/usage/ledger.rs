@@ -130,8 +130,10 @@ impl UsageAccount {
     /// Returns true if it was added.
     pub fn try_charge_delegation(
         &self,
-        (delegation, meter): (&DelegationId, DelegationMeter<'_>),
-        (amount, max): (u64, u64),
+        delegation: &DelegationId,
+        meter: DelegationMeter<'_>,
+        amount: u64,
+        max: u64,
         now: Timestamp,
     ) -> bool {
         let of = delegation.counter(meter);

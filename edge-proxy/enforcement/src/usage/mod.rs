@@ -39,7 +39,7 @@ pub trait Budgets {
     /// Returns the smallest row balance and the smallest byte balance among these budgets.
     fn remaining(&self, budgets: &[Budget], now: Timestamp) -> RemainingBudgets;
     /// Charges the rows and bytes that the client received to its principals, and to these budgets.
-    fn charge(&self, now: Timestamp, received: (u64, u64), budgets: &[Budget]);
+    fn charge(&self, now: Timestamp, rows: u64, bytes: u64, budgets: &[Budget]);
     /// Returns the unit of a delegation's budget that has no room for the statement.
     fn exhausted_unit(&self, facts: &StatementFacts, now: Timestamp) -> Option<&'static str>;
     /// Charges a statement to the session's delegation.

@@ -47,7 +47,7 @@ impl<J: Journal> ToySession<'_, J> {
         let now = self.now;
         let renewed = self.authorization.refresh_delegation_tags(now);
         if let Err(reason) = renewed.and(self.authorization.reauthorize(inputs, now)) {
-            return Some(Err(reason));
+            return Some(Err(reason.to_string()));
         }
         let (verb, rows) = text.split_once(' ').expect("two words");
         let decision = Arc::new(self.decide(verb, text));
@@ -124,7 +124,7 @@ impl<J: Journal> ToySession<'_, J> {
         usage.set_usage_counting(true);
         let meter = usage.meter.as_mut()?;
         if facts.changes_rows() {
-            return meter.on_rows_changed(facts, (run.rows, 0), budgets, self.now);
+            return meter.on_rows_changed(facts, run.rows, 0, budgets, self.now);
         }
         (0..run.rows).find_map(|_| {
             let excess = meter.on_row(1);

@@ -71,7 +71,8 @@ impl Changes {
         self: &Arc<Self>,
         caller: &Caller,
         key: ChangeKey,
-        (database, sql): (String, String),
+        database: String,
+        sql: String,
     ) -> Result<(Handle, bool), Refusal> {
         let is_in_memory = self.attempts.lock().contains_key(&key);
         if !is_in_memory && let Some(SavedAttempt { session, done }) = self.load_attempt(&key)? {
@@ -118,8 +119,7 @@ impl Changes {
         let caller = caller.clone();
         let own = handle.clone();
         tokio::spawn(async move {
-            let state =
-                changes.run_change_attempt(&caller, (&own, &attempt), (&database, &sql)).await;
+            let state = changes.run_change_attempt(&caller, &own, &attempt, &database, &sql).await;
             changes.finish_attempt(&own, &attempt, state).await;
         });
 
@@ -129,8 +129,10 @@ impl Changes {
     async fn run_change_attempt(
         &self,
         caller: &Caller,
-        (handle, attempt): (&Handle, &Attempt),
-        (database, sql): (&str, &str),
+        handle: &Handle,
+        attempt: &Attempt,
+        database: &str,
+        sql: &str,
     ) -> ChangeState {
         let channel = SessionChannel::ProposeChange;
         let session = handle.session.clone();

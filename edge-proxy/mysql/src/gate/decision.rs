@@ -123,8 +123,13 @@ pub(super) fn screening_of(
 
     rules.exempt.retain(|name| screened.iter().all(|it| it.column != *name));
     let PolicyContext { policies, subject, context, .. } = request.policy;
-    rules.masked_tags = masked_detector_tags((policies, &subject, context), &screened, detect);
+    rules.masked_tags = masked_detector_tags(policies, &subject, context, &screened, detect);
     Some(rules).filter(|it| !it.masked_tags.is_empty())
+}
+
+/// Returns true if the SQL contains [`VERBATIM_COMMENT`].
+fn is_verbatim(text: &[u8]) -> bool {
+    text.windows(VERBATIM_COMMENT.len()).any(|it| it == VERBATIM_COMMENT.as_bytes())
 }
 
 /// Returns the facts with the tables to which triggers add rows.
@@ -173,20 +178,22 @@ impl MysqlDecision {
         text: &[u8],
         outcome: MysqlOutcome,
         details: FactDetails,
-        (request, indexed): (&MysqlRequest<'_>, Option<&DisclosureScope>),
+        request: &MysqlRequest<'_>,
+        indexed: Option<&DisclosureScope>,
     ) -> Self {
         let is_masked = outcome.reads_masked_values(request.masks);
         let MysqlOutcome { mut analysis, decision: policy, sqlstate, data_check } = outcome;
         let mut insertable_masks = std::mem::take(&mut analysis.insertable_masks);
 
         let facts = &analysis.facts;
-        let masks = request.masks;
         let tags_of = |column: &ColumnRef| request.database.sensitive.tags(column);
         let mut profile = new_statement_profile(
             &facts_to_record(&analysis),
             &policy,
-            (masks, &tags_of),
-            (is_masked, analysis.masked_sql.is_some()),
+            request.masks,
+            &tags_of,
+            is_masked,
+            analysis.masked_sql.is_some(),
         );
 
         let touched = touched_columns(&profile);
@@ -201,10 +208,8 @@ impl MysqlDecision {
             });
         }
 
-        let is_verbatim =
-            || text.windows(VERBATIM_COMMENT.len()).any(|it| it == VERBATIM_COMMENT.as_bytes());
-        let replaces_screened = details.replaces_screened && !is_verbatim();
-        if !insertable_masks.is_empty() && is_verbatim() {
+        let replaces_screened = details.replaces_screened && !is_verbatim(text);
+        if !insertable_masks.is_empty() && is_verbatim(text) {
             insertable_masks.clear();
         }
         let has_mask_literal = !insertable_masks.is_empty()

@@ -169,7 +169,8 @@ impl MysqlGate {
 
     /// Switches to the latest inputs. An error ends the session.
     pub(crate) fn refresh(&mut self, now: Timestamp) -> Result<(), String> {
-        let has_new_tags = self.authorization.refresh_delegation_tags(now)?;
+        let has_new_tags =
+            self.authorization.refresh_delegation_tags(now).map_err(|error| error.to_string())?;
         let state = self.source.latest_state().ok_or_else(|| database_removed_denial().reason)?;
         let timed = self.timed_inputs(&state, now);
         if !has_new_tags
@@ -184,7 +185,9 @@ impl MysqlGate {
         if state.config.epoch >= self.state.config.epoch {
             self.state = state;
         }
-        self.authorization.reauthorize(self.state.policy_inputs(), now)?;
+        self.authorization
+            .reauthorize(self.state.policy_inputs(), now)
+            .map_err(|error| error.to_string())?;
         self.masks =
             evaluate_masks(&self.state, &self.authorization, now).map_err(|it| it.reason)?;
 
@@ -237,7 +240,7 @@ impl MysqlGate {
         let sensitive = self.state.tables.sensitive.list();
         let scope = || DisclosureScope::new(&self.state.config, actor, sensitive, &self.masks);
         let indexed = self.disclosures.get_or_init(|| scope().map(Box::new)).as_deref();
-        let decision = Arc::new(MysqlDecision::new(text, outcome, details, (&request, indexed)));
+        let decision = Arc::new(MysqlDecision::new(text, outcome, details, &request, indexed));
 
         if is_cacheable && let Some(entry) = added {
             if self.by_facts.len() == CACHED_DECISIONS_MAX {
@@ -280,7 +283,8 @@ impl MysqlGate {
             inputs: Some(encode_decision_inputs(
                 facts,
                 &|it| sensitive.tags(it),
-                (&self.state.policies, request.policy.context),
+                &self.state.policies,
+                request.policy.context,
                 str::to_owned,
             )),
             screening: screening_of(&facts.reads, request, detect),
@@ -309,7 +313,8 @@ impl MysqlGate {
     pub(crate) fn refuse_command(
         &self,
         description: &str,
-        (sqlstate, denial): (SqlState, Denial),
+        sqlstate: SqlState,
+        denial: Denial,
         now: Timestamp,
     ) -> Arc<MysqlDecision> {
         let facts = StatementFacts {
@@ -328,7 +333,8 @@ impl MysqlGate {
             format!("/* {description} */").as_bytes(),
             outcome,
             FactDetails::default(),
-            (&self.request(&context, &names), None),
+            &self.request(&context, &names),
+            None,
         ))
     }
 

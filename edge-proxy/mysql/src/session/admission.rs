@@ -134,7 +134,7 @@ impl MysqlSession {
                         cx.out.effects.push(effect);
                         self.phase = SessionPhase::Answering(Box::new(run));
                     }
-                    None => self.start_statement(request, (permit, run), cx),
+                    None => self.start_statement(request, permit, run, cx),
                 }
                 true
             }

@@ -96,7 +96,7 @@ impl MysqlSession {
         cx: &mut MysqlStep<'_>,
     ) {
         let denial = Denial { reason: error.message.clone(), next_step: error.hint.clone() };
-        let decision = self.gate.refuse_command(description, (error.code, denial), cx.now);
+        let decision = self.gate.refuse_command(description, error.code, denial, cx.now);
         let request = StatementRequest::new(Arc::default(), RequestForm::Query);
         let run = writ_enforcement::record_unrunnable_statement(
             &mut self.engine(&request, cx),

@@ -138,7 +138,8 @@ impl MysqlSession {
     pub(super) fn start_statement(
         &mut self,
         request: Box<StatementRequest>,
-        (permit, run): (Permit, Run),
+        permit: Permit,
+        run: Run,
         cx: &mut MysqlStep<'_>,
     ) {
         let decision = Arc::clone(&run.decision);

@@ -121,7 +121,7 @@ impl MysqlSession {
         }
 
         let budgets = self.gate.authorization().accounts();
-        let Some(cutoff) = meter.on_rows_changed(facts, (run.rows, 0), budgets, cx.now) else {
+        let Some(cutoff) = meter.on_rows_changed(facts, run.rows, 0, budgets, cx.now) else {
             return;
         };
         run.refusal = Some(Box::new(cutoff.message(&run.decision)));

@@ -163,7 +163,8 @@ impl MysqlSession {
     pub fn new(
         gate: MysqlGate,
         profile: SessionProfile,
-        (settings, status): (ReaderSettings, u16),
+        settings: ReaderSettings,
+        status: u16,
     ) -> Self {
         let mut session = Self {
             enforcer: Enforcer::new(profile, gate.authorization().deployment()),

@@ -91,7 +91,7 @@ impl MysqlSession {
                 self.server.status |= IN_TRANSACTION
             }
             ReplyPart::Prepared { id, parameters } => {
-                self.store_prepared_statement(exchange, (id, parameters), cx)
+                self.store_prepared_statement(exchange, id, parameters, cx)
             }
             ReplyPart::ColumnCount
             | ReplyPart::Column
@@ -102,7 +102,7 @@ impl MysqlSession {
 
         match (step, part) {
             (ExchangeStep::Statement, _) => self
-                .on_statement_packet(exchange, (part, is_last), payload, cx)
+                .on_statement_packet(exchange, part, is_last, payload, cx)
                 .ok_or_else(invalid_reply_failure)?,
             (ExchangeStep::Command(crate::wire::command::RESET_CONNECTION), ReplyPart::Error) => {
                 return Err(own_statement_failure(&payload));
@@ -147,7 +147,8 @@ impl MysqlSession {
     fn store_prepared_statement(
         &mut self,
         exchange: &Exchange,
-        (server_id, count): (u32, u16),
+        server_id: u32,
+        count: u16,
         cx: &mut MysqlStep<'_>,
     ) {
         let Some((request, (_, decision))) =
@@ -238,7 +239,8 @@ impl MysqlSession {
     fn on_statement_packet(
         &mut self,
         exchange: &mut Exchange,
-        (part, is_last): (ReplyPart, bool),
+        part: ReplyPart,
+        is_last: bool,
         mut payload: Cow<'_, [u8]>,
         cx: &mut MysqlStep<'_>,
     ) -> Option<()> {

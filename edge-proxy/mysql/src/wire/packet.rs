@@ -47,8 +47,8 @@ pub fn read_packet(
             return Ok(None);
         };
         let length = u32::from_le_bytes([low, middle, high, 0]) as usize;
-        consumed = consumed + FRAME_HEADER_BYTES + length;
-        size = size + length;
+        consumed += FRAME_HEADER_BYTES + length;
+        size += length;
 
         if number != sequence {
             return Err(PacketError::OutOfOrder);

@@ -97,7 +97,8 @@ impl ApprovalSupport for PolicyGate {
         let scope = self.evaluator.with_impact_context(|context| {
             writ_sql::dry_run_scope(&text, &decision.facts, context)
         });
-        let scope = scope.ok_or("the requester's masks are not known")??;
+        let scope = scope.ok_or("the requester's masks are not known")?;
+        let scope = scope.map_err(|error| error.to_string())?;
         if decision.guesses_per_row > 0 {
             return Err("it changes or tests columns that are masked for the requester".to_owned());
         }

@@ -67,8 +67,14 @@ impl StatementEvaluator {
             return decision;
         }
 
-        let analyzed = (text.as_bytes(), Some(&analysis));
-        self.build_decision(analyzed, decided, answered.inputs, &question, expected)
+        self.build_decision(
+            text.as_bytes(),
+            Some(&analysis),
+            decided,
+            answered.inputs,
+            &question,
+            expected,
+        )
     }
 
     /// Decides a call that the edge answers itself. The server gets SQL that the edge wrote, and nothing of the client's.
@@ -240,12 +246,13 @@ impl StatementEvaluator {
             decided.rewritten = Some(String::from_utf8_lossy(sql).into_owned());
             decided.masking = masking.clone();
         }
-        self.build_decision((text, None), decided, answered.inputs, question, expected)
+        self.build_decision(text, None, decided, answered.inputs, question, expected)
     }
 
     fn build_decision(
         &self,
-        (text, analysis): (&[u8], Option<&Analysis>),
+        text: &[u8],
+        analysis: Option<&Analysis>,
         mut decided: DecisionOutcome,
         inputs: Option<Arc<EncodedInputs>>,
         question: &DecisionRequest<'_>,

@@ -83,7 +83,8 @@ impl StatementEvaluator {
         facts: &StatementFacts,
     ) -> Option<Decision> {
         let denial = self.state.roles.misconfiguration_denial(
-            (&self.state.database, self.catalog()),
+            &self.state.database,
+            self.catalog(),
             self.login,
             facts,
         )?;

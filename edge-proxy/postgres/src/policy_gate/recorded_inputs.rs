@@ -17,5 +17,5 @@ pub(super) fn encode_inputs(
     policies: &Policies,
 ) -> Arc<EncodedInputs> {
     let redact = |detail: &str| redact_quoted_values(detail, facts);
-    encode_decision_inputs(facts, &|column| sensitive.tags(column), (policies, context), redact)
+    encode_decision_inputs(facts, &|column| sensitive.tags(column), policies, context, redact)
 }

@@ -55,7 +55,11 @@ impl PolicyGate {
     #[inline]
     pub(super) fn refresh_inputs(&mut self, now: Timestamp) -> Result<(), String> {
         if self.evaluator.authorization.client().delegated.is_some()
-            && self.evaluator.authorization.refresh_delegation_tags(now)?
+            && self
+                .evaluator
+                .authorization
+                .refresh_delegation_tags(now)
+                .map_err(|error| error.to_string())?
         {
             self.switch_decision_cache_scope(now);
         }
@@ -102,7 +106,9 @@ impl PolicyGate {
             self.evaluator.state = state;
         }
         self.evaluator.period = period;
-        if self.evaluator.authorization.reauthorize(self.evaluator.state.policy_inputs(), now)? {
+        let inputs = self.evaluator.state.policy_inputs();
+        let has_changed = self.evaluator.authorization.reauthorize(inputs, now);
+        if has_changed.map_err(|error| error.to_string())? {
             self.changes.has_access_changed = true;
             self.evaluator.chain_digest =
                 Arc::new(basis::delegation_chain_digest(self.evaluator.authorization.actor()));

@@ -75,7 +75,7 @@ impl StatementEvaluator {
         let ask = || {
             let subject = self.state.policy_inputs().subject(self.authorization.actor());
             let context = self.authorization.request_context(now);
-            masked_detector_tags((&self.state.policies, &subject, &context), columns, detect)
+            masked_detector_tags(&self.state.policies, &subject, &context, columns, detect)
         };
         if self.state.policies.masks_depend_only_on_tags() {
             self.scope.masked_tags.get_or_init(ask).clone()

@@ -32,10 +32,10 @@ impl ScriptPlanner for PolicyGate {
     }
 
     fn split_script(&self, sql: &str) -> Result<Vec<String>, String> {
-        let statements = writ_sql::normalize_statements(sql)?.into_iter();
-        Ok(statements
-            .map(|it| sql.get(it.range_with_comments).unwrap_or_default().trim().to_owned())
-            .collect())
+        let statements = writ_sql::normalize_statements(sql).map_err(|error| error.to_string())?;
+        let texts =
+            statements.into_iter().map(|it| sql.get(it.range_with_comments).unwrap_or_default());
+        Ok(texts.map(|it| it.trim().to_owned()).collect())
     }
 
     fn preview(&mut self, sql: &str, now: Timestamp) -> StatementPreview<PostgresDecision> {

@@ -28,7 +28,7 @@ pub(super) fn build_decision(
 
     let tags_of = |column: &ColumnRef| sensitive.tags(column);
     let mut profile =
-        new_statement_profile(&facts, &policy, (masks, &tags_of), (masked, rewritten.is_some()));
+        new_statement_profile(&facts, &policy, masks, &tags_of, masked, rewritten.is_some());
     let touched = touched_columns(&profile);
 
     let redact_binds =

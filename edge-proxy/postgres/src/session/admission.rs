@@ -231,7 +231,8 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
         is_recheck: bool,
     ) -> Option<DryRunResult> {
         let Self { session, cx, bind, .. } = self;
-        dry_run::advance_dry_run(session, decision, *bind, (digest, is_recheck), cx)
+        let purpose = dry_run::DryRunPurpose { digest, is_recheck };
+        dry_run::advance_dry_run(session, decision, *bind, purpose, cx)
     }
 
     fn recheck(

@@ -80,13 +80,14 @@ pub(crate) trait StatementMessage<G: Gate>: Sized {
         cx: &mut StepContext<'_>,
     ) -> AdmissionOutcome<Self::Permit, Self::Run>;
 
-    /// Forwards the message. `found` has the results of the earlier steps, and `whole` the
-    /// message's bytes.
+    /// Forwards the message. `decided` and `run` are the results of the earlier steps, and
+    /// `whole` has the message's bytes.
     fn send(
         self,
         session: &mut Session<G>,
         permit: Self::Permit,
-        found: (Self::Decided, Self::Run),
+        decided: Self::Decided,
+        run: Self::Run,
         whole: &[u8],
         cx: &mut StepContext<'_>,
     );
@@ -222,7 +223,7 @@ impl<G: Gate> RequestHandler<'_, G> {
                 if matches!(R::PROTOCOL, ProtocolKind::Simple | ProtocolKind::FunctionCall) {
                     freshness.note_end_of_series(&protocol.replies);
                 }
-                request.send(self.session, permit, (ruled, run), whole, cx);
+                request.send(self.session, permit, ruled, run, whole, cx);
             }
         }
 

@@ -77,7 +77,8 @@ pub(super) fn main_login_parameters(parameters: &[(String, String)]) -> Vec<(Str
 /// greeting.
 pub(super) async fn open_upstream_link(
     served: &Arc<DatabaseHandle>,
-    (principal, is_pooled): (&PrincipalId, bool),
+    principal: &PrincipalId,
+    is_pooled: bool,
     parameters: Vec<(String, String)>,
 ) -> Result<(UpstreamLink, ServerGreeting), ClientRefusal> {
     let pool = if is_pooled { served.pool() } else { None };

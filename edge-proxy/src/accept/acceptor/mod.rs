@@ -26,8 +26,10 @@ use crate::accept::handshake::{
 use crate::accept::startup_parameters::ClientParameters;
 use crate::accept::tls;
 use crate::limits::LimitKind;
-use crate::login::delegation::{ClientOrigin, describe_client_for_policy};
-use crate::login::{AdmittedLogin, LoginService, RecordedSession, RegisteredSession};
+use crate::login::delegation::ClientOrigin;
+use crate::login::{
+    AdmittedLogin, LoginService, RecordedSession, RegisteredSession, SessionOpening,
+};
 use crate::mask_key::MaskKey;
 use crate::refusal::ClientRefusal;
 use crate::session::greeting::{self, client_encoding};
@@ -222,14 +224,15 @@ impl ClientAcceptor {
 
         let database = Arc::clone(&admitted.database);
         let rate = admitted.slot.rate_limiter();
-        let terms = (&terms, gate.state().config.epoch);
-        let (recorded, supervisor) = self.login.open_session(
-            (admitted, entered),
-            &profile,
-            terms,
-            (origin.0.is_tls, origin.0.channel),
-            &mut login,
-        );
+        let opening = SessionOpening {
+            profile: &profile,
+            terms: &terms,
+            epoch: gate.state().config.epoch,
+            tls: origin.0.is_tls,
+            channel: origin.0.channel,
+        };
+        let (recorded, supervisor) =
+            self.login.open_session(admitted, entered, opening, &mut login);
 
         let encoding = client_encoding(&greeted.parameters);
         let login_kind = gate.login_kind();
@@ -306,23 +309,22 @@ impl ClientAcceptor {
 
         let reserved = self.login.reserve_session_permit()?;
         let newest = || self.login.databases.config();
-        let from = (origin.address.ip(), bound_to);
-        let proven = self.authenticator.authenticate(stream, startup, &newest, from).await?;
+        let ip = origin.address.ip();
+        let proven =
+            self.authenticator.authenticate(stream, startup, &newest, ip, bound_to).await?;
         login.finish_step(LoginTraceStep::Authentication);
 
         let principal = proven.principal().clone();
         let database = startup.get("database").or(startup.get("user")).unwrap_or_default();
         let admitted = self
             .login
-            .admit(reserved, proven, (database, DatabaseEngine::Postgresql), origin.channel)
+            .admit(reserved, proven, database, DatabaseEngine::Postgresql, origin.channel)
             .await?;
         let AdmittedLogin { identity: proven, database: served, .. } = &admitted;
 
         let mut asked = ClientParameters::read(startup)?;
         let application = asked.application_name();
-        let facts = (&principal, proven.sso_authentication_facts(), proven.delegation());
-        let client =
-            describe_client_for_policy(facts, (origin.address, origin.channel), &application);
+        let client = origin.describe_client(proven, &application);
 
         let now = (self.login.services.clock)();
         let current: Arc<dyn DatabaseStateSource> =
@@ -355,7 +357,7 @@ impl ClientAcceptor {
 
         let (link, greeting) = tokio::select! {
             biased;
-            linked = backend::open_upstream_link(served, (&principal, is_pooled), parameters) => linked?,
+            linked = backend::open_upstream_link(served, &principal, is_pooled, parameters) => linked?,
             () = stream.wait_closed() => return Err(client_gone_refusal()),
         };
         if let (Some(deployment), UpstreamLink::Own { cancel_key, .. }) = (deployment, &link) {

@@ -154,7 +154,8 @@ impl Authenticator {
         stream: &mut ClientStream,
         startup: &StartupMessage,
         current_config: CurrentConfigFn<'_>,
-        (address, link): (IpAddr, &ChannelBindingData),
+        address: IpAddr,
+        link: &ChannelBindingData,
     ) -> Result<VerifiedIdentity, ClientRefusal> {
         let user = startup.get("user").unwrap_or_default();
         let link = if stream.is_tls() { link } else { &ChannelBindingData::Unbound };

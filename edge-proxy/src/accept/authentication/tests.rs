@@ -96,9 +96,9 @@ impl Edge {
         let tls = self.tls.current();
         let opening = run_handshake(tcp, tls.acceptor(false)).await.expect("opened");
         let HandshakeOutcome::Session(mut stream, startup) = opening else { panic!("no session") };
-        let from = (address.ip(), &tls.channel_binding);
+        let link = &tls.channel_binding;
         let newest = || Some(Arc::clone(&self.config.lock()));
-        self.authenticator.authenticate(&mut stream, &startup, &newest, from).await
+        self.authenticator.authenticate(&mut stream, &startup, &newest, address.ip(), link).await
     }
 
     /// Replaces the configuration with a modified copy.
@@ -296,8 +296,12 @@ async fn credential_revoked_during_authentication_is_refused() {
     let robot: PrincipalId = "service:robot".parse().expect("an id");
     let actor = edge.config.lock().actor(&robot).expect("an actor");
     let asked = Audience::Edge("prod".parse().expect("a name"));
-    let times = (NOW, Timestamp(NOW.0 + 60_000_000));
-    let token = issue(&TokenClaims::new(&actor, None, asked, times, "j".into()), "t1", &signer().0);
+    let expires_at = Timestamp(NOW.0 + 60_000_000);
+    let token = issue(
+        &TokenClaims::new(&actor, None, asked, NOW, expires_at, "j".into()),
+        "t1",
+        &signer().0,
+    );
     let token = [token.expect("issued").as_bytes(), &[0]].concat();
     let disable_and_enable = |config: &mut EdgeConfig| {
         config.principals.values_mut().for_each(|principal| principal.token_generation += 1);

@@ -90,7 +90,7 @@ impl MysqlAcceptor {
             Ok(opened) => Some(((opened.build_task)(client.packets.stream), opened.recorded)),
             Err(refusal) => {
                 trace.finish_refused_login(refusal.code, client.origin.is_tls);
-                self.refuse(client.packets, (client.origin.address, client.request.user), refusal)
+                self.refuse(client.packets, client.origin.address, client.request.user, refusal)
                     .await;
                 None
             }
@@ -116,7 +116,8 @@ impl MysqlAcceptor {
             (Err(refusal), _) | (_, Err(refusal)) => {
                 self.refuse(
                     PacketStream::new(ClientStream::Plain(tcp), 0),
-                    (peer, String::new()),
+                    peer,
+                    String::new(),
                     refusal,
                 )
                 .await;
@@ -133,7 +134,7 @@ impl MysqlAcceptor {
                 "the login request is malformed",
                 "use a client of MySQL 8 or MariaDB 10, or a later one",
             );
-            self.refuse(packets, (address, String::new()), refusal).await;
+            self.refuse(packets, address, String::new(), refusal).await;
             return Ok(None);
         };
 
@@ -163,7 +164,8 @@ impl MysqlAcceptor {
     async fn refuse(
         &self,
         mut packets: ClientPackets,
-        (address, user): (SocketAddr, String),
+        address: SocketAddr,
+        user: String,
         refusal: ClientRefusal,
     ) {
         let error = ErrorPacket::from(&DiagnosticMessage::fatal(
@@ -242,7 +244,7 @@ impl MysqlAcceptor {
             greeting_id: Some(greeting.connection_id),
             setup: None,
         };
-        let opened = self.open_session((reserved, identity), start, trace).await?;
+        let opened = self.open_session(reserved, identity, start, trace).await?;
 
         // If the client has gone, its session finds that out.
         let _ = packets.write(&ok_packet(opened.status)).await;

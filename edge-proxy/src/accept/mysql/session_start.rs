@@ -16,8 +16,8 @@ use crate::accept::authentication::LoginAttempt;
 use crate::database::registry::DatabaseHandle;
 use crate::database::session_connection::unreachable_refusal;
 use crate::identity::verified::VerifiedIdentity;
-use crate::login::RecordedSession;
-use crate::login::delegation::{ClientOrigin, describe_client_for_policy};
+use crate::login::delegation::ClientOrigin;
+use crate::login::{RecordedSession, SessionOpening};
 use crate::refusal::ClientRefusal;
 use crate::session::mysql::MysqlTask;
 use crate::session::mysql::server_link::read_settings;
@@ -117,7 +117,8 @@ impl MysqlAcceptor {
         let limit = local.rows_max.map_or(u64::MAX, |it| it as u64);
         let setup = Some(format!("SET autocommit = 1, sql_select_limit = {limit}"));
         self.open_session(
-            (reserved, identity),
+            reserved,
+            identity,
             SessionStart { request, origin, greeting_id: None, setup },
             &mut trace,
         )
@@ -126,22 +127,21 @@ impl MysqlAcceptor {
 
     pub(super) async fn open_session(
         &self,
-        (reserved, identity): (OwnedSemaphorePermit, VerifiedIdentity),
+        reserved: OwnedSemaphorePermit,
+        identity: VerifiedIdentity,
         SessionStart { request, origin, greeting_id, setup }: SessionStart<'_>,
         trace: &mut LoginTrace,
     ) -> Result<OpenedSession, ClientRefusal> {
         let login = &self.shared.login;
-        let served = (self.database.as_str(), DatabaseEngine::Mysql);
-        let admitted = login.admit(reserved, identity, served, origin.channel).await?;
+        let name = self.database.as_str();
+        let admitted =
+            login.admit(reserved, identity, name, DatabaseEngine::Mysql, origin.channel).await?;
         let identity = &admitted.identity;
         let database = Arc::clone(&admitted.database);
 
         let application = request.application_name().chars().filter(|it| matches!(it, ' '..='~'));
         let application: String = application.take(APPLICATION_NAME_BYTES_MAX).collect();
-        let facts =
-            (identity.principal(), identity.sso_authentication_facts(), identity.delegation());
-        let described =
-            describe_client_for_policy(facts, (origin.address, origin.channel), &application);
+        let described = origin.describe_client(identity, &application);
 
         let source = Arc::clone(&database) as Arc<dyn MysqlStateSource>;
         let now = (login.services.clock)();
@@ -164,7 +164,7 @@ impl MysqlAcceptor {
         let forwarded = LoginRequest { attributes, ..request.clone() };
         let setup = [setup, read_only, terms.lock_timeout.map(lock_timeout_statement)];
         let (server, settings) =
-            connect_to_server((&database, gate.login_kind()), forwarded, setup).await?;
+            connect_to_server(&database, gate.login_kind(), forwarded, setup).await?;
         trace.finish_step(LoginTraceStep::Connection);
 
         let registered = login.register_session(&admitted, &profile, CANCEL_KEY_BYTES)?;
@@ -176,22 +176,23 @@ impl MysqlAcceptor {
         let rate = admitted.slot.rate_limiter();
         let epoch = gate.state().config.epoch;
         let status = server.status;
-        let (recorded, supervisor) = login.open_session(
-            (admitted, registered),
-            &profile,
-            (&terms, epoch),
-            (true, origin.channel),
-            trace,
-        );
+        let opening = SessionOpening {
+            profile: &profile,
+            terms: &terms,
+            epoch,
+            tls: true,
+            channel: origin.channel,
+        };
+        let (recorded, supervisor) = login.open_session(admitted, registered, opening, trace);
 
-        let mut session = MysqlSession::new(gate, profile, (settings, status));
+        let mut session = MysqlSession::new(gate, profile, settings, status);
         session.set_rate(rate);
         if let Some(id) = &origin.script {
             session.start_script(id.clone());
         }
 
         let build_task = Box::new(move |client| {
-            MysqlTask::new(session, (client, server), (database, ids), supervisor)
+            MysqlTask::new(session, client, server, database, ids, supervisor)
         });
         Ok(OpenedSession { build_task, recorded, status, cancel })
     }
@@ -199,7 +200,8 @@ impl MysqlAcceptor {
 
 /// Opens the session's connection to the server, and checks that the edge reads SQL as the server does there.
 async fn connect_to_server(
-    (served, login): (&DatabaseHandle, LoginKind),
+    served: &DatabaseHandle,
+    login: LoginKind,
     mut request: LoginRequest,
     setup: [Option<String>; 3],
 ) -> Result<(MysqlConnection, ReaderSettings), ClientRefusal> {

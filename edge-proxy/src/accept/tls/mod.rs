@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use rustls_pki_types::pem::PemObject;
+use rustls_pki_types::pem::{self, PemObject};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
@@ -30,16 +30,33 @@ pub struct ServerTlsProvider {
     current: ArcSwap<ServerTls>,
 }
 
+/// The reason why the edge's certificate cannot be used for TLS.
+#[derive(Debug, thiserror::Error)]
+pub enum ServerTlsError {
+    /// The certificate chain is not valid PEM.
+    #[error("{0}")]
+    InvalidCertificate(pem::Error),
+    /// The certificate chain is empty.
+    #[error("the edge has no certificate")]
+    NoCertificate,
+    /// The private key is missing or is not valid PEM.
+    #[error("{0}")]
+    InvalidKey(pem::Error),
+    /// The TLS library rejected the configuration.
+    #[error("{0}")]
+    Rejected(rustls::Error),
+}
+
 impl ServerTls {
-    fn new(identity: Arc<NodeIdentity>) -> Result<Self, String> {
+    fn new(identity: Arc<NodeIdentity>) -> Result<Self, ServerTlsError> {
         let chain = CertificateDer::pem_slice_iter(identity.certificate_pem.as_bytes())
             .collect::<Result<Vec<_>, _>>()
-            .map_err(|e| e.to_string())?;
-        let leaf = chain.first().ok_or("the edge has no certificate")?;
+            .map_err(ServerTlsError::InvalidCertificate)?;
+        let leaf = chain.first().ok_or(ServerTlsError::NoCertificate)?;
         let channel_binding = channel_binding_hash(leaf)
             .map_or(ChannelBindingData::Unbound, ChannelBindingData::EndPoint);
         let key = PrivateKeyDer::from_pem_slice(identity.key_pem.as_bytes())
-            .map_err(|e| e.to_string())?;
+            .map_err(ServerTlsError::InvalidKey)?;
         let without_client_cert = build_acceptor(chain.clone(), key.clone_key(), false)?;
         let with_client_cert = build_acceptor(chain, key, true)?;
         Ok(Self { without_client_cert, with_client_cert, channel_binding, identity })
@@ -56,23 +73,23 @@ fn build_acceptor(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
     asks: bool,
-) -> Result<TlsAcceptor, String> {
+) -> Result<TlsAcceptor, ServerTlsError> {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let config = rustls::ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
-        .map_err(|e| e.to_string())?;
+        .map_err(ServerTlsError::Rejected)?;
     let config = match asks {
         true => config.with_client_cert_verifier(Arc::new(DeferredCertVerifier(provider))),
         false => config.with_no_client_auth(),
     };
-    let mut config = config.with_single_cert(chain, key).map_err(|e| e.to_string())?;
+    let mut config = config.with_single_cert(chain, key).map_err(ServerTlsError::Rejected)?;
     config.alpn_protocols = vec![ALPN.to_vec()];
     Ok(TlsAcceptor::from(Arc::new(config)))
 }
 
 impl ServerTlsProvider {
     /// Creates a provider that follows renewals of the edge's certificate.
-    pub fn new(identity: watch::Receiver<Arc<NodeIdentity>>) -> Result<Self, String> {
+    pub fn new(identity: watch::Receiver<Arc<NodeIdentity>>) -> Result<Self, ServerTlsError> {
         let newest = Arc::clone(&identity.borrow());
         Ok(Self { identity, current: ArcSwap::from_pointee(ServerTls::new(newest)?) })
     }

@@ -194,7 +194,8 @@ impl ApprovalClient {
                 .map_err(|error| error.to_string())?;
             self.runtime.spawn(self.clone().report_when_deployment_ends(
                 deployment.clone(),
-                (before, Arc::clone(&followed)),
+                before,
+                Arc::clone(&followed),
                 Arc::clone(databases),
             ));
             Ok::<(), String>(())
@@ -249,7 +250,8 @@ impl ApprovalClient {
     async fn report_when_deployment_ends(
         self,
         deployment: Delegation,
-        (before, followed): (DatabaseSnapshot, Arc<FollowedDeployment>),
+        before: DatabaseSnapshot,
+        followed: Arc<FollowedDeployment>,
         databases: Arc<DatabaseRegistry>,
     ) {
         let id = deployment.id.as_str();

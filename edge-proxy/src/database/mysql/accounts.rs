@@ -67,7 +67,8 @@ pub(crate) fn is_access_denied(error: &DatabaseReadError) -> bool {
 
 /// Runs `statements` as the login of `admin`, and gives each account the password that its credential source has.
 pub(crate) async fn set_up_accounts(
-    (admin, credentials): (&Database, &CredentialSources),
+    admin: &Database,
+    credentials: &CredentialSources,
     statements: &[String],
     logins: &[&LimitedLogin],
 ) -> Result<(), DatabaseReadError> {

@@ -74,7 +74,8 @@ impl MysqlSampler {
     /// Adds the newest rows to the first rows of a large table, and values for the columns that are empty in both.
     async fn extend_sample(
         &mut self,
-        (catalog, relation): (&Catalog, &Relation),
+        catalog: &Catalog,
+        relation: &Relation,
         table: &str,
         rows: &mut Vec<ResultRow>,
     ) -> Result<(), MysqlQueryError> {
@@ -165,7 +166,7 @@ impl SampleConnection for MysqlSampler {
         // If the server refuses the further queries, the first rows are the sample.
         if rows.len() >= SAMPLE_ROWS_MAX as usize
             && let Err(lost @ MysqlQueryError::Lost(_)) =
-                self.extend_sample((catalog, relation), &table, &mut rows).await
+                self.extend_sample(catalog, relation, &table, &mut rows).await
         {
             return Err(lost.into());
         }

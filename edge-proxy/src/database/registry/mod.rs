@@ -30,7 +30,7 @@ use writ_model::config::{
 };
 use writ_model::{Catalog, DatabaseName, DurationMs, Timestamp};
 use writ_node::{Clock, LastContact};
-use writ_policy::Policies;
+use writ_policy::{Policies, PolicyError};
 use writ_proto::v1;
 
 use self::limited_logins::LimitedLogins;
@@ -183,7 +183,7 @@ impl DatabaseRegistry {
     }
 
     /// Applies a configuration to all databases at once (E5). Fails if its policies do not compile.
-    pub fn apply_config(&self, config: &Arc<EdgeConfig>) -> Result<(), String> {
+    pub fn apply_config(&self, config: &Arc<EdgeConfig>) -> Result<(), PolicyError> {
         let mut applied = self.applied.lock();
         let (policies, files) = match applied.as_ref() {
             Some(before) if *before.files == config.policies => {
@@ -335,8 +335,8 @@ impl DatabaseRegistry {
 }
 
 /// Compiles a policy set on top of the default pack.
-pub fn compile_policies(files: &[PolicyFile]) -> Result<Policies, String> {
-    Policies::compile(&writ_policy::with_default_pack(files)).map_err(|e| e.to_string())
+pub fn compile_policies(files: &[PolicyFile]) -> Result<Policies, PolicyError> {
+    Policies::compile(&writ_policy::with_default_pack(files))
 }
 
 /// Rebuilds the database's state whenever the catalog watcher publishes a new view.

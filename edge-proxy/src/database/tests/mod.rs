@@ -422,9 +422,9 @@ async fn watcher_keeps_its_catalog_during_an_outage_and_then_catches_up() {
     let mut views = watch.subscribe_to_catalog_view();
     wait_for_view(&mut views, |view| view.version == 1).await;
     assert!(server.pg_ctl("stop"));
-    let error = watch.refresh().await.expect_err("away");
+    let error = watch.refresh().await.expect_err("away").to_string();
     assert!(!error.is_empty());
-    let error = watch.refresh().await.expect_err("still away");
+    let error = watch.refresh().await.expect_err("still away").to_string();
     assert!(error.contains("cannot be reached"), "{error}");
     assert!(views.borrow().is_some());
     let as_of = watch.catalog_confirmed_at();

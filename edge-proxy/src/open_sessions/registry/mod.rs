@@ -233,7 +233,8 @@ impl SessionRegistry {
     pub fn stop_own_session(
         &self,
         principal: &PrincipalId,
-        (stop, statement): (StopRequest, &str),
+        stop: StopRequest,
+        statement: &str,
         now: Timestamp,
     ) -> bool {
         let open = self.open.lock();

@@ -76,7 +76,7 @@ fn principal_can_cancel_or_terminate_only_its_own_sessions() {
     let mut stops = |who: &str, process_id, terminates| {
         let who: PrincipalId = who.parse().expect("an id");
         (
-            sessions.stop_own_session(&who, (StopRequest { process_id, terminates }, "KILL"), NOW),
+            sessions.stop_own_session(&who, StopRequest { process_id, terminates }, "KILL", NOW),
             incoming.try_recv(),
         )
     };

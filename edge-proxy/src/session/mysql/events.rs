@@ -166,7 +166,8 @@ impl MysqlTask {
         let principal = &self.session.profile().principal;
         self.supervisor.services.sessions.stop_own_session(
             principal,
-            (stop, "KILL"),
+            stop,
+            "KILL",
             self.supervisor.now(),
         )
     }

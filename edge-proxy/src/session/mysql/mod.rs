@@ -51,8 +51,10 @@ pub(crate) struct MysqlTask {
 impl MysqlTask {
     pub(crate) fn new(
         session: MysqlSession,
-        (client, server): (ClientStream, MysqlConnection),
-        (database, ids): (Arc<DatabaseHandle>, SessionIds),
+        client: ClientStream,
+        server: MysqlConnection,
+        database: Arc<DatabaseHandle>,
+        ids: SessionIds,
         supervisor: SessionSupervisor,
     ) -> Box<Self> {
         let mut journal = supervisor.services.journal.for_session(session.profile());
@@ -199,11 +201,9 @@ impl MysqlTask {
             .update_hold_metrics_and_watch(held, |number| self.session.is_running(number));
         let waits =
             SessionWaits { input_pending: !self.client.inbox.is_empty(), held, connection: false };
-        let progress = (
-            self.session.statement_count() > statements,
-            std::mem::take(&mut self.outbox.values_screened),
-        );
-        self.supervisor.record_step(&mut self.journal, now, progress, || waits);
+        let has_decided = self.session.statement_count() > statements;
+        let values_screened = std::mem::take(&mut self.outbox.values_screened);
+        self.supervisor.record_step(&mut self.journal, now, has_decided, values_screened, || waits);
     }
 
     /// Ends the session if one of its connections has ended, or if it is idle during a drain.

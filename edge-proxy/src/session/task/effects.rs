@@ -194,7 +194,8 @@ impl SessionTask {
                 let principal = &self.session.profile().principal;
                 if !self.supervisor.services.sessions.stop_own_session(
                     principal,
-                    (stop, "pg_terminate_backend"),
+                    stop,
+                    "pg_terminate_backend",
                     now,
                 ) {
                     let mut cx =

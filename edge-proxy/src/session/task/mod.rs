@@ -316,12 +316,10 @@ impl SessionTask {
         self.supervisor.update_hold_metrics_and_watch(is_held, |number| {
             self.session.is_running_approved(number)
         });
-        let progress = (
-            self.session.statement_count() > before,
-            std::mem::take(&mut self.outbox.values_screened),
-        );
+        let has_decided = self.session.statement_count() > before;
+        let values_screened = std::mem::take(&mut self.outbox.values_screened);
         let waits = || wait_reasons(&self.session, &self.client.inbox, &self.link);
-        self.supervisor.record_step(&mut self.journal, now, progress, waits);
+        self.supervisor.record_step(&mut self.journal, now, has_decided, values_screened, waits);
     }
 
     /// Flushes the remaining output to the client, and sends Terminate to the server.

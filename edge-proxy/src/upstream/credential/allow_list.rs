@@ -39,15 +39,16 @@ fn parse_allowed_host_pattern(text: &str) -> Option<ServerAddress> {
     (!name.is_empty() && !name.contains('*')).then_some(address)
 }
 
+/// An entry of `credential_hosts` is invalid.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("invalid entry {0:?} in credential_hosts; use HOST[:PORT] or *.DOMAIN[:PORT]")]
+pub struct HostPatternError(String);
+
 impl CredentialAllowList {
     /// Parses the options. The error names the invalid entry.
-    pub fn new(sources: Vec<String>, hosts: &[String]) -> Result<Self, String> {
+    pub fn new(sources: Vec<String>, hosts: &[String]) -> Result<Self, HostPatternError> {
         let host = |it: &String| {
-            parse_allowed_host_pattern(it).ok_or_else(|| {
-                format!(
-                    "invalid entry {it:?} in credential_hosts; use HOST[:PORT] or *.DOMAIN[:PORT]"
-                )
-            })
+            parse_allowed_host_pattern(it).ok_or_else(|| HostPatternError(it.clone()))
         };
         // An entry may be written as in `--password-from`.
         let source = |it: String| {
@@ -77,7 +78,8 @@ impl CredentialAllowList {
         }
         missing.extend(
             database
-                .servers()?
+                .servers()
+                .map_err(|error| error.to_string())?
                 .iter()
                 .filter(|it| !self.has_host(it))
                 .map(|it| format!("\"{it}\" to credential_hosts")),

@@ -18,7 +18,7 @@ use writ_model::Secret;
 use writ_model::config::{CredentialRef, Database};
 use writ_model::credential::CloudCredential;
 
-pub use self::allow_list::CredentialAllowList;
+pub use self::allow_list::{CredentialAllowList, HostPatternError};
 use self::store::{SecretCache, StoredLogin};
 use self::vault::{VaultClient, VaultConfig};
 use super::connection_counts::ConnectionCounters;
@@ -63,7 +63,7 @@ impl CredentialSources {
     /// Creates the sources. The error describes an invalid setting.
     pub fn new(
         CredentialsConfig { dir, vault, allowed }: CredentialsConfig,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, vault::VaultAddressError> {
         Ok(Self {
             dir,
             vault: vault.map(VaultClient::new).transpose()?,

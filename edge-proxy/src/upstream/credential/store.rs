@@ -139,6 +139,7 @@ pub(super) fn non_empty_env(name: &str) -> Option<String> {
 
 pub(super) fn build_http_client(url: &str) -> Result<Client, StoreError> {
     http_client::builder(url, None, ProxyUse::ForHttps)
+        .map_err(|error| error.to_string())
         .and_then(|it| it.build().map_err(http_client::describe_error))
         .map_err(StoreError::Unavailable)
 }
@@ -151,7 +152,9 @@ pub(in crate::upstream) async fn fetch_json(
     let response =
         request.send().await.map_err(http_client::describe_error).map_err(unreachable)?;
     let status = response.status();
-    let body = http_client::read_body(response, RESPONSE_BYTES_MAX).await.map_err(unreachable)?;
+    let body = http_client::read_body(response, RESPONSE_BYTES_MAX)
+        .await
+        .map_err(|error| unreachable(error.to_string()))?;
     Ok((status, serde_json::from_slice(&body).unwrap_or_default()))
 }
 

@@ -52,7 +52,8 @@ impl MysqlConnection {
         target: ConnectTarget<'_>,
         request: &LoginRequest,
     ) -> Result<Self, ConnectError> {
-        let servers = target.database.servers().map_err(ConnectError::NoServer)?;
+        let servers =
+            target.database.servers().map_err(|error| ConnectError::NoServer(error.to_string()))?;
         let [server] = servers.as_slice() else {
             return Err(ConnectError::NoServer("a MySQL database has one host".to_owned()));
         };

@@ -460,8 +460,8 @@ impl Budgets for WordGate {
     fn charge_changed(&self, _: u64, _: Timestamp) -> bool {
         true
     }
-    fn charge(&self, _now: Timestamp, taken: (u64, u64), _budgets: &[Budget]) {
-        self.charged.borrow_mut().push(taken);
+    fn charge(&self, _now: Timestamp, rows: u64, bytes: u64, _budgets: &[Budget]) {
+        self.charged.borrow_mut().push((rows, bytes));
     }
     fn charge_bits(&self, _now: Timestamp, bits: u64) {
         self.bits.set(self.bits.get() + bits);

@@ -121,7 +121,8 @@ async fn render_database_filter(user: &SignedInUser, current: &str) -> PageResul
 /// Renders a list of results with its total, and a link to the next page.
 fn render_results(
     lake: &LakeSession,
-    (total, action): (&str, Markup),
+    total: &str,
+    action: &Markup,
     list: &Markup,
     older: Option<String>,
 ) -> Markup {
@@ -245,7 +246,7 @@ pub(crate) async fn show_statements(
     };
 
     let export = html! { @if total > 0 { a.button.small href=(AuditFilter { after: String::new(), ..filter.clone() }.url("/audit/csv")) { "Export CSV" } } };
-    let results = render_results(&lake, (&pluralize(total, "statement"), export), &list, older);
+    let results = render_results(&lake, &pluralize(total, "statement"), &export, &list, older);
     Ok(render_page("/audit", &filter, &fields, &results))
 }
 
@@ -384,7 +385,7 @@ pub(crate) async fn show_approvals(
         "/audit/approvals",
         &filter,
         &fields,
-        &render_results(&lake, (&pluralize(total, "request"), html! {}), &list, older),
+        &render_results(&lake, &pluralize(total, "request"), &html! {}, &list, older),
     ))
 }
 

@@ -127,7 +127,7 @@ async fn render_page(
             }
         } @else if let Some(settings) = &settings {
             .columns.settings {
-                (render_settings(user, database, (settings, &edges), token.as_ref()))
+                (render_settings(user, database, settings, &edges, token.as_ref()))
                 section.card {
                     h2 { "Clients" }
                     @for (index, (name, advice, text)) in examples(&database.engine, settings).iter().enumerate() {
@@ -150,7 +150,8 @@ async fn render_page(
 fn render_settings(
     user: &SignedInUser,
     database: &v1::Database,
-    (settings, edges): (&ClientSettings<'_>, &[String]),
+    settings: &ClientSettings<'_>,
+    edges: &[String],
     token: Option<&v1::ConnectionToken>,
 ) -> Markup {
     let entry = |title: &str, value: &str| {

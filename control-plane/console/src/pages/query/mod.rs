@@ -103,7 +103,7 @@ pub(crate) async fn run_statement(
     let database = form.database.ok_or_else(|| PageError::invalid("Choose a database."))?;
     // A browser sends each line break of a form as two characters.
     let statement = v1::QueryStatement { sql: form.sql.replace("\r\n", "\n"), is_export: false };
-    let id = query_runs::start_run(&user, &form.nonce, (database, address), statement)?;
+    let id = query_runs::start_run(&user, &form.nonce, database, address, statement)?;
     Ok(redirect_to_run(&user.console, &id, &form.part))
 }
 
@@ -117,7 +117,7 @@ pub(crate) async fn run_template(
         .map_err(PageError::invalid)?;
     let name = field_value(&fields, "template");
 
-    let templates = query_runs::load_schema(&user, (&database, address), name).await?.templates;
+    let templates = query_runs::load_schema(&user, &database, address, name).await?.templates;
     let template = templates.iter().find(|it| it.name == name);
     let template = template
         .ok_or_else(|| PageError::not_found("This template has ended, or you may not use it."))?;
@@ -127,12 +127,8 @@ pub(crate) async fn run_template(
         .ok_or_else(|| PageError::invalid("Fill in every field."))?;
 
     let statement = v1::QueryStatement { sql, is_export: false };
-    let id = query_runs::start_run(
-        &user,
-        field_value(&fields, "nonce"),
-        (database, address),
-        statement,
-    )?;
+    let id =
+        query_runs::start_run(&user, field_value(&fields, "nonce"), database, address, statement)?;
     Ok(redirect_to_run(&user.console, &id, field_value(&fields, "part")))
 }
 
@@ -198,7 +194,7 @@ pub(crate) async fn export_run(
 ) -> PageResult<Response> {
     let run = find_run(&user.session, &id)?;
     let statement = v1::QueryStatement { sql: run.statement.sql.clone(), is_export: true };
-    let id = query_runs::start_run(&user, &form.nonce, (run.database.clone(), address), statement)?;
+    let id = query_runs::start_run(&user, &form.nonce, run.database.clone(), address, statement)?;
     Ok(redirect_to_run(&user.console, &id, &form.part))
 }
 
@@ -252,7 +248,7 @@ async fn render_page(
     };
 
     let database = DatabaseRef::from(entry);
-    let tables = query_runs::load_schema(user, (&database, address), &query.search).await;
+    let tables = query_runs::load_schema(user, &database, address, &query.search).await;
     let table_list = live_region("tables", &schema::render_tables(user, entry, &tables));
     if query.part == "schema" {
         return Ok(Page::new("Query", table_list));

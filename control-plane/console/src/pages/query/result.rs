@@ -49,7 +49,7 @@ async fn render_run(user: &SignedInUser, run: &QueryRun) -> Markup {
         Some((_, Err(error))) => {
             render_error(error, run.cancelled.is_cancelled() && state.request.is_none())
         }
-        Some((at, Ok(result))) => render_success(user, run, (result, &state), at - run.started_at),
+        Some((at, Ok(result))) => render_success(user, run, result, &state, at - run.started_at),
     };
 
     html! {
@@ -177,7 +177,8 @@ fn is_lasting_change(result: &v1::QueryResult) -> bool {
 fn render_success(
     user: &SignedInUser,
     run: &QueryRun,
-    (result, state): (&v1::QueryResult, &RunState),
+    result: &v1::QueryResult,
+    state: &RunState,
     micros: i64,
 ) -> Markup {
     let data = run.data_for(user);

@@ -183,7 +183,7 @@ async fn render_page(
 
     let approvals = inbox::load_approvals(user).await?;
     let page =
-        inbox::render_page(user, &approvals, (query, view), Some((&approval.id, &details))).await;
+        inbox::render_page(user, &approvals, query, view, Some((&approval.id, &details))).await;
     let status = refusal.map_or(StatusCode::OK, |error| error.status);
     Ok(Page { status, title: "Approval request".to_owned(), ..page }.with_refresh(refresh))
 }

@@ -12,12 +12,7 @@ const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 const START: Command = Command::Review(ReviewCommand::Start);
 
 /// Returns a decision. With `is_unrestricted`, the control plane has found that no rule restricts the group's members.
-fn decision(
-    world: &World,
-    (who, group): (&str, &str),
-    keep: bool,
-    is_unrestricted: bool,
-) -> Command {
+fn decision(world: &World, who: &str, group: &str, keep: bool, is_unrestricted: bool) -> Command {
     Command::Review(ReviewCommand::Decide {
         membership: Membership { id: id(who), group: group.parse().expect("group") },
         keep,
@@ -64,7 +59,7 @@ fn the_system_starts_a_review_only_when_one_is_due_and_open_items_keep_their_dat
     let mut world = World::with_one_administrator();
     world.ok(person(ADA), START);
     let due_at = world.now.plus(DurationMs(14 * DAY_MS));
-    world.ok(person(ADA), decision(&world, ("user:ben", "dba"), true, false));
+    world.ok(person(ADA), decision(&world, "user:ben", "dba", true, false));
     world.advance_ms(90 * DAY_MS - 1);
     assert_eq!(world.ok(ActorName::System, START), []);
     world.advance_ms(1);
@@ -89,20 +84,19 @@ fn nobody_reviews_their_own_membership_or_that_of_their_agent() {
     ));
     world.ok(person(ADA), set_reviewer("dba", "auditors"));
     world.ok(person(ADA), START);
-    for (reviewer, membership) in [
+    for (reviewer, (who, group)) in [
         (ADA, (ADA, "admins")),
         ("user:dana", ("agent:copilot", "dba")),
         ("service:batch", ("user:ben", "dba")),
     ] {
-        let refusal = world.refused(person(reviewer), decision(&world, membership, true, false));
+        let refusal = world.refused(person(reviewer), decision(&world, who, group, true, false));
         assert!(matches!(refusal, Refusal::NotAReviewer(..)), "{reviewer}: {refusal}");
     }
-    let refusal =
-        world.refused(person("user:dana"), decision(&world, (ADA, "admins"), true, false));
+    let refusal = world.refused(person("user:dana"), decision(&world, ADA, "admins", true, false));
     assert!(matches!(refusal, Refusal::Forbidden { .. }), "{refusal}");
-    world.ok(person("user:dana"), decision(&world, ("user:ben", "dba"), true, false));
-    world.ok(person(ADA), decision(&world, ("agent:copilot", "dba"), true, false));
-    let again = world.refused(person(ADA), decision(&world, ("user:ben", "dba"), false, true));
+    world.ok(person("user:dana"), decision(&world, "user:ben", "dba", true, false));
+    world.ok(person(ADA), decision(&world, "agent:copilot", "dba", true, false));
+    let again = world.refused(person(ADA), decision(&world, "user:ben", "dba", false, true));
     assert!(matches!(again, Refusal::Conflict(_)), "{again}");
 }
 
@@ -110,14 +104,14 @@ fn nobody_reviews_their_own_membership_or_that_of_their_agent() {
 fn a_removal_needs_a_second_administrator_unless_it_only_reduces_access() {
     let mut world = World::with_two_administrators();
     world.ok(person(ADA), START);
-    let events = world.ok(person(ADA), decision(&world, ("user:ben", "dba"), false, true));
+    let events = world.ok(person(ADA), decision(&world, "user:ben", "dba", false, true));
     assert_eq!(kinds(&events), ["membership_reviewed", "principal_groups_set"]);
     assert!(world.state.principals[&id("user:ben")].groups.is_empty());
 
-    let outdated = decision(&world, ("user:carol", "dba"), false, true);
+    let outdated = decision(&world, "user:carol", "dba", false, true);
     world.ok(person(ADA), set_groups("user:carol", &["dba", "developers"]));
     assert!(matches!(world.refused(person(ADA), outdated), Refusal::NeedsApproval(_)));
-    world.run_approved(person(ADA), BOB, decision(&world, ("user:carol", "dba"), false, false));
+    world.run_approved(person(ADA), BOB, decision(&world, "user:carol", "dba", false, false));
     assert_eq!(
         items(&world, "dba"),
         ["agent:copilot 1 waiting", "user:ben 1 removed", "user:carol 1 removed"]
@@ -135,7 +129,7 @@ fn a_reviewer_cannot_remove_an_administrator_alone_or_with_that_members_approval
     world.ok(person(ADA), set_reviewer("admins", "auditors"));
     let mut world = world.with_bob_logged_in();
     world.ok(person(ADA), START);
-    let removal = decision(&world, (BOB, "admins"), false, true);
+    let removal = decision(&world, BOB, "admins", false, true);
     let request = world.propose(&person("user:dana"), &removal);
     let refusal = world.refused(person(BOB), approve(&request, &removal));
     assert!(refusal.to_string().contains("their own access"), "{refusal}");

@@ -102,7 +102,8 @@ impl LayoutBox {
     /// Adds a column of stacked paragraphs.
     fn with_column<'l>(
         mut self,
-        (x, width): (u32, u32),
+        x: u32,
+        width: u32,
         texts: impl IntoIterator<Item = (TypeStyle, &'l RichText)>,
     ) -> Self {
         let mut down = self.style.space_above;
@@ -121,7 +122,7 @@ impl LayoutBox {
     }
 
     fn full_width(frame: BoxStyle, its: TypeStyle, text: &RichText) -> Self {
-        Self::new(frame).with_column((0, CONTENT_WIDTH), [(its, text)])
+        Self::new(frame).with_column(0, CONTENT_WIDTH, [(its, text)])
     }
 }
 
@@ -134,7 +135,7 @@ pub(super) fn layout_footer(text: String) -> LayoutBox {
 pub(super) fn layout_report(report: &Report) -> Vec<LayoutBox> {
     let alarm = |text: &String| {
         let texts = [((1_050, (Font::Bold, WHITE)), &plain_text(text))];
-        LayoutBox::new(ALERT_BOX).with_column((INDENT, CONTENT_WIDTH - 2 * INDENT), texts)
+        LayoutBox::new(ALERT_BOX).with_column(INDENT, CONTENT_WIDTH - 2 * INDENT, texts)
     };
     let mut strips: Vec<LayoutBox> = report.integrity_warning.iter().map(alarm).collect();
 
@@ -175,10 +176,14 @@ pub(super) fn layout_report(report: &Report) -> Vec<LayoutBox> {
 }
 
 fn layout_summary_field((label, line): &SummaryField) -> LayoutBox {
-    let label = LayoutBox::new(SUMMARY_FIELD_BOX)
-        .with_column((INDENT, LABEL_WIDTH), [((950, NOTE_TEXT.1), &plain_text(*label))]);
+    let label = LayoutBox::new(SUMMARY_FIELD_BOX).with_column(
+        INDENT,
+        LABEL_WIDTH,
+        [((950, NOTE_TEXT.1), &plain_text(*label))],
+    );
     label.with_column(
-        (INDENT + LABEL_WIDTH, CONTENT_WIDTH - INDENT - LABEL_WIDTH - COLUMN_GAP),
+        INDENT + LABEL_WIDTH,
+        CONTENT_WIDTH - INDENT - LABEL_WIDTH - COLUMN_GAP,
         [((950, BODY_TEXT.1), line)],
     )
 }
@@ -186,8 +191,11 @@ fn layout_summary_field((label, line): &SummaryField) -> LayoutBox {
 fn layout_code_block(text: &str) -> LayoutBox {
     let lines: Vec<RichText> =
         text.lines().map(|line| vec![styled_span(TextStyle::Code, line)]).collect();
-    LayoutBox::new(PARAGRAPH_BOX)
-        .with_column((INDENT, CONTENT_WIDTH - INDENT), lines.iter().map(|line| (BODY_TEXT, line)))
+    LayoutBox::new(PARAGRAPH_BOX).with_column(
+        INDENT,
+        CONTENT_WIDTH - INDENT,
+        lines.iter().map(|line| (BODY_TEXT, line)),
+    )
 }
 
 fn layout_table_rows(table: &ReportTable) -> Vec<LayoutBox> {
@@ -197,17 +205,21 @@ fn layout_table_rows(table: &ReportTable) -> Vec<LayoutBox> {
         Some((*x - width, width - COLUMN_GAP))
     });
 
-    let name = |strip: LayoutBox, (place, name): (_, &&str)| {
-        strip.with_column(place, [((NOTE_TEXT.0, (Font::Bold, MUTED_COLOR)), &plain_text(*name))])
+    let name = |strip: LayoutBox, ((x, width), name): (_, &&str)| {
+        strip.with_column(
+            x,
+            width,
+            [((NOTE_TEXT.0, (Font::Bold, MUTED_COLOR)), &plain_text(*name))],
+        )
     };
     let head = places.clone().zip(table.header).fold(LayoutBox::new(TABLE_HEADER_BOX), name);
     let head = (!table.header.is_empty()).then_some(head);
 
-    let cell = |strip: LayoutBox, (place, cell): (_, &TableCell)| {
+    let cell = |strip: LayoutBox, ((x, width), cell): (_, &TableCell)| {
         // Omit links to files, which do not work in print.
         let is_text = |note: &&RichText| !note.iter().all(|piece| piece.link.is_some());
         let notes = cell.notes.iter().filter(is_text).map(|note| (NOTE_TEXT, note));
-        strip.with_column(place, [(BODY_TEXT, &cell.text)].into_iter().chain(notes))
+        strip.with_column(x, width, [(BODY_TEXT, &cell.text)].into_iter().chain(notes))
     };
     let empty =
         LayoutBox { repeated_header: head.clone().map(Box::new), ..LayoutBox::new(TABLE_ROW_BOX) };

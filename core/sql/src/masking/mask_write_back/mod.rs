@@ -230,7 +230,8 @@ impl DmlAnalyzer<'_, '_> {
     pub(crate) fn guard_set_list_write_back(
         &mut self,
         targets: &mut [Node],
-        (relation, entry): (&Relation, &RangeEntry),
+        relation: &Relation,
+        entry: &RangeEntry,
         masked: &BTreeMap<String, ColumnMask>,
     ) {
         let Analyzer { resolver, rewriter, .. } = self.analyzer;
@@ -239,7 +240,7 @@ impl DmlAnalyzer<'_, '_> {
             return;
         }
 
-        let backs = masked_assignments(targets, (relation, entry), masked);
+        let backs = masked_assignments(targets, relation, entry, masked);
         let values: Vec<Node> =
             backs.iter().filter_map(|back| assigned_value_at(targets, back.index)).collect();
         let values: Vec<&Node> = values.iter().collect();
@@ -448,7 +449,8 @@ fn assigned_value_at(targets: &[Node], at: usize) -> Option<Node> {
 /// Lists the assignments that may write a mask back. Replaces `COALESCE(value, column)` with `value`.
 fn masked_assignments<'m>(
     targets: &mut [Node],
-    (relation, entry): (&'m Relation, &RangeEntry),
+    relation: &'m Relation,
+    entry: &RangeEntry,
     masked: &'m BTreeMap<String, ColumnMask>,
 ) -> Vec<MaskedAssignment<'m>> {
     let back = |(index, target): (usize, &mut Node)| {

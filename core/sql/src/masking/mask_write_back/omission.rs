@@ -79,7 +79,8 @@ impl Candidate {
 pub(crate) fn omit_mask_assignments(
     walk: &mut Analyzer<'_>,
     targets: &mut Vec<Node>,
-    (relation, entry): (&Relation, &RangeEntry),
+    relation: &Relation,
+    entry: &RangeEntry,
     with: &mut Option<pb::WithClause>,
 ) {
     let masked = walk.dml().write_target_masks(relation);
@@ -101,7 +102,7 @@ pub(crate) fn omit_mask_assignments(
         } else if mask_expressions::is_constant(mask) {
             let Analyzer { resolver, rewriter, .. } = walk;
             let found =
-                prepare_omission_candidate(rewriter, index, (column, mask), value, entry, resolver);
+                prepare_omission_candidate(rewriter, index, column, mask, value, entry, resolver);
             let Some(found) = found else { continue };
             if found.is_unchanged && found.is_coalesce_update() {
                 // It is omitted below, and must not make another value look like a mask.
@@ -111,7 +112,7 @@ pub(crate) fn omit_mask_assignments(
         }
     }
 
-    walk.dml().guard_set_list_write_back(targets, (relation, entry), &masked);
+    walk.dml().guard_set_list_write_back(targets, relation, entry, &masked);
 
     // An ordinary value such as 0 counts as a mask only beside another one, or if the whole row is saved.
     let is_whole_row =
@@ -155,7 +156,8 @@ pub(crate) fn omit_mask_assignments(
 fn prepare_omission_candidate(
     rewriter: &mut MaskRewriter<'_>,
     index: usize,
-    (column, mask): (&Column, &ColumnMask),
+    column: &Column,
+    mask: &ColumnMask,
     value: &mut Node,
     entry: &RangeEntry,
     resolver: &NameResolver<'_>,
@@ -259,7 +261,8 @@ pub(crate) fn inline_excluded_values(
     walk: &mut Analyzer<'_>,
     targets: &mut [Node],
     relation: Option<&Relation>,
-    (columns, query): (&[String], Option<&Node>),
+    columns: &[String],
+    query: Option<&Node>,
 ) {
     let Some(relation) = relation else { return };
     let Some(NodeEnum::SelectStmt(select)) = query.and_then(|it| it.node.as_ref()) else { return };

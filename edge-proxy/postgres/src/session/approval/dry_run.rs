@@ -17,6 +17,15 @@ use crate::session::protocol::replies::TransactionStatus;
 use crate::session::{PostgresEnforcer, Session, StepContext};
 use crate::wire::frame::{self, BindParameters};
 
+/// The part of a dry run's request that determines whether it may share another one's result.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct DryRunPurpose {
+    /// See [`DryRunRequest::digest`].
+    pub(crate) digest: JointDigest,
+    /// See [`DryRunRequest::is_recheck`].
+    pub(crate) is_recheck: bool,
+}
+
 /// The progress of a dry run.
 #[derive(Debug)]
 pub(crate) enum DryRunStep {
@@ -43,24 +52,18 @@ impl<G: Gate> Session<G> {
             let rows = result
                 .counts()
                 .map(|counts| counts.0.values().map(|it| it.total()).fold(0, u64::saturating_add));
-            self.enforcer.recorder.write_dry_run_outcome(
-                (number, started),
-                rows,
-                cx.journal,
-                cx.now,
-            );
+            self.enforcer.recorder.write_dry_run_outcome(number, started, rows, cx.journal, cx.now);
             self.changes.dry_run = Some(Box::new(DryRunStep::Done(result)));
         }
     }
 }
 
 /// Advances the dry run, and returns its result once it is over. Called again after each event.
-/// The flag beside the digest is [`DryRunRequest::is_recheck`].
 pub(crate) fn advance_dry_run<G: Gate>(
     session: &mut Session<G>,
     decision: &PostgresDecision,
     bind: Option<BindParameters<'_>>,
-    purpose: (JointDigest, bool),
+    purpose: DryRunPurpose,
     cx: &mut StepContext<'_>,
 ) -> Option<DryRunResult> {
     let Session { gate, enforcer, protocol, freshness, changes, .. } = session;
@@ -103,7 +106,7 @@ fn record_dry_run_intent(
     changes: &ChangeTracker,
     decision: &PostgresDecision,
     bind: Option<BindParameters<'_>>,
-    (digest, is_recheck): (JointDigest, bool),
+    purpose: DryRunPurpose,
     gate: &impl Gate,
     enforcer: &mut PostgresEnforcer,
     cx: &mut StepContext<'_>,
@@ -134,8 +137,8 @@ fn record_dry_run_intent(
         names: std::sync::Arc::clone(gate.names()),
         settings: changes.settings.plain_set_statements(),
         number,
-        digest,
-        is_recheck,
+        digest: purpose.digest,
+        is_recheck: purpose.is_recheck,
         obstacles,
     };
     Ok(DryRunStep::Recording { seq, request: Box::new(request) })
@@ -162,13 +165,14 @@ pub(in crate::session) fn abandon_dry_run(
 ) {
     match changes.dry_run.take().map(|step| *step) {
         Some(DryRunStep::Recording { request, .. }) => enforcer.recorder.write_dry_run_outcome(
-            (request.number, cx.now),
+            request.number,
+            cx.now,
             None,
             cx.journal,
             cx.now,
         ),
         Some(DryRunStep::Running { number, started }) => {
-            enforcer.recorder.write_dry_run_outcome((number, started), None, cx.journal, cx.now)
+            enforcer.recorder.write_dry_run_outcome(number, started, None, cx.journal, cx.now)
         }
         _ => {}
     }

@@ -77,7 +77,7 @@ pub(crate) fn evaluate_proposed_template(
         serde_json::from_str(json).map_err(|error| invalid(error.to_string()))?;
     let shown = approver_view(sql.as_bytes(), &[], BindParameters::default(), false);
     shown.too_long_refusal().map_or(Ok(()), Err)?;
-    template.validate().map_err(invalid)?;
+    template.validate().map_err(|error| invalid(error.to_string()))?;
     let decision = gate.decide(sql.as_bytes(), now);
     let (terms, rules) = match &decision.policy.verdict {
         Verdict::Deny(denial) => {
@@ -108,7 +108,8 @@ pub(crate) fn evaluate_proposed_template(
         let why = "its SQL must be one query or row change that Writ can fully analyze, and must not use session settings";
         return Err(invalid(why.to_owned()));
     }
-    writ_sql::check_template(&sql, template.parameters.len()).map_err(invalid)?;
+    writ_sql::check_template(&sql, template.parameters.len())
+        .map_err(|error| invalid(error.to_string()))?;
     gate.bind_template(&sql, &mut template);
 
     Ok(RequestContent {

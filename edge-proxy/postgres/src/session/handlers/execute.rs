@@ -189,7 +189,8 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         self,
         session: &mut Session<G>,
         permit: Permit,
-        (ExecuteDecision { decision, metered, .. }, mut run): (ExecuteDecision, RunningStatement),
+        ExecuteDecision { decision, metered, .. }: ExecuteDecision,
+        mut run: RunningStatement,
         whole: &[u8],
         cx: &mut StepContext<'_>,
     ) {

@@ -147,7 +147,8 @@ impl<G: Gate> StatementMessage<G> for frame::ParseMessage<'_> {
         self,
         session: &mut Session<G>,
         permit: PreparePermit,
-        (decision, ()): (Arc<PostgresDecision>, ()),
+        decision: Arc<PostgresDecision>,
+        (): (),
         whole: &[u8],
         cx: &mut StepContext<'_>,
     ) {
@@ -266,7 +267,8 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
         self,
         session: &mut Session<G>,
         permit: PreparePermit,
-        (renewed, run): (RevalidatedStatement, Option<Box<AdmittedBind>>),
+        renewed: RevalidatedStatement,
+        run: Option<Box<AdmittedBind>>,
         whole: &[u8],
         cx: &mut StepContext<'_>,
     ) {

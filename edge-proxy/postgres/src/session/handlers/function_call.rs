@@ -71,7 +71,8 @@ impl<G: Gate> StatementMessage<G> for frame::FunctionCall {
         self,
         session: &mut Session<G>,
         permit: Permit,
-        (decision, run): (Arc<PostgresDecision>, RunningStatement),
+        decision: Arc<PostgresDecision>,
+        run: RunningStatement,
         whole: &[u8],
         cx: &mut StepContext<'_>,
     ) {

@@ -148,7 +148,8 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
         self,
         session: &mut Session<G>,
         permit: Permit,
-        (QueryDecision { decision, metered }, run): (QueryDecision, RunningStatement),
+        QueryDecision { decision, metered }: QueryDecision,
+        run: RunningStatement,
         _: &[u8],
         cx: &mut StepContext<'_>,
     ) {

@@ -163,8 +163,10 @@ impl<G: Gate> ReplyHandler<'_, G> {
             } else {
                 0
             };
-            let rows = (rows_affected(tag), stored);
-            if let Some(mut excess) = meter.on_rows_changed(facts, rows, gate.budgets(), cx.now) {
+            let reported = rows_affected(tag);
+            if let Some(mut excess) =
+                meter.on_rows_changed(facts, reported, stored, gate.budgets(), cx.now)
+            {
                 if matches!(excess, CutoffReason::Affected { .. } | CutoffReason::NeedsApproval(_))
                 {
                     let is_held =

@@ -72,7 +72,7 @@ fn rows_left(gate: &mut PolicyGate, table: &str) -> Option<(u64, BudgetWindow)> 
 
 fn charge_rows(gate: &mut PolicyGate, table: &str, rows: u64) {
     let budgets = budgets(gate, table);
-    gate.budgets().charge(NOW, (rows, 0), &budgets);
+    gate.budgets().charge(NOW, rows, 0, &budgets);
 }
 
 fn hourly(left: u64) -> Option<(u64, BudgetWindow)> {

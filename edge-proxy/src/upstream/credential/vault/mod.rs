@@ -47,7 +47,7 @@ impl fmt::Debug for VaultClient {
 
 impl VaultClient {
     /// Creates a client with an empty cache. The error describes the invalid setting.
-    pub fn new(config: VaultConfig) -> Result<Self, String> {
+    pub fn new(config: VaultConfig) -> Result<Self, VaultAddressError> {
         let address = VaultAddress::parse(&config.address)?;
         Ok(Self { config, address, cache: SecretCache::default() })
     }
@@ -93,6 +93,7 @@ impl VaultClient {
             None => None,
         };
         http_client::builder(url, ca_pem.as_deref(), ProxyUse::ForHttps)
+            .map_err(|error| error.to_string())
             .and_then(|builder| builder.build().map_err(http_client::describe_error))
             .map_err(|why| unusable(&why))
     }
@@ -165,6 +166,20 @@ fn login_from_response(
     }
 }
 
+/// The reason why `vault_address` is invalid. Each variant holds the address.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum VaultAddressError {
+    /// The address is not an HTTP URL without a path.
+    #[error("vault_address {0:?} is not https://HOST:PORT")]
+    Malformed(String),
+    /// The address contains a user name.
+    #[error("vault_address {0:?} must not contain a user name; the token identifies the edge")]
+    HasUserName(String),
+    /// The address is on another machine and does not use TLS.
+    #[error("vault_address {0:?} would send the token in clear text; use https")]
+    Unencrypted(String),
+}
+
 impl VaultAddress {
     /// Returns the URL of the secret that `reference` names.
     fn url(&self, reference: &VaultRef) -> String {
@@ -174,26 +189,25 @@ impl VaultAddress {
         format!("{scheme}://{host}:{port}/v1/{}", reference.path())
     }
 
-    fn parse(text: &str) -> Result<Self, String> {
-        let wrong = |why: &str| format!("vault_address {text:?} {why}");
+    fn parse(text: &str) -> Result<Self, VaultAddressError> {
         let (tls, rest) = match text.split_once("://") {
             Some(("https", rest)) => (true, rest),
             Some(("http", rest)) => (false, rest),
-            _ => return Err(wrong("is not https://HOST:PORT")),
+            _ => return Err(VaultAddressError::Malformed(text.to_owned())),
         };
 
         let rest = rest.strip_suffix('/').unwrap_or(rest);
         let authority: axum::http::uri::Authority =
-            rest.parse().map_err(|_| wrong("is not https://HOST:PORT"))?;
+            rest.parse().map_err(|_| VaultAddressError::Malformed(text.to_owned()))?;
         if rest.contains('@') {
-            return Err(wrong("must not contain a user name; the token identifies the edge"));
+            return Err(VaultAddressError::HasUserName(text.to_owned()));
         }
 
         let host = authority.host().trim_matches(['[', ']']).to_owned();
         let loopback =
             host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
         if !tls && !loopback {
-            return Err(wrong("would send the token in clear text; use https"));
+            return Err(VaultAddressError::Unencrypted(text.to_owned()));
         }
 
         let port = authority.port_u16().unwrap_or(if tls { 443 } else { 80 });

@@ -62,7 +62,7 @@ fn decisions(state: &ControlState, config: &EdgeConfig, actor: &Actor) -> Vec<St
         let is_protected =
             state.environments.get(&entry.environment).is_none_or(|it| it.is_protected());
         let database = SimulatedDatabase { entry: entry.clone(), is_protected };
-        let Ok(session) = SimulatedSession::connect(&policies, (actor, &database), &context) else {
+        let Ok(session) = SimulatedSession::connect(&policies, actor, &database, &context) else {
             continue;
         };
         let catalog = SimulatedCatalog::new(
