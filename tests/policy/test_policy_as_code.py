@@ -74,8 +74,9 @@ def decision_at_edge(url, sql):
             cursor.execute(text)
             found = until(text, outcome, 60, 0.01)
         return found
-    except psycopg2.errors.InsufficientPrivilege:
-        return "deny"
+    except psycopg2.errors.InsufficientPrivilege as error:
+        # Held DDL cannot wait in a transaction.
+        return "hold" if "needs an approval and the main login" in str(error) else "deny"
     finally:
         connection.close()
 

@@ -165,7 +165,13 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
             ));
         }
 
-        let Session { gate, enforcer, changes, protocol, .. } = &**session;
+        let Session { gate, enforcer, changes, protocol, login, .. } = &**session;
+        if let Some(error) =
+            routing::refuse_if_approval_cannot_help(login, decision, gate, &protocol.replies)
+        {
+            return HoldCheck::Refuse(error);
+        }
+
         if changes.cannot_wait(decision, gate, &protocol.replies)
             && !enforcer.admission.runs_script()
             && template::find_matching_template(changes, decision, *bind, gate, enforcer).is_none()

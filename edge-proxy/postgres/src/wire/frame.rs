@@ -193,15 +193,6 @@ impl BindParameters<'_> {
     }
 }
 
-/// Returns true if any value of a Bind message may be in binary format.
-#[must_use]
-pub fn has_binary_bind_values(tail: &[u8]) -> bool {
-    let mut rest = tail;
-    let formats = take_array(&mut rest).map_or(0, u16::from_be_bytes);
-    let codes = rest.chunks_exact(2).take(usize::from(formats));
-    codes.into_iter().any(|code| code != [0, 0])
-}
-
 /// Calls `each` for every value in a Bind message's tail, with a flag for binary format and the
 /// bytes (`None` for NULL). Returns the number of values, or `None` if the tail is malformed.
 pub fn for_each_bind_value<'a>(

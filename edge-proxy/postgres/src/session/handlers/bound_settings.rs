@@ -96,8 +96,7 @@ pub(crate) fn note_setting_values(
     changes: &mut ChangeTracker,
 ) {
     let Some(portal) = prepared.portals.get(portal) else { return };
-    let bind =
-        BindParameters { tail: &portal.bind, types: portal.types.as_deref().unwrap_or_default() };
+    let bind = BindParameters { tail: &portal.bind, types: &portal.types };
     let values = approver_view(b"", &[], bind, decision.redact_binds).values;
     changes.settings.note_bind_values(&decision.text, &values);
 }

@@ -76,7 +76,7 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         };
 
         let bind = Arc::clone(&portal.bind);
-        let types = portal.types.clone();
+        let types = Arc::clone(&portal.types);
         let grant = portal.grant;
 
         let stands =
@@ -173,7 +173,7 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
             return planned;
         }
 
-        let bind = BindParameters { tail: bind, types: types.as_deref().unwrap_or_default() };
+        let bind = BindParameters { tail: bind, types };
         if let Some(grant) = *grant {
             admit_fetch_under_used_grant(
                 &mut session.admission_engine(ProtocolKind::Execute, Some(bind), cx),
@@ -252,7 +252,7 @@ pub(crate) struct ExecuteDecision {
     decision: Arc<PostgresDecision>,
     /// The Bind message's formats and values.
     bind: Arc<[u8]>,
-    types: Option<Arc<[u8]>>,
+    types: Arc<[u8]>,
     /// Set if the portal's approval grant has already been used.
     grant: Option<UsedGrant>,
     metered: bool,

@@ -273,8 +273,7 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
         cx: &mut StepContext<'_>,
     ) {
         let Session { gate, enforcer, protocol, lease, .. } = session;
-        let is_binary = frame::has_binary_bind_values(self.tail);
-        let types = is_binary.then(|| Arc::clone(renewed.prepared.known_parameter_types()));
+        let types = Arc::clone(renewed.prepared.known_parameter_types());
         let decision = protocol.store_revalidated(self.statement, renewed, lease, cx);
 
         // The server plans the statement now, which may run functions.

@@ -5,7 +5,7 @@
 
 use writ_audit::ProtocolKind;
 use writ_decision::hardening::{is_cancel_or_terminate_query, is_maintenance, needs_main_login};
-use writ_enforcement::{HeldStatement, RecheckState};
+use writ_enforcement::{DiagnosticMessage, HeldStatement, RecheckState};
 use writ_model::config::LoginKind;
 use writ_model::facts::SessionEffect;
 use writ_model::{StatementKind, Verdict, sqlstate};
@@ -107,13 +107,8 @@ fn route_from_writer_role<G: Gate>(
     match &decision.policy.verdict {
         Verdict::Deny(_) => Ok(false),
         Verdict::Hold(_) if !exceeds_writer_rights(decision) => Ok(false),
-        Verdict::Hold(_) => refuse_if_approval_cannot_help(
-            &session.login,
-            decision,
-            &session.gate,
-            &mut session.protocol.replies,
-            cx,
-        ),
+        // Admission needs the state of the transaction, for `refuse_if_approval_cannot_help`.
+        Verdict::Hold(_) => Ok(!session.protocol.replies.check_all_answered_or_flush(cx)),
         Verdict::Allow if !is_permitted_on_main_login(decision) => Ok(false),
         Verdict::Allow => {
             if !session.protocol.replies.check_all_answered_or_flush(cx) {
@@ -145,38 +140,33 @@ fn route_from_writer_role<G: Gate>(
     }
 }
 
-/// Refuses a held statement now if no approval could make it run.
-fn refuse_if_approval_cannot_help(
+/// Returns an error for a held statement that needs the main login, if no approval could make it run there.
+pub(crate) fn refuse_if_approval_cannot_help(
     login_state: &LoginState,
     decision: &PostgresDecision,
     gate: &impl Gate,
-    replies: &mut ReplyTracker,
-    cx: &mut StepContext<'_>,
-) -> Routed {
-    if !replies.check_all_answered_or_flush(cx) {
-        return Ok(true);
-    }
-    let Some(login) = writer_session(login_state) else { return Ok(false) };
-    if replies.is_transaction_failed() {
-        return Ok(false);
-    }
-    if !can_change_login(replies, login) {
-        return Err((IN_TRANSACTION_MESSAGE.to_owned(), OUTSIDE_TRANSACTION_HINT));
+    replies: &ReplyTracker,
+) -> Option<DiagnosticMessage> {
+    let login = writer_session(login_state)?;
+    if login.main_login.is_some() || !exceeds_writer_rights(decision) {
+        return None;
     }
 
     let elsewhere =
         "an approved statement that needs the main login runs on another connection, which has";
-    if may_reference_temp_relation(gate, decision) {
-        let next_step = "run it in a new session; if it needs the temporary table, put both into one script for `writ approvals request --file`";
-        return Err((format!("{elsewhere} none of this session's temporary tables"), next_step));
-    }
-    if !decision.facts.executes.is_empty() {
-        return Err((
-            format!("{elsewhere} none of this session's prepared statements"),
-            "write out the SQL instead",
-        ));
-    }
-    Ok(false)
+    let (reason, hint) = if !can_change_login(replies, login) {
+        (IN_TRANSACTION_MESSAGE.to_owned(), OUTSIDE_TRANSACTION_HINT)
+    } else if may_reference_temp_relation(gate, decision) {
+        let hint = "run it in a new session; if it needs the temporary table, put both into one script for `writ approvals request --file`";
+        (format!("{elsewhere} none of this session's temporary tables"), hint)
+    } else if !decision.facts.executes.is_empty() {
+        let reason = format!("{elsewhere} none of this session's prepared statements");
+        (reason, "write out the SQL instead")
+    } else {
+        return None;
+    };
+
+    Some(DiagnosticMessage::error(sqlstate::REFUSED, reason, hint).with_decision(decision, None))
 }
 
 fn route_from_main_login<G: Gate>(

@@ -47,8 +47,8 @@ pub(crate) struct Portal {
     pub(crate) names: Arc<SessionNames>,
     /// The Bind message's formats and values.
     pub(crate) bind: Arc<[u8]>,
-    /// The types of the values, as far as they are known. `None` if no value is binary.
-    pub(crate) types: Option<Arc<[u8]>>,
+    /// The types of the values, as far as they are known.
+    pub(crate) types: Arc<[u8]>,
     /// True if its approval grant was used. Further Executes of this portal continue the same
     /// statement.
     pub(crate) grant: Option<UsedGrant>,
