@@ -113,14 +113,14 @@ def test_a_script_does_not_run_after_its_objects_have_changed(dev, shop):
 @pytest.mark.parametrize("way", ["revoked", "interrupted"])
 def test_a_script_that_is_stopped_rolls_back(dev, shop, way):
     table = shop.create_table(3)
-    request = approved(shop, f"DELETE FROM {table}", shop.sleep_sql(25))
+    request = approved(shop, f"DELETE FROM {table}", shop.sleep_sql(100))
     process = start(shop, request)
 
     if way == "revoked":
         dev.writ("approvals", "revoke", request, "--reason", "wrong table", token="DBA1")
     else:
         process.send_signal(signal.SIGINT)
-    until("the end", lambda: show(dev, request)["outcome"] == "The script was rolled back.", 15)
+    until("the end", lambda: show(dev, request)["outcome"] == "The script was rolled back.")
     assert shop.count(table) == 3
 
 
