@@ -1,5 +1,6 @@
 """Clients that stop reading or never finish the start-up do not affect other clients."""
 
+import ctypes
 import socket
 import subprocess
 import time
@@ -12,6 +13,19 @@ from testkit.dev import until
 UNREAD_BYTES_MAX = 48 << 20
 # The test's value of `login_timeout_seconds`, and the default.
 LOGIN_SECONDS, DEFAULT_LOGIN_SECONDS = 3, 10
+# An option of prctl(2), which child processes inherit.
+PR_SET_THP_DISABLE = 41
+
+
+@pytest.fixture(scope="module")
+def dev(new_dev):
+    """An instance without transparent huge pages, with which one touched byte would count as 2 MB."""
+    prctl = ctypes.CDLL(None).prctl
+    assert prctl(PR_SET_THP_DISABLE, 1, 0, 0, 0) == 0
+    try:
+        return new_dev().start("--separate")
+    finally:
+        prctl(PR_SET_THP_DISABLE, 0, 0, 0, 0)
 
 
 def edge_bytes(dev):
@@ -21,6 +35,9 @@ def edge_bytes(dev):
 
 
 def test_a_client_that_stops_reading_causes_backpressure_not_memory_growth(dev):
+    # A new edge also allocates for its first session, and for the first use of each session thread.
+    for _ in range(8):
+        dev.psql("DEVELOPER", "COPY (SELECT repeat('x', 1000) FROM generate_series(1, 10)) TO STDOUT")
     before = edge_bytes(dev)
     rows = "SELECT repeat('x', 1000) FROM generate_series(1, 2000000)"
     reader = subprocess.Popen(["psql", dev.url("DEVELOPER"), "-qAtX", "-v", "FETCH_COUNT=0", "-c",

@@ -45,7 +45,8 @@ def test_okta_style_requests_provision_users_and_groups(dev):
     assert principal(dev, user.id)["groups"] == []
     patch(dev, f"/Groups/{group}", {"op": "replace", "value": {"id": group, "displayName": "Engineering"}})
     user.log_in()
-    assert user.query("SELECT count(*) FROM orders") == "2000"
+    # The edge learns of the group a moment after the control plane.
+    assert until("the access", lambda: user.query("SELECT count(*) FROM orders"), ignore=AssertionError) == "2000"
     patch(dev, f"/Groups/{group}", {"op": "remove", "path": f'members[value eq "{member}"]'})
     assert principal(dev, user.id)["groups"] == []
     patch(dev, path, {"op": "replace", "value": {"active": False}})
