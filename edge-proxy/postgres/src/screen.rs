@@ -54,6 +54,19 @@ impl ScreeningRules {
         self.masked_tags.extend(&other.masked_tags);
     }
 
+    /// Returns true if these rules hide everything that `other` hides.
+    #[must_use]
+    pub fn includes(&self, other: &Self) -> bool {
+        // A table that is not listed is screened completely.
+        let includes_columns = self.tables.iter().all(|(table, columns)| {
+            other.tables.get(table).is_some_and(|needed| needed.is_subset(columns))
+        });
+
+        includes_columns
+            && other.masked_tags.is_subset(&self.masked_tags)
+            && other.adds_costs == self.adds_costs
+    }
+
     fn covers_column(&self, table: u32, column: i16) -> bool {
         // System catalogs are masked by name.
         if (1..FIRST_USER_OID).contains(&table) {
@@ -283,6 +296,19 @@ mod tests {
             masked_tags: hidden.iter().copied().collect(),
             adds_costs: false,
         }
+    }
+
+    #[test]
+    fn rules_include_only_rules_that_hide_no_more() {
+        let rules = rules_for_tags(&[0, 1]);
+        let with_tables = |tables| ScreeningRules { tables, ..rules.clone() };
+        let fewer_columns = with_tables([(20_070, [2].into()), (20_071, [].into())].into());
+        let unknown_table = with_tables([(20_070, [2, 3].into())].into());
+
+        assert!(rules.includes(&rules));
+        assert!(rules.includes(&fewer_columns) && !fewer_columns.includes(&rules));
+        assert!(unknown_table.includes(&rules) && !rules.includes(&unknown_table));
+        assert!(rules.includes(&rules_for_tags(&[1])) && !rules_for_tags(&[1]).includes(&rules));
     }
 
     #[test]

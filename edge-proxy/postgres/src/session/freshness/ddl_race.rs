@@ -484,8 +484,8 @@ fn dependency_digest(gate: &impl Gate, running: &[Arc<PostgresDecision>]) -> Bas
     gate.dependency_digest(&running)
 }
 
-/// Returns true if a statement in flight would now be sent with the same SQL and the same
-/// screening.
+/// Returns true if a statement in flight would now be sent with the same SQL, and needs no more
+/// screening than it has.
 fn is_decision_unchanged(
     gate: &mut impl Gate,
     decision: &Arc<PostgresDecision>,
@@ -502,7 +502,11 @@ fn is_decision_unchanged(
                 now.facts == before.facts && now.touched_columns == before.touched_columns
             }
             Verdict::Allow | Verdict::Hold(_) => {
-                now.sql_to_send() == before.sql_to_send() && now.screening == before.screening
+                // The classifier can find a column harmless at any time, which needs no retry.
+                let is_screened_enough = now.screening.as_deref().is_none_or(|needed| {
+                    before.screening.as_deref().is_some_and(|applied| applied.includes(needed))
+                });
+                is_screened_enough && now.sql_to_send() == before.sql_to_send()
             }
         }
     })
