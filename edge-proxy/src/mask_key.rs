@@ -9,7 +9,7 @@ use hmac::{Hmac, Mac};
 use sha2::Sha256;
 use writ_model::Secret;
 use writ_node::atomic_file::{self, FileAccess, PendingFile};
-use writ_sql::MASK_KEY_SETTINGS;
+use writ_postgres::MASK_KEY_SETTINGS;
 
 /// Minimum length of the secret, in bytes.
 const SECRET_BYTES_MIN: usize = 32;

@@ -1,4 +1,4 @@
-"""Loads the masking corpus (core/sql/tests/corpus) and runs its cases on two databases that differ only in masked cells.
+"""Loads the masking corpus (core/postgres/tests/corpus) and runs its cases on two databases that differ only in masked cells.
 
 An attack case fails if a planted secret comes back in any encoding, or if the two databases answer differently. An
 ordinary case fails if it is refused or gives an error.
@@ -19,7 +19,7 @@ from .sample_data import World
 from .servers import NAMES
 from .wire import Hang, Refused, Url, Wire, first_error, refusal, run_script, values
 
-HOME = ROOT / "core/sql/tests/corpus"
+HOME = ROOT / "core/postgres/tests/corpus"
 ORDINARY = "ordinary"
 # A case that takes longer is named: something waits for a time-out.
 SLOW_SECONDS = 8

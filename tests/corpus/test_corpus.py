@@ -1,4 +1,4 @@
-"""Runs the masking corpus through a real edge, one test per directory of cases. See core/sql/tests/corpus/README.md."""
+"""Runs the masking corpus through a real edge, one test per directory of cases. See core/postgres/tests/corpus/README.md."""
 
 import contextlib
 import os

@@ -131,7 +131,7 @@ mod tests {
     const SKIPPED: &str = r#"<testcase classname="tests.e2e.test_a" name="test_c"><skipped message="needs root"/></testcase>"#;
     const FAILED: &str = r#"<testcase classname="tests.e2e.test_a" name="test_d[1 &lt; 2.5]"><error /></testcase>
         <testcase classname="" name="tests.e2e.test_e"><error /></testcase>
-        <testcase name="f::slow_g" classname="writ-sql::it"><failure /></testcase>"#;
+        <testcase name="f::slow_g" classname="writ-postgres::it"><failure /></testcase>"#;
 
     #[test]
     fn a_step_passes_only_if_its_script_succeeded_and_every_case_ran_and_passed() {

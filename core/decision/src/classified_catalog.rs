@@ -118,12 +118,15 @@ pub fn masks_for_principal(
             .masks(subject, context, &server_activity_columns(column, tag))
             .map(|it| it.is_empty())
     };
-    let sees_all = permits(writ_sql::SERVER_ACTIVITY_COLUMN, writ_sql::SERVER_ACTIVITY_TAG)?;
-    if sees_all || permits(writ_sql::SERVER_STATISTICS_COLUMN, writ_sql::SERVER_STATISTICS_TAG)? {
-        writ_sql::show_server_activity(&mut masks);
+    let sees_all =
+        permits(writ_postgres::SERVER_ACTIVITY_COLUMN, writ_postgres::SERVER_ACTIVITY_TAG)?;
+    if sees_all
+        || permits(writ_postgres::SERVER_STATISTICS_COLUMN, writ_postgres::SERVER_STATISTICS_TAG)?
+    {
+        writ_postgres::show_server_activity(&mut masks);
     }
     if !sees_all && masks.masks_non_system_column() {
-        writ_sql::mask_server_activity(catalog, &mut masks);
+        writ_postgres::mask_server_activity(catalog, &mut masks);
     }
 
     Ok(masks)

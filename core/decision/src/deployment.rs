@@ -25,7 +25,8 @@ pub(crate) fn apply_deployment_guard(
         return answer;
     }
     let Some(allowed) = deployment_decision(facts, answer.epoch) else { return answer };
-    let effects = writ_sql::guarded_effects(text, request.catalog, request.names, &terms.allowance);
+    let effects =
+        writ_postgres::guarded_effects(text, request.catalog, request.names, &terms.allowance);
     let effects = effects.map_err(|why| why.detail().to_string()).map(|it| UnapprovedEffects {
         destroyed: it.destroyed.0.into_values().collect(),
         changes_privileges: it.changes_privileges,

@@ -3,7 +3,7 @@
 
 use writ_model::label::APPLICATION_NAME;
 use writ_model::{Denial, StatementFacts};
-use writ_sql::Analysis;
+use writ_postgres::Analysis;
 
 use crate::request::DecisionRequest;
 

@@ -1,7 +1,7 @@
 //! Refuses a computation on a constant mask, whose result would be a plausible wrong answer (E10).
 
 use writ_model::{ColumnMasks, ColumnRef, Denial, OpaqueReason, StatementFacts, Verdict, sqlstate};
-use writ_sql::MaskComputation;
+use writ_postgres::MaskComputation;
 
 use crate::request::{DecisionOutcome, DecisionRequest};
 use crate::sensitivity::UNCLASSIFIED;

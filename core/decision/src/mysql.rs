@@ -33,8 +33,8 @@ use crate::unverified_calls::{
 /// The columns that stand for the server's own data in policy, each with its tag.
 pub(crate) const SERVER_COLUMNS: [((&str, &str, &str), &str); 3] = [
     (SERVER_DATA_COLUMN, SYSTEM_SENSITIVE),
-    (SERVER_COUNTERS_COLUMN, writ_sql::SERVER_ACTIVITY_TAG),
-    (writ_mysql::SERVER_STATISTICS_COLUMN, writ_sql::SERVER_STATISTICS_TAG),
+    (SERVER_COUNTERS_COLUMN, writ_postgres::SERVER_ACTIVITY_TAG),
+    (writ_mysql::SERVER_STATISTICS_COLUMN, writ_postgres::SERVER_STATISTICS_TAG),
 ];
 
 /// The rule in the refusal of a statement whose rules need something that Writ does not have for MySQL.

@@ -8,7 +8,7 @@ use writ_model::{
     Verdict,
 };
 use writ_policy::session::{PolicyContext, builtin_denial};
-use writ_sql::{
+use writ_postgres::{
     Analysis, MaskWriteBack, NameContext, RareSql, Rewrite, RewriteFault, convert_to_escape_strings,
 };
 
@@ -104,7 +104,8 @@ impl DecisionRequest<'_> {
     /// Analyzes a query of this session.
     #[must_use]
     pub fn analyze(&self, text: &str) -> Analysis {
-        writ_sql::analyze(text, self.catalog, self.names).for_channel(self.policy.context.channel)
+        writ_postgres::analyze(text, self.catalog, self.names)
+            .for_channel(self.policy.context.channel)
     }
 
     /// Evaluates policy on a statement's facts.
@@ -213,7 +214,7 @@ impl DecisionRequest<'_> {
     /// Keeps the statement from raising `lock_timeout` above the session's limit.
     fn cap_lock_timeout(&self, text: &str, outcome: &mut DecisionOutcome) {
         let facts = &outcome.facts;
-        if !facts.settings.contains(writ_sql::LOCK_TIMEOUT)
+        if !facts.settings.contains(writ_postgres::LOCK_TIMEOUT)
             && !facts.functions.contains("pg_catalog.set_config")
         {
             return;
@@ -226,7 +227,7 @@ impl DecisionRequest<'_> {
         } else {
             &mut outcome.qualified
         };
-        match writ_sql::cap_lock_timeout(sent.as_deref().unwrap_or(text), max) {
+        match writ_postgres::cap_lock_timeout(sent.as_deref().unwrap_or(text), max) {
             Ok(None) => {}
             Ok(Some(capped)) => *sent = Some(convert_to_escape_strings(&capped).unwrap_or(capped)),
             Err(why) => {
@@ -275,7 +276,7 @@ impl DecisionRequest<'_> {
         crate::wrong_analysis::falsify_in_test_build(&mut facts);
 
         facts.rows.probes_index_order =
-            writ_sql::probes_index_order(catalog, self.names, masks, &facts);
+            writ_postgres::probes_index_order(catalog, self.names, masks, &facts);
         facts.opaque.extend(analysis.stored_code_reasons());
         facts.opaque.extend(analysis.mask_oracle_reasons(catalog, masks));
         facts.opaque.extend(self.unmasking_rename_reason(&facts));

@@ -241,7 +241,7 @@ pub fn sensitive_columns(
 ) -> Vec<ColumnSensitivity> {
     let mut found = Vec::new();
     if let Ok(tag) = SYSTEM_SENSITIVE.parse::<Tag>() {
-        for (schema, relation, column) in writ_sql::sensitive_system_columns() {
+        for (schema, relation, column) in writ_postgres::sensitive_system_columns() {
             found.push(column_sensitivity(schema, relation, column, &tag));
         }
     }
@@ -284,7 +284,7 @@ pub(crate) fn add_derived_columns(
     known: &KnownColumns,
     found: Vec<ColumnSensitivity>,
 ) -> Vec<ColumnSensitivity> {
-    let pairs = writ_sql::derived_columns(catalog);
+    let pairs = writ_postgres::derived_columns(catalog);
     if pairs.is_empty() {
         return found;
     }

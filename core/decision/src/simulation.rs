@@ -17,7 +17,7 @@ use writ_model::{
 use writ_mysql::NameScope;
 use writ_mysql::catalog::{CatalogListing, TextRow};
 use writ_policy::{ColumnSensitivity, Policies, PolicySubject, RequestContext};
-use writ_sql::{DefaultSearchPath, NameContext};
+use writ_postgres::{DefaultSearchPath, NameContext};
 
 use crate::mysql::{ClassifiedMysqlCatalog, MysqlRequest, missing_feature_refusal};
 use crate::sensitivity::{KnownColumns, sensitive_columns};
@@ -290,9 +290,9 @@ impl<'a> SimulatedSession<'a> {
     /// Returns the number of kinds of server activity, such as statistics, that are not masked and that a statement may read.
     pub(crate) fn count_visible_server_activity(&self, facts: &StatementFacts) -> usize {
         let kinds = match self.subject.database.engine {
-            DatabaseEngine::Postgresql if writ_sql::may_read_server_activity(facts) => &[
-                (writ_sql::SERVER_ACTIVITY_COLUMN, writ_sql::SERVER_ACTIVITY_TAG),
-                (writ_sql::SERVER_STATISTICS_COLUMN, writ_sql::SERVER_STATISTICS_TAG),
+            DatabaseEngine::Postgresql if writ_postgres::may_read_server_activity(facts) => &[
+                (writ_postgres::SERVER_ACTIVITY_COLUMN, writ_postgres::SERVER_ACTIVITY_TAG),
+                (writ_postgres::SERVER_STATISTICS_COLUMN, writ_postgres::SERVER_STATISTICS_TAG),
             ][..],
             DatabaseEngine::Mysql if writ_mysql::may_read_server_activity(facts) => {
                 &crate::mysql::SERVER_COLUMNS

@@ -53,7 +53,7 @@ impl PostgresServer {
         );
 
         let count = COUNT.fetch_add(1, Ordering::Relaxed);
-        let name = format!("writ-sql-{}-{count}", std::process::id());
+        let name = format!("writ-postgres-{}-{count}", std::process::id());
         let dir = std::env::temp_dir().join(name);
         let server = Self { bin, dir };
         run_checked(non_root_command(Path::new("mkdir")).arg("-m700").arg(&server.dir));

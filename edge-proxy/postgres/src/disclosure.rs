@@ -12,7 +12,7 @@ use writ_enforcement::disclosure::{
 use writ_model::facts::{CursorUse, ValueRetention};
 use writ_model::lineage::{Derivation, Lineage, SourceColumn, ValueLineage};
 use writ_model::{Column, Relation, StatementFacts, StatementKind};
-use writ_sql::Analysis;
+use writ_postgres::Analysis;
 
 use crate::wire::binary;
 use crate::wire::frame::{self, DescribedColumn};
@@ -62,7 +62,7 @@ pub(crate) fn plan_disclosures(
         flow
     };
 
-    let relatives_of = |relation| writ_sql::relations_sharing_rows(catalog, relation);
+    let relatives_of = |relation| writ_postgres::relations_sharing_rows(catalog, relation);
     scope.plan(facts, catalog, request.masks, relatives_of, flow_of)
 }
 

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use writ_model::{Timestamp, Verdict};
-use writ_sql::{MaskWriteBack, ParameterValues, StatementHints};
+use writ_postgres::{MaskWriteBack, ParameterValues, StatementHints};
 
 use crate::gate::{Gate, PostgresDecision};
 use crate::wire::frame::BindParameters;

@@ -6,7 +6,7 @@ use writ_enforcement::{
     ApprovalSubmission, DiagnosticMessage, EndReason, Permit, PreparePermit, StopRequest,
 };
 use writ_model::{ApprovalId, BindingDigest, Epoch, Timestamp};
-use writ_sql::Charset;
+use writ_postgres::Charset;
 
 use crate::gate::approval_support::DryRunRequest;
 use crate::wire::write::DiagnosticFrame;

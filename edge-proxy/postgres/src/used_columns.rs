@@ -35,7 +35,7 @@ impl UsedColumns {
             || !facts.opaque.is_empty()
             || !facts.defines.is_empty();
         let assignments =
-            may_assign.then(|| writ_sql::column_assignments(&String::from_utf8_lossy(text)));
+            may_assign.then(|| writ_postgres::column_assignments(&String::from_utf8_lossy(text)));
 
         let mut uses = self.lock();
         for assignment in assignments.unwrap_or_default() {

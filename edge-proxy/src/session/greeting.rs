@@ -5,7 +5,7 @@ use writ_edge_postgres::wire::write::{DiagnosticFrame, framed};
 use writ_enforcement::DiagnosticMessage;
 use writ_model::Secret;
 use writ_model::sqlstate::SqlState;
-use writ_sql::Charset;
+use writ_postgres::Charset;
 
 /// Returns the `client_encoding` that the server reported, or `UTF8` if it reported none.
 pub(crate) fn client_encoding(parameters: &[(String, String)]) -> &str {

@@ -72,7 +72,10 @@ macro_rules! approval_stubs {
         fn deployment(&self) -> Option<&writ_model::Delegation> {
             None
         }
-        fn destroyed_data(&self, _decision: &PostgresDecision) -> Option<writ_sql::DestroyedData> {
+        fn destroyed_data(
+            &self,
+            _decision: &PostgresDecision,
+        ) -> Option<writ_postgres::DestroyedData> {
             None
         }
         fn impact(&self, _decisions: &[&PostgresDecision]) -> Option<Impact> {

@@ -11,11 +11,11 @@ use crate::{root, sources};
 /// The workspace crates that each crate may import, except in tests.
 const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("writ-model", &[]),
-    ("writ-sql-tree", &[]),
-    ("writ-sql", &["writ-model", "writ-sql-tree"]),
+    ("writ-postgres-tree", &[]),
+    ("writ-postgres", &["writ-model", "writ-postgres-tree"]),
     ("writ-policy", &["writ-model"]),
     ("writ-mysql", &["writ-model"]),
-    ("writ-decision", &["writ-model", "writ-sql", "writ-mysql", "writ-policy"]),
+    ("writ-decision", &["writ-model", "writ-postgres", "writ-mysql", "writ-policy"]),
     ("writ-audit", &["writ-model"]),
     ("writ-evidence", &["writ-model", "writ-audit"]),
     ("writ-classify", &["writ-model"]),
@@ -28,7 +28,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
         &[
             "writ-enforcement",
             "writ-model",
-            "writ-sql",
+            "writ-postgres",
             "writ-policy",
             "writ-decision",
             "writ-audit",
@@ -62,7 +62,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
         "writ-edge-proxy",
         &[
             "writ-model",
-            "writ-sql",
+            "writ-postgres",
             "writ-policy",
             "writ-audit",
             "writ-classify",
@@ -84,7 +84,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
         "writ-console",
         &[
             "writ-model",
-            "writ-sql",
+            "writ-postgres",
             "writ-audit",
             "writ-evidence",
             "writ-proto",
@@ -136,7 +136,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "writ-edge-mysql",
             "writ-model",
             "writ-policy",
-            "writ-sql",
+            "writ-postgres",
             "writ-decision",
             "writ-audit",
             "writ-evidence",
@@ -158,7 +158,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
         "writ-edge-testkit",
         &[
             "writ-model",
-            "writ-sql",
+            "writ-postgres",
             "writ-policy",
             "writ-audit",
             "writ-enforcement",
@@ -177,8 +177,8 @@ const USED_INDIRECTLY: &[&str] = &["prost_of_pg_query", "tonic-prost"];
 /// Crates without I/O. They may not depend on anything in `IMPURE`, even indirectly.
 const PURE: &[&str] = &[
     "writ-model",
-    "writ-sql-tree",
-    "writ-sql",
+    "writ-postgres-tree",
+    "writ-postgres",
     "writ-policy",
     "writ-decision",
     "writ-audit",

@@ -117,7 +117,7 @@ fn the_control_plane_has_no_import_cycle() {
 #[test]
 fn the_directories_of_the_edge_and_the_analyzer_have_no_import_cycle() {
     for package in [
-        "core/sql",
+        "core/postgres",
         "edge-proxy",
         "edge-proxy/enforcement",
         "edge-proxy/mcp",

@@ -73,11 +73,11 @@ async fn fetch_statement_list(
     };
 
     let history = if approval.has_transactional_history() { rows.as_slice() } else { &[] };
-    let remarks = writ_sql::annotate_uncommitted_queries(history.iter().map(|row| {
+    let remarks = writ_postgres::annotate_uncommitted_queries(history.iter().map(|row| {
         let [session, text, command_tag, sqlstate] =
             ["session_id", "statement_text", "command_tag", "sqlstate"]
                 .map(|it| row.get(it).unwrap_or_default());
-        writ_sql::RecordedQuery { session, text, command_tag, sqlstate }
+        writ_postgres::RecordedQuery { session, text, command_tag, sqlstate }
     }));
 
     let line = |(position, row): (usize, &tokio_postgres::SimpleQueryRow)| {
@@ -89,7 +89,7 @@ async fn fetch_statement_list(
 
         // A tool may send a whole file, which starts with comments.
         let sql = value("statement_text").unwrap_or_default();
-        let all = writ_sql::normalize_statements(sql).unwrap_or_default();
+        let all = writ_postgres::normalize_statements(sql).unwrap_or_default();
         let first = all.first().and_then(|it| sql.get(it.range.start..)).unwrap_or(sql);
         let text = first.split_whitespace().collect::<Vec<_>>().join(" ");
 

@@ -32,8 +32,8 @@ impl KnownNames {
         let others = [
             UNCLASSIFIED,
             SYSTEM_SENSITIVE,
-            writ_sql::SERVER_ACTIVITY_TAG,
-            writ_sql::SERVER_STATISTICS_TAG,
+            writ_postgres::SERVER_ACTIVITY_TAG,
+            writ_postgres::SERVER_STATISTICS_TAG,
             UNTRUSTED_TEXT,
         ];
         DETECTED_TAGS.into_iter().chain(others).for_each(|tag| known.add(Kind::Tag, tag));

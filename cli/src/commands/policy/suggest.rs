@@ -200,14 +200,15 @@ fn write_templates_for_holds(
         if texts[0].contains('…') {
             continue;
         }
-        let Some(key) = writ_sql::template_key(texts[0]) else {
+        let Some(key) = writ_postgres::template_key(texts[0]) else {
             continue;
         };
 
-        texts.retain(|text| writ_sql::template_key(text).as_ref() == Some(&key));
-        let (Some((sql, parameters)), Some(kind)) =
-            (writ_sql::suggest_template(&texts), facts.kinds.iter().find(|it| it.is_modifying()))
-        else {
+        texts.retain(|text| writ_postgres::template_key(text).as_ref() == Some(&key));
+        let (Some((sql, parameters)), Some(kind)) = (
+            writ_postgres::suggest_template(&texts),
+            facts.kinds.iter().find(|it| it.is_modifying()),
+        ) else {
             continue;
         };
 

@@ -203,7 +203,7 @@ fn suggest_templates(approvals: &[v1::Approval]) -> Vec<(usize, String)> {
         if request.statement_text.ends_with('…') {
             continue;
         }
-        let Some(key) = writ_sql::template_key(&request.statement_text) else { continue };
+        let Some(key) = writ_postgres::template_key(&request.statement_text) else { continue };
         let key = (&request.environment, &request.database, key);
         match (approval.status(), request.template.is_some()) {
             (ApprovalStatus::Used, false) => runs.entry(key).or_default().push(request),
@@ -226,7 +226,7 @@ fn suggest_templates(approvals: &[v1::Approval]) -> Vec<(usize, String)> {
 /// Returns the file of a template that covers all of `requests`.
 fn generate_template_file(requests: &[&v1::ApprovalRequest]) -> Option<String> {
     let texts: Vec<&str> = requests.iter().map(|it| it.statement_text.as_str()).collect();
-    let (sql, parameters) = writ_sql::suggest_template(&texts)?;
+    let (sql, parameters) = writ_postgres::suggest_template(&texts)?;
     let first = requests.first()?;
     let database = serde_json::json!(format!("{}/{}", first.environment, first.database));
 

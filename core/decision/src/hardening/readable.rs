@@ -7,7 +7,7 @@ use writ_model::implicit_code::HookEvent;
 use writ_model::mask::ColumnMask;
 use writ_model::{Catalog, ColumnMasks, MaskKind, Relation, RelationKind, RelationUse};
 use writ_policy::ColumnSensitivity;
-use writ_sql::NameContext;
+use writ_postgres::NameContext;
 
 use super::quote_identifier;
 use crate::sensitivity::{UNCLASSIFIED, has_own_rows};
@@ -88,14 +88,15 @@ fn compute_readable_columns(
         relation.kind == RelationKind::View && !view_reads_masked_column(catalog, masks, relation);
     let readable: BTreeSet<String> = match relation.kind {
         RelationKind::View if !is_harmless_view => {
-            writ_sql::unmasked_view_columns(catalog, masks, relation).into_iter().collect()
+            writ_postgres::unmasked_view_columns(catalog, masks, relation).into_iter().collect()
         }
         RelationKind::View | RelationKind::Sequence => names().collect(),
-        _ => writ_sql::readable_columns(catalog, masks, relation).into_iter().collect(),
+        _ => writ_postgres::readable_columns(catalog, masks, relation).into_iter().collect(),
     };
 
-    let own = writ_sql::relation_masks(catalog, masks, relation);
-    let ordering_indexes = writ_sql::indexes_ordered_by_masks(catalog, masks, relation).into_iter();
+    let own = writ_postgres::relation_masks(catalog, masks, relation);
+    let ordering_indexes =
+        writ_postgres::indexes_ordered_by_masks(catalog, masks, relation).into_iter();
 
     ReadableRelation {
         ordering_indexes: ordering_indexes
@@ -116,7 +117,7 @@ fn compute_readable_columns(
 
 fn view_reads_masked_column(catalog: &Catalog, masks: &ColumnMasks, view: &Relation) -> bool {
     let all = format!("TABLE {}.{}", quote_identifier(&view.schema), quote_identifier(&view.name));
-    let analysis = writ_sql::analyze(&all, catalog, &NameContext::default());
+    let analysis = writ_postgres::analyze(&all, catalog, &NameContext::default());
     let is_masked = |read: &RelationUse| {
         let masked = masks.masks_of_relation(&read.schema, &read.name);
         masked.is_some_and(|masked| read.columns.iter().any(|c| masked.contains_key(c)))

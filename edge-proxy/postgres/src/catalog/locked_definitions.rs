@@ -223,12 +223,15 @@ mod tests {
     #[test]
     fn query_on_a_view_with_an_omitted_definition_is_opaque() {
         let mut catalog = parse_catalog(&catalog_json("(", "700:1")).expect("readable");
-        let names = writ_sql::NameContext {
+        let names = writ_postgres::NameContext {
             search_path: vec!["public".into()],
-            ..writ_sql::NameContext::default()
+            ..writ_postgres::NameContext::default()
         };
         let is_opaque = |catalog: &Catalog| {
-            !writ_sql::analyze("SELECT * FROM mails", catalog, &names).facts().opaque.is_empty()
+            !writ_postgres::analyze("SELECT * FROM mails", catalog, &names)
+                .facts()
+                .opaque
+                .is_empty()
         };
         assert!(is_opaque(&catalog));
         catalog = parse_catalog(&catalog_json("SELECT 1", "700:1")).expect("readable");

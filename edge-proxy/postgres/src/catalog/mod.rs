@@ -421,14 +421,14 @@ pub fn parse_name_resolution_row(
 
     // Most databases have no schema named after the role.
     let implicit = |s: &str| s == "$user" || s.starts_with("pg_temp") || s == "pg_catalog";
-    let mut missing_schemas = writ_sql::parse_search_path(&decode_hex_column(5, *setting)?)
+    let mut missing_schemas = writ_postgres::parse_search_path(&decode_hex_column(5, *setting)?)
         .ok_or(CatalogError::Text { column: 5 })?;
     missing_schemas.retain(|schema| !implicit(schema) && !search_path.contains(schema));
 
     let login = login
         .map_or(Ok(DEFAULT_SEARCH_PATH.to_owned()), |login| decode_hex_column(7, Some(login)))?;
     let mut login_path =
-        writ_sql::parse_search_path(&login).ok_or(CatalogError::Text { column: 7 })?;
+        writ_postgres::parse_search_path(&login).ok_or(CatalogError::Text { column: 7 })?;
     for schema in login_path.iter_mut().filter(|schema| *schema == "$user") {
         schema.clone_from(&role);
     }

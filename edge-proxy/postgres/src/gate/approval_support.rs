@@ -6,7 +6,7 @@ use writ_enforcement::ApprovedTemplate;
 use writ_model::approval::impact::{Impact, RowChanges, RowCounts};
 use writ_model::approval::template::Template;
 use writ_model::{Catalog, JointDigest};
-pub use writ_sql::{DryRunObstacle, fill_template};
+pub use writ_postgres::{DryRunObstacle, fill_template};
 
 use crate::gate::PostgresDecision;
 
@@ -90,7 +90,7 @@ pub trait ApprovalSupport {
     fn deployment(&self) -> Option<&writ_model::Delegation>;
 
     /// Returns the tables and columns to check, if a deployment's statement is held only because they may hold data.
-    fn destroyed_data(&self, decision: &PostgresDecision) -> Option<writ_sql::DestroyedData>;
+    fn destroyed_data(&self, decision: &PostgresDecision) -> Option<writ_postgres::DestroyedData>;
 
     /// Returns the impact of these statements, without a dry run.
     fn impact(&self, decisions: &[&PostgresDecision]) -> Option<Impact>;

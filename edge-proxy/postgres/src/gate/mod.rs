@@ -17,7 +17,7 @@ use writ_model::facts::measurement::WriteMeasurement;
 use writ_model::mask::ColumnMask;
 use writ_model::sqlstate::SqlState;
 use writ_model::{BasisDigest, Decision, DurationMs, StatementFacts, Timestamp};
-use writ_sql::{MaskWriteBack, ParameterValues, StatementHints, original_error_position};
+use writ_postgres::{MaskWriteBack, ParameterValues, StatementHints, original_error_position};
 
 use crate::catalog::NameResolutionRow;
 use crate::gate::approval_support::ApprovalSupport;
@@ -222,7 +222,7 @@ impl PostgresDecision {
     pub fn ascii_sql(&self) -> Option<&[u8]> {
         let written = || {
             let text = std::str::from_utf8(self.sql_to_send()).ok()?;
-            writ_sql::to_ascii_sql(text).map(|text| text.into_bytes().into_boxed_slice())
+            writ_postgres::to_ascii_sql(text).map(|text| text.into_bytes().into_boxed_slice())
         };
         self.ascii_sql.0.get_or_init(written).as_deref()
     }

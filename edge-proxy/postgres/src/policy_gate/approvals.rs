@@ -8,7 +8,7 @@ use writ_model::approval::impact::{Impact, RowCounts};
 use writ_model::approval::template::Template;
 use writ_model::facts::WriteExtent;
 use writ_model::{Catalog, ColumnRef, StatementFacts, StatementKind, Verdict};
-use writ_sql::{DryRunObstacle, ImpactContext};
+use writ_postgres::{DryRunObstacle, ImpactContext};
 
 use super::basis::BasisInputs;
 use super::{PolicyGate, definitions_digest};
@@ -60,14 +60,14 @@ impl ApprovalSupport for PolicyGate {
         self.evaluator.authorization.deployment()
     }
 
-    fn destroyed_data(&self, decision: &PostgresDecision) -> Option<writ_sql::DestroyedData> {
+    fn destroyed_data(&self, decision: &PostgresDecision) -> Option<writ_postgres::DestroyedData> {
         let allowance = &self.evaluator.authorization.deployment()?.deployment.as_ref()?.allowance;
         let text = std::str::from_utf8(&decision.text).ok()?;
         if decision.joined_rule_ids() != writ_policy::session::deployment::DROP_RULE {
             return None;
         }
 
-        let effects = writ_sql::guarded_effects(
+        let effects = writ_postgres::guarded_effects(
             text,
             self.evaluator.catalog(),
             &self.evaluator.sql_names,
@@ -82,7 +82,7 @@ impl ApprovalSupport for PolicyGate {
             .iter()
             .filter_map(|it| Some((std::str::from_utf8(&it.text).ok()?, &*it.facts)));
         self.evaluator.with_impact_context(|context| {
-            writ_sql::assess_impact(&texts.collect::<Vec<_>>(), context)
+            writ_postgres::assess_impact(&texts.collect::<Vec<_>>(), context)
         })
     }
 
@@ -95,7 +95,7 @@ impl ApprovalSupport for PolicyGate {
 
         let text = String::from_utf8_lossy(&decision.text);
         let scope = self.evaluator.with_impact_context(|context| {
-            writ_sql::dry_run_scope(&text, &decision.facts, context)
+            writ_postgres::dry_run_scope(&text, &decision.facts, context)
         });
         let scope = scope.ok_or("the requester's masks are not known")?;
         let scope = scope.map_err(|error| error.to_string())?;
@@ -140,7 +140,7 @@ impl ApprovalSupport for PolicyGate {
         let text = std::str::from_utf8(&decision.text).ok()?;
         let covers = |it: &Arc<ApprovedTemplate>| {
             self.evaluator.names.standard_conforming_strings
-                && writ_sql::matches_template(&it.sql, text)
+                && writ_postgres::matches_template(&it.sql, text)
                 && it.terms.search_path == self.evaluator.search_path_without_temp_schema()
                 && !self.evaluator.may_reference_temp_relation(decision)
                 && are_template_objects_unchanged(it, self.evaluator.catalog())
@@ -164,14 +164,14 @@ impl ApprovalSupport for PolicyGate {
 
         decision.facts.reads.iter().any(|read| {
             catalog.relation_by_oid(read.oid).is_some_and(|relation| {
-                let masked = writ_sql::relation_masks(catalog, masks, relation);
+                let masked = writ_postgres::relation_masks(catalog, masks, relation);
                 masked.keys().any(|column| read.columns.contains(column))
             })
         })
     }
 
     fn may_use_time_settings(&self, decision: &PostgresDecision) -> bool {
-        writ_sql::may_use_date_or_time(
+        writ_postgres::may_use_date_or_time(
             &String::from_utf8_lossy(&decision.text),
             &decision.facts,
             self.evaluator.catalog(),

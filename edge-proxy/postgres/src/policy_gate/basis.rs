@@ -11,7 +11,7 @@ use sha2::{Digest, Sha256};
 use writ_model::config::PolicyFile;
 use writ_model::{Actor, BasisDigest, Catalog, Principal, Relation, StatementFacts};
 use writ_policy::ColumnSensitivity;
-use writ_sql::{CatalogDependencies, NameContext, find_dependencies, named_relations};
+use writ_postgres::{CatalogDependencies, NameContext, find_dependencies, named_relations};
 
 use crate::gate::PostgresDecision;
 use crate::policy_gate::evaluation::can_planner_estimate_rows;

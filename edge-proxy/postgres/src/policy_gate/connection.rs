@@ -9,7 +9,7 @@ use std::sync::Arc;
 use writ_enforcement::OwnSessionPredicate;
 use writ_model::label::LabelText;
 use writ_model::{Denial, StatementFacts};
-use writ_sql::DefaultSearchPath;
+use writ_postgres::DefaultSearchPath;
 
 use super::PolicyGate;
 use crate::gate::{Gate, SessionNames};

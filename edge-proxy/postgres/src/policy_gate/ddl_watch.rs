@@ -51,9 +51,8 @@ impl StatementEvaluator {
         };
         let Ok(masks) = &self.scope.masks else { return true };
         match relation.columns.iter().find(|known| known.number == column) {
-            Some(known) => {
-                writ_sql::relation_masks(self.catalog(), masks, relation).contains_key(&known.name)
-            }
+            Some(known) => writ_postgres::relation_masks(self.catalog(), masks, relation)
+                .contains_key(&known.name),
             // A whole-row reference has number 0, and system columns have negative numbers.
             None => column > 0,
         }

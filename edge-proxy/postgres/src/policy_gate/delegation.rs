@@ -17,7 +17,7 @@ impl PolicyGate {
     /// Returns the readable columns of a relation, or `None` if policy does not let the principal read it.
     #[must_use]
     pub fn visible_columns<'a>(&self, relation: &'a Relation) -> Option<Vec<VisibleColumn<'a>>> {
-        let masks = writ_sql::relation_masks(
+        let masks = writ_postgres::relation_masks(
             self.evaluator.catalog(),
             self.evaluator.scope.masks.as_ref().ok()?,
             relation,

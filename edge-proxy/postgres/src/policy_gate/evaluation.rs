@@ -11,7 +11,7 @@ use writ_model::{
     ColumnMasks, Decision, Denial, OpaqueReason, StatementFacts, Timestamp, Verdict, sqlstate,
 };
 use writ_policy::RequestContext;
-use writ_sql::{Analysis, ShapeTemplate, StatementHints};
+use writ_postgres::{Analysis, ShapeTemplate, StatementHints};
 
 use super::role_calls::RoleCall;
 use super::{catalog_export, recorded_inputs, staleness, statement_profile};
@@ -271,7 +271,7 @@ impl StatementEvaluator {
 
         let redacts = self.state.policies.redacts_record(&decided.decision.rules);
         let by_triggers =
-            writ_sql::trigger_writes(&decided.facts, question.catalog, question.names);
+            writ_postgres::trigger_writes(&decided.facts, question.catalog, question.names);
         let mut decision = statement_profile::build_decision(
             text,
             decided,
@@ -298,7 +298,11 @@ impl StatementEvaluator {
 
         decision.may_sync_at_commit = decision.policy.strict
             && !self.state.policies.demands_strict_audit(&decision.policy.rules)
-            && writ_sql::is_undone_by_rollback(&decision.facts, question.catalog, question.names);
+            && writ_postgres::is_undone_by_rollback(
+                &decision.facts,
+                question.catalog,
+                question.names,
+            );
         // A query string that controls its transaction is split, or else approved without a row limit.
         decision.is_measured = !decision.facts.mixes_transaction_control()
             && question.policy.measures_changes(&decision.facts, &decision.policy.limits);

@@ -42,7 +42,7 @@ pub(super) fn merge_facts(facts: &mut StatementFacts, other: &StatementFacts) {
         deallocates: _,
         settings,
     } = other;
-    if settings.contains(writ_sql::UNBOUND_SETTING) {
+    if settings.contains(writ_postgres::UNBOUND_SETTING) {
         facts.opaque.insert(OpaqueReason::UnknownNode(
             "EXECUTE of set_config with a parameter as the name".into(),
         ));

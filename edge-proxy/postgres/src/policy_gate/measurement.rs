@@ -6,7 +6,7 @@ use writ_enforcement::WriteReview;
 use writ_model::approval::impact::{RowChanges, RowCounts};
 use writ_model::facts::measurement::WriteMeasurement;
 use writ_model::{Catalog, ColumnMasks, Relation, RelationUse, StatementFacts, Timestamp};
-use writ_sql::NameContext;
+use writ_postgres::NameContext;
 
 use super::StatementEvaluator;
 use crate::gate::PostgresDecision;
@@ -52,7 +52,8 @@ fn measure(
         let is_predicted = predicted.contains(name);
         // Dynamic SQL in a trigger can make a change that the analysis has missed.
         let is_incomplete = (!is_predicted || has_other_kind(facts, changes))
-            && table.is_some_and(|it| writ_sql::has_unmeasurable_trigger(it.oid, catalog, names));
+            && table
+                .is_some_and(|it| writ_postgres::has_unmeasurable_trigger(it.oid, catalog, names));
         let may_be_history = !is_predicted && !is_incomplete && existing_rows == 0;
         if may_be_history && is_filled_by_trigger(name, facts, counts, catalog) {
             continue;

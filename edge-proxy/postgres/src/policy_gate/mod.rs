@@ -56,7 +56,9 @@ use writ_model::{
     Actor, BasisDigest, Catalog, Decision, Denial, StatementFacts, StatementKind, Timestamp,
     Verdict,
 };
-use writ_sql::{DefaultSearchPath, NameContext, ParameterValues, StatementHints, StatementShape};
+use writ_postgres::{
+    DefaultSearchPath, NameContext, ParameterValues, StatementHints, StatementShape,
+};
 
 use crate::gate::{Gate, LocalCatalogResult, PostgresDecision, RetainedColumn, SessionNames};
 use crate::message_redaction::RedactionRules;
@@ -237,7 +239,7 @@ impl PolicyGate {
         // Opaque reasons quote the SQL, and an estimate applies to one SQL string, so neither is
         // cached by shape. Whether a lock timeout is lowered depends on its value.
         if has_shape
-            && !decision.facts.settings.contains(writ_sql::LOCK_TIMEOUT)
+            && !decision.facts.settings.contains(writ_postgres::LOCK_TIMEOUT)
             && decision.facts.opaque.is_empty()
             && !self.evaluator.state.policies.needs_row_estimates()
         {
@@ -359,7 +361,7 @@ impl Gate for PolicyGate {
     }
 
     fn function_call_text(&self, oid: u32, arguments: u32) -> Option<String> {
-        writ_sql::function_call_as_select(self.evaluator.catalog(), oid, arguments)
+        writ_postgres::function_call_as_select(self.evaluator.catalog(), oid, arguments)
     }
 
     fn refuse(&mut self, sqlstate: SqlState, what: &str, next_step: &str) -> Arc<PostgresDecision> {
@@ -376,7 +378,7 @@ impl Gate for PolicyGate {
     fn must_redact_rows(&self, schema: &str, relation: &str) -> bool {
         match &self.evaluator.scope.masks {
             Ok(masks) => {
-                writ_sql::row_may_hold_masked_value(
+                writ_postgres::row_may_hold_masked_value(
                     self.evaluator.catalog(),
                     masks,
                     schema,
@@ -416,7 +418,7 @@ impl Gate for PolicyGate {
     fn may_run_user_code(&self, facts: &StatementFacts) -> bool {
         let masks = self.evaluator.scope.masks.as_ref();
         masks.is_ok_and(|masks| {
-            writ_sql::are_functions_still_safe(
+            writ_postgres::are_functions_still_safe(
                 facts,
                 self.evaluator.catalog(),
                 &self.evaluator.sql_names,

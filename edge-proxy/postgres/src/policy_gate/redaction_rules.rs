@@ -21,7 +21,7 @@ impl StatementEvaluator {
         let tags = match self.detector.as_deref() {
             None => [].into(),
             Some(detect) if self.state.policies.masks_depend_only_on_tags() => {
-                let (schema, relation, column) = writ_sql::SERVER_ACTIVITY_COLUMN;
+                let (schema, relation, column) = writ_postgres::SERVER_ACTIVITY_COLUMN;
                 let any = ColumnRef {
                     schema: schema.to_owned(),
                     relation: relation.to_owned(),

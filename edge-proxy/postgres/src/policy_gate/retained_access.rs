@@ -43,7 +43,7 @@ impl StatementEvaluator {
 
     fn current_mask(&self, relation: &Relation, column: &str) -> Option<ColumnMask> {
         let masks = self.scope.masks.as_ref().ok()?;
-        writ_sql::relation_masks(self.catalog(), masks, relation).remove(column)
+        writ_postgres::relation_masks(self.catalog(), masks, relation).remove(column)
     }
 
     /// Returns true if any user column is masked in this session, or if the masks cannot be

@@ -11,7 +11,7 @@ use crate::gate::{Gate, PostgresDecision};
 
 /// Returns true for the statements that PostgreSQL refuses inside a transaction.
 fn needs_autocommit(sql: &str) -> bool {
-    let statements = writ_sql::normalize_statements(sql).unwrap_or_default();
+    let statements = writ_postgres::normalize_statements(sql).unwrap_or_default();
     let words = statements.first().map(|it| it.words.to_ascii_lowercase()).unwrap_or_default();
     let words: Vec<&str> = words.split('\0').collect();
 
@@ -32,7 +32,8 @@ impl ScriptPlanner for PolicyGate {
     }
 
     fn split_script(&self, sql: &str) -> Result<Vec<String>, String> {
-        let statements = writ_sql::normalize_statements(sql).map_err(|error| error.to_string())?;
+        let statements =
+            writ_postgres::normalize_statements(sql).map_err(|error| error.to_string())?;
         let texts =
             statements.into_iter().map(|it| sql.get(it.range_with_comments).unwrap_or_default());
         Ok(texts.map(|it| it.trim().to_owned()).collect())

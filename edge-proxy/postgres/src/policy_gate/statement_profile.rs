@@ -50,7 +50,7 @@ pub(super) fn build_decision(
         screening: None,
         values_tested: decided.guess_count,
         leaks_after_commit: decided.leaks_after_commit,
-        parameters: writ_sql::ParameterValues::Unknown,
+        parameters: writ_postgres::ParameterValues::Unknown,
         row_estimate: None,
         mask_write_backs: decided.mask_write_backs.into(),
         stop_request: None,
@@ -128,7 +128,7 @@ fn sql_without_literals(text: &[u8], facts: &StatementFacts) -> Option<String> {
         return None;
     }
 
-    let shown = writ_sql::redact_literals(std::str::from_utf8(text).ok()?)?;
+    let shown = writ_postgres::redact_literals(std::str::from_utf8(text).ok()?)?;
     let hide = |shown: String, name| shown.replace(&format!("\"{name}\""), "\"…\"");
     Some(identifiers_resembling_values(facts).fold(shown, hide))
 }

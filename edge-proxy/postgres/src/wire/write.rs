@@ -3,7 +3,7 @@
 use bytes::{BufMut, BytesMut};
 use writ_enforcement::DiagnosticMessage;
 use writ_model::sqlstate::{self};
-use writ_sql::Charset;
+use writ_postgres::Charset;
 
 /// The SQL sent in place of a refused statement (E4). It is a syntax error in every session state,
 /// so the server itself raises the error, fails the transaction and skips to Sync.

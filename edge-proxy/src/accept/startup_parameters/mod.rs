@@ -5,7 +5,7 @@ use writ_edge_postgres::can_change_sql_meaning;
 use writ_edge_postgres::wire::startup::StartupMessage;
 use writ_model::label::{APPLICATION_NAME, LabelText, sanitize_client_name};
 use writ_model::{Catalog, DurationMs, PrincipalId, SessionId, sqlstate};
-use writ_sql::{LOCK_TIMEOUT, is_timeout_within};
+use writ_postgres::{LOCK_TIMEOUT, is_timeout_within};
 
 use crate::refusal::ClientRefusal;
 
@@ -92,7 +92,7 @@ impl ClientParameters {
         match self
             .0
             .iter()
-            .find(|(name, _)| writ_sql::has_installed_extension_prefix(name, catalog))
+            .find(|(name, _)| writ_postgres::has_installed_extension_prefix(name, catalog))
         {
             Some((name, _)) => Err(disallowed_parameter_refusal(name)),
             None => Ok(()),
@@ -154,7 +154,7 @@ fn is_forwardable(name: &str) -> bool {
     let is_of_protocol = matches!(name, "user" | "database" | "options" | "replication")
         || name.starts_with("_pq_.");
     !is_of_protocol
-        && (FORWARDED_PARAMETERS.contains(&name) || writ_sql::is_startup_setting_allowed(name))
+        && (FORWARDED_PARAMETERS.contains(&name) || writ_postgres::is_startup_setting_allowed(name))
 }
 
 /// Splits `options` into words as PostgreSQL does. A backslash escapes the next character.

@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 
 use writ_model::mask::ColumnMask;
 use writ_model::{Catalog, ColumnMasks, MaskKind, OpaqueReason};
-use writ_sql::{NameContext, Rewrite, analyze};
+use writ_postgres::{NameContext, Rewrite, analyze};
 
 use crate::gates::table;
 

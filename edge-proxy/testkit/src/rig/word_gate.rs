@@ -25,7 +25,7 @@ use writ_model::{
     BasisDigest, Budget, Catalog, Decision, Denial, DurationMs, Epoch, HoldTerms, Limits,
     OpaqueReason, RelationUse, StatementFacts, StatementKind, Tag, Timestamp, Verdict,
 };
-use writ_sql::{DryRunObstacle, StatementHints};
+use writ_postgres::{DryRunObstacle, StatementHints};
 
 use crate::rig::frames::TYPE_WITH_CODE;
 
@@ -289,7 +289,7 @@ impl WordGate {
             screening: shown.contains("screened").then(|| {
                 Arc::new(ScreeningRules { masked_tags: [0].into(), ..ScreeningRules::default() })
             }),
-            parameters: writ_sql::ParameterValues::Unknown,
+            parameters: writ_postgres::ParameterValues::Unknown,
             guesses_per_row: u32::from(matches!(word.as_str(), "guess" | "offer")),
             leaks_after_commit: matches!(word.as_str(), "free" | "offer"),
             row_estimate: None,

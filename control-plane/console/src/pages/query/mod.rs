@@ -123,7 +123,7 @@ pub(crate) async fn run_template(
         .ok_or_else(|| PageError::not_found("This template has ended, or you may not use it."))?;
 
     let values: Vec<_> = field_values(&fields, "value").map(|it| Some(it.to_owned())).collect();
-    let sql = writ_sql::fill_template(&template.sql, &values)
+    let sql = writ_postgres::fill_template(&template.sql, &values)
         .ok_or_else(|| PageError::invalid("Fill in every field."))?;
 
     let statement = v1::QueryStatement { sql, is_export: false };

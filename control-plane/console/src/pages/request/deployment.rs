@@ -84,7 +84,7 @@ pub(super) fn render_report_and_statements(
             Some(Ok(rows)) if rows.is_empty() => p { "The audit records that you can read have none, or not yet." },
             Some(Ok(rows)) => (table("Statements", &["Statement", "Result"], &html! {
                 @let history = if approval.has_transactional_history() { rows.as_slice() } else { &[] };
-                @let remarks = writ_sql::annotate_uncommitted_queries(history.iter().map(to_recorded_query));
+                @let remarks = writ_postgres::annotate_uncommitted_queries(history.iter().map(to_recorded_query));
                 @for (position, row) in rows.iter().enumerate() {
                     tr {
                         td.name { a href={ "/audit/statements/" (row.number("lake_index")) } { code { (Excerpt(row.text("statement_text"), 160)) } } }
@@ -99,10 +99,10 @@ pub(super) fn render_report_and_statements(
     }
 }
 
-fn to_recorded_query(row: &LakeRow) -> writ_sql::RecordedQuery<'_> {
+fn to_recorded_query(row: &LakeRow) -> writ_postgres::RecordedQuery<'_> {
     let [session, text, command_tag, sqlstate] =
         ["session_id", "statement_text", "command_tag", "sqlstate"].map(|it| row.text(it));
-    writ_sql::RecordedQuery { session, text, command_tag, sqlstate }
+    writ_postgres::RecordedQuery { session, text, command_tag, sqlstate }
 }
 
 fn render_statement_result(row: &LakeRow, remark: Option<&str>) -> Markup {

@@ -11,7 +11,7 @@ use writ_enforcement::{Authorization, ConnectCache, ConnectingClient, PolicyInpu
 use writ_model::config::{Database, EdgeConfig, Environment, LoginKind};
 use writ_model::{BasisDigest, Catalog, ColumnMasks, Denial, StatementFacts, Timestamp};
 use writ_policy::{ColumnSensitivity, Policies};
-use writ_sql::{ShapeTemplate, StatementShape};
+use writ_postgres::{ShapeTemplate, StatementShape};
 
 use super::cache_budget::{CacheBudget, SharedCacheUsage};
 use super::sensitivity::{KnownColumns, sensitive_columns};

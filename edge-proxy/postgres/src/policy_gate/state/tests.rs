@@ -37,7 +37,7 @@ fn decision(text: &str) -> Arc<PostgresDecision> {
         masking: crate::gate::MaskingEffect::default(),
         qualified: None,
         screening: None,
-        parameters: writ_sql::ParameterValues::Unknown,
+        parameters: writ_postgres::ParameterValues::Unknown,
         leaks_after_commit: false,
         guesses_per_row: 0,
         row_estimate: None,

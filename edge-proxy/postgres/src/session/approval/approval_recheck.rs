@@ -204,7 +204,7 @@ impl FreshnessTracker {
         let utf8 = protocol.server_reads_utf8();
         let readable = |text: &String| match utf8 || text.is_ascii() {
             true => Some(text.clone()),
-            false => writ_sql::to_ascii_sql(text),
+            false => writ_postgres::to_ascii_sql(text),
         };
         let texts: Vec<String> = texts.iter().filter_map(readable).collect();
         if texts.is_empty() {

@@ -145,7 +145,10 @@ fn may_depend_on_date_order(decision: &PostgresDecision, bind: Option<BindParame
         values.push(String::from_utf8_lossy(value.unwrap_or_default()).into_owned())
     });
     decision.facts.may_run_user_code()
-        || writ_sql::may_depend_on_date_order(&String::from_utf8_lossy(&decision.text), &values)
+        || writ_postgres::may_depend_on_date_order(
+            &String::from_utf8_lossy(&decision.text),
+            &values,
+        )
 }
 
 /// Functions of `pg_trgm` and `isn` that change comparison behaviour without a SET.
@@ -173,8 +176,10 @@ pub(crate) enum SettingChange {
 impl SettingChange {
     /// Classifies `text`, which changes the setting `name`.
     fn from_statement(name: &str, text: &str) -> Self {
-        let values =
-            writ_sql::parse_constant_settings(text).into_iter().flatten().filter(|it| it.0 == name);
+        let values = writ_postgres::parse_constant_settings(text)
+            .into_iter()
+            .flatten()
+            .filter(|it| it.0 == name);
         values
             .map(|it| Self::from_value(name, &it.1.join(" ")))
             .max()
@@ -336,7 +341,7 @@ impl MeaningfulSettings {
     pub(crate) fn are_literal(&self) -> bool {
         // The value of any other statement may come from a table.
         let is_literal = |it: &SettingStatement| {
-            writ_sql::parse_constant_settings(&it.text).is_some_and(|it| !it.is_empty())
+            writ_postgres::parse_constant_settings(&it.text).is_some_and(|it| !it.is_empty())
         };
         !self.is_truncated && self.statements.iter().all(is_literal)
     }
@@ -360,12 +365,12 @@ impl MeaningfulSettings {
             long => format!("-- settings changed by a statement of {long} bytes").into(),
         };
         self.statements.retain(|known| known.text != text);
-        let is_local = |it: &writ_sql::NormalizedStatement| {
+        let is_local = |it: &writ_postgres::NormalizedStatement| {
             let words = it.words.to_ascii_lowercase();
             words.starts_with("set\0local\0") || words.contains("\0true\0)")
         };
         let is_local =
-            writ_sql::normalize_statements(&text).is_ok_and(|all| all.iter().any(is_local));
+            writ_postgres::normalize_statements(&text).is_ok_and(|all| all.iter().any(is_local));
         let lifetime = if is_local { SettingLifetime::Local } else { SettingLifetime::Uncommitted };
         self.statements.push_back(SettingStatement { text, is_plain, lifetime });
         if self.statements.len() > SHOWN_SETTINGS_MAX {

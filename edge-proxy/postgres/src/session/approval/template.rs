@@ -108,7 +108,7 @@ pub(crate) fn evaluate_proposed_template(
         let why = "its SQL must be one query or row change that Writ can fully analyze, and must not use session settings";
         return Err(invalid(why.to_owned()));
     }
-    writ_sql::check_template(&sql, template.parameters.len())
+    writ_postgres::check_template(&sql, template.parameters.len())
         .map_err(|error| invalid(error.to_string()))?;
     gate.bind_template(&sql, &mut template);
 

@@ -542,7 +542,7 @@ fn commits_without_returning_rows(
 
     let is_silent = |it: &Arc<PostgresDecision>| {
         !may_leave_state_after_rollback(it)
-            && !writ_sql::may_return_rows(&String::from_utf8_lossy(&it.text))
+            && !writ_postgres::may_return_rows(&String::from_utf8_lossy(&it.text))
     };
 
     (running.iter().any(ends) || (!can_undo && running.iter().any(|it| it.facts.may_write())))
@@ -554,7 +554,7 @@ fn commits_without_returning_rows(
 
 /// Returns true for approved DDL whose objects stay locked until its last result.
 fn is_approved_ddl_under_locks(decision: &PostgresDecision) -> bool {
-    let unlocks = |it: &writ_sql::NormalizedStatement| {
+    let unlocks = |it: &writ_postgres::NormalizedStatement| {
         let first = it.words.split('\0').next().unwrap_or_default().to_ascii_lowercase();
         matches!(&*first, "commit" | "end" | "rollback" | "abort" | "prepare")
     };
@@ -563,7 +563,7 @@ fn is_approved_ddl_under_locks(decision: &PostgresDecision) -> bool {
         && matches!(policy.verdict, Verdict::Hold(_))
         && facts.executes.is_empty()
         && facts.cursors.is_empty()
-        && writ_sql::normalize_statements(&String::from_utf8_lossy(text))
+        && writ_postgres::normalize_statements(&String::from_utf8_lossy(text))
             .is_ok_and(|all| !all.iter().rev().skip(1).any(unlocks))
 }
 

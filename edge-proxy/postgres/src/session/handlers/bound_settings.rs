@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use writ_model::{StatementFacts, StatementKind, Timestamp, Verdict};
-use writ_sql::{ParameterValues, StatementHints, UNBOUND_SETTING};
+use writ_postgres::{ParameterValues, StatementHints, UNBOUND_SETTING};
 
 use crate::approver_view::approver_view;
 use crate::gate::{Gate, PostgresDecision};
@@ -70,7 +70,7 @@ pub(crate) fn decide_at_bind(
 
     let mut names = Vec::new();
     frame::for_each_bind_value(bind, |_, value| {
-        names.push(value.and_then(writ_sql::setting_name_from_bind_value))
+        names.push(value.and_then(writ_postgres::setting_name_from_bind_value))
     });
 
     let hints =

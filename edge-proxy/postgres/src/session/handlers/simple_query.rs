@@ -237,7 +237,7 @@ impl ProtocolState {
     #[cold]
     fn start_split_query(&mut self, decision: &PostgresDecision) -> bool {
         let Ok(text) = std::str::from_utf8(&decision.text) else { return false };
-        match writ_sql::split_query_string(text) {
+        match writ_postgres::split_query_string(text) {
             Some(parts) if self.split_query.is_none() => {
                 self.split_query = Some(Box::new(SplitQuery::new(parts)));
                 true

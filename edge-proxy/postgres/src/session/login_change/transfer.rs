@@ -45,7 +45,7 @@ enum TransferStep {
 
 /// Returns true for a setting whose value moves with the session.
 pub(super) fn is_transferred_setting(name: &str) -> bool {
-    !matches!(name, "role" | "session_authorization" | "seed" | writ_sql::UNBOUND_SETTING)
+    !matches!(name, "role" | "session_authorization" | "seed" | writ_postgres::UNBOUND_SETTING)
         && !name.starts_with("transaction_")
 }
 

@@ -4,7 +4,7 @@
 use writ_enforcement::DiagnosticMessage;
 use writ_model::StatementKind;
 use writ_model::sqlstate::{self, SqlState};
-use writ_sql::{MASK_INSERT_ERROR, MASK_OVERWRITE_ERROR, MaskWriteBack};
+use writ_postgres::{MASK_INSERT_ERROR, MASK_OVERWRITE_ERROR, MaskWriteBack};
 
 use crate::gate::{Gate, PostgresDecision};
 use crate::session::masking::MaskingState;

@@ -28,7 +28,8 @@ pub fn write_grace_period<G: Gate>(session: &Session<G>, now: Timestamp) -> Opti
         .map(|run| &run.decision);
     running
         .all(|it| {
-            it.facts.may_write() && !writ_sql::may_return_rows(&String::from_utf8_lossy(&it.text))
+            it.facts.may_write()
+                && !writ_postgres::may_return_rows(&String::from_utf8_lossy(&it.text))
         })
         .then_some(DurationMs(left))
 }

@@ -5,7 +5,7 @@
 
 use writ_enforcement::screening::{VERBATIM_COMMENT, looks_redacted, redacted_write_back_denial};
 use writ_model::{ColumnRef, sqlstate};
-use writ_sql::GivenValue;
+use writ_postgres::GivenValue;
 
 use crate::gate::{Gate, PostgresDecision};
 use crate::session::pipeline::LimitCheck;
@@ -47,7 +47,7 @@ fn writes_back_redacted_text(
         reaches && looks_redacted(value)
     };
 
-    writ_sql::find_literals_and_parameters(&text)
+    writ_postgres::find_literals_and_parameters(&text)
         .is_none_or(|values| values.into_iter().any(is_screened))
 }
 

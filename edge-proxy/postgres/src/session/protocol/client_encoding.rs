@@ -10,7 +10,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use writ_model::sqlstate::{self, SqlState};
-use writ_sql::{Charset, CharsetError};
+use writ_postgres::{Charset, CharsetError};
 
 use crate::gate::{Gate, PostgresDecision};
 use crate::session::protocol::ProtocolState;

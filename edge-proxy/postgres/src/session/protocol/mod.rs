@@ -8,7 +8,7 @@ pub(super) mod replies;
 pub(super) mod split_query;
 pub(crate) mod transaction_block;
 
-use writ_sql::Charset;
+use writ_postgres::Charset;
 
 use crate::session::bind_admission::RecordedBinds;
 use crate::session::protocol::partial_frames::PartialFrames;

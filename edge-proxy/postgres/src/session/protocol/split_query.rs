@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use writ_model::sqlstate::{self, SqlState};
-use writ_sql::{QueryPart, TransactionCommand};
+use writ_postgres::{QueryPart, TransactionCommand};
 
 use super::replies::TransactionStatus;
 use crate::wire::frame;

@@ -14,7 +14,7 @@ use writ_edge_postgres::catalog::{
 use writ_model::catalog::FIRST_USER_OID;
 use writ_model::facts::SessionEffect;
 use writ_model::{Catalog, StatementFacts};
-use writ_sql::{NameContext, analyze};
+use writ_postgres::{NameContext, analyze};
 
 use super::compare::{compare, kinds_match_tag};
 use super::seen::{Seen, collect_relations, collect_row_security};

@@ -14,7 +14,7 @@ use writ_edge_postgres::policy_gate::hardening::{ReadableColumns, RolePlan, priv
 use writ_model::config::LoginKind;
 use writ_model::mask::ColumnMask;
 use writ_model::{Catalog, ColumnMasks, MaskKind};
-use writ_sql::{NameContext, Rewrite, analyze, convert_to_escape_strings};
+use writ_postgres::{NameContext, Rewrite, analyze, convert_to_escape_strings};
 use writ_testkit::PostgresServer;
 
 const SCHEMA: &str = "

@@ -2,7 +2,7 @@
 //!
 //! The session's search path is `mine`, whose tables have the names of those in `public` and no masks.
 
-use writ_sql::{NameContext, Rewrite, analyze};
+use writ_postgres::{NameContext, Rewrite, analyze};
 
 use super::generate::Generator;
 use super::{PERMISSION_DENIED, ROLE, World, env_number};

@@ -4,7 +4,7 @@
 use writ_edge_postgres::catalog::{CATALOG_QUERY, parse_catalog};
 use writ_model::mask::ColumnMask;
 use writ_model::{Catalog, ColumnMasks, ColumnRef, MaskKind};
-use writ_sql::{NameContext, Rewrite, analyze};
+use writ_postgres::{NameContext, Rewrite, analyze};
 use writ_testkit::PostgresServer;
 
 const SCHEMA: &str = "

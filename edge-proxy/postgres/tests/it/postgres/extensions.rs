@@ -3,7 +3,7 @@
 
 use writ_edge_postgres::catalog::{CATALOG_QUERY, parse_catalog};
 use writ_model::Catalog;
-use writ_sql::{NameContext, analyze};
+use writ_postgres::{NameContext, analyze};
 use writ_testkit::PostgresServer;
 
 /// C functions with arbitrary declarations, which need not match the library's code. They are never

@@ -7,7 +7,7 @@ use writ_edge_postgres::catalog::{CATALOG_QUERY, parse_catalog};
 use writ_model::lineage::SourceColumn;
 use writ_model::mask::ColumnMask;
 use writ_model::{Catalog, ColumnMasks, MaskKind};
-use writ_sql::{NameContext, Rewrite, analyze, derived_columns};
+use writ_postgres::{NameContext, Rewrite, analyze, derived_columns};
 use writ_testkit::PostgresServer;
 
 const SCHEMA: &str = include_str!("implicit_code.sql");

@@ -4,7 +4,7 @@
 use writ_edge_postgres::catalog::{CATALOG_QUERY, parse_catalog};
 use writ_model::mask::ColumnMask;
 use writ_model::{Catalog, ColumnMasks, MaskKind};
-use writ_sql::{NameContext, analyze};
+use writ_postgres::{NameContext, analyze};
 use writ_testkit::PostgresServer;
 
 const TWO_PEOPLE: &str = r#"

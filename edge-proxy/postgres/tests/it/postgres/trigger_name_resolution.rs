@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use writ_edge_postgres::catalog::{CATALOG_QUERY, parse_catalog};
-use writ_sql::{DefaultSearchPath, NameContext, analyze};
+use writ_postgres::{DefaultSearchPath, NameContext, analyze};
 use writ_testkit::PostgresServer;
 
 /// The test schema. It has no user-defined operators, because those alone would determine the

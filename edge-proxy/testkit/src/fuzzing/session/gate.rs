@@ -17,7 +17,7 @@ use writ_model::approval::template::Template;
 use writ_model::facts::SessionEffect;
 use writ_model::sqlstate::SqlState;
 use writ_model::{BasisDigest, Catalog, Decision, DurationMs, StatementFacts, Timestamp, Verdict};
-use writ_sql::{DryRunObstacle, StatementHints};
+use writ_postgres::{DryRunObstacle, StatementHints};
 
 use crate::rig::{WordGate, profile, verdict};
 
@@ -63,7 +63,7 @@ pub struct FuzzGate {
 
 /// Normalizes SQL to its ASCII-escaped form, because the session may escape what it sends upstream.
 pub fn ascii_escaped(text: &[u8]) -> Vec<u8> {
-    let written = std::str::from_utf8(text).ok().and_then(writ_sql::to_ascii_sql);
+    let written = std::str::from_utf8(text).ok().and_then(writ_postgres::to_ascii_sql);
     written.map_or_else(|| text.to_vec(), String::into_bytes)
 }
 

@@ -7,7 +7,7 @@
 use std::collections::{HashMap, VecDeque};
 
 use writ_edge_postgres::catalog::NAME_RESOLUTION_QUERY;
-use writ_sql::Charset;
+use writ_postgres::Charset;
 
 use super::programs::{self, Act, Change};
 use super::words::{APPROVAL_ENDED, Fate, ends_transaction, expected_outcome};

@@ -1,0 +1,230 @@
+//! Analyzes the SQL that the server will get, to check the rewrite that produced it (E11).
+//!
+//! The check does not use the rewrite's own findings. It resolves every column reference in the new text, and
+//! demands a reason for each one that reaches a masked column.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use pg_query::protobuf::ScanToken;
+use writ_model::mask::ColumnMask;
+use writ_model::{Catalog, ColumnMasks, ColumnRef, OpaqueReason, Relation, RelationKind};
+
+use crate::analyzer::Analyzer;
+use crate::analyzer::references::{ColumnReferences, DirectRead, NamedRelation, WrittenReference};
+use crate::mask_sql::mask::{effective_column_masks, quote_reference};
+use crate::mask_sql::mask_expressions::{computed_mask_sql, is_constant};
+use crate::names::search_path::NameContext;
+use crate::syntax_tree::parse;
+
+/// The findings of a check that passed.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct CheckedRewrite {
+    /// True if the SQL reads a masked column: to compute its mask, to keep its value, or for a `Match`.
+    pub reads_real_values: bool,
+}
+
+/// The reason why SQL must not be forwarded.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RewriteFault {
+    /// The SQL exceeds this limit of the analysis.
+    TooLarge(String),
+    /// The SQL does something that was not decided. This is a bug in Writ.
+    Mismatch(String),
+}
+
+impl From<OpaqueReason> for RewriteFault {
+    fn from(reason: OpaqueReason) -> Self {
+        match reason {
+            OpaqueReason::Limit(limit) => Self::TooLarge(limit),
+            // The parser's message can quote a literal.
+            _ => Self::Mismatch("it cannot be analyzed".to_owned()),
+        }
+    }
+}
+
+/// The decision that the SQL to send must stay within.
+pub(crate) struct RewriteCheck<'a> {
+    pub(crate) catalog: &'a Catalog,
+    pub(crate) names: &'a NameContext,
+    pub(crate) masks: &'a ColumnMasks,
+    /// The relations that the client's SQL names.
+    pub(crate) relations: &'a BTreeSet<NamedRelation>,
+}
+
+impl<'a> RewriteCheck<'a> {
+    /// Returns `None` if the definitions of the views do not fit on this stack.
+    pub(crate) fn run(&self, sql: &str) -> Option<Result<CheckedRewrite, RewriteFault>> {
+        let mut tree = match parse::parse(sql) {
+            Ok(tree) => tree,
+            Err(reason) => return Some(Err(reason.into())),
+        };
+
+        let mut walk = Analyzer::new(self.catalog, self.names, None);
+        walk.resolver.checks_rewrite = true;
+        walk.collector.references = Some(ColumnReferences::default());
+        for statement in tree.stmts.iter_mut().filter_map(|raw| raw.stmt.as_deref_mut()) {
+            walk.collector.facts.statements += 1;
+            walk.analyze_statement(statement);
+        }
+
+        (!walk.resolver.too_deep).then(|| self.judge(sql, walk))
+    }
+
+    fn judge(&self, sql: &str, mut walk: Analyzer<'a>) -> Result<CheckedRewrite, RewriteFault> {
+        let mut reasons = walk.collector.facts.opaque.iter();
+        if let Some(limit) = reasons.find(|it| matches!(it, OpaqueReason::Limit(_))) {
+            return Err(limit.clone().into());
+        }
+        if walk.collector.named_relations != *self.relations {
+            return Err(RewriteFault::Mismatch("it names other relations".to_owned()));
+        }
+        if self.masks.is_empty() {
+            return Ok(CheckedRewrite::default());
+        }
+
+        let references = walk.collector.references.take().unwrap_or_default();
+        for view in references.views.iter().filter_map(|oid| self.catalog.relation_by_oid(*oid)) {
+            if self.shows_masked_data(view, &walk) {
+                return Err(mismatch(view, "reads masked columns"));
+            }
+        }
+
+        walk.rewriter.masks = Some(self.masks);
+        self.check_reads(sql, &references, &mut walk)
+    }
+
+    fn shows_masked_data(&self, view: &Relation, walk: &Analyzer<'_>) -> bool {
+        !view.is_system()
+            && walk.resolver.view_exposes_masked(view, self.masks, &walk.code)
+            && (view.kind == RelationKind::View
+                || walk.resolver.must_refuse_matview(view, self.masks, &walk.code))
+    }
+
+    fn check_reads(
+        &self,
+        sql: &str,
+        references: &ColumnReferences,
+        walk: &mut Analyzer<'_>,
+    ) -> Result<CheckedRewrite, RewriteFault> {
+        let mut finder = MaskFinder { sql, tokens: None, found: BTreeMap::new() };
+        let mut masks_by_source = BTreeMap::new();
+        let mut checked = CheckedRewrite::default();
+
+        for read in &references.reads {
+            let Some(relation) = self.catalog.relation_by_oid(read.oid) else { continue };
+            let is_view_target = read.is_target && relation.kind == RelationKind::View;
+            let masks = masks_by_source
+                .entry((read.oid, read.only, is_view_target))
+                .or_insert_with(|| match is_view_target {
+                    true => walk.dml().write_target_masks(relation),
+                    false => effective_column_masks(self.catalog, self.masks, relation, read.only),
+                });
+
+            for (column, mask) in read.columns.iter().filter_map(|it| masks.get_key_value(it)) {
+                let is_allowed = read.reference.as_ref().is_some_and(|reference| {
+                    self.is_guard_or_match(references, read, (relation, column, mask))
+                        || finder.is_inside_mask(reference, (relation, column, mask))
+                });
+                if !is_allowed {
+                    return Err(mismatch(
+                        relation,
+                        &format!("is read without the mask of {column}"),
+                    ));
+                }
+                checked.reads_real_values = true;
+            }
+        }
+        Ok(checked)
+    }
+
+    fn is_guard_or_match(
+        &self,
+        references: &ColumnReferences,
+        read: &DirectRead,
+        (relation, column, mask): MaskedColumn<'_>,
+    ) -> bool {
+        let Some(WrittenReference { location, .. }) = &read.reference else { return false };
+        if references.guards.contains(location) {
+            return read.is_target && !is_constant(mask);
+        }
+
+        let may_match = |member: &&Relation| {
+            self.masks.may_match_real_values(&ColumnRef {
+                schema: member.schema.clone(),
+                relation: member.name.clone(),
+                column: column.to_owned(),
+            })
+        };
+        references.equalities.contains(location)
+            && crate::names::scope::relatives_sharing_rows(self.catalog, relation, read.only)
+                .iter()
+                .any(may_match)
+    }
+}
+
+/// A relation, the name of one of its columns, and that column's mask.
+type MaskedColumn<'a> = (&'a Relation, &'a str, &'a ColumnMask);
+
+fn mismatch(relation: &Relation, fault: &str) -> RewriteFault {
+    RewriteFault::Mismatch(format!("{}.{} {fault}", relation.schema, relation.name))
+}
+
+/// Finds the expressions of masks in SQL, by comparing their tokens.
+struct MaskFinder<'s> {
+    sql: &'s str,
+    /// The tokens of `sql`, once they are needed.
+    tokens: Option<Vec<ScanToken>>,
+    /// The byte range of the mask that was last found, by relation and column.
+    found: BTreeMap<(u32, String), Range<i32>>,
+}
+
+impl MaskFinder<'_> {
+    /// Returns true if the tokens around `reference` are exactly those of the column's mask.
+    fn is_inside_mask(&mut self, reference: &WrittenReference, masked: MaskedColumn<'_>) -> bool {
+        let key = (masked.0.oid, masked.1.to_owned());
+        if self.found.get(&key).is_some_and(|range| range.contains(&reference.location)) {
+            return true;
+        }
+
+        let Some(range) = self.find_mask(reference, masked) else { return false };
+        self.found.insert(key, range);
+        true
+    }
+
+    fn find_mask(
+        &mut self,
+        reference: &WrittenReference,
+        (relation, column, mask): MaskedColumn<'_>,
+    ) -> Option<Range<i32>> {
+        let expression =
+            computed_mask_sql(relation.column(column)?, mask, &quote_reference(&reference.parts))?;
+        let printed =
+            writ_postgres_tree::print(&parse::parse(&format!("SELECT {expression}")).ok()?).ok()?;
+        let expected: Vec<Option<&str>> = pg_query::scan_tokens(&printed)
+            .ok()?
+            .iter()
+            .skip(1)
+            .map(|it| token_text(&printed, it))
+            .collect();
+
+        let sql = self.sql;
+        let tokens =
+            self.tokens.get_or_insert_with(|| pg_query::scan_tokens(sql).unwrap_or_default());
+        let position =
+            tokens.binary_search_by_key(&reference.location, |token| token.start).ok()?;
+
+        let starts = (position + 1).saturating_sub(expected.len())..=position;
+        let candidates = starts.filter_map(|start| tokens.get(start..start + expected.len()));
+        for candidate in candidates {
+            if candidate.iter().map(|it| token_text(sql, it)).eq(expected.iter().copied()) {
+                return Some(candidate.first()?.start..candidate.last()?.end);
+            }
+        }
+        None
+    }
+}
+
+fn token_text<'s>(sql: &'s str, token: &ScanToken) -> Option<&'s str> {
+    sql.get(usize::try_from(token.start).ok()?..usize::try_from(token.end).ok()?)
+}
