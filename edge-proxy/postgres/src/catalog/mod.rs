@@ -30,7 +30,8 @@ pub use locked_definitions::{
 ///
 /// Printing a definition blocks on other sessions' locks. [`catalog_query_without`] omits the
 /// definitions that would block.
-pub const CATALOG_QUERY: &str = concat!(include_str!("relations.sql"), include_str!("behind.sql"));
+pub const CATALOG_QUERY: &str =
+    concat!(include_str!("relations.sql"), include_str!("implicit_code.sql"));
 
 /// Applies the settings that [`CATALOG_QUERY`] needs, inside a client's transaction. Saves the
 /// client's values for [`RESTORE_SETTINGS_SQL`].
