@@ -340,7 +340,6 @@ pub(crate) struct UnverifiedClaims {
     /// The expiry time, in seconds since the Unix epoch.
     exp: i64,
     /// The issue time, in seconds since the Unix epoch.
-    #[serde(default)]
     iat: i64,
     /// Present in the token of a delegation.
     #[serde(default)]
@@ -379,7 +378,7 @@ mod tests {
 
     #[test]
     fn claims_are_decoded_from_the_jwt_payload() {
-        let body = r#"{"sub":"user:dana","aud":"lake","exp":7}"#;
+        let body = r#"{"sub":"user:dana","aud":"lake","exp":7,"iat":0}"#;
         let body = base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(body);
         let claimed = UnverifiedClaims {
             sub: "user:dana".to_owned(),

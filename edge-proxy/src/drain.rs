@@ -36,7 +36,6 @@ const EDGE_REMOVED_HINT: &str =
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DrainDirective {
     /// The principal that gave the order.
-    #[serde(rename = "by")]
     pub ordered_by: String,
     /// The stated reason. It may be empty.
     pub reason: String,

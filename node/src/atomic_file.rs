@@ -8,8 +8,6 @@ use tempfile::NamedTempFile;
 
 /// The end of a temporary file's name.
 const TEMPORARY_SUFFIX: &str = ".tmp";
-/// The suffix that earlier versions also used.
-const OLD_TEMPORARY_SUFFIX: &str = ".new";
 
 /// The users who may read a new file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,7 +32,7 @@ pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
 /// Returns true if `name` is that of a file which is being written, or which a crash left behind.
 #[must_use]
 pub fn is_temporary(name: &str) -> bool {
-    name.ends_with(TEMPORARY_SUFFIX) || name.ends_with(OLD_TEMPORARY_SUFFIX)
+    name.ends_with(TEMPORARY_SUFFIX)
 }
 
 /// Removes the temporary files that a crash left in `directory`. The caller must be its only writer.

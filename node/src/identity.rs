@@ -41,7 +41,7 @@ pub struct NodeIdentity {
     pub config_key_id: String,
     /// The 32-byte Ed25519 public key that verifies configurations.
     pub config_key: Vec<u8>,
-    /// The control plane event that issued this certificate, or 0 if an earlier version issued it.
+    /// The control plane event that issued this certificate.
     pub event: u64,
     /// The step of key rotation at which the certificate and the CA were issued.
     pub key_version: u64,
@@ -113,8 +113,7 @@ impl NodeIdentity {
         }
     }
 
-    /// Loads the stored identity and its join token digest. The digest is empty in files from
-    /// earlier versions.
+    /// Loads the stored identity and its join token digest.
     fn load(path: &Path) -> Result<Option<(Self, Vec<u8>)>, NodeError> {
         let Some(bytes) = files::read(path)? else { return Ok(None) };
         let damaged = |e: prost::DecodeError| {
@@ -123,10 +122,7 @@ impl NodeIdentity {
         let mut rest = bytes.as_slice();
         let certificate = v1::Certificate::decode_length_delimited(&mut rest).map_err(damaged)?;
         let key_pem = String::decode_length_delimited(&mut rest).map_err(damaged)?;
-        let token = match rest {
-            [] => Vec::new(),
-            mut rest => Vec::<u8>::decode_length_delimited(&mut rest).map_err(damaged)?,
-        };
+        let token = Vec::<u8>::decode_length_delimited(&mut rest).map_err(damaged)?;
         Ok(Some((Self::new(certificate, key_pem), token)))
     }
 

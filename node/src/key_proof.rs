@@ -32,7 +32,6 @@ pub enum ProofPurpose {
 #[derive(Serialize, Deserialize)]
 struct ProofClaims {
     /// The purpose. This claim distinguishes proofs from tokens.
-    #[serde(rename = "proves")]
     purpose: ProofPurpose,
     sub: PrincipalId,
     iat: i64,

@@ -92,7 +92,7 @@ pub struct TokenClaims {
     pub jti: String,
     /// The principal that requested the token, if it is not the subject. Revoking that principal's
     /// tokens also revokes this one.
-    #[serde(rename = "by", default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requested_by: Option<PrincipalId>,
     /// The number of times that these principals' tokens had been revoked when this token was
     /// issued.

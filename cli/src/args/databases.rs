@@ -128,7 +128,7 @@ pub(crate) struct AddDatabase {
     ///
     /// The forms are `rds-iam`, `rds-iam:REGION`, `aws-secret:NAME`, `cloud-sql`, `azure`, `vault:database/static-creds/ROLE` and
     /// `vault:secret/data/PATH#FIELD`. The edge's credential_sources must list it, and its credential_hosts must list the host.
-    #[arg(long, alias = "password-vault", value_name = "SOURCE", conflicts_with_all = ["password_file", "password_variable"])]
+    #[arg(long, value_name = "SOURCE", conflicts_with_all = ["password_file", "password_variable"])]
     pub(crate) password_from: Option<CredentialRef>,
     #[command(flatten)]
     pub(crate) login: LimitedLogins,

@@ -202,9 +202,11 @@ pub(super) async fn connect(
 
 /// Returns the scope of the records that the session may read, such as `of user:dana`, or `None` if
 /// it may read all of them.
-pub(super) async fn query_read_restriction(client: &tokio_postgres::Client) -> Option<String> {
-    // Older lakes do not have this function.
-    run_query(client, "SELECT session_scope()").await.ok()?.rows.pop()?.pop()?
+pub(super) async fn query_read_restriction(
+    client: &tokio_postgres::Client,
+) -> Result<Option<String>> {
+    let mut answer = run_query(client, "SELECT session_scope()").await?;
+    Ok(answer.rows.pop().and_then(|mut row| row.pop()).flatten())
 }
 
 /// Connects like [`connect`], and prints a note if the session sees only some records, so that an
@@ -223,7 +225,7 @@ pub(super) async fn connect_and_warn_if_restricted(
             "note: querying as {asks}, whose credentials are in WRIT_LAKE_URL; unset it to query as {given}"
         ));
     }
-    if let Some(scope) = query_read_restriction(&client).await {
+    if let Some(scope) = query_read_restriction(&client).await? {
         print_note(&format!(
             "note: you can read only the records {scope}, and not all tables; members of `auditors` can read everything"
         ));

@@ -210,7 +210,7 @@ fn edge_row(edge: &v1::EdgeStatus, epoch: u64, now: i64) -> Value {
         "software_version": edge.software_version, "draining": edge.draining,
         "drained_by": edge.drained_by, "drain_reason": edge.drain_reason,
         "drain_deadline": format_time(edge.drain_deadline_micros), "diverged": edge.diverged,
-        "unreached": edge.unreachable_databases,
+        "unreachable_databases": edge.unreachable_databases,
     })
 }
 

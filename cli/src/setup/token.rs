@@ -31,7 +31,6 @@ const PEM_END: &str = "-----END CERTIFICATE-----";
 /// Appends `details` to `secret`. The URLs that the issuer used follow the nodes' own, because they may
 /// be those of a load balancer.
 fn encode(issuer: &ClientSettings, secret: &str, mut details: v1::TokenDetails) -> String {
-    // An earlier control plane reports no address.
     let Some(cluster) = &mut details.cluster else { return secret.to_owned() };
     for url in writ_node::endpoints::split_urls(issuer.control_plane_url().unwrap_or_default()) {
         if !cluster.urls.iter().any(|known| known == url) {

@@ -151,20 +151,15 @@ pub struct Database {
     /// The TLS mode.
     pub tls: UpstreamTls,
     /// The pooling mode.
-    #[serde(default)]
     pub pooling: ConnectionPooling,
     /// The kind of server that sessions may use.
-    #[serde(default)]
     pub session_attrs: SessionAttrs,
     /// The session details to include in `application_name`.
-    #[serde(default)]
     pub label: LabelMode,
     /// The certificate that the edge presents if the database requests one in the TLS handshake.
-    #[serde(default)]
     pub client_certificate: Option<ClientCertificate>,
     /// Rules that map principals to database roles. If empty, all principals use the edge's login
     /// role.
-    #[serde(default)]
     pub roles: Vec<RoleRule>,
     /// The login for read-only sessions that may see no sensitive column. If `None`, they use the
     /// main login.
@@ -328,7 +323,6 @@ pub struct Environment {
     /// The behavior when the configuration is stale.
     pub when_stale: StaleConfigAction,
     /// The authentication methods enabled in addition to tokens and passwords.
-    #[serde(default)]
     pub logins: LoginOptions,
     /// Whether the default pack's guardrails apply. `None` means that the name decides, as it did
     /// before this setting existed. See [`Environment::is_protected`].

@@ -53,16 +53,12 @@ pub struct HoldTerms {
     /// True if each approver must log in at the identity provider again to approve.
     pub step_up: bool,
     /// True if the person behind the requester must confirm the statement before any vote.
-    #[serde(default)]
     pub confirm: bool,
     /// True if a rule requires nothing but a confirmation. No template replaces that.
-    #[serde(default)]
     pub confirm_each_run: bool,
     /// The steps that must be complete, in order, before `approvers` vote.
-    #[serde(default)]
     pub earlier_steps: Vec<ApprovalStep>,
     /// True if the statement's effect is measured first, and the approval is limited to it.
-    #[serde(default)]
     pub dry_run: bool,
     /// The margin of that limit. `None` stands for the default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -177,6 +173,5 @@ pub struct Decision {
     /// True if the intent record must be durable before the statement is forwarded (E6).
     pub strict: bool,
     /// The limits to enforce while the statement runs.
-    #[serde(default)]
     pub limits: Limits,
 }

@@ -29,7 +29,6 @@ pub struct FunctionBody {
     /// True if the function returns `trigger`.
     pub trigger: bool,
     /// For a C function, true if no argument can hold text or refer to a database object.
-    #[serde(rename = "takes_values", default)]
     pub has_scalar_args: bool,
 }
 
@@ -66,7 +65,6 @@ pub struct UserDomain {
     pub functions: Vec<u32>,
     /// The OIDs of the types to which its checks apply: the domain, arrays of it, and row types
     /// with a column of it.
-    #[serde(default)]
     pub types: Vec<u32>,
 }
 
@@ -119,7 +117,6 @@ pub struct TriggerEvents {
     /// The numbers of the columns in `UPDATE OF`.
     pub columns: Vec<i16>,
     /// True if the trigger can run as late as the commit.
-    #[serde(default)]
     pub is_deferrable: bool,
 }
 
@@ -182,7 +179,6 @@ pub struct RelationConstraint {
     /// For a foreign key, the referenced columns.
     pub referenced_columns: Vec<i16>,
     /// For a foreign key, true if it has a referential action (CASCADE, SET NULL or SET DEFAULT).
-    #[serde(rename = "acts")]
     pub has_action: bool,
 }
 
@@ -197,10 +193,8 @@ pub struct DefinitionVersions {
     pub relations: BTreeMap<u32, String>,
     /// The versions of views, including the names that they use. A view's printed definition
     /// changes only if its version does.
-    #[serde(default)]
     pub views: BTreeMap<u32, String>,
     /// Like `views`, for functions with a parsed body or with argument defaults.
-    #[serde(default)]
     pub printed: BTreeMap<u32, String>,
 }
 
@@ -225,7 +219,6 @@ pub struct ImplicitCode {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volatile_built_ins: Vec<u32>,
     /// Columns that generated columns and row security policies read.
-    #[serde(rename = "dependences")]
     pub dependencies: Vec<ColumnDependency>,
     /// Constraints that can reveal data.
     pub keys: Vec<RelationConstraint>,
@@ -233,10 +226,8 @@ pub struct ImplicitCode {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ordering_indexes: Vec<OrderingIndex>,
     /// The events of each relation's triggers.
-    #[serde(default)]
     pub triggers: BTreeMap<u32, Vec<TriggerEvents>>,
     /// Versions of definitions.
-    #[serde(default)]
     pub versions: DefinitionVersions,
 }
 

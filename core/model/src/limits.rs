@@ -108,7 +108,6 @@ pub struct SessionTerms {
 
 /// The limits on one statement. If several rules set the same limit, the smallest applies.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
 pub struct Limits {
     /// Rows that the statement may return.
     pub rows_max: Option<u64>,

@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 /// How and when a user authenticated at an identity provider. The fields are the ID token's claims
 /// of the same names (OpenID Connect Core, section 2). An absent claim is 0 or empty.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(default)]
 pub struct AuthenticationFacts {
     /// The time of the authentication, in seconds since the Unix epoch.
     pub auth_time: i64,

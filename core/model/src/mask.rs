@@ -43,19 +43,14 @@ pub struct ColumnMask {
 pub struct ColumnMasks {
     by_relation: BTreeMap<String, BTreeMap<String, BTreeMap<String, ColumnMask>>>,
     /// Masked columns whose real values may be compared for equality.
-    #[serde(default)]
     matched: BTreeSet<ColumnRef>,
     /// Masked columns on whose constant masks a statement may compute (E10).
-    #[serde(default)]
     computable: BTreeSet<ColumnRef>,
     /// True if server activity statistics are hidden.
-    #[serde(rename = "hides_work", default)]
     hides_activity: bool,
     /// True if policy explicitly permits server activity statistics.
-    #[serde(default)]
     shows_activity: bool,
     /// Whether the session connects as the database's restricted role or writer role.
-    #[serde(default)]
     is_restricted: bool,
 }
 

@@ -43,7 +43,6 @@ impl fmt::Display for RoleRuleSubject {
 #[serde(try_from = "String", into = "String")]
 pub struct RoleRule {
     /// The principals to which the rule applies.
-    #[serde(rename = "whom")]
     pub subject: RoleRuleSubject,
     /// The role, by its exact name.
     pub role: String,

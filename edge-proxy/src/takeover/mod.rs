@@ -9,11 +9,11 @@
 //!
 //! | new process | old process |
 //! |---|---|
-//! | `take_over`: its protocol versions and edge ID | `handing`: its state, with the sockets; or `refused` |
-//! | starts up; `ready` once it has caught up | stops accepting connections; `yours` |
+//! | `take_over`: its protocol versions and edge ID | `accepted`: its state, with the sockets; or `refused` |
+//! | starts up; `ready` once it has caught up | stops accepting connections; `handed_over` |
 //! | serves; `cancel` for a session of the old process | drains; `cancelled` |
 //!
-//! Before `yours`, closing the connection has no effect on the old process. [`PROTOCOL_VERSIONS`] lists the
+//! Before `handed_over`, closing the connection has no effect on the old process. [`PROTOCOL_VERSIONS`] lists the
 //! supported protocol versions. Unknown fields are ignored, so adding a field needs no new version.
 
 pub mod cancel_router;
@@ -73,13 +73,13 @@ pub enum SuccessorMessage {
 pub enum PredecessorMessage {
     /// Accepts the takeover. The message carries file descriptors: the listeners in the order
     /// listed, then the serving lock.
-    Handing {
+    Accepted {
         /// The negotiated protocol version.
         version: u32,
         /// The listening sockets.
         listeners: Vec<ListenerDescription>,
         /// The state that the new process must catch up with.
-        at: EdgeReadiness,
+        readiness: EdgeReadiness,
     },
     /// Refuses the takeover.
     Refused {
@@ -87,7 +87,7 @@ pub enum PredecessorMessage {
         reason: String,
     },
     /// The old process no longer accepts connections. The handover is complete.
-    Yours,
+    HandedOver,
     /// The reply to a cancel request.
     Cancelled {
         /// The request ID.

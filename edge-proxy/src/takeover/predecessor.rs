@@ -136,15 +136,16 @@ impl TakeoverServer {
         let mut descriptors: Vec<BorrowedFd<'_>> =
             holdings.listeners.iter().map(|(_, socket)| socket.as_fd()).collect();
         descriptors.push(holdings.serving_lock.as_fd());
-        let handing = PredecessorMessage::Handing { version, listeners, at: (self.readiness)() };
-        wire.send(&handing, &descriptors).await.map_err(|error| error.to_string())?;
+        let accepted =
+            PredecessorMessage::Accepted { version, listeners, readiness: (self.readiness)() };
+        wire.send(&accepted, &descriptors).await.map_err(|error| error.to_string())?;
         match receive_with_timeout(wire, READINESS_TIMEOUT + REPLY_TIMEOUT).await? {
             SuccessorMessage::Ready => {}
             other => return Err(format!("the new process sent {other:?} before it was ready")),
         }
         // Both processes now accept connections briefly. This one serves those that it accepts to
         // completion.
-        wire.send(&PredecessorMessage::Yours, &[]).await.map_err(|error| error.to_string())?;
+        wire.send(&PredecessorMessage::HandedOver, &[]).await.map_err(|error| error.to_string())?;
         self.descriptors.lock().take();
         Ok(())
     }

@@ -66,15 +66,16 @@ pub(super) async fn request_takeover_as_uid(
 
     let answer = tokio::time::timeout(REPLY_TIMEOUT, wire.receive()).await;
     match answer {
-        Ok(Ok(Some((PredecessorMessage::Handing { version, listeners, at }, descriptors))))
-            if PROTOCOL_VERSIONS.contains(&version) =>
-        {
+        Ok(Ok(Some((
+            PredecessorMessage::Accepted { version, listeners, readiness },
+            descriptors,
+        )))) if PROTOCOL_VERSIONS.contains(&version) => {
             let (listeners, serving) = match_fds_to_listeners_and_lock(listeners, descriptors)?;
             Ok(Some(TakeoverOffer {
                 wire,
                 listeners,
                 serving_lock: Some(serving),
-                predecessor_readiness: at,
+                predecessor_readiness: readiness,
             }))
         }
         Ok(Ok(Some((PredecessorMessage::Refused { reason }, _)))) => {
@@ -158,7 +159,7 @@ impl TakeoverOffer {
         // If sending fails, the old process is gone, which the next read detects.
         let _ = self.wire.send(&SuccessorMessage::Ready, &[]).await;
         match tokio::time::timeout(REPLY_TIMEOUT, self.wire.receive()).await {
-            Ok(Ok(Some((PredecessorMessage::Yours, _)))) => Ok(Some(self.wire)),
+            Ok(Ok(Some((PredecessorMessage::HandedOver, _)))) => Ok(Some(self.wire)),
             Ok(Ok(Some((PredecessorMessage::Refused { reason }, _)))) => {
                 Err(TakeOverError::Refused(reason))
             }

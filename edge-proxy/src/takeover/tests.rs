@@ -168,7 +168,7 @@ async fn invalid_takeover_requests_are_refused_and_the_edge_keeps_running() {
     assert!(!runs.task.is_finished(), "it goes on");
     let newer = exchange(&runs, &hello(1, 9, "edge-1")).await;
     assert!(
-        matches!(newer, Some(PredecessorMessage::Handing { version: 1, .. })),
+        matches!(newer, Some(PredecessorMessage::Accepted { version: 1, .. })),
         "control: {newer:?}"
     );
 }
@@ -243,7 +243,7 @@ async fn a_message_arrives_whole_with_its_descriptors() {
     let long = PredecessorMessage::Refused { reason: "long ".repeat(10_000) };
     let sending = async {
         one.send(&long, &[file.as_fd()]).await.expect("sent");
-        one.send(&PredecessorMessage::Yours, &[]).await.expect("sent");
+        one.send(&PredecessorMessage::HandedOver, &[]).await.expect("sent");
         let too_long = PredecessorMessage::Refused { reason: "x".repeat(MESSAGE_BYTES_MAX) };
         assert!(one.send(&too_long, &[]).await.is_err());
     };
@@ -255,7 +255,7 @@ async fn a_message_arrives_whole_with_its_descriptors() {
         assert_eq!(came.metadata().expect("a file").len(), 1);
         let (message, descriptors) =
             two.receive::<PredecessorMessage>().await.expect("read").expect("one");
-        assert_eq!((message, descriptors.len()), (PredecessorMessage::Yours, 0));
+        assert_eq!((message, descriptors.len()), (PredecessorMessage::HandedOver, 0));
     };
     tokio::join!(sending, receiving);
     drop(one);

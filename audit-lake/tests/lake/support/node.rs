@@ -105,6 +105,8 @@ impl Authority {
         };
         let mut identity = certificate.encode_length_delimited_to_vec();
         identity.extend(key.encode_length_delimited_to_vec());
+        let join_token_digest = Vec::<u8>::new();
+        identity.extend(join_token_digest.encode_length_delimited_to_vec());
         std::fs::create_dir_all(data_dir).expect("directory");
         std::fs::write(data_dir.join("identity.pb"), identity).expect("identity");
         std::fs::write(data_dir.join("last-known-good.pb"), self.snapshot().encode_to_vec())

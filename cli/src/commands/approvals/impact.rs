@@ -40,7 +40,7 @@ pub(super) async fn fetch_recent_table_users(
         };
         let users = pg_client::query_rows(&client, &query).await?.iter().map(user).collect();
         let note = audit::query_read_restriction(&client)
-            .await
+            .await?
             .map(|scope| format!("counting only records {scope}"));
         crate::failure::Result::Ok(RecentUsers { users, note: note.unwrap_or_default() })
     };

@@ -80,7 +80,7 @@ impl EvidenceReader {
         purpose: &str,
     ) -> Result<Self> {
         let client = audit::connect(settings, lake).await?;
-        if let Some(scope) = audit::query_read_restriction(&client).await {
+        if let Some(scope) = audit::query_read_restriction(&client).await? {
             return Err(Failure::other(format!(
                 "you can read only records that are {scope}, but evidence needs all records; members of `auditors` and `admins` may export it"
             )));

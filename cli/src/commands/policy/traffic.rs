@@ -28,7 +28,7 @@ pub(super) async fn load(
     let client = audit::connect(settings, lake).await;
     let client = client
         .map_err(|error| Failure::other(format!("could not read the audit lake: {error}")))?;
-    if let Some(scope) = audit::query_read_restriction(&client).await {
+    if let Some(scope) = audit::query_read_restriction(&client).await? {
         return Err(Failure::other(format!(
             "you can read only the records {scope}; ask a member of admins or auditors"
         )));

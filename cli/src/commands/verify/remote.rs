@@ -24,7 +24,7 @@ impl RemoteLake {
     /// Connects as the signed-in user, who must be allowed to read all records.
     pub(super) async fn connect(settings: &ClientSettings, lake: &LakeAddress) -> Result<Self> {
         let client = audit::connect(settings, lake).await?;
-        match audit::query_read_restriction(&client).await {
+        match audit::query_read_restriction(&client).await? {
             None => Ok(Self(LakeReader::new(client))),
             Some(scope) => Err(Failure::other(format!(
                 "you can read only the records {scope}, but verification needs all records; members of `auditors` and `admins` can read them"

@@ -179,8 +179,7 @@ pub fn describe_effect(request: &ApprovalRequest) -> String {
         );
     }
 
-    let limit =
-        request.impact.as_ref().and_then(|it| it.limit.as_ref()).or(measured_row_counts(request));
+    let limit = request.impact.as_ref().and_then(|it| it.limit.as_ref());
     if let Some((kind, rows, others)) = dry_run_row_change(request, limit) {
         return format!("{kind} up to {}{others}", pluralize(rows, "row"));
     }

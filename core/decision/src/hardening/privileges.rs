@@ -138,7 +138,6 @@ pub struct RolePrivileges {
     /// The role's oid. A role that is dropped and created again has another.
     pub(super) oid: Option<u32>,
     /// The main login's role.
-    #[serde(rename = "main")]
     pub(super) main_role: String,
     pub(super) database: String,
     /// The default `search_path` of the session that ran the query, with the main login's schema for `$user`.
@@ -151,9 +150,7 @@ pub struct RolePrivileges {
     /// The tables in which row security would give the role other rows than the main login, and the views
     /// that use `current_user`.
     pub(super) other_rows: BTreeSet<u32>,
-    #[serde(rename = "of_main")]
     pub(super) main_access: BTreeMap<u32, RelationAccess>,
-    #[serde(rename = "of_role")]
     pub(super) role_access: BTreeMap<u32, RelationAccess>,
 }
 

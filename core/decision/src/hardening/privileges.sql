@@ -101,7 +101,7 @@ $faults
 SELECT pg_catalog.json_build_object(
   'role', (SELECT rolname FROM limited),
   'oid', (SELECT oid::pg_catalog.int8 FROM limited),
-  'main', (SELECT rolname FROM main),
+  'main_role', (SELECT rolname FROM main),
   'database', pg_catalog.current_database(),
   'search_path', (
     SELECT CASE WHEN EXISTS (SELECT FROM pg_catalog.pg_namespace AS n WHERE n.nspname OPERATOR(pg_catalog.=) m.rolname)
@@ -117,6 +117,6 @@ SELECT pg_catalog.json_build_object(
       AND NOT EXISTS (SELECT FROM limited AS r WHERE pg_catalog.has_schema_privilege(r.oid, n.oid, 'USAGE'))
       AND n.nspname OPERATOR(pg_catalog.<>) 'information_schema'::pg_catalog.name),
   'other_rows', ARRAY(SELECT oid::pg_catalog.int8 FROM other_rows),
-  'of_main', (SELECT COALESCE(pg_catalog.json_object_agg(relation, access), '{}') FROM held WHERE is_main),
-  'of_role', (SELECT COALESCE(pg_catalog.json_object_agg(relation, access), '{}') FROM held WHERE NOT is_main)
+  'main_access', (SELECT COALESCE(pg_catalog.json_object_agg(relation, access), '{}') FROM held WHERE is_main),
+  'role_access', (SELECT COALESCE(pg_catalog.json_object_agg(relation, access), '{}') FROM held WHERE NOT is_main)
 )::pg_catalog.text AS privileges

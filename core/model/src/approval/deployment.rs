@@ -126,7 +126,6 @@ pub struct DeploymentRun {
 /// The differences in a database between the first session of a deployment and its end. They include the
 /// changes that others made in that time.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
 pub struct DeploymentReport {
     /// The changed tables, columns, indexes and other objects, such as `column orders.note: added (text)`.
     pub schema: BTreeSet<String>,

@@ -216,7 +216,6 @@ impl DryRunResult {
 
 /// The impact of a statement or a script.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
 pub struct Impact {
     /// The tables that it may write, direct writes first.
     pub writes: BTreeSet<WrittenTable>,
@@ -228,8 +227,8 @@ pub struct Impact {
     pub locks: BTreeSet<TableLock>,
     /// The dry run, or `None` if the rules ask for none.
     pub dry_run: Option<DryRunResult>,
-    /// The most rows that an approval allows. Earlier versions allowed exactly the dry run's counts.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    /// The most rows that an approval allows, if the dry run has measured any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<RowCounts>,
     /// True if a list was cut off at [`ENTRIES_MAX`].
     pub truncated: bool,

@@ -143,7 +143,7 @@ impl StatementKind {
 
 /// The reason why part of a statement cannot be analyzed or shown to be safe.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case", tag = "why", content = "detail")]
+#[serde(rename_all = "snake_case", tag = "reason", content = "detail")]
 pub enum OpaqueReason {
     /// The SQL does not parse under the server's grammar.
     Syntax(String),
@@ -190,8 +190,6 @@ macro_rules! names_of_reasons {
             pub fn from_name(name: &str, detail: &str) -> Option<Self> {
                 match name {
                     $( $name => Some(Self::$variant(detail.to_owned())), )*
-                    // Earlier versions ran DO blocks from approved files.
-                    "do_block" => Some(Self::DynamicSql(detail.to_owned())),
                     _ => None,
                 }
             }
@@ -283,19 +281,15 @@ pub struct RowsUse {
     /// True if an INSERT has ON CONFLICT, and so may touch existing rows.
     pub upserts: bool,
     /// True if the changed rows cannot be counted before they commit, or cannot be rolled back (E11).
-    #[serde(default)]
     pub is_unmeasurable: bool,
     /// True if a write stores a value in a masked column by which an index orders rows (E3).
-    #[serde(default)]
     pub probes_index_order: bool,
     /// True if a statement sets a property of its transaction, which no query may precede.
-    #[serde(default)]
     pub sets_isolation: bool,
     /// True if a write has a RETURNING clause.
-    #[serde(rename = "returns", default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_returning: bool,
     /// Whether the values that it reads are retained.
-    #[serde(rename = "copies")]
     pub retention: ValueRetention,
 }
 
@@ -383,7 +377,6 @@ pub struct StatementFacts {
     pub extent: WriteExtent,
     /// The estimated number of rows that foreign key actions change for each changed row. It is 0 if the
     /// server counts those rows.
-    #[serde(rename = "along", default)]
     pub cascade_rows: u32,
     /// The reasons why the query is opaque (E2). Empty if it was fully analyzed.
     pub opaque: BTreeSet<OpaqueReason>,
@@ -397,24 +390,19 @@ pub struct StatementFacts {
     pub prepares: BTreeSet<String>,
     /// The prepared statements that the query drops (DEALLOCATE name). A `None` entry means all of
     /// them.
-    #[serde(default)]
     pub deallocates: BTreeSet<Option<String>>,
     /// The settings that the query changes, in lowercase.
-    #[serde(default)]
     pub settings: BTreeSet<String>,
     /// The operations on SQL cursors.
     pub cursors: BTreeSet<CursorUse>,
     /// Columns for which the query reveals how values compare, because rows are ordered by them
     /// (CLUSTER, a multicolumn index) or a built-in trigger reads them. OID 0 means any relation.
-    #[serde(default)]
     pub compares: BTreeSet<RelationUse>,
     /// The ways in which the query uses existing rows.
-    #[serde(default)]
     pub rows: RowsUse,
     /// Whether rows may be changed that no command tag counts (data-modifying WITH, EXPLAIN ANALYZE, TRUNCATE).
     pub uncounted_changes: bool,
     /// Details of the objects created, altered or dropped.
-    #[serde(rename = "defined", default)]
     pub ddl: DdlFacts,
 }
 

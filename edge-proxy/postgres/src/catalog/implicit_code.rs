@@ -19,28 +19,21 @@ pub(super) struct ImplicitCodeJson {
     operators: Vec<(String, String, u32)>,
     casts: Vec<(String, String, u32)>,
     domains: Vec<(String, String, Vec<u32>, Vec<u32>)>,
-    #[serde(default)]
     type_names: Vec<String>,
     hooks: Vec<HookRow>,
-    #[serde(default)]
     volatile_built_ins: Vec<u32>,
-    #[serde(default)]
     triggers: Vec<(u32, u32, u8, Vec<i16>, bool)>,
-    #[serde(rename = "dependences")]
     dependencies: Vec<(u32, i16, u32, i16)>,
     keys: Vec<KeyRow>,
-    #[serde(default)]
     ordering_indexes: Vec<(u32, String, Vec<i16>)>,
-    #[serde(default)]
     versions: VersionsJson,
 }
 
-#[derive(Deserialize, Default)]
+#[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct VersionsJson {
     functions: Vec<(u32, String)>,
     relations: Vec<(u32, String)>,
-    #[serde(default)]
     definitions: Vec<(DefinitionKind, u32, String)>,
 }
 

@@ -1,4 +1,4 @@
-  'behind', pg_catalog.json_build_object(
+  'implicit_code', pg_catalog.json_build_object(
     'functions', (
       SELECT COALESCE(pg_catalog.json_agg(pg_catalog.json_build_array(
           f.oid::pg_catalog.int8,
@@ -185,7 +185,7 @@
           CASE WHEN t.tgenabled OPERATOR(pg_catalog.=) 'D'::pg_catalog."char" THEN 0::pg_catalog.int2 ELSE t.tgtype END,
           t.tgattr::pg_catalog.int2[], t.tgdeferrable) ORDER BY t.oid), '[]'::pg_catalog.json)
       FROM pg_catalog.pg_trigger AS t WHERE NOT t.tgisinternal),
-    'dependences', (
+    'dependencies', (
       SELECT COALESCE(pg_catalog.json_agg(pg_catalog.json_build_array(
           s.relation::pg_catalog.int8, s.filled, s.source::pg_catalog.int8, s.looked_at)), '[]'::pg_catalog.json)
       FROM (
@@ -236,7 +236,7 @@
     'keys', (
       SELECT COALESCE(pg_catalog.json_agg(pg_catalog.json_build_array(
           s.relation::pg_catalog.int8, s.name, s.kind, s.attnums, s.referenced::pg_catalog.int8,
-          s.there, s.acts)), '[]'::pg_catalog.json)
+          s.there, s.has_action)), '[]'::pg_catalog.json)
       FROM (
         SELECT i.indrelid AS relation, c.relname AS name,
           CASE WHEN i.indisexclusion THEN 'x'
@@ -254,7 +254,7 @@
               AND d.refclassid OPERATOR(pg_catalog.=) 1259::pg_catalog.oid
               AND d.refobjid OPERATOR(pg_catalog.=) i.indrelid
               AND d.refobjsubid OPERATOR(pg_catalog.>) 0) AS a) AS attnums,
-          0::pg_catalog.oid AS referenced, '[]'::pg_catalog.json AS there, false AS acts
+          0::pg_catalog.oid AS referenced, '[]'::pg_catalog.json AS there, false AS has_action
         FROM pg_catalog.pg_index AS i
         JOIN pg_catalog.pg_class AS c ON c.oid OPERATOR(pg_catalog.=) i.indexrelid
         WHERE (i.indisunique OR i.indisexclusion)

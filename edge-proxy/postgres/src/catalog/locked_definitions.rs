@@ -99,12 +99,12 @@ pub static LOCAL_CATALOG_QUERY: LazyLock<String> = LazyLock::new(|| {
 /// definitions.
 pub(super) fn fill_omitted_definitions(
     relations: &mut [Relation],
-    behind: Option<&mut ImplicitCode>,
+    implicit_code: Option<&mut ImplicitCode>,
     before: Option<&Catalog>,
 ) -> DefinitionOids {
     let mut unread = DefinitionOids::default();
     let mut unknown = ImplicitCode::default();
-    let ImplicitCode { functions, versions, .. } = behind.unwrap_or(&mut unknown);
+    let ImplicitCode { functions, versions, .. } = implicit_code.unwrap_or(&mut unknown);
 
     for relation in
         relations.iter_mut().filter(|r| r.definition.as_deref() == Some(OMITTED_DEFINITION))
@@ -185,9 +185,10 @@ mod tests {
 
     /// Returns a catalog with one view and one function that have the given definition and version.
     fn catalog_json(text: &str, version: &str) -> String {
-        let rows = r#"{"server_version_num":150018,"functions":[],
+        let rows = r#"{"server_version_num":150018,"functions":[],"created_oids":[],"has_fixed_snapshot":false,
             "relations":[[16410,"public","mails","v","dana",[[1,"id","integer","N",false,false]],"TEXT",[],false,false,0]],
-            "behind":{"operators":[],"casts":[],"domains":[],"hooks":[],"dependences":[],"keys":[],
+            "implicit_code":{"operators":[],"casts":[],"domains":[],"hooks":[],"dependencies":[],"keys":[],
+              "type_names":[],"volatile_built_ins":[],"triggers":[],"ordering_indexes":[],
               "functions":[[16420,"TEXT",true,[],"TEXT",[],null,[],false,false],[16421,"(",false,[],null,[],null,[],false,false]],
               "versions":{"functions":[],"relations":[],
                 "definitions":[["view",16410,"VERSION"],["function",16420,"VERSION"]]}}}"#;

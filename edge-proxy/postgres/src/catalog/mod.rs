@@ -25,7 +25,7 @@ pub use locked_definitions::{
 /// Rows are arrays in the field order of `RelationRow`, `ColumnRow` and `FunctionRow`. Temporary
 /// relations are omitted, because each session reads its own with [`NAME_RESOLUTION_QUERY`]. System views
 /// have no definitions. All functions are listed, including built-in ones, so that an unknown name
-/// is not assumed to be built in (E2). The `behind` key describes code that statements run
+/// is not assumed to be built in (E2). The `implicit_code` key describes code that statements run
 /// implicitly.
 ///
 /// Printing a definition blocks on other sessions' locks. [`catalog_query_without`] omits the
@@ -263,12 +263,9 @@ pub enum CatalogError {
 struct CatalogJson {
     server_version_num: u32,
     relations: Vec<RelationRow>,
-    #[serde(default)]
-    own: BTreeSet<u32>,
-    #[serde(default)]
-    fixed: bool,
+    created_oids: BTreeSet<u32>,
+    has_fixed_snapshot: bool,
     functions: Vec<FunctionRow>,
-    #[serde(rename = "behind")]
     implicit_code: Option<implicit_code::ImplicitCodeJson>,
 }
 
@@ -327,7 +324,8 @@ pub fn parse_catalog_with_built_ins(
     built_ins: BuiltInObjects,
 ) -> Result<ParsedCatalog, CatalogError> {
     let parsed: CatalogJson = serde_json::from_str(json).map_err(json_error)?;
-    let CatalogJson { server_version_num, own, fixed, implicit_code, .. } = parsed;
+    let CatalogJson { server_version_num, created_oids, has_fixed_snapshot, implicit_code, .. } =
+        parsed;
 
     let BuiltInObjects { mut relations, mut functions } = built_ins;
     for row in parsed.relations {
@@ -353,7 +351,7 @@ pub fn parse_catalog_with_built_ins(
         Some(implicit_code) => catalog.with_implicit_code(implicit_code),
         None => catalog,
     };
-    Ok(ParsedCatalog { catalog, omitted, created_oids: own, has_fixed_snapshot: fixed })
+    Ok(ParsedCatalog { catalog, omitted, created_oids, has_fixed_snapshot })
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "map_err passes it so")]
@@ -470,7 +468,7 @@ fn decode_text_column(column: usize, value: Option<&[u8]>) -> Result<&str, Catal
 mod tests {
     use super::*;
 
-    const SMALL: &str = r#"{"server_version_num":150018,
+    const SMALL: &str = r#"{"server_version_num":150018,"created_oids":[],"has_fixed_snapshot":false,
         "relations":[
           [16390,"public","people","p","dana",[[1,"id","integer","N",true,false],
             [3,"mail","character varying(80)","S",false,true]],null,[],true,true,-1],

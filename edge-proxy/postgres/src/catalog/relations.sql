@@ -48,11 +48,11 @@ SELECT pg_catalog.json_build_object(
       AND c.oid OPERATOR(pg_catalog.>=) /* first OID */ 0::pg_catalog.oid
       AND (c.relpersistence OPERATOR(pg_catalog.<>) 't'::pg_catalog."char")
       AND n.nspname OPERATOR(pg_catalog.<>) 'pg_toast'::pg_catalog.name),
-  'fixed', pg_catalog.current_setting('transaction_isolation')
+  'has_fixed_snapshot', pg_catalog.current_setting('transaction_isolation')
     OPERATOR(pg_catalog.=) ANY ('{repeatable read,serializable}'::pg_catalog.text[]),
   -- What the transaction at hand has made itself: others' work is visible once it is committed, and no longer in progress. A
   -- relation's system columns are as old as it is, whatever is altered later. Transactions within one have later numbers.
-  'own', (
+  'created_oids', (
     SELECT COALESCE(pg_catalog.json_agg(o.attrelid::pg_catalog.int8), '[]'::pg_catalog.json)
     FROM (
       SELECT t.attrelid, pg_catalog.txid_current_if_assigned() AS now,

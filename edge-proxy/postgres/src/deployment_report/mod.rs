@@ -42,7 +42,6 @@ struct ObjectDefinition {
     /// The table that the object is part of, or the role that it is granted to.
     owner: String,
     is_code: bool,
-    #[serde(rename = "shown")]
     display_text: String,
     digest: String,
 }
@@ -59,7 +58,6 @@ pub struct DatabaseSnapshot {
     #[serde(serialize_with = "to_pairs", deserialize_with = "from_pairs")]
     tags: BTreeMap<ColumnRef, Tag>,
     /// The columns that are masked until the edge has seen enough of their values.
-    #[serde(default)]
     unclassified: BTreeSet<ColumnRef>,
     /// Never stored, because a short value can be guessed from its hash.
     #[serde(skip)]

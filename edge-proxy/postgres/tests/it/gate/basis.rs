@@ -227,7 +227,7 @@ fn shared_catalog_digests_omit_relations_that_the_session_replaced() {
     let own = |oid| {
         let columns = r#"[[1,"id","integer","N",false,false]]"#;
         format!(
-            r#"{{"server_version_num":150018,"functions":[],"behind":null,
+            r#"{{"server_version_num":150018,"functions":[],"created_oids":[],"has_fixed_snapshot":false,
             "relations":[[{oid},"public","orders","r","dana",{columns},null,[],false,false,0]]}}"#
         )
     };

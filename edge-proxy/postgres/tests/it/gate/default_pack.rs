@@ -456,7 +456,7 @@ fn concurrent_reclassification_outdates_a_transactions_own_catalog() {
     let shared = Arc::clone(&current) as Arc<dyn DatabaseStateSource>;
     let mut gate =
         PolicyGate::connect(shared, client, SessionNames::default(), NOW).expect("may connect");
-    let own = br#"{"server_version_num":150018,"relations":[],"functions":[],"behind":null}"#;
+    let own = br#"{"server_version_num":150018,"relations":[],"functions":[],"created_oids":[],"has_fixed_snapshot":false}"#;
     let own = writ_edge_postgres::gate::LocalCatalogResult { json: own, transaction_start: NOW };
     gate.set_local_catalog(Some(own)).expect("readable");
     gate.refresh(NOW).expect("still there");

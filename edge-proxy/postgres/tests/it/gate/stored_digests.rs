@@ -20,14 +20,16 @@ fn catalog_json() -> Value {
             "volatility": "volatile", "security_definer": false}],
         "code": {
             "functions": [{"oid": 20_001, "body": "SELECT 1", "parsed": false, "arguments": [], "settings": [],
-                "support": [], "trigger": true}],
+                "support": [], "trigger": true, "has_scalar_args": false}],
             "operators": [{"schema": "public", "name": "+++", "function": 20_001}],
             "casts": [{"source": "integer", "target": "amount", "function": 20_001}],
-            "domains": [{"name": "amount", "base": "integer", "functions": [20_001]}],
+            "domains": [{"name": "amount", "base": "integer", "functions": [20_001], "types": []}],
             "hooks": [{"relation": 20_000, "event": "trigger", "column": 0, "function": 20_001, "arguments": []}],
             "keys": [{"relation": 20_000, "name": "orders_pkey", "kind": "primary", "columns": [1], "referenced": 0,
-                "referenced_columns": [], "acts": false}],
-            "dependences": [],
+                "referenced_columns": [], "has_action": false}],
+            "dependencies": [],
+            "triggers": {},
+            "versions": {"functions": {}, "relations": {}, "views": {}, "printed": {}},
         },
     })
 }
