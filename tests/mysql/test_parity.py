@@ -178,7 +178,7 @@ ATTRIBUTES = {
     "application": Attribute("true"),
     "client": Attribute("context has client && context.client.isLoopback()"),
     "delegation": Attribute('context.delegation.isAgent && context.delegation.chain.contains("user:dana")', who="AGENT"),
-    "channel": Attribute('context.channel == "postgresql"'),
+    "channel": Attribute('context.channel == "native"'),
     "has_read": Attribute("context.has_read.isEmpty()"),
     "auth_time": Attribute("context.auth_time == 0"),
     "acr": Attribute('context.acr == ""'),

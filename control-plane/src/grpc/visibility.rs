@@ -45,7 +45,7 @@ impl DatabaseVisibility {
             application_name: String::new(),
             authentication: caller.authentication_facts().cloned().map(Arc::new),
             delegated: caller.delegation().cloned().map(|it| Arc::new(DelegatedContext::new(it))),
-            channel: SessionChannel::Postgres,
+            channel: SessionChannel::Native,
             usage: Usage::default(),
             rows_expected: None,
             rows_undone: None,

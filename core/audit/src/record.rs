@@ -321,7 +321,7 @@ pub struct RecordedDelegation {
     pub id: DelegationId,
     /// The purpose that the person stated.
     pub purpose: String,
-    /// The session's channel: `postgresql`, `query` or `propose_change`.
+    /// The session's channel: `native`, `query` or `propose_change`.
     pub channel: String,
 }
 

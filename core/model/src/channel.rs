@@ -8,7 +8,7 @@ pub const CONSOLE_APPLICATION_NAME: &str = "writ-console";
 pub enum SessionChannel {
     /// The database's own protocol.
     #[default]
-    Postgres,
+    Native,
     /// The MCP tool `query`.
     Query,
     /// The MCP tool `propose_change`.
@@ -31,7 +31,7 @@ impl SessionChannel {
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
-            Self::Postgres | Self::Script { is_from_console: false, .. } => "postgresql",
+            Self::Native | Self::Script { is_from_console: false, .. } => "native",
             Self::Query => "query",
             Self::ProposeChange => "propose_change",
             Self::Console | Self::ConsoleExport | Self::Script { is_from_console: true, .. } => {
@@ -45,7 +45,7 @@ impl SessionChannel {
     pub fn is_read_only(self) -> bool {
         match self {
             Self::Query | Self::ConsoleExport => true,
-            Self::Postgres | Self::ProposeChange | Self::Console | Self::Script { .. } => false,
+            Self::Native | Self::ProposeChange | Self::Console | Self::Script { .. } => false,
         }
     }
 
@@ -66,7 +66,7 @@ impl SessionChannel {
                     [K::Update, K::Delete, K::Merge].iter().any(|it| facts.kinds.contains(it));
                 facts.rows.is_unmeasurable |= changes_rows || facts.rows.upserts;
             }
-            Self::Postgres | Self::Query | Self::ProposeChange | Self::Console => {}
+            Self::Native | Self::Query | Self::ProposeChange | Self::Console => {}
         }
     }
 }

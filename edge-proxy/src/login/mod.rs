@@ -314,7 +314,7 @@ impl LoginService {
             SessionChannel::Console
             | SessionChannel::ConsoleExport
             | SessionChannel::Script { is_from_console: true, .. } => "console",
-            SessionChannel::Postgres
+            SessionChannel::Native
             | SessionChannel::Query
             | SessionChannel::ProposeChange
             | SessionChannel::Script { is_from_console: false, .. } => identity.method().as_str(),

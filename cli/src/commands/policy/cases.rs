@@ -90,18 +90,16 @@ impl CaseContext {
 
         let delegated = default_agent_delegation(actor);
         let channel = match (self.channel.as_deref(), delegated.is_some()) {
-            (None | Some("postgresql"), _) => SessionChannel::Postgres,
+            (None | Some("native"), _) => SessionChannel::Native,
             (Some("query"), true) => SessionChannel::Query,
             (Some("propose_change"), true) => SessionChannel::ProposeChange,
             (Some("console"), false) => SessionChannel::Console,
             (_, true) => {
-                return Err(
-                    "an agent's channel must be postgresql, query or propose_change".to_owned()
-                );
+                return Err("an agent's channel must be native, query or propose_change".to_owned());
             }
             (_, false) => {
                 return Err(
-                    "the channel of a user or a service must be postgresql or console".to_owned()
+                    "the channel of a user or a service must be native or console".to_owned()
                 );
             }
         };

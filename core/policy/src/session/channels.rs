@@ -11,7 +11,7 @@ pub(crate) fn channel_denial(
     facts: &StatementFacts,
 ) -> Option<(&'static str, Denial)> {
     let (rule, reason, next_step) = match channel {
-        SessionChannel::Postgres | SessionChannel::Script { .. } => None,
+        SessionChannel::Native | SessionChannel::Script { .. } => None,
         SessionChannel::Query | SessionChannel::ProposeChange => mcp_tool_refusal(channel, facts),
         SessionChannel::Console | SessionChannel::ConsoleExport => console_refusal(channel, facts),
     }?;

@@ -420,7 +420,7 @@ impl MysqlGate {
 
     /// Returns true if the client is inside the edge: its MCP server, or a query from the console.
     pub(crate) fn has_local_client(&self) -> bool {
-        self.authorization.client().channel != SessionChannel::Postgres
+        self.authorization.client().channel != SessionChannel::Native
     }
 
     pub(crate) fn is_masked(&self, column: &ColumnRef) -> bool {

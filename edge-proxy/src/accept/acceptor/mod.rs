@@ -118,7 +118,7 @@ impl ClientAcceptor {
             }
             Ok(Ok((HandshakeOutcome::Session(stream, startup), Ok(address)))) => {
                 login.finish_step(LoginTraceStep::Tls);
-                let channel = SessionChannel::Postgres;
+                let channel = SessionChannel::Native;
                 let session = (self.login.new_session_id)();
                 let origin = ClientOrigin {
                     address,

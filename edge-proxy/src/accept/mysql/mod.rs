@@ -141,7 +141,7 @@ impl MysqlAcceptor {
         let origin = ClientOrigin {
             address,
             is_tls: packets.stream.is_tls(),
-            channel: SessionChannel::Postgres,
+            channel: SessionChannel::Native,
             session: (login.new_session_id)(),
             script: None,
         };
