@@ -404,7 +404,7 @@ impl TryFrom<v1::Environment> for Environment {
         } = wire;
 
         Ok(Self {
-            protected,
+            protected: protected.unwrap_or(true),
             console: writ_model::login::ConsoleFeatures {
                 connect: console_connect.unwrap_or(true),
                 query: console_query,
@@ -433,7 +433,7 @@ impl From<&Environment> for v1::Environment {
         Self {
             console_connect: (!console.connect).then_some(false),
             console_query: console.query,
-            protected: *protected,
+            protected: Some(*protected),
             name: name.to_string(),
             staleness_max_ms: staleness_max.0,
             logins: (*logins != LoginOptions::default()).then(|| logins.into()),

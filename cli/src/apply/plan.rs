@@ -156,12 +156,9 @@ fn environment_steps(
     let old = current.environments.iter().find(|it| it.name == name);
     let staleness = spec.staleness_max.as_deref().map_or(Ok(STALENESS_MAX_MS), parse_duration_ms);
 
-    // An environment that is older than the setting keeps its behavior until the file names one.
-    let is_older = old.is_some_and(|old| old.protected.is_none());
-    let protected = if is_older { spec.protected } else { spec.protected.or(Some(true)) };
     let new = v1::Environment {
         name: name.to_owned(),
-        protected: writ_model::config::protected_setting_to_store(name, protected),
+        protected: Some(spec.protected.unwrap_or(true)),
         staleness_max_ms: staleness.map_err(Failure::usage).map_err(prefix_error_with(&label))?,
         when_stale: v1::WhenStale::from(spec.when_stale.unwrap_or(StaleBehavior::ReadOnly)).into(),
         console_connect: spec.console_connect.filter(|is_on| !is_on),
@@ -177,9 +174,8 @@ fn environment_steps(
             .trim_start_matches("WHEN_STALE_")
             .to_lowercase()
             .replace('_', "-");
-        let protected = writ_model::config::is_environment_protected(&it.name, it.protected);
         json!({
-            "protected": protected, "staleness_max": format_duration(it.staleness_max_ms), "when_stale": when_stale,
+            "protected": it.protected.unwrap_or(true), "staleness_max": format_duration(it.staleness_max_ms), "when_stale": when_stale,
             "console_connect": it.console_connect.unwrap_or(true), "console_query": it.console_query,
         })
     };

@@ -4,7 +4,6 @@
 use std::path::Path;
 
 use serde_json::{Value, json};
-use writ_model::config::is_environment_protected;
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
@@ -68,7 +67,7 @@ fn environment_row(environment: v1::Environment) -> Value {
     let names = certificates.as_ref().map(cert_identity_field_label);
 
     json!({
-        "protected": is_environment_protected(&name, protected),
+        "protected": protected.unwrap_or(true),
         "console": features,
         "name": name, "staleness_max_ms": staleness_max_ms, "age_max": format_duration(staleness_max_ms),
         "when_stale": when_stale, "certificate_names": names,

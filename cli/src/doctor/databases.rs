@@ -3,7 +3,7 @@
 use tokio_postgres::Client;
 use writ_decision::hardening::mysql::{AccountProblem, AccountReport};
 use writ_model::config::BEHIND_POOLER_REASON;
-use writ_model::config::{DatabaseEngine, LoginKind, is_environment_protected};
+use writ_model::config::{DatabaseEngine, LoginKind};
 use writ_model::database_reference::qualified_name;
 use writ_proto::v1;
 
@@ -38,30 +38,21 @@ fn abbreviate_list(items: &[String], separator: &str) -> String {
     }
 }
 
-/// Lists the unprotected environments. It warns about those that nobody has declared so.
+/// Lists the unprotected environments.
 pub(super) fn check_environments_protected(report: &mut Report, environments: &[v1::Environment]) {
     const CHECK: &str = "protection";
-    let names = |setting: Option<bool>| -> Vec<String> {
-        let is_listed = |it: &&v1::Environment| {
-            it.protected == setting && !is_environment_protected(&it.name, setting)
-        };
-        environments.iter().filter(is_listed).map(|it| it.name.clone()).collect()
+    let unprotected: Vec<&str> = environments
+        .iter()
+        .filter(|it| it.protected == Some(false))
+        .map(|it| it.name.as_str())
+        .collect();
+
+    let summary = if unprotected.is_empty() {
+        "every environment is protected".to_owned()
+    } else {
+        format!("declared unprotected: {}", unprotected.join(", "))
     };
-
-    let undeclared = names(None);
-    let declared = names(Some(false));
-    if !declared.is_empty() {
-        report.pass_if_no_findings(CHECK, format!("declared unprotected: {}", declared.join(", ")));
-    }
-    if !undeclared.is_empty() {
-        report.warn(
-            CHECK,
-            format!("unprotected, so DROP and unbounded changes need no approval: {}", undeclared.join(", ")),
-            "Set `protected` to true or false for each, in writ.yaml or with `writ environments add`.",
-        );
-    }
-
-    report.pass_if_no_findings(CHECK, "every environment is protected");
+    report.pass_if_no_findings(CHECK, summary);
 }
 
 pub(super) async fn check_reachability_and_roles(

@@ -117,10 +117,8 @@ impl AccessEvaluator {
             })
             .filter_map(|(key, it)| {
                 let environment = state.environments.get(&it.environment)?;
-                let database = SimulatedDatabase {
-                    entry: it.clone(),
-                    is_protected: environment.is_protected(),
-                };
+                let database =
+                    SimulatedDatabase { entry: it.clone(), is_protected: environment.protected };
                 self.connect(&self.actor, &database)?;
                 Some((key, environment, database))
             })
@@ -232,7 +230,7 @@ impl AccessEvaluator {
             columns.retain(|it| !tags.contains(it.tag.as_str()));
 
             let is_protected =
-                state.environments.get(&entry.environment).is_none_or(Environment::is_protected);
+                state.environments.get(&entry.environment).is_none_or(|it| it.protected);
             let database = SimulatedDatabase { entry: entry.clone(), is_protected };
             let masks = |actor| self.connect(actor, &database)?.masks_for_columns(&columns).ok();
             let is_unmasked = |masks: &Option<ColumnMasks>, it: &ColumnRef| {

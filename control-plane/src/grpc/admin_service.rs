@@ -444,15 +444,8 @@ impl AdminService for AdminRpcs {
             let name = environment.name.as_str();
             all || databases.iter().any(|database| database.environment == name)
         };
-        let environments = state
-            .environments
-            .values()
-            .filter(seen)
-            .map(|it| v1::Environment {
-                protected: it.protected.or(it.is_protected().then_some(true)),
-                ..it.into()
-            })
-            .collect();
+        let environments =
+            state.environments.values().filter(seen).map(v1::Environment::from).collect();
 
         let databases = if all {
             state.databases.values().map(redacted_database).collect()

@@ -53,7 +53,7 @@ impl DatabaseVisibility {
 
         let may_connect = |database: &&Database| {
             let environment = state.environments.get(&database.environment);
-            let is_protected = environment.is_none_or(|it| it.is_protected());
+            let is_protected = environment.is_none_or(|it| it.protected);
             let subject = PolicySubject { actor, database, is_protected, epoch: state.epoch };
             matches!(policies.decide_connect(&subject, &context).verdict, Verdict::Allow)
         };

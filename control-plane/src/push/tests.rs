@@ -54,7 +54,7 @@ impl World {
             name: prod(),
             staleness_max: DurationMs(60_000),
             when_stale: StaleConfigAction::Refuse,
-            protected: Some(true),
+            protected: true,
             console: Default::default(),
             logins: writ_model::login::LoginOptions::default(),
         };

@@ -234,6 +234,6 @@ async fn run_blocking<T: Send + 'static>(
 
 fn profile_of(state: &ControlState, database: &Database) -> DatabaseProfile {
     let Database { name, environment, engine, owner, tags, roles, .. } = database.clone();
-    let protected = Some(state.environments.get(&environment).is_none_or(|it| it.is_protected()));
+    let protected = state.environments.get(&environment).is_none_or(|it| it.protected);
     DatabaseProfile { name, environment, engine, owner, tags, roles, protected }
 }

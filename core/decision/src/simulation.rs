@@ -6,7 +6,6 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use writ_model::config::{
     ColumnClassification, CredentialRef, Database, DatabaseEngine, UpstreamTls,
-    is_environment_protected,
 };
 use writ_model::role::RoleRule;
 use writ_model::{
@@ -106,9 +105,8 @@ pub struct DatabaseProfile {
     pub owner: String,
     pub tags: BTreeMap<String, String>,
     pub roles: Vec<RoleRule>,
-    /// The setting of the database's environment. See [`is_protected`].
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub protected: Option<bool>,
+    /// True if the database's environment is protected.
+    pub protected: bool,
 }
 
 /// A database's entry, with the setting of its environment that policy can read.
@@ -123,7 +121,6 @@ pub struct SimulatedDatabase {
 impl From<DatabaseProfile> for SimulatedDatabase {
     fn from(profile: DatabaseProfile) -> Self {
         let DatabaseProfile { name, environment, engine, owner, tags, roles, protected } = profile;
-        let is_protected = is_environment_protected(environment.as_str(), protected);
         let entry = Database {
             engine,
             name,
@@ -144,7 +141,7 @@ impl From<DatabaseProfile> for SimulatedDatabase {
             restricted: None,
             writer: None,
         };
-        Self { entry, is_protected }
+        Self { entry, is_protected: protected }
     }
 }
 

@@ -324,35 +324,11 @@ pub struct Environment {
     pub when_stale: StaleConfigAction,
     /// The authentication methods enabled in addition to tokens and passwords.
     pub logins: LoginOptions,
-    /// Whether the default pack's guardrails apply. `None` means that the name decides, as it did
-    /// before this setting existed. See [`Environment::is_protected`].
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub protected: Option<bool>,
+    /// True if the default pack's guardrails apply.
+    pub protected: bool,
     /// The ways in which the console gives access to the environment's databases.
     #[serde(default, skip_serializing_if = "ConsoleFeatures::is_default")]
     pub console: ConsoleFeatures,
-}
-
-impl Environment {
-    /// Returns true if the default pack's guardrails apply.
-    #[must_use]
-    pub fn is_protected(&self) -> bool {
-        is_environment_protected(self.name.as_str(), self.protected)
-    }
-}
-
-/// Returns whether the environment `name` is protected, given its stored setting. Before that setting
-/// existed, two names were protected, and an environment from that time keeps its behavior.
-#[must_use]
-pub fn is_environment_protected(name: &str, protected: Option<bool>) -> bool {
-    protected.unwrap_or(matches!(name, "prod" | "production"))
-}
-
-/// Returns the setting `protected` as it is stored. It is left out if the name alone protects the
-/// environment, so that earlier versions can still read the log.
-#[must_use]
-pub fn protected_setting_to_store(name: &str, protected: Option<bool>) -> Option<bool> {
-    protected.filter(|is_set| !(*is_set && is_environment_protected(name, None)))
 }
 
 /// A public key that verifies tokens.

@@ -201,7 +201,7 @@ mod tests {
             name: "prod".parse().expect("a name"),
             staleness_max: DurationMs(1),
             when_stale: StaleConfigAction::Refuse,
-            protected: Some(true),
+            protected: true,
             console: Default::default(),
             logins: LoginOptions { certificates, oauth: None },
         };

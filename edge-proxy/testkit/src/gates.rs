@@ -140,7 +140,7 @@ pub fn state_with(files: &[PolicyFile]) -> Arc<DatabaseState> {
             name: "prod".parse().expect("name"),
             staleness_max: DurationMs(60_000),
             when_stale: StaleConfigAction::ReadOnly,
-            protected: Some(true),
+            protected: true,
             console: Default::default(),
             logins: writ_model::login::LoginOptions::default(),
         }),

@@ -51,9 +51,10 @@ pub(super) async fn fetch_databases(admin: &mut AdminClient) -> Result<Vec<Datab
     let profile = |entry: v1::Database| {
         let engine = crate::client::engine_of(&entry)?;
         let v1::Database { name, environment, owner, tags, roles, .. } = entry;
-        let setting = environments.iter().find(|it| it.name == environment).map(|it| it.protected);
+        let setting =
+            environments.iter().find(|it| it.name == environment).and_then(|it| it.protected);
         Ok(DatabaseProfile {
-            protected: setting.unwrap_or(Some(true)),
+            protected: setting.unwrap_or(true),
             name: name.parse().map_err(decode_error)?,
             environment: environment.parse().map_err(decode_error)?,
             roles: roles

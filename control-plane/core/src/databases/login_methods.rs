@@ -27,15 +27,11 @@ pub(crate) fn decide_set_environment(
         let all = state.environments.keys().map(EnvironmentName::as_str);
         confusable_names::check_not_confusable(new.name.as_str(), all)?;
     }
-    // An environment is protected unless the command says otherwise, or it is older than the setting.
-    let is_older = known.is_some_and(|known| known.protected.is_none());
-    let protected = if is_older { new.protected } else { new.protected.or(Some(true)) };
-    let protected = writ_model::config::protected_setting_to_store(new.name.as_str(), protected);
-    let environment = Environment { protected, ..new.clone() };
-    Ok((known != Some(&environment))
-        .then_some(Event::EnvironmentSet { environment })
-        .into_iter()
-        .collect())
+
+    if known == Some(new) {
+        return Ok(Vec::new());
+    }
+    Ok(vec![Event::EnvironmentSet { environment: new.clone() }])
 }
 
 /// Checks the size of the client CA bundle, and the URL and scope of the OAuth issuer.

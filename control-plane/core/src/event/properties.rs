@@ -206,7 +206,7 @@ impl Event {
                 _ => 0,
             },
             Self::DatabaseSet { database, .. } if database.writer.is_some() => WRITER_ROLE_LEVEL,
-            Self::EnvironmentSet { environment } if environment.protected.is_some() => {
+            Self::EnvironmentSet { environment } if !environment.protected => {
                 PROTECTED_ENVIRONMENT_LEVEL
             }
             Self::ChannelSet { channel, .. }

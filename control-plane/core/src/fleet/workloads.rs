@@ -158,7 +158,7 @@ fn create_environment_if_missing(
         staleness_max: STALENESS_MAX,
         when_stale: StaleConfigAction::ReadOnly,
         logins: Default::default(),
-        protected: writ_model::config::protected_setting_to_store(name.as_str(), Some(true)),
+        protected: true,
         console: Default::default(),
     };
     Ok(Some(Event::EnvironmentSet { environment }))

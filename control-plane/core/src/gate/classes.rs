@@ -223,7 +223,7 @@ fn withdraws_guarded_group(state: &ControlState, removal: &TrustRemoval) -> bool
 
 /// Returns true if no setting of `new` allows more than `old` does. Every field is named, so that a new one gets a decision.
 fn is_at_least_as_strict(old: &Environment, new: &Environment) -> bool {
-    let Environment { name: _, staleness_max, when_stale, protected: _, logins, console } = new;
+    let Environment { name: _, staleness_max, when_stale, protected, logins, console } = new;
     let writ_model::login::ConsoleFeatures { connect, query } = console;
     let LoginOptions { certificates, oauth } = logins;
     let leniency = |action: &StaleConfigAction| match action {
@@ -233,7 +233,7 @@ fn is_at_least_as_strict(old: &Environment, new: &Environment) -> bool {
     };
     *staleness_max <= old.staleness_max
         && leniency(when_stale) <= leniency(&old.when_stale)
-        && (new.is_protected() || !old.is_protected())
+        && (*protected || !old.protected)
         && (!connect || old.console.connect)
         && (!query || old.console.query)
         && (certificates.is_none() || *certificates == old.logins.certificates)

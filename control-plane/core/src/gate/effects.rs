@@ -397,8 +397,8 @@ fn effect_of_setting_database(state: &ControlState, new: &Database) -> Effect {
 fn effect_of_setting_environment(state: &ControlState, new: &Environment) -> Effect {
     let old = state.environments.get(&new.name);
     let value = |it: &Environment| {
-        let Environment { name: _, staleness_max, when_stale, protected: _, logins, console } = it;
-        json!({ "staleness_max_ms": staleness_max, "when_stale": when_stale, "protected": it.is_protected(), "logins": logins,
+        let Environment { name: _, staleness_max, when_stale, protected, logins, console } = it;
+        json!({ "staleness_max_ms": staleness_max, "when_stale": when_stale, "protected": protected, "logins": logins,
             "console_connect": console.connect, "console_query": console.query })
     };
     let mut effect = Effect::from_object_change(
@@ -406,7 +406,7 @@ fn effect_of_setting_environment(state: &ControlState, new: &Environment) -> Eff
         old.map(value),
         Some(value(new)),
     );
-    if !new.is_protected() && old.is_none_or(Environment::is_protected) {
+    if !new.protected && old.is_none_or(|it| it.protected) {
         effect.action += " and make it unprotected";
     }
     effect

@@ -235,7 +235,7 @@ pub(crate) fn environment(name: &str) -> Environment {
         name: name.parse().expect("id"),
         staleness_max: DurationMs(60_000),
         when_stale: StaleConfigAction::Refuse,
-        protected: None,
+        protected: true,
         console: Default::default(),
         logins: writ_model::login::LoginOptions::default(),
     }

@@ -252,7 +252,7 @@ impl TrafficReplayer {
             self.databases.iter().find(|it| it.name == name && it.environment == environment);
         let sibling = self.databases.iter().find(|it| it.environment == environment);
         let removed = DatabaseProfile {
-            protected: sibling.map_or(Some(true), |it| it.protected),
+            protected: sibling.is_none_or(|it| it.protected),
             name,
             environment,
             engine: Default::default(),

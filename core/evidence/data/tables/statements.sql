@@ -23,7 +23,7 @@ SELECT n, time, said(payload, 'environment', 'name') AS name, said(payload, 'env
 FROM events WHERE kind = 'environment_set';
 
 UPDATE statements AS s SET protected = coalesce((
-    SELECT iif(e.protected IN (TRUE, FALSE), e.protected, e.name IN ('prod', 'production'))
+    SELECT iif(e.protected IN (TRUE, FALSE), e.protected, TRUE)
     FROM environment_settings e WHERE e.name = s.environment AND e.time <= s.time ORDER BY e.n DESC LIMIT 1
 ), TRUE);
 

@@ -118,7 +118,7 @@ fn passed_in_observe_mode(row: &StatementRow) -> bool {
 }
 
 fn is_in_protected_environment(row: &StatementRow) -> bool {
-    writ_model::config::is_environment_protected(&row.environment, row.protected)
+    row.protected != Some(false)
 }
 
 pub(crate) fn is_unmasked_read(row: &AccessRow) -> bool {

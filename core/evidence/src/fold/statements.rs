@@ -3,7 +3,6 @@
 use std::collections::HashMap;
 
 use writ_audit::{Intent, Outcome, RelationUse, TextValue};
-use writ_model::config::is_environment_protected;
 
 use super::{TimedEvent, json_str_at};
 use crate::moment::Moment;
@@ -138,10 +137,7 @@ impl StatementFold {
             let payload = event.payload();
             let name = json_str_at(&payload, "/environment/name");
             let setting = payload.pointer("/environment/protected").and_then(|it| it.as_bool());
-            settings
-                .entry(name.to_owned())
-                .or_default()
-                .push((event.at, is_environment_protected(name, setting)));
+            settings.entry(name.to_owned()).or_default().push((event.at, setting != Some(false)));
         }
         for row in &mut self.rows {
             let mut all = settings.get(&*row.environment).into_iter().flatten();

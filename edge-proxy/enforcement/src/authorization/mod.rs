@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use writ_model::config::{
-    ActorError, Database, EdgeConfig, Environment, StaleConfigAction, resolve_delegated_actor,
+    ActorError, Database, EdgeConfig, StaleConfigAction, resolve_delegated_actor,
 };
 use writ_model::label::LabelText;
 use writ_model::{
@@ -98,7 +98,7 @@ impl<'a> PolicyInputs<'a> {
     /// Returns the subject of a question about `actor` in this database.
     #[must_use]
     pub fn subject(self, actor: &'a Actor) -> PolicySubject<'a> {
-        let is_protected = self.config.environment.as_ref().is_none_or(Environment::is_protected);
+        let is_protected = self.config.environment.as_ref().is_none_or(|it| it.protected);
         PolicySubject { actor, database: self.database, is_protected, epoch: self.config.epoch }
     }
 

@@ -245,3 +245,54 @@ fn statement_that_cannot_be_recorded_is_refused() {
     session.assert_fails("get 1", "cannot be recorded");
     assert!(session.journal.lines.is_empty());
 }
+
+#[test]
+fn stale_edge_refuses_writes_although_the_engine_allows_them() {
+    let edge = Edge::new(1);
+    edge.change_config(|config| {
+        config.environment = Some(Environment {
+            name: shop().environment,
+            staleness_max: DurationMs(60_000),
+            when_stale: StaleConfigAction::ReadOnly,
+            protected: true,
+            console: Default::default(),
+            logins: Default::default(),
+        });
+    });
+    let mut session = edge.connect(None);
+    assert_eq!(session.run("wipe 7"), Ok(7), "control");
+
+    session.now = NOW.plus(DurationMs(61_000));
+    assert_eq!(session.run("get 1"), Ok(1));
+    session.assert_fails("wipe 7", "has not heard from its control plane");
+    assert_eq!(session.journal.lines[4..], ["deny withheld -", "58000 0"]);
+}
+
+#[test]
+fn session_of_a_disabled_principal_stays_refused() {
+    let edge = Edge::new(1);
+    let mut session = edge.connect(None);
+    assert_eq!(session.run("get 1"), Ok(1), "control");
+
+    edge.change_config(|config| {
+        let dana = config.principals.get_mut(&"user:dana".parse().expect("an id"));
+        dana.expect("a principal").disabled = true;
+    });
+    assert!(session.run("get 1").is_err());
+    assert!(session.run("get 1").is_err(), "an ignored error does not restore access");
+    assert_eq!(session.journal.lines.len(), 2);
+}
+
+#[test]
+fn each_statement_waits_for_its_turn_under_the_rate_limit() {
+    let edge = Edge::new(1);
+    let mut session = edge.connect(None);
+    session.enforcer.throttle.set_rate(Some(Arc::new(TokenBucket::new(1))));
+
+    for finished in 1..=3 {
+        assert_eq!(session.run("get 1"), Ok(1));
+        assert_eq!((session.step("get 1"), session.step("get 1")), (None, None));
+        assert_eq!(session.journal.lines.len(), 2 * finished);
+        session.now = session.now.plus(DurationMs(1_000));
+    }
+}

@@ -59,7 +59,7 @@ impl Edge {
             name: "prod".parse().expect("a name"),
             staleness_max: DurationMs(1),
             when_stale: StaleConfigAction::Refuse,
-            protected: Some(true),
+            protected: true,
             console: Default::default(),
             logins: LoginOptions { certificates: None, oauth: Some(oauth) },
         };

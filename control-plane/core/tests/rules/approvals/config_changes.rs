@@ -120,7 +120,7 @@ pub(super) fn loosening_commands(world: &World) -> Vec<Command> {
         add("agent:named", &[], Some(ADA)),
         world.invitation("user:dana", 1),
         world.join_token(NodeKind::Lake, None, EventHash([9; 32]), None),
-        set_protection("new", None),
+        set_protection("new", true),
         set_gate_options(&["support"], false),
         remove_shop(),
         DatabaseCommand::SetDatabase { database: database("alias") }.into(),
@@ -241,7 +241,7 @@ fn a_carriage_return_cannot_hide_a_rule_in_a_comment() {
         .refused(person(BOB), policy("// a note\rpermit (principal, action, resource);"));
 }
 
-fn set_protection(name: &str, protected: Option<bool>) -> Command {
+fn set_protection(name: &str, protected: bool) -> Command {
     let environment = writ_model::config::Environment { protected, ..environment(name) };
     DatabaseCommand::SetEnvironment { environment }.into()
 }
@@ -251,19 +251,14 @@ fn an_environment_is_protected_until_two_administrators_say_otherwise() {
     let mut world = World::with_one_administrator();
     let is_protected = |world: &World| {
         let mut all = world.state.environments.values();
-        all.find(|it| it.name.as_str() == "prod-eu").expect("created").is_protected()
+        all.find(|it| it.name.as_str() == "prod-eu").expect("created").protected
     };
-    world.ok(ada(), set_protection("prod-eu", None));
+    world.ok(ada(), set_protection("prod-eu", true));
     assert!(is_protected(&world));
-    assert_eq!(
-        world.log.last().expect("set").event.min_format_level(),
-        12,
-        "an older version would not protect it"
-    );
     let mut world = world.with_bob_logged_in();
-    world.run_approved(ada(), BOB, set_protection("prod-eu", Some(false)));
+    world.run_approved(ada(), BOB, set_protection("prod-eu", false));
     assert!(!is_protected(&world));
-    world.ok(ada(), set_protection("prod-eu", Some(true)));
+    world.ok(ada(), set_protection("prod-eu", true));
     assert!(is_protected(&world), "tightening needs no approval");
 }
 

@@ -26,7 +26,7 @@ fn gate_after(who: &str, rules: &str, change: impl FnOnce(&mut EdgeConfig)) -> P
     gate_on(Arc::new(state), who, NOW).expect("may connect")
 }
 
-fn in_environment(who: &str, name: &str, protected: Option<bool>) -> PolicyGate {
+fn in_environment(who: &str, name: &str, protected: bool) -> PolicyGate {
     gate_after(who, "", |config| {
         let environment = config.environment.as_mut().expect("an environment");
         environment.name = name.parse().expect("a name");
@@ -51,7 +51,7 @@ fn verdict(gate: &mut PolicyGate, text: &str) -> &'static str {
 #[test]
 fn storing_code_is_held_for_everybody_in_every_environment() {
     for (who, protected) in EVERYBODY.into_iter().flat_map(|who| [(who, true), (who, false)]) {
-        let mut gate = in_environment(who, "eu", Some(protected));
+        let mut gate = in_environment(who, "eu", protected);
         for text in [FUNCTION, "CREATE TEMP TABLE t (a text DEFAULT set_config('a.b', 'c', false))"]
         {
             let decision = gate.decide(text.as_bytes(), NOW);
@@ -78,20 +78,13 @@ fn only_an_exemption_by_name_lifts_the_hold_on_code() {
 
 #[test]
 fn the_setting_decides_whether_an_environment_is_protected() {
-    for (name, protected, expected) in [
-        ("prod-eu", Some(true), "hold"),
-        ("prod", Some(false), "allow"),
-        // These are older than the setting.
-        ("production", None, "hold"),
-        ("staging", None, "allow"),
-    ] {
+    for (name, protected, expected) in [("staging", true, "hold"), ("prod", false, "allow")] {
         for text in ["DROP TABLE orders", "DELETE FROM orders", "CREATE INDEX ON orders (id)"] {
             let mut gate = in_environment("user:ada", name, protected);
             assert_eq!(verdict(&mut gate, text), expected, "{name}: {text}");
         }
     }
-    let created =
-        |who| verdict(&mut in_environment(who, "eu", Some(true)), "CREATE TABLE t (a int)");
+    let created = |who| verdict(&mut in_environment(who, "eu", true), "CREATE TABLE t (a int)");
     assert_eq!(EVERYBODY.map(created), ["hold", "hold", "hold", "allow"]);
 }
 

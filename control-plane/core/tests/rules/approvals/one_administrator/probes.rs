@@ -59,8 +59,7 @@ fn decisions(state: &ControlState, config: &EdgeConfig, actor: &Actor) -> Vec<St
     let context = RequestContext::at_time(Timestamp(0));
     let mut all = Vec::new();
     for entry in state.databases.values() {
-        let is_protected =
-            state.environments.get(&entry.environment).is_none_or(|it| it.is_protected());
+        let is_protected = state.environments.get(&entry.environment).is_none_or(|it| it.protected);
         let database = SimulatedDatabase { entry: entry.clone(), is_protected };
         let Ok(session) = SimulatedSession::connect(&policies, actor, &database, &context) else {
             continue;
