@@ -36,7 +36,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         // Signed messages must encode deterministically.
         .btree_map(".")
         // Many nodes receive the same bytes, so share them.
-        .bytes(".writ.v1.Part.bytes")
+        .bytes(".writ.v1.Chunk.bytes")
         .compile_fds(descriptors)?;
 
     println!("cargo:rerun-if-changed=otlp");

@@ -79,10 +79,10 @@ fn store_log_head(path: &Path, head: &[u8]) -> Result<(), StoreError> {
 
 #[tonic::async_trait]
 impl ControlLogService for ControlLogHandler {
-    async fn keep_head(
+    async fn store_head(
         &self,
         request: Request<v1::LogHead>,
-    ) -> Result<Response<v1::KeepHeadReply>, Status> {
+    ) -> Result<Response<v1::StoreHeadReply>, Status> {
         self.authorize_control_plane(&request, &request.get_ref().source)?;
         let head = request.into_inner();
         if head.encoded_len() > LOG_HEAD_BYTES_MAX {
@@ -92,7 +92,7 @@ impl ControlLogService for ControlLogHandler {
         let kept =
             tokio::task::spawn_blocking(move || store_log_head(&path, &head.encode_to_vec())).await;
         kept.map_err(|e| internal_error(&e))?.map_err(|e| internal_error(&e))?;
-        Ok(Response::new(v1::KeepHeadReply {}))
+        Ok(Response::new(v1::StoreHeadReply {}))
     }
 
     type ReadBackStream = ReceiverStream<ReadBackResult>;

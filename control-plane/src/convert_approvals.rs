@@ -40,9 +40,9 @@ fn round_row_estimate(estimate: f64) -> u64 {
     if estimate.is_nan() { 0 } else { estimate.round().clamp(0.0, EXACT_FLOAT_MAX) as u64 }
 }
 
-fn parse_joint_digest(bytes: &[u8]) -> Result<Option<JointDigest>, Status> {
+fn parse_merge_digest(bytes: &[u8]) -> Result<Option<JointDigest>, Status> {
     let digest = (!bytes.is_empty()).then(|| bytes.try_into().map(JointDigest));
-    digest.transpose().map_err(|_| invalid_argument("joint_digest must be 32 bytes"))
+    digest.transpose().map_err(|_| invalid_argument("merge_digest must be 32 bytes"))
 }
 
 fn parse_touched_column(wire: v1::TouchedColumn) -> TouchedColumn {
@@ -80,7 +80,7 @@ pub(crate) fn parse_approval_request(wire: v1::ApprovalRequest) -> Result<Approv
         rules: parse_ids("rules", &wire.rules)?,
         epoch: Epoch(wire.epoch),
         binding_digest: parse_digest(&wire.binding_digest)?,
-        merge_digest: parse_joint_digest(&wire.joint_digest)?,
+        merge_digest: parse_merge_digest(&wire.merge_digest)?,
         subject,
         step_up: wire.step_up,
         table_rows: wire.table_rows,
@@ -132,7 +132,7 @@ fn request_to_proto(request: &ApprovalRequest) -> v1::ApprovalRequest {
         rules: to_strings(&request.rules),
         epoch: request.epoch.0,
         binding_digest: request.binding_digest.0.to_vec(),
-        joint_digest: request.merge_digest.map(|digest| digest.0.to_vec()).unwrap_or_default(),
+        merge_digest: request.merge_digest.map(|digest| digest.0.to_vec()).unwrap_or_default(),
         cannot_wait: request.subject == RequestSubject::RETRIED_STATEMENT,
         script_json: json_or_empty(request.script()),
         claimed_approval: String::new(),

@@ -241,7 +241,7 @@ impl EventShipper {
                 last_hash,
                 &self.connector.keys.current_key_set().current.config,
             );
-            let kept = tokio::time::timeout(COMMIT_TIMEOUT, heads.keep_head(head)).await;
+            let kept = tokio::time::timeout(COMMIT_TIMEOUT, heads.store_head(head)).await;
             match kept.map_err(|_| "the lake does not answer".to_owned())? {
                 // Older lakes do not support reading events back, and store no signed head.
                 Err(refused) if refused.code() != Code::Unimplemented => {

@@ -79,7 +79,7 @@ impl DrainController {
 
     /// Applies a drain or resume order from the control plane.
     pub fn apply_drain_or_resume(self: &Arc<Self>, command: v1::Drain) {
-        let v1::Drain { draining, ends_in_ms, by: ordered_by, reason } = command;
+        let v1::Drain { draining, ends_in_ms, ordered_by, reason } = command;
         if let Some(timer) = self.deadline.lock().take() {
             timer.abort();
         }
@@ -202,7 +202,12 @@ mod tests {
     use crate::open_sessions::registry::testing::register_session;
 
     fn directive(draining: bool, ends_in_ms: u64) -> v1::Drain {
-        v1::Drain { draining, ends_in_ms, by: "user:ada".into(), reason: "new kernel".into() }
+        v1::Drain {
+            draining,
+            ends_in_ms,
+            ordered_by: "user:ada".into(),
+            reason: "new kernel".into(),
+        }
     }
 
     fn drain(dir: &std::path::Path) -> (Arc<DrainController>, Arc<SessionRegistry>) {

@@ -317,8 +317,8 @@ impl ConfigFollower {
         let hello = v1::EdgeHello {
             software_version: env!("CARGO_PKG_VERSION").to_owned(),
             epoch: self.store.epoch().0,
-            held: self.store.signed_epoch().cloned(),
-            says_all: self.store.size_bytes() <= SENT_CONFIG_BYTES_MAX,
+            signed_epoch: self.store.signed_epoch().cloned(),
+            can_upload_config: self.store.size_bytes() <= SENT_CONFIG_BYTES_MAX,
             key_version: self.identity.borrow().key_version,
         };
         send_to_control(&send, ToControl::Hello(hello)).await?;
@@ -345,7 +345,7 @@ impl ConfigFollower {
                         self.handle_removal_status(&status);
                         return Err(format_error_chain(&status));
                     }
-                    Some(Ok(v1::ControlToEdge { message: Some(FromControl::Part(part)) })) => {
+                    Some(Ok(v1::ControlToEdge { message: Some(FromControl::Chunk(part)) })) => {
                         if let Some(whole) = joined.add(&part).map_err(|error| error.to_string())? {
                             self.handle_message(whole.message, &send).await?;
                         }
@@ -386,8 +386,8 @@ impl ConfigFollower {
                 let offered = delta.signed.as_ref().map_or(0, offered_epoch);
                 Some((offered, self.apply_delta(delta)))
             }
-            Some(FromControl::Alive(alive)) => {
-                is_newest = self.handle_keepalive(alive, send).await?;
+            Some(FromControl::Keepalive(keepalive)) => {
+                is_newest = self.handle_keepalive(keepalive, send).await?;
                 None
             }
             Some(FromControl::EndSessions(v1::EndSessions { principal })) => {
@@ -407,7 +407,7 @@ impl ConfigFollower {
             Some(FromControl::Templates(it)) => self.forward(NodeCommand::Templates(it)).await,
             Some(FromControl::Usage(it)) => self.forward(NodeCommand::Usage(it)).await,
             Some(FromControl::QueryOffer(it)) => self.forward(NodeCommand::OfferQuery(it)).await,
-            Some(FromControl::Part(_)) | None => {
+            Some(FromControl::Chunk(_)) | None => {
                 return Err(
                     "the control plane sent a message that this version does not know".into()
                 );
@@ -482,7 +482,7 @@ impl ConfigFollower {
     /// has the latest epoch.
     async fn handle_keepalive(
         &mut self,
-        v1::Alive { epoch, nodes, key_version }: v1::Alive,
+        v1::Keepalive { epoch, nodes, key_version }: v1::Keepalive,
         send: &mpsc::Sender<v1::EdgeToControl>,
     ) -> Result<bool, String> {
         save_endpoints(&self.node, &self.identity.borrow(), nodes);
@@ -509,7 +509,7 @@ impl ConfigFollower {
             && !std::mem::replace(&mut self.has_sent_config, true)
             && let Some(known) = self.store.to_snapshot()
         {
-            return send_to_control(send, ToControl::Known(known)).await;
+            return send_to_control(send, ToControl::UploadedConfig(known)).await;
         }
         Ok(())
     }

@@ -87,7 +87,7 @@ pub fn root_hash_from_digests<'a>(
     hash.finalize().into()
 }
 
-/// Signs `resources` as `environment`'s set at `epoch`; for the control plane.
+/// Signs `resources` as `environment`'s set at `epoch`, without a position in the log. For tests.
 #[must_use]
 pub fn sign_resources(
     environment: &str,
@@ -102,8 +102,8 @@ pub fn sign_resources(
         epoch: epoch.0,
         root: root_hash(resources).to_vec(),
         issued_at_micros,
-        names_lakes: true,
-        ..v1::EpochStatement::default()
+        event: 0,
+        event_hash: vec![0; 32],
     };
     sign_epoch_statement(&statement, key_id, key)
 }
@@ -143,9 +143,10 @@ pub struct VerifiedEpoch {
     pub epoch: Epoch,
     /// The [`root_hash`] of the resource set.
     pub root: [u8; 32],
-    /// The last log event that the configuration reflects, and its hash. `None` if an earlier
-    /// control plane version signed it.
-    pub event: Option<(EventSeq, [u8; 32])>,
+    /// The last log event that the configuration reflects.
+    pub event: EventSeq,
+    /// That event's hash.
+    pub event_hash: [u8; 32],
     /// The time at which the control plane signed it.
     pub signed_at: Timestamp,
 }
@@ -162,14 +163,11 @@ pub fn verify_epoch(
     let hash = |bytes: Vec<u8>| {
         bytes.try_into().map_err(|_| StoreError::Decode("a hash has the wrong length".to_owned()))
     };
-    let event = match event {
-        0 => None,
-        event => Some((EventSeq(event), hash(event_hash)?)),
-    };
     Ok(VerifiedEpoch {
         epoch: Epoch(epoch),
         root: hash(root)?,
-        event,
+        event: EventSeq(event),
+        event_hash: hash(event_hash)?,
         signed_at: Timestamp(issued_at_micros),
     })
 }
@@ -288,7 +286,7 @@ impl ConfigStore {
         };
         let same = *from_epoch == self.epoch.0 && upserts.is_empty() && removes.is_empty();
         let held = self.signed.as_ref().and_then(|held| self.verify_for_environment(held).ok());
-        let set = |s: v1::EpochStatement| (s.epoch, s.root, s.names_lakes);
+        let set = |s: v1::EpochStatement| (s.epoch, s.root);
         let is_held = held.is_some_and(|held| {
             same && self.verify_for_environment(signed).is_ok_and(|new| set(new) == set(held))
         });
@@ -316,8 +314,7 @@ impl ConfigStore {
             return Err(StoreError::Root(statement.epoch));
         }
 
-        let mut config = config_from_resources(Epoch(statement.epoch), &resources)?;
-        config.lists_lakes = statement.names_lakes;
+        let config = config_from_resources(Epoch(statement.epoch), &resources)?;
 
         self.epoch = Epoch(statement.epoch);
         self.resources = Arc::new(resources);
@@ -394,31 +391,30 @@ fn add_resource(config: &mut EdgeConfig, resource: v1::Resource) -> Result<(), C
         }
         Kind::DisclosureIndex(wire) => config.disclosure_index = Some(wire.try_into()?),
         Kind::RevokedTokens(v1::RevokedTokens { ids }) => config.revoked_tokens.extend(ids),
-        Kind::Node(v1::EnrolledNode { name, key, environment, departed }) => {
+        Kind::Node(v1::EnrolledNode { name, key, environment }) => {
             let id = |field| move |source| ConvertError::Id { field, source };
             let name = name.parse().map_err(id("node.name"))?;
-            if let Some(key) = parse_node_key(&departed)? {
-                config.departed_nodes.insert((name, key));
-                return Ok(());
-            }
             let environment = (!environment.is_empty()).then(|| environment.parse()).transpose();
             let environment = environment.map_err(id("node.environment"))?;
             config.nodes.insert(name, EnrolledNode { key: parse_node_key(&key)?, environment });
+        }
+        Kind::DepartedNode(v1::DepartedNode { name, key }) => {
+            let name = name
+                .parse()
+                .map_err(|source| ConvertError::Id { field: "departed_node.name", source })?;
+            config.departed_nodes.insert((name, parse_node_key(&key)?));
         }
     }
 
     Ok(())
 }
 
-fn parse_node_key(bytes: &[u8]) -> Result<Option<[u8; 32]>, ConvertError> {
-    if bytes.is_empty() {
-        return Ok(None);
-    }
+fn parse_node_key(bytes: &[u8]) -> Result<[u8; 32], ConvertError> {
     let word = |_| {
         let reason = format!("got {} bytes, expected 32", bytes.len());
         ConvertError::Word { field: "node.key", reason }
     };
-    bytes.try_into().map(Some).map_err(word)
+    bytes.try_into().map_err(word)
 }
 
 #[cfg(test)]
@@ -509,7 +505,13 @@ mod tests {
         let statement = v1::EpochStatement::decode(held.statement.as_slice()).expect("a statement");
         let root = root_hash(&resources(&["a"]));
         let signed_at = Timestamp(statement.issued_at_micros);
-        let set = VerifiedEpoch { epoch: Epoch(26), root, event: None, signed_at };
+        let set = VerifiedEpoch {
+            epoch: Epoch(26),
+            root,
+            event: EventSeq(0),
+            event_hash: [0; 32],
+            signed_at,
+        };
         assert_eq!(proven(held), Some(set));
         let mut higher = held.clone();
         let statement = v1::EpochStatement { epoch: u64::MAX, ..v1::EpochStatement::default() };

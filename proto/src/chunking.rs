@@ -31,8 +31,8 @@ pub fn split_into_chunks(message: v1::ControlToEdge) -> Vec<v1::ControlToEdge> {
     let mut parts = Vec::new();
     while !rest.is_empty() {
         let bytes = rest.split_to(rest.len().min(CHUNK_BYTES_MAX));
-        let part = v1::Part { bytes, is_last: rest.is_empty() };
-        parts.push(v1::ControlToEdge { message: Some(Said::Part(part)) });
+        let part = v1::Chunk { bytes, is_last: rest.is_empty() };
+        parts.push(v1::ControlToEdge { message: Some(Said::Chunk(part)) });
     }
     parts
 }
@@ -57,7 +57,7 @@ pub struct ChunkAssembler(Vec<u8>);
 
 impl ChunkAssembler {
     /// Adds a chunk. Returns the complete message after its last chunk.
-    pub fn add(&mut self, part: &v1::Part) -> Result<Option<v1::ControlToEdge>, ChunkError> {
+    pub fn add(&mut self, part: &v1::Chunk) -> Result<Option<v1::ControlToEdge>, ChunkError> {
         let bytes = self.0.len().saturating_add(part.bytes.len());
         if bytes > REASSEMBLED_BYTES_MAX {
             return Err(ChunkError::TooLarge);
@@ -70,7 +70,7 @@ impl ChunkAssembler {
         let message = v1::ControlToEdge::decode(whole.as_slice());
         let message = message.map_err(ChunkError::Undecodable)?;
         match message.message {
-            Some(Said::Part(_)) => Err(ChunkError::Nested),
+            Some(Said::Chunk(_)) => Err(ChunkError::Nested),
             _ => Ok(Some(message)),
         }
     }

@@ -68,7 +68,7 @@ pub fn parse_engine(text: &str) -> Result<DatabaseEngine, ConvertError> {
     text.parse().map_err(|reason| ConvertError::Word { field: "database.engine", reason })
 }
 
-/// Parses `target_session_attrs`. Older senders leave it empty.
+/// Parses `target_session_attrs`. A request may leave it empty.
 fn parse_session_attrs(text: &str) -> Result<SessionAttrs, ConvertError> {
     if text.is_empty() {
         return Ok(SessionAttrs::Any);
@@ -77,7 +77,7 @@ fn parse_session_attrs(text: &str) -> Result<SessionAttrs, ConvertError> {
     text.parse().map_err(word)
 }
 
-/// Parses the session label setting. Older senders leave it empty.
+/// Parses the session label setting. A request may leave it empty.
 fn parse_label_mode(text: &str) -> Result<LabelMode, ConvertError> {
     if text.is_empty() {
         return Ok(LabelMode::None);

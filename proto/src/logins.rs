@@ -5,10 +5,10 @@ use writ_model::login::{CertificateLogin, CertificateNames, LoginOptions, OauthI
 use crate::convert::ConvertError;
 use crate::v1;
 
-impl TryFrom<v1::Logins> for LoginOptions {
+impl TryFrom<v1::LoginOptions> for LoginOptions {
     type Error = ConvertError;
-    fn try_from(wire: v1::Logins) -> Result<Self, ConvertError> {
-        let v1::Logins { certificates, oauth } = wire;
+    fn try_from(wire: v1::LoginOptions) -> Result<Self, ConvertError> {
+        let v1::LoginOptions { certificates, oauth } = wire;
         Ok(Self {
             certificates: certificates.map(TryInto::try_into).transpose()?,
             oauth: oauth.map(|v1::OauthIssuer { url, scope }| OauthIssuer { url, scope }),
@@ -16,10 +16,10 @@ impl TryFrom<v1::Logins> for LoginOptions {
     }
 }
 
-impl TryFrom<v1::ClientCertificates> for CertificateLogin {
+impl TryFrom<v1::CertificateLogin> for CertificateLogin {
     type Error = ConvertError;
-    fn try_from(wire: v1::ClientCertificates) -> Result<Self, ConvertError> {
-        let v1::ClientCertificates { ca_pem, names } = wire;
+    fn try_from(wire: v1::CertificateLogin) -> Result<Self, ConvertError> {
+        let v1::CertificateLogin { ca_pem, names } = wire;
         let names = match v1::CertificateNames::try_from(names) {
             Ok(v1::CertificateNames::Uri) => CertificateNames::Uri,
             Ok(v1::CertificateNames::UriOrCommonName) => CertificateNames::UriOrCommonName,
@@ -32,7 +32,7 @@ impl TryFrom<v1::ClientCertificates> for CertificateLogin {
     }
 }
 
-impl From<&LoginOptions> for v1::Logins {
+impl From<&LoginOptions> for v1::LoginOptions {
     fn from(model: &LoginOptions) -> Self {
         let LoginOptions { certificates, oauth } = model;
         Self {
@@ -45,7 +45,7 @@ impl From<&LoginOptions> for v1::Logins {
     }
 }
 
-impl From<&CertificateLogin> for v1::ClientCertificates {
+impl From<&CertificateLogin> for v1::CertificateLogin {
     fn from(model: &CertificateLogin) -> Self {
         let CertificateLogin { ca_pem, names } = model;
         let names = match names {

@@ -9,9 +9,9 @@ pub const CREDENTIAL_DIGESTS_MAX: usize = 4_096;
 /// Returns the FNV-1a hash of a principal or token id. A collision only causes an unnecessary
 /// message.
 #[must_use]
-pub fn fnv1a_hash(ground: &str) -> u32 {
+pub fn fnv1a_hash(credential: &str) -> u32 {
     let step = |hash: u32, byte: u8| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
-    ground.bytes().fold(0x811c_9dc5, step)
+    credential.bytes().fold(0x811c_9dc5, step)
 }
 
 /// Sorts and deduplicates `digests`, and truncates them to [`CREDENTIAL_DIGESTS_MAX`].

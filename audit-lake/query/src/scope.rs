@@ -71,15 +71,13 @@ fn readable_rows_filter(reach: &PrincipalReach, table: &DFSchema) -> Expr {
 /// Returns a predicate for the rows of the principal's databases. Another environment may have a
 /// database of the same name, with another owner.
 fn owned_databases_filter(reach: &PrincipalReach, table: &DFSchema) -> Expr {
-    let mut by_environment: BTreeMap<Option<&str>, BTreeSet<String>> = BTreeMap::new();
-    for database in &reach.databases {
-        let (environment, name) =
-            database.rsplit_once('/').map_or((None, database.as_str()), |(e, n)| (Some(e), n));
+    let mut by_environment: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
+    for (environment, name) in reach.databases.iter().filter_map(|it| it.rsplit_once('/')) {
         by_environment.entry(environment).or_default().insert(name.to_owned());
     }
-    let in_one = |(environment, names): (Option<&str>, BTreeSet<String>)| {
-        let is_there = |name: &str| in_list_filter("environment", &[name.to_owned()].into(), table);
-        in_list_filter("database", &names, table).and(environment.map_or(lit(true), is_there))
+    let in_one = |(environment, names): (&str, BTreeSet<String>)| {
+        let is_there = in_list_filter("environment", &[environment.to_owned()].into(), table);
+        in_list_filter("database", &names, table).and(is_there)
     };
     by_environment.into_iter().map(in_one).fold(lit(false), Expr::or)
 }

@@ -11,7 +11,7 @@ use writ_node::peer::PeerIdentity;
 #[test]
 fn open_ingest_stream_is_denied_once_its_node_is_removed() {
     let mut config = EdgeConfig { epoch: Epoch(1), ..EdgeConfig::default() };
-    let node = |key| EnrolledNode { key: Some([key; 32]), environment: None };
+    let node = |key| EnrolledNode { key: [key; 32], environment: None };
     config.nodes.insert("edge-1".parse().expect("id"), node(1));
     config.nodes.insert("lake-1".parse().expect("id"), node(2));
     let (followed, seen) = watch::channel(Arc::new(config.clone()));

@@ -33,7 +33,10 @@ pub(crate) async fn run(
             print_node_result(settings, id, "is now a voter")
         }
         ClusterCommand::Transfer { node: id } => {
-            client::connect_cluster(settings).await?.lead_by_node(v1::NodeRequest { id }).await?;
+            client::connect_cluster(settings)
+                .await?
+                .transfer_leadership(v1::NodeRequest { id })
+                .await?;
             print_node_result(settings, id, "is now the leader")
         }
         ClusterCommand::Remove { node: id } => {

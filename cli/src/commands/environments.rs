@@ -63,7 +63,7 @@ fn environment_row(environment: v1::Environment) -> Value {
 
     let features = [("connect", console_connect.unwrap_or(true)), ("query", console_query)];
     let features: Vec<&str> = features.iter().filter(|it| it.1).map(|it| it.0).collect();
-    let v1::Logins { certificates, oauth } = logins.unwrap_or_default();
+    let v1::LoginOptions { certificates, oauth } = logins.unwrap_or_default();
     let names = certificates.as_ref().map(cert_identity_field_label);
 
     json!({
@@ -75,7 +75,7 @@ fn environment_row(environment: v1::Environment) -> Value {
     })
 }
 
-fn cert_identity_field_label(certificates: &v1::ClientCertificates) -> &'static str {
+fn cert_identity_field_label(certificates: &v1::CertificateLogin) -> &'static str {
     match certificates.names() {
         v1::CertificateNames::Uri => "uri",
         v1::CertificateNames::UriOrCommonName => "uri-or-common-name",
@@ -101,7 +101,7 @@ async fn add_or_replace_environment(
     } = add;
 
     let what = format!("environment {name} is added");
-    let logins = v1::Logins {
+    let logins = v1::LoginOptions {
         certificates: client_ca.map(|path| read_client_ca(&path, client_names)).transpose()?,
         oauth: oauth_issuer.map(|url| v1::OauthIssuer { url, scope: oauth_scope }),
     };
@@ -120,13 +120,13 @@ async fn add_or_replace_environment(
     print_submit_result(settings, &what, reply)
 }
 
-fn read_client_ca(path: &Path, names: ClientNames) -> Result<v1::ClientCertificates> {
+fn read_client_ca(path: &Path, names: ClientNames) -> Result<v1::CertificateLogin> {
     let names = match names {
         ClientNames::Uri => v1::CertificateNames::Uri,
         ClientNames::UriOrCommonName => v1::CertificateNames::UriOrCommonName,
     };
     let ca_pem = std::fs::read_to_string(path).map_err(|error| file_error(path, error))?;
-    Ok(v1::ClientCertificates { ca_pem, names: names.into() })
+    Ok(v1::CertificateLogin { ca_pem, names: names.into() })
 }
 
 impl From<StaleBehavior> for v1::WhenStale {

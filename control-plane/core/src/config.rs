@@ -47,7 +47,6 @@ impl ControlState {
                 .map(|(name, node)| (name.clone(), node))
                 .collect(),
             departed_nodes: Self::recently_departed_nodes(&self.departed_nodes),
-            lists_lakes: true,
             ..EdgeConfig::default()
         };
 
@@ -122,7 +121,7 @@ impl ControlState {
     ) -> impl Iterator<Item = (&'n EdgeId, EnrolledNode)> {
         let all = environment.is_none();
         let known = |node: &FleetNode| EnrolledNode {
-            key: node.key.map(|key| key.0),
+            key: node.key.unwrap_or_default().0,
             environment: node.environment.clone(),
         };
         let heard = move |(_, node): &(&EdgeId, &FleetNode)| all || node.kind == NodeKind::Lake;

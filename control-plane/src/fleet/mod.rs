@@ -65,21 +65,20 @@ impl ProcessReport {
         let v1::EdgeHeartbeat {
             sessions,
             spool_bytes,
-            held,
+            held_statements,
             draining,
             diverged,
             epoch,
-            unreached,
+            unreachable_databases,
             behind_pooler,
             database_errors,
-            grounds: _,
+            credential_digests: _,
             port,
             last_gap_micros,
             mysql_ports,
             mcp_url,
             now_micros,
             audit_lag_ms,
-            serves_queries,
         } = newer.heartbeat.clone();
         let this = self.heartbeat;
         let rejects = newer.rejected_epoch >= self.rejected_epoch;
@@ -91,19 +90,18 @@ impl ProcessReport {
             heartbeat: v1::EdgeHeartbeat {
                 sessions: this.sessions.saturating_add(sessions),
                 spool_bytes: this.spool_bytes.saturating_add(spool_bytes),
-                held: this.held.saturating_add(held),
+                held_statements: this.held_statements.saturating_add(held_statements),
                 draining: this.draining && draining,
                 diverged: if diverged.is_empty() { this.diverged } else { diverged },
                 // New sessions go to the newer process.
                 epoch,
-                unreached,
+                unreachable_databases,
                 behind_pooler,
                 database_errors,
-                grounds: Vec::new(),
+                credential_digests: Vec::new(),
                 port,
                 mysql_ports,
                 mcp_url,
-                serves_queries: this.serves_queries && serves_queries,
                 now_micros,
                 audit_lag_ms: this.audit_lag_ms.max(audit_lag_ms),
                 last_gap_micros: this.last_gap_micros.max(last_gap_micros),
@@ -215,7 +213,8 @@ impl FleetTracker {
     pub(crate) fn edges_using_credential(&self, digest: u32) -> Vec<EdgeId> {
         let has = |live: &NodeReports| {
             let mut processes = live.connections.values().flatten();
-            processes.any(|report| report.heartbeat.grounds.binary_search(&digest).is_ok())
+            processes
+                .any(|report| report.heartbeat.credential_digests.binary_search(&digest).is_ok())
         };
         let all = self.reports.lock();
         let found = all.iter().filter(|(_, live)| has(live));
@@ -261,11 +260,12 @@ impl FleetTracker {
         database: &writ_model::config::Database,
     ) -> Vec<EdgeId> {
         let mut edges = self.edges_accepting_sessions(state);
-        edges.retain(|(_, node, it)| {
-            it.serves_queries && node.environment.as_ref() == Some(&database.environment)
-        });
+        edges.retain(|(_, node, _)| node.environment.as_ref() == Some(&database.environment));
         edges.sort_by_key(|(.., it)| {
-            (it.unreached.iter().any(|name| name == database.name.as_str()), it.sessions)
+            (
+                it.unreachable_databases.iter().any(|name| name == database.name.as_str()),
+                it.sessions,
+            )
         });
         edges.into_iter().map(|(name, ..)| name.clone()).collect()
     }
@@ -361,7 +361,7 @@ impl FleetTracker {
                 epoch_rejected: report.rejected_epoch,
                 reject_reason: report.reject_reason,
                 sessions: report.heartbeat.sessions,
-                held_statements: report.heartbeat.held,
+                held_statements: report.heartbeat.held_statements,
                 spool_bytes: report.heartbeat.spool_bytes,
                 last_seen_micros: report.last_seen.0,
                 certificate_expires_at_micros: node.certificate_expires_at.0,
@@ -376,7 +376,7 @@ impl FleetTracker {
                 drain_deadline_micros: node.drain.as_ref().map_or(0, |d| d.deadline.0),
                 diverged: report.heartbeat.diverged,
                 served_epoch: report.heartbeat.epoch,
-                unreachable_databases: report.heartbeat.unreached,
+                unreachable_databases: report.heartbeat.unreachable_databases,
                 database_errors: report.heartbeat.database_errors,
                 behind_pooler: report.heartbeat.behind_pooler,
             }
@@ -404,7 +404,13 @@ impl NodeReporter<'_> {
     }
 
     pub(crate) fn record_hello(&self, hello: v1::EdgeHello, now: Timestamp) {
-        let v1::EdgeHello { software_version, epoch, held: _, says_all: _, key_version } = hello;
+        let v1::EdgeHello {
+            software_version,
+            epoch,
+            signed_epoch: _,
+            can_upload_config: _,
+            key_version,
+        } = hello;
         self.update_report(now, |report| {
             report.software_version = truncate_reason(&software_version);
             report.acknowledged_epoch = epoch;
@@ -432,14 +438,15 @@ impl NodeReporter<'_> {
     pub(crate) fn record_heartbeat(&self, mut heartbeat: v1::EdgeHeartbeat, now: Timestamp) {
         heartbeat.diverged = truncate_reason(&heartbeat.diverged);
         heartbeat.mcp_url = truncate_reason(&heartbeat.mcp_url);
-        heartbeat.grounds = session_credentials::sort_dedup_truncate(heartbeat.grounds);
-        for names in [&mut heartbeat.unreached, &mut heartbeat.behind_pooler] {
+        heartbeat.credential_digests =
+            session_credentials::sort_dedup_truncate(heartbeat.credential_digests);
+        for names in [&mut heartbeat.unreachable_databases, &mut heartbeat.behind_pooler] {
             names.truncate(UNREACHABLE_DATABASES_MAX);
             names.iter_mut().for_each(|name| *name = truncate_reason(name));
         }
         let ports = heartbeat.mysql_ports.into_iter().take(MYSQL_PORTS_MAX);
         heartbeat.mysql_ports = ports.map(|(name, port)| (truncate_reason(&name), port)).collect();
-        heartbeat.database_errors.retain(|name, _| heartbeat.unreached.contains(name));
+        heartbeat.database_errors.retain(|name, _| heartbeat.unreachable_databases.contains(name));
         heartbeat.database_errors.values_mut().for_each(|it| *it = truncate_reason(it));
         let reported = Some(heartbeat.now_micros).filter(|at| *at != 0);
         let clock_ahead_ms = reported.map_or(0, |at| at.saturating_sub(now.0) / 1_000);
@@ -486,7 +493,7 @@ mod tests {
         v1::EdgeHeartbeat {
             sessions,
             spool_bytes: 10,
-            held: 1,
+            held_statements: 1,
             draining,
             ..v1::EdgeHeartbeat::default()
         }
@@ -519,7 +526,7 @@ mod tests {
         old.record_heartbeat(heartbeat_with(2, true), at(3));
         let both = report_of(&fleet, &name);
         assert_eq!(
-            (both.heartbeat.sessions, both.heartbeat.held),
+            (both.heartbeat.sessions, both.heartbeat.held_statements),
             (6, 2),
             "neither hides the other"
         );

@@ -21,9 +21,10 @@ pub(crate) async fn push_revocations(
     while state.changed().await.is_ok() {
         let now = Arc::clone(&state.borrow_and_update());
         let principals = now.principals_revoked_since(&before).map(ToString::to_string);
-        for ground in principals.chain(now.tokens_revoked_since(&before).cloned()) {
-            for edge in fleet.edges_using_credential(session_credentials::fnv1a_hash(&ground)) {
-                let revocation = v1::Revocation { ground: ground.clone(), epoch: now.epoch.0 };
+        for credential in principals.chain(now.tokens_revoked_since(&before).cloned()) {
+            for edge in fleet.edges_using_credential(session_credentials::fnv1a_hash(&credential)) {
+                let revocation =
+                    v1::Revocation { credential: credential.clone(), epoch: now.epoch.0 };
                 lines.send_to_edge(&edge, &ToEdge::Revocation(revocation));
             }
         }

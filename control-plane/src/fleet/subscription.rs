@@ -17,7 +17,7 @@ use writ_control_core::{
     fleet, restore,
 };
 use writ_model::config::EdgeConfig;
-use writ_model::{DurationMs, EdgeId, EnvironmentName, Epoch, EventSeq, Timestamp};
+use writ_model::{DurationMs, EdgeId, EnvironmentName, Epoch, Timestamp};
 use writ_node::config_store::{ConfigStore, VerifiedEpoch};
 use writ_proto::v1;
 use writ_proto::v1::control_to_edge::Message as ToEdge;
@@ -32,7 +32,7 @@ use crate::pki::keys::ControlPlaneKeys;
 use crate::push::{ConfigFeed, ConfigPublisher, ConfigSetVersion, frames};
 use crate::raft::RaftStore;
 
-/// Interval between `Alive` messages to a subscriber. The contract is 5 seconds. The message is
+/// Interval between `Keepalive` messages to a subscriber. The contract is 5 seconds. The message is
 /// sent in reply to the node's heartbeat, which has the same interval, so that each side wakes once
 /// for both.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
@@ -40,7 +40,7 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// the cost.
 const LARGE_FLEET_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(4);
 const SMALL_FLEET_NODES_MAX: usize = 1_000;
-/// `Alive` is sent up to this much early if a heartbeat arrives, and this much late if none does.
+/// `Keepalive` is sent up to this much early if a heartbeat arrives, and this much late if none does.
 const KEEPALIVE_LEEWAY: Duration = Duration::from_millis(500);
 /// Delay before a node that rejected a set is offered the newest one again. The obstacle may be
 /// gone by then, and a node becomes stale while it does not apply the newest set.
@@ -185,8 +185,8 @@ impl Subscription {
                 connected.record_hello(hello, self.leader.now());
                 self.push_updates().await
             }
-            FromEdge::Known(_) if self.progress.awaits_declaration => Some(()),
-            FromEdge::Known(known) => {
+            FromEdge::UploadedConfig(_) if self.progress.awaits_declaration => Some(()),
+            FromEdge::UploadedConfig(known) => {
                 self.adopt_uploaded_config(known).await;
                 self.push_updates().await
             }
@@ -199,16 +199,23 @@ impl Subscription {
 
     /// Handles the node's hello, which reports the configuration that it already holds.
     async fn handle_hello(&mut self, hello: &v1::EdgeHello) {
-        let v1::EdgeHello { software_version: _, epoch, held, says_all, key_version: _ } = hello;
+        let v1::EdgeHello {
+            software_version: _,
+            epoch,
+            signed_epoch,
+            can_upload_config,
+            key_version: _,
+        } = hello;
         self.progress.hello_received = true;
-        let proven = held.as_ref().and_then(|held| self.publisher.verify_signed_epoch(held).ok());
+        let proven =
+            signed_epoch.as_ref().and_then(|it| self.publisher.verify_signed_epoch(it).ok());
         self.progress.held_version = proven.map(ConfigSetVersion::from);
 
         let node = &self.subscriber.name;
         let known = self.leader.state().epoch;
         let Some(proven) = proven else {
             if *epoch > known.0 {
-                tracing::error!(%node, %epoch, %known, "a node holds an epoch that this control plane does not know and sent no valid signature for it, so it will reject all configuration; upgrade the node, or give it a new data directory and a join token with --replace");
+                tracing::error!(%node, %epoch, %known, "a node holds an epoch that this control plane does not know and sent no valid signature for it, so it will reject all configuration; give it a new data directory and a join token with --replace");
             }
             return;
         };
@@ -222,7 +229,7 @@ impl Subscription {
             return;
         }
 
-        if !says_all {
+        if !can_upload_config {
             self.advance_epoch_past(ahead, None).await;
             return;
         }
@@ -255,16 +262,16 @@ impl Subscription {
     /// Returns the node's position if it holds a set that this control plane signed but the log
     /// lacks. That means that the log was restored from an older copy.
     fn version_ahead_of_log(&self, proven: &VerifiedEpoch) -> Option<HeldConfigVersion> {
-        let &VerifiedEpoch { epoch, event, signed_at, .. } = proven;
-        let is_lost = |(event, hash): &(EventSeq, [u8; 32])| match self.store.event_hash(*event) {
-            Ok(known) => known != Some(EventHash(*hash)),
+        let &VerifiedEpoch { epoch, event, event_hash, signed_at, .. } = proven;
+        let is_lost = match self.store.event_hash(event) {
+            Ok(known) => known != Some(EventHash(event_hash)),
             Err(error) => {
                 tracing::error!(%event, %error, "could not read an event to check whether a node is ahead of the log");
                 false
             }
         };
-        let event = event.filter(is_lost).map(|(event, _)| event);
-        let is_ahead = event.is_some() || epoch > self.leader.state().epoch;
+        let event = is_lost.then_some(event);
+        let is_ahead = is_lost || epoch > self.leader.state().epoch;
         is_ahead.then_some(HeldConfigVersion { epoch, event, signed_at })
     }
 
@@ -330,7 +337,7 @@ impl Subscription {
 
         match message {
             // Handled in `handle_message`.
-            FromEdge::Hello(_) | FromEdge::Known(_) => {}
+            FromEdge::Hello(_) | FromEdge::UploadedConfig(_) => {}
             FromEdge::Ack(v1::EpochAck { epoch }) => connected.record_epoch_ack(epoch, now),
             FromEdge::Reject(reject) => {
                 tracing::warn!(node = %name, epoch = reject.epoch, reason = %reject.reason, "configuration rejected");
@@ -370,7 +377,7 @@ impl Subscription {
     fn is_message_allowed(&self, message: &FromEdge) -> bool {
         match message {
             FromEdge::Hello(_)
-            | FromEdge::Known(_)
+            | FromEdge::UploadedConfig(_)
             | FromEdge::Ack(_)
             | FromEdge::Reject(_)
             | FromEdge::Heartbeat(_) => true,
@@ -380,7 +387,7 @@ impl Subscription {
         }
     }
 
-    /// Sends `Alive` if the `silence` timer is about to expire, offers a rejected set again when
+    /// Sends `Keepalive` if the `silence` timer is about to expire, offers a rejected set again when
     /// due, and sends edges the budget usage of other edges.
     async fn send_periodic_updates(&mut self, silence: Pin<&mut Sleep>) -> Option<()> {
         let now = Instant::now();
@@ -521,7 +528,7 @@ impl Subscription {
             Some(NodeDrain { started_by, deadline, reason }) => v1::Drain {
                 draining: true,
                 ends_in_ms: deadline.since(self.leader.now()).0,
-                by: started_by.to_string(),
+                ordered_by: started_by.to_string(),
                 reason: reason.clone(),
             },
         };
@@ -541,12 +548,12 @@ impl Subscription {
         self.send_message(message).await
     }
 
-    /// Sends `Alive`. Returns `None` if the keys have changed since the node subscribed. That ends
+    /// Sends `Keepalive`. Returns `None` if the keys have changed since the node subscribed. That ends
     /// the subscription, so the node renews its certificate and authenticates again (C6).
     async fn send_keepalive(&self, Epoch(epoch): Epoch) -> Option<()> {
         let nodes = self.leader.node_urls();
         let key_version = self.keys.current_key_set().version();
-        self.send_message(ToEdge::Alive(v1::Alive { epoch, nodes, key_version })).await?;
+        self.send_message(ToEdge::Keepalive(v1::Keepalive { epoch, nodes, key_version })).await?;
         (key_version == self.key_version).then_some(())
     }
 

@@ -232,8 +232,8 @@ impl ClusterService for ClusterHandler {
         self.change_membership(self.leader.raft().add_learner(id, node, false)).await?;
 
         let log = self.identity.log.clone();
-        let recorded_as = self.identity.founder_id;
-        Ok(Response::new(v1::JoinClusterReply { id, log, recorded_as, keys }))
+        let founder_id = self.identity.founder_id;
+        Ok(Response::new(v1::JoinClusterReply { id, log, founder_id, keys }))
     }
 
     async fn promote_node(
@@ -311,7 +311,7 @@ impl ClusterService for ClusterHandler {
         Ok(Response::new(self.rotator.retire_previous_keys(caller.actor_name()).await?))
     }
 
-    async fn lead_by_node(
+    async fn transfer_leadership(
         &self,
         request: Request<v1::NodeRequest>,
     ) -> Result<Response<v1::Empty>, Status> {

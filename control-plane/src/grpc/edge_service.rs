@@ -302,7 +302,6 @@ impl EdgeService for EdgeHandler {
         Ok(Response::new(v1::ApprovalTicket {
             id: approval.id.to_string(),
             expires_at_micros: approval.expires_at.0,
-            knows_steps: true,
             is_granted: seated.is_some_and(|(_, waiter)| waiter.session.is_claim),
             link: convert_approvals::approval_link(self.console_url.as_deref(), approval),
             denied_before: state
@@ -334,14 +333,7 @@ impl EdgeService for EdgeHandler {
     ) -> Result<Response<v1::UseGrantReply>, Status> {
         let name = auth::calling_node(&request)?.name;
         // E5: the digest covers the basis of the grant, so the current epoch does not matter.
-        let using = request.into_inner();
-        let v1::UseGrantRequest {
-            id,
-            binding_digest,
-            epoch: _,
-            idempotency_key: key,
-            end_is_told: reports_finish,
-        } = using;
+        let v1::UseGrantRequest { id, binding_digest, idempotency_key: key } = request.into_inner();
 
         let id = self.session_approval_id(&name, &id, &key)?;
         let binding_digest = convert::parse_digest(&binding_digest)?;
@@ -349,7 +341,7 @@ impl EdgeService for EdgeHandler {
             id: id.clone(),
             key,
             binding_digest,
-            reports_finish,
+            reports_finish: true,
         });
         self.submit(name, command).await?;
 

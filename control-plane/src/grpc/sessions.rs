@@ -106,8 +106,8 @@ impl AdminHandler {
         let asked = edges.iter().map(|edge| async move {
             let ask = |number| {
                 let session = session.to_owned();
-                let texts_of = sight.owned_databases_at_edge(state, edge).to_vec();
-                ToEdge::ListSessions(v1::ListSessions { number, session, texts_of })
+                let sql_visible_databases = sight.owned_databases_at_edge(state, edge).to_vec();
+                ToEdge::ListSessions(v1::ListSessions { number, session, sql_visible_databases })
             };
             merge_edge_replies(state, edge, self.connections.query_edge(edge, ask).await, sight)
         });
@@ -183,12 +183,12 @@ impl AdminHandler {
             self.leader.submit(caller.actor_name(), command).await.map_err(|e| to_status(&e))?;
         let event = outcome.last.0;
 
-        let by = caller.id().to_string();
+        let ended_by = caller.id().to_string();
         let order = |number| {
             let session = session.to_owned();
-            let by = by.clone();
+            let ended_by = ended_by.clone();
             let reason = reason.to_owned();
-            ToEdge::EndSession(v1::EndSession { number, session, by, reason, event })
+            ToEdge::EndSession(v1::EndSession { number, session, ended_by, reason, event })
         };
         let heard = self.connections.query_edge(&at, order).await;
 

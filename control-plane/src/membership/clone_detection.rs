@@ -36,9 +36,9 @@ pub(crate) async fn wait_for_duplicate_node(
 
         // Until this node's registered address changes.
         while standing.borrow().nodes.get(&id) == address {
-            let held = v1::EventsHeldRequest { call: Some(nodes.call_header(id)) };
+            let request = v1::ProbeRequest { call: Some(nodes.call_header(id)) };
             let mut client = ReplicationServiceClient::new(channel.clone());
-            let reply = tokio::time::timeout(PROBE_TIMEOUT, client.events_held(held)).await;
+            let reply = tokio::time::timeout(PROBE_TIMEOUT, client.probe(request)).await;
             if let Ok(Ok(reply)) = reply
                 && reply.get_ref().process != process
             {

@@ -58,11 +58,11 @@ impl PendingJoin {
     /// Writes the keys and the node's identity into the data directory. Returns the node's id.
     pub fn save_keys_and_identity(self, reply: &v1::JoinClusterReply) -> Result<u64, JoinError> {
         let Self { key, data_dir, target } = self;
-        let v1::JoinClusterReply { id, log, recorded_as, keys } = reply;
+        let v1::JoinClusterReply { id, log, founder_id, keys } = reply;
         target.write_keys(&decrypt_keys(&key, keys)?)?;
         let store = RaftStore::open(&data_dir.join(ClaimedDataDir::LOG_DIR), Durability::Synced);
         let store = store.map_err(BackupError::Store)?;
-        let own = MemberIdentity { id: *id, log: log.clone(), founder_id: *recorded_as };
+        let own = MemberIdentity { id: *id, log: log.clone(), founder_id: *founder_id };
         own.save_to_data_dir(&data_dir, &store).map_err(StartError::from)?;
         drop(store);
         target.finish()?;

@@ -325,7 +325,7 @@ pub static OPERATIONS: &[Operation] = &[
     cluster_rpc("RemoveNode", Token, ADMINS).with_http_routes(&[
         route("DELETE", "/cluster/nodes/{id}", "remove_node", "Remove a control plane node."),
     ]),
-    cluster_rpc("LeadByNode", Token, ADMINS).with_http_routes(&[
+    cluster_rpc("TransferLeadership", Token, ADMINS).with_http_routes(&[
         route("POST", "/cluster/nodes/{id}/lead", "transfer_leadership", "Make a node the leader."),
     ]),
     cluster_rpc("FinalizeUpgrade", Token, ADMINS).with_http_routes(&[
@@ -356,7 +356,7 @@ pub static OPERATIONS: &[Operation] = &[
     replication_rpc("Append").with_size_limit(Large),
     replication_rpc("Elect"),
     replication_rpc("HandOver"),
-    replication_rpc("EventsHeld"),
+    replication_rpc("Probe"),
     replication_rpc("Install").with_size_limit(Large),
     replication_rpc("InstallKeys"),
 ];

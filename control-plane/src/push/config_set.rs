@@ -29,9 +29,6 @@ const DELTA_HISTORY_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum number of deltas kept: half an hour at one change per second.
 const DELTAS_MAX: usize = 1_800;
 
-/// A placeholder digest that matches no key.
-const PLACEHOLDER_KEY_DIGEST: [u8; 32] = [0; 32];
-
 /// The version of a configuration set. A node proves which version it holds with the control
 /// plane's signature.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -42,7 +39,9 @@ pub(crate) struct ConfigSetVersion {
 }
 
 impl From<VerifiedEpoch> for ConfigSetVersion {
-    fn from(VerifiedEpoch { epoch, root, event: _, signed_at: _ }: VerifiedEpoch) -> Self {
+    fn from(
+        VerifiedEpoch { epoch, root, event: _, event_hash: _, signed_at: _ }: VerifiedEpoch,
+    ) -> Self {
         Self { epoch, root }
     }
 }
@@ -222,7 +221,6 @@ impl ConfigSet {
             epoch: epoch.0,
             root: root.to_vec(),
             issued_at_micros: now.0,
-            names_lakes: true,
             event: self.state.last.0,
             event_hash: self.state.last_hash.0.to_vec(),
         };
@@ -392,22 +390,14 @@ fn put_base_resources(all: &mut ResourceEncoder<'_>, config: &EdgeConfig) {
     }
 
     for (name, EnrolledNode { key, environment }) in &config.nodes {
-        let key = key.map(Vec::from).unwrap_or_default();
+        let key = key.to_vec();
         let environment = environment.as_ref().map(ToString::to_string).unwrap_or_default();
-        let node =
-            v1::EnrolledNode { name: name.to_string(), key, environment, departed: Vec::new() };
+        let node = v1::EnrolledNode { name: name.to_string(), key, environment };
         all.put(format!("node/{name}"), Kind::Node(node));
     }
     for (name, key) in &config.departed_nodes {
-        let node = v1::EnrolledNode {
-            name: name.to_string(),
-            key: PLACEHOLDER_KEY_DIGEST.to_vec(),
-            environment: String::new(),
-            departed: key.to_vec(),
-        };
-        // Sorts before "node/…", so the name's current holder wins, even on nodes that do not
-        // support departures.
-        all.put(format!("departure/{name}/{}", hex::encode(key)), Kind::Node(node));
+        let node = v1::DepartedNode { name: name.to_string(), key: key.to_vec() };
+        all.put(format!("departure/{name}/{}", hex::encode(key)), Kind::DepartedNode(node));
     }
 
     // Only an environment's nodes decide statements; a lake has none.

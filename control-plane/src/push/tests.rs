@@ -133,7 +133,7 @@ fn apply_frames(store: &mut ConfigStore, frames: &[bytes::Bytes]) -> (EdgeConfig
         let message: v1::ControlToEdge =
             prost::Message::decode(&frame[frames::MESSAGE_HEADER_BYTES..]).expect("a message");
         let whole = match &message.message {
-            Some(ToEdge::Part(part)) => joined.add(part).expect("joined"),
+            Some(ToEdge::Chunk(part)) => joined.add(part).expect("joined"),
             _ => Some(message.clone()),
         };
         match whole.and_then(|whole| whole.message) {

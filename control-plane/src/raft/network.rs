@@ -96,10 +96,10 @@ impl PeerNetwork {
         address: &str,
         load: TrafficClass,
         within: Duration,
-    ) -> Option<Result<v1::EventsHeldReply, Status>> {
-        let held = v1::EventsHeldRequest { call: Some(self.connector.call_header(id)) };
+    ) -> Option<Result<v1::ProbeReply, Status>> {
+        let request = v1::ProbeRequest { call: Some(self.connector.call_header(id)) };
         let mut client = self.client(id, address, load).ok()?;
-        let reply = tokio::time::timeout(within, client.events_held(held)).await.ok()?;
+        let reply = tokio::time::timeout(within, client.probe(request)).await.ok()?;
         Some(reply.map(Response::into_inner))
     }
 
@@ -112,7 +112,7 @@ impl PeerNetwork {
         let asked = (self.connector.clock)();
         let ask = |load| self.probe(id, address, load, PROBE_TIMEOUT);
         let (held, _) = tokio::join!(ask(TrafficClass::Small), ask(TrafficClass::Large));
-        let v1::EventsHeldReply { level, now_micros, last_backup_micros, .. } = held?.ok()?;
+        let v1::ProbeReply { level, now_micros, last_backup_micros, .. } = held?.ok()?;
         let report = PeerReport::new(level, Timestamp(now_micros), asked, (self.connector.clock)());
         Some((report, Timestamp(last_backup_micros)))
     }
@@ -239,10 +239,10 @@ impl PeerRaftClient {
 
         let reply = call_with_timeout(within, client.append(request)).await?;
         match reply.outcome() {
-            Outcome::Whole => Ok(AppendEntriesResponse::Success),
-            Outcome::Part => {
-                Ok(AppendEntriesResponse::PartialSuccess(reply.upto.map(wire::decode_log_id)))
-            }
+            Outcome::Success => Ok(AppendEntriesResponse::Success),
+            Outcome::PartialSuccess => Ok(AppendEntriesResponse::PartialSuccess(
+                reply.last_accepted.map(wire::decode_log_id),
+            )),
             Outcome::Conflict => Ok(AppendEntriesResponse::Conflict),
             Outcome::NewerVote => {
                 let vote =
@@ -258,7 +258,7 @@ impl PeerRaftClient {
     async fn request_vote(
         &mut self,
         VoteRequest { vote, last_log_id, leadership_transfer }: VoteRequest<Types>,
-        trial: bool,
+        pre_vote: bool,
         option: &RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let mut client = self.client(TrafficClass::Small)?;
@@ -266,8 +266,8 @@ impl PeerRaftClient {
             call: Some(self.call_header()),
             vote: Some(wire::encode_vote(&vote)),
             last: last_log_id.map(wire::encode_log_id),
-            handed_over: leadership_transfer,
-            trial,
+            leadership_transfer,
+            pre_vote,
         };
         let reply = call_with_timeout(option.hard_ttl(), client.elect(request)).await?;
         let v1::ElectReply { vote, granted, last } = reply;
@@ -284,8 +284,8 @@ impl PeerRaftClient {
         snapshot: Snapshot,
     ) -> Result<RaftVote, Status> {
         let Snapshot { meta, snapshot } = snapshot;
-        let held = v1::EventsHeldRequest { call: Some(call.clone()) };
-        let v1::EventsHeldReply { event, hash, .. } = client.events_held(held).await?.into_inner();
+        let request = v1::ProbeRequest { call: Some(call.clone()) };
+        let v1::ProbeReply { event, hash, .. } = client.probe(request).await?.into_inner();
         let internal = |error: std::io::Error| Status::internal(error.to_string());
 
         let held = EventSeq(event);
@@ -301,13 +301,13 @@ impl PeerRaftClient {
 
         let last_hash =
             snapshot.store.event_hash(snapshot.last).map_err(internal)?.unwrap_or_default();
-        let first = v1::InstallPart {
+        let first = v1::InstallChunk {
             call: Some(call),
             vote: Some(wire::encode_vote(&vote)),
             position: codec::encode_applied_position(meta.last_log_id, &meta.last_membership, None),
             last_event: snapshot.last.0,
             last_hash: last_hash.0.to_vec(),
-            answered: snapshot.dedup_entries.clone(),
+            dedup_entries: snapshot.dedup_entries.clone(),
             events: Vec::new(),
         };
 
@@ -324,7 +324,7 @@ impl PeerRaftClient {
                     return;
                 }
                 after.0 += events.len() as u64;
-                part = v1::InstallPart { events, ..v1::InstallPart::default() };
+                part = v1::InstallChunk { events, ..v1::InstallChunk::default() };
             }
         });
 

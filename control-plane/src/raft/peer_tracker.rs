@@ -42,7 +42,7 @@ impl PeerReport {
     /// `answered`. A slow reply never counts as clock skew.
     pub(crate) fn new(level: u32, now: Timestamp, asked: Timestamp, answered: Timestamp) -> Self {
         let nearest = now.max(asked).min(answered);
-        let ahead = if now.0 == 0 { 0 } else { now.0.saturating_sub(nearest.0) };
+        let ahead = now.0.saturating_sub(nearest.0);
         Self { level, clock_ahead_ms: ahead / 1_000 }
     }
 
@@ -145,7 +145,7 @@ mod tests {
     fn probe_latency_is_not_counted_as_clock_skew() {
         let at = |ms: i64| Timestamp(ms * 1_000);
         let ahead = |now| PeerReport::new(0, at(now), at(HOUR_MS), at(3 * HOUR_MS)).clock_ahead_ms;
-        assert_eq!([ahead(HOUR_MS), ahead(3 * HOUR_MS), ahead(0)], [0; 3]);
+        assert_eq!([ahead(HOUR_MS), ahead(3 * HOUR_MS)], [0; 2]);
         assert_eq!([ahead(1), ahead(4 * HOUR_MS)], [1 - HOUR_MS, HOUR_MS]);
     }
 }

@@ -82,13 +82,13 @@ impl ReplicationHandler {
     /// Raft installs the snapshot.
     async fn receive_snapshot_events(
         &self,
-        mut parts: Streaming<v1::InstallPart>,
+        mut parts: Streaming<v1::InstallChunk>,
         last: EventSeq,
         last_hash: Vec<u8>,
     ) -> Result<(), Status> {
         let held = self.state.borrow().last;
         let mut links = self.store.chain_links(held).map_err(error_status)?.unwrap_or_default();
-        while let Some(v1::InstallPart { events, .. }) = parts.next().await.transpose()? {
+        while let Some(v1::InstallChunk { events, .. }) = parts.next().await.transpose()? {
             let store = Arc::clone(&self.store);
             let put = move || store.append_stored_events(links, &events);
             links = tokio::task::spawn_blocking(put)
@@ -127,15 +127,17 @@ impl ReplicationService for ReplicationHandler {
         };
         let done = self.raft.append_entries(rpc).await.map_err(error_status)?;
 
-        let (outcome, upto, vote) = match done {
-            AppendEntriesResponse::Success => (Outcome::Whole, None, None),
-            AppendEntriesResponse::PartialSuccess(upto) => (Outcome::Part, upto, None),
+        let (outcome, last_accepted, vote) = match done {
+            AppendEntriesResponse::Success => (Outcome::Success, None, None),
+            AppendEntriesResponse::PartialSuccess(last_accepted) => {
+                (Outcome::PartialSuccess, last_accepted, None)
+            }
             AppendEntriesResponse::Conflict => (Outcome::Conflict, None, None),
             AppendEntriesResponse::HigherVote(vote) => (Outcome::NewerVote, None, Some(vote)),
         };
         Ok(Response::new(v1::AppendReply {
             outcome: outcome.into(),
-            upto: upto.map(wire::encode_log_id),
+            last_accepted: last_accepted.map(wire::encode_log_id),
             vote: vote.as_ref().map(wire::encode_vote),
         }))
     }
@@ -145,14 +147,15 @@ impl ReplicationService for ReplicationHandler {
         request: Request<v1::ElectRequest>,
     ) -> Result<Response<v1::ElectReply>, Status> {
         self.authorize_peer(&request, request.get_ref().call.as_ref())?;
-        let v1::ElectRequest { call: _, vote, last, handed_over, trial } = request.into_inner();
+        let v1::ElectRequest { call: _, vote, last, leadership_transfer, pre_vote } =
+            request.into_inner();
 
         let rpc = VoteRequest {
             vote: wire::decode_vote(vote)?,
             last_log_id: last.map(wire::decode_log_id),
-            leadership_transfer: handed_over,
+            leadership_transfer,
         };
-        let reply = match trial {
+        let reply = match pre_vote {
             true => self.raft.pre_vote(rpc).await,
             false => self.raft.vote(rpc).await,
         };
@@ -179,15 +182,15 @@ impl ReplicationService for ReplicationHandler {
         Ok(Response::new(v1::HandOverReply { refused }))
     }
 
-    async fn events_held(
+    async fn probe(
         &self,
-        request: Request<v1::EventsHeldRequest>,
-    ) -> Result<Response<v1::EventsHeldReply>, Status> {
+        request: Request<v1::ProbeRequest>,
+    ) -> Result<Response<v1::ProbeReply>, Status> {
         self.authorize_peer(&request, request.get_ref().call.as_ref())?;
         let state = self.state.borrow();
         let event = state.last.0;
         let hash = state.last_hash.0.to_vec();
-        Ok(Response::new(v1::EventsHeldReply {
+        Ok(Response::new(v1::ProbeReply {
             event,
             hash,
             process: self.process_id.clone(),
@@ -211,7 +214,7 @@ impl ReplicationService for ReplicationHandler {
 
     async fn install(
         &self,
-        request: Request<Streaming<v1::InstallPart>>,
+        request: Request<Streaming<v1::InstallChunk>>,
     ) -> Result<Response<v1::InstallReply>, Status> {
         let certificates = request.peer_certs().unwrap_or_default();
         let subject = certificates.first().and_then(CertificateSubject::from_certificate);
@@ -222,7 +225,7 @@ impl ReplicationService for ReplicationHandler {
             first.ok_or_else(|| Status::invalid_argument("the snapshot stream is empty"))?;
         self.check_caller_identity(subject.as_ref(), first.call.as_ref())?;
 
-        let v1::InstallPart { vote, position, last_event, last_hash, answered, .. } = first;
+        let v1::InstallChunk { vote, position, last_event, last_hash, dedup_entries, .. } = first;
         let vote = wire::decode_vote(vote)?;
         let last = EventSeq(last_event);
         let (last_log_id, last_membership, _) =
@@ -230,8 +233,7 @@ impl ReplicationService for ReplicationHandler {
         self.receive_snapshot_events(parts, last, last_hash).await?;
 
         let meta = SnapshotMeta { last_log_id, last_membership };
-        let snapshot =
-            SnapshotRef { store: Arc::clone(&self.store), last, dedup_entries: answered };
+        let snapshot = SnapshotRef { store: Arc::clone(&self.store), last, dedup_entries };
         let reply = self
             .raft
             .install_full_snapshot(vote, Snapshot { meta, snapshot })

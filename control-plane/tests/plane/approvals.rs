@@ -60,7 +60,7 @@ async fn a_statement_is_approved_by_somebody_else_and_runs_once() {
     assert_eq!(ticket, again, "asking twice makes one request");
     let id = ticket.id;
     assert_eq!(next_status(&mut watching).await.1.id, id);
-    let watch = v1::WatchApprovalRequest { id: id.clone(), idempotency_key: String::new() };
+    let watch = v1::WatchApprovalRequest { id: id.clone(), idempotency_key: "st-1".into() };
     let mut state = client.watch_approval(watch).await.expect("watching").into_inner();
     let (status, shown) = next_status(&mut state).await;
     assert_eq!(status, ApprovalStatus::Pending);
@@ -74,22 +74,19 @@ async fn a_statement_is_approved_by_somebody_else_and_runs_once() {
     dana.show_approval(show()).await.expect("shown to whom it is about");
     submit(&mut ben, vote(&id, true)).await.expect("approved");
     assert_eq!(next_status(&mut state).await.0, ApprovalStatus::Granted);
-    let using = |digest: u8, epoch| v1::UseGrantRequest {
+    let using = |digest: u8| v1::UseGrantRequest {
         id: id.clone(),
         binding_digest: vec![digest; 32],
-        epoch,
-        idempotency_key: String::new(),
-        end_is_told: true,
+        idempotency_key: "st-1".into(),
     };
-    let refused = client.use_grant(using(4, 7)).await.expect_err("not covered");
+    let refused = client.use_grant(using(4)).await.expect_err("not covered");
     assert_eq!(refused.code(), Code::FailedPrecondition, "{refused}");
     let other = world.edge("edge-2").await;
-    let refused = other.client().use_grant(using(3, 7)).await.expect_err("another edge");
+    let refused = other.client().use_grant(using(3)).await.expect_err("another edge");
     assert_eq!(refused.code(), Code::NotFound);
-    // E5: another epoch by itself voids nothing.
-    let used = client.use_grant(using(3, 8)).await.expect("used").into_inner();
+    let used = client.use_grant(using(3)).await.expect("used").into_inner();
     assert_eq!(used.approvers, ["user:ben"]);
-    let twice = client.use_grant(using(3, 7)).await.expect_err("used up");
+    let twice = client.use_grant(using(3)).await.expect_err("used up");
     assert_eq!(twice.code(), Code::FailedPrecondition, "{twice}");
     assert_eq!(next_status(&mut state).await.0, ApprovalStatus::Used);
     // Revoking reaches the edge while the statement runs.
@@ -118,7 +115,7 @@ async fn edge_sees_a_request_end_as_denied_expired_or_cancelled() {
         let mut asked = request(key, "user:dana", 7);
         asked.timeout_ms = expires_ms;
         let id = client.request_approval(asked).await.expect("asked").into_inner().id;
-        let watch = v1::WatchApprovalRequest { id: id.clone(), idempotency_key: String::new() };
+        let watch = v1::WatchApprovalRequest { id: id.clone(), idempotency_key: key.into() };
         let mut state = client.watch_approval(watch).await.expect("watching").into_inner();
         match key {
             "denied" => drop(submit(&mut ben, vote(&id, false)).await.expect("denied")),
@@ -126,7 +123,7 @@ async fn edge_sees_a_request_end_as_denied_expired_or_cancelled() {
                 let cancel = v1::CancelApprovalRequest {
                     id,
                     reason: "Ctrl-C".into(),
-                    idempotency_key: String::new(),
+                    idempotency_key: key.into(),
                 };
                 client.cancel_approval(cancel).await.expect("cancelled");
             }
@@ -146,7 +143,7 @@ fn pool_request(n: u8) -> v1::ApprovalRequest {
     v1::ApprovalRequest {
         session: format!("s-{n}"),
         binding_digest: vec![n; 32],
-        joint_digest: vec![9; 32],
+        merge_digest: vec![9; 32],
         ..request(&format!("st-{n}"), "user:dana", 7)
     }
 }
@@ -191,9 +188,7 @@ async fn sessions_of_two_edges_join_one_request_and_a_vote_covers_only_its_count
     let uses = |id: &str, n: u8, key: u8| v1::UseGrantRequest {
         id: id.to_owned(),
         binding_digest: vec![n; 32],
-        epoch: 7,
         idempotency_key: format!("st-{key}"),
-        end_is_told: true,
     };
     let [on_one, on_two, _] = &mut clients;
     for wrong in [uses(&first, 1, 2), uses(&first, 3, 3), uses(&moved.id, 3, 3)] {

@@ -30,7 +30,7 @@ const DBA: &str = "ShowClassification ListRules ListEdges ShowPolicies ListIdent
 const AUDITOR: &str = "ListEvents ListPasswords ListTrusts ListChannels ClusterStatus ShowDisclosureIndex ListDetections \
     ListAlerts ShowAlert CloseAlert";
 const ADMINISTRATOR: &str = "Apply Invite ChangeTrust ObserveService AddChannel RemoveChannel TestChannel ShowChannelSecret IssueJoinToken \
-    PromoteNode RemoveNode LeadByNode FinalizeUpgrade RotateKeys RetireKeys SetAdministratorRule SetDisclosureIndex SetDetections \
+    PromoteNode RemoveNode TransferLeadership FinalizeUpgrade RotateKeys RetireKeys SetAdministratorRule SetDisclosureIndex SetDetections \
     StartReview SetReviewSettings";
 const EDGE: &str = "Subscribe ReportClassification RequestApproval WatchApproval UseGrant CancelApproval FinishApproval \
     FindApprovals SuspendTemplate ReportDeployment ReportScript ServeQuery";

@@ -230,7 +230,7 @@ async fn every_node_serves_requests_and_the_cluster_survives_leader_failure() {
 
     assert_eq!(clients.leader(&urls[2..]).await, Some(1));
     let to = v1::NodeRequest { id: 2 };
-    clients.cluster(&urls[2]).lead_by_node(to).await.expect("asked");
+    clients.cluster(&urls[2]).transfer_leadership(to).await.expect("asked");
     eventually(|| async { clients.leader(&urls[2..]).await.filter(|leader| *leader == 2) }).await;
     three.others[0].stop().await;
     // The next write succeeds, and is heard.
@@ -324,7 +324,7 @@ async fn backup_of_the_surviving_node_restores_the_cluster_after_quorum_loss() {
     let id = three.join().await;
     assert_eq!(id, 4);
     clients.wait_for_promotion(&first, id).await;
-    clients.cluster(&first).lead_by_node(v1::NodeRequest { id }).await.expect("it leads");
+    clients.cluster(&first).transfer_leadership(v1::NodeRequest { id }).await.expect("it leads");
     let url = three.others[2].url();
     assert_eq!(clients.status(&url).await.leader, id);
     assert_eq!(clients.policies(&[url]).await, ["// after them"]);
@@ -420,7 +420,8 @@ async fn slow_node_with_a_skewed_clock_is_reported_and_cannot_lead() {
     let mut three = Three::new().await;
     let urls = three.urls();
     let clients = three.clients.clone();
-    let lead = async || clients.cluster(&urls[0]).lead_by_node(v1::NodeRequest { id: 2 }).await;
+    let lead =
+        async || clients.cluster(&urls[0]).transfer_leadership(v1::NodeRequest { id: 2 }).await;
     // As another node that leads has it.
     let named = |hours: i64| {
         let clients = &clients;

@@ -148,9 +148,12 @@ async fn revocation_is_sent_only_to_edges_with_affected_sessions() {
         let identity = writ_node::enroll_or_load(&config).await.expect("enrolled");
         let channel =
             identity.channel(&config.control_plane, writ_node::peer::PeerRole::ControlPlane);
-        let grounds = vec![writ_proto::session_credentials::fnv1a_hash(who)];
+        let credential_digests = vec![writ_proto::session_credentials::fnv1a_hash(who)];
         let outgoing = [
-            Said::Heartbeat(v1::EdgeHeartbeat { grounds, ..v1::EdgeHeartbeat::default() }),
+            Said::Heartbeat(v1::EdgeHeartbeat {
+                credential_digests,
+                ..v1::EdgeHeartbeat::default()
+            }),
             Said::Hello(v1::EdgeHello::default()),
         ];
         let outgoing =
@@ -179,7 +182,7 @@ async fn revocation_is_sent_only_to_edges_with_affected_sessions() {
             }
         };
         let first = tokio::time::timeout(PATIENCE, first).await.expect("in time");
-        assert_eq!(first.ground, who, "its own, and none of the other's");
+        assert_eq!(first.credential, who, "its own, and none of the other's");
     }
 }
 
@@ -347,7 +350,7 @@ async fn edge_keeps_its_last_contact_time_across_a_restart() {
 /// Subscribes as a node that holds `held`, and returns the first configuration message.
 async fn first_config_message(edge: &Edge, held: Option<v1::SignedEpoch>) -> ToEdge {
     let (send, outgoing) = tokio::sync::mpsc::channel(1);
-    let hello = v1::EdgeHello { held, ..v1::EdgeHello::default() };
+    let hello = v1::EdgeHello { signed_epoch: held, ..v1::EdgeHello::default() };
     let message = Some(FromEdge::Hello(hello));
     send.send(v1::EdgeToControl { message }).await.expect("open");
     let incoming = edge.client().subscribe(ReceiverStream::new(outgoing)).await;
@@ -420,8 +423,7 @@ async fn edges_learn_of_lake_enrolment_and_removal() {
     let lake = world.node_config("lake-1", v1::NodeKind::Lake).await;
     enroll_or_load(&lake).await.expect("enrolled");
     let with = edge.wait_until(|c| c.nodes.len() == 1).await;
-    assert!(with.lists_lakes);
     world.run(Command::RemoveEdge(v1::RemoveEdge { id: "lake-1".into() })).await;
     let without = edge.wait_until(|c| c.nodes.is_empty()).await;
-    assert_eq!((without.lists_lakes, without.epoch), (true, with.epoch), "no new epoch");
+    assert_eq!(without.epoch, with.epoch, "no new epoch");
 }

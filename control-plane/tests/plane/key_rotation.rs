@@ -26,10 +26,7 @@ async fn rotate(clients: &Clients, url: &str) -> Result<v1::KeyStatus, tonic::St
 }
 
 /// Uses the disk of a node that never saw a rotation to connect to node 1 as node 2.
-fn impersonate(
-    disk: &Path,
-    url: &str,
-) -> (ReplicationServiceClient<Channel>, v1::EventsHeldRequest) {
+fn impersonate(disk: &Path, url: &str) -> (ReplicationServiceClient<Channel>, v1::ProbeRequest) {
     let read = |file: &str| std::fs::read_to_string(disk.join(file)).expect(file);
     let ca = CertificateAuthority::load(&read("keys/ca.pem"), &read("keys/ca.key"), ports().random);
     let own = ca.expect("the CA").issue_own_certificate(
@@ -47,7 +44,7 @@ fn impersonate(
     );
     let member: serde_json::Value = serde_json::from_str(&read("member.json")).expect("JSON");
     let log = member["log"].as_str().expect("the log's id").to_owned();
-    let request = v1::EventsHeldRequest { call: Some(v1::NodeCall { log, from: 2, to: 1 }) };
+    let request = v1::ProbeRequest { call: Some(v1::NodeCall { log, from: 2, to: 1 }) };
     (ReplicationServiceClient::new(endpoint.expect("TLS").connect_lazy()), request)
 }
 
@@ -63,10 +60,10 @@ async fn a_removed_node_cannot_act_as_a_member_after_a_rotation() {
     assert_eq!(clients.status(&first).await.keys.expect("keys").exposed_to_nodes, [3]);
     let disk = three.others[1].dir.path().join("control");
     let (mut connected, request) = impersonate(&disk, &first);
-    connected.events_held(request.clone()).await.expect("control: the disk works before");
+    connected.probe(request.clone()).await.expect("control: the disk works before");
     let mut holder = connected.clone();
     let unfinished = tokio::spawn(async move { holder.install(tokio_stream::pending()).await });
-    connected.events_held(request.clone()).await.expect("sent after the unfinished request");
+    connected.probe(request.clone()).await.expect("sent after the unfinished request");
     assert!(!unfinished.is_finished());
 
     // Through a follower, so that the request is interrupted by the activation and repeated.
@@ -76,7 +73,7 @@ async fn a_removed_node_cannot_act_as_a_member_after_a_rotation() {
     let ended = ended.expect("a request from before the rotation is still open");
     ended.expect("the task").expect_err("its connection is closed");
     for mut client in [connected, impersonate(&disk, &first).0] {
-        client.events_held(request.clone()).await.expect_err("the CA is replaced");
+        client.probe(request.clone()).await.expect_err("the CA is replaced");
     }
     // A new node receives the rotated keys, although its log starts before the rotation.
     let id = three.join().await;
@@ -154,7 +151,7 @@ async fn old_tokens_work_until_the_overlap_ends() {
 }
 
 /// Claims as `edge` to hold `epoch`, with a signature by the first key. Returns once the claim is handled.
-async fn claim_epoch(world: &World, edge: &Edge, epoch: u64) {
+async fn claim_epoch(world: &World, edge: &Edge, epoch: u64, log: &v1::ClusterStatusReply) {
     let seed = std::fs::read_to_string(world.dir.path().join("control/keys/config.seed"))
         .expect("the seed");
     let key =
@@ -164,15 +161,20 @@ async fn claim_epoch(world: &World, edge: &Edge, epoch: u64) {
         environment: "prod".into(),
         epoch,
         root: vec![0; 32],
+        event: log.last_event,
+        event_hash: log.last_event_hash.clone(),
         ..Default::default()
     };
-    let held = Some(writ_node::config_store::sign_epoch_statement(
+    let signed_epoch = Some(writ_node::config_store::sign_epoch_statement(
         &statement,
         &edge.identity.config_key_id,
         &key,
     ));
-    let hello =
-        v1::edge_to_control::Message::Hello(v1::EdgeHello { epoch, held, ..Default::default() });
+    let hello = v1::edge_to_control::Message::Hello(v1::EdgeHello {
+        epoch,
+        signed_epoch,
+        ..Default::default()
+    });
     let channel =
         edge.follower.identity.borrow().channel(&edge.config.control_plane, PeerRole::ControlPlane);
     let messages = tokio_stream::once(v1::EdgeToControl { message: Some(hello) })
@@ -195,14 +197,15 @@ async fn a_retired_key_signs_no_configuration_even_after_a_restore() {
         .expect("declared");
     let url = world.running.url("localhost");
     let mut clients = Clients { ca: world.running.ca_file.clone(), token: world.admin_token() };
-    claim_epoch(&world, &edge, 1_000).await;
+    let log = clients.status(&url).await;
+    claim_epoch(&world, &edge, 1_000, &log).await;
     assert!(clients.status(&url).await.epoch > 1_000, "control: the key is current");
 
     rotate(&clients, &url).await.expect("rotated");
     clients.token = world.invite_and_redeem("user:admin").await.token;
     clients.cluster(&url).retire_keys(v1::Empty {}).await.expect("retired");
     edge.follower.identity.wait_for(|it| it.key_version == 2).await.expect("it runs");
-    claim_epoch(&world, &edge, 2_000).await;
+    claim_epoch(&world, &edge, 2_000, &log).await;
     let epoch = clients.status(&url).await.epoch;
     assert!(epoch < 2_000);
     edge.wait_until(|config| config.epoch.0 == epoch).await;

@@ -116,13 +116,13 @@ impl IngestService for Lake {
 
 #[tonic::async_trait]
 impl ControlLogService for Lake {
-    async fn keep_head(
+    async fn store_head(
         &self,
         request: Request<v1::LogHead>,
-    ) -> Result<Response<v1::KeepHeadReply>, Status> {
+    ) -> Result<Response<v1::StoreHeadReply>, Status> {
         let head = request.into_inner();
         self.0.lock().heads.insert(head.source.clone(), head);
-        Ok(Response::new(v1::KeepHeadReply {}))
+        Ok(Response::new(v1::StoreHeadReply {}))
     }
 
     type ReadBackStream = ReceiverStream<Result<v1::ReadBackReply, Status>>;

@@ -345,7 +345,7 @@ async fn lake_learns_of_edge_enrolment_and_removal_without_a_new_epoch() {
     let before = lake.wait_until(|c| c.nodes.len() == 1).await;
     let edge = world.edge("edge-1").await;
     let with = lake.wait_until(|c| c.nodes.len() == 2).await;
-    assert!(with.nodes.values().all(|node| node.key.is_some()), "with its key");
+    assert!(with.nodes.values().all(|node| node.key != [0; 32]), "with its key");
     drop(edge);
     world.run(Command::RemoveEdge(v1::RemoveEdge { id: "edge-1".into() })).await;
     let after = lake.wait_until(|c| c.nodes.len() == 1).await;

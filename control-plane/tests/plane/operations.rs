@@ -19,7 +19,11 @@ fn live_session(session: &str) -> v1::LiveSession {
 async fn run_fake_edge(mut edge: Edge, sender: tokio::sync::mpsc::UnboundedSender<NodeCommand>) {
     while let Some(command) = edge.follower.commands.recv().await {
         match command.clone() {
-            NodeCommand::ListSessions(v1::ListSessions { number, session, texts_of: _ }) => {
+            NodeCommand::ListSessions(v1::ListSessions {
+                number,
+                session,
+                sql_visible_databases: _,
+            }) => {
                 let there = session.is_empty() || session == "s-1";
                 let sessions = if there { vec![live_session("s-1")] } else { Vec::new() };
                 let answer = v1::LiveSessions { number, sessions, omitted_sessions: 0 };
@@ -65,7 +69,7 @@ async fn sessions_are_listed_and_killed_through_their_edge() {
     assert_eq!((listed.edges[0].problem.as_str(), listed.edges[0].sessions.len()), ("", 1));
     let asked = orders.recv().await;
     let Some(NodeCommand::ListSessions(asked)) = asked else { panic!("{asked:?}") };
-    assert_eq!(asked.texts_of, ["shop"], "an administrator sees texts");
+    assert_eq!(asked.sql_visible_databases, ["shop"], "an administrator sees texts");
 
     let unknown = admin.kill_session(kill("s-2")).await.expect_err("there is none");
     assert_eq!(unknown.code(), tonic::Code::NotFound, "{unknown}");
@@ -80,7 +84,7 @@ async fn sessions_are_listed_and_killed_through_their_edge() {
             break order;
         }
     };
-    assert_eq!((order.session.as_str(), order.by.as_str()), ("s-1", "user:admin"));
+    assert_eq!((order.session.as_str(), order.ended_by.as_str()), ("s-1", "user:admin"));
     assert_eq!((order.reason.as_str(), order.event), ("runs for hours", killed.event));
 }
 
@@ -142,7 +146,7 @@ async fn listing_sessions_seeing_their_sql_and_killing_them_need_permission() {
     assert_eq!(listed.edges[0].sessions.len(), 1, "an approver sees what goes on");
     let asked = orders.recv().await;
     let Some(NodeCommand::ListSessions(asked)) = asked else { panic!("{asked:?}") };
-    assert!(asked.texts_of.is_empty(), "and no texts");
+    assert!(asked.sql_visible_databases.is_empty(), "and no texts");
     for client in [&mut ben, &mut dana] {
         client.kill_session(kill("s-1")).await.expect_err("not theirs to end");
     }
@@ -194,7 +198,7 @@ async fn edge_receives_its_drain_status_on_change_and_on_connect() {
     world.run(Command::DrainEdge(drain)).await;
     let notice = next_drain(&mut edge).await;
     assert!(notice.draining && (50_000..=60_000).contains(&notice.ends_in_ms), "{notice:?}");
-    assert_eq!((notice.by.as_str(), notice.reason.as_str()), ("user:admin", "new kernel"));
+    assert_eq!((notice.ordered_by.as_str(), notice.reason.as_str()), ("user:admin", "new kernel"));
     // Something else changes: nothing is said again.
     world.run(policies("permit(principal, action, resource);")).await;
     let mut again = edge.restart().await;

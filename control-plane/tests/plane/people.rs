@@ -141,7 +141,7 @@ async fn trusting_a_client_ca_requires_a_second_administrator() {
     let mut ada = world.person("user:ada", &["admins"], "").await;
     let ca_pem = generate_ca_pem();
     let certificates =
-        v1::ClientCertificates { ca_pem: ca_pem.clone(), names: v1::CertificateNames::Uri.into() };
+        v1::CertificateLogin { ca_pem: ca_pem.clone(), names: v1::CertificateNames::Uri.into() };
     let environment = v1::Environment {
         name: "prod".into(),
         staleness_max_ms: 30_000,
@@ -149,7 +149,7 @@ async fn trusting_a_client_ca_requires_a_second_administrator() {
         protected: Some(true),
         console_connect: None,
         console_query: false,
-        logins: Some(v1::Logins { certificates: Some(certificates), oauth: None }),
+        logins: Some(v1::LoginOptions { certificates: Some(certificates), oauth: None }),
     };
     let add = Command::AddEnvironment(v1::AddEnvironment { environment: Some(environment) });
     let waiting = submit(&mut ada, add).await.expect_err("not approved");

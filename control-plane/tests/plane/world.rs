@@ -284,7 +284,7 @@ impl Edge {
             heartbeat: Arc::new(move || v1::EdgeHeartbeat {
                 sessions: 3,
                 spool_bytes: 2,
-                held: 1,
+                held_statements: 1,
                 draining: false,
                 diverged: divergence.lock().clone(),
                 ..v1::EdgeHeartbeat::default()

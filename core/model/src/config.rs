@@ -351,8 +351,8 @@ pub struct EdgeConfig {
     pub principals: BTreeMap<PrincipalId, Principal>,
     /// All groups, the empty ones too.
     pub groups: BTreeSet<GroupName>,
-    /// The databases owned by each group, as `ENVIRONMENT/NAME`. Earlier control planes sent only the
-    /// name. This is for lakes, which receive no other database details.
+    /// The databases owned by each group, as `ENVIRONMENT/NAME`. This is for lakes, which
+    /// receive no other database details.
     pub owners: BTreeMap<GroupName, BTreeSet<DatabaseName>>,
     /// The databases of the environment.
     pub databases: BTreeMap<DatabaseName, Database>,
@@ -378,18 +378,14 @@ pub struct EdgeConfig {
     /// Removed nodes, each with the key that its name was bound to. Receivers report them to a
     /// control plane that was restored from a backup.
     pub departed_nodes: BTreeSet<(EdgeId, [u8; 32])>,
-    /// True if the control plane lists lakes in `nodes`. Older versions do not, and then an edge
-    /// accepts any lake with a valid certificate.
-    pub lists_lakes: bool,
 }
 
 /// The public details of an enrolled node.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct EnrolledNode {
-    /// The SHA-256 of the public key that the node's name is bound to. `None` accepts any key, for
-    /// nodes that enrolled before names were bound to keys.
-    pub key: Option<[u8; 32]>,
-    /// The environment that the node serves, or `None` if it has none or it is unknown.
+    /// The SHA-256 of the public key that the node's name is bound to.
+    pub key: [u8; 32],
+    /// The environment that the node serves, or `None` if it has none.
     pub environment: Option<EnvironmentName>,
 }
 

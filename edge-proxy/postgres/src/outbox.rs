@@ -5,7 +5,7 @@ use bytes::BytesMut;
 use writ_enforcement::{
     ApprovalSubmission, DiagnosticMessage, EndReason, Permit, PreparePermit, StopRequest,
 };
-use writ_model::{ApprovalId, BindingDigest, Epoch, Timestamp};
+use writ_model::{ApprovalId, BindingDigest, Timestamp};
 use writ_postgres::Charset;
 
 use crate::gate::approval_support::DryRunRequest;
@@ -39,8 +39,6 @@ pub enum Effect {
         id: ApprovalId,
         /// The binding digest of the statement that is about to run.
         digest: BindingDigest,
-        /// The epoch under which the request was made.
-        epoch: Epoch,
     },
     /// Cancel an approval request that is no longer needed.
     CancelApproval {

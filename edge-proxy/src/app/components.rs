@@ -212,8 +212,8 @@ impl EdgeComponents {
                 Ok(())
             }),
             heartbeat: Arc::new(move || {
-                let (epoch, mut unreached) = unready_databases(&served);
-                unreached.truncate(REPORTED_UNREACHABLE_MAX);
+                let (epoch, mut unreachable_databases) = unready_databases(&served);
+                unreachable_databases.truncate(REPORTED_UNREACHABLE_MAX);
                 let stats = spool.stats();
                 let now = clock();
                 v1::EdgeHeartbeat {
@@ -221,19 +221,18 @@ impl EdgeComponents {
                     audit_lag_ms: lag.measure_lag(stats.acked_seq, stats.last_seq, now).0,
                     sessions: sessions.count() as u64,
                     spool_bytes: stats.bytes_used,
-                    held: metrics.held.get(),
+                    held_statements: metrics.held.get(),
                     draining: drain.new_session_refusal_reason().is_some(),
                     diverged: shipping.borrow().divergence_description(),
                     epoch,
-                    database_errors: database_errors(&served, &unreached),
-                    behind_pooler: databases_behind_pooler(&served, &unreached),
-                    unreached,
-                    grounds: sessions.credential_digests(),
+                    database_errors: database_errors(&served, &unreachable_databases),
+                    behind_pooler: databases_behind_pooler(&served, &unreachable_databases),
+                    unreachable_databases,
+                    credential_digests: sessions.credential_digests(),
                     port: port.into(),
                     mysql_ports: mysql_ports.iter().cloned().collect(),
                     mcp_url: mcp_url.clone(),
                     last_gap_micros: last_gap(),
-                    serves_queries: true,
                 }
             }),
         }

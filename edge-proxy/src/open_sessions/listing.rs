@@ -23,7 +23,7 @@ pub const SHOWN_TEXT_BYTES_MAX: usize = 200;
 
 /// Handles a `ListSessions` request.
 pub async fn list_sessions(sessions: &SessionRegistry, ask: v1::ListSessions) -> v1::LiveSessions {
-    let v1::ListSessions { number, session, texts_of } = ask;
+    let v1::ListSessions { number, session, sql_visible_databases } = ask;
     let (tell, heard) = mpsc::unbounded_channel();
     let asked = sessions.request_activity(&session, &tell);
     drop(tell);
@@ -31,7 +31,8 @@ pub async fn list_sessions(sessions: &SessionRegistry, ask: v1::ListSessions) ->
     let mut listed: Vec<v1::LiveSession> = asked
         .iter()
         .map(|reach| {
-            let shows = texts_of.iter().any(|name| name == reach.profile.database.as_str());
+            let shows =
+                sql_visible_databases.iter().any(|name| name == reach.profile.database.as_str());
             to_live_session(reach, answers.get(&reach.profile.session), shows)
         })
         .collect();
@@ -114,7 +115,7 @@ fn to_live_session(
 
 /// Ends the session that the control plane names.
 pub fn end_session(sessions: &SessionRegistry, order: v1::EndSession) -> v1::SessionEnded {
-    let v1::EndSession { number, session, by: ended_by, reason, event } = order;
+    let v1::EndSession { number, session, ended_by, reason, event } = order;
     let event = Some(event);
     let next_step = "contact the person who ended the session before you reconnect";
     let killed = Arc::new(crate::open_sessions::registry::TerminationNotice {
@@ -150,8 +151,11 @@ mod tests {
         let (_a, mut a) = register_session(&sessions, "user:ada", "idle");
         let (_b, mut b) = register_session(&sessions, "user:ada", "held");
         let (_c, _silent) = register_session(&sessions, "user:ada", "busy");
-        let ask =
-            v1::ListSessions { number: 4, session: String::new(), texts_of: vec!["shop".into()] };
+        let ask = v1::ListSessions {
+            number: 4,
+            session: String::new(),
+            sql_visible_databases: vec!["shop".into()],
+        };
         let answering = async {
             let request = Some("apr-1".parse().expect("an id"));
             report_activity(b.recv().await, SessionState::Held { request }, "held");
@@ -175,13 +179,15 @@ mod tests {
 
     #[tokio::test]
     async fn statement_text_is_listed_only_for_permitted_databases() {
-        for (texts_of, shown) in [(vec![], ""), (vec!["other"], ""), (vec!["shop"], "text of one")]
+        for (sql_visible_databases, shown) in
+            [(vec![], ""), (vec!["other"], ""), (vec!["shop"], "text of one")]
         {
             let sessions = Arc::new(SessionRegistry::default());
             let (_one, mut one) = register_session(&sessions, "user:ada", "one");
             let (_two, mut two) = register_session(&sessions, "user:ada", "two");
-            let texts_of = texts_of.into_iter().map(str::to_owned).collect();
-            let ask = v1::ListSessions { number: 1, session: "one".into(), texts_of };
+            let sql_visible_databases =
+                sql_visible_databases.into_iter().map(str::to_owned).collect();
+            let ask = v1::ListSessions { number: 1, session: "one".into(), sql_visible_databases };
             let answering = async {
                 report_activity(
                     one.recv().await,
@@ -205,7 +211,7 @@ mod tests {
         let order = |session: &str| v1::EndSession {
             number: 5,
             session: session.to_owned(),
-            by: "user:ben".into(),
+            ended_by: "user:ben".into(),
             reason: "too long".into(),
             event: 17,
         };

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use writ_enforcement::{ActivitySnapshot, ApprovalSubmission, DiagnosticMessage, EndReason};
-use writ_model::{ApprovalId, BindingDigest, Epoch, SessionId, Timestamp, sqlstate};
+use writ_model::{ApprovalId, BindingDigest, SessionId, Timestamp, sqlstate};
 use writ_node::Clock;
 
 use crate::control_plane::approvals::{
@@ -172,15 +172,9 @@ impl SessionSupervisor {
         ApprovalNotifier { number, events: self.events.clone() }
     }
 
-    pub(crate) fn use_grant(
-        &self,
-        number: u64,
-        id: ApprovalId,
-        digest: BindingDigest,
-        epoch: Epoch,
-    ) {
+    pub(crate) fn use_grant(&self, number: u64, id: ApprovalId, digest: BindingDigest) {
         let key = self.approval.as_ref().map(|asking| asking.key.clone()).unwrap_or_default();
-        let using = GrantToUse { id, key, digest, epoch };
+        let using = GrantToUse { id, key, digest };
         self.services.approvals.use_grant(using, self.approval_notifier(number));
     }
 

@@ -27,7 +27,7 @@ fn assert_round_trip(large: &v1::ControlToEdge) {
     let mut joined = ChunkAssembler::default();
     let mut whole = Vec::new();
     for part in parts {
-        let Some(Said::Part(part)) = part.message else { panic!("a large one is in parts") };
+        let Some(Said::Chunk(part)) = part.message else { panic!("a large one is in parts") };
         whole.extend(joined.add(&part).expect("joined"));
     }
     assert_eq!(whole, std::slice::from_ref(large));
@@ -35,7 +35,7 @@ fn assert_round_trip(large: &v1::ControlToEdge) {
 
 #[test]
 fn a_chunk_nested_in_a_chunk_is_rejected() {
-    let inner = v1::ControlToEdge { message: Some(Said::Part(v1::Part::default())) };
-    let part = v1::Part { bytes: inner.encode_to_vec().into(), is_last: true };
+    let inner = v1::ControlToEdge { message: Some(Said::Chunk(v1::Chunk::default())) };
+    let part = v1::Chunk { bytes: inner.encode_to_vec().into(), is_last: true };
     assert!(ChunkAssembler::default().add(&part).is_err());
 }

@@ -10,10 +10,10 @@ fn login_options_round_trip_and_unknown_certificate_name_modes_are_rejected() {
     for names in [CertificateNames::Uri, CertificateNames::UriOrCommonName] {
         let certificates = Some(CertificateLogin { ca_pem: "PEM".into(), names });
         let logins = LoginOptions { certificates, oauth: Some(oauth.clone()) };
-        assert_eq!(LoginOptions::try_from(v1::Logins::from(&logins)), Ok(logins));
+        assert_eq!(LoginOptions::try_from(v1::LoginOptions::from(&logins)), Ok(logins));
     }
     for names in [0, 7] {
-        let wire = v1::ClientCertificates { ca_pem: "PEM".into(), names };
+        let wire = v1::CertificateLogin { ca_pem: "PEM".into(), names };
         let field = "logins.certificates.names";
         let unknown = ConvertError::Unknown { field, value: i64::from(names) };
         assert_eq!(CertificateLogin::try_from(wire), Err(unknown));

@@ -83,7 +83,7 @@ type EnrolledKeyDigests = BTreeMap<String, [u8; 32]>;
 /// Returns the SHA-256 of the key of each enrolled lake and worker, by name.
 pub fn enrolled_key_digests(config: &EdgeConfig) -> EnrolledKeyDigests {
     let lakes = config.nodes.iter().filter(|(_, node)| node.environment.is_none());
-    lakes.filter_map(|(name, node)| Some((name.to_string(), node.key?))).collect()
+    lakes.map(|(name, node)| (name.to_string(), node.key)).collect()
 }
 
 /// The addresses and credentials needed to reach the workers. The lake sends them to its SQL

@@ -69,7 +69,7 @@ pub fn check_may_ship(
 
     let enrolled = peer.name.parse::<EdgeId>().ok().and_then(|name| config.nodes.get(&name));
     match enrolled {
-        Some(own) if own.key.is_none_or(|own| own == *key) => Ok(()),
+        Some(own) if own.key == *key => Ok(()),
         _ => Err(ShipRefusal::NotEnrolled(peer.name.clone())),
     }
 }
@@ -92,11 +92,9 @@ mod tests {
         config.epoch = Epoch(1);
         assert_eq!(may(&config, "a", 1), Ok(()), "an earlier control plane");
         let node = |key| EnrolledNode { key, environment: None };
-        config.nodes.insert("a".parse().expect("id"), node(Some([1; 32])));
-        config.nodes.insert("b".parse().expect("id"), node(None));
+        config.nodes.insert("a".parse().expect("id"), node([1; 32]));
         assert_eq!(may(&config, "a", 1), Ok(()));
         assert_eq!(may(&config, "a", 2), Err(ShipRefusal::NotEnrolled("a".into())), "another key");
-        assert_eq!(may(&config, "b", 2), Ok(()), "from before names had keys");
         assert_eq!(may(&config, "c", 1), Err(ShipRefusal::NotEnrolled("c".into())), "removed");
         let control_plane = PeerIdentity { role: PeerRole::ControlPlane, name: "1".into() };
         assert_eq!(check_may_ship(&config, &control_plane, &[9; 32]), Ok(()));

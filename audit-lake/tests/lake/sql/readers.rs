@@ -117,7 +117,7 @@ async fn database_owners_cannot_read_approval_text_or_reason() {
     let guessed = "SELECT count(*) FROM approvals WHERE statement_text > 'A'";
     assert_eq!(service.query_as("user:olga", guessed).await.expect("answered"), ["0"]);
     let scope = service.query_as("user:olga", "SELECT session_scope()").await;
-    assert_eq!(scope.expect("answered"), ["of database shop or user:olga"]);
+    assert_eq!(scope.expect("answered"), ["of database prod/shop or user:olga"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

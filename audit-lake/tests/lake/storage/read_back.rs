@@ -54,7 +54,7 @@ async fn control_plane_can_read_back_only_its_own_events() {
     let (head, records) = read(&mut client, OWN, 4).await.expect("its own");
     assert_eq!((head, records), (None, batch(OWN, &shipped[4..]).records));
     let head = v1::LogHead { source: OWN.into(), event: 12, hash: vec![1; 32], signature: vec![2] };
-    client.keep_head(head.clone()).await.expect("kept");
+    client.store_head(head.clone()).await.expect("kept");
     assert_eq!(read(&mut client, OWN, 12).await.expect("nothing new"), (Some(head), Vec::new()));
     assert_eq!(read(&mut client, OWN, 0).await.expect("all").1.len(), 12);
     let refused = read(&mut client, "edge-1", 0).await.expect_err("an edge's");

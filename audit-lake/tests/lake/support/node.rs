@@ -72,7 +72,7 @@ impl Authority {
             writ_node::peer::public_key_digest(&certificate.expect("pem")).expect("a key").to_vec();
         let name = name.to_owned();
         let environment = environment.to_owned();
-        self.nodes.push(v1::EnrolledNode { name, key, environment, departed: Vec::new() });
+        self.nodes.push(v1::EnrolledNode { name, key, environment });
     }
 
     /// Issues a certificate for localhost with these URI identities.
@@ -130,7 +130,7 @@ impl Authority {
             principal("agent:copilot", &[], "user:dana"),
             v1::resource::Kind::Group(v1::Group {
                 name: "shop-team".into(),
-                owns: vec!["shop".into()],
+                owns: vec!["prod/shop".into()],
             }),
             v1::resource::Kind::TokenKey(token_key),
         ];

@@ -132,14 +132,10 @@ impl WaiterList {
         self.iter().filter(|seat| seat.status.can_expire()).count()
     }
 
-    /// Returns the session on `edge` with idempotency key `key`. Older edges that do not support
-    /// joining send an empty key, which matches if the request has only one session.
+    /// Returns the session on `edge` with idempotency key `key`.
     #[must_use]
     pub fn find(&self, edge: &EdgeId, key: &str) -> Option<&Waiter> {
-        match self.0.as_slice() {
-            [only] if key.is_empty() => Some(only).filter(|seat| seat.session.edge == *edge),
-            seats => seats.iter().find(|seat| seat.has_edge_and_key(edge, key)),
-        }
+        self.0.iter().find(|seat| seat.has_edge_and_key(edge, key))
     }
 
     /// Returns the first pending session after `seen` other pending ones, with its index.

@@ -145,7 +145,7 @@ fn lake_config_tracks_enrolled_edges_without_a_new_epoch() {
     world.enroll("edge-2", NodeKind::Edge, Some("prod"), OTHER).expect("enrolled");
     let nodes = world.state.edge_config(None).nodes;
     assert_eq!(nodes.len(), 2);
-    assert_eq!(nodes[&"edge-2".parse().expect("id")].key, Some(key_of(OTHER).0));
+    assert_eq!(nodes[&"edge-2".parse().expect("id")].key, key_of(OTHER).0);
     assert!(world.state.edge_config(prod().as_ref()).nodes.is_empty(), "edges know no edges");
     world.ok(
         person("user:admin"),
@@ -161,7 +161,7 @@ fn edge_config_lists_the_enrolled_lakes() {
     world.enroll("lake-1", NodeKind::Lake, None, OTHER).expect("enrolled");
     let known = |world: &World| world.state.edge_config(prod().as_ref()).nodes;
     let lake = known(&world).into_values().next().expect("the lake");
-    assert_eq!(lake.key, Some(key_of(OTHER).0));
+    assert_eq!(lake.key, key_of(OTHER).0);
     world.ok(
         person("user:admin"),
         Command::Fleet(fleet::FleetCommand::RemoveNode { name: "lake-1".parse().expect("id") }),

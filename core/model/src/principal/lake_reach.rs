@@ -18,8 +18,7 @@ pub const ENVIRONMENT_READER_PREFIX: &str = "auditors-";
 pub struct PrincipalReach {
     /// The environments that it audits.
     pub environments: BTreeSet<String>,
-    /// The databases that one of its groups owns, as `ENVIRONMENT/NAME` or, from an earlier control
-    /// plane, as `NAME`.
+    /// The databases that one of its groups owns, as `ENVIRONMENT/NAME`.
     pub databases: BTreeSet<String>,
     /// The user whose own records it may read, including those of agents that acted for the user.
     pub person: Option<String>,

@@ -4,9 +4,7 @@ use std::sync::Arc;
 
 use writ_audit::ProtocolKind;
 use writ_model::approval::impact::{DryRunResult, Impact};
-use writ_model::{
-    ApprovalId, BasisDigest, BindingDigest, DurationMs, Epoch, JointDigest, Timestamp,
-};
+use writ_model::{ApprovalId, BasisDigest, BindingDigest, DurationMs, JointDigest, Timestamp};
 
 use crate::admission::enforcer::Enforcer;
 use crate::admission::hold::HeldStatement;
@@ -121,8 +119,6 @@ pub enum AdmissionEvent {
         id: ApprovalId,
         /// The digest of everything that the grant is bound to.
         digest: BindingDigest,
-        /// The epoch of the request.
-        epoch: Epoch,
     },
     /// Withdraw an approval request.
     CancelApproval {

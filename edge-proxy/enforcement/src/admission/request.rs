@@ -324,8 +324,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         }
 
         let number = held.number;
-        let epoch = held.decision.policy.epoch;
-        self.engine.emit(AdmissionEvent::UseGrant { number, id, digest: binding.digest(), epoch });
+        self.engine.emit(AdmissionEvent::UseGrant { number, id, digest: binding.digest() });
         held.stage = HoldStage::Using;
         None
     }

@@ -111,8 +111,8 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
             }
             AdmissionEvent::Sync(seq) => Effect::Sync(seq),
             AdmissionEvent::RequestApproval(request) => Effect::RequestApproval(request),
-            AdmissionEvent::UseGrant { number, id, digest, epoch } => {
-                Effect::UseGrant { number, id, digest, epoch }
+            AdmissionEvent::UseGrant { number, id, digest } => {
+                Effect::UseGrant { number, id, digest }
             }
             AdmissionEvent::CancelApproval { id, reason } => Effect::CancelApproval { id, reason },
         };

@@ -10,7 +10,7 @@ use tokio_stream::StreamExt;
 use tonic::{Code, Status, Streaming};
 use writ_edge_mysql::RequestDetails;
 use writ_enforcement::{ApprovalSubmission, ApprovalUpdate};
-use writ_model::{ApprovalId, BindingDigest, DurationMs, Epoch, Timestamp};
+use writ_model::{ApprovalId, BindingDigest, DurationMs, Timestamp};
 use writ_node::idempotent_retry::RetryingChannel;
 use writ_node::peer::PeerRole;
 use writ_node::{Backoff, Clock, NodeIdentity};
@@ -242,15 +242,8 @@ impl ApprovalClient {
 
     async fn submit(&self, request: v1::ApprovalRequest) -> Result<v1::ApprovalTicket, String> {
         let mut client = self.client()?;
-        let key = request.idempotency_key.clone();
         self.report_previous_process_finished(&mut client).await?;
-        let has_steps = !request.earlier_steps.is_empty() || request.template.is_some();
-        let ticket = call_rpc_with_text_error(client.request_approval(request)).await?;
-        if has_steps && !ticket.knows_steps {
-            self.withdraw_from_request(&ticket.id, &key, "the control plane is too old").await;
-            return Err("the control plane does not support this request; upgrade it".into());
-        }
-        Ok(ticket)
+        call_rpc_with_text_error(client.request_approval(request)).await
     }
 
     async fn submit_and_watch(
@@ -421,11 +414,7 @@ impl ApprovalClient {
     ) -> Result<(), String> {
         let say = || async move {
             let all = v1::FinishApprovalRequest::default();
-            match call_with_timeout(client.finish_approval(all)).await {
-                Err(status) if status.code() != Code::Unimplemented => Err(grpc_error_text(status)),
-                // Older control planes do not implement this call.
-                _ => Ok(()),
-            }
+            call_rpc_with_text_error(client.finish_approval(all)).await.map(|_| ())
         };
         self.restart_reported.get_or_try_init(say).await.copied()
     }
@@ -446,11 +435,8 @@ impl ApprovalClient {
             };
 
             match result.map_err(|status| status.code()) {
-                // The control plane does not know the request, this edge or this call, so it has
-                // nothing to release.
-                Ok(()) | Err(Code::NotFound | Code::PermissionDenied | Code::Unimplemented) => {
-                    return;
-                }
+                // The control plane does not know the request or this edge, so it has nothing to release.
+                Ok(()) | Err(Code::NotFound | Code::PermissionDenied) => return,
                 Err(_) => backoff.wait().await,
             }
         }
@@ -463,9 +449,7 @@ impl ApprovalClient {
             let request = v1::UseGrantRequest {
                 id: using.id.to_string(),
                 binding_digest: using.digest.0.to_vec(),
-                epoch: using.epoch.0,
                 idempotency_key: using.key,
-                end_is_told: true,
             };
             let used = match approvals.client() {
                 Ok(mut client) => call_rpc_with_text_error(client.use_grant(request)).await,
@@ -533,8 +517,6 @@ pub struct GrantToUse {
     pub key: String,
     /// The digest of the statement that is about to run.
     pub digest: BindingDigest,
-    /// The epoch of the request. Older control planes compare it.
-    pub epoch: Epoch,
 }
 
 fn parse_approval_id(text: &str) -> Result<ApprovalId, String> {

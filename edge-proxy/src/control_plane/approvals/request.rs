@@ -90,7 +90,7 @@ fn subject_fields(ask: &ApprovalSubmission) -> v1::ApprovalRequest {
 
     match &ask.purpose {
         ApprovalPurpose::Waits | ApprovalPurpose::Retry => {
-            request.joint_digest = ask.joint_digest.0.to_vec();
+            request.merge_digest = ask.joint_digest.0.to_vec();
             request.cannot_wait = ask.purpose == ApprovalPurpose::Retry;
         }
         ApprovalPurpose::Template(template) => request.claimed_approval = template.id.to_string(),

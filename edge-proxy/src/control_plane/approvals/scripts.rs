@@ -66,7 +66,7 @@ impl ApprovalClient {
         requester: ApprovalRequester,
     ) -> Result<ScriptGrant, String> {
         let (events, mut updates) = mailbox();
-        let ApprovalSubmission { number, digest, epoch, .. } = claim;
+        let ApprovalSubmission { number, digest, .. } = claim;
         let notifier = || ApprovalNotifier { number, events: events.clone() };
         let handle = self.request_approval(claim, requester, std::future::ready(None), notifier());
 
@@ -76,10 +76,7 @@ impl ApprovalClient {
             _ => return Err("the script is not approved".to_owned()),
         };
 
-        self.use_grant(
-            GrantToUse { id: id.clone(), key: handle.key.clone(), digest, epoch },
-            notifier(),
-        );
+        self.use_grant(GrantToUse { id: id.clone(), key: handle.key.clone(), digest }, notifier());
         match next_update(&mut updates).await {
             ApprovalUpdate::Used { .. } => Ok(ScriptGrant { id, handle, updates }),
             ApprovalUpdate::Ended(reason) => Err(reason),

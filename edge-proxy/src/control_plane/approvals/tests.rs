@@ -76,7 +76,6 @@ impl EdgeService for Fake {
         Ok(Response::new(v1::ApprovalTicket {
             id: "apr-1".into(),
             expires_at_micros: i64::MAX,
-            knows_steps: true,
             ..Default::default()
         }))
     }

@@ -173,7 +173,7 @@ impl SessionRegistry {
         // Check early revocations before the configuration. One is dropped only after the
         // configuration contains it.
         let is_its = |revoked: &v1::Revocation| {
-            proven.principal_and_token_ids().any(|own| own == revoked.ground)
+            proven.principal_and_token_ids().any(|own| own == revoked.credential)
         };
         let is_revoked = self.early_revocations.lock().iter().any(is_its);
         newest()
@@ -275,7 +275,7 @@ impl SessionRegistry {
         revocation: v1::Revocation,
         newest: CurrentConfigFn<'_>,
     ) {
-        let ground = revocation.ground.clone();
+        let credential = revocation.credential.clone();
         let epoch = revocation.epoch;
         {
             let mut ahead = self.early_revocations.lock();
@@ -286,7 +286,7 @@ impl SessionRegistry {
             ahead.push(revocation);
         }
         for (proven, events) in self.snapshot() {
-            if proven.principal_and_token_ids().any(|own| own == ground) {
+            if proven.principal_and_token_ids().any(|own| own == credential) {
                 let _ = events.send(SessionEvent::Revoked);
             }
         }
@@ -299,7 +299,7 @@ impl SessionRegistry {
         let all = self.snapshot();
         let all = all.iter().flat_map(|(proven, _)| proven.principal_and_token_ids());
         session_credentials::sort_dedup_truncate(
-            all.map(|ground| session_credentials::fnv1a_hash(&ground)).collect(),
+            all.map(|credential| session_credentials::fnv1a_hash(&credential)).collect(),
         )
     }
 

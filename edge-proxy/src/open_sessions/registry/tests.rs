@@ -122,7 +122,7 @@ fn early_revocation_applies_until_its_configuration_arrives() {
     let (_ada, mut of_ada) = register_session(&sessions, "user:ada", "a");
     let (_dana, mut of_dana) = register_session(&sessions, "user:dana", "d");
     assert!(sessions.credential_digests().contains(&session_credentials::fnv1a_hash("user:dana")));
-    let revocation = v1::Revocation { ground: "user:dana".to_owned(), epoch: 8 };
+    let revocation = v1::Revocation { credential: "user:dana".to_owned(), epoch: 8 };
     sessions.apply_revocation_before_config(revocation.clone(), &|| at(8));
     assert!(enters(8) && of_dana.try_recv().is_none(), "control: it comes late, and is old news");
     sessions.apply_revocation_before_config(revocation, &|| at(6));

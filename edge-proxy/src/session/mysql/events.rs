@@ -129,8 +129,8 @@ impl MysqlTask {
         match event {
             AdmissionEvent::Sync(seq) => self.supervisor.services.spool.request_sync(seq),
             AdmissionEvent::RequestApproval(request) => self.request_approval(*request),
-            AdmissionEvent::UseGrant { number, id, digest, epoch } => {
-                self.supervisor.use_grant(number, id, digest, epoch)
+            AdmissionEvent::UseGrant { number, id, digest } => {
+                self.supervisor.use_grant(number, id, digest)
             }
             AdmissionEvent::CancelApproval { reason, .. } => {
                 self.supervisor.withdraw_approval_request(reason)

@@ -173,8 +173,8 @@ impl SessionTask {
             Effect::Wake { at, refused } => self.supervisor.schedule_rate_limit_wakeup(at, refused),
             Effect::RequestApproval(ask) => self.request_approval(*ask),
             Effect::DryRun(request) => self.start_dry_run(request),
-            Effect::UseGrant { number, id, digest, epoch } => {
-                self.supervisor.use_grant(number, id, digest, epoch)
+            Effect::UseGrant { number, id, digest } => {
+                self.supervisor.use_grant(number, id, digest)
             }
             Effect::CancelApproval { reason, .. } => {
                 self.supervisor.withdraw_approval_request(reason)

@@ -69,11 +69,11 @@ pub struct ShipPorts {
     pub metrics: ShipMetrics,
 }
 
-/// Returns true if `lake` is enrolled with the key that has this SHA-256 digest, or if the
-/// configuration does not list lakes.
+/// Returns true if `lake` is enrolled with the key that has this SHA-256 digest, or if the edge has
+/// no configuration, so that only the certificate can be checked.
 fn is_lake_enrolled(config: &EdgeConfig, lake: &PeerIdentity, key: &[u8; 32]) -> bool {
     let known = lake.name.parse::<EdgeId>().ok().and_then(|name| config.nodes.get(&name));
-    !config.lists_lakes || known.is_some_and(|known| known.key.is_none_or(|known| known == *key))
+    config.epoch.0 == 0 || known.is_some_and(|known| known.key == *key)
 }
 
 /// Returns a route that connects to an enrolled lake over mutual TLS, using the edge's current
@@ -101,7 +101,7 @@ pub fn mtls_route_to_lake(
 /// Waits until the set of enrolled lakes changes.
 async fn wait_for_lake_enrollment_change(mut config: watch::Receiver<Arc<EdgeConfig>>) {
     let before = Arc::clone(&config.borrow_and_update());
-    let lakes = |config: &EdgeConfig| (config.lists_lakes, config.nodes.clone());
+    let lakes = |config: &EdgeConfig| (config.epoch.0 == 0, config.nodes.clone());
     if config.wait_for(|now| lakes(now) != lakes(&before)).await.is_err() {
         std::future::pending().await
     }

@@ -426,23 +426,23 @@ async fn shipper_reconnects_when_the_enrolled_lakes_change() {
     let mut rig = Rig::start(spool, Arc::default(), Some(dir)).await;
     rig.wait_shipping().await;
     let connections = |rig: &Rig| rig.metrics.connections.get();
-    let other = EdgeConfig { epoch: writ_model::Epoch(2), ..EdgeConfig::default() };
+    let other = EdgeConfig { revoked_tokens: ["t".to_owned()].into(), ..EdgeConfig::default() };
     rig.config.send_replace(Arc::new(other.clone()));
     append(&rig.spool, 5, 300);
     rig.wait_shipped().await;
     assert_eq!(connections(&rig), 1, "control: something else changed");
-    rig.config.send_replace(Arc::new(EdgeConfig { lists_lakes: true, ..other }));
+    rig.config.send_replace(Arc::new(EdgeConfig { epoch: writ_model::Epoch(2), ..other }));
     wait_until("another connection", || connections(&rig) == 2).await;
 }
 
 #[test]
-fn lake_must_be_enrolled_with_its_key_if_the_config_lists_lakes() {
+fn lake_must_be_enrolled_with_its_key_once_the_edge_has_a_configuration() {
     let lake = |name: &str| PeerIdentity { role: PeerRole::Lake, name: name.to_owned() };
     let mut config = EdgeConfig::default();
-    assert!(is_lake_enrolled(&config, &lake("l"), &[1; 32]), "an earlier control plane names none");
-    config.lists_lakes = true;
+    assert!(is_lake_enrolled(&config, &lake("l"), &[1; 32]), "no configuration");
+    config.epoch = writ_model::Epoch(1);
     assert!(!is_lake_enrolled(&config, &lake("l"), &[1; 32]));
-    let node = EnrolledNode { key: Some([1; 32]), environment: None };
+    let node = EnrolledNode { key: [1; 32], environment: None };
     config.nodes.insert("l".parse().expect("id"), node);
     assert!(is_lake_enrolled(&config, &lake("l"), &[1; 32]));
     assert!(!is_lake_enrolled(&config, &lake("l"), &[2; 32]), "its name is another key's");

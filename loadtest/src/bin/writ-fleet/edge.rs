@@ -104,15 +104,18 @@ impl SimulatedEdge {
         self.counts.attempts.fetch_add(1, Ordering::Relaxed);
 
         let epoch = self.epoch;
-        let held = self.signed_epoch.clone();
-        let hello = v1::EdgeHello { epoch, held, ..v1::EdgeHello::default() };
+        let signed_epoch = self.signed_epoch.clone();
+        let hello = v1::EdgeHello { epoch, signed_epoch, ..v1::EdgeHello::default() };
         let mut line = self.connector.subscribe(hello).await?;
 
         let people = (0..USERS_PER_EDGE)
             .map(|n| session_credentials::fnv1a_hash(&format!("user:p{}", self.number + n)));
-        let grounds = session_credentials::sort_dedup_truncate(people.collect());
-        let heartbeat =
-            v1::EdgeHeartbeat { sessions: USERS_PER_EDGE as u64, grounds, ..Default::default() };
+        let credential_digests = session_credentials::sort_dedup_truncate(people.collect());
+        let heartbeat = v1::EdgeHeartbeat {
+            sessions: USERS_PER_EDGE as u64,
+            credential_digests,
+            ..Default::default()
+        };
 
         let mut beat = tokio::time::interval(HEARTBEAT_INTERVAL);
         let mut is_served = false;
@@ -143,7 +146,7 @@ impl SimulatedEdge {
         let signed = match message.message {
             Some(Told::Delta(delta)) => return Ok(delta.signed),
             Some(Told::Snapshot(snapshot)) => snapshot.signed,
-            Some(Told::Part(part)) if part.is_last => {
+            Some(Told::Chunk(part)) if part.is_last => {
                 SinglePartSnapshot::decode(part.bytes)?
                     .snapshot
                     .context("a change in parts")?

@@ -129,7 +129,6 @@ impl DatabaseState {
             mock_salts: _,
             nodes: _,
             departed_nodes: _,
-            lists_lakes: _,
         } = &**config;
 
         Arc::ptr_eq(&self.policies, policies)

@@ -8,7 +8,7 @@ use writ_edge_postgres::catalog::{
     SAVE_AND_APPLY_SETTINGS_SQL,
 };
 use writ_enforcement::ApprovalSubmission;
-use writ_model::{BindingDigest, Epoch};
+use writ_model::BindingDigest;
 
 use super::gate::{FuzzGate, LOCKS, Said, ascii_escaped};
 use super::server::Executed;
@@ -18,7 +18,6 @@ use crate::fuzzing::wire;
 
 struct Grant {
     digest: BindingDigest,
-    epoch: Epoch,
     text: Vec<u8>,
     used: bool,
 }
@@ -79,19 +78,14 @@ fn is_internal_statement(text: &[u8]) -> bool {
 
 impl Checks {
     pub fn on_approval_requested(&mut self, ask: &ApprovalSubmission) {
-        let grant = Grant {
-            digest: ask.digest,
-            epoch: ask.epoch,
-            text: ask.binding.statement.clone(),
-            used: false,
-        };
+        let grant = Grant { digest: ask.digest, text: ask.binding.statement.clone(), used: false };
         assert!(self.grants.insert(ask.number, grant).is_none(), "asked twice as one statement");
     }
 
     /// C4: checks that a grant is used once, for exactly the statement that was submitted.
-    pub fn check_grant_use(&mut self, number: u64, digest: &BindingDigest, epoch: Epoch) {
+    pub fn check_grant_use(&mut self, number: u64, digest: &BindingDigest) {
         let grant = self.grants.get(&number).expect("it was asked for");
-        assert_eq!((&grant.digest, grant.epoch), (digest, epoch), "another statement's grant");
+        assert_eq!(&grant.digest, digest, "another statement's grant");
         assert!(!grant.used, "a grant is used once");
     }
 

@@ -187,8 +187,8 @@ impl World {
                 self.checks.on_approval_requested(&ask);
                 todo.asks.push(*ask);
             }
-            Effect::UseGrant { number, digest, epoch, .. } => {
-                self.checks.check_grant_use(number, &digest, epoch);
+            Effect::UseGrant { number, digest, .. } => {
+                self.checks.check_grant_use(number, &digest);
                 todo.uses.push(number);
             }
             Effect::CancelApproval { .. } => {
