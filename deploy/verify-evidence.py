@@ -96,6 +96,8 @@ FIELDS = {
     "quote": lambda r: r.read({1: "text", 2: "none", 3: "none blob", 4: "none hash number"}[r.byte()])[0],  # SQL text or its placeholder
     "none": lambda r: None, "pair": lambda r: r.read("text text"), "head": lambda r: r.read("text number hash"),
     "column": lambda r: r.read("text ?text byte"), "relation": lambda r: r.read("text text *column"), "role": lambda r: r.read("text byte ?time"),
+    "login": lambda r: r.read("text ?delegation")[0], "delegation": lambda r: r.read("text text text"),
+    "controls": lambda r: r.read("count count byte texts"),
 }
 FIELDS |= {f"*{kind}": lambda r, one=one: [one(r) for _ in range(r.number())] for kind, one in FIELDS.items()}
 FIELDS |= {f"?{kind}": lambda r, one=one: one(r) if r.byte() else None for kind, one in FIELDS.items()}
@@ -138,24 +140,19 @@ class Tree:
 
 def apart(data):
     """Splits a record into its hashed bytes, its content without SQL text and values, and the separately stored text and values."""
-    if data[0] != 4:
+    if data[0] != 1:
+        raise ValueError(f"a record has format version {data[0]}, but this script reads only version 1")
+    if data[1] != 0:
         return data, data, b""
-    end = 5 + int.from_bytes(data[1:5], "big")
+    end = 6 + int.from_bytes(data[2:6], "big")
     if data[end:] and sha256(data[end:]) != data[end - 32:end]:
         raise ValueError("a record's SQL text and values do not match their digest")
-    return data[:end], data[5:end - 32], data[end:]
+    return data[:end], data[:1] + data[6:end - 32], data[end:]
 
 def unproven(data, with_text):
     """Classifies a redacted record. Returns None if an export would not have redacted the record in this way."""
     _, kind, source, _, _ = (r := Reader(data)).read("byte byte text number time")
-    writer = source.split(":")[0] if source.startswith(("control-plane:", "lake:")) else "edge"
-    if (kind, writer, with_text) == (6, "edge", False):
-        profile = r.read("text blob blob")[2]
-        is_left_out = profile[0] == 2 and not any(detail for _, detail in repeated(profile, "byte *byte *relation *relation *text *pair")[5])
-        return "statement" if is_left_out and r.read("byte byte ?text byte")[3] in (1, 3) else None
-    if (kind, writer, with_text) == (10, "lake", False):
-        return "question" if r.read("text *text text text byte byte")[4:] in ([2, 1], [2, 3]) else None
-    if (kind, writer) == (8, "control-plane"):
+    if kind == 8 and source.startswith("control-plane:"):
         _, name, _, payload = r.read("number text text text")
         for part, fields, always in database.execute("SELECT part, fields, always FROM left_out WHERE kind = ?", [name]):
             rest = json.loads(payload) if part is None else json.loads(payload).get(part)
@@ -190,10 +187,13 @@ def take(index, data, leaf, beside, sources, settings, shapes):
     elif kind in shapes:
         table, (*fields, last) = shapes[kind][0], r.read(shapes[kind][1])
         insert(table, index, at, source, seq, in_period, *fields, quoted if table == "questions" and quoted is not None else last)
-        more = [("roles", *role) for role in r.read("*role")[0]] if table == "role_lists" else []
-        more += [("limited_roles", role) for role in r.read("number *text")[1]] if data[0] == 7 else []
-        for name, *row in [("session_controls", *r.read("count count count byte texts"))] if data[0] == 8 else more:
-            insert(name, index, *row)
+        if table == "role_lists":
+            limited, roles = r.read("*text *role")
+            database.executemany("INSERT INTO limited_roles VALUES (?, ?)", ((index, role) for role in limited))
+            database.executemany("INSERT INTO roles VALUES (?, ?, ?, ?)", ((index, *role) for role in roles))
+        epoch, controls = r.read("count ?controls") if table == "sessions_opened" else (None, None)
+        if controls:
+            insert("session_controls", index, epoch, *controls)
 
 def read_records(directory, setup, first, last, anchors):
     """Rebuilds the Merkle tree and compares its roots with the signed checkpoints."""

@@ -11,12 +11,9 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Code;
 use tonic::transport::Channel;
-use writ_audit::codec::RECORD_BYTES_MAX;
 use writ_audit::{
-    ChainHash, ChainState, ControlEvent, OMITTED_CONTENT_FIELD, Record, RecordBody, STREAMS_MAX,
-    stream_name,
+    ChainHash, ChainState, ControlEvent, NO_SALT, Record, RecordBody, STREAMS_MAX, stream_name,
 };
 use writ_control_core::{ActorName, Command, EventEnvelope, EventHash, fleet};
 use writ_model::EventSeq;
@@ -95,42 +92,16 @@ pub(crate) struct EventShipper {
     pub(crate) foreign_streams: BTreeMap<String, v1::ResumeReply>,
 }
 
-fn event_to_audit_record(source: &str, envelope: &EventEnvelope, payload: String) -> Record {
+fn event_to_audit_record(source: &str, envelope: &EventEnvelope) -> Record {
     let event = ControlEvent {
         event_seq: envelope.seq.0,
         kind: envelope.event.kind(),
         actor: envelope.actor.to_string(),
-        payload,
+        payload: envelope.payload_json().to_owned(),
         hash: envelope.hash().0,
     };
     let body = RecordBody::ControlEvent(event);
     Record { source: source.to_owned(), seq: envelope.seq.0, at: envelope.at, body }
-}
-
-/// Returns the placeholder payload for an event that is too large for a record. No part needs JSON
-/// escaping and their order is fixed. An event must always produce the same record, or the lake's
-/// hash chain would break.
-fn oversize_placeholder(envelope: &EventEnvelope) -> String {
-    let payload = envelope.payload_json().as_bytes();
-    let kind = envelope.event.kind();
-    let bytes = payload.len();
-    let sha256 = EventHash::digest(payload);
-    let id = envelope.event.approval_id().map(|id| format!(r#""id":"{id}","#)).unwrap_or_default();
-    format!(
-        r#"{{"type":"{kind}",{id}"{OMITTED_CONTENT_FIELD}":{{"bytes":{bytes},"sha256":"{sha256:?}"}}}}"#
-    )
-}
-
-/// Returns the canonical bytes of an event's record. Earlier versions logged events that are too
-/// large for the lake. These are recorded without their content, so that later events can still be
-/// shipped.
-fn encode_record(source: &str, envelope: &EventEnvelope) -> Vec<u8> {
-    let whole =
-        event_to_audit_record(source, envelope, envelope.payload_json().to_owned()).to_bytes();
-    if whole.len() <= RECORD_BYTES_MAX {
-        return whole;
-    }
-    event_to_audit_record(source, envelope, oversize_placeholder(envelope)).to_bytes()
 }
 
 fn frame_record(
@@ -138,7 +109,7 @@ fn frame_record(
     source: &str,
     envelope: &EventEnvelope,
 ) -> v1::FramedRecord {
-    let bytes = encode_record(source, envelope);
+    let bytes = event_to_audit_record(source, envelope).to_bytes(NO_SALT);
     let (seq, hash) = chain.append(&bytes);
     v1::FramedRecord { seq, record: bytes, chain: hash.0.to_vec() }
 }
@@ -242,13 +213,8 @@ impl EventShipper {
                 &self.connector.keys.current_key_set().current.config,
             );
             let kept = tokio::time::timeout(COMMIT_TIMEOUT, heads.store_head(head)).await;
-            match kept.map_err(|_| "the lake does not answer".to_owned())? {
-                // Older lakes do not support reading events back, and store no signed head.
-                Err(refused) if refused.code() != Code::Unimplemented => {
-                    return Err(refused.message().to_owned());
-                }
-                _ => {}
-            }
+            let kept = kept.map_err(|_| "the lake does not answer".to_owned())?;
+            kept.map_err(|refused| refused.message().to_owned())?;
         }
     }
 
@@ -275,11 +241,7 @@ impl EventShipper {
         for number in 1..=STREAMS_MAX {
             let source = stream_name(&own, number);
             let resume = v1::ResumeRequest { source: source.clone() };
-            let reply = match lake.resume(resume).await {
-                // Older lakes do not support a second stream.
-                Err(refused) if found && refused.code() == Code::PermissionDenied => break,
-                reply => reply.map_err(|e| e.message().to_owned())?.into_inner(),
-            };
+            let reply = lake.resume(resume).await.map_err(|e| e.message().to_owned())?.into_inner();
 
             if found {
                 // The stream after ours is empty, unless another copy of the log wrote to it.
@@ -355,7 +317,7 @@ mod tests {
 
     use super::*;
 
-    /// An event as an earlier version stored it, with a text of `bytes` bytes.
+    /// Returns an event with a text of `bytes` bytes.
     fn event_of_size(bytes: usize) -> EventEnvelope {
         let reason = "x".repeat(bytes);
         let zeros = "0".repeat(64);
@@ -379,19 +341,5 @@ mod tests {
         // Its actor and kind are short, and everything else of the record is of a fixed size.
         let envelope = event_of_size(EVENT_BYTES_MAX - 400);
         assert_eq!(shipped_event(&envelope).payload, envelope.payload_json());
-    }
-
-    #[test]
-    fn oversized_event_is_shipped_as_a_size_and_digest_placeholder() {
-        let envelope = event_of_size(RECORD_BYTES_MAX + 1);
-        let shipped = shipped_event(&envelope).payload;
-        let shipped: serde_json::Value = serde_json::from_str(&shipped).expect("json");
-        let payload = envelope.payload_json().as_bytes();
-        assert_eq!(shipped["id"], "apr-1");
-        assert_eq!(shipped[OMITTED_CONTENT_FIELD]["bytes"], payload.len());
-        assert_eq!(
-            shipped[OMITTED_CONTENT_FIELD]["sha256"],
-            format!("{:?}", EventHash::digest(payload))
-        );
     }
 }

@@ -205,8 +205,8 @@ pub(super) async fn connect(
 pub(super) async fn query_read_restriction(
     client: &tokio_postgres::Client,
 ) -> Result<Option<String>> {
-    let mut answer = run_query(client, "SELECT session_scope()").await?;
-    Ok(answer.rows.pop().and_then(|mut row| row.pop()).flatten())
+    let mut rows = run_query(client, "SELECT session_scope()").await?.rows;
+    Ok(rows.pop().and_then(|mut row| row.pop()).flatten())
 }
 
 /// Connects like [`connect`], and prints a note if the session sees only some records, so that an

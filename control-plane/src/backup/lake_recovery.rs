@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio_stream::StreamExt;
 use tonic::transport::Channel;
-use tonic::{Code, Status, Streaming};
+use tonic::{Status, Streaming};
 use writ_audit::{Record, RecordBody, STREAMS_MAX, stream_name};
 use writ_control_core::{ChainLinks, EventHash, RecordedEvent};
 use writ_model::{Epoch, EventSeq};
@@ -54,7 +54,7 @@ pub(super) struct LogEnd {
 /// The reason why recovery from a stream stopped.
 #[derive(Debug)]
 enum RecoveryStop {
-    /// The event with this number belongs to another log, or its content was omitted.
+    /// The event with this number belongs to another log.
     Foreign(u64),
     /// The lake did not return the events.
     Lake(String),
@@ -64,12 +64,7 @@ enum RecoveryStop {
 
 impl From<Status> for RecoveryStop {
     fn from(status: Status) -> Self {
-        Self::Lake(match status.code() {
-            Code::Unimplemented => {
-                "this version of the lake does not support reading events back".to_owned()
-            }
-            _ => status.message().to_owned(),
-        })
+        Self::Lake(status.message().to_owned())
     }
 }
 

@@ -36,7 +36,10 @@ impl Held {
 
     /// Appends a record that no node shipped.
     pub(crate) fn add(&mut self, record: Record) {
-        self.chains.entry(record.source.clone()).or_default().append(&record.to_bytes());
+        self.chains
+            .entry(record.source.clone())
+            .or_default()
+            .append(&record.to_bytes(writ_audit::NO_SALT));
         self.records.push(record);
     }
 
@@ -45,7 +48,7 @@ impl Held {
         let Some(last) = self.records.pop() else { return };
         let mut chain = ChainState::default();
         for record in self.records.iter().filter(|record| record.source == last.source) {
-            chain.append(&record.to_bytes());
+            chain.append(&record.to_bytes(writ_audit::NO_SALT));
         }
         self.chains.insert(last.source, chain);
     }
@@ -135,8 +138,11 @@ impl ControlLogService for Lake {
         let held = self.0.lock();
         let head = held.heads.get(&source).cloned();
         let later = held.records.iter().filter(|r| r.source == source && r.seq > after);
-        let record =
-            |r: &Record| v1::FramedRecord { seq: r.seq, record: r.to_bytes(), chain: Vec::new() };
+        let record = |r: &Record| v1::FramedRecord {
+            seq: r.seq,
+            record: r.to_bytes(writ_audit::NO_SALT),
+            chain: Vec::new(),
+        };
         // One at a time: what was signed may end within a reply, or not.
         let mut replies = vec![Ok(v1::ReadBackReply { head, records: Vec::new() })];
         let one = |r| Ok(v1::ReadBackReply { head: None, records: vec![record(r)] });

@@ -10,6 +10,8 @@ use writ_model::{
     SessionId, StatementId, StatementKind, Tag, Timestamp,
 };
 
+use crate::record::RECORD_VERSION;
+
 /// The maximum size of a record, in bytes. If a record would be larger, the source must record a
 /// digest of the SQL instead.
 pub const RECORD_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -24,7 +26,9 @@ pub enum DecodeError {
     #[error("{0} unexpected bytes follow the end of the record")]
     Trailing(usize),
     /// The format version is unknown.
-    #[error("unknown record format version {0}; use a newer `writ`")]
+    #[error(
+        "the record has format version {0}, but this `writ` reads only version {RECORD_VERSION}; use the `writ` that wrote it"
+    )]
     Version(u8),
     /// A tag is unknown.
     #[error("{tag} is not a known `{item}`; the bytes are damaged or from a newer `writ`")]
@@ -45,7 +49,7 @@ pub enum DecodeError {
     Identifier(String),
     /// A record and its detachable section do not match. The string describes the mismatch.
     #[error("the record {0}; its bytes were altered")]
-    Apart(&'static str),
+    Detachable(&'static str),
     /// The record is larger than [`RECORD_BYTES_MAX`].
     #[error("the record is too large: {0} bytes, and the limit is {RECORD_BYTES_MAX}")]
     TooLarge(usize),
@@ -324,35 +328,6 @@ macro_rules! wire_struct {
             }
         }
     };
-    // For a struct that ends its record. The optional fields are left out if all of them have their default values.
-    ($name:ident { $($field:ident),* $(,)? } optional { $($optional:ident),* }) => {
-        impl $crate::codec::CanonicalCodec for $name {
-            fn put(&self, out: &mut Vec<u8>) {
-                let Self { $($field,)* $($optional),* } = self;
-                $( $crate::codec::CanonicalCodec::put($field, out); )*
-                if !($($crate::codec::is_default($optional))&&*) {
-                    $( $crate::codec::CanonicalCodec::put($optional, out); )*
-                }
-            }
-            fn take(
-                reader: &mut $crate::codec::CanonicalReader<'_>,
-            ) -> Result<Self, $crate::codec::DecodeError> {
-                $( let $field = $crate::codec::CanonicalCodec::take(reader)?; )*
-
-                // Encoded defaults are zeros. They are not canonical, so they stay unread and the caller rejects them.
-                if reader.remaining_bytes().iter().all(|byte| *byte == 0) {
-                    return Ok(Self { $($field,)* $($optional: Default::default()),* });
-                }
-
-                $( let $optional = $crate::codec::CanonicalCodec::take(reader)?; )*
-                Ok(Self { $($field,)* $($optional),* })
-            }
-        }
-    };
-}
-
-pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
-    *value == T::default()
 }
 
 /// Encodes a fieldless enum as one byte.

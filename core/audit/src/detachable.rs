@@ -1,37 +1,39 @@
-//! Record format version 4, which stores SQL, bind values and the digests of disclosed values in a detachable section.
+//! The detachable section, in which a record stores SQL, bind values and the digests of disclosed values.
 //!
 //! Hashes cover a salted digest of that section instead of its content. The section can therefore
 //! be omitted from an export, or erased, and every proof still holds for the rest of the record.
 //! Without the salt, the digest reveals nothing about the content.
 //!
 //! ```text
-//! 4 | length | record without SQL and values, in an earlier version | digest || salt | SQL, values
-//!            |<-------------------------- length --------------------------->||
-//!   the hashed part ends here -----------------------------------------------'
+//! version | 0 | length | record without SQL and values | digest || salt | SQL, values
+//!                      |<--------------- length -------------->||
+//!   the hashed part ends here ---------------------------------'
 //! ```
 
 use crate::chain::sha256;
 use crate::codec::{CanonicalCodec, CanonicalReader, DecodeError};
 use crate::disclosure::DisclosedValues;
-use crate::record::{BindValues, Record, RecordBody, TextValue};
+use crate::encoding::tag;
+use crate::record::{BindValues, RECORD_VERSION, Record, RecordBody, TextValue};
 
-/// The record format version that has a detachable section.
-pub const DETACHABLE_VERSION: u8 = 4;
 /// The length of a salt, in bytes.
 pub const SALT_BYTES: usize = 16;
 
-/// The length of the header: one byte for the version and four for the length.
-pub(crate) const DETACHABLE_HEADER_BYTES: usize = 5;
+/// The length of the header: the version, the tag, and four bytes for the length.
+const DETACHABLE_HEADER_BYTES: usize = 6;
 pub(crate) const DIGEST_BYTES: usize = 32;
 
 /// A salt that prevents guessing the detachable section from its digest. Each record needs a new
 /// one from a secure random source.
 pub type Salt = [u8; SALT_BYTES];
 
-/// Returns the offset at which the hashed part ends, or `None` if this is not a well-formed version
-/// 4 record.
+/// The salt for a record that has no SQL or values, and so no detachable section.
+pub const NO_SALT: Salt = [0; SALT_BYTES];
+
+/// Returns the offset at which the hashed part ends, or `None` if the record was written without a
+/// detachable section or is malformed.
 fn hashed_part_end(bytes: &[u8]) -> Option<usize> {
-    let (&DETACHABLE_VERSION, rest) = bytes.split_first()? else { return None };
+    let [RECORD_VERSION, tag::DETACHABLE, rest @ ..] = bytes else { return None };
     let length = usize::try_from(u32::from_be_bytes(*rest.first_chunk()?)).ok()?;
     let end = length.checked_add(DETACHABLE_HEADER_BYTES)?;
     (length > DIGEST_BYTES && end <= bytes.len()).then_some(end)
@@ -64,43 +66,51 @@ pub(crate) fn is_detachable_digest_valid(bytes: &[u8]) -> bool {
     beside.is_empty() || hashed_part(bytes).last_chunk() == Some(&sha256(&[beside]))
 }
 
-/// Decodes a version 4 record.
+/// Appends `record`, with its `content` in the detachable section.
+pub(crate) fn encode(record: &Record, content: &DetachableContent, salt: Salt, out: &mut Vec<u8>) {
+    let mut section = salt.to_vec();
+    content.encode_content(&mut section);
+
+    let start = begin_detachable_record(out);
+    record.without_detachable().put_fields(out);
+    patch_hashed_length(start, out);
+
+    out.extend_from_slice(&sha256(&[&section]));
+    out.extend_from_slice(&section);
+}
+
+/// Decodes a record that was written with a detachable section.
 pub(crate) fn decode(bytes: &[u8]) -> Result<Record, DecodeError> {
     let end = hashed_part_end(bytes).ok_or(DecodeError::Truncated("record"))?;
-    let (inside, beside) = bytes.split_at_checked(end).ok_or(DecodeError::Truncated("record"))?;
-    let inside = inside.get(DETACHABLE_HEADER_BYTES..).unwrap_or_default();
-    let inside = inside.len().checked_sub(DIGEST_BYTES).and_then(|end| inside.get(..end));
-    let inside = inside.filter(|inside| inside.first() != Some(&DETACHABLE_VERSION));
-    let mut record = Record::decode(inside.ok_or(DecodeError::Truncated("record"))?)?;
+    let fields = bytes.get(DETACHABLE_HEADER_BYTES..end - DIGEST_BYTES).unwrap_or_default();
+    let section = bytes.get(end..).unwrap_or_default();
 
-    let quotes = DetachableContent::from_record(&record)
-        .ok_or(DecodeError::Apart("is of a kind that cannot have a detachable section"))?;
-    if !quotes.is_empty() {
-        return Err(DecodeError::Apart("has SQL or values outside its detachable section"));
-    }
+    let mut record = Record::from_hashed_fields(fields)?;
+    let placeholders = DetachableContent::from_record(&record)
+        .ok_or(DecodeError::Detachable("is of a kind that cannot have a detachable section"))?;
 
-    if beside.is_empty() {
+    if section.is_empty() {
         return Ok(record);
     }
     if !is_detachable_digest_valid(bytes) {
-        return Err(DecodeError::Apart("does not match the digest of its SQL and values"));
+        return Err(DecodeError::Detachable("does not match the digest of its SQL and values"));
     }
 
-    let mut reader = CanonicalReader::new(beside);
+    let mut reader = CanonicalReader::new(section);
     reader.read_array::<SALT_BYTES>("salt")?;
-    let quotes = quotes.decode_same_kind(&mut reader)?;
+    let content = placeholders.decode_same_kind(&mut reader)?;
     reader.expect_end_of_input()?;
 
     // Each value has exactly one encoding.
-    if quotes.is_empty() || !quotes.restore_into(&mut record) {
-        return Err(DecodeError::Apart("has the SQL and values of another record"));
+    if content.is_empty() || !content.restore_into(&mut record) {
+        return Err(DecodeError::Detachable("has the SQL and values of another record"));
     }
     Ok(record)
 }
 
 /// The content of the detachable section.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum DetachableContent {
+pub(crate) enum DetachableContent {
     /// The SQL and values that a client sent.
     Statement {
         text: TextValue,
@@ -112,6 +122,11 @@ enum DetachableContent {
 }
 
 impl DetachableContent {
+    /// Returns the content of `record`, or `None` if it has nothing to detach.
+    pub(crate) fn present_in(record: &Record) -> Option<Self> {
+        Self::from_record(record).filter(|content| !content.is_empty())
+    }
+
     /// Copies the detachable content from `record`. Returns `None` for record kinds that have none.
     fn from_record(record: &Record) -> Option<Self> {
         match &record.body {
@@ -217,39 +232,20 @@ impl Record {
         left.into_iter().for_each(|left| left.overwrite_record_fields(&mut record));
         record
     }
-
-    /// Returns the canonical bytes, with SQL and values in a detachable section. A record that has
-    /// neither is encoded in its earlier version.
-    #[must_use]
-    pub fn to_detachable_bytes(&self, salt: Salt) -> Vec<u8> {
-        let Some(quotes) = DetachableContent::from_record(self).filter(|quotes| !quotes.is_empty())
-        else {
-            return self.to_bytes();
-        };
-        let mut beside = salt.to_vec();
-        quotes.encode_content(&mut beside);
-        let mut out = Vec::with_capacity(512);
-        let whole = begin_detachable_record(&mut out);
-        self.without_detachable().encode(&mut out);
-        patch_hashed_length(whole, &mut out);
-        out.extend_from_slice(&sha256(&[&beside]));
-        out.extend_from_slice(&beside);
-        out
-    }
 }
 
-/// Starts a version 4 record in `out` and returns its offset. Call [`patch_hashed_length`] just before appending
-/// the digest.
+/// Starts a record with a detachable section in `out`, and returns its offset. Call
+/// [`patch_hashed_length`] just before appending the digest.
 pub(crate) fn begin_detachable_record(out: &mut Vec<u8>) -> usize {
     let at = out.len();
-    out.extend_from_slice(&[DETACHABLE_VERSION, 0, 0, 0, 0]);
+    out.extend_from_slice(&[RECORD_VERSION, tag::DETACHABLE, 0, 0, 0, 0]);
     at
 }
 
 pub(crate) fn patch_hashed_length(begun: usize, out: &mut [u8]) {
     let length = u32::try_from(out.len() - begun - DETACHABLE_HEADER_BYTES + DIGEST_BYTES)
         .unwrap_or(u32::MAX);
-    if let Some(place) = out.get_mut(begun + 1..begun + DETACHABLE_HEADER_BYTES) {
+    if let Some(place) = out.get_mut(begun + 2..begun + DETACHABLE_HEADER_BYTES) {
         place.copy_from_slice(&length.to_be_bytes());
     }
 }
@@ -257,20 +253,21 @@ pub(crate) fn patch_hashed_length(begun: usize, out: &mut [u8]) {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use writ_model::Timestamp;
 
     use super::*;
     use crate::chain::{ChainState, ChainedRecordRef};
-    use crate::fixtures::arb_record;
+    use crate::fixtures::{arb_record, intent};
     use crate::merkle;
 
     proptest! {
         #[test]
         fn stripping_the_detachable_section_keeps_chain_hash_and_merkle_leaf(record in arb_record(), salt in any::<Salt>()) {
-            let bytes = record.to_detachable_bytes(salt);
+            let bytes = record.to_bytes(salt);
             prop_assert_eq!(Record::decode(&bytes), Ok(record.clone()));
             let left = record.without_detachable();
             let Some(bare) = strip_detachable_section(&bytes) else {
-                prop_assert_eq!(&bytes, &record.to_bytes());
+                prop_assert_eq!(left, record, "only a record with nothing to erase has no section");
                 return Ok(());
             };
             prop_assert!(is_detachable_stripped(bare) && !is_detachable_stripped(&bytes));
@@ -281,7 +278,7 @@ mod tests {
                 let framed = ChainedRecordRef { seq, bytes, chain };
                 prop_assert!(ChainState::default().verify_and_advance(framed).is_ok());
             }
-            let again = record.to_detachable_bytes(salt.map(|byte| byte ^ 1));
+            let again = record.to_bytes(salt.map(|byte| byte ^ 1));
             prop_assert_ne!(merkle::leaf_hash(&again), merkle::leaf_hash(&bytes), "the digest has the salt in it");
         }
 
@@ -289,14 +286,14 @@ mod tests {
         fn a_flipped_bit_or_trailing_byte_in_a_detachable_record_is_rejected(
             record in arb_record(), salt in any::<Salt>(), place in any::<prop::sample::Index>(), bit in 0_u32..8,
         ) {
-            let bytes = record.to_detachable_bytes(salt);
+            let bytes = record.to_bytes(salt);
             let (seq, chain) = ChainState::default().append(&bytes);
             let mut flipped = bytes.clone();
             let at = place.index(bytes.len());
             flipped[at] ^= 1 << bit;
             let altered = ChainedRecordRef { seq, bytes: &flipped, chain };
             prop_assert!(ChainState::default().verify_and_advance(altered).is_err(), "byte {}", at);
-            if is_version_4(&bytes) && is_version_4(&flipped) {
+            if hashed_part_end(&bytes).is_some() && hashed_part_end(&flipped).is_some() {
                 prop_assert!(Record::decode(&flipped).is_err() || at < hashed_part(&bytes).len());
             }
             let mut longer = bytes.clone();
@@ -305,7 +302,15 @@ mod tests {
         }
     }
 
-    fn is_version_4(bytes: &[u8]) -> bool {
-        bytes.first() == Some(&DETACHABLE_VERSION)
+    #[test]
+    fn sql_outside_the_detachable_section_is_rejected() {
+        let body =
+            RecordBody::Intent(intent(TextValue::Clear("SELECT 1".into()), BindValues::None));
+        let record = Record { source: "edge-1".into(), seq: 1, at: Timestamp(2), body };
+
+        let mut bytes = vec![RECORD_VERSION];
+        record.put_fields(&mut bytes);
+
+        assert!(matches!(Record::decode(&bytes), Err(DecodeError::Detachable(_))));
     }
 }

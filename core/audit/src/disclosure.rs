@@ -17,7 +17,7 @@ use crate::codec::{
 use crate::detachable::{self, DIGEST_BYTES, Salt};
 use crate::encoding::{put_header, tag};
 use crate::hot_path::{EncodedSession, RecordHeader};
-use crate::record::{DISCLOSURE_VERSION, SessionProfile};
+use crate::record::SessionProfile;
 
 /// The keyed digest of one value. Its text form has 16 hexadecimal digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -204,7 +204,7 @@ pub struct DisclosureRef<'a> {
     pub possible: Option<PossibleDisclosure>,
 }
 
-/// Appends a disclosure record, with the same bytes as [`crate::Record::to_detachable_bytes`].
+/// Appends a disclosure record, with the same bytes as [`crate::Record::encode`].
 pub fn encode_disclosure(
     header: RecordHeader<'_>,
     disclosure: &DisclosureRef<'_>,
@@ -214,7 +214,7 @@ pub fn encode_disclosure(
     let DisclosureRef { statement, session, source, digests, possible } = *disclosure;
 
     let begun = detachable::begin_detachable_record(out);
-    put_header(DISCLOSURE_VERSION, tag::DISCLOSURE, header.source, header.seq, header.at, out);
+    put_header(tag::DISCLOSURE, header.source, header.seq, header.at, out);
     put_blob(statement.as_bytes(), out);
     out.extend_from_slice(session.profile_bytes());
     out.extend_from_slice(&source.0);
@@ -285,7 +285,7 @@ mod tests {
             encode_disclosure(header, &borrowed, salt, &mut bytes);
             let body = RecordBody::Disclosure(disclosure.clone());
             let record = Record { source: "edge-1".to_owned(), seq: 7, at: Timestamp(9), body };
-            prop_assert_eq!(&bytes[1..], record.to_detachable_bytes(salt));
+            prop_assert_eq!(&bytes[1..], record.to_bytes(salt));
         }
     }
 }

@@ -1,4 +1,7 @@
 //! The canonical encoding of each record kind, field by field.
+//!
+//! A record is `version | kind | source | seq | time | body`. A record that has SQL or values also
+//! has a [detachable section](crate::detachable).
 
 use writ_model::Timestamp;
 
@@ -7,8 +10,7 @@ use crate::codec::{
     CanonicalCodec, CanonicalReader, DecodeError, RECORD_BYTES_MAX, put_blob, put_list, put_varint,
     take_list, wire_enum, wire_lists, wire_struct,
 };
-use crate::detachable;
-use crate::detachable::DETACHABLE_VERSION;
+use crate::detachable::{self, DetachableContent, Salt};
 use crate::record::*;
 
 wire_enum!(DecisionKind "decision" { Allow = 1, Mask = 2, Hold = 3, Deny = 4 });
@@ -33,7 +35,16 @@ wire_struct!(StatementProfile {
     masked_columns,
     rewritten,
 });
-wire_struct!(Outcome { statement, sqlstate, rows, bytes_out, duration_us, cancelled, command_tag } optional { rows_changed });
+wire_struct!(Outcome {
+    statement,
+    sqlstate,
+    rows,
+    bytes_out,
+    duration_us,
+    cancelled,
+    command_tag,
+    rows_changed,
+});
 wire_struct!(SessionClosed { session, reason, statements, duration_us });
 wire_struct!(ConnectionRefused { client_address, user, database, sqlstate, reason });
 wire_struct!(SourceStarted { version, environment, was_clean_shutdown });
@@ -58,107 +69,19 @@ wire_struct!(SessionControls {
     login_methods
 });
 wire_struct!(LoginRole { name, superuser, valid_until });
-
-impl CanonicalCodec for ServerRoles {
-    fn put(&self, out: &mut Vec<u8>) {
-        let Self { target, main_login, limited_roles, roles, omitted_count } = self;
-        target.put(out);
-        main_login.put(out);
-        roles.put(out);
-        omitted_count.put(out);
-        if !limited_roles.is_empty() {
-            limited_roles.put(out);
-        }
-    }
-    fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self {
-            target: CanonicalCodec::take(reader)?,
-            main_login: CanonicalCodec::take(reader)?,
-            roles: CanonicalCodec::take(reader)?,
-            omitted_count: CanonicalCodec::take(reader)?,
-            limited_roles: Vec::new(),
-        })
-    }
-}
-
-impl SessionProfile {
-    /// Appends the fields that every version has.
-    fn encode_common_fields(&self, out: &mut Vec<u8>) {
-        let Self {
-            session,
-            principal,
-            on_behalf_of,
-            client_address,
-            application_name,
-            database,
-            environment,
-            database_role,
-            delegation: _,
-        } = self;
-        session.put(out);
-        principal.put(out);
-        on_behalf_of.put(out);
-        client_address.put(out);
-        application_name.put(out);
-        database.put(out);
-        environment.put(out);
-        database_role.put(out);
-    }
-
-    fn decode_common_fields(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self {
-            session: CanonicalCodec::take(reader)?,
-            principal: CanonicalCodec::take(reader)?,
-            on_behalf_of: CanonicalCodec::take(reader)?,
-            client_address: CanonicalCodec::take(reader)?,
-            application_name: CanonicalCodec::take(reader)?,
-            database: CanonicalCodec::take(reader)?,
-            environment: CanonicalCodec::take(reader)?,
-            database_role: CanonicalCodec::take(reader)?,
-            delegation: None,
-        })
-    }
-}
-
-/// The encoding inside an intent, where a length prefix ends the profile.
-impl CanonicalCodec for SessionProfile {
-    fn put(&self, out: &mut Vec<u8>) {
-        self.encode_common_fields(out);
-        self.delegation.iter().for_each(|delegation| delegation.put(out));
-    }
-    fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
-        let common = Self::decode_common_fields(reader)?;
-        let delegation =
-            (!reader.remaining_bytes().is_empty()).then(|| CanonicalCodec::take(reader));
-        Ok(Self { delegation: delegation.transpose()?, ..common })
-    }
-}
-
-impl CanonicalCodec for SessionOpened {
-    fn put(&self, out: &mut Vec<u8>) {
-        let Self { session, authentication, tls, epoch, controls } = self;
-        session.encode_common_fields(out);
-        authentication.put(out);
-        tls.put(out);
-        epoch.put(out);
-        match controls {
-            None => session.delegation.iter().for_each(|delegation| delegation.put(out)),
-            Some(controls) => {
-                controls.put(out);
-                session.delegation.put(out);
-            }
-        }
-    }
-    fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self {
-            controls: None,
-            session: SessionProfile::decode_common_fields(reader)?,
-            authentication: CanonicalCodec::take(reader)?,
-            tls: CanonicalCodec::take(reader)?,
-            epoch: CanonicalCodec::take(reader)?,
-        })
-    }
-}
+wire_struct!(ServerRoles { target, main_login, limited_roles, roles, omitted_count });
+wire_struct!(SessionProfile {
+    session,
+    principal,
+    on_behalf_of,
+    client_address,
+    application_name,
+    database,
+    environment,
+    database_role,
+    delegation,
+});
+wire_struct!(SessionOpened { session, authentication, tls, epoch, controls });
 
 /// The tag of [`TextValue::Clear`].
 pub(crate) const CLEAR_TEXT_TAG: u8 = 1;
@@ -264,7 +187,7 @@ impl CanonicalCodec for Intent {
     fn put(&self, out: &mut Vec<u8>) {
         let Self { statement, session, profile, protocol, effect, approval, binds, inputs } = self;
         // The two profiles are length-prefixed so that an edge can splice in bytes that it encoded
-        // once (`intent::encode_intent`).
+        // once (`hot_path::encode_intent`).
         statement.put(out);
         let mut blob = Vec::new();
         session.put(&mut blob);
@@ -276,7 +199,7 @@ impl CanonicalCodec for Intent {
         effect.put(out);
         approval.put(out);
         binds.put(out);
-        inputs.iter().for_each(|inputs| inputs.put(out));
+        inputs.put(out);
     }
     fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
         Ok(Self {
@@ -287,13 +210,15 @@ impl CanonicalCodec for Intent {
             effect: CanonicalCodec::take(reader)?,
             approval: CanonicalCodec::take(reader)?,
             binds: CanonicalCodec::take(reader)?,
-            inputs: None,
+            inputs: CanonicalCodec::take(reader)?,
         })
     }
 }
 
 /// The tags of record kinds in canonical bytes.
 pub(crate) mod tag {
+    /// Marks a record that has a detachable section. Its kind follows the length.
+    pub(crate) const DETACHABLE: u8 = 0;
     pub(crate) const SOURCE_STARTED: u8 = 1;
     pub(crate) const GAP: u8 = 2;
     pub(crate) const SESSION_OPENED: u8 = 3;
@@ -310,31 +235,64 @@ pub(crate) mod tag {
     pub(crate) const DISCLOSURE: u8 = 14;
 }
 
-/// Appends the header that every record starts with.
-pub(crate) fn put_header(
-    version: u8,
-    kind: u8,
-    source: &str,
-    seq: u64,
-    at: Timestamp,
-    out: &mut Vec<u8>,
-) {
-    out.push(version);
+/// Appends the fields that precede every record's body.
+pub(crate) fn put_header(kind: u8, source: &str, seq: u64, at: Timestamp, out: &mut Vec<u8>) {
     out.push(kind);
     put_blob(source.as_bytes(), out);
     put_varint(seq, out);
     at.put(out);
 }
 
+/// Checks the version of an encoded record. Nothing else about a record of another version can be
+/// checked, not even its hash.
+pub fn check_record_version(bytes: &[u8]) -> Result<(), DecodeError> {
+    match bytes.first() {
+        Some(&RECORD_VERSION) => Ok(()),
+        Some(&version) => Err(DecodeError::Version(version)),
+        None => Err(DecodeError::Truncated("version")),
+    }
+}
+
 impl Record {
-    /// Appends the canonical bytes to `out`.
-    pub fn encode(&self, out: &mut Vec<u8>) {
-        let header = |kind, out: &mut Vec<u8>| {
-            put_header(self.body.min_format_version(), kind, &self.source, self.seq, self.at, out);
-        };
+    /// Appends the canonical bytes to `out`. `salt` is used only if the record has SQL or values.
+    pub fn encode(&self, salt: Salt, out: &mut Vec<u8>) {
+        match DetachableContent::present_in(self) {
+            Some(content) => detachable::encode(self, &content, salt, out),
+            None => {
+                out.push(RECORD_VERSION);
+                self.put_fields(out);
+            }
+        }
+    }
+
+    /// Returns the canonical bytes, as [`Record::encode`] writes them.
+    #[must_use]
+    pub fn to_bytes(&self, salt: Salt) -> Vec<u8> {
+        let mut out = Vec::with_capacity(256);
+        self.encode(salt, &mut out);
+        out
+    }
+
+    /// Decodes canonical bytes. Accepts only what [`Record::encode`] writes, with or without its
+    /// detachable section.
+    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        if bytes.len() > RECORD_BYTES_MAX {
+            return Err(DecodeError::TooLarge(bytes.len()));
+        }
+        check_record_version(bytes)?;
+
+        let fields = bytes.get(1..).unwrap_or_default();
+        if fields.first() == Some(&tag::DETACHABLE) {
+            return detachable::decode(bytes);
+        }
+        Self::from_hashed_fields(fields)
+    }
+
+    /// Appends the header and the body.
+    pub(crate) fn put_fields(&self, out: &mut Vec<u8>) {
         macro_rules! put {
             ($kind:ident, $body:expr) => {{
-                header(tag::$kind, out);
+                put_header(tag::$kind, &self.source, self.seq, self.at, out);
                 $body.put(out);
             }};
         }
@@ -357,60 +315,24 @@ impl Record {
         }
     }
 
-    /// Returns the canonical bytes.
-    #[must_use]
-    pub fn to_bytes(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(256);
-        self.encode(&mut out);
-        out
-    }
-
-    /// Decodes canonical bytes. Rejects any input that [`Record::encode`] would not have written.
-    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        if bytes.len() > RECORD_BYTES_MAX {
-            return Err(DecodeError::TooLarge(bytes.len()));
-        }
-
-        let mut reader = CanonicalReader::new(bytes);
-        let version = reader.read_byte("version")?;
-        if !(1..=RECORD_VERSION).contains(&version) {
-            return Err(DecodeError::Version(version));
-        }
-        if version == DETACHABLE_VERSION {
-            return detachable::decode(bytes);
-        }
-
+    /// Decodes the header and the body. They must have no SQL or values, because those could never
+    /// be erased.
+    pub(crate) fn from_hashed_fields(fields: &[u8]) -> Result<Self, DecodeError> {
+        let mut reader = CanonicalReader::new(fields);
         let kind = reader.read_byte("record kind")?;
         let source = String::take(&mut reader)?;
         let seq = reader.read_varint()?;
         let at = Timestamp::take(&mut reader)?;
-        let mut body = decode_body(kind, &mut reader)?;
-
-        // The version says whether the optional last field is present.
-        match (&mut body, version) {
-            (RecordBody::Intent(intent), FACTS_VERSION | DELEGATED_INPUTS_VERSION) => {
-                intent.inputs = Some(CanonicalCodec::take(&mut reader)?);
-            }
-            (RecordBody::SessionOpened(opened), DELEGATION_VERSION) => {
-                opened.session.delegation = Some(CanonicalCodec::take(&mut reader)?);
-            }
-            (RecordBody::SessionOpened(opened), SESSION_CONTROLS_VERSION) => {
-                opened.controls = Some(CanonicalCodec::take(&mut reader)?);
-                opened.session.delegation = CanonicalCodec::take(&mut reader)?;
-            }
-            (RecordBody::ServerRoles(list), LIMITED_ROLES_VERSION) => {
-                list.limited_roles = CanonicalCodec::take(&mut reader)?;
-            }
-            _ => {}
-        }
-
-        if version != body.min_format_version() {
-            // Each value has exactly one encoding.
-            return Err(DecodeError::Tag { item: "version of this kind", tag: u64::from(version) });
-        }
+        let body = decode_body(kind, &mut reader)?;
         reader.expect_end_of_input()?;
 
-        Ok(Self { source, seq, at, body })
+        let record = Self { source, seq, at, body };
+        if DetachableContent::present_in(&record).is_some() {
+            return Err(DecodeError::Detachable(
+                "has SQL or values outside its detachable section",
+            ));
+        }
+        Ok(record)
     }
 }
 

@@ -65,10 +65,8 @@ pub struct ErasureOrder {
     /// The lake's record count when the order was made. The order covers no later record.
     pub records: u64,
     /// The filter that selects the records.
-    #[serde(rename = "of")]
     pub filter: ErasureFilter,
     /// The number of selected records that had text or values to erase at that time.
-    #[serde(rename = "found")]
     pub erasable_count: u64,
     /// The reason given for the erasure.
     pub reason: String,

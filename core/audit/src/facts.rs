@@ -38,15 +38,12 @@ pub struct RecordedFacts {
     /// The extent of the existing rows that the changes affect.
     pub extent: WriteExtent,
     /// The estimated number of rows that foreign key cascades change for each changed row, unless they are measured.
-    #[serde(rename = "along")]
     pub cascade_rows: u32,
     /// True if rows may be changed that no command tag counts.
     pub uncounted_changes: bool,
     /// True if the changed rows cannot be counted before they commit, or cannot be rolled back.
-    #[serde(default, skip_serializing_if = "crate::codec::is_default")]
     pub unmeasurable: bool,
     /// True if a value is stored in a masked column by which an index orders rows.
-    #[serde(default, skip_serializing_if = "crate::codec::is_default")]
     pub probes_index_order: bool,
     /// The possible effects on the session.
     pub session: Vec<SessionEffect>,
@@ -119,11 +116,13 @@ wire_struct!(RecordedFacts {
     extent,
     cascade_rows,
     uncounted_changes,
+    unmeasurable,
+    probes_index_order,
     session,
     defines,
     defined_kinds,
     defined_schemas,
-} optional { unmeasurable, probes_index_order });
+});
 wire_struct!(DecisionInputs {
     facts,
     at,

@@ -111,7 +111,7 @@ fn server() -> ServerDatabase {
     }
 }
 
-pub(crate) fn server_sessions(server_count: Option<u64>, is_last: bool) -> ServerSessions {
+fn server_sessions(server_count: Option<u64>, is_last: bool) -> ServerSessions {
     ServerSessions {
         database: server(),
         server_count,
@@ -123,7 +123,7 @@ pub(crate) fn server_sessions(server_count: Option<u64>, is_last: bool) -> Serve
     }
 }
 
-pub(crate) fn server_roles(names: Vec<String>) -> ServerRoles {
+fn server_roles(names: Vec<String>) -> ServerRoles {
     let role = |name: String| {
         let valid_until = (name.len() > 3).then_some(Timestamp(9));
         LoginRole { superuser: name.is_empty(), name, valid_until }
@@ -163,18 +163,21 @@ fn arb_bind_values() -> impl Strategy<Value = BindValues> {
 }
 
 fn arb_outcome() -> impl Strategy<Value = Outcome> {
-    (any::<[u64; 3]>(), proptest::option::of("[0-9A-Z]{5}"), any::<bool>(), ".*").prop_map(
-        |([rows, bytes_out, duration_us], sqlstate, cancelled, command_tag)| Outcome {
-            statement: "st-1".parse().expect("id"),
-            sqlstate,
-            rows,
-            bytes_out,
-            duration_us,
-            cancelled,
-            command_tag,
-            rows_changed: String::new(),
-        },
-    )
+    (any::<[u64; 3]>(), proptest::option::of("[0-9A-Z]{5}"), any::<bool>(), any::<[String; 2]>())
+        .prop_map(
+            |([rows, bytes_out, duration_us], sqlstate, cancelled, [command_tag, rows_changed])| {
+                Outcome {
+                    statement: "st-1".parse().expect("id"),
+                    sqlstate,
+                    rows,
+                    bytes_out,
+                    duration_us,
+                    cancelled,
+                    command_tag,
+                    rows_changed,
+                }
+            },
+        )
 }
 
 fn arb_session() -> impl Strategy<Value = SessionProfile> {
@@ -218,7 +221,15 @@ fn arb_body() -> impl Strategy<Value = RecordBody> {
                 ..intent(TextValue::Redacted, BindValues::None)
             })
         }),
-        proptest::collection::vec(".*", 0..3).prop_map(|defines| RecordBody::Facts(facts(defines))),
+        (proptest::collection::vec(".*", 0..3), any::<[bool; 2]>()).prop_map(
+            |(defines, [unmeasurable, probes_index_order])| {
+                RecordBody::Facts(RecordedFacts {
+                    unmeasurable,
+                    probes_index_order,
+                    ..facts(defines)
+                })
+            }
+        ),
         (any::<Option<u64>>(), any::<bool>()).prop_map(|(counted, is_last)| {
             RecordBody::ServerSessions(server_sessions(counted, is_last))
         }),
@@ -255,19 +266,23 @@ fn arb_body() -> impl Strategy<Value = RecordBody> {
         (any::<Option<u32>>(), any::<Option<String>>()).prop_map(|(days, legal_hold)| {
             RecordBody::Retention(RetentionRule { days, legal_hold })
         }),
-        (arb_text_value(), arb_bind_values(), any::<[String; 2]>()).prop_map(
-            |(text, binds, [client_address, application_name])| {
-                RecordBody::Question(LakeQuery {
-                    principal: "agent:copilot".parse().expect("id"),
-                    on_behalf_of: vec!["user:dana".parse().expect("id")],
-                    client_address,
-                    application_name,
-                    text,
-                    binds,
-                })
-            }
-        ),
+        arb_lake_query(),
     ]
+}
+
+fn arb_lake_query() -> impl Strategy<Value = RecordBody> {
+    (arb_text_value(), arb_bind_values(), any::<[String; 2]>()).prop_map(
+        |(text, binds, [client_address, application_name])| {
+            RecordBody::Question(LakeQuery {
+                principal: "agent:copilot".parse().expect("id"),
+                on_behalf_of: vec!["user:dana".parse().expect("id")],
+                client_address,
+                application_name,
+                text,
+                binds,
+            })
+        },
+    )
 }
 
 pub(crate) fn arb_record() -> impl Strategy<Value = Record> {

@@ -14,15 +14,12 @@ use crate::detachable::{DIGEST_BYTES, SALT_BYTES, Salt};
 use crate::encoding::{CLEAR_TEXT_TAG, put_header, tag};
 use crate::facts::EncodedInputs;
 use crate::record::{
-    DELEGATION_VERSION, ProtocolKind, SessionProfile, StatementEffect, StatementProfile, TextValue,
+    ProtocolKind, RECORD_VERSION, SessionProfile, StatementEffect, StatementProfile, TextValue,
 };
 
 /// An encoded, length-prefixed [`SessionProfile`]. Cheap to clone.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct EncodedSession(
-    /// The lowest record version that can hold the profile, followed by the profile.
-    Arc<[u8]>,
-);
+pub struct EncodedSession(Arc<[u8]>);
 
 /// An encoded [`StatementProfile`], stored with the cached decision. Cheap to clone.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,15 +43,14 @@ fn encode_length_prefixed(value: &impl CanonicalCodec) -> Arc<[u8]> {
 
 impl From<&SessionProfile> for EncodedSession {
     fn from(profile: &SessionProfile) -> Self {
-        let version = if profile.delegation.is_some() { DELEGATION_VERSION } else { 1 };
-        Self([&[version], &*encode_length_prefixed(profile)].concat().into())
+        Self(encode_length_prefixed(profile))
     }
 }
 
 impl EncodedSession {
     /// Returns the length-prefixed profile.
     pub(crate) fn profile_bytes(&self) -> &[u8] {
-        self.0.get(1..).unwrap_or_default()
+        &self.0
     }
 }
 
@@ -227,8 +223,7 @@ pub struct IntentRef<'a> {
     pub approval: Option<&'a ApprovalId>,
     /// The Bind message's values.
     pub binds: BindValuesRef<'a>,
-    /// The decision's inputs, if the lake supports them. The facts that they refer to must be
-    /// written first.
+    /// The decision's inputs. The facts that they refer to must be written first.
     pub inputs: Option<&'a EncodedInputs>,
 }
 
@@ -263,7 +258,7 @@ pub struct SaltedDigest {
 
 impl SaltedDigest {
     /// Computes the digest for `intent`. Returns `None` if the intent has no SQL or values to
-    /// detach; it is then encoded in an earlier version.
+    /// detach.
     #[must_use]
     pub fn for_intent(intent: &IntentRef<'_>, salt: Salt) -> Option<Self> {
         let (head, values) = match intent.binds {
@@ -314,29 +309,17 @@ impl BindValuesPrefix {
     }
 }
 
-/// Appends an intent record, with the same bytes as [`crate::Record::encode`]. Used for lakes that
-/// do not accept the output of [`encode_detachable_intent`].
-pub fn encode_intent(header: RecordHeader<'_>, intent: &IntentRef<'_>, out: &mut Vec<u8>) {
-    let whole =
-        (!intent.profile.is_fully_redacted).then(|| intent.profile.decode_profile()).flatten();
-    let whole = whole.map_or_else(
-        || Arc::clone(&intent.profile.stripped),
-        |whole| encode_length_prefixed(&whole),
-    );
-    put_intent_record(header, intent, &whole, intent.binds, out);
-}
-
-/// Appends an intent record with a detachable section, with the same bytes as
-/// [`crate::Record::to_detachable_bytes`].
-pub fn encode_detachable_intent(
+/// Appends an intent record, with the same bytes as [`crate::Record::encode`]. `seal` must come from
+/// [`SaltedDigest::for_intent`].
+pub fn encode_intent(
     header: RecordHeader<'_>,
     intent: &IntentRef<'_>,
     seal: Option<&SaltedDigest>,
     out: &mut Vec<u8>,
 ) {
-    let bare = &*intent.profile.stripped;
     let Some(SaltedDigest { digest_and_salt }) = seal else {
-        return put_intent_record(header, intent, bare, intent.binds, out);
+        out.push(RECORD_VERSION);
+        return put_intent_fields(header, intent, intent.binds, out);
     };
 
     let binds = match intent.binds {
@@ -346,7 +329,7 @@ pub fn encode_detachable_intent(
     };
 
     let begun = detachable::begin_detachable_record(out);
-    put_intent_record(header, intent, bare, binds, out);
+    put_intent_fields(header, intent, binds, out);
     detachable::patch_hashed_length(begun, out);
 
     out.extend_from_slice(digest_and_salt);
@@ -354,21 +337,17 @@ pub fn encode_detachable_intent(
     put_binds(intent.binds, out);
 }
 
-fn put_intent_record(
+fn put_intent_fields(
     header: RecordHeader<'_>,
     intent: &IntentRef<'_>,
-    profile: &[u8],
     binds: BindValuesRef<'_>,
     out: &mut Vec<u8>,
 ) {
-    let (version, session) = intent.session.0.split_first().unwrap_or((&1, &[]));
-    // Inputs turn version 1 into 2, and 5 into 6.
-    let version = version + u8::from(intent.inputs.is_some());
-    put_header(version, tag::INTENT, header.source, header.seq, header.at, out);
+    put_header(tag::INTENT, header.source, header.seq, header.at, out);
 
     put_blob(intent.statement.as_bytes(), out);
-    out.extend_from_slice(session);
-    out.extend_from_slice(profile);
+    out.extend_from_slice(intent.session.profile_bytes());
+    out.extend_from_slice(&intent.profile.stripped);
     intent.protocol.put(out);
     intent.effect.put(out);
 
@@ -378,6 +357,7 @@ fn put_intent_record(
     }
 
     put_binds(binds, out);
+    intent.inputs.is_some().put(out);
     if let Some(inputs) = intent.inputs {
         out.extend_from_slice(&inputs.inputs);
     }
@@ -385,7 +365,8 @@ fn put_intent_record(
 
 /// Appends the record that contains the facts that `inputs` refers to.
 pub fn encode_facts(header: RecordHeader<'_>, inputs: &EncodedInputs, out: &mut Vec<u8>) {
-    put_header(2, tag::FACTS, header.source, header.seq, header.at, out);
+    out.push(RECORD_VERSION);
+    put_header(tag::FACTS, header.source, header.seq, header.at, out);
     out.extend_from_slice(&inputs.facts);
 }
 
@@ -410,7 +391,8 @@ fn put_binds(binds: BindValuesRef<'_>, out: &mut Vec<u8>) {
 
 /// Appends an outcome record, with the same bytes as [`crate::Record::encode`].
 pub fn encode_outcome(header: RecordHeader<'_>, outcome: &OutcomeRef<'_>, out: &mut Vec<u8>) {
-    put_header(1, tag::OUTCOME, header.source, header.seq, header.at, out);
+    out.push(RECORD_VERSION);
+    put_header(tag::OUTCOME, header.source, header.seq, header.at, out);
     put_blob(outcome.statement.as_bytes(), out);
     outcome.sqlstate.is_some().put(out);
     if let Some(sqlstate) = outcome.sqlstate {
@@ -421,7 +403,5 @@ pub fn encode_outcome(header: RecordHeader<'_>, outcome: &OutcomeRef<'_>, out: &
     put_varint(outcome.duration_us, out);
     outcome.cancelled.put(out);
     put_blob(outcome.command_tag.as_bytes(), out);
-    if !outcome.rows_changed.is_empty() {
-        put_blob(outcome.rows_changed.as_bytes(), out);
-    }
+    put_blob(outcome.rows_changed.as_bytes(), out);
 }

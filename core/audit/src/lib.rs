@@ -33,22 +33,22 @@ pub use bypass_detection::{LoginRole, ServerDatabase, ServerRoles, ServerSession
 pub use chain::{ChainError, ChainHash, ChainState, ChainedRecord, ChainedRecordRef};
 pub use checkpoint::{Checkpoint, CheckpointHash, SignedCheckpoint, SourceHead};
 pub use codec::DecodeError;
-pub use detachable::{DETACHABLE_VERSION, SALT_BYTES, Salt};
+pub use detachable::{NO_SALT, SALT_BYTES, Salt};
+pub use encoding::check_record_version;
 pub use facts::{
     ColumnFacts, DecisionInputs, EncodedInputs, FactsDigest, RecordedFacts, RelationFacts,
 };
 pub use hot_path::{
     BindValueRef, BindValuesRef, EncodedSession, EncodedStatement, IntentRef, OutcomeRef,
-    RecordHeader, SaltedDigest, encode_detachable_intent, encode_facts, encode_intent,
-    encode_outcome,
+    RecordHeader, SaltedDigest, encode_facts, encode_intent, encode_outcome,
 };
 pub use keys::{KeyError, KeyId, PublicKey, SigningKey};
 pub use merkle::{MerkleError, MerkleFrontier, MerkleHash};
 pub use record::{
     BindValue, BindValues, ColumnUse, ConnectionRefused, ControlEvent, DecisionKind, Intent,
-    LakeQuery, OMITTED_CONTENT_FIELD, OpaquePart, Outcome, ProtocolKind, Record, RecordBody,
-    RecordGap, RecordedDelegation, RelationUse, RetentionRule, SessionClosed, SessionOpened,
-    SessionProfile, SourceStarted, StatementEffect, StatementProfile, TextValue,
+    LakeQuery, OpaquePart, Outcome, ProtocolKind, Record, RecordBody, RecordGap,
+    RecordedDelegation, RelationUse, RetentionRule, SessionClosed, SessionOpened, SessionProfile,
+    SourceStarted, StatementEffect, StatementProfile, TextValue,
 };
 pub use retirement::{Retirement, SignedRetirement};
 pub use signed::{SignableContent, SignatureError, Signed};

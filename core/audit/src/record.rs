@@ -11,25 +11,8 @@ use crate::bypass_detection::{ServerRoles, ServerSessions};
 use crate::disclosure::Disclosure;
 use crate::facts::{DecisionInputs, RecordedFacts};
 
-/// The newest version of the canonical encoding. Each record uses the lowest version that can
-/// represent it, so a record without newer content keeps its original encoding.
-pub const RECORD_VERSION: u8 = DISCLOSURE_VERSION;
-
-/// The version that introduced facts. A source never writes a version newer than its lake accepts.
-pub const FACTS_VERSION: u8 = 2;
-/// The version that introduced records about a server's sessions and roles.
-pub const SERVER_RECORDS_VERSION: u8 = 3;
-/// The version that introduced the delegation of a session. Such a record can be inside a record of
-/// version 4, like those of earlier versions.
-pub const DELEGATION_VERSION: u8 = 5;
-/// The version of an intent that has both a delegation and the inputs of its decision.
-pub const DELEGATED_INPUTS_VERSION: u8 = 6;
-/// The version of a role list that names the edge's restricted role or writer role.
-pub const LIMITED_ROLES_VERSION: u8 = 7;
-/// The version of a session's start that has its time limits, its notice and its login methods.
-pub const SESSION_CONTROLS_VERSION: u8 = 8;
-/// The version that introduced disclosures. Such a record is inside a record of version 4.
-pub const DISCLOSURE_VERSION: u8 = 9;
+/// The version of the canonical encoding, which is the first byte of every record.
+pub const RECORD_VERSION: u8 = 1;
 
 /// One audit entry of one source.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -83,42 +66,6 @@ pub enum RecordBody {
 }
 
 impl RecordBody {
-    /// Returns the lowest format version that can represent this content.
-    #[must_use]
-    pub fn min_format_version(&self) -> u8 {
-        match self {
-            Self::Disclosure(_) => DISCLOSURE_VERSION,
-            Self::Intent(Intent { session, inputs: Some(_), .. })
-                if session.delegation.is_some() =>
-            {
-                DELEGATED_INPUTS_VERSION
-            }
-            Self::SessionOpened(SessionOpened { controls: Some(_), .. }) => {
-                SESSION_CONTROLS_VERSION
-            }
-            Self::SessionOpened(SessionOpened { session, .. })
-            | Self::Intent(Intent { session, .. })
-                if session.delegation.is_some() =>
-            {
-                DELEGATION_VERSION
-            }
-            Self::ServerRoles(list) if !list.limited_roles.is_empty() => LIMITED_ROLES_VERSION,
-            Self::ServerSessions(_) | Self::ServerRoles(_) => SERVER_RECORDS_VERSION,
-            Self::Facts(_)
-            | Self::Question(_)
-            | Self::Retention(_)
-            | Self::Intent(Intent { inputs: Some(_), .. }) => FACTS_VERSION,
-            Self::SourceStarted(_)
-            | Self::Gap(_)
-            | Self::SessionOpened(_)
-            | Self::SessionClosed(_)
-            | Self::ConnectionRefused(_)
-            | Self::Intent(_)
-            | Self::Outcome(_)
-            | Self::ControlEvent(_) => 1,
-        }
-    }
-
     /// Returns the name of this record kind in the lake.
     #[must_use]
     pub fn kind(&self) -> &'static str {
@@ -139,9 +86,7 @@ impl RecordBody {
             Self::Disclosure(_) => "disclosure",
         }
     }
-}
 
-impl RecordBody {
     /// Returns the environment that the record refers to, if it names one.
     #[must_use]
     pub fn environment(&self) -> Option<&str> {
@@ -371,8 +316,7 @@ pub struct Intent {
     pub approval: Option<ApprovalId>,
     /// The Bind message's values.
     pub binds: BindValues,
-    /// The decision's inputs. `None` if policy was not evaluated, or if the record predates this
-    /// field.
+    /// The decision's inputs. `None` if policy was not evaluated.
     pub inputs: Option<DecisionInputs>,
 }
 
@@ -408,7 +352,7 @@ pub struct SessionOpened {
     pub tls: bool,
     /// The epoch when the session started.
     pub epoch: Epoch,
-    /// The controls on a user's session. `None` for other principals, and if the lake cannot store them.
+    /// The controls on a user's session. `None` for other principals.
     pub controls: Option<SessionControls>,
 }
 
@@ -538,13 +482,6 @@ impl fmt::Display for RetentionRule {
     }
 }
 
-/// The payload field that replaces the omitted content of a control event. It holds `bytes`, the
-/// length, and `sha256`, in hexadecimal.
-///
-/// It is used only for events that are too large for a record. The control plane's log keeps them
-/// in full.
-pub const OMITTED_CONTENT_FIELD: &str = "left_out";
-
 /// An event of the control plane's log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ControlEvent {
@@ -554,7 +491,7 @@ pub struct ControlEvent {
     pub kind: String,
     /// The actor that caused the event.
     pub actor: String,
-    /// The event's content as JSON. See [`OMITTED_CONTENT_FIELD`] for oversized events.
+    /// The event's content as JSON.
     pub payload: String,
     /// The event's hash in that log's chain.
     pub hash: [u8; 32],

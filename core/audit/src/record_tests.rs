@@ -5,23 +5,22 @@ use writ_model::Timestamp;
 
 use crate::chain::{ChainState, ChainedRecordRef};
 use crate::codec::{CanonicalReader, DecodeError, put_varint};
+use crate::detachable::{NO_SALT, Salt};
 use crate::facts::EncodedInputs;
-use crate::fixtures::{
-    arb_record, facts, inputs, intent, server_roles, server_sessions, session_profile,
-    statement_profile,
-};
+use crate::fixtures::{arb_record, facts, inputs, intent, session_profile, statement_profile};
 use crate::hot_path::{
     BindValueRef, BindValuesRef, EncodedSession, EncodedStatement, IntentRef, OutcomeRef,
-    RecordHeader, SaltedDigest, encode_detachable_intent, encode_facts, encode_intent,
-    encode_outcome,
+    RecordHeader, SaltedDigest, encode_facts, encode_intent, encode_outcome,
 };
 use crate::record::*;
 use crate::{detachable, merkle};
 
+const SALT: Salt = [7; 16];
+
 proptest! {
     #[test]
     fn decode_inverts_encode(record in arb_record()) {
-        let bytes = record.to_bytes();
+        let bytes = record.to_bytes(SALT);
         prop_assert_eq!(Record::decode(&bytes), Ok(record));
     }
 
@@ -29,37 +28,38 @@ proptest! {
     fn a_flipped_bit_is_an_error_or_another_value_and_changes_hash_and_leaf(
         record in arb_record(), place in any::<prop::sample::Index>(), bit in 0_u32..8,
     ) {
-        let bytes = record.to_bytes();
+        let bytes = record.to_bytes(SALT);
         let mut flipped = bytes.clone();
         let index = place.index(bytes.len());
         flipped[index] ^= 1 << bit;
         if let Ok(other) = Record::decode(&flipped) {
             prop_assert_ne!(&other, &record);
-            prop_assert_eq!(other.to_bytes(), flipped.clone(), "exact: accepted bytes encode to themselves");
+            prop_assert_eq!(other.to_bytes(SALT), flipped.clone(), "exact: accepted bytes encode to themselves");
         }
         let mut chain = ChainState::default();
         let (seq, hash) = chain.append(&bytes);
         let altered = ChainedRecordRef { seq, bytes: &flipped, chain: hash };
         prop_assert!(ChainState::default().verify_and_advance(altered).is_err());
-        prop_assert_ne!(merkle::leaf_hash(&flipped), merkle::leaf_hash(&bytes));
+        if index < detachable::hashed_part(&bytes).len() {
+            prop_assert_ne!(merkle::leaf_hash(&flipped), merkle::leaf_hash(&bytes));
+        }
     }
 
     #[test]
     fn truncated_records_and_trailing_bytes_fail_to_decode(record in arb_record(), place in any::<prop::sample::Index>()) {
-        let mut bytes = record.to_bytes();
-        prop_assert!(Record::decode(&bytes[..place.index(bytes.len())]).is_err());
+        let mut bytes = record.to_bytes(SALT);
+        let truncated = &bytes[..place.index(bytes.len())];
+        prop_assert_eq!(Record::decode(truncated).is_ok(), truncated == detachable::hashed_part(&bytes));
         bytes.push(0);
-        prop_assert_eq!(Record::decode(&bytes), Err(DecodeError::Trailing(1)));
+        prop_assert!(Record::decode(&bytes).is_err());
     }
 
     #[test]
-    fn arbitrary_bytes_that_decode_reencode_identically(
-        bytes in proptest::collection::vec(any::<u8>(), 0..200), version in 1..=RECORD_VERSION,
-    ) {
-        let mut framed = vec![version];
+    fn arbitrary_bytes_that_decode_reencode_identically(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+        let mut framed = vec![RECORD_VERSION];
         framed.extend(bytes);
         if let Ok(record) = Record::decode(&framed) {
-            prop_assert_eq!(record.to_bytes(), framed);
+            prop_assert_eq!(record.to_bytes(SALT), framed);
         }
     }
 
@@ -78,12 +78,13 @@ proptest! {
 
 #[test]
 fn unknown_versions_kinds_and_flags_are_refused() {
-    let body = RecordBody::Intent(intent(TextValue::Redacted, BindValues::None));
+    let body = RecordBody::Facts(facts(vec![]));
     let record = Record { source: "e".into(), seq: 1, at: Timestamp(2), body };
-    let bytes = record.to_bytes();
+    let bytes = record.to_bytes(SALT);
     let mut version = bytes.clone();
     version[0] = RECORD_VERSION + 1;
     assert_eq!(Record::decode(&version), Err(DecodeError::Version(RECORD_VERSION + 1)));
+    assert_eq!(Record::decode(&[&bytes[..], &[0]].concat()), Err(DecodeError::Trailing(1)));
     let mut kind = bytes;
     kind[1] = 99;
     assert_eq!(Record::decode(&kind), Err(DecodeError::Tag { item: "record kind", tag: 99 }));
@@ -129,24 +130,29 @@ fn hot_path_intent_encoding_matches_record_encoding() {
             inputs: asked,
         };
         out.clear();
-        encode_intent(header, &fast, &mut out);
+        encode_intent(header, &fast, SaltedDigest::for_intent(&fast, SALT).as_ref(), &mut out);
         let body = RecordBody::Intent(intent.clone());
         let slow = Record { source: "edge-1".into(), seq: 9, at: Timestamp(5), body };
-        assert_eq!(out, slow.to_bytes());
+        assert_eq!(out, slow.to_bytes(SALT));
+
+        // Without SQL, only bind values still need a detachable section.
+        let redacted = slow.without_detachable();
+        let RecordBody::Intent(bare) = &redacted.body else { panic!("{redacted:?}") };
+        let bare_profile = EncodedStatement::from(&bare.profile);
+        let fast = IntentRef { profile: &bare_profile, ..fast };
         out.clear();
-        encode_detachable_intent(
-            header,
-            &fast,
-            SaltedDigest::for_intent(&fast, [7; 16]).as_ref(),
-            &mut out,
-        );
-        assert_eq!(out, slow.to_detachable_bytes([7; 16]));
+        encode_intent(header, &fast, SaltedDigest::for_intent(&fast, SALT).as_ref(), &mut out);
+        let body = RecordBody::Intent(Intent { profile: bare.profile.clone(), ..intent.clone() });
+        assert_eq!(out, Record { body, ..slow }.to_bytes(SALT));
     }
     out.clear();
     encode_facts(header, &asked, &mut out);
     let body = RecordBody::Facts(facts(vec![]));
     assert_eq!(asked.digest(), facts(vec![]).digest());
-    assert_eq!(out, Record { source: "edge-1".into(), seq: 9, at: Timestamp(5), body }.to_bytes());
+    assert_eq!(
+        out,
+        Record { source: "edge-1".into(), seq: 9, at: Timestamp(5), body }.to_bytes(NO_SALT)
+    );
 }
 
 #[test]
@@ -173,78 +179,27 @@ fn hot_path_outcome_encoding_round_trips() {
     assert_eq!(decoded.rows_changed, "{}");
 }
 
-#[test]
-fn version_1_encoding_is_stable() {
-    let text = TextValue::Clear("SELECT 1".into());
-    let body = RecordBody::Intent(intent(text, BindValues::Redacted(2)));
-    let record = Record { source: "edge-1".into(), seq: 300, at: Timestamp(-1), body };
-    let digest = merkle::leaf_hash(&record.to_bytes()).to_string();
-    expect_test::expect!["9d3c4c916f1425f27ddf3b5f601e39d95d7c489167d3287448039134f7756bcf"]
-        .assert_eq(&digest);
-}
-
-/// An intent as the first version wrote it.
-const VERSION_1: &str = include_str!("../tests/data/intent_v1.hex");
+/// An intent with a delegation, decision inputs and a detachable section. These bytes must never change.
+const VERSION_1_INTENT: &str = include_str!("../tests/data/intent_v1.hex");
 
 #[test]
-fn version_1_intents_without_decision_inputs_still_decode() {
-    let bytes = hex::decode(VERSION_1.trim()).expect("hex");
-    let record = Record::decode(&bytes).expect("readable");
-    let RecordBody::Intent(intent) = &record.body else { panic!("{record:?}") };
-    assert_eq!((intent.inputs.as_ref(), record.seq), (None, 300));
-    assert_eq!(record.to_bytes(), bytes);
-    // The same content under a newer version number is rejected.
-    let renamed = [&[2], &bytes[1..]].concat();
-    assert!(Record::decode(&renamed).is_err());
-}
-
-#[test]
-fn version_2_encoding_is_stable() {
-    let facts = facts(vec!["orders".into()]);
-    let inputs = Some(inputs(facts.digest(), Some(7)));
-    let intent = Intent { inputs, ..intent(TextValue::Redacted, BindValues::None) };
-    let leaf = |body| {
-        let record = Record { source: "edge-1".into(), seq: 300, at: Timestamp(-1), body };
-        merkle::leaf_hash(&record.to_bytes()).to_string()
+fn version_1_encoding_is_frozen() {
+    let delegation = RecordedDelegation {
+        id: "dlg-1".parse().expect("id"),
+        purpose: "ticket 7".into(),
+        channel: "query".into(),
     };
-    expect_test::expect!["16fff9c3bf2716e2d4ef59505df044a35f43fe334815d8b1dc3e1133d6eb3ebb"]
-        .assert_eq(&leaf(RecordBody::Facts(facts)));
-    expect_test::expect!["f1cc6161982c7d06542c7c49b176398c0f8321ee0ee934f4f80d59ed39c9c5df"]
-        .assert_eq(&leaf(RecordBody::Intent(intent)));
-}
-
-#[test]
-fn optional_fields_round_trip_and_have_one_encoding() {
-    let facts = crate::RecordedFacts { probes_index_order: true, ..facts(Vec::new()) };
-    let body = RecordBody::Facts(facts);
-    let record = Record { source: "edge-1".into(), seq: 300, at: Timestamp(-1), body };
-    let mut bytes = record.to_bytes();
-    assert_eq!(Record::decode(&bytes).expect("readable"), record);
-
-    *bytes.last_mut().expect("the flag") = 0;
-    assert!(Record::decode(&bytes).is_err());
-}
-
-#[test]
-fn version_4_encoding_is_stable() {
     let text = TextValue::Clear("SELECT 1".into());
-    let body = RecordBody::Intent(intent(text, BindValues::Clear(vec![BindValue::Null])));
+    let body = RecordBody::Intent(Intent {
+        session: SessionProfile { delegation: Some(delegation), ..session_profile() },
+        inputs: Some(inputs(facts(vec!["orders".into()]).digest(), Some(7))),
+        ..intent(text, BindValues::Clear(vec![BindValue::Null]))
+    });
     let record = Record { source: "edge-1".into(), seq: 300, at: Timestamp(-1), body };
-    let bytes = record.to_detachable_bytes([7; 16]);
-    expect_test::expect!["1e02a27b4a5b1048a1e913b20a0554d9b87608cb72f9dac8e90e0975089324f4"]
+
+    let bytes = record.to_bytes(SALT);
+    assert_eq!(hex::encode(&bytes), VERSION_1_INTENT.trim());
+    expect_test::expect!["1bf863dcefc4a7d99f99208d9f59904aea82e7fcb9a6c516fbb9223d8dd70dd5"]
         .assert_eq(&merkle::leaf_hash(&bytes).to_string());
-    expect_test::expect!["07070707070707070707070707070707010853454c4543542031010178020101"]
-        .assert_eq(&hex::encode(&bytes[detachable::hashed_part(&bytes).len()..]));
-}
-
-#[test]
-fn version_3_encoding_is_stable() {
-    let leaf = |body| {
-        let record = Record { source: "edge-1".into(), seq: 300, at: Timestamp(-1), body };
-        merkle::leaf_hash(&record.to_bytes()).to_string()
-    };
-    expect_test::expect!["d7e1085370f9977fa762aa181c7340341338e29971f31281f02cdcc4796ae671"]
-        .assert_eq(&leaf(RecordBody::ServerSessions(server_sessions(Some(41_203), false))));
-    expect_test::expect!["6db37ee47e28668a9b20143fc264a9029bb5f67976d69ade1d5649cf354df741"]
-        .assert_eq(&leaf(RecordBody::ServerRoles(server_roles(vec!["postgres".into()]))));
+    assert_eq!(Record::decode(&bytes), Ok(record));
 }

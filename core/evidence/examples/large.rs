@@ -45,8 +45,6 @@ impl PackFiles for Directory {
 /// Generates the same records on every call, one session at a time.
 fn generate_records(count: u64, mut take: impl FnMut(&mut Lake)) -> Lake {
     let mut lake = Lake::starting_on("2026-04-01");
-    // Edges store SQL text separately from the hashed record.
-    lake.detaches_text = true;
     for session in 0..count / (2 * AT_ONCE) {
         lake.open_session(&format!("session-{session}"), "user:dana", true);
         for at in 0..AT_ONCE {

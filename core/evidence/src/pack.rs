@@ -276,7 +276,9 @@ impl<'p> PackWriter<'p> {
             Some(_) if bare.is_some() => {
                 RecordLine::Whole { index, record: bare.unwrap_or_default().to_vec() }
             }
-            Some(left) => RecordLine::Partial { index, leaf: its, record: left.to_bytes() },
+            Some(left) => {
+                RecordLine::Partial { index, leaf: its, record: left.to_bytes(writ_audit::NO_SALT) }
+            }
             None if leaf_hash(&bytes) == its => RecordLine::Whole { index, record: bytes },
             // The lake redacted this record.
             None => RecordLine::Partial { index, leaf: its, record: bytes },

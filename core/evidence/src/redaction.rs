@@ -27,16 +27,10 @@ const SQL_TEXT_FIELDS: &[(&str, &str, &[&str])] =
 
 /// The source name prefix of control plane nodes.
 const CONTROL_PLANE_PREFIX: &str = "control-plane:";
-/// The source name prefix of a lake's own query log.
-const LAKE_PREFIX: &str = "lake:";
 
 /// The kinds of record that may be redacted. Nothing binds a redacted record's content to its leaf hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RedactedKind {
-    /// A client's SQL statement.
-    Statement,
-    /// An audit log query.
-    Question,
     /// An approval request.
     ApprovalRequest,
     /// A password change.
@@ -49,8 +43,6 @@ impl RedactedKind {
     /// Returns the singular and plural name of this kind of record.
     pub(crate) fn singular_and_plural(self) -> (&'static str, &'static str) {
         match self {
-            Self::Statement => ("SQL statement", "SQL statements"),
-            Self::Question => ("audit log query", "audit log queries"),
             Self::ApprovalRequest => ("approval request", "approval requests"),
             Self::Password => ("password change", "password changes"),
             Self::Database => ("database configuration change", "database configuration changes"),
@@ -60,28 +52,23 @@ impl RedactedKind {
 
 /// Classifies a redacted record. Returns `None` if an export would not have redacted the record in this way.
 pub(crate) fn classify_redacted_record(left: &Record, with_text: bool) -> Option<RedactedKind> {
-    let writer =
-        [CONTROL_PLANE_PREFIX, LAKE_PREFIX].into_iter().find(|name| left.source.starts_with(name));
-    let kind = match (&left.body, writer) {
-        (RecordBody::Intent(_), None) if !with_text => RedactedKind::Statement,
-        (RecordBody::Question(_), Some(LAKE_PREFIX)) if !with_text => RedactedKind::Question,
-        (RecordBody::ControlEvent(event), Some(CONTROL_PLANE_PREFIX)) => {
-            let texts = if with_text { &[][..] } else { SQL_TEXT_FIELDS };
-            let (kind, path, _) = ALWAYS_REDACTED_FIELDS
-                .iter()
-                .chain(texts)
-                .find(|(kind, ..)| *kind == event.kind)?;
-            let payload: Value = serde_json::from_str(&event.payload).ok()?;
-            payload.pointer(path)?.as_object()?;
-            match *kind {
-                "password_set" => RedactedKind::Password,
-                "database_set" => RedactedKind::Database,
-                _ => RedactedKind::ApprovalRequest,
-            }
-        }
-        _ => return None,
-    };
+    // Any other record is verifiable without its detachable section, so it never needs a separate hash.
+    let RecordBody::ControlEvent(event) = &left.body else { return None };
+    if !left.source.starts_with(CONTROL_PLANE_PREFIX) {
+        return None;
+    }
 
+    let texts = if with_text { &[][..] } else { SQL_TEXT_FIELDS };
+    let (event_kind, path, _) =
+        ALWAYS_REDACTED_FIELDS.iter().chain(texts).find(|(kind, ..)| *kind == event.kind)?;
+    let payload: Value = serde_json::from_str(&event.payload).ok()?;
+    payload.pointer(path)?.as_object()?;
+
+    let kind = match *event_kind {
+        "password_set" => RedactedKind::Password,
+        "database_set" => RedactedKind::Database,
+        _ => RedactedKind::ApprovalRequest,
+    };
     redact_record(left, with_text).is_none().then_some(kind)
 }
 

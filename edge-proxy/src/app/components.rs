@@ -8,7 +8,6 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use writ_audit::UNNUMBERED_ID_BYTES;
-use writ_audit::record::RECORD_VERSION;
 use writ_model::DatabaseName;
 use writ_model::config::ColumnClassification;
 use writ_node::usage::process_name;
@@ -301,17 +300,10 @@ impl EdgeComponents {
         &mut self,
         pushed_config: watch::Receiver<Arc<EdgeConfig>>,
     ) -> Result<(), StartError> {
-        match &self.config.lake_ingest {
-            Some(lake) => {
-                let route = shipper::mtls_route_to_lake(
-                    self.identity.subscribe(),
-                    pushed_config,
-                    lake.clone(),
-                );
-                self.start_shipping(route).await?;
-            }
-            // Assume that a future lake accepts the current record version.
-            None => self.spool.set_lake_format_version(RECORD_VERSION),
+        if let Some(lake) = &self.config.lake_ingest {
+            let route =
+                shipper::mtls_route_to_lake(self.identity.subscribe(), pushed_config, lake.clone());
+            self.start_shipping(route).await?;
         }
 
         self.journal.record_process_start(

@@ -28,8 +28,8 @@ const LOGIN_ROLES_QUERY: &str = "SELECT rolname, rolname = session_user, rolsupe
     CASE WHEN isfinite(rolvaliduntil) THEN (extract(epoch FROM rolvaliduntil) * 1000000)::int8 END \
     FROM pg_roles WHERE rolcanlogin ORDER BY rolname";
 
-/// Appends an audit record, and returns true if it did. Records are accepted only once the lake
-/// supports their type and this process has started its own records.
+/// Appends an audit record, and returns true if it did. Records are accepted only once this
+/// process has started its own records.
 pub type AuditRecordSink = Arc<dyn Fn(RecordBody) -> bool + Send + Sync>;
 
 /// Settings and dependencies shared by the censuses of all databases.

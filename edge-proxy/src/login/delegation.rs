@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use tokio_util::task::AbortOnDropHandle;
 use writ_audit::RecordedDelegation;
-use writ_audit::record::DELEGATION_VERSION;
 use writ_enforcement::ConnectingClient;
 use writ_model::{
     AuthenticationFacts, DelegatedContext, Delegation, PrincipalId, SessionChannel, SessionId,
@@ -81,27 +80,17 @@ pub(crate) fn session_and_rate_limit_key(
     for_person.and_then(|name| name.parse().ok()).unwrap_or_else(|| own.clone())
 }
 
-impl LoginService {
-    /// Returns the delegation for the session's audit records. Fails if the lake could not store it.
-    pub(crate) fn delegation_for_audit_record(
-        &self,
-        proven: &VerifiedIdentity,
-        channel: SessionChannel,
-    ) -> Result<Option<RecordedDelegation>, ClientRefusal> {
-        let Some(Delegation { id, purpose, .. }) = proven.delegation() else { return Ok(None) };
-        if self.services.spool.lake_format_version() < DELEGATION_VERSION {
-            return Err(ClientRefusal::new(
-                sqlstate::UNAVAILABLE,
-                "this edge cannot record delegations: it has not reached the lake yet, or the lake is an older version",
-                "try again in a moment; an operator can start or upgrade the lake",
-            ));
-        }
-        let id = id.clone();
-        let purpose = purpose.clone();
-        let channel = channel.as_str().to_owned();
-        Ok(Some(RecordedDelegation { id, purpose, channel }))
-    }
+/// Returns the delegation for the session's audit records.
+pub(crate) fn delegation_for_audit_record(
+    proven: &VerifiedIdentity,
+    channel: SessionChannel,
+) -> Option<RecordedDelegation> {
+    let Delegation { id, purpose, .. } = proven.delegation()?;
+    let channel = channel.as_str().to_owned();
+    Some(RecordedDelegation { id: id.clone(), purpose: purpose.clone(), channel })
+}
 
+impl LoginService {
     /// Returns the session's deployment, if any, once the database's earlier state is known.
     pub(crate) async fn begin_deployment(
         &self,

@@ -195,7 +195,7 @@ impl LoginService {
         engine: DatabaseEngine,
         channel: SessionChannel,
     ) -> Result<AdmittedLogin, ClientRefusal> {
-        let delegation = self.delegation_for_audit_record(&proven, channel)?;
+        let delegation = delegation::delegation_for_audit_record(&proven, channel);
         let key = delegation::session_and_rate_limit_key(proven.principal(), proven.delegation());
         let (slot, served) = self.take_session_slot(&key, database, engine).await?;
         let guards = (reserved, served.catalog_watcher().register_client());

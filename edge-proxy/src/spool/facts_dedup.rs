@@ -57,7 +57,6 @@ impl WrittenFacts {
 mod tests {
     use std::sync::Arc;
 
-    use writ_audit::record::RECORD_VERSION;
     use writ_audit::{
         BindValuesRef, DecisionInputs, EncodedSession, EncodedStatement, IntentRef, ProtocolKind,
         Record, RecordBody, RecordedFacts, SessionProfile, StatementEffect, StatementProfile,
@@ -165,19 +164,11 @@ mod tests {
         let one = encoded_inputs(&["one"]);
         let same = encoded_inputs(&["one"]);
         let other = encoded_inputs(&["two"]);
-        write_intent(&mut journal, 0, &one);
-        assert_eq!(
-            record_summaries(&spool),
-            ["intent"],
-            "a lake of an earlier version takes no more"
-        );
-        spool.set_lake_format_version(RECORD_VERSION);
         for inputs in [&one, &one, &same, &other] {
             write_intent(&mut journal, 1, inputs);
         }
         write_intent(&mut journal, DAY + 1, &one);
         let expected = [
-            "intent",
             "facts one",
             "intent one",
             "intent one",
@@ -188,8 +179,5 @@ mod tests {
             "intent one",
         ];
         assert_eq!(record_summaries(&spool), expected);
-        spool.set_lake_format_version(1);
-        write_intent(&mut journal, DAY + 2, &one);
-        assert_eq!(record_summaries(&spool).last().map(String::as_str), Some("intent"));
     }
 }

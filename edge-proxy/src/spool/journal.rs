@@ -5,13 +5,11 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use writ_audit::disclosure::{DisclosureRef, PossibleDisclosure, encode_disclosure};
 use writ_audit::record::{
-    ConnectionRefused, DISCLOSURE_VERSION, FACTS_VERSION, RecordGap, SessionClosed, SessionOpened,
-    SourceStarted,
+    ConnectionRefused, RecordGap, SessionClosed, SessionOpened, SourceStarted,
 };
 use writ_audit::{
-    DETACHABLE_VERSION, EncodedInputs, IntentRef, OutcomeRef, Record, RecordBody, RecordHeader,
-    SaltedDigest, SessionProfile, encode_detachable_intent, encode_facts, encode_intent,
-    encode_outcome, is_unnumbered_stream,
+    EncodedInputs, IntentRef, NO_SALT, OutcomeRef, Record, RecordBody, RecordHeader, SaltedDigest,
+    SessionProfile, encode_facts, encode_intent, encode_outcome, is_unnumbered_stream,
 };
 use writ_enforcement::{Journal, JournalFull};
 use writ_model::Timestamp;
@@ -127,11 +125,12 @@ impl SpoolJournal {
     pub fn write_record(&self, at: Timestamp, body: RecordBody) {
         self.shared.write_gap_record(at);
         let counts = SpoolQuotas::are_enforced(&self.shared.spool);
+        let salt = rand::random();
         let mut bytes = 0;
         let written = self.shared.spool.append(at, |header, out| {
             let before = out.len();
             let record = Record { source: header.source.to_owned(), seq: header.seq, at, body };
-            record.encode(out);
+            record.encode(salt, out);
             bytes = out.len() - before;
         });
         match written {
@@ -173,15 +172,13 @@ impl SpoolJournal {
     }
 
     /// Returns a sink for records about database servers. It rejects them until the start is
-    /// recorded and the lake supports them.
+    /// recorded.
     #[must_use]
     pub fn database_server_record_sink(&self, clock: &Clock) -> AuditRecordSink {
         let journal = self.clone();
         let clock = Arc::clone(clock);
         Arc::new(move |body| {
-            let common = &journal.shared;
-            let is_taken = common.has_started.load(Ordering::Relaxed)
-                && common.spool.lake_format_version() >= body.min_format_version();
+            let is_taken = journal.shared.has_started.load(Ordering::Relaxed);
             if is_taken {
                 journal.write_record(clock(), body);
             }
@@ -223,10 +220,7 @@ impl SpoolJournal {
     }
 
     /// Records that a session opened.
-    pub fn record_session_opened(&self, at: Timestamp, mut opened: SessionOpened) {
-        opened.controls.take_if(|_| {
-            self.shared.spool.lake_format_version() < writ_audit::record::SESSION_CONTROLS_VERSION
-        });
+    pub fn record_session_opened(&self, at: Timestamp, opened: SessionOpened) {
         self.write_record(at, RecordBody::SessionOpened(opened));
     }
 
@@ -259,8 +253,7 @@ impl SpoolJournal {
         })
     }
 
-    /// Writes an intent, after the facts that it refers to. Omits the facts and the reference if
-    /// the lake is too old to accept them.
+    /// Writes an intent, after the facts that it refers to.
     fn append_intent(
         &self,
         at: Timestamp,
@@ -268,36 +261,22 @@ impl SpoolJournal {
         reserve_bytes: u64,
         counts: bool,
     ) -> Result<u64, SpoolFull> {
-        let spool = &self.shared.spool;
-        let without;
-        let intent = match intent.inputs {
-            None => intent,
-            Some(_) if spool.lake_format_version() < FACTS_VERSION => {
-                without = IntentRef { inputs: None, ..*intent };
-                &without
-            }
-            Some(inputs) => {
-                if inputs.written_period() != period_number(at) {
-                    self.write_statement_facts_once(at, inputs, reserve_bytes, counts)?;
-                }
-                intent
-            }
-        };
+        if let Some(inputs) = intent.inputs
+            && inputs.written_period() != period_number(at)
+        {
+            self.write_statement_facts_once(at, inputs, reserve_bytes, counts)?;
+        }
 
         let mut bytes = 0;
-        let lies_apart = spool.lake_format_version() >= DETACHABLE_VERSION;
         // Compute the seal before the spool is locked.
-        let seal = lies_apart.then(|| SaltedDigest::for_intent(intent, rand::random())).flatten();
+        let seal = SaltedDigest::for_intent(intent, rand::random());
         let encode = |header: RecordHeader<'_>, out: &mut Vec<u8>| {
             let before = out.len();
-            match lies_apart {
-                true => encode_detachable_intent(header, intent, seal.as_ref(), out),
-                false => encode_intent(header, intent, out),
-            }
+            encode_intent(header, intent, seal.as_ref(), out);
             bytes = out.len() - before;
         };
 
-        let seq = spool.append_leaving_free_bytes(reserve_bytes, at, encode)?;
+        let seq = self.shared.spool.append_leaving_free_bytes(reserve_bytes, at, encode)?;
         if counts {
             self.quota.charge(seq, bytes);
         }
@@ -339,7 +318,8 @@ impl JournalState {
             self.bytes_reserved_for_outcomes(),
             at,
             |header, out| {
-                Record { source: header.source.to_owned(), seq: header.seq, at, body }.encode(out);
+                Record { source: header.source.to_owned(), seq: header.seq, at, body }
+                    .encode(NO_SALT, out);
             },
         );
 
@@ -404,11 +384,6 @@ impl Journal for SpoolJournal {
 
     fn write_disclosure(&mut self, at: Timestamp, disclosure: &DisclosureRef<'_>) {
         let spool = &self.shared.spool;
-        // A lake that has never answered is assumed to be up to date.
-        if (1..DISCLOSURE_VERSION).contains(&spool.lake_format_version()) {
-            return self.count_lost_record();
-        }
-
         let counts = SpoolQuotas::are_enforced(spool);
         let salt = rand::random();
         let append = |disclosure: &DisclosureRef<'_>, reserve_bytes| {
@@ -435,7 +410,6 @@ impl Journal for SpoolJournal {
 
 #[cfg(test)]
 mod tests {
-    use writ_audit::record::SERVER_RECORDS_VERSION;
     use writ_audit::{ServerDatabase, ServerRoles};
 
     use super::*;
@@ -509,9 +483,8 @@ mod tests {
         assert_eq!(gaps(&spool), expected);
     }
 
-    /// An older lake would accept nothing after a record that it cannot decode.
     #[test]
-    fn server_records_are_rejected_until_the_lake_supports_them() {
+    fn server_records_are_rejected_until_the_start_is_recorded() {
         let (_directory, spool, journal) = journal();
         let clock: Clock = Arc::new(|| Timestamp(1));
         let records = journal.database_server_record_sink(&clock);
@@ -530,7 +503,6 @@ mod tests {
                 omitted_count,
             })
         };
-        spool.set_lake_format_version(SERVER_RECORDS_VERSION);
         assert!(!records(server_record()), "the start comes first");
         let found = SpoolRecoveryReport {
             last_seq: 0,
@@ -539,11 +511,7 @@ mod tests {
             is_empty: true,
         };
         journal.record_process_start(Timestamp(0), "prod", &found);
-        spool.set_lake_format_version(FACTS_VERSION);
         let before = spool.last_seq();
-        assert!(!records(server_record()), "the lake is of an earlier version");
-        assert_eq!(spool.last_seq(), before);
-        spool.set_lake_format_version(SERVER_RECORDS_VERSION);
         assert!(records(server_record()));
         assert_eq!(spool.last_seq(), before + 1);
     }

@@ -108,6 +108,16 @@ pub enum SpoolError {
         /// The name of this source.
         source_name: String,
     },
+    /// A segment has a format version that this build cannot read.
+    #[error(
+        "{path} has spool format version {version}, which this `writ` cannot read; start the `writ` that wrote it, so that its records are shipped"
+    )]
+    UnknownVersion {
+        /// The segment file.
+        path: PathBuf,
+        /// The segment's format version.
+        version: u8,
+    },
     /// Records that the lake never acknowledged are missing (L1).
     #[error(
         "the spool {dir} begins at record {first}, but the lake acknowledged only up to {acked}: segment \
@@ -391,19 +401,6 @@ impl Spool {
     #[must_use]
     pub fn chain_hash_at(&self, seq: u64) -> Option<ChainHash> {
         self.0.shared.inner.lock().chain_hash_at(seq)
-    }
-
-    /// Returns the newest record format version that the lake last reported as supported, to this
-    /// process or an earlier one. Returns 0 if it has reported none.
-    #[must_use]
-    pub fn lake_format_version(&self) -> u8 {
-        self.0.shared.lake_format_version.load(Ordering::Relaxed)
-    }
-
-    /// Stores the newest record format version that the lake supports. Records already in the spool
-    /// are unchanged.
-    pub fn set_lake_format_version(&self, version: u8) {
-        self.0.shared.set_lake_format_version(version);
     }
 
     /// Makes an empty spool continue after the lake's last record for `source`, which must still be

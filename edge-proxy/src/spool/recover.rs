@@ -121,6 +121,9 @@ impl RecoveryScan<'_> {
             SegmentHeaderCheck::OtherSource => {
                 Err(SpoolError::OtherSource { path, source_name: self.source.to_owned() })
             }
+            SegmentHeaderCheck::UnknownVersion(version) => {
+                Err(SpoolError::UnknownVersion { path, version })
+            }
             SegmentHeaderCheck::Damaged(bytes) if bytes <= SEGMENT_HEADER_BYTES as u64 => {
                 // The process died while starting this segment, so it holds no record.
                 self.torn = true;

@@ -20,6 +20,7 @@ use writ_audit::{ChainHash, ChainState, ChainedRecordRef};
 
 use super::mapped_file::{MappedFile, MappedFileWriter, WORD_BYTES};
 
+/// The start of every segment. Its last byte is the format version, as a digit.
 const MAGIC: &[u8; 8] = b"WRITSPL1";
 /// The size of a segment header: magic, first sequence number, chain hash, source digest and
 /// checksum.
@@ -134,6 +135,8 @@ pub(super) enum SegmentHeaderCheck {
     Damaged(u64),
     /// The file belongs to another source.
     OtherSource,
+    /// The file has this later format version.
+    UnknownVersion(u8),
     /// The header is valid. Holds the chain state before the first record.
     Placed(ChainState),
 }
@@ -171,6 +174,9 @@ impl UnplacedSegment {
         let extent = len_without_trailing_zeros(all);
         if extent == 0 {
             return SegmentHeaderCheck::Unused;
+        }
+        if let Some(version) = later_format_version(header) {
+            return SegmentHeaderCheck::UnknownVersion(version);
         }
         let Some((first, chain)) = read_header(header) else {
             return SegmentHeaderCheck::Damaged(extent as u64);
@@ -366,4 +372,11 @@ fn read_header(header: &[u8]) -> Option<(u64, ChainHash)> {
     let (first, rest) = rest.split_first_chunk()?;
     let (chain, _source) = rest.split_first_chunk()?;
     (checksum(body).0 == *sum).then_some((u64::from_le_bytes(*first), ChainHash(*chain)))
+}
+
+/// Returns the format version in a segment's header, if it is later than this build's.
+fn later_format_version(header: &[u8]) -> Option<u8> {
+    let (own_digit, name) = MAGIC.split_last()?;
+    let digit = header.strip_prefix(name)?.first()?;
+    (digit.is_ascii_digit() && digit > own_digit).then(|| digit - b'0')
 }

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread::{self, JoinHandle};
 
@@ -53,8 +53,6 @@ pub(super) struct SpoolCore {
     durable: Mutex<Option<watch::Sender<u64>>>,
     pub(super) durable_receiver: watch::Receiver<u64>,
     pub(super) durability_waiters: DurabilityNotifier,
-    /// See [`super::Spool::lake_format_version`].
-    pub(super) lake_format_version: AtomicU8,
     /// Holds the exclusive lock on the directory.
     _lock: File,
 }
@@ -126,7 +124,6 @@ impl SpoolCore {
         };
 
         let (durable, durable_receiver) = watch::channel(0);
-        let lake_format_version = AtomicU8::new(state.lake_format_version());
         let inner =
             SpoolState { last, acked, shutdown_seq: None, segments, active, state, stopped: None };
         let shared = Self {
@@ -144,7 +141,6 @@ impl SpoolCore {
             durable: Mutex::new(Some(durable)),
             durable_receiver,
             durability_waiters: DurabilityNotifier::default(),
-            lake_format_version,
             _lock: lock,
         };
 
@@ -342,12 +338,6 @@ impl SpoolCore {
 
         if frees {
             self.maintenance_signal.notify();
-        }
-    }
-
-    pub(super) fn set_lake_format_version(&self, version: u8) {
-        if self.lake_format_version.swap(version, Ordering::Relaxed) != version {
-            self.inner.lock().state.set_lake_format_version(version);
         }
     }
 

@@ -21,10 +21,6 @@ const BODY_BYTES: usize = 8 + 8 + 32 + 8;
 const UNCLEAN_SHUTDOWN_MARKER: u64 = u64::MAX;
 const STATE_FILE_NAME: &str = "state";
 
-/// The offset of a byte between the slots that holds the newest record format version the lake
-/// supports. Older releases leave it 0.
-const LAKE_FORMAT_VERSION_OFFSET: usize = SLOT_BYTES / 2;
-
 /// The persisted state of a spool.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct PersistedSpoolState {
@@ -61,17 +57,6 @@ impl StateFile {
         let newest = read_newest_valid_slot(writer.all_bytes());
         let generation = newest.map_or(0, |(generation, _)| generation);
         Ok((Self { writer, generation }, file, newest.map(|(_, state)| state)))
-    }
-
-    /// Returns the newest record format version that the lake supports, or 0 if it has reported
-    /// none.
-    pub(super) fn lake_format_version(&self) -> u8 {
-        self.writer.all_bytes().get(LAKE_FORMAT_VERSION_OFFSET).copied().unwrap_or_default()
-    }
-
-    /// Stores the newest record format version that the lake supports.
-    pub(super) fn set_lake_format_version(&mut self, version: u8) {
-        self.writer.write(LAKE_FORMAT_VERSION_OFFSET, &[version]);
     }
 
     /// Stores `state`. It then survives a process kill, and becomes durable when the file is

@@ -502,6 +502,23 @@ fn open_rejects_a_locked_directory_another_source_or_a_tiny_limit() {
 }
 
 #[test]
+fn open_refuses_a_segment_of_a_later_version_and_keeps_it() {
+    let dir = TempDir::new().expect("dir");
+    let (spool, _) = open(dir.path());
+    append_many(&spool, 1);
+    drop(spool);
+
+    let path = segment_path(dir.path(), 0);
+    let mut bytes = fs::read(&path).expect("a segment");
+    bytes[..8].copy_from_slice(b"WRITSPL2");
+    fs::write(&path, &bytes).expect("written");
+
+    let opened = Spool::open(config(dir.path()));
+    assert!(matches!(opened, Err(SpoolError::UnknownVersion { version: 2, .. })));
+    assert_eq!(fs::read(&path).expect("a segment"), bytes);
+}
+
+#[test]
 fn open_fails_if_an_unacknowledged_segment_is_missing() {
     let dir = TempDir::new().expect("dir");
     let (spool, _) = open(dir.path());

@@ -3,7 +3,7 @@
 //! excluded.
 
 use writ_audit::{
-    IntentRef, OutcomeRef, RecordHeader, SaltedDigest, SessionProfile, encode_detachable_intent,
+    IntentRef, OutcomeRef, RecordHeader, SaltedDigest, SessionProfile, encode_intent,
     encode_outcome,
 };
 use writ_edge_postgres::policy_gate::PolicyGate;
@@ -39,7 +39,7 @@ impl Journal for Encoding {
         if self.seal.is_none() {
             self.seal = SaltedDigest::for_intent(intent, [7; 16]);
         }
-        encode_detachable_intent(header, intent, self.seal.as_ref(), &mut self.bytes);
+        encode_intent(header, intent, self.seal.as_ref(), &mut self.bytes);
         Ok(self.seq)
     }
 

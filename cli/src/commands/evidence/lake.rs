@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use tokio_postgres::SimpleQueryRow;
 use writ_audit::witness::CheckpointNote;
-use writ_audit::{ControlEvent, MerkleFrontier, MerkleHash, Record, RecordBody};
+use writ_audit::{ControlEvent, MerkleFrontier, MerkleHash, NO_SALT, Record, RecordBody};
 use writ_evidence::checkpoints::CLOCK_SKEW_MARGIN_US;
 use writ_evidence::moment::DAY_US;
 use writ_evidence::tables::PeriodSettings as Period;
@@ -69,7 +69,7 @@ fn record_from_row(row: &SimpleQueryRow) -> Result<StoredRecord> {
         at: parse_timestamp(row, "at")?,
         body: RecordBody::ControlEvent(event),
     };
-    Ok(StoredRecord { index, leaf, bytes: Some(record.to_bytes()) })
+    Ok(StoredRecord { index, leaf, bytes: Some(record.to_bytes(NO_SALT)) })
 }
 
 impl EvidenceReader {

@@ -240,8 +240,6 @@ FROM (SELECT group_concat(database, ', ') FILTER (WHERE rowid <= 3) AS names, co
 -- Counts of redacted records.
 CREATE TABLE not_proven AS
 WITH called (what, one, many) AS (VALUES
-    ('statement', 'SQL statement', 'SQL statements'),
-    ('question', 'audit log query', 'audit log queries'),
     ('approval_requested', 'approval request', 'approval requests'),
     ('password_set', 'password change', 'password changes'),
     ('database_set', 'database configuration change', 'database configuration changes'))

@@ -65,7 +65,7 @@ CREATE TABLE shapes (kind, name, fields);
 INSERT INTO shapes VALUES
     (1, 'starts', 'text text byte'),
     (2, 'gaps', 'number number'),
-    (3, 'sessions_opened', 'text text texts text text text text text text byte'),
+    (3, 'sessions_opened', 'text text texts text text text text login text byte'),
     (4, 'sessions_closed', 'text'),
     (5, 'refusals', 'text text text text'),
     (7, 'outcomes', 'text ?text count'),

@@ -17,9 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use days::DailyResult;
 pub(crate) use streams::StreamCount;
-use writ_audit::{
-    ControlEvent, DETACHABLE_VERSION, LakeQuery, MerkleHash, Record, RecordBody, detachable,
-};
+use writ_audit::{ControlEvent, LakeQuery, MerkleHash, Record, RecordBody, detachable};
 use writ_model::detection::DETECTION_PRINCIPAL;
 
 use crate::checkpoints::CheckpointRange;
@@ -197,10 +195,6 @@ impl<'s> RecordFold<'s> {
                     false => self.counts.complete += 1,
                 }
                 (0, Some(read(&record)?))
-            }
-            // This record version is verifiable without its text, so it never needs a separate hash.
-            RecordLine::Partial { record, .. } if record.first() == Some(&DETACHABLE_VERSION) => {
-                return Err(FoldError::Replaced(found));
             }
             RecordLine::Partial { record, .. } => {
                 let record = read(&record)?;

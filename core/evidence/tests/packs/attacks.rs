@@ -292,7 +292,7 @@ fn with_forged_record(whole: &Pack, line: &str, by: &Record) -> Pack {
         RecordLine::Elsewhere { .. } => panic!("no record"),
     };
     let mut forged = Vec::new();
-    let new = RecordLine::Partial { index, leaf, record: by.to_bytes() };
+    let new = RecordLine::Partial { index, leaf, record: by.to_bytes([7; 16]) };
     new.write(&mut forged).expect("written");
     let mut pack = whole.clone();
     let forged = String::from_utf8(forged).expect("a text");
@@ -378,7 +378,7 @@ fn slow_a_forged_record_that_keeps_the_original_leaf_hash_is_detected() {
         // These have a part that is not in the pack, so nothing ties the rest to the hash: the report names them.
         let mut left_out = vec!["password_set", "database_set"];
         if !with_text {
-            left_out.extend(["intent", "question", "approval_requested"]);
+            left_out.push("approval_requested");
         }
         assert_eq!(evidence.describe_redactions().len(), left_out.len());
         let all = first_record_per_kind(&whole);
@@ -387,7 +387,7 @@ fn slow_a_forged_record_that_keeps_the_original_leaf_hash_is_detected() {
             record.at.0 += 1;
             if !left_out.contains(&kind.as_str()) {
                 // The same rule for both packs, but for those that have texts.
-                if with_text {
+                if with_text || ["intent", "question"].contains(&kind.as_str()) {
                     let pack = with_forged_record(&whole, &line, &record);
                     let message = "does not match its hash and is not a valid redaction";
                     let text = assert_detected(&kind, &pack, "records.jsonl.gz", message);
@@ -398,9 +398,6 @@ fn slow_a_forged_record_that_keeps_the_original_leaf_hash_is_detected() {
             // None of another source, nor with the number of another record.
             let mut other = record.clone();
             other.source = "edge-1".to_owned();
-            if kind == "intent" {
-                other.source = "control-plane:1".to_owned();
-            }
             assert_detected(
                 &kind,
                 &with_forged_record(&whole, &line, &other),

@@ -34,9 +34,8 @@ pub(crate) struct Lake {
     /// The database server's session count, and the number of sessions that the edge opened. The
     /// edge records both every midnight.
     pub(crate) counts: Option<(u64, u64)>,
-    /// True if SQL text and values are stored separately from the hashed record, as they are since
-    /// record version 4.
-    pub(crate) detaches_text: bool,
+    /// The salt of each detachable section.
+    pub(crate) salt: writ_audit::Salt,
     /// The Merkle frontier of the oldest records, if retention has deleted them.
     pub(crate) deleted_frontier: Option<MerkleFrontier>,
     pub(crate) now: i64,
@@ -108,7 +107,7 @@ impl Lake {
         let mut lake = Self {
             records: Vec::new(),
             key: SigningKey::from_seed(&[5; 32]).expect("a seed"),
-            detaches_text: false,
+            salt: [7; 16],
             counts: None,
             deleted_frontier: None,
             now: day.parse::<Moment>().expect("a day").micros(),
@@ -158,11 +157,7 @@ impl Lake {
         let chain = self.chains.entry(source.to_owned()).or_default();
         let record =
             Record { source: source.to_owned(), seq: chain.seq + 1, at: Timestamp(self.now), body };
-        let bytes = if self.detaches_text {
-            record.to_detachable_bytes([7; 16])
-        } else {
-            record.to_bytes()
-        };
+        let bytes = record.to_bytes(self.salt);
         chain.append(&bytes);
         self.tree.push(leaf_hash(&bytes));
         let index = self.tree.size() - 1;
@@ -331,13 +326,7 @@ impl Lake {
     /// Returns a quarter with varied activity and planted exceptions, and its first and last
     /// checkpoints.
     pub(crate) fn sample_quarter() -> (Self, SignedCheckpoint, SignedCheckpoint) {
-        Self::build_quarter(false)
-    }
-
-    /// Like `sample_quarter`. If `detaches_text` is true, SQL text and values are stored separately from the
-    /// records.
-    pub(crate) fn build_quarter(detaches_text: bool) -> (Self, SignedCheckpoint, SignedCheckpoint) {
-        let mut lake = Self { detaches_text, ..Self::starting_on("2026-01-10") };
+        let mut lake = Self::starting_on("2026-01-10");
         lake.open_session("early", "user:gone", true);
         for at in 0..40 {
             lake.run_statement(intent(&format!("early-{at}"), "user:dana"), 1);

@@ -309,7 +309,7 @@ fn random_pack(seed: u64) -> (Pack, Evidence) {
     let dice = &mut Dice(seed);
     let access_dice = &mut Dice(seed + 1);
     let mut lake = Lake::starting_on("2026-03-28");
-    lake.detaches_text = dice.one_in(2);
+    lake.salt = [dice.pick(&[7, 8]); 16];
     let mut servers = [0, 1, 2].map(|number| Server {
         name: SERVERS[number],
         session_count: 100,

@@ -76,9 +76,9 @@ fn sql_text_and_values_are_exported_only_on_request() {
     };
     let (without, _) = Pack::sample_quarter(false);
     assert!(!everything(&without).contains("quux-4711"));
-    let not_proven = "Redacted records</span>: 34 SQL statements; 2 approval requests.";
+    let not_proven = "Redacted records</span>: 2 approval requests.";
     assert!(without.read_text("report.html").contains(not_proven), "beside that all are there");
-    assert!(without.read_text("results.json").contains("34 SQL statements"));
+    assert!(without.read_text("results.json").contains("2 approval requests"));
     assert_eq!(without.verify().findings, []);
     let (with, evidence) = Pack::sample_quarter(true);
     assert!(everything(&with).contains("quux-4711"), "the control");
@@ -92,7 +92,7 @@ fn sql_text_and_values_are_exported_only_on_request() {
 
 #[test]
 fn slow_detachable_records_verify_with_and_without_their_sql_text() {
-    let (lake, first, last) = Lake::build_quarter(true);
+    let (lake, first, last) = Lake::sample_quarter();
     for with_text in [false, true] {
         let (pack, evidence) =
             Pack::export(&lake, &first, &last, &export_options(with_text), [].into());
@@ -113,7 +113,7 @@ fn slow_detachable_records_verify_with_and_without_their_sql_text() {
         // Neither checker takes another text, nor another record beside the hash of one.
         let mut forged = pack.clone();
         let records = pack.read_text("records.jsonl.gz");
-        let (line, bytes) = records.lines().find_map(parse_version_4_line).expect("a statement");
+        let (line, bytes) = records.lines().find_map(parse_detachable_line).expect("a statement");
         let mut other = bytes.clone();
         *other.last_mut().expect("a byte") ^= 1;
         let leaf = writ_audit::merkle::leaf_hash(&bytes).to_string();
@@ -143,7 +143,7 @@ fn slow_detachable_records_verify_with_and_without_their_sql_text() {
 
 #[test]
 fn a_pack_exported_with_sql_text_reports_records_whose_text_was_erased() {
-    let (mut lake, first, last) = Lake::build_quarter(true);
+    let (mut lake, first, last) = Lake::sample_quarter();
     let export =
         |lake: &Lake| Pack::export(lake, &first, &last, &export_options(true), [].into()).0;
     let says = "Records without SQL text and values: 1";
@@ -161,13 +161,15 @@ fn a_pack_exported_with_sql_text_reports_records_whose_text_was_erased() {
     assert!(code == 0 && text.contains("records lack their SQL text and values"), "{text}");
 }
 
-/// Returns a line of `records.jsonl.gz` and its record bytes if the record has version 4, which
-/// stores SQL text and values separately.
-fn parse_version_4_line(line: &str) -> Option<(&str, Vec<u8>)> {
+/// Returns a line of `records.jsonl.gz` and its record bytes if the record was written with a
+/// detachable section.
+fn parse_detachable_line(line: &str) -> Option<(&str, Vec<u8>)> {
     let value: serde_json::Value = serde_json::from_str(line).expect("a line");
     let bytes = base64::engine::general_purpose::STANDARD.decode(value["record"].as_str()?);
     let bytes = bytes.expect("Base64");
-    (bytes.first() == Some(&writ_audit::DETACHABLE_VERSION)).then_some((line, bytes))
+    let is_detachable =
+        writ_audit::detachable::is_detachable_stripped(writ_audit::detachable::hashed_part(&bytes));
+    is_detachable.then_some((line, bytes))
 }
 
 #[test]
@@ -222,11 +224,11 @@ fn samples_are_deterministic_and_carry_inclusion_proofs_and_approval_checks() {
     let drawn = draw("2026-07-02 A. Auditor", 5);
     assert_eq!((drawn.population, drawn.papers.len()), (33, 5));
     assert!(drawn.papers.iter().all(|paper| paper.is_proven && !paper.proof.is_empty()));
-    assert!(drawn.papers.iter().all(|paper| !paper.is_content_proven), "their texts are not here");
+    assert!(drawn.papers.iter().all(|paper| paper.is_content_proven), "even without their texts");
     let (with_text, _) = Pack::sample_quarter(true);
     let all = with_text.verify().evidence.expect("it is read");
     let whole = draw_sample(&with_text, &all, Population::Statements, "x", 5).expect("drawn");
-    assert!(whole.papers.iter().all(|paper| paper.is_content_proven), "the control");
+    assert!(whole.papers.iter().all(|paper| paper.is_content_proven));
     assert_eq!(drawn, draw("2026-07-02 A. Auditor", 5), "anybody draws the same");
     let approved = draw_sample(&pack, &evidence, Population::Approved, "x", 9).expect("drawn");
     let mut approvals: Vec<_> = approved

@@ -268,7 +268,6 @@ async fn ship_over_connection(spool: &Spool, ports: &ShipPorts) -> Result<(), Sh
         Err(_) if spool.source_name() != source => return Ok(()),
         settled => settled?,
     };
-    spool.set_lake_format_version(u8::try_from(reply.record_version).unwrap_or(u8::MAX));
     ports.metrics.connections.add(1);
     ports.status.send_replace(ShipStatus::Shipping);
 

@@ -2,7 +2,7 @@
 //! inject faults.
 
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use tempfile::TempDir;
 use tokio::net::TcpListener;
@@ -35,8 +35,8 @@ struct FakeLake {
     loses_an_ack: AtomicBool,
     /// Makes `Resume` report an empty chain, whatever was committed.
     reports_empty_chain: AtomicBool,
-    /// The newest record version that the fake claims to accept.
-    version_max: AtomicU32,
+    /// Every batch is refused, as if the lake did not know the version of its records.
+    refuses_records: AtomicBool,
     changed: Notify,
 }
 
@@ -52,7 +52,7 @@ impl IngestService for Fake {
         let ChainState { seq, chain } = *self.0.state.lock();
         let forgets = self.0.reports_empty_chain.load(Ordering::SeqCst);
         let (seq, chain) = if forgets { (0, vec![]) } else { (seq, chain.0.to_vec()) };
-        let record_version = self.0.version_max.load(Ordering::SeqCst);
+        let record_version = writ_audit::record::RECORD_VERSION.into();
         Ok(Response::new(v1::ResumeReply { seq, chain, record_version }))
     }
 
@@ -88,6 +88,10 @@ impl IngestService for Fake {
 
 impl FakeLake {
     fn commit(&self, batch: &v1::ShipBatch) -> Result<v1::ShipAck, Status> {
+        if self.refuses_records.load(Ordering::SeqCst) {
+            return Err(Status::invalid_argument("unknown record version"));
+        }
+
         let mut state = self.state.lock();
         let bytes = batch.records.iter().map(|record| record.record.len()).sum();
         self.batches.lock().push((batch.records.len(), bytes));
@@ -404,20 +408,19 @@ async fn shipping_waits_for_a_lake_that_cannot_be_reached_yet() {
 }
 
 #[tokio::test]
-async fn lake_format_version_is_persisted_across_restarts() {
+async fn records_that_the_lake_refuses_stay_in_the_spool() {
     let (dir, spool) = new_spool();
-    assert_eq!(spool.lake_format_version(), 0, "a lake of before it said so");
+    append(&spool, 10, 300);
     let lake = Arc::new(FakeLake::default());
-    lake.version_max.store(2, Ordering::SeqCst);
-    let mut rig = Rig::start(spool.clone(), Arc::clone(&lake), None).await;
-    rig.wait_shipping().await;
-    assert_eq!(spool.lake_format_version(), 2);
-    drop(rig);
-    wait_until("the shipper's end", || spool.close().is_ok()).await;
-    drop(spool);
-    let opened = || Spool::open(config(&dir));
-    wait_until("its lock", || opened().is_ok_and(|(spool, _)| spool.lake_format_version() == 2))
-        .await;
+    lake.refuses_records.store(true, Ordering::SeqCst);
+
+    let rig = Rig::start(spool, lake, Some(dir)).await;
+    wait_until("a refusal", || rig.metrics.failures.get() > 0).await;
+    assert_eq!(rig.spool.stats().records_unshipped, 10);
+
+    rig.lake.refuses_records.store(false, Ordering::SeqCst);
+    rig.wait_shipped().await;
+    assert_eq!(rig.lake.state.lock().seq, 10);
 }
 
 #[tokio::test]

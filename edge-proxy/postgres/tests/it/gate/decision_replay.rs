@@ -3,8 +3,8 @@
 
 use writ_audit::{
     BindValuesRef, DecisionKind, EncodedSession, Intent, IntentRef, ProtocolKind, Record,
-    RecordBody, RecordHeader, RecordedFacts, SessionProfile, StatementEffect, encode_facts,
-    encode_intent,
+    RecordBody, RecordHeader, RecordedFacts, SaltedDigest, SessionProfile, StatementEffect,
+    encode_facts, encode_intent,
 };
 use writ_decision::{
     PolicyContext, SessionRules, authorize_connection, mapped_role, masks_for_principal,
@@ -48,7 +48,8 @@ fn audit_records(who: &str, decision: &PostgresDecision) -> Option<(Intent, Reco
         binds: BindValuesRef::None,
         inputs: Some(inputs),
     };
-    encode_intent(header, &written, &mut intent);
+    let seal = SaltedDigest::for_intent(&written, [7; 16]);
+    encode_intent(header, &written, seal.as_ref(), &mut intent);
     let read = |bytes: &[u8]| Record::decode(bytes).expect("a record").body;
     match (read(&intent), read(&facts)) {
         (RecordBody::Intent(intent), RecordBody::Facts(facts)) => Some((intent, facts)),
