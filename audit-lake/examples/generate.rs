@@ -116,7 +116,7 @@ impl Source {
         let at = Timestamp(i64::try_from(at)?);
         let source = self.name.clone();
         let seq = self.chain.seq + 1;
-        let bytes = Record { source, seq, at, body }.to_detachable_bytes(rand::random());
+        let bytes = Record { source, seq, at, body }.to_bytes(rand::random());
         let (seq, chain) = self.chain.append(&bytes);
         Ok(ChainedRecord { seq, bytes, chain })
     }

@@ -35,9 +35,6 @@ const CLOCK_SKEW_MS_MAX: u64 = 3_600_000;
 pub struct ErasureCounts {
     /// Records whose text and values can be erased.
     pub erasable: u64,
-    /// Records of earlier versions, whose hashes cover the text itself. Only retention can remove
-    /// them.
-    pub legacy: u64,
     /// Records that waited for an approval. The approval request also quotes the text, and stays
     /// because it is a control-plane event.
     pub approvals: u64,
@@ -120,7 +117,7 @@ impl Eraser {
             ));
         }
 
-        let storage = LockedStorage::open(config, now).await?;
+        let storage = LockedStorage::open(config).await?;
         let mut eraser = Self {
             storage,
             filter,
@@ -157,21 +154,19 @@ impl Eraser {
                     if let RecordBody::Retention(rule) = &record.body {
                         hold.clone_from(&rule.legal_hold);
                     }
-                    if !self.filter.matches(&record) || record.without_detachable() == record {
+                    if !self.filter.matches(&record)
+                        || detachable::strip_detachable_section(bytes).is_none()
+                    {
                         continue;
                     }
 
                     let waited =
                         matches!(&record.body, RecordBody::Intent(it) if it.approval.is_some());
                     self.counts.approvals += u64::from(waited);
-                    if detachable::strip_detachable_section(bytes).is_some() {
-                        self.counts.erasable += 1;
-                        self.indexes.push(index);
-                        self.first_derived.get_or_insert(index);
-                        self.first_received_at.get_or_insert(received_at.unwrap_or(0));
-                    } else {
-                        self.counts.legacy += 1;
-                    }
+                    self.counts.erasable += 1;
+                    self.indexes.push(index);
+                    self.first_derived.get_or_insert(index);
+                    self.first_received_at.get_or_insert(received_at.unwrap_or(0));
                 }
             }
 

@@ -14,6 +14,7 @@ use writ_lake_store::bucket::{
 };
 use writ_lake_store::checkpoints::checkpoint_bundles;
 use writ_lake_store::checkpoints::sealing::CheckpointWriter;
+use writ_lake_store::delta::format;
 use writ_lake_store::delta::table::{
     LakePosition, OpenedTable, REPLACED_FILE_TTL, RecordsTable, file_error,
 };
@@ -28,7 +29,6 @@ use writ_lake_store::retention::retention_clock::{RetentionClock, Uptime};
 use writ_lake_store::retention::{RetentionConfig, RetentionScheduler};
 use writ_lake_store::witnessing::{CheckpointSubmitter, WitnessConfig};
 use writ_lake_store::{checkpoints, derived};
-use writ_model::Timestamp;
 use writ_node::Clock;
 use writ_node::atomic_file::{self, FileAccess};
 
@@ -169,11 +169,11 @@ pub(crate) struct LockedStorage {
 
 impl LockedStorage {
     /// Locks and opens the lake's files, creating them if needed.
-    pub(crate) async fn open(config: &StorageConfig, now: Timestamp) -> Result<Self, LakeError> {
+    pub(crate) async fn open(config: &StorageConfig) -> Result<Self, LakeError> {
         let (directory, lock, key) = lock_and_claim(config)?;
         let attach = |bucket| run_blocking(|| attach_as_writer(config, bucket, &directory, &key));
         let mirror = config.bucket.as_ref().map(attach).transpose()?.map(Arc::new);
-        let (mut opened, checkpoint) = open_table(&directory, mirror.clone(), now).await?;
+        let (mut opened, checkpoint) = open_table(&directory, mirror.clone()).await?;
         opened.table.replaced_file_ttl = config.replaced_file_ttl;
         let with_bucket = config.bucket.clone().zip(mirror.clone());
         let publisher = with_bucket.map(|(bucket, mirror)| {
@@ -193,6 +193,11 @@ impl LockedStorage {
 pub(crate) fn lock_and_claim(
     config: &StorageConfig,
 ) -> Result<(PathBuf, std::fs::File, Arc<SigningKey>), StoreError> {
+    format::check_directory(&config.directory).map_err(|error| StoreError::Format {
+        location: config.directory.display().to_string(),
+        error,
+    })?;
+
     let directory = create_directories(&config.directory)?;
     let lock = lock_directory(&directory)?;
     writ_lake_store::layout::remove_temporary_files(&directory);
@@ -271,7 +276,7 @@ impl Lake {
     /// Opens or creates the lake, and starts its writer.
     pub async fn open(config: &StorageConfig, clock: Clock) -> Result<Self, LakeError> {
         let LockedStorage { directory, lock, key, mirror, publisher, opened, checkpoint } =
-            LockedStorage::open(config, clock()).await?;
+            LockedStorage::open(config).await?;
         let position = opened.position;
         let public_key = key.public_key();
         let retired = opened.table.retirement().cloned();
@@ -286,7 +291,7 @@ impl Lake {
         let shared = Arc::new(shared.with_erasures(opened.table.erasures().to_vec()));
 
         let engine = SqlEngine::new(Arc::<LakeState>::clone(&shared))?;
-        let sources = load_source_cache(&opened.table, &engine).await?;
+        let sources = SourceCache::new(opened.table.source_environments().clone());
 
         let status = shared.status();
         let received = match status.unsealed_records {
@@ -413,33 +418,16 @@ impl Lake {
     }
 }
 
-async fn load_source_cache(
-    table: &RecordsTable,
-    engine: &SqlEngine,
-) -> Result<SourceCache, LakeError> {
-    Ok(match table.source_environments() {
-        Some(served) => SourceCache::new(served.clone()),
-        // Earlier versions did not record the environments in the log, so scan the records once.
-        None => {
-            SourceCache::from_uncommitted_environments(engine.scan_source_environments().await?)
-        }
-    })
-}
-
 /// Opens the table, prepares it for the next commit, and returns it with the latest checkpoint.
 async fn open_table(
     directory: &Path,
     mirror: Option<Arc<BucketMirror>>,
-    now: Timestamp,
 ) -> Result<(OpenedTable, Option<Checkpoint>), StoreError> {
     let mut opened = RecordsTable::open(directory).await?;
     let checkpoint = load_and_check_last_checkpoint(directory, &opened.position)?;
     run_blocking(|| {
         mirror.map_or(Ok(()), |mirror| opened.table.attach_mirror(mirror))?;
-        opened.table.remove_redundant_orphan_files(&opened.files)?;
-        let Some(upgrade) = opened.upgrade.take() else { return Ok(()) };
-        let checkpoint = checkpoint.as_ref().map_or(0, |last| last.number);
-        opened.table.commit(upgrade, checkpoint, now).map(drop)
+        opened.table.remove_redundant_orphan_files(&opened.files)
     })?;
     Ok((opened, checkpoint))
 }

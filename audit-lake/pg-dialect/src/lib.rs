@@ -77,12 +77,10 @@ pub struct StatementContext {
     pub zone: PgTimeZone,
     /// The start times of the transaction and of the statement, in microseconds since the Unix
     /// epoch.
-    #[serde(rename = "began")]
     pub start_times: (i64, i64),
     /// The session's settings, as (name, value).
     pub settings: Vec<(String, String)>,
     /// The session's identity.
-    #[serde(rename = "who")]
     pub identity: SessionIdentity,
 }
 

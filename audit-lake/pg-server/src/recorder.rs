@@ -28,7 +28,7 @@ use writ_node::atomic_file::{self, FileAccess};
 use super::refused_logins::RefusalLimiter;
 
 /// The file that stores the end of the lake's own record chain.
-const CHAIN_END_FILE: &str = "own_records.json";
+const CHAIN_END_FILE: &str = "own_chain_end.json";
 /// The number of bytes of queries that one principal may have recorded per [`QUOTA_PERIOD`].
 const QUOTA_BYTES_MAX: usize = 64 * 1024 * 1024;
 const QUOTA_PERIOD: Duration = Duration::from_secs(3_600);
@@ -43,7 +43,6 @@ struct OwnChainEnd {
     /// Its chain hash, in hexadecimal.
     chain: String,
     /// True if the lake shut down cleanly after this record.
-    #[serde(rename = "clean")]
     is_clean_shutdown: bool,
 }
 
@@ -289,7 +288,7 @@ impl LakeRecorder {
         body: RecordBody,
     ) -> ChainedRecord {
         let record = Record { source: self.source.clone(), seq: state.seq + 1, at, body };
-        let bytes = record.to_detachable_bytes(rand::random());
+        let bytes = record.to_bytes(rand::random());
         let (seq, chain) = state.append(&bytes);
         ChainedRecord { seq, bytes, chain }
     }

@@ -29,7 +29,6 @@ use writ_lake_store::delta::table::DataFile;
 use writ_lake_store::derived;
 use writ_lake_store::derived::{DerivedFile, DerivedManifest, DerivedTable};
 use writ_lake_store::lake_view::{LakeSnapshot, LakeView};
-use writ_lake_store::records::columns;
 use writ_lake_store::records::row::to_bigint;
 use writ_lake_store::records::value_sizes::LongValueSizes;
 
@@ -138,7 +137,6 @@ impl SelectedFiles {
             size_bytes: file.size_bytes,
             rows: file.count,
             long_values: file.long_values,
-            columns: columns::column_count(file.schema),
         };
         let files = files.into_iter().map(scanned).collect();
         Self { url: RECORDS_URL, files, index_range: (!is_whole).then_some(range) }
@@ -148,7 +146,7 @@ impl SelectedFiles {
         let files =
             derived.table_files_newest_first(table, least).into_iter().filter(|file| file.rows > 0);
         let scanned = |&DerivedFile { ref path, size_bytes, rows, long_values, sha256: _ }| {
-            ScanFile { path: path.clone(), size_bytes, rows, long_values, columns: usize::MAX }
+            ScanFile { path: path.clone(), size_bytes, rows, long_values }
         };
         Self { url: DERIVED_URL, files: files.map(scanned).collect(), index_range: None }
     }

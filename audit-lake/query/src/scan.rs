@@ -83,8 +83,6 @@ pub(crate) struct ScanFile {
     pub(crate) size_bytes: u64,
     pub(crate) rows: u64,
     pub(crate) long_values: LongValueSizes,
-    /// The number of the table's columns that the file has. Later versions added more.
-    pub(crate) columns: usize,
 }
 
 /// A request to scan a table.
@@ -236,11 +234,8 @@ impl ScanRequest<'_> {
             .with_parquet_file_reader_factory(Arc::new(reader));
 
         let file = |file: &ScanFile| {
-            let its = match file.columns < schema.fields().len() {
-                true => Arc::new(schema.project(&(0..file.columns).collect::<Vec<_>>())?),
-                false => Arc::clone(schema),
-            };
-            Ok(PartitionedFile::new(file.path.clone(), file.size_bytes).with_arrow_schema(its))
+            PartitionedFile::new(file.path.clone(), file.size_bytes)
+                .with_arrow_schema(Arc::clone(schema))
         };
         // As many groups as there are cores to read them, each in the order of the files.
         let each = files.len().div_ceil(state.config().target_partitions().max(1)).max(1);
@@ -248,7 +243,7 @@ impl ScanRequest<'_> {
 
         let columns = self.columns_to_read();
         let config = FileScanConfigBuilder::new(url, Arc::new(source))
-            .with_file_groups(groups.collect::<Result<Vec<FileGroup>>>()?)
+            .with_file_groups(groups.collect::<Vec<FileGroup>>())
             .with_statistics(estimate_statistics(schema, &schema.project(&columns)?, files, 1))
             .with_projection_indices(Some(columns))?
             .with_limit(if self.filter.is_none() { self.limit } else { None })

@@ -8,7 +8,7 @@ use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit}
 use datafusion::catalog::TableProvider;
 use datafusion::catalog::streaming::StreamingTable;
 use datafusion::common::ScalarValue;
-use datafusion::common::cast::{as_string_array, as_timestamp_microsecond_array};
+use datafusion::common::cast::as_timestamp_microsecond_array;
 use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::TaskContext;
 use datafusion::execution::disk_manager::DiskManager;
@@ -17,7 +17,7 @@ use datafusion::execution::session_state::{SessionState, SessionStateBuilder};
 use datafusion::physical_plan::SendableRecordBatchStream;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::streaming::PartitionStream;
-use datafusion::prelude::{DataFrame, Expr, SessionConfig, SessionContext, col, ident, lit, when};
+use datafusion::prelude::{DataFrame, Expr, SessionConfig, SessionContext, ident, lit, when};
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use writ_audit::checkpoint::{Checkpoint, SignedCheckpoint};
@@ -25,7 +25,6 @@ use writ_audit::keys::PublicKey;
 use writ_lake_pg_dialect::values::PgTimeZone;
 use writ_lake_pg_dialect::{DATABASE, SessionIdentity, StatementContext, catalog, tokens};
 use writ_lake_store::checkpoints::checkpoint_bundles;
-use writ_lake_store::delta::log::SourceEnvironments;
 use writ_lake_store::derived;
 use writ_lake_store::derived::DerivedTable;
 use writ_lake_store::lake_view::LakeView;
@@ -263,25 +262,6 @@ impl SqlEngine {
 
     fn table_provider(&self, selection: RowSubset, schema: SchemaRef) -> Arc<dyn TableProvider> {
         Arc::new(LakeTableProvider::new(Arc::clone(&self.lake), selection, schema))
-    }
-
-    /// Scans the records for the environments of each source.
-    pub async fn scan_source_environments(&self) -> Result<SourceEnvironments> {
-        let config = parquet_reader::base_session_config();
-        let context = SessionContext::new_with_config_rt(config, Arc::clone(&self.runtime));
-        let all = context.read_table(self.table_provider(RowSubset::Records, columns::schema()))?;
-        let names = all.select_columns(&["source", "environment"])?;
-        let found = names.filter(col("environment").is_not_null())?.distinct()?.collect().await?;
-        let mut served = SourceEnvironments::new();
-        for batch in &found {
-            let sources = as_string_array(batch.column(0))?;
-            let environments = batch.column(1);
-            let environments = as_string_array(environments)?;
-            for (source, name) in sources.iter().flatten().zip(environments.iter().flatten()) {
-                served.entry(source.to_owned()).or_default().insert(name.to_owned());
-            }
-        }
-        Ok(served)
     }
 
     /// Returns the receive time of the last of the first `records` records, or `None` if it has

@@ -6,6 +6,8 @@ use writ_audit::chain::{ChainError, ChainHash};
 use writ_audit::codec::DecodeError;
 use writ_model::ids::EnvironmentName;
 
+use crate::delta::format::TableFormatError;
+
 /// An error that causes a batch of records to be rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum IngestError {
@@ -112,6 +114,16 @@ pub enum StoreError {
     /// The state in the table's last commit is unusable.
     #[error("the lake's last commit is damaged ({0}); run `writ audit verify`")]
     State(String),
+    /// The table has a format that this build cannot read.
+    #[error(
+        "{location}: {error}; nothing was written to it. Run the build that wrote it, or give this lake a new data directory and, if it uses a bucket, a new prefix"
+    )]
+    Format {
+        /// The lake's directory, or the bucket's address.
+        location: String,
+        /// The mismatch.
+        error: TableFormatError,
+    },
     /// The options both set and lift the same legal hold.
     #[error(
         "`{0}` is in both legal_hold and legal_hold_lifted; remove it from one, in the configuration file or the environment"

@@ -159,7 +159,7 @@ impl LakeState {
                     remainder.iter().map(|remainder| remainder.file.clone()),
                 );
             }
-            TableChange::Columns { .. } | TableChange::Erase { .. } => {}
+            TableChange::Erase { .. } => {}
         }
     }
 

@@ -145,7 +145,7 @@ FROM records WHERE kind = 'disclosure'"#;
 const SERVER_SESSIONS: &str = r#"
 SELECT "at" AS "time", environment, database_name AS "database", server, server_count, counted_since, process_since,
   opened_count, opened_max, is_last, source, seq, lake_index
-FROM events WHERE kind = 'server_sessions' AND server IS NOT NULL"#;
+FROM events WHERE kind = 'server_sessions'"#;
 
 /// One row for each set of statement facts. Aggregates, because every edge writes them again each
 /// day.

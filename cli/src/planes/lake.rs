@@ -318,9 +318,9 @@ pub(super) async fn erase(settings: &ClientSettings, erase: &EraseArgs) -> Resul
         remaining = tokio::task::block_in_place(find_remaining_versions);
     }
 
-    let ErasureCounts { erasable, legacy, approvals } = tally;
+    let ErasureCounts { erasable, approvals } = tally;
     let versions = remaining.as_ref().ok().map(|it| json!({ "count": it.count, "derived": it.derived, "locked": it.locked, "locked_until": it.locked_until, "held": it.held }));
-    let json = json!({ "erased": yes, "records": erasable, "earlier": legacy, "approvals": approvals, "old_versions": versions });
+    let json = json!({ "erased": yes, "records": erasable, "approvals": approvals, "old_versions": versions });
     print_result(
         settings.format,
         &(describe_erasure(tally, *yes) + &describe_remaining_versions(&remaining)),
@@ -329,10 +329,7 @@ pub(super) async fn erase(settings: &ClientSettings, erase: &EraseArgs) -> Resul
     Ok(if erasable == 0 { CommandOutcome::No } else { CommandOutcome::Done })
 }
 
-fn describe_erasure(
-    ErasureCounts { erasable, legacy, approvals }: ErasureCounts,
-    is_done: bool,
-) -> String {
+fn describe_erasure(ErasureCounts { erasable, approvals }: ErasureCounts, is_done: bool) -> String {
     let records = if erasable == 1 { "1 record".to_owned() } else { format!("{erasable} records") };
     let mut text = match (erasable, is_done) {
         (0, _) => "Nothing to erase: no record matches, or the matching records are already erased. Look up IDs and names in the table `statements`.".to_owned(),
@@ -344,11 +341,6 @@ fn describe_erasure(
         ),
     };
 
-    if legacy > 0 {
-        text += &format!(
-            "\nRecords written by older versions of Writ ({legacy}) cannot be erased; only `retention_days` deletes them."
-        );
-    }
     if approvals > 0 {
         text += &format!(
             "\n{approvals} of them had an approval request, which quotes the SQL and is not erased: see the table `approvals`."

@@ -17,7 +17,7 @@ fn records(days: [u32; 3]) -> Vec<ChainedRecord> {
     let record = |days| {
         let body = RecordBody::Retention(RetentionRule { days: Some(days), legal_hold: None });
         let bytes = Record { source: "edge-1".into(), seq: state.seq + 1, at: Timestamp(1), body }
-            .to_bytes();
+            .to_bytes(writ_audit::NO_SALT);
         let (seq, chain) = state.append(&bytes);
         ChainedRecord { seq, bytes, chain }
     };

@@ -49,12 +49,9 @@ pub(super) struct PlanRequest {
     pub(super) auditor: AuditorHeader,
     /// The SQL of one statement, as it is recorded.
     pub(super) text: String,
-    #[serde(rename = "scene")]
     pub(super) context: StatementContext,
     pub(super) parameters: Vec<RawParameter>,
-    #[serde(rename = "rows_at_once")]
     pub(super) batch_rows: usize,
-    #[serde(rename = "sees")]
     pub(super) snapshot: SnapshotChoice,
 }
 
@@ -80,9 +77,7 @@ pub(super) enum SnapshotChoice {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct FetchRequest {
     /// The maximum number of rows, or `None` for all.
-    #[serde(rename = "most")]
     pub(super) rows_max: Option<u64>,
-    #[serde(rename = "shape")]
     pub(super) encoding: RowEncoding,
     pub(super) zone: PgTimeZone,
 }
@@ -106,9 +101,7 @@ pub(super) struct PlanSummary {
     /// The settings that the query reads, with their values.
     pub(super) settings: Vec<(String, String)>,
     /// The snapshot, if this query has pinned one.
-    #[serde(rename = "moment")]
     pub(super) snapshot: Option<SerializedSnapshot>,
-    #[serde(rename = "following")]
     pub(super) tail_position: Option<TailPosition>,
 }
 

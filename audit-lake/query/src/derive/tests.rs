@@ -97,6 +97,7 @@ fn random_records(any: &mut TestRng, count: u64) -> Vec<RecordRow> {
             seq: to_bigint(index),
             // Clocks differ.
             at: to_bigint(1_000_000 + index * 10 + any.below(500)),
+            received_at: Some(to_bigint(1_000_000 + index * 10)),
             record: vec![7; RECORD_BYTES],
             ..RecordRow::default()
         };
@@ -383,7 +384,7 @@ async fn slow_damaged_or_forged_manifest_does_not_change_query_results() {
         ("{".to_owned(), 1),
         (signed(&disordered, &key()), 1),
         (signed(&of_another_version, &key()), 0),
-        (unsigned(&of_another_version), 0),
+        (unsigned(&of_another_version), 1),
         (signed(&hides, &other), 1),
         (signed(&forged, &other), 1),
         (unsigned(&hides), 1),

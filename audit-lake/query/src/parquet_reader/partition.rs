@@ -82,7 +82,7 @@ impl PartitionReader {
         &mut self,
         file: ScanFile,
     ) -> Result<VecDeque<(ObjectMeta, ScanRowGroup)>> {
-        let ScanFile { path, size_bytes: size, columns, .. } = file;
+        let ScanFile { path, size_bytes: size, .. } = file;
         let location = path.into();
         let last_modified = Default::default();
         let object = ObjectMeta { location, last_modified, size, e_tag: None, version: None };
@@ -103,7 +103,7 @@ impl PartitionReader {
         let group = |number| {
             let table = Arc::clone(&read.table);
             let footer = Arc::clone(&footer);
-            (object.clone(), ScanRowGroup { table, columns, footer, number })
+            (object.clone(), ScanRowGroup { table, footer, number })
         };
         Ok(numbers.into_iter().map(group).collect())
     }

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::fs::File;
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, BooleanArray, RecordBatch, UInt64Array, new_null_array};
+use arrow::array::{ArrayRef, BooleanArray, RecordBatch, UInt64Array};
 use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::common::pruning::PruningStatistics;
@@ -25,8 +25,6 @@ use super::row_selection::WantedRows;
 #[derive(Debug, Clone)]
 pub(super) struct ScanRowGroup {
     pub(super) table: SchemaRef,
-    /// The number of the table's columns that the file has. The rest read as NULL.
-    pub(super) columns: usize,
     pub(super) footer: Arc<ParquetMetaData>,
     pub(super) number: usize,
 }
@@ -46,9 +44,9 @@ pub(super) struct DecodedBatch {
 }
 
 impl DecodedBatch {
+    /// Returns a column, which must be one of those that were decoded.
     pub(super) fn column(&self, field: &Field) -> ArrayRef {
-        let missing = || new_null_array(field.data_type(), self.batch.num_rows());
-        self.batch.column_by_name(field.name()).map_or_else(missing, Arc::clone)
+        Arc::clone(&self.batch[field.name().as_str()])
     }
 }
 
@@ -61,7 +59,7 @@ impl ScanRowGroup {
         usize::try_from(self.metadata().num_rows()).unwrap_or(0)
     }
 
-    /// Returns a column's chunk, or `None` if the column is missing from the file or is nested.
+    /// Returns a column's chunk, or `None` if the column is nested.
     fn column_chunk(&self, column: usize) -> Option<&ColumnChunkMetaData> {
         let name = std::slice::from_ref(self.table.field(column).name());
         self.metadata().columns().iter().find(|chunk| chunk.column_path().parts() == name)
@@ -100,18 +98,18 @@ impl ScanRowGroup {
             }
             false => Arc::clone(field),
         };
-        let fields = self.table.fields().iter().take(self.columns).enumerate().map(field);
+        let fields = self.table.fields().iter().enumerate().map(field);
         let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
         let options = ArrowReaderOptions::new().with_schema(schema);
         let footer = ArrowReaderMetadata::try_new(Arc::clone(&self.footer), options)?;
 
-        let there = columns.iter().copied().filter(|column| *column < self.columns);
+        let roots = columns.iter().copied();
         let mut reader = ParquetRecordBatchReaderBuilder::new_with_metadata(
             PositionedReader::from_file(file)?,
             footer,
         )
         .with_row_groups(vec![self.number])
-        .with_projection(ProjectionMask::roots(self.footer.file_metadata().schema_descr(), there))
+        .with_projection(ProjectionMask::roots(self.footer.file_metadata().schema_descr(), roots))
         .with_row_selection(wanted.to_row_selection())
         // The mask policy decodes skipped rows beyond the batch size, however long they
         // are.

@@ -40,7 +40,7 @@ fn row(n: i64) -> RecordRow {
 }
 
 /// Returns two sessions with the same rows: one in files with small row groups and pages, and one
-/// in memory. The first file has column version 1.
+/// in memory.
 fn file_and_memory_sessions(at_once: usize) -> (TempDir, [SessionContext; 2]) {
     let lake = tempfile::tempdir().expect("a directory");
     std::fs::create_dir(lake.path().join(DIRECTORY)).expect("made");
@@ -48,8 +48,7 @@ fn file_and_memory_sessions(at_once: usize) -> (TempDir, [SessionContext; 2]) {
     let file = |(number, rows): (u64, &[RecordRow])| {
         let path = format!("{number}.parquet");
         let count = rows.len() as u64;
-        let schema = if number == 0 { 1 } else { columns::VERSION };
-        let batch = columns::to_batch_for_version(schema, rows).expect("a batch");
+        let batch = columns::to_batch(rows).expect("a batch");
         let small = WriterProperties::builder()
             .set_max_row_group_row_count(Some(170))
             .set_write_batch_size(20)
@@ -62,15 +61,7 @@ fn file_and_memory_sessions(at_once: usize) -> (TempDir, [SessionContext; 2]) {
         std::fs::write(lake.path().join(DIRECTORY).join(&path), &bytes).expect("written");
         let size_bytes = bytes.len() as u64;
         let long_values = writ_lake_store::records::value_sizes::LongValueSizes::default();
-        DataFile {
-            first: number * count,
-            count,
-            path,
-            size_bytes,
-            record_bytes: None,
-            long_values,
-            schema,
-        }
+        DataFile { first: number * count, count, path, size_bytes, record_bytes: 0, long_values }
     };
     let files = Arc::new((0..).zip(rows.chunks(FILE_ROWS as usize)).map(file).collect());
     let snapshot = Arc::new(LakeSnapshot { files, ..LakeSnapshot::default() });

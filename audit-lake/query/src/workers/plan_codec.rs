@@ -30,7 +30,6 @@ const SETTINGS_HEADER: &str = "writ-settings";
 /// The session settings that a serialized plan does not contain.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct PlanSettings {
-    #[serde(rename = "rows_at_once")]
     batch_rows: usize,
     /// The limits of the bounded functions, which are serialized only by name.
     bounds: FunctionSizeLimits,

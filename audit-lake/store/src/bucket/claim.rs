@@ -9,6 +9,7 @@ use writ_audit::keys::SigningKey;
 use super::layout::{self, PUBLIC_KEY_OBJECT};
 use super::{Bucket, SignedObject};
 use crate::checkpoints::keys;
+use crate::delta::{format, log};
 use crate::error::StoreError;
 
 /// The marker file in a lake's directory that names the bucket of which the directory is a copy.
@@ -41,6 +42,7 @@ pub fn claim(
     };
 
     let there = bucket.get(PUBLIC_KEY_OBJECT)?;
+    check_table_format(bucket)?;
     if there.is_some() && !key_file.exists() {
         return Err(anothers());
     }
@@ -67,4 +69,15 @@ pub fn claim(
 
     layout::store_download(lake, BUCKET_MARKER_FILE, format!("{}\n", bucket.address).as_bytes())?;
     Ok(key)
+}
+
+/// Checks the format version of the bucket's table, if it has one.
+fn check_table_format(bucket: &Bucket) -> Result<(), StoreError> {
+    let first_commit = format!("{}/{}", layout::DELTA_LOG_DIRECTORY, log::commit_name(0));
+    for name in std::iter::once(first_commit).chain(bucket.list(layout::SNAPSHOTS)?) {
+        let Some(oldest) = bucket.get(&name)? else { continue };
+        return format::check_commit_or_snapshot(&oldest.bytes)
+            .map_err(|error| StoreError::Format { location: bucket.address.clone(), error });
+    }
+    Ok(())
 }

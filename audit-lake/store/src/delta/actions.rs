@@ -5,6 +5,7 @@ use arrow::datatypes::{DataType, Fields, TimeUnit};
 use arrow::error::ArrowError;
 use serde_json::{Value, json};
 
+use crate::delta::format;
 use crate::delta::log::CommittedFile;
 use crate::delta::table::{DataFile, LakePosition};
 use crate::records::columns;
@@ -16,15 +17,12 @@ pub(crate) const SHA256_TAG: &str = "writ.sha256";
 /// records.
 pub(crate) const RECORD_BYTES_TAG: &str = "writ.record_bytes";
 /// The tag of an add action that holds the sizes of the file's long values, if it has any.
-const LONG_VALUE_SIZES_TAG: &str = "writ.long_bytes";
+const LONG_VALUE_SIZES_TAG: &str = "writ.long_value_sizes";
 
 /// Returns the add action that makes a file visible.
 pub(crate) fn build_add_action(listed: &CommittedFile, millis: i64, data_change: bool) -> Value {
     let CommittedFile { file, sha256 } = listed;
-    let mut tags = json!({ SHA256_TAG: sha256 });
-    if let Some(bytes) = file.record_bytes {
-        tags[RECORD_BYTES_TAG] = bytes.to_string().into();
-    }
+    let mut tags = json!({ SHA256_TAG: sha256, RECORD_BYTES_TAG: file.record_bytes.to_string() });
     if !file.long_values.is_empty() {
         tags[LONG_VALUE_SIZES_TAG] = file.long_values.to_string().into();
     }
@@ -56,9 +54,9 @@ pub(crate) fn protocol_action() -> Value {
     json!({ "minReaderVersion": 1, "minWriterVersion": 2 })
 }
 
-/// Returns the Delta schema for a column version.
-fn delta_schema(version: u32) -> Result<Value, ArrowError> {
-    to_delta_struct_type(columns::schema_for_version(version).fields())
+/// Returns the Delta schema of the table.
+fn delta_schema() -> Result<Value, ArrowError> {
+    to_delta_struct_type(columns::schema().fields())
 }
 
 /// Returns a Delta schema with these columns.
@@ -92,29 +90,23 @@ fn delta_type(data_type: &DataType) -> Result<Value, ArrowError> {
     })
 }
 
-/// Returns the actions of commit 0, which creates an empty table with the current columns.
+/// Returns the actions of commit 0, which creates an empty table.
 pub(crate) fn create_table_actions(id: &str, millis: i64) -> Result<[Value; 3], ArrowError> {
-    let metadata = metadata_with_current_schema(&json!({
+    let metadata = json!({
         "id": id,
         "name": "records",
         "description": "Audit records of Writ",
         "format": { "provider": "parquet", "options": {} },
         "partitionColumns": [],
         "createdTime": millis,
-        "configuration": {},
-    }))?;
+        "configuration": format::table_properties(),
+        "schemaString": delta_schema()?.to_string(),
+    });
     Ok([
         json!({ "commitInfo": { "timestamp": millis, "operation": "CREATE TABLE" } }),
         json!({ "protocol": protocol_action() }),
         json!({ "metaData": metadata }),
     ])
-}
-
-/// Returns the table metadata with the current schema.
-pub(crate) fn metadata_with_current_schema(metadata: &Value) -> Result<Value, ArrowError> {
-    let mut metadata = metadata.clone();
-    metadata["schemaString"] = delta_schema(columns::VERSION)?.to_string().into();
-    Ok(metadata)
 }
 
 /// Reads the actions of a commit's file.
@@ -194,23 +186,13 @@ pub(crate) fn metadata_in_first_commit(actions: &[Value]) -> Result<&Value, Stri
     Ok(metadata)
 }
 
-/// Returns the table metadata in a later commit, if any. Such a commit must change nothing else.
-pub(crate) fn metadata_in_later_commit(actions: &[Value]) -> Result<Option<&Value>, String> {
-    if !actions.iter().any(|action| action.get("metaData").is_some()) {
-        return Ok(None);
-    }
-    check_action_kinds(actions, &["metaData", "commitInfo"])?;
-    only_action_of_kind(actions, "metaData")
-        .map(Some)
-        .ok_or_else(|| "it has more than one metaData action".to_owned())
-}
-
-/// Returns the column version of the table metadata. Fails if the table has partitions,
-/// configuration or format options.
-pub(crate) fn schema_version(metadata: &Value) -> Result<u32, String> {
+/// Checks that the table metadata has the lake's columns and properties, and no partitions or
+/// format options.
+pub(crate) fn check_table_metadata(metadata: &Value) -> Result<(), String> {
     let of = |field: &str| metadata.get(field).cloned().unwrap_or_default();
     let plain = json!({
-        "partitionColumns": [], "configuration": {}, "format": { "provider": "parquet", "options": {} },
+        "partitionColumns": [], "configuration": format::table_properties(),
+        "format": { "provider": "parquet", "options": {} },
     });
     let found = json!({
         "partitionColumns": of("partitionColumns"), "configuration": of("configuration"),
@@ -219,9 +201,11 @@ pub(crate) fn schema_version(metadata: &Value) -> Result<u32, String> {
     check_matches_expected(&found, &plain)?;
     let found: Value = serde_json::from_str(of("schemaString").as_str().unwrap_or_default())
         .map_err(|error| format!("its schema: {error}"))?;
-    let is = |version: &u32| delta_schema(*version).is_ok_and(|known| known == found);
-    let version = (1..=columns::VERSION).find(is);
-    version.ok_or_else(|| "its schema is not the lake's".to_owned())
+    if delta_schema().is_ok_and(|schema| schema == found) {
+        Ok(())
+    } else {
+        Err("its schema is not the lake's".to_owned())
+    }
 }
 
 /// Checks that each source's `txn` version equals its chain's sequence number. This makes appends
@@ -244,8 +228,8 @@ pub(crate) fn check_txn_versions_match_heads(
     }
 }
 
-/// Returns the file that an add action makes visible. `schema` is its column version.
-pub(crate) fn parse_add_action(add: &Value, schema: u32) -> Result<CommittedFile, String> {
+/// Returns the file that an add action makes visible.
+pub(crate) fn parse_add_action(add: &Value) -> Result<CommittedFile, String> {
     let path = add.get("path").and_then(Value::as_str).ok_or("its file has no path")?;
     let (first, count) = parse_index_range_from_name(path)
         .ok_or_else(|| format!("`{path}` is not a valid data file name"))?;
@@ -257,18 +241,12 @@ pub(crate) fn parse_add_action(add: &Value, schema: u32) -> Result<CommittedFile
     let tag = |name: &str| add.get("tags")?.get(name)?.as_str();
     let sha256 = tag(SHA256_TAG).ok_or("its file has no SHA-256")?.to_owned();
     let record_bytes = tag(RECORD_BYTES_TAG).and_then(|bytes| bytes.parse().ok());
+    let record_bytes = record_bytes.ok_or("its file has no size of its records")?;
     let long_values = tag(LONG_VALUE_SIZES_TAG)
         .and_then(|long_values| long_values.parse().ok())
         .unwrap_or_default();
 
-    let file = DataFile {
-        first,
-        count,
-        path: path.to_owned(),
-        size_bytes,
-        record_bytes,
-        long_values,
-        schema,
-    };
+    let file =
+        DataFile { first, count, path: path.to_owned(), size_bytes, record_bytes, long_values };
     Ok(CommittedFile { file, sha256 })
 }

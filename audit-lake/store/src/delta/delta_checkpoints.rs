@@ -165,7 +165,6 @@ fn read_rows(path: &Path) -> Option<Vec<Value>> {
 
 /// Returns true if every action in `rows` follows from `log`, and none is repeated or missing.
 fn rows_match_log(rows: &[Value], log: &DeltaLog) -> bool {
-    let visible: BTreeSet<&str> = log.files.values().map(|it| it.file.path.as_str()).collect();
     let mut seen = BTreeSet::new();
     for (kind, action) in rows.iter().filter_map(Value::as_object).flatten() {
         let text = |field: &str| action[field].as_str().unwrap_or_default();
@@ -177,13 +176,6 @@ fn rows_match_log(rows: &[Value], log: &DeltaLog) -> bool {
             }
             "protocol" => (*action == actions::protocol_action(), ""),
             "metaData" => (is_json_equal_ignoring_empty(action, &log.metadata), ""),
-            // Earlier versions wrote tombstones of replaced files.
-            "remove"
-                if data_files::parse_index_range_from_name(text("path")).is_some()
-                    && !visible.contains(text("path")) =>
-            {
-                continue;
-            }
             _ => return false,
         };
 
@@ -198,7 +190,7 @@ fn rows_match_log(rows: &[Value], log: &DeltaLog) -> bool {
 
 /// Returns true if `add` is the action that the lake writes for one of the visible files.
 fn is_add_for_visible_file(add: &Value, log: &DeltaLog) -> bool {
-    let listed = actions::parse_add_action(add, log.schema).ok();
+    let listed = actions::parse_add_action(add).ok();
     listed.and_then(|listed| log.files.get(&listed.file.first)).is_some_and(|known| {
         let millis = actions::action_timestamp(add, "modificationTime");
         is_json_equal_ignoring_empty(

@@ -13,23 +13,22 @@ use writ_audit::retirement::SignedRetirement;
 use crate::delta::actions::{action_timestamp, check_matches_expected};
 use crate::delta::table::{DataFile, LakePosition};
 use crate::delta::{actions, delta_checkpoints, snapshots};
-use crate::records::columns;
 use crate::verify::Finding;
 
 /// The `commitInfo` field that holds the lake's position.
-pub(crate) const POSITION_FIELD: &str = "writ";
+pub(crate) const POSITION_FIELD: &str = "writ.position";
 /// The `commitInfo` field that holds the SHA-256 of the previous commit file.
-pub(crate) const PREVIOUS_HASH_FIELD: &str = "writ.previous";
+pub(crate) const PREVIOUS_HASH_FIELD: &str = "writ.previous_hash";
 /// The `commitInfo` field that holds the number of the latest checkpoint at commit time.
 pub(crate) const CHECKPOINT_FIELD: &str = "writ.checkpoint";
 /// The `commitInfo` field that holds the environments for which a source has written its first
 /// record.
-pub(crate) const ENVIRONMENTS_FIELD: &str = "writ.served";
+pub(crate) const ENVIRONMENTS_FIELD: &str = "writ.environments";
 /// The `commitInfo` field that holds the signed retention proof for the records that the commit
 /// deletes, in hexadecimal.
-pub(crate) const RETENTION_PROOF_FIELD: &str = "writ.retired";
+pub(crate) const RETENTION_PROOF_FIELD: &str = "writ.retention_proof";
 /// The `commitInfo` field that holds the signed order under which the commit erases text.
-pub(crate) const ERASURE_ORDER_FIELD: &str = "writ.erased";
+pub(crate) const ERASURE_ORDER_FIELD: &str = "writ.erasure_order";
 /// The directory of commits inside the table.
 pub(crate) const DIRECTORY: &str = "_delta_log";
 /// The actions that the lake itself writes after the first commit.
@@ -55,10 +54,8 @@ pub type SourceEnvironments = BTreeMap<String, BTreeSet<String>>;
 pub struct DeltaLog {
     /// The table's id, which is also the lake's id.
     pub lake: String,
-    /// The table's `metaData` action. `schema` is its column version.
+    /// The table's `metaData` action.
     pub metadata: Value,
-    /// The version of the table's columns.
-    pub schema: u32,
     /// The last commit's version.
     pub version: u64,
     /// The SHA-256 of the last commit's file; `None`: there are no commits.
@@ -75,9 +72,8 @@ pub struct DeltaLog {
     pub retirement: Option<SignedRetirement>,
     /// The erasure orders. The verifier checks their signatures.
     pub erasures: Vec<SignedErasure>,
-    /// The environments of each source. `None` if only earlier versions, which did not record them,
-    /// have written commits.
-    pub environments: Option<SourceEnvironments>,
+    /// The environments of each source.
+    pub environments: SourceEnvironments,
     /// The highest checkpoint number in any commit.
     pub checkpoint: u64,
     /// The problems found in the log.
@@ -219,29 +215,12 @@ impl DeltaLog {
         }
     }
 
-    /// Applies a `metaData` action. It may only add columns to the same table.
+    /// Applies the `metaData` action of the first commit or of a snapshot.
     pub(crate) fn apply_metadata(&mut self, metadata: &Value) -> Result<(), String> {
         let id = metadata.get("id").and_then(Value::as_str).ok_or("it has no table id")?;
-        let schema = actions::schema_version(metadata);
-        let is_first = self.schema == 0;
-        if is_first {
-            id.clone_into(&mut self.lake);
-            // If the schema is invalid, check the files against the newest version.
-            self.schema = *schema.as_ref().unwrap_or(&columns::VERSION);
-        }
-        let schema = schema?;
-
-        if !is_first {
-            let mut before = self.metadata.clone();
-            before["schemaString"] = metadata.get("schemaString").cloned().unwrap_or_default();
-            check_matches_expected(metadata, &before)?;
-            if schema <= self.schema {
-                return Err("it removes columns".to_owned());
-            }
-        }
-
+        id.clone_into(&mut self.lake);
+        actions::check_table_metadata(metadata)?;
         self.metadata = metadata.clone();
-        self.schema = schema;
         Ok(())
     }
 
@@ -264,9 +243,6 @@ impl DeltaLog {
         let checkpoint = info.get(CHECKPOINT_FIELD).and_then(Value::as_u64).unwrap_or(0);
         self.checkpoint = self.checkpoint.max(checkpoint);
 
-        if let Some(metadata) = actions::metadata_in_later_commit(actions)? {
-            return self.apply_metadata(metadata);
-        }
         actions::check_action_kinds(actions, &KNOWN_ACTION_KINDS)?;
         if let Some(retired) = info.get(RETENTION_PROOF_FIELD) {
             return self.apply_retention_commit(parse_retention_proof(retired)?, actions);
@@ -276,7 +252,7 @@ impl DeltaLog {
         let (Some(add), None) = (adds.next(), adds.next()) else {
             return Err("it does not add exactly one file".to_owned());
         };
-        let listed = actions::parse_add_action(add, self.schema)?;
+        let listed = actions::parse_add_action(add)?;
 
         let removes: Vec<&Value> =
             actions.iter().filter_map(|action| action.get("remove")).collect();
@@ -310,15 +286,13 @@ impl DeltaLog {
         let Some(new) = info.get(ENVIRONMENTS_FIELD) else { return Ok(()) };
         let new: SourceEnvironments =
             serde_json::from_value(new.clone()).map_err(|error| error.to_string())?;
-        let served = self.environments.get_or_insert_default();
         for (source, environments) in new {
-            served.entry(source).or_default().extend(environments);
+            self.environments.entry(source).or_default().extend(environments);
         }
         Ok(())
     }
 
     /// Applies an append. `step` holds the Merkle tree and the heads of the sources that advanced.
-    /// Earlier versions list all sources.
     fn apply_append(&mut self, listed: CommittedFile, step: LakePosition) -> Result<(), String> {
         let first = listed.file.first;
         let after = listed.file.end_index();
@@ -385,7 +359,7 @@ impl DeltaLog {
         self.retirement = Some(signed);
 
         let Some(add) = adds.first() else { return Ok(()) };
-        let left = actions::parse_add_action(add, self.schema)?;
+        let left = actions::parse_add_action(add)?;
         let written =
             actions::build_add_action(&left, action_timestamp(add, "modificationTime"), true);
         let first = left.file.first;

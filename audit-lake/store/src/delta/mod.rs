@@ -2,6 +2,7 @@
 
 pub(crate) mod actions;
 pub(crate) mod delta_checkpoints;
+pub mod format;
 pub mod log;
 pub mod log_follower;
 pub(crate) mod log_maintenance;

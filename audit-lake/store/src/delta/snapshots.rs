@@ -18,12 +18,14 @@ use crate::records::data_files::parse_index_range_from_name;
 pub(crate) const DIRECTORY: &str = "snapshots";
 /// The number of commits between two snapshots.
 pub(crate) const COMMITS_PER_SNAPSHOT: u64 = 250;
+/// The field that holds the table's `metaData` action.
+pub(super) const METADATA_FIELD: &str = "metadata";
 
 fn snapshot_directory(table: &Path) -> PathBuf {
     table.with_file_name(DIRECTORY)
 }
 
-fn snapshot_path(table: &Path, version: u64) -> PathBuf {
+pub(super) fn snapshot_path(table: &Path, version: u64) -> PathBuf {
     snapshot_directory(table).join(log::commit_name(version))
 }
 
@@ -39,41 +41,30 @@ pub(crate) fn list_versions(table: &Path) -> io::Result<Vec<u64>> {
 /// Serializes a snapshot as a line of JSON, followed by a line with its SHA-256.
 pub(crate) fn render(log: &DeltaLog) -> String {
     let file = |listed: &CommittedFile| {
-        let DataFile { first, count, path, size_bytes, record_bytes, long_values, schema } =
-            &listed.file;
-        let all = [
-            json!(first),
-            json!(count),
-            json!(path),
-            json!(size_bytes),
-            json!(record_bytes),
-            json!(schema),
-            json!(listed.sha256),
-        ];
-        // Omit the empty field, as earlier versions did.
-        all.into_iter()
-            .chain((!long_values.is_empty()).then(|| json!(long_values.to_string())))
-            .collect::<Value>()
+        let DataFile { first, count, path, size_bytes, record_bytes, long_values } = &listed.file;
+        json!([
+            first,
+            count,
+            path,
+            size_bytes,
+            record_bytes,
+            long_values.to_string(),
+            listed.sha256
+        ])
     };
 
-    let mut snapshot = json!({
+    let snapshot = json!({
         "version": log.version,
-        "commit": log.last_commit_hash,
-        "table": log.metadata,
+        "last_commit_hash": log.last_commit_hash,
+        METADATA_FIELD: log.metadata,
         "checkpoint": log.checkpoint,
         "position": log.position.to_json(None),
-        "served": log.environments,
+        "environments": log.environments,
         "files": log.files.values().map(file).collect::<Vec<_>>(),
-        "merged": log.replaced_files,
+        "replaced_files": log.replaced_files,
+        "retirement": log.retirement.as_ref().map(|signed| hex::encode(signed.to_bytes())),
+        "erasures": log.erasures,
     });
-
-    // Omit the empty fields, as earlier versions did.
-    if let Some(retired) = &log.retirement {
-        snapshot["retired"] = hex::encode(retired.to_bytes()).into();
-    }
-    if !log.erasures.is_empty() {
-        snapshot["erased"] = json!(log.erasures);
-    }
 
     let snapshot = snapshot.to_string();
     let sha256 = log::sha256_hex(snapshot.as_bytes());
@@ -84,18 +75,23 @@ pub(crate) fn render(log: &DeltaLog) -> String {
 pub(crate) fn read(table: &Path, version: u64) -> Result<DeltaLog, String> {
     let text = std::fs::read_to_string(snapshot_path(table, version))
         .map_err(|error| error.to_string())?;
-    let mut lines = text.lines();
-    let snapshot = lines.next().unwrap_or_default();
-    if lines.next() != Some(&log::sha256_hex(snapshot.as_bytes())) {
-        return Err("it is damaged".to_owned());
-    }
-    let snapshot: Value = serde_json::from_str(snapshot).map_err(|error| error.to_string())?;
+    let snapshot = parse_checked_json(&text)?;
     let log = parse(&snapshot).ok_or("it does not describe a valid table")?;
     if log.version == version && render(&log) == text {
         Ok(log)
     } else {
         Err("it is not in the form that the lake writes".to_owned())
     }
+}
+
+/// Returns the JSON in a snapshot's file, if it matches the SHA-256 that follows it.
+pub(super) fn parse_checked_json(text: &str) -> Result<Value, String> {
+    let mut lines = text.lines();
+    let snapshot = lines.next().unwrap_or_default();
+    if lines.next() != Some(&log::sha256_hex(snapshot.as_bytes())) {
+        return Err("it is damaged".to_owned());
+    }
+    serde_json::from_str(snapshot).map_err(|error| error.to_string())
 }
 
 /// Parses a data file name. It must be valid, because the lake deletes files by these names.
@@ -105,19 +101,18 @@ fn parse_data_file_name(value: &Value) -> Option<String> {
 
 fn parse(snapshot: &Value) -> Option<DeltaLog> {
     let mut log = DeltaLog::default();
-    log.apply_metadata(snapshot.get("table")?).ok()?;
+    log.apply_metadata(snapshot.get(METADATA_FIELD)?).ok()?;
     log.version = snapshot.get("version")?.as_u64()?;
-    log.last_commit_hash = Some(snapshot.get("commit")?.as_str()?.to_owned());
+    log.last_commit_hash = Some(snapshot.get("last_commit_hash")?.as_str()?.to_owned());
     log.checkpoint = snapshot.get("checkpoint")?.as_u64()?;
     log.position = LakePosition::from_json(snapshot.get("position")?)?;
 
-    if let Some(retired) = snapshot.get("retired") {
-        log.retirement = Some(log::parse_retention_proof(retired).ok()?);
+    let retirement = snapshot.get("retirement")?;
+    if !retirement.is_null() {
+        log.retirement = Some(log::parse_retention_proof(retirement).ok()?);
     }
-    if let Some(erased) = snapshot.get("erased") {
-        log.erasures = serde_json::from_value(erased.clone()).ok()?;
-    }
-    log.environments = serde_json::from_value(snapshot.get("served")?.clone()).ok()?;
+    log.erasures = serde_json::from_value(snapshot.get("erasures")?.clone()).ok()?;
+    log.environments = serde_json::from_value(snapshot.get("environments")?.clone()).ok()?;
 
     for file in snapshot.get("files")?.as_array()? {
         let number = |at: usize| file.get(at)?.as_u64();
@@ -127,14 +122,13 @@ fn parse(snapshot: &Value) -> Option<DeltaLog> {
             count: number(1)?,
             path: parse_data_file_name(file.get(2)?)?,
             size_bytes: number(3)?,
-            record_bytes: number(4),
-            long_values: text(7).and_then(|long| long.parse().ok()).unwrap_or_default(),
-            schema: u32::try_from(number(5)?).ok()?,
+            record_bytes: number(4)?,
+            long_values: text(5)?.parse().ok()?,
         };
         log.files.insert(file.first, CommittedFile { file, sha256: text(6)? });
     }
 
-    for merged in snapshot.get("merged")?.as_array()? {
+    for merged in snapshot.get("replaced_files")?.as_array()? {
         log.replaced_files.push(parse_data_file_name(merged)?);
     }
 

@@ -44,13 +44,10 @@ pub struct DataFile {
     pub path: String,
     /// Its size in bytes.
     pub size_bytes: u64,
-    /// The total length of its records' canonical bytes. `None` for files of earlier versions.
-    pub record_bytes: Option<u64>,
+    /// The total length of its records' canonical bytes.
+    pub record_bytes: u64,
     /// The sizes of its long values.
-    #[serde(rename = "long")]
     pub long_values: crate::records::value_sizes::LongValueSizes,
-    /// The version of its columns.
-    pub schema: u32,
 }
 
 impl DataFile {
@@ -168,11 +165,6 @@ pub enum TableChange {
         /// The original file.
         replaced: DataFile,
     },
-    /// Adds columns to the table. `metadata` is its new Delta metadata.
-    Columns {
-        /// The table's new `metaData` action.
-        metadata: Value,
-    },
 }
 
 impl TableChange {
@@ -182,7 +174,6 @@ impl TableChange {
                 Some(added)
             }
             Self::Retire { remainder, .. } => remainder.as_ref(),
-            Self::Columns { .. } => None,
         }
     }
 }
@@ -215,9 +206,6 @@ pub struct OpenedTable {
     pub files: Vec<DataFile>,
     /// Its committed position.
     pub position: LakePosition,
-    /// The schema upgrade to commit first, if an earlier version created the table with fewer
-    /// columns.
-    pub upgrade: Option<TableChange>,
 }
 
 /// Returns a function that converts an I/O error into a [`StoreError`] that names `path`.
@@ -265,14 +253,6 @@ impl RecordsTable {
             tracing::warn!(%finding, "another program wrote to the table's log");
         }
 
-        let upgrade = if log.schema < columns::VERSION {
-            Some(TableChange::Columns {
-                metadata: actions::metadata_with_current_schema(&log.metadata)?,
-            })
-        } else {
-            None
-        };
-
         let snapshot = snapshots::list_versions(&directory).map_err(file_error(&directory))?;
         let mut table = Self {
             directory,
@@ -291,7 +271,7 @@ impl RecordsTable {
         table.remove_all_replaced_files();
         let files = table.log.files.values().map(|listed| listed.file.clone()).collect();
         let position = table.log.position.clone();
-        Ok(OpenedTable { table, files, position, upgrade })
+        Ok(OpenedTable { table, files, position })
     }
 
     /// Attaches the table to a bucket, of which the directory becomes a copy. Blocks until both
@@ -328,9 +308,9 @@ impl RecordsTable {
         self.remove_expired_replaced_files(Duration::ZERO);
     }
 
-    /// Returns the environments of each source, or `None` if the commits predate that field.
-    pub fn source_environments(&self) -> Option<&SourceEnvironments> {
-        self.log.environments.as_ref()
+    /// Returns the environments of each source.
+    pub fn source_environments(&self) -> &SourceEnvironments {
+        &self.log.environments
     }
 
     /// Returns the lake's position at its first retained record.
@@ -397,7 +377,7 @@ impl RecordsTable {
             TableChange::Append { added, position, sources, new_environments } => {
                 let mut info = self.build_commit_info("WRITE", checkpoint, millis);
                 info[log::POSITION_FIELD] = position.to_json(Some(sources));
-                if !new_environments.is_empty() || self.log.environments.is_none() {
+                if !new_environments.is_empty() {
                     info[log::ENVIRONMENTS_FIELD] = json!(new_environments);
                 }
 
@@ -445,10 +425,6 @@ impl RecordsTable {
                     actions::build_add_action(added, millis, true),
                 ]
             }
-            TableChange::Columns { metadata } => vec![
-                json!({ "commitInfo": self.build_commit_info("ADD COLUMN", checkpoint, millis) }),
-                json!({ "metaData": metadata }),
-            ],
         }
     }
 

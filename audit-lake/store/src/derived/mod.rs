@@ -44,8 +44,6 @@ pub const STEP_BYTES: u64 = 16 * 1024 * 1024;
 /// The size above which the records of open statements and sessions are set aside, instead of being
 /// reread in every step.
 pub const OPEN_RECORD_BYTES_MAX: u64 = 32 * 1024 * 1024;
-/// The assumed compression ratio of a file whose record size an earlier version did not store.
-const ASSUMED_COMPRESSION_RATIO: u64 = 5;
 
 /// A derived table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -105,7 +103,6 @@ pub struct DerivedFile {
     /// The number of rows in the file.
     pub rows: u64,
     /// The sizes of the file's long values.
-    #[serde(rename = "long", default, skip_serializing_if = "LongValueSizes::is_empty")]
     pub long_values: LongValueSizes,
 }
 
@@ -118,10 +115,8 @@ pub struct DerivedPart {
     /// The receive time of its newest record, in microseconds of Unix time.
     pub(crate) newest: i64,
     /// The records that were open at its start, or `None` if nothing precedes it.
-    #[serde(rename = "before")]
     pub(crate) open_at_start: Option<DerivedFile>,
     /// The number of files that had been set aside at its start.
-    #[serde(rename = "aside")]
     pub(crate) set_aside_count: u64,
     /// A file for each table of [`DerivedTable::OF_PARTS`].
     pub files: BTreeMap<DerivedTable, DerivedFile>,
@@ -147,7 +142,6 @@ pub struct DerivedManifest {
     /// The lake index of the first covered record. Retention has deleted earlier ones.
     pub begin: u64,
     /// The number of files ever set aside, including deleted ones.
-    #[serde(rename = "aside")]
     pub set_aside_count: u64,
     /// The derived files, grouped by contiguous range of records.
     pub parts: Vec<DerivedPart>,
@@ -295,10 +289,8 @@ pub fn read_verified_manifest(
 
     let manifest: serde_json::Value =
         serde_json::from_slice(&bytes).map_err(DerivedManifestError::Json)?;
-    let is_other = |manifest: &serde_json::Value| {
-        manifest.get("projection").is_some_and(|manifest| *manifest != tables::definition_hash())
-    };
-    if is_other(&manifest) || manifest.get("derived").is_some_and(is_other) {
+    let projection = manifest.pointer("/derived/projection");
+    if projection.is_some_and(|projection| *projection != tables::definition_hash()) {
         return Ok(DerivedManifest::default());
     }
 
@@ -325,9 +317,7 @@ pub fn manifest_or_empty(lake: &Path, key: PublicKey) -> DerivedManifest {
 fn next_step_end_index(files: &[DataFile], from: u64, bytes: u64) -> Option<u64> {
     let mut wanted = bytes;
     for file in files.iter().filter(|file| file.end_index() > from) {
-        let all =
-            file.record_bytes.unwrap_or(file.size_bytes.saturating_mul(ASSUMED_COMPRESSION_RATIO));
-        let each = (all / file.count.max(1)).max(1);
+        let each = (file.record_bytes / file.count.max(1)).max(1);
         let first = file.first.max(from);
         if wanted.div_ceil(each) <= file.end_index() - first {
             return Some(first + wanted.div_ceil(each));

@@ -10,10 +10,10 @@ use arrow::array::RecordBatch;
 use arrow::datatypes::{Field, Schema, SchemaRef};
 
 use super::DerivedTable;
+use crate::delta::format;
 use crate::delta::log::sha256_hex;
 use crate::delta::table::DataFile;
 use crate::error::StoreError;
-use crate::records::columns;
 use crate::views::{ACCESS, DISCLOSURES, EVENTS, SESSIONS, STATEMENTS};
 
 /// Computes the derived rows for a range of a lake's records, given the lake's directory, its
@@ -50,14 +50,14 @@ SELECT o.* FROM records o WHERE o.kind = '{end}'
 const START_END_RECORD_KINDS: [[&str; 3]; 2] =
     [["intent", "outcome", "statement_id"], ["session_opened", "session_closed", "session_id"]];
 
-/// Selects the latest receive time. Files of earlier versions have none, so it falls back to `at`.
-pub const LATEST_RECEIVE_TIME_SQL: &str = r#"SELECT max(coalesce(received_at, "at")) FROM records"#;
+/// Selects the latest receive time.
+pub const LATEST_RECEIVE_TIME_SQL: &str = "SELECT max(received_at) FROM records";
 
 /// A sort order that clusters the accesses to each column.
 pub const ACCESS_ORDER: &str = r#"
 ORDER BY relation_name, column_name, "time", source, seq, schema_name, operation, tag, masked"#;
 
-/// Returns a hash of the column version and of all SQL that derives the tables.
+/// Returns a hash of the table's format version and of all SQL that derives the tables.
 pub(super) fn definition_hash() -> String {
     let texts = [
         STATEMENTS,
@@ -70,7 +70,7 @@ pub(super) fn definition_hash() -> String {
         OPEN_START_RECORDS_SQL,
         LATE_END_RECORDS_SQL,
     ];
-    sha256_hex(format!("{} {}", columns::VERSION, texts.concat()).as_bytes())
+    sha256_hex(format!("{} {}", format::VERSION, texts.concat()).as_bytes())
 }
 
 /// The records of statements and sessions that were open at some lake index.

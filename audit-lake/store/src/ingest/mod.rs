@@ -411,6 +411,8 @@ impl IngestWriter {
         self.shared.add_to_duplicate_count((before - new_records.len()) as u64);
         let mut records = Vec::with_capacity(new_records.len());
         for frame in &new_records {
+            // The version determines which bytes the chain covers.
+            record_validation::check_version(source, frame)?;
             head.verify_and_advance(frame.as_ref())
                 .map_err(|error| IngestError::Chain { source_name: source.to_owned(), error })?;
             records.push(record_validation::decode_and_validate(source, frame)?);

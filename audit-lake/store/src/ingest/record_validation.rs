@@ -31,6 +31,15 @@ pub(crate) fn check_stream_limit(
     Err(IngestError::Streams(node.to_owned()))
 }
 
+/// Fails if the lake does not know the version of a shipped record.
+pub(crate) fn check_version(source: &str, frame: &ChainedRecord) -> Result<(), IngestError> {
+    writ_audit::check_record_version(&frame.bytes).map_err(|error| IngestError::Malformed {
+        source_name: source.to_owned(),
+        seq: frame.seq,
+        error,
+    })
+}
+
 /// Decodes a shipped record, and checks that it is complete, matches its frame, and is of a kind
 /// that `source` may send.
 pub(crate) fn decode_and_validate(
@@ -44,7 +53,7 @@ pub(crate) fn decode_and_validate(
     })?;
 
     if detachable::is_detachable_stripped(&frame.bytes) {
-        let error = DecodeError::Apart("arrived without its SQL and values");
+        let error = DecodeError::Detachable("arrived without its SQL and values");
         return Err(IngestError::Malformed {
             source_name: source.to_owned(),
             seq: frame.seq,

@@ -38,11 +38,6 @@ impl SourceCache {
         }
     }
 
-    /// Creates a cache from environments that no commit has recorded yet.
-    pub fn from_uncommitted_environments(served: SourceEnvironments) -> Self {
-        Self { unrecorded: served.clone(), ..Self::new(served) }
-    }
-
     /// Returns the environments that the next commit must record.
     pub(crate) fn uncommitted_environments(&self) -> &SourceEnvironments {
         &self.unrecorded

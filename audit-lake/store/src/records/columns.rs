@@ -17,13 +17,13 @@ enum ColumnAccessor {
     Flag(fn(&RecordRow) -> Option<bool>),
     Bytes(fn(&RecordRow) -> Option<&[u8]>),
     Time(fn(&RecordRow) -> Option<i64>),
+    /// The one nested column: every column of every relation that a statement used.
+    Access,
 }
 
-/// The column version of newly written files.
-pub const VERSION: u32 = 6;
-
 /// Each column's name and accessor. All columns are nullable, which demands the least of Delta
-/// readers.
+/// readers. Changing them requires a new [format version](crate::delta::format).
+#[rustfmt::skip]
 const COLUMNS: &[(&str, ColumnAccessor)] = &[
     ("lake_index", ColumnAccessor::Integer(|r| Some(r.lake_index))),
     ("source", ColumnAccessor::Text(|r| Some(&r.source))),
@@ -72,55 +72,37 @@ const COLUMNS: &[(&str, ColumnAccessor)] = &[
     ("actor", ColumnAccessor::Text(|r| r.actor.as_deref())),
     ("payload", ColumnAccessor::Text(|r| r.payload.as_deref())),
     ("event_hash", ColumnAccessor::Text(|r| r.event_hash.as_deref())),
+    (ACCESS_COLUMN, ColumnAccessor::Access),
+    (RECEIVED_COLUMN, ColumnAccessor::Time(|r| r.received_at)),
+    ("facts", ColumnAccessor::Text(|r| r.facts.as_deref())),
+    ("rows_expected", ColumnAccessor::Integer(|r| r.rows_expected)),
+    ("delegation_id", ColumnAccessor::Text(|r| r.delegation_id.as_deref())),
+    ("purpose", ColumnAccessor::Text(|r| r.purpose.as_deref())),
+    ("ticket", ColumnAccessor::Text(|r| r.ticket.as_deref())),
+    ("schema_name", ColumnAccessor::Text(|r| Some(&r.disclosure.as_ref()?.source.column.schema))),
+    ("relation_name", ColumnAccessor::Text(|r| Some(&r.disclosure.as_ref()?.source.column.relation))),
+    ("column_name", ColumnAccessor::Text(|r| Some(&r.disclosure.as_ref()?.source.column.column))),
+    ("tag", ColumnAccessor::Text(|r| Some(r.disclosure.as_ref()?.source.tag.as_str()))),
+    ("actor_groups", ColumnAccessor::Text(|r| Some(&r.disclosure.as_ref()?.groups))),
+    ("value_count", ColumnAccessor::Integer(|r| Some(r.disclosure.as_ref()?.value_count))),
+    ("digests", ColumnAccessor::Text(|r| r.disclosure.as_ref()?.digests.as_deref())),
+    ("server", ColumnAccessor::Text(|r| Some(&r.server_sessions.as_ref()?.database.server))),
+    ("server_count", ColumnAccessor::Integer(|r| r.server_sessions.as_ref()?.server_count.map(clamp_count))),
+    ("counted_since", ColumnAccessor::Time(|r| r.server_sessions.as_ref()?.counted_since.map(clamp_time))),
+    ("process_since", ColumnAccessor::Time(|r| Some(clamp_time(r.server_sessions.as_ref()?.process_since)))),
+    ("opened_count", ColumnAccessor::Integer(|r| Some(clamp_count(r.server_sessions.as_ref()?.opened_count)))),
+    ("opened_max", ColumnAccessor::Integer(|r| Some(clamp_count(r.server_sessions.as_ref()?.opened_max)))),
+    ("is_last", ColumnAccessor::Flag(|r| Some(r.server_sessions.as_ref()?.is_last))),
+    ("rows_changed", ColumnAccessor::Text(|r| r.rows_changed.as_deref())),
 ];
 
 /// The column that holds the canonical bytes.
 pub const RECORD_COLUMN: &str = "record";
-/// The one nested column: every column of every relation that a statement used.
+/// The column that lists the columns that a statement used.
 pub const ACCESS_COLUMN: &str = "access";
 
 /// The column that holds the time at which the lake committed a record, by the lake's clock.
 pub const RECEIVED_COLUMN: &str = "received_at";
-
-/// Columns that were added later, each with the version that introduced it. Existing files are not
-/// rewritten.
-#[rustfmt::skip]
-const ADDED_COLUMNS: &[(u32, &str, ColumnAccessor)] = &[
-    (2, RECEIVED_COLUMN, ColumnAccessor::Time(|r| r.received_at)),
-    (3, "facts", ColumnAccessor::Text(|r| r.facts.as_deref())),
-    (3, "rows_expected", ColumnAccessor::Integer(|r| r.rows_expected)),
-    (4, "delegation_id", ColumnAccessor::Text(|r| r.delegation_id.as_deref())),
-    (4, "purpose", ColumnAccessor::Text(|r| r.purpose.as_deref())),
-    (5, "ticket", ColumnAccessor::Text(|r| r.ticket.as_deref())),
-    (6, "schema_name", ColumnAccessor::Text(|r| Some(&r.disclosure.as_ref()?.source.column.schema))),
-    (6, "relation_name", ColumnAccessor::Text(|r| Some(&r.disclosure.as_ref()?.source.column.relation))),
-    (6, "column_name", ColumnAccessor::Text(|r| Some(&r.disclosure.as_ref()?.source.column.column))),
-    (6, "tag", ColumnAccessor::Text(|r| Some(r.disclosure.as_ref()?.source.tag.as_str()))),
-    (6, "actor_groups", ColumnAccessor::Text(|r| Some(&r.disclosure.as_ref()?.groups))),
-    (6, "value_count", ColumnAccessor::Integer(|r| Some(r.disclosure.as_ref()?.value_count))),
-    (6, "digests", ColumnAccessor::Text(|r| r.disclosure.as_ref()?.digests.as_deref())),
-    (6, "server", ColumnAccessor::Text(|r| Some(&r.server_sessions.as_ref()?.database.server))),
-    (6, "server_count", ColumnAccessor::Integer(|r| r.server_sessions.as_ref()?.server_count.map(clamp_count))),
-    (6, "counted_since", ColumnAccessor::Time(|r| r.server_sessions.as_ref()?.counted_since.map(clamp_time))),
-    (6, "process_since", ColumnAccessor::Time(|r| Some(clamp_time(r.server_sessions.as_ref()?.process_since)))),
-    (6, "opened_count", ColumnAccessor::Integer(|r| Some(clamp_count(r.server_sessions.as_ref()?.opened_count)))),
-    (6, "opened_max", ColumnAccessor::Integer(|r| Some(clamp_count(r.server_sessions.as_ref()?.opened_max)))),
-    (6, "is_last", ColumnAccessor::Flag(|r| Some(r.server_sessions.as_ref()?.is_last))),
-    (6, "rows_changed", ColumnAccessor::Text(|r| r.rows_changed.as_deref())),
-];
-
-fn columns_added_up_to_version(
-    version: u32,
-) -> impl Iterator<Item = (&'static str, &'static ColumnAccessor)> {
-    let is_there = move |(since, ..): &&(u32, &str, ColumnAccessor)| *since <= version;
-    ADDED_COLUMNS.iter().filter(is_there).map(|(_, name, column)| (*name, column))
-}
-
-/// Returns the number of columns in files of this version.
-pub fn column_count(version: u32) -> usize {
-    // The nested column is in neither list.
-    COLUMNS.len() + 1 + columns_added_up_to_version(version).count()
-}
 
 fn access_struct_fields() -> Fields {
     let text = |name| Field::new(name, DataType::Utf8, true);
@@ -146,6 +128,7 @@ impl ColumnAccessor {
             Self::Flag(_) => DataType::Boolean,
             Self::Bytes(_) => DataType::Binary,
             Self::Time(_) => DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into())),
+            Self::Access => DataType::List(Arc::new(access_list_element_field())),
         }
     }
 
@@ -159,6 +142,7 @@ impl ColumnAccessor {
                 let times: TimestampMicrosecondArray = rows.iter().map(get).collect();
                 Arc::new(times.with_timezone("UTC"))
             }
+            Self::Access => build_column_access_array(rows),
         }
     }
 }
@@ -166,35 +150,14 @@ impl ColumnAccessor {
 /// The schema of the `records` table.
 #[must_use]
 pub fn schema() -> SchemaRef {
-    schema_for_version(VERSION)
-}
-
-/// The schema of files of this version.
-#[must_use]
-pub fn schema_for_version(version: u32) -> SchemaRef {
-    let field = |name: &str, column: &ColumnAccessor| Field::new(name, column.data_type(), true);
-    let mut fields: Vec<Field> = COLUMNS.iter().map(|(name, column)| field(name, column)).collect();
-    fields.push(Field::new(
-        ACCESS_COLUMN,
-        DataType::List(Arc::new(access_list_element_field())),
-        true,
-    ));
-    fields.extend(columns_added_up_to_version(version).map(|(name, column)| field(name, column)));
-    Arc::new(Schema::new(fields))
+    let fields = COLUMNS.iter().map(|(name, column)| Field::new(*name, column.data_type(), true));
+    Arc::new(Schema::new(fields.collect::<Vec<_>>()))
 }
 
 /// The rows as one batch of [`schema`].
 pub fn to_batch(rows: &[RecordRow]) -> Result<RecordBatch, ArrowError> {
-    to_batch_for_version(VERSION, rows)
-}
-
-/// The rows as one batch of [`schema_for_version`] this version.
-pub fn to_batch_for_version(version: u32, rows: &[RecordRow]) -> Result<RecordBatch, ArrowError> {
-    let mut arrays: Vec<ArrayRef> =
-        COLUMNS.iter().map(|(_, column)| column.build_array(rows)).collect();
-    arrays.push(build_column_access_array(rows));
-    arrays.extend(columns_added_up_to_version(version).map(|(_, column)| column.build_array(rows)));
-    RecordBatch::try_new(schema_for_version(version), arrays)
+    let arrays = COLUMNS.iter().map(|(_, column)| column.build_array(rows)).collect();
+    RecordBatch::try_new(schema(), arrays)
 }
 
 fn build_column_access_array(rows: &[RecordRow]) -> ArrayRef {

@@ -7,7 +7,6 @@
 use std::ops::AddAssign;
 
 use crate::delta::table::DataFile;
-use crate::records::columns;
 
 /// The number of adjacent files of one level that are merged into a file of the next level.
 pub(crate) const FILES_PER_MERGE: usize = 16;
@@ -31,13 +30,7 @@ struct FileSizes {
 
 impl FileSizes {
     fn from_file(file: &DataFile) -> Self {
-        // Files of earlier versions stay as they are.
-        let is_of_today = file.schema == columns::VERSION;
-        let record_bytes = match file.record_bytes {
-            Some(bytes) if is_of_today => bytes,
-            _ => MERGED_RECORD_BYTES_MAX,
-        };
-        Self { bytes: file.size_bytes, record_bytes }
+        Self { bytes: file.size_bytes, record_bytes: file.record_bytes }
     }
 
     /// Returns how full a file of this size is, in percent.
@@ -109,11 +102,10 @@ mod tests {
                 count,
                 path: String::new(),
                 size_bytes: FOOTER_BYTES + bytes / packed_times,
-                record_bytes: Some(bytes),
+                record_bytes: bytes,
                 long_values: crate::records::value_sizes::LongValueSizes::default(),
-                schema: columns::VERSION,
             };
-            let bytes = |file: &DataFile| file.record_bytes.expect("known");
+            let bytes = |file: &DataFile| file.record_bytes;
             files.push(file(next, count, count * each));
             next += count;
             taken += count * each;
@@ -165,27 +157,8 @@ mod tests {
             .map(|n| if n % 7 == 0 { (16, 1_000_000) } else { (2, 400) });
         let (files, times) = simulate_commits(mixed, 5);
         assert!(times <= 6.0, "each byte was written {times} times");
-        let records: u64 = files.iter().filter_map(|file| file.record_bytes).sum();
+        let records: u64 = files.iter().map(|file| file.record_bytes).sum();
         let least = usize::try_from(records / MERGED_RECORD_BYTES_MAX).expect("small");
         assert!(files.len() <= 3 * least, "{} files, {least} would do", files.len());
-    }
-
-    #[test]
-    fn files_of_earlier_versions_are_not_merged() {
-        let files = |record_bytes, schema| {
-            let file = |first| DataFile {
-                first,
-                count: 1,
-                path: String::new(),
-                size_bytes: 1,
-                record_bytes,
-                long_values: crate::records::value_sizes::LongValueSizes::default(),
-                schema,
-            };
-            (0..40).map(file).collect::<Vec<_>>()
-        };
-        assert_eq!(next_files_to_merge(&files(None, columns::VERSION)), None);
-        assert_eq!(next_files_to_merge(&files(Some(1), columns::VERSION - 1)), None);
-        assert!(next_files_to_merge(&files(Some(1), columns::VERSION)).is_some(), "the control");
     }
 }

@@ -88,7 +88,7 @@ pub(crate) fn merge(directory: &Path, run: &[DataFile]) -> Result<CommittedFile,
         .iter()
         .map(|file| file.long_values)
         .fold(LongValueSizes::default(), LongValueSizes::combine);
-    let record_bytes = run.iter().filter_map(|file| file.record_bytes).sum();
+    let record_bytes = run.iter().map(|file| file.record_bytes).sum();
     create_data_file(directory, first, count, |path| {
         Ok(WrittenFile { long_values, record_bytes, ..groups.copy_to_file(path)? })
     })
@@ -109,17 +109,7 @@ fn create_data_file(
 
     match written {
         Ok(WrittenFile { sha256, size_bytes, record_bytes, long_values }) => {
-            let record_bytes = Some(record_bytes);
-            let schema = columns::VERSION;
-            let file = DataFile {
-                first,
-                count,
-                path: name,
-                size_bytes,
-                record_bytes,
-                long_values,
-                schema,
-            };
+            let file = DataFile { first, count, path: name, size_bytes, record_bytes, long_values };
             Ok(CommittedFile { file, sha256 })
         }
         Err(error) => {
@@ -300,7 +290,7 @@ pub fn read_batches<'a>(
 
 /// Returns the batch size for reading a file, in records.
 pub fn records_per_read_batch(file: &DataFile) -> usize {
-    let each = file.record_bytes.unwrap_or(file.size_bytes) / file.count.max(1);
+    let each = file.record_bytes / file.count.max(1);
     let records = (READ_BATCH_BYTES / each.max(1)).clamp(1, READ_BATCH_RECORDS_MAX);
     usize::try_from(records).unwrap_or(1).min(file.long_values.max_batch_rows())
 }
@@ -339,7 +329,7 @@ mod tests {
         write(directory.path(), 0, 2, [part(), full()]).expect_err("full");
         assert_eq!(files(), 0);
         let listed = write(directory.path(), 0, 2, [part(), part()]).expect("written");
-        assert_eq!((files(), listed.file.record_bytes), (1, Some(200)));
+        assert_eq!((files(), listed.file.record_bytes), (1, 200));
         let bytes = std::fs::read(directory.path().join(&listed.file.path)).expect("the file");
         assert_eq!(crate::delta::log::sha256_hex(&bytes), listed.sha256);
         assert_eq!(bytes.len() as u64, listed.file.size_bytes);
@@ -365,7 +355,7 @@ mod tests {
             let all = columns::to_batch(&rows).expect("a batch");
             assert_eq!(
                 (file.long_values, file.record_bytes),
-                (LongValueSizes::from_batch(&all), Some(300 * record_bytes))
+                (LongValueSizes::from_batch(&all), 300 * record_bytes)
             );
             let bytes = std::fs::read(directory.path().join(&file.path)).expect("the file");
             assert_eq!(

@@ -244,30 +244,6 @@ impl RecordRow {
         row
     }
 
-    /// Returns the row as earlier versions wrote it, because their files are not rewritten. They
-    /// clamped no times or counts, and described every first start as following a crash.
-    pub(crate) fn to_legacy_row(&self) -> Self {
-        let mut row = self.clone();
-        let Ok(record) = Record::decode(&self.record) else { return row };
-        row.at = record.at.0;
-        match record.body {
-            RecordBody::SourceStarted(body) => {
-                row.reason = Some(describe_source_started(&body, false))
-            }
-            RecordBody::SessionClosed(body) => {
-                row.statements = Some(to_bigint(body.statements));
-                row.duration_us = Some(to_bigint(body.duration_us));
-            }
-            RecordBody::Outcome(body) => {
-                row.rows = Some(to_bigint(body.rows));
-                row.bytes = Some(to_bigint(body.bytes_out));
-                row.duration_us = Some(to_bigint(body.duration_us));
-            }
-            _ => {}
-        }
-        row
-    }
-
     fn fill_database_and_reason(&mut self, place: &ServerDatabase, reason: &impl ToString) {
         self.database_name = Some(place.database.to_string());
         self.environment = Some(place.environment.to_string());

@@ -13,13 +13,12 @@ const SHORT_VALUE_BYTES_MAX: u64 = 4 * 1024;
 /// The maximum size of the long values in one batch, in bytes.
 const BATCH_LONG_VALUE_BYTES_MAX: u64 = 2 * 1024 * 1024;
 
-/// The sizes of the long values in a set of rows. Files of earlier versions report none.
+/// The sizes of the long values in a set of rows.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LongValueSizes {
     /// The total size, in bytes.
     bytes: u64,
     /// The size of the longest value, in bytes.
-    #[serde(rename = "most")]
     longest_bytes: u64,
 }
 

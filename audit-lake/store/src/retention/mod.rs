@@ -20,7 +20,7 @@ use crate::delta::table::{DataFile, LakePosition, TableChange};
 use crate::derived;
 use crate::error::StoreError;
 use crate::records::columns::RECORD_COLUMN;
-use crate::records::{columns, data_files};
+use crate::records::data_files;
 use crate::retention::retention_clock::{RetentionClock, Uptime};
 
 /// The interval between checks for expired records.
@@ -118,15 +118,7 @@ impl RetentionJob {
             .iter()
             .take_while(|part| part.newest < self.cutoff.0)
             .map(|part| part.end_index());
-        let is_whole = |end: &u64| {
-            let file = self.files.iter().find(|file| file.first < *end && *end < file.end_index());
-            // The remainder of a split file is rewritten with the current columns, so older files
-            // are not split.
-            file.is_none_or(|file| file.schema == columns::VERSION)
-        };
-        let Some(end) =
-            ends.filter(is_whole).last().filter(|end| *end > self.start_position.frontier.size())
-        else {
+        let Some(end) = ends.last().filter(|end| *end > self.start_position.frontier.size()) else {
             return Ok(None);
         };
 

@@ -14,7 +14,7 @@ use writ_node::atomic_file::{self, FileAccess};
 
 /// The state file. It is next to the checkpoint key, so that write access to the tables gives no
 /// control over the date.
-const STATE_FILE: &str = "calendar.json";
+const STATE_FILE: &str = "retention_clock.json";
 const DAY_US: i64 = 24 * 3_600 * 1_000_000;
 /// The lag behind the system clock. A clock error that lasts less than this deletes nothing early.
 pub(crate) const SAFETY_MARGIN_US: i64 = 3 * DAY_US;

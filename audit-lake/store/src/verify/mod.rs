@@ -21,6 +21,7 @@ use writ_audit::keys::PublicKey;
 use writ_audit::merkle::MerkleHash;
 use writ_model::time::Timestamp;
 
+use crate::delta::format::{self, TableFormatError};
 use crate::delta::{delta_checkpoints, log, snapshots, table};
 
 /// The maximum number of attempts to read a directory whose files are being removed concurrently.
@@ -37,6 +38,9 @@ pub enum VerifyError {
         /// The underlying error.
         source: std::io::Error,
     },
+    /// The table has a format that this build cannot read.
+    #[error("{0}; verify it with the build that wrote it. If this build wrote it, it was altered")]
+    Format(#[from] TableFormatError),
     /// Without keys, anyone could have signed.
     #[error(
         "no checkpoint key was given; get the lake's checkpoint.pub from a source that you trust"
@@ -70,9 +74,6 @@ pub struct VerifyReport {
     pub erased: Vec<String>,
     /// Gaps that the sources themselves recorded (L1). These are lost records, not tampering.
     pub gaps: Vec<String>,
-    /// Control-plane events that were too large for a record, which holds their length and SHA-256
-    /// instead.
-    pub oversized_events: Vec<String>,
     /// Files of interrupted writes that no commit refers to. No reader sees them.
     pub leftovers: Vec<String>,
     /// Files that are newer than the last commit: a running lake is about to commit them.
@@ -121,9 +122,6 @@ impl fmt::Display for VerifyReport {
         for gap in &self.gaps {
             writeln!(f, "gap: {gap}")?;
         }
-        for event in &self.oversized_events {
-            writeln!(f, "recorded without its content: {event}")?;
-        }
         for name in &self.leftovers {
             writeln!(f, "ignored, left over from an interrupted write: {name}")?;
         }
@@ -171,6 +169,7 @@ pub fn verify_lake(
     if keys.is_empty() {
         return Err(VerifyError::NoKeys);
     }
+    format::check_directory(lake)?;
 
     let table = lake.join(table::DIRECTORY);
     // Checkpoints first: a running lake may commit meanwhile, but it never seals what is not committed.

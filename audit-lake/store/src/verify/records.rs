@@ -6,16 +6,14 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::{Arc, mpsc};
 
-use arrow::array::{
-    Array, ArrayRef, BinaryArray, RecordBatch, StringArray, TimestampMicrosecondArray,
-};
+use arrow::array::{Array, BinaryArray, RecordBatch, StringArray, TimestampMicrosecondArray};
 use arrow::datatypes::Schema;
 use bytes::Bytes;
 use parquet::arrow::arrow_reader::{ArrowReaderOptions, ParquetRecordBatchReaderBuilder};
 use parquet::file::metadata::PageIndexPolicy;
 use sha2::{Digest, Sha256};
 use writ_audit::chain::{ChainError, ChainHash, ChainState, ChainedRecordRef};
-use writ_audit::record::{ControlEvent, OMITTED_CONTENT_FIELD, Record, RecordBody};
+use writ_audit::record::{ControlEvent, Record, RecordBody};
 use writ_audit::{detachable, merkle};
 
 use super::checkpoint_chain::TrustedCheckpoints;
@@ -30,8 +28,6 @@ use crate::records::row::RecordRow;
 
 /// The maximum number of record findings per file. A replaced file would have thousands.
 const FINDINGS_PER_FILE_MAX: usize = 16;
-/// An upper bound on the size of the placeholder for an omitted event payload, in bytes.
-const PAYLOAD_PLACEHOLDER_BYTES_MAX: usize = 1_024;
 
 struct RecordVerifier<'a> {
     log: &'a DeltaLog,
@@ -188,7 +184,7 @@ fn read_and_check_file(
         altered(format!("its SHA-256 is {found}, but {sha256} was committed"));
     }
 
-    let rows = match decode_file(&bytes, &columns::schema_for_version(file.schema)) {
+    let rows = match decode_file(&bytes, &columns::schema()) {
         Ok((rows, Ok(()))) => Some(rows),
         Ok((rows, Err(reason))) => {
             altered(reason);
@@ -262,8 +258,9 @@ impl RecordVerifier<'_> {
         }
 
         let bytes: u64 = batches.iter().map(total_record_bytes).sum();
-        if let Some(logged) = file.record_bytes.filter(|logged| *logged != bytes) {
-            let reason = format!("its records have {bytes} bytes, the log says {logged}");
+        if bytes != file.record_bytes {
+            let reason =
+                format!("its records have {bytes} bytes, the log says {}", file.record_bytes);
             self.report_altered_file(file, reason);
         }
 
@@ -400,7 +397,6 @@ impl RecordVerifier<'_> {
         {
             self.diverged.extend(divergence_finding(event));
             self.heads.check_event_against_head(source, event);
-            self.report.oversized_events.extend(describe_oversized_event(source, event));
         }
     }
 
@@ -411,7 +407,7 @@ impl RecordVerifier<'_> {
         batch: &RecordBatch,
         rows: &[RecordRow],
     ) {
-        let expected = match columns::to_batch_for_version(file.schema, rows) {
+        let expected = match columns::to_batch(rows) {
             Ok(expected) => expected,
             Err(error) => return self.report_altered_file(file, error.to_string()),
         };
@@ -424,22 +420,13 @@ impl RecordVerifier<'_> {
                 .report_altered_file(file, "its columns are not those of the lake".to_owned());
         }
 
-        let earlier = || {
-            let rows: Vec<RecordRow> = rows.iter().map(RecordRow::to_legacy_row).collect();
-            columns::to_batch_for_version(file.schema, &rows).ok()
-        };
         for ((position, found), name) in batch.columns().iter().enumerate().zip(names(&expected)) {
             let expected = expected.column(position);
             if found == expected {
                 continue;
             }
 
-            let earlier = earlier();
-            let is = |expected: &ArrayRef, row| found.slice(row, 1) == expected.slice(row, 1);
-            let differs = |row: &usize| {
-                !is(expected, *row)
-                    && !earlier.as_ref().is_some_and(|earlier| is(earlier.column(position), *row))
-            };
+            let differs = |row: &usize| found.slice(*row, 1) != expected.slice(*row, 1);
             for row in (0..rows.len()).filter(differs) {
                 if let Some(row) = rows.get(row) {
                     self.report.findings.push(Finding::Column {
@@ -465,25 +452,6 @@ fn divergence_finding(event: &ControlEvent) -> Option<Finding> {
     let source_name = text("name");
     let reason = text("reason");
     Some(Finding::Diverged { source_name, event: event.event_seq, reason })
-}
-
-/// Describes the event if it was recorded without its content.
-fn describe_oversized_event(source: &str, event: &ControlEvent) -> Option<String> {
-    // Avoid parsing real payloads, which may be long.
-    if event.payload.len() > PAYLOAD_PLACEHOLDER_BYTES_MAX
-        || !event.payload.contains(OMITTED_CONTENT_FIELD)
-    {
-        return None;
-    }
-    let payload: serde_json::Value = serde_json::from_str(&event.payload).ok()?;
-    let omitted = payload.get(OMITTED_CONTENT_FIELD)?;
-    let bytes = omitted.get("bytes")?.as_u64()?;
-    let sha256 = omitted.get("sha256")?.as_str()?;
-    let number = event.event_seq;
-    let kind = &event.kind;
-    Some(format!(
-        "event {number} of {source}, {kind}, with {bytes} bytes; see `writ cluster events --from {number}`, its SHA-256 is {sha256}"
-    ))
 }
 
 struct RecordLocation<'a> {

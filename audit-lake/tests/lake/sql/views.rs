@@ -124,7 +124,7 @@ async fn statements_link_to_their_deduplicated_policy_facts() {
     let sql = "SELECT s.statement_id, s.rows_expected, f.content::json ->> 'extent' \
                FROM statements s LEFT JOIN facts f USING (facts) ORDER BY s.seq";
     assert_eq!(query(&lake, sql).await, ["st-0||", "st-1|12|filtered", "st-2|12|filtered"]);
-    let expected = r#"{"kinds":["delete"],"statements":1,"reads":[],"writes":[],"functions":[],"opaque":[],"extent":"filtered","along":0,"uncounted_changes":false,"session":[],"defines":[],"defined_kinds":[],"defined_schemas":[]}"#;
+    let expected = r#"{"kinds":["delete"],"statements":1,"reads":[],"writes":[],"functions":[],"opaque":[],"extent":"filtered","cascade_rows":0,"uncounted_changes":false,"unmeasurable":false,"probes_index_order":false,"session":[],"defines":[],"defined_kinds":[],"defined_schemas":[]}"#;
     assert_eq!(query(&lake, "SELECT content FROM facts").await, [expected]);
     lake.close().await.expect("closed");
     let report = writ_audit_lake::verify::verify(&files.lake(), &[files.public_key()]);

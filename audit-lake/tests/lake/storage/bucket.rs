@@ -38,7 +38,7 @@ impl Place {
         self.try_open(files, QUICK).await.expect("opened")
     }
 
-    async fn open_error(&self, files: &Files) -> String {
+    pub async fn open_error(&self, files: &Files) -> String {
         self.try_open(files, QUICK).await.expect_err("refused").to_string()
     }
 
@@ -314,7 +314,6 @@ async fn erasure_removes_the_text_from_the_bucket() {
     let place = Place::default();
     let files = Files::new();
     let mut edge = Source::new("edge-1");
-    edge.detaches_text = true;
     let lake = place.open(&files).await;
     append(&lake, "edge-1", erasure::statements(&mut edge, "lee-1")).await.expect("appended");
     lake.close().await.expect("closed");

@@ -62,7 +62,6 @@ pub fn files_with_secret(lake: &Path) -> usize {
 async fn lake_with_secrets(clocks: &Clocks) -> (Files, Source) {
     let files = Files::new();
     let mut edge = Source::new("edge-1");
-    edge.detaches_text = true;
     let lake = open(&files, clocks, None).await;
     for part in 0..3 {
         let framed = match part {
@@ -139,7 +138,7 @@ async fn slow_edited_erasure_order_fails_verification() {
         list_files(&files.lake().join("records/_delta_log"), "json").pop().expect("the last");
     let text = std::fs::read_to_string(&commit).expect("read");
     for (old, new) in
-        [("\"lee-2\"", "null"), ("ticket 7", "ticket 8"), ("writ.erased", "writ.other")]
+        [("\"lee-2\"", "null"), ("ticket 7", "ticket 8"), ("writ.erasure_order", "writ.other")]
     {
         assert!(text.contains(old), "{old}");
         std::fs::write(&commit, text.replace(old, new)).expect("written");
@@ -177,7 +176,7 @@ async fn slow_erasure_is_refused_until_the_legal_hold_is_recorded_as_lifted() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_erasure_refuses_a_legal_hold_a_running_lake_or_an_altered_file() {
-    let (files, mut edge) = lake_with_secrets(&Clocks::default()).await;
+    let (files, _) = lake_with_secrets(&Clocks::default()).await;
     let refused = async |config: &StorageConfig, why: &str| {
         let error = erase(config, lee_filter()).await.expect_err(why);
         assert!(error.contains(why), "{error}");
@@ -188,8 +187,6 @@ async fn slow_erasure_refuses_a_legal_hold_a_running_lake_or_an_altered_file() {
     refused(&Files::new().config(QUICK), "holds no lake").await;
     let lake = files.open().await;
     refused(&files.config(QUICK), "in use by another lake process").await;
-    edge.detaches_text = false;
-    append(&lake, "edge-1", statements(&mut edge, "lee-old")).await.expect("appended");
     lake.close().await.expect("closed");
     for none in [
         ErasureFilter { before: Some(Timestamp(1)), ..lee_filter() },
@@ -206,7 +203,7 @@ async fn slow_erasure_refuses_a_legal_hold_a_running_lake_or_an_altered_file() {
     std::fs::write(&file, whole).expect("written");
     assert!(verify_lake(&files).is_intact(), "also in the middle of it");
     let rest = erase(&files.config(QUICK), lee_filter()).await;
-    assert_eq!(rest, Ok(ErasureCounts { erasable: 2, legacy: 1, approvals: 0 }));
+    assert_eq!(rest, Ok(ErasureCounts { erasable: 2, approvals: 0 }));
     assert!(verify_lake(&files).is_intact());
 }
 

@@ -89,7 +89,10 @@ async fn forged_file_or_table_metadata_in_commits_is_reported() {
         add("partitionValues", json!({ "principal": "user:ada" })),
         add("baseRowId", json!(7)),
         table("partitionColumns", json!(["principal"])),
-        table("configuration", json!({ "delta.columnMapping.mode": "name" })),
+        table(
+            "configuration",
+            json!({ "writ.format_version": "1", "delta.columnMapping.mode": "name" }),
+        ),
         without_text,
     ];
     for (number, edit) in edits.iter().enumerate() {
@@ -121,10 +124,8 @@ async fn duplicate_json_field_in_a_commit_is_reported() {
     );
 }
 
-/// Earlier versions did not clamp timestamps. The value that they wrote is accepted, and any other
-/// counts as tampering.
 #[tokio::test]
-async fn unclamped_legacy_timestamps_are_not_reported_as_tampering() {
+async fn only_the_clamped_value_of_an_extreme_timestamp_is_accepted() {
     let records = vec![Source::new("edge-1").next_at(i64::MAX, outcome("st-1", None))];
     let files: Files = filled_lake(vec![("edge-1", records)]).await;
     let path = &parquet_files(&files.lake())[0];
@@ -135,7 +136,8 @@ async fn unclamped_legacy_timestamps_are_not_reported_as_tampering() {
         forge_log(&files, |_, _| ());
         verify_lake(&files)
     };
-    let report = set(i64::MAX);
+    let report = verify_lake(&files);
     assert!(report.is_intact(), "{report}");
+    assert!(!set(i64::MAX).is_intact());
     assert!(!set(7).is_intact());
 }

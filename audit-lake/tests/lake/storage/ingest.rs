@@ -79,6 +79,21 @@ async fn altered_and_mislabelled_records_are_refused() {
 }
 
 #[tokio::test]
+async fn record_of_an_unknown_version_is_refused_with_its_version() {
+    let files = Files::new();
+    let lake = files.open().await;
+    let framed = Source::new("edge-1").statements(1);
+    let mut newer = framed.clone();
+    newer[1].bytes[0] = 2;
+
+    let refused = append(&lake, "edge-1", newer).await.expect_err("a newer version").to_string();
+    assert!(refused.contains("record 2: the record has format version 2"), "{refused}");
+
+    assert_eq!(append(&lake, "edge-1", framed).await, Ok(2));
+    lake.close().await.expect("closed");
+}
+
+#[tokio::test]
 async fn forked_source_chain_is_refused() {
     let files = Files::new();
     let lake = files.open().await;
@@ -219,6 +234,7 @@ async fn slow_the_delta_library_reads_what_the_lake_wrote() {
     let expected = RecordsTable::open(&files.lake()).await.expect("opened").files.len();
     let table = crate::support::delta_reader::read_with_delta_rs(&files.lake());
     assert_eq!((table.files, table.rows), (expected, 40));
+    assert!(table.columns.iter().any(|name| name == "received_at"));
 }
 
 #[tokio::test]

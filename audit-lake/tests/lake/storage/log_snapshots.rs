@@ -46,7 +46,7 @@ fn assert_detects_forged_snapshots(files: &Files, snapshot: &Path) {
         format!("{content}\n{}\n", hex::encode(Sha256::digest(content.to_string())))
     };
     assert_eq!(forged(&content), newest, "the control");
-    content["merged"] = json!(["../../keys/checkpoint.key"]);
+    content["replaced_files"] = json!(["../../keys/checkpoint.key"]);
     let findings = findings_with(files, snapshot, forged(&content).as_bytes());
     assert!(matches!(&findings[..], [Finding::SnapshotDamaged { .. }]), "{findings:?}");
     let ahead = files.lake().join("snapshots/00000000000000009000.json");
@@ -86,7 +86,8 @@ fn assert_detects_checkpoint_edits(files: &Files, checkpoint: &Path) {
     }
     let findings =
         |change| findings_with(files, checkpoint, &edited_checkpoint(checkpoint, change));
-    let changes: [fn(&mut Vec<Value>); 6] = [
+    let changes: [fn(&mut Vec<Value>); 7] = [
+        |_| (),
         |rows| rows.push(json!({ "remove": { "path": "records-7-1-replaced.parquet" } })),
         |rows| first_action(rows, "txn")["version"] = json!(99_999),
         |rows| first_action(rows, "protocol")["minReaderVersion"] = json!(99),
@@ -97,8 +98,8 @@ fn assert_detects_checkpoint_edits(files: &Files, checkpoint: &Path) {
             rows.push(json!({ "remove": { "path": path } }));
         },
     ];
-    let [old_tombstone, forgeries @ ..] = changes;
-    assert_eq!(findings(old_tombstone), [], "control: earlier versions wrote such rows");
+    let [unchanged, forgeries @ ..] = changes;
+    assert_eq!(findings(unchanged), [], "the control");
     for (number, change) in forgeries.into_iter().enumerate() {
         assert!(matches!(&findings(change)[..], [Finding::LogForeign { .. }]), "change {number}");
     }

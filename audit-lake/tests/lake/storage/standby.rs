@@ -162,7 +162,6 @@ async fn slow_standby_catches_up_after_the_log_was_pruned_unless_it_has_another_
 async fn erasure_reaches_the_derived_tables_of_the_bucket_and_of_a_standby() {
     let place = Place::default();
     let mut edge = Source::new("edge-1");
-    edge.detaches_text = true;
     let east = Site::east(&place);
     let lake = east.open().await;
     append(&lake, "edge-1", erasure::statements(&mut edge, "lee-1")).await.expect("appended");

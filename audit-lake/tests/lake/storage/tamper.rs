@@ -81,7 +81,7 @@ pub fn forge_log(files: &Files, edit: impl Fn(u64, &mut Value)) {
             let mut action: Value = serde_json::from_str(line).expect("action");
             edit(version as u64, &mut action);
             if let (Some(info), Some(previous)) = (action.get_mut("commitInfo"), &previous) {
-                info["writ.previous"] = previous.clone().into();
+                info["writ.previous_hash"] = previous.clone().into();
             }
             // What was merged long ago is gone.
             let path = |add: &Value| table.join(add["path"].as_str().expect("path"));
@@ -431,19 +431,6 @@ async fn records_diverged_event_becomes_a_finding() {
         reason: "record 7 is another one".into(),
     };
     assert_eq!(findings, [expected]);
-}
-
-#[tokio::test]
-async fn oversized_event_without_content_is_listed_but_is_not_tampering() {
-    let payload = r#"{"type":"x","left_out":{"bytes":25094730,"sha256":"00ff"}}"#;
-    let records = Source::new("control-plane:1").records([event(1, "x", payload)]);
-    let report = verify_lake(&filled_lake(vec![("control-plane:1", records)]).await);
-    assert!(report.is_intact(), "{report}");
-    let [notice] = &report.oversized_events[..] else { panic!("{report}") };
-    assert!(
-        notice.contains("event 1 of control-plane:1") && notice.contains("25094730 bytes"),
-        "{notice}"
-    );
 }
 
 /// A restored control plane recovers only the events that its signed log head covers.

@@ -1,44 +1,67 @@
-//! Tests that lakes written by earlier versions, or containing other programs' files, can be read,
-//! verified and appended to.
+//! Tests of tables that have another format version, other columns, forged receive times, or other
+//! programs' files.
 
-use std::path::Path;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, RecordBatch, TimestampMicrosecondArray};
-use writ_audit::PublicKey;
+use arrow::array::{ArrayRef, TimestampMicrosecondArray};
+use object_store::ObjectStoreExt;
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+use writ_audit::{PublicKey, SigningKey};
+use writ_audit_lake::storage::Lake;
 use writ_audit_lake::verify;
 use writ_audit_lake::verify::{Finding, VerifyReport};
-use writ_lake_store::checkpoints::keys;
 use writ_lake_store::records::columns;
 
+use crate::storage::bucket::Place;
 use crate::storage::retention::{Clocks, DAY_US, open, verify_lake as retired, wait_until};
 use crate::storage::tamper::{forge_log, lake, read_batch, replace_column, write_batch};
-use crate::support::files::{Files, NOW, append, count, parquet_files, query};
+use crate::support::files::{Files, NOW, QUICK, append, clock, count, parquet_files};
 use crate::support::source::Source;
 
-/// A lake written by the first version of the audit lake, with merged files and every kind of
-/// record.
-const FIRST_FORM: &str = "tests/data/first_form";
-
-fn copy_directory(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).expect("a directory");
-    for entry in std::fs::read_dir(from).expect("a directory").flatten() {
-        let from = entry.path();
-        let to = to.join(entry.file_name());
-        if from.is_dir() {
-            copy_directory(&from, &to);
-        } else {
-            std::fs::copy(from, to).expect("copied");
-        }
-    }
+/// The file that shows a table's format version.
+struct ForeignTable {
+    name: &'static str,
+    text: String,
+    /// A part of the message with which the lake refuses it.
+    refusal: &'static str,
 }
 
-/// Returns a copy of the old lake and the public key of its checkpoints.
-pub fn first_version_lake() -> (Files, PublicKey) {
-    let files = Files::new();
-    let from = Path::new(env!("CARGO_MANIFEST_DIR")).join(FIRST_FORM);
-    copy_directory(&from.join("tables"), &files.lake());
-    (files, keys::load_public(&from.join("checkpoint.pub")).expect("a key"))
+fn foreign_tables() -> [ForeignTable; 3] {
+    let metadata = |properties: Value| json!({ "id": "lake-1", "configuration": properties });
+    let commit = |properties| format!("{}\n", json!({ "metaData": metadata(properties) }));
+    let first_commit = "records/_delta_log/00000000000000000000.json";
+    let snapshot = json!({ "version": 250, "table": metadata(json!({})) }).to_string();
+
+    [
+        ForeignTable { name: first_commit, text: commit(json!({})), refusal: "an older build" },
+        ForeignTable {
+            name: "snapshots/00000000000000000250.json",
+            text: format!("{snapshot}\n{}\n", hex::encode(Sha256::digest(&snapshot))),
+            refusal: "an older build",
+        },
+        ForeignTable {
+            name: first_commit,
+            text: commit(json!({ "writ.format_version": "2" })),
+            refusal: "format version 2",
+        },
+    ]
+}
+
+/// Returns everything below `directory`, with the contents of the files.
+fn read_tree(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let mut tree = BTreeMap::new();
+    for entry in std::fs::read_dir(directory).expect("a directory") {
+        let path = entry.expect("an entry").path();
+        if path.is_dir() {
+            tree.extend(read_tree(&path));
+        }
+        let contents = std::fs::read(&path).unwrap_or_default();
+        tree.insert(path, contents);
+    }
+    tree
 }
 
 fn verify_lake(files: &Files, keys: &[PublicKey]) -> VerifyReport {
@@ -46,71 +69,50 @@ fn verify_lake(files: &Files, keys: &[PublicKey]) -> VerifyReport {
 }
 
 #[tokio::test]
-async fn new_files_are_merged_while_old_schema_files_are_left_alone() {
-    let (files, key) = first_version_lake();
-    let mut edge = Source::new("edge-9");
-    let old = parquet_files(&files.lake());
-    let lake = files.open().await;
-    let before = lake.status().files;
-    for _ in 0..40 {
-        append(&lake, "edge-9", edge.statements(1)).await.expect("appended");
+async fn directory_with_a_table_of_another_format_is_refused_and_left_untouched() {
+    let key = SigningKey::from_seed(&[9; 32]).expect("a seed").public_key();
+    for ForeignTable { name, text, refusal } in foreign_tables() {
+        let files = Files::new();
+        let path = files.lake().join(name);
+        std::fs::create_dir_all(path.parent().expect("a directory")).expect("made");
+        std::fs::write(path, text).expect("written");
+        let before = read_tree(files.dir.path());
+
+        let error = Lake::open(&files.config(QUICK), clock()).await.expect_err(name).to_string();
+        assert!(error.contains(refusal) && error.contains("a new data directory"), "{error}");
+        let error = verify::verify(&files.lake(), &[key]).expect_err(name).to_string();
+        assert!(error.contains(refusal), "{error}");
+
+        assert_eq!(read_tree(files.dir.path()), before);
     }
-    wait_until("a merge", async || lake.status().files < before + 16).await;
-    assert_eq!(count(&lake).await, "109");
-    lake.close().await.expect("closed");
-    let report = verify_lake(&files, &[key, files.public_key()]);
-    assert!(report.is_intact(), "{report}");
-    assert!(old.iter().filter(|file| file.exists()).count() as u64 >= before);
 }
 
 #[tokio::test]
-async fn first_version_lake_verifies_and_accepts_new_records() {
-    let (files, key) = first_version_lake();
-    let report = verify_lake(&files, &[key]);
-    assert!(report.is_intact(), "{report}");
-    assert_eq!((report.records, report.sealed, report.gaps.len()), (29, 29, 1));
+async fn bucket_with_a_table_of_another_format_is_refused_and_left_untouched() {
+    for ForeignTable { name, text, refusal } in foreign_tables() {
+        let place = Place::default();
+        let name = object_store::path::Path::from(name);
+        place.0.put(&name, text.into()).await.expect("written");
 
-    let lake = files.open().await;
-    let all = "SELECT count(*), count(record), count(received_at) FROM records";
-    assert_eq!(query(&lake, all).await, ["29|29|0"]);
-    let framed = Source::new("edge-9").statements(1);
-    append(&lake, "edge-9", framed).await.expect("appended");
-    assert_eq!(query(&lake, all).await, ["31|31|2"]);
-    lake.close().await.expect("closed");
-    let keys = [key, files.public_key()];
-    let report = verify_lake(&files, &keys);
-    assert!(report.is_intact(), "{report}");
-    assert_eq!((report.records, report.sealed), (31, 31));
+        let error = place.open_error(&Files::new()).await;
+        assert!(error.starts_with("s3://audit: ") && error.contains(refusal), "{error}");
 
-    let table = crate::support::delta_reader::read_with_delta_rs(&files.lake());
-    assert!(table.columns.iter().any(|name| name == columns::RECEIVED_COLUMN));
-
-    // What an old file may lack, a new one may not.
-    let new = parquet_files(&files.lake()).pop().expect("a file");
-    let batch = read_batch(&new);
-    let is_kept = |at: &usize| batch.schema().field(*at).name() != columns::RECEIVED_COLUMN;
-    let kept: Vec<usize> = (0..batch.num_columns()).filter(is_kept).collect();
-    let without = batch.project(&kept).expect("without that column");
-    assert!(without.column_by_name(columns::RECEIVED_COLUMN).is_none());
-    write_batch(&new, &without);
-    forge_log(&files, |_, _| ());
-    let findings = verify_lake(&files, &keys).findings;
-    let named = |finding: &Finding| matches!(finding, Finding::FileAltered { first: 29, .. });
-    assert!(findings.iter().any(named), "{findings:?}");
+        assert_eq!(place.object_names("").await, [name]);
+    }
 }
 
 #[tokio::test]
-async fn edited_column_in_an_old_schema_file_is_reported() {
-    let (files, key) = first_version_lake();
-    let old = &parquet_files(&files.lake())[0];
-    let batch: RecordBatch = read_batch(old);
-    let first = batch.column_by_name("reason").expect("a column").slice(0, 1);
-    let same = arrow::compute::concat(&vec![first.as_ref(); batch.num_rows()]).expect("a column");
-    write_batch(old, &replace_column(&batch, "reason", same));
+async fn file_that_lacks_a_column_is_reported() {
+    let files = lake().await;
+    let path = parquet_files(&files.lake()).pop().expect("a file");
+    let mut batch = read_batch(&path);
+    let column = batch.schema().index_of(columns::RECEIVED_COLUMN).expect("a column");
+    batch.remove_column(column);
+    write_batch(&path, &batch);
     forge_log(&files, |_, _| ());
-    let findings = verify_lake(&files, &[key]).findings;
-    let named =
-        |finding: &Finding| matches!(finding, Finding::Column { column, .. } if column == "reason");
+
+    let findings = verify_lake(&files, &[files.public_key()]).findings;
+    let named = |finding: &Finding| matches!(finding, Finding::FileAltered { first: 6, .. });
     assert!(findings.iter().any(named), "{findings:?}");
 }
 

@@ -9,20 +9,12 @@ pub struct Source {
     pub name: String,
     /// The offset added to record timestamps, in microseconds.
     pub offset_us: i64,
-    /// True if SQL text and values are stored separately from the hashed record, as current edges
-    /// do.
-    pub detaches_text: bool,
     state: ChainState,
 }
 
 impl Source {
     pub fn new(name: &str) -> Self {
-        Self {
-            name: name.to_owned(),
-            offset_us: 0,
-            detaches_text: false,
-            state: ChainState::default(),
-        }
+        Self { name: name.to_owned(), offset_us: 0, state: ChainState::default() }
     }
 
     /// Returns the next record.
@@ -36,11 +28,8 @@ impl Source {
         let seq = self.state.seq + 1;
         let at = Timestamp(at);
         let record = Record { source: self.name.clone(), seq, at, body };
-        let bytes = if self.detaches_text {
-            record.to_detachable_bytes(rand::random())
-        } else {
-            record.to_bytes()
-        };
+        // The salt is fixed, so that two sources of one name write the same records.
+        let bytes = record.to_bytes([7; 16]);
         let (seq, chain) = self.state.append(&bytes);
         ChainedRecord { seq, bytes, chain }
     }
