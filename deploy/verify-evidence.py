@@ -8,13 +8,9 @@ table (tables/*.sql), test result (queries/*.sql) and document (documents/*.sql)
 """
 import argparse, base64, collections, datetime, functools, hashlib, itertools, json, os, pathlib, re, sqlite3, struct, unicodedata, uuid
 import zipfile, zlib
-# A pack's SQL is run only if it has the digest of a format: `LC_ALL=C sha256sum -z documents/* queries/* tables/* | sha256sum`.
-SQL_DIGESTS = ("95893bc2cd100a6904d962410e068798a646a497519a0db4d33172a05e5b0c22", "6602f1f32efeab926ee88771fe89c81f96aa42b51bf5e8e60070af5e87985bab",
-               "b99b2ba5ee6bd1210dfbaf5cb64eb09cf11faa738113c271d60c4dcb1e5aa464", "75deeec35af3aca6cd9160e1aae715c978ef3ce7b5fe5d60796af3f80c698028",
-               "53b9e01d4a61d9dc0913963a220eedca026f950922b1b0d9782072eceb136faf", "72be6c0630ede81780f95bd90c10da9924b0904daaeb9087c1b9d9859456bf3c",
-               "2fed8169944314c0106715684d385c05db28fc260dce8cc84aae31bba458f422", "78aee5b235ef15ce54435a712f47dbb3bf8b4c436116a2cce7d4842c308ce6b8",
-               "a5d58733ad82427ad05bba751d1cb0aba9005629ec6db61cc5bb3f2c6be25a25", "6350bb40da1d5448c931281c0e975eea9f54a11e92ae6a576d9f1b6b1fcd8732")
-EPOCH, LAST_SHOWN_US, COUNT_MAX, PART_BYTES_MAX = datetime.datetime(1970, 1, 1), 9_214_646_399_999_999, 1 << 50, 1 << 29
+# A pack's SQL is run only if it has this digest: `LC_ALL=C sha256sum -z documents/* queries/* tables/* | sha256sum`.
+SQL_DIGEST = "cf681717eb6021ecb2419c180785bf24bd2d18c8bcddc67b48a7d525cfd000a2"
+EPOCH, LAST_SHOWN_US, COUNT_MAX = datetime.datetime(1970, 1, 1), 9_214_646_399_999_999, 1 << 50
 KINDS = """select insert update delete merge truncate copy_in copy_out copy_server_file copy_program create alter drop grant role
  set_role set transaction cursor prepare explain notify lock maintenance do call discard server empty unknown alter_new""".split()
 DECISIONS, EFFECTS, NO_SIGN = ("allow", "mask", "hold", "deny"), ("forwarded", "withheld", "dry_run"), r"[^ -~\xa1-\xac\xae-\xff\u2013\u2026]"
@@ -254,13 +250,13 @@ def prepare(sql, tables, setup, last):
         "replaced": lambda text, pattern, by: re.sub(pattern, by, text), "digest": lambda text: sha256(text.encode()).hex(),
         "matches": lambda text, pattern: json.dumps(re.findall(pattern, text)), "own": lambda: sha256(pathlib.Path(__file__).read_bytes()).hex(),
         "pretty": lambda text: json.dumps(json.loads(text), indent=2, ensure_ascii=False) + "\n", "us": us, "moment": moment, "wrong": wrong,
-        "id": lambda name: str(uuid.uuid5(uuid.uuid5(uuid.NAMESPACE_URL, pack + setup["made_at"]), name)),
+        "id": lambda name: str(uuid.uuid5(uuid.uuid5(uuid.NAMESPACE_URL, pack + setup["exported_at"]), name)),
     }.items():
         database.create_function(name, -1, function)
     database.executescript(sql["tables/0-records.sql"])
     insert("settings", *(settings[name] for name, _ in tables["settings"]))
     for leaver in setup["leavers"] or ():
-        insert("leavers", leaver["person"], leaver["left"], leaver.get("returned"))
+        insert("leavers", leaver["person"], leaver["left_at"], leaver.get("returned"))
 
 def compare(file, due, there):
     """Reports the first lines that differ from the expected content, ignoring lines that only moved."""
@@ -309,19 +305,19 @@ def compare_documents(directory, names, sql):
     for file, due, there in database.execute("SELECT * FROM documents"):
         compare(file, *((plain(text) if file.startswith("report.") else text).split("\n") for text in (due, there or dict(files).get(file, ""))))
 
-def check_files(directory):
-    """Checks the files against the manifest. Returns the manifest and the file names."""
+def check_files(directory, manifest):
+    """Checks the files against the manifest. Returns their names."""
     text = (directory / "manifest.json").read_bytes()
     if (directory / "manifest.sha256").read_bytes().decode() != f"{sha256(text).hex()}  manifest.json\n":
         wrong("manifest.json", "file was changed: it does not match manifest.sha256")
-    listed = {file["name"]: (file["sha256"], file["bytes"]) for file in json.loads(text)["files"]}
+    listed = {file["name"]: (file["sha256"], file["bytes"]) for file in manifest["files"]}
     there = {it.relative_to(directory).as_posix() + "@" * it.is_symlink() for it in directory.rglob("*") if it.is_symlink() or not it.is_dir()}
     for name in sorted(there ^ {*listed, "manifest.json", "manifest.sha256"}):
         wrong(name, "file does not belong to the pack" if name in there else "file is missing")
     for name in sorted(there & set(listed)):
         if (hashlib.file_digest((directory / name).open("rb"), "sha256").hexdigest(), (directory / name).stat().st_size) != listed[name]:
             wrong(name, "file was changed: its size or hash does not match the manifest")
-    return json.loads(text), sorted(there)
+    return sorted(there)
 
 def confirm(options, last, trusted, witnesses):
     whose = "is the one that you provided" if options.key or witnesses else "came from the pack; use --key FILE to check against a key that you trust"
@@ -334,13 +330,18 @@ def confirm(options, last, trusted, witnesses):
         print("Sample of the statements, by lake_index:", *(index for _, index in drawn[:options.size]))
 
 def check(directory, options):
-    manifest, names = check_files(directory)
+    manifest = json.loads((directory / "manifest.json").read_bytes())
+    # Some development builds gave the same number to another format, which lacks `writ_version`.
+    if manifest.get("format") != 1 or "writ_version" not in manifest.get("setup", ()):
+        advice = "verify the pack with the version of Writ that exported it, or export the period again"
+        return wrong("manifest.json", f"unsupported pack format; {advice}")
+    names = check_files(directory, manifest)
     first, last = manifest["first_checkpoint"] and checkpoint(manifest["first_checkpoint"]), checkpoint(manifest["last_checkpoint"])
     trusted = options.key.read_text().strip() if options.key else manifest["key"]
     anchors = [dict(word.split("=", 1) for word in line.split()[1:]) for line in options.anchor]
     anchors = [{"lake": a["lake"], "records": int(a["records"]), "root": bytes.fromhex(a["root"])} for a in anchors]
     sql = {name: (directory / name).read_bytes().decode() for name in names if name.startswith(("documents/", "queries/", "tables/"))}
-    if sha256(*(f"{sha256(text.encode()).hex()}  {name}\0".encode() for name, text in sql.items())).hex() not in SQL_DIGESTS:
+    if sha256(*(f"{sha256(text.encode()).hex()}  {name}\0".encode() for name, text in sql.items())).hex() != SQL_DIGEST:
         return wrong("documents/, queries/ or tables/", "unrecognized SQL was not run; the pack was altered or needs another version of this script")
     # Table and column names come from the pinned SQL, never from the manifest.
     loaded = re.findall(r"TABLE (\w+) .* columns = {(.*)}", sql.pop("queries/load.sql"))

@@ -280,7 +280,7 @@ def test_evidence_packs_report_what_happened(data):
         assert "does not match its hash" in said, said
         shutil.rmtree(pack.with_name("replaced"))
     papers = json.loads(run(WRIT, "--json", "evidence", "sample", str(pack), "--seed", "any words", "--size", "2", "--from", "approved"))["papers"]
-    assert len(papers) == 1 and papers[0]["proven"] and papers[0]["approved"]["by_others"], papers
+    assert len(papers) == 1 and papers[0]["is_proven"] and papers[0]["approved"]["is_independent"], papers
     auditors_path(pack, key)
     interrupted(clean, end)
     crashed()

@@ -14,9 +14,6 @@ pub(crate) enum Evidence {
     Verify {
         /// Directory of the evidence pack
         dir: PathBuf,
-        /// Accept a pack in an earlier format, whose reports only verify-evidence.py can verify
-        #[arg(long)]
-        records_only: bool,
         #[command(flatten)]
         trusted: Trusted,
     },

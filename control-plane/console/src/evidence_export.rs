@@ -69,7 +69,6 @@ pub struct TestOutcome {
 #[derive(Deserialize)]
 pub(crate) struct PackResults {
     /// The mismatches between the records and the signed checkpoints.
-    #[serde(rename = "doubts")]
     pub(crate) mismatches: Vec<String>,
     /// The reasons why the audit log may be incomplete.
     pub(crate) incomplete: Vec<String>,

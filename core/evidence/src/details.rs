@@ -21,7 +21,6 @@ pub struct ItemDetail {
     /// The affected database, account, column or request.
     pub object: String,
     /// Management's response, as stated by the preparer.
-    #[serde(default)]
     pub response: Option<String>,
 }
 
@@ -75,7 +74,7 @@ impl DetailCollector<'_> {
             }),
             "sessions" => tables.sessions.iter().for_each(|row| {
                 self.add_detail(&row.session_id, row.time, &row.actor_user, || {
-                    let client = row.client.as_ref().map_or("", |it| &it.client_address);
+                    let client = &row.client.client_address;
                     format!("Database {}, from {client} (session {})", row.database, row.session_id)
                 });
             }),

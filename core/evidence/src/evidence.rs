@@ -128,10 +128,8 @@ pub struct SkippedTest {
     /// The expectation that was not tested.
     pub title: &'static str,
     /// The reason that the pack has no evidence.
-    #[serde(rename = "why")]
     pub reason: &'static str,
     /// The system that holds the evidence.
-    #[serde(rename = "elsewhere")]
     pub other_system: &'static str,
 }
 
@@ -193,7 +191,6 @@ pub struct Evidence {
 /// The content of `results.json`.
 #[derive(Serialize)]
 struct ResultsFile<'e> {
-    #[serde(rename = "doubts")]
     mismatches: Vec<String>,
     incomplete: Vec<String>,
     not_proven: Vec<String>,

@@ -26,7 +26,6 @@ pub struct ControlCatalog {
     /// The framework's name.
     pub title: String,
     /// Controls for which the audit log provides evidence.
-    #[serde(rename = "shown")]
     pub covered: Vec<Control>,
     /// Controls that are out of scope.
     pub not_shown: Vec<OutOfScopeControl>,
@@ -52,7 +51,7 @@ pub struct Control {
     #[serde(default)]
     pub objectives: Vec<String>,
     /// The number of objectives that they do not address.
-    #[serde(rename = "others", default)]
+    #[serde(default)]
     pub unaddressed: u32,
 }
 
@@ -63,10 +62,10 @@ pub struct OutOfScopeControl {
     /// The control's identifier.
     pub id: String,
     /// The reason that the pack has no evidence.
-    #[serde(rename = "why", default)]
+    #[serde(default)]
     pub reason: String,
     /// The system that holds the evidence.
-    #[serde(rename = "elsewhere", default)]
+    #[serde(default)]
     pub other_system: String,
 }
 

@@ -18,7 +18,6 @@ pub struct Leaver {
     /// The name as written in the list.
     pub person: String,
     /// The time from which the person should have no access.
-    #[serde(rename = "left")]
     pub left_at: Moment,
     /// The time of rehiring, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]

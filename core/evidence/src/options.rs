@@ -57,7 +57,7 @@ impl Thresholds {
             refused_burst: self.failed_login_burst.into(),
             bulk_rows: self.bulk_rows.into(),
             outcome_before: period_end.plus_micros(-OUTCOME_GRACE_US),
-            alert_days: Some(self.alert_days.into()),
+            alert_days: self.alert_days.into(),
         }
     }
 }
@@ -90,10 +90,8 @@ pub struct ExportOptions {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preparer: Option<String>,
     /// The time of the export.
-    #[serde(rename = "made_at")]
     pub exported_at: Moment,
     /// The version of `writ` that exported the pack.
-    #[serde(rename = "made_by")]
     pub writ_version: String,
 }
 
@@ -109,9 +107,11 @@ impl ExportOptions {
             review_days,
             refused_burst,
             bulk_rows,
+            alert_days,
             ..
         } = self.settings;
-        let limits = [dormant_days, leaver_hours, review_days, refused_burst, bulk_rows];
+        let limits =
+            [dormant_days, leaver_hours, review_days, refused_burst, bulk_rows, alert_days];
 
         let is_version = |version: &str| {
             let is_its = |letter: char| letter.is_ascii_alphanumeric() || ".+-".contains(letter);
@@ -143,10 +143,7 @@ impl ExportOptions {
                 "`outcome_before` is not one day before the period ends",
             ),
             (
-                limits
-                    .iter()
-                    .chain(&self.settings.alert_days)
-                    .any(|limit| u32::try_from(*limit).is_err()),
+                limits.iter().any(|limit| u32::try_from(*limit).is_err()),
                 "a threshold is out of range",
             ),
             (
@@ -159,7 +156,7 @@ impl ExportOptions {
             ),
             (
                 !self.writ_version.strip_prefix("writ ").is_some_and(is_version),
-                "`made_by` is not a valid version of `writ`",
+                "`writ_version` is not a valid version of `writ`",
             ),
         ];
 

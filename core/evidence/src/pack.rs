@@ -20,10 +20,10 @@ use crate::merkle::OmittedRecords;
 use crate::options::ExportOptions;
 use crate::record_line::RecordLine;
 use crate::redaction;
-use crate::tables::{TABLE_SCHEMAS, TableShape, first_format_with_column, first_format_with_table};
+use crate::tables::{TABLE_SCHEMAS, TableShape};
 
-/// The format version written. Earlier formats can still be verified.
-pub const FORMAT_VERSION: u32 = 10;
+/// The only format version that is written and read.
+pub const FORMAT_VERSION: u32 = 1;
 /// The manifest's file name.
 pub const MANIFEST_FILE: &str = "manifest.json";
 /// The file with the manifest's hash, in `sha256sum -c` format.
@@ -54,7 +54,7 @@ pub struct Manifest {
     first_checkpoint: Option<String>,
     last_checkpoint: String,
     key: Option<String>,
-    /// The last checkpoint as a note with its cosignatures, in hexadecimal. `None` before format 10.
+    /// The last checkpoint as a note with its cosignatures, in hexadecimal. `None` if no witness has cosigned it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     cosigned: Option<String>,
     /// Each table's columns, for programs that load the populations.
@@ -69,9 +69,11 @@ pub enum ManifestError {
     /// The JSON is malformed.
     #[error("invalid JSON: {0}")]
     Json(String),
-    /// The format version is not supported.
-    #[error("unsupported pack format {0}; this version reads formats 1 to {FORMAT_VERSION}")]
-    Format(u32),
+    /// The pack has an unknown format.
+    #[error(
+        "unsupported pack format; verify the pack with the version of Writ that exported it, or export the period again"
+    )]
+    Format,
     /// A checkpoint or the key is malformed.
     #[error("invalid checkpoint or key: {0}")]
     Seal(String),
@@ -87,7 +89,7 @@ impl Manifest {
             last_checkpoint: hex(&seals.last),
             key: seals.key.map(|key| key.to_string()),
             cosigned: seals.cosigned.as_ref().map(|note| hex::encode(note.to_string())),
-            tables: table_schemas_json(FORMAT_VERSION),
+            tables: table_schemas_json(),
             files,
         }
     }
@@ -98,18 +100,17 @@ impl Manifest {
         serde_json::to_string_pretty(self).unwrap_or_default() + "\n"
     }
 
-    /// Parses a manifest of any supported format.
+    /// Parses a manifest. Refuses an unknown format before it reads the other fields.
     pub fn parse(text: &str) -> Result<Self, ManifestError> {
-        /// The field that all formats share.
-        #[derive(Deserialize)]
-        struct FormatHeader {
-            format: u32,
-        }
         let json = |error: serde_json::Error| ManifestError::Json(error.to_string());
-        let FormatHeader { format } = serde_json::from_str(text).map_err(json)?;
-        if !(1..=FORMAT_VERSION).contains(&format) {
-            return Err(ManifestError::Format(format));
+        let fields: serde_json::Value = serde_json::from_str(text).map_err(json)?;
+
+        // Some development builds gave the same number to another format, which lacks this field.
+        let has_writ_version = fields.pointer("/setup/writ_version").is_some();
+        if fields.get("format") != Some(&FORMAT_VERSION.into()) || !has_writ_version {
+            return Err(ManifestError::Format);
         }
+
         serde_json::from_str(text).map_err(json)
     }
 
@@ -133,24 +134,17 @@ impl Manifest {
         })
     }
 
-    /// Returns true if the manifest has the tables, columns and options of its format.
+    /// Returns true if the manifest has the tables and columns of this format.
     pub(crate) fn has_expected_tables(&self) -> bool {
-        let is_current = self.format >= first_format_with_column("settings", "alert_days");
-        self.tables == table_schemas_json(self.format)
-            && self.setup.settings.alert_days.is_some() == is_current
-            && (self.setup.responses.is_empty() || is_current)
-            && (self.cosigned.is_none() || self.format >= 10)
+        self.tables == table_schemas_json()
     }
 }
 
-fn table_schemas_json(format: u32) -> serde_json::Value {
-    let table = |TableShape { name: table, columns }: &TableShape| {
-        let columns =
-            columns.iter().filter(|(name, _)| format >= first_format_with_column(table, name));
-        ((*table).to_owned(), columns.map(|(name, kind)| serde_json::json!([name, kind])).collect())
+fn table_schemas_json() -> serde_json::Value {
+    let table = |TableShape { name, columns }: &TableShape| {
+        ((*name).to_owned(), serde_json::json!(columns))
     };
-    let tables = TABLE_SCHEMAS.iter().filter(|it| format >= first_format_with_table(it.name));
-    serde_json::Value::Object(tables.map(table).collect())
+    serde_json::Value::Object(TABLE_SCHEMAS.iter().map(table).collect())
 }
 
 /// Returns the content of `manifest.sha256`.
@@ -236,7 +230,7 @@ impl<'p> PackWriter<'p> {
         mut borders: BTreeSet<u64>,
         mut create: FileFactory<'p>,
     ) -> Result<Self, PackError> {
-        let fold = RecordFold::new(options, FORMAT_VERSION, checkpoints, BTreeSet::new());
+        let fold = RecordFold::new(options, checkpoints, BTreeSet::new());
         borders.insert(checkpoints.start_index());
         let records =
             GzEncoder::new(HashingWriter::new(create(RECORDS_FILE)?), Compression::fast());

@@ -45,10 +45,8 @@ pub struct ApprovalCheck {
     /// The approval.
     pub approval: ApprovalRow,
     /// True if the approval was granted before the statement ran.
-    #[serde(rename = "before")]
     pub is_prior: bool,
     /// True if no approver was the requester or someone the requester acted for.
-    #[serde(rename = "by_others")]
     pub is_independent: bool,
     /// True if the statement ran as approved. `None` if the pack records no use of the approval.
     pub same_digest: Option<bool>,
@@ -66,10 +64,8 @@ pub struct WorkingPaper {
     /// The inclusion proof from the leaf to the last checkpoint's root.
     pub proof: Vec<String>,
     /// True if the inclusion proof is valid.
-    #[serde(rename = "proven")]
     pub is_proven: bool,
     /// True if the proof covers the statement's content. False for a redacted record.
-    #[serde(rename = "says_proven")]
     pub is_content_proven: bool,
 }
 

@@ -26,9 +26,6 @@ use crate::settings::ClientSettings;
 /// This program's name and version, as recorded in packs.
 const VERSION: &str = concat!("writ ", env!("CARGO_PKG_VERSION"));
 
-const EARLIER_FORMAT_REFUSAL: &str = "This pack has an earlier format, and this command cannot verify its reports. \
-    Run verify-evidence.py to verify the whole pack, or pass --records-only to verify the rest.";
-
 /// Runs a subcommand.
 pub(crate) async fn run(
     settings: &ClientSettings,
@@ -36,9 +33,7 @@ pub(crate) async fn run(
 ) -> Result<CommandOutcome> {
     match command {
         args::Evidence::Export(export) => self::export(settings, &export).await,
-        args::Evidence::Verify { dir, records_only, trusted } => {
-            verify(settings, &dir, records_only, &trusted)
-        }
+        args::Evidence::Verify { dir, trusted } => verify(settings, &dir, &trusted),
         args::Evidence::Anchor { lake } => {
             let anchor = lake::EvidenceReader::connect(settings, &lake, "anchor")
                 .await?
@@ -194,18 +189,19 @@ async fn export(settings: &ClientSettings, export: &args::Export) -> Result<Comm
 fn print_export_summary(format: OutputFormat, out: &Path, evidence: &Evidence) {
     let incomplete = evidence.completeness_gaps();
     let exceptions = evidence.exception_count();
-    let doubts: Vec<String> = evidence.integrity_errors.iter().map(ToString::to_string).collect();
+    let mismatches: Vec<String> =
+        evidence.integrity_errors.iter().map(ToString::to_string).collect();
     let records = evidence.checkpoints.end_index() - evidence.checkpoints.start_index();
     let conclusion = evidence.conclusion();
     let mut lines = vec![format!("Exported {records} audit records to {}.", out.display())];
-    lines.extend(doubts.iter().map(|doubt| format!("DO NOT RELY ON THIS PACK: {doubt}")));
+    lines.extend(mismatches.iter().map(|it| format!("DO NOT RELY ON THIS PACK: {it}")));
     lines.push(format!("Conclusion: {conclusion}"));
     if !incomplete.is_empty() {
         lines.push(format!("Completeness: {}.", incomplete.join("; ")));
     }
     lines.push(format!("Report: {} (also .html and .xlsx)", out.join("report.pdf").display()));
     let text = lines.join("\n");
-    let json = json!({"out": out, "records": records, "conclusion": conclusion, "exceptions": exceptions, "incomplete": incomplete, "doubts": doubts});
+    let json = json!({"out": out, "records": records, "conclusion": conclusion, "exceptions": exceptions, "incomplete": incomplete, "mismatches": mismatches});
     print_result(format, &text, &json);
 }
 
@@ -225,15 +221,10 @@ fn verify_pack(dir: &Path, trusted: &args::Trusted) -> Result<VerificationReport
 fn verify(
     settings: &ClientSettings,
     dir: &Path,
-    records_only: bool,
     trusted: &args::Trusted,
 ) -> Result<CommandOutcome> {
     let verdict = verify_pack(dir, trusted)?;
-    let mut findings: Vec<String> = verdict.findings.iter().map(ToString::to_string).collect();
-    // A forger chooses the format, so unverified documents must fail by default.
-    if !records_only && !verdict.unverified_files.is_empty() {
-        findings.push(EARLIER_FORMAT_REFUSAL.to_owned());
-    }
+    let findings: Vec<String> = verdict.findings.iter().map(ToString::to_string).collect();
 
     let is_intact = findings.is_empty();
     let text = match &verdict.evidence {
@@ -249,7 +240,6 @@ fn verify(
         "intact": is_intact,
         "findings": findings,
         "not_proven": not_proven,
-        "unverified_files": verdict.unverified_files,
         "cosigned_by": verdict.cosigned.iter().flat_map(|it| &it.witnesses).map(|(name, _)| name).collect::<Vec<_>>(),
     });
 
@@ -260,23 +250,14 @@ fn verify(
 /// Describes what a successful verification proved, and what it did not.
 fn describe_verification(
     evidence: &Evidence,
-    VerificationReport { unverified_files, cosigned, .. }: &VerificationReport,
+    VerificationReport { cosigned, .. }: &VerificationReport,
     has_key: bool,
 ) -> String {
     let last = &evidence.checkpoints.last;
     let mut lines = vec![format!(
-        "Verified {} records against checkpoint {} of {} (key {}). The populations and the exceptions found match the records.",
+        "Verified {} records against checkpoint {} of {} (key {}). The populations, the test results and every document match the records.",
         last.content.tree_size, last.content.number, last.content.lake, last.key
     )];
-
-    lines.push(if unverified_files.is_empty() {
-        "Every document matches the records.".to_owned()
-    } else {
-        format!(
-            "NOT verified: this pack has an earlier format, so these documents were compared only with its unsigned manifest: {}. Run verify-evidence.py to re-create them from the records.",
-            unverified_files.join(", ")
-        )
-    });
 
     let redacted = evidence.describe_redactions().join("; ");
     if !redacted.is_empty() {

@@ -14,8 +14,8 @@
 CREATE TABLE documents (file, due, there);
 
 CREATE TABLE pack AS
-SELECT manifest.text ->> '$.setup.framework' AS framework, manifest.text ->> '$.setup.made_at' AS made_at,
-    manifest.text ->> '$.setup.made_by' AS made_by, manifest.text ->> '$.setup.published_at' AS published_at,
+SELECT manifest.text ->> '$.setup.framework' AS framework, manifest.text ->> '$.setup.exported_at' AS exported_at,
+    manifest.text ->> '$.setup.writ_version' AS writ_version, manifest.text ->> '$.setup.published_at' AS published_at,
     manifest.text ->> '$.setup.with_text' AS with_text, json_type(manifest.text, '$.setup.leavers') = 'array' AS has_leavers,
     manifest.text ->> '$.setup.organization' AS organization, manifest.text ->> '$.setup.system' AS system,
     manifest.text ->> '$.setup.preparer' AS preparer, short(period_start) || ' to ' || short(period_end) AS period
@@ -111,7 +111,7 @@ WITH judged AS (
     SELECT *, CASE WHEN kind = 'review' AND cases > 0 THEN 'manual_review'
                    WHEN items > 0 THEN 'exceptions_noted'
                    WHEN population = 'server_sessions' AND (EXISTS (SELECT 1 FROM uncounted UNION SELECT 1 FROM mysql_databases) OR EXISTS (
-                       SELECT 1 FROM server_sessions WHERE counter_reset IS NOT FALSE OR counted_by_server < opened_by_edges OR unsure > 0))
+                       SELECT 1 FROM server_sessions WHERE counter_reset IS NOT FALSE OR counted_by_server < opened_by_edges OR uncertain > 0))
                        THEN 'inconclusive'
                    ELSE iif(cases = 0, 'not_tested', 'no_exceptions') END AS status
     FROM checks WHERE is_run
@@ -192,7 +192,7 @@ FROM ranked LEFT JOIN responses ON responses.rowid = coalesce(
 WHERE rank = 1 ORDER BY ranked.id, ranked.n;
 
 CREATE TABLE tests_not_run AS
-SELECT id, title, 'No termination list was provided' AS why, 'HR system; export again with --leavers FILE' AS elsewhere
+SELECT id, title, 'No termination list was provided' AS reason, 'HR system; export again with --leavers FILE' AS other_system
 FROM checks WHERE NOT is_run ORDER BY n;
 
 -- The framework, with its in-scope and out-of-scope controls.
@@ -201,13 +201,13 @@ SELECT value ->> 'title' AS title, value AS json FROM files, json_each(text), pa
 
 CREATE TABLE controls AS
 SELECT value ->> 'id' AS id, coalesce(value ->> 'title', '') AS title, value ->> 'question' AS question, value -> 'tests' AS tests,
-    coalesce(value ->> 'limit', '') AS "limit", coalesce(value -> 'objectives', '[]') AS objectives, coalesce(value ->> 'others', 0) AS others
-FROM framework, json_each(framework.json, '$.shown');
+    coalesce(value ->> 'limit', '') AS "limit", coalesce(value -> 'objectives', '[]') AS objectives, coalesce(value ->> 'unaddressed', 0) AS unaddressed
+FROM framework, json_each(framework.json, '$.covered');
 
 CREATE TABLE control_tests AS SELECT controls.id AS control, value AS id FROM controls, json_each(tests) ORDER BY controls.rowid, key;
 
 CREATE TABLE other_controls AS
-SELECT value ->> 'id' AS id, coalesce(value ->> 'why', '') AS why, coalesce(value ->> 'elsewhere', '') AS elsewhere
+SELECT value ->> 'id' AS id, coalesce(value ->> 'reason', '') AS reason, coalesce(value ->> 'other_system', '') AS other_system
 FROM framework, json_each(framework.json, '$.not_shown');
 
 -- The reasons that the audit log may be incomplete.
@@ -228,8 +228,8 @@ SELECT CASE id WHEN 'nothing-lost' THEN 'audit records were lost'
 FROM (SELECT *, (SELECT group_concat(item, ', ') FROM items WHERE id = tests.id AND n <= 3) AS names FROM tests)
 WHERE kind = 'completeness' AND items > 0
 UNION ALL
-SELECT printf('some connections started while a counter was being read and could not be reconciled (%d)', unsure)
-FROM (SELECT sum(unsure) AS unsure FROM server_sessions WHERE counter_reset = FALSE AND counted_by_server >= opened_by_edges) WHERE unsure > 0
+SELECT printf('some connections started while a counter was being read and could not be reconciled (%d)', uncertain)
+FROM (SELECT sum(uncertain) AS uncertain FROM server_sessions WHERE counter_reset = FALSE AND counted_by_server >= opened_by_edges) WHERE uncertain > 0
 UNION ALL
 SELECT 'a connection counter has not been read since the period ended (' || names || iif(total > 3, ', …', '') || ')'
 FROM (SELECT group_concat(database, ', ') FILTER (WHERE rowid <= 3) AS names, count(*) AS total FROM uncounted) WHERE total > 0
@@ -253,7 +253,7 @@ SELECT written FROM (
 WHERE n = 1 AND person NOT IN (SELECT person(principal) FROM accounts) ORDER BY person;
 
 INSERT INTO documents SELECT 'results.json', pretty(json_object(
-    'doubts', json_array(),
+    'mismatches', json_array(),
     'incomplete', (SELECT json_group_array(words) FROM incomplete),
     'not_proven', (SELECT json_group_array(words) FROM not_proven),
     'tests', (SELECT json_group_array(json_object(
@@ -262,5 +262,5 @@ INSERT INTO documents SELECT 'results.json', pretty(json_object(
         'details', (SELECT json_group_array(json_object('time', time, 'user', user, 'object', object, 'response', response))
                     FROM details WHERE id = tests.id)))
         FROM tests),
-    'not_shown', (SELECT json_group_array(json_object('id', id, 'title', title, 'why', why, 'elsewhere', elsewhere)) FROM tests_not_run),
+    'not_shown', (SELECT json_group_array(json_object('id', id, 'title', title, 'reason', reason, 'other_system', other_system)) FROM tests_not_run),
     'leavers_without_account', (SELECT json_group_array(written) FROM unknown_leavers))), NULL;

@@ -23,7 +23,7 @@ SELECT 'Scope', NULL, printf('Databases: %s%s. Activity: %,d account%s, %,d clie
     (SELECT iif(count(*) > 6, printf(' and %d more', count(*) - 6), '') FROM databases), accounts, iif(accounts = 1, '', 's'),
     sessions, iif(sessions = 1, '', 's'), statements, iif(statements = 1, '', 's'))
 FROM sizes
-UNION ALL SELECT 'Prepared by', NULL, coalesce(preparer, 'Not stated') || ', on ' || substr(made_at, 1, 10) FROM pack;
+UNION ALL SELECT 'Prepared by', NULL, coalesce(preparer, 'Not stated') || ', on ' || substr(exported_at, 1, 10) FROM pack;
 
 CREATE TABLE overall AS
 SELECT sum(items) AS items, sum(items > 0) AS failed, sum(cases > 0) AS tested, sum(cases = 0) AS empty,

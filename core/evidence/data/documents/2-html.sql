@@ -70,7 +70,7 @@ SELECT printf('<h2>5. Mapping to %s</h2>
 UNION ALL
 SELECT printf('<tr><td><b>%s</b>%s</td><td>%s%s%s</td><td>%s</td></tr>', id, '<small>' || shown(nullif(title, ''), NULL) || '</small>',
     shown(question, NULL), '<small>Limitation: ' || shown(nullif("limit", ''), NULL) || '</small>',
-    (SELECT '<small>Objectives: ' || count(*) || ' of ' || (count(*) + others) || ' (' || group_concat(value, ', ') || ')</small>'
+    (SELECT '<small>Objectives: ' || count(*) || ' of ' || (count(*) + unaddressed) || ' (' || group_concat(value, ', ') || ')</small>'
      FROM json_each(objectives)),
     (SELECT group_concat('<small>' || iif(result IS NULL, (SELECT title FROM tests_not_run WHERE id = control_tests.id) || ': Not tested',
                          printf('<a href="#%s">%s</a>: <span class="%s">%s</span>', id, tests.title, tone, result)) || '</small>', '')
@@ -81,12 +81,12 @@ UNION ALL SELECT '</table>
 <table>
 <tr><th>Item</th><th>Reason</th><th>Source of evidence</th></tr>'
 UNION ALL
-SELECT printf('<tr><td>%s</td><td>%s</td><td>%s</td></tr>', shown(title, NULL), shown(why, NULL), shown(elsewhere, NULL))
+SELECT printf('<tr><td>%s</td><td>%s</td><td>%s</td></tr>', shown(title, NULL), shown(reason, NULL), shown(other_system, NULL))
 FROM (
-    SELECT title, why, elsewhere FROM tests_not_run
-    UNION ALL SELECT * FROM other_controls WHERE why <> ''
+    SELECT title, reason, other_system FROM tests_not_run
+    UNION ALL SELECT * FROM other_controls WHERE reason <> ''
     UNION ALL SELECT group_concat(id, ', '), 'Not related to database access', 'Other systems'
-    FROM other_controls WHERE why = '' GROUP BY why
+    FROM other_controls WHERE reason = '' GROUP BY reason
 );
 
 INSERT INTO page
@@ -120,7 +120,7 @@ duckdb -init queries/load.sql</pre>
     || 'from the organization through a separate channel.</p>
 <p><span class="soft">Generated %s by %s.</span></p>',
     -- Copied from the report, because a later version of the script may accept the same SQL.
-    replaced(text, '(?s).*its SHA-256 is <code>([0-9a-f]{64})<.*|.+', '\1'), short(made_at), shown(made_by, NULL))
+    replaced(text, '(?s).*its SHA-256 is <code>([0-9a-f]{64})<.*|.+', '\1'), short(exported_at), shown(writ_version, NULL))
 FROM pack, files WHERE name = 'report.html';
 
 INSERT INTO documents

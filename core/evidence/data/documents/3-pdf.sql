@@ -138,7 +138,7 @@ WITH fonts (n, name) AS (VALUES (4, 'Helvetica'), (5, 'Helvetica-Bold'), (6, 'Co
 dictionaries (n, entries, stream) AS (
     SELECT 1, '/Type /Catalog|/Pages 2 0 R|/Lang (en)|/ViewerPreferences <<|  /DisplayDocTitle true|>>', NULL
     UNION ALL SELECT 2, printf('/Type /Pages|/Kids [%s]|/Count %d|/MediaBox [0 0 595 842]', group_concat(n || ' 0 R', ' '), count(*)), NULL FROM pages
-    UNION ALL SELECT 3, printf('/Title (%s)|/Producer (%s)', title, replaced(made_by, '[^\w .+-]', '?')), NULL FROM title, pack
+    UNION ALL SELECT 3, printf('/Title (%s)|/Producer (%s)', title, replaced(writ_version, '[^\w .+-]', '?')), NULL FROM title, pack
     UNION ALL SELECT n, '/Type /Font|/Subtype /Type1|/BaseFont /' || name || '|/Encoding /WinAnsiEncoding', NULL FROM fonts
     UNION ALL SELECT n, '/Type /Page|/Parent 2 0 R|/Contents ' || (n + 1) || ' 0 R|/Resources <<|  /Font <<|'
                         || '    /F1 4 0 R|    /F2 5 0 R|    /F3 6 0 R|  >>|>>', NULL FROM pages

@@ -21,8 +21,8 @@ WITH found AS MATERIALIZED (
         CASE kind WHEN 'exception' THEN 'Exception' WHEN 'review' THEN 'Review item' ELSE 'Gap' END AS type
     FROM tests CROSS JOIN details USING (id) WHERE details.n <= 5000
 ), not_shown AS (
-    SELECT row_number() OVER () + 1 AS row, json_array(title, why, elsewhere) AS json
-    FROM (SELECT title, why, elsewhere FROM tests_not_run UNION ALL SELECT * FROM other_controls)
+    SELECT row_number() OVER () + 1 AS row, json_array(title, reason, other_system) AS json
+    FROM (SELECT title, reason, other_system FROM tests_not_run UNION ALL SELECT * FROM other_controls)
 ), left_out (sheet, row, more, file) AS (
     SELECT 'findings', (SELECT count(*) + 2 FROM found), sum(max(items - 5000, 0)), 'results.json' FROM tests
     UNION ALL SELECT name, 5002, count - 5000, 'populations/' || name || '.jsonl.gz' FROM sheets JOIN counts ON what = 'rows of ' || name
@@ -76,7 +76,7 @@ INSERT INTO documents
 SELECT 'report.xlsx/docProps/core.xml', printf('<?xml version="1.0" encoding="UTF-8" standalone="yes"?>
 <cp:coreProperties xmlns:cp="http://schemas.openxmlformats.org/package/2006/metadata/core-properties" xmlns:dc="http://purl.org/dc/elements/1.1/" '
     || 'xmlns:dcterms="http://purl.org/dc/terms/" xmlns:xsi="http://www.w3.org/2001/XMLSchema-instance"><dc:title>%s</dc:title>'
-    || '<dcterms:created xsi:type="dcterms:W3CDTF">%sZ</dcterms:created></cp:coreProperties>', title, substr(made_at, 1, 19)), NULL
+    || '<dcterms:created xsi:type="dcterms:W3CDTF">%sZ</dcterms:created></cp:coreProperties>', title, substr(exported_at, 1, 19)), NULL
 FROM title, pack;
 
 -- A digest of the list of parts and of the constant parts, such as sheet names and styles.

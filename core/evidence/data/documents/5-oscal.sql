@@ -1,7 +1,7 @@
 -- The OSCAL documents, byte for byte. This also verifies their links, hashes and findings.
 CREATE VIEW oscal AS
-SELECT 'https://writ.example/ns/evidence' AS ns, made_at || 'Z' AS at, made_by, framework <> 'nist-800-53' AS has_catalog, period,
-    json_object('title', NULL, 'last-modified', made_at || 'Z', 'version', '1', 'oscal-version', '1.2.1') AS metadata,
+SELECT 'https://writ.example/ns/evidence' AS ns, exported_at || 'Z' AS at, writ_version, framework <> 'nist-800-53' AS has_catalog, period,
+    json_object('title', NULL, 'last-modified', exported_at || 'Z', 'version', '1', 'oscal-version', '1.2.1') AS metadata,
     (SELECT json_object('control-selections', json_array(json_object('include-controls', json_group_array(json_object('control-id', lower(id))))))
      FROM controls) AS reviewed
 FROM pack;
@@ -33,7 +33,7 @@ SELECT 'oscal/component-definition.json', pretty(json_object('component-definiti
     'metadata', json_set(metadata, '$.title', 'Writ'),
     'components', json_array(json_object(
         'uuid', id('writ'), 'type', 'software', 'title', 'Writ', 'description', 'An identity-aware gateway in front of databases',
-        'props', json_array(json_object('ns', ns, 'name', 'version', 'value', made_by)),
+        'props', json_array(json_object('ns', ns, 'name', 'version', 'value', writ_version)),
         'control-implementations', json_array(json_object(
             'uuid', id('implementation'), 'source', 'https://doi.org/10.6028/NIST.SP.800-53r5', 'description', 'Controls that Writ implements',
             'implemented-requirements', (
@@ -94,7 +94,7 @@ WITH observations (json) AS (
     FROM objectives CROSS JOIN judged USING (control) CROSS JOIN controls ON controls.id = control WHERE has_failed OR is_whole
 ), remarks (text) AS (
     SELECT 'Incomplete: ' || words || '.' FROM incomplete
-    UNION ALL SELECT printf('Not tested: %s (%s). Source of evidence: %s.', title, why, elsewhere) FROM tests_not_run
+    UNION ALL SELECT printf('Not tested: %s (%s). Source of evidence: %s.', title, reason, other_system) FROM tests_not_run
     UNION ALL SELECT 'Out of scope: ' || group_concat(id, ', ') || '.' FROM other_controls
 ), resources (json) AS (
     SELECT json_group_array(json_object(

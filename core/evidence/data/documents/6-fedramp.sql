@@ -19,7 +19,7 @@ SELECT 'fedramp/key-security-indicators.json', pretty(json_object('keySecurityIn
                  FROM control_tests CROSS JOIN tests USING (id) WHERE control = controls.id),
     'ksiEvidence', (SELECT json_group_array(json_patch(
         json_object('evidenceType', 'Audit Record', 'evidenceDescription', what, 'evidenceText', '`' || file || '` in the pack',
-                    'lastUpdated', substr(made_at, 1, 10)),
+                    'lastUpdated', substr(exported_at, 1, 10)),
         json_object('evidenceLocation', rtrim(published_at, '/') || '/' || file))) FROM proofs))))), NULL
 FROM controls, pack WHERE framework = 'fedramp' GROUP BY framework;
 

@@ -1,6 +1,6 @@
 -- Each use of an approval in the period, with the executed and the approved digest.
 
--- Requests by statement id. Older events have no statement id and are matched by approval id.
+-- Requests by statement id. The start of a deployment has none, and is matched by approval id.
 CREATE TABLE waiting AS
 WITH asked AS (
     SELECT *, iif(kind = 'approval_requested', 'request', 'session') AS part FROM events WHERE kind IN ('approval_requested', 'approval_joined')

@@ -88,6 +88,6 @@ WITH RECURSIVE midnights (server, database, midnight) AS (
 SELECT database, date(begins / 1000000, 'unixepoch') AS day,
     CASE WHEN state IN ('told', 'pooled') THEN counted END AS counted_by_server,
     CASE state WHEN 'told' THEN counted - around_least WHEN 'pooled' THEN opened END AS opened_by_edges,
-    CASE state WHEN 'told' THEN min(max(around_most - around_least, 0), counted - around_least) ELSE 0 END AS unsure,
+    CASE state WHEN 'told' THEN min(max(around_most - around_least, 0), counted - around_least) ELSE 0 END AS uncertain,
     CASE WHEN state = 'reset' THEN TRUE WHEN state = 'told' OR (state = 'pooled' AND counted < opened) THEN FALSE END AS counter_reset
 FROM compared ORDER BY day, database, server;

@@ -15,7 +15,7 @@ UPDATE statements AS s SET (rows, sqlstate, ended_at) = (
     ORDER BY o.lake_index LIMIT 1
 );
 
--- Whether the statement's environment was protected at that time. Before this setting existed, two names were protected.
+-- Whether the statement's environment was protected at that time. It is protected unless an event says otherwise.
 ALTER TABLE statements ADD COLUMN protected;
 
 CREATE TABLE environment_settings AS

@@ -2,8 +2,8 @@
 
 use super::sequences::{find_failed_login_bursts, find_rule_change_then_read};
 use super::{
-    EMERGENCY_ACCESS, TestDefinition, TestKind, collect_findings, is_in_protected_environment,
-    lists_intersect, statement_id, was_forwarded_to_database,
+    EMERGENCY_ACCESS, TestDefinition, TestKind, collect_findings, lists_intersect, statement_id,
+    was_forwarded_to_database,
 };
 use crate::tables::{AccessRow, ServerRole, StatementRow};
 
@@ -61,7 +61,7 @@ pub(super) const MANUAL_CHANGES: TestDefinition = TestDefinition {
     sql: "SELECT statement_id AS item FROM statements WHERE protected AND effect = 'forwarded' AND actor_kind = 'user' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('create,alter,drop,truncate', ','))",
     run: |tables| {
         let is_case = |row: &StatementRow| {
-            is_in_protected_environment(row)
+            row.protected
                 && was_forwarded_to_database(row)
                 && lists_intersect(&row.statement_kinds, "create,alter,drop,truncate")
         };
@@ -88,7 +88,7 @@ pub(super) const EXEMPT_TRUNCATES: TestDefinition = TestDefinition {
     sql: "SELECT statement_id AS item FROM statements WHERE protected AND effect = 'forwarded' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('truncate', ',')) AND actor_kind = 'service' AND decision = 'allow' AND coalesce(approval_id, '') = '' AND NOT array_has_any(string_to_array(statement_kinds, ','), string_to_array('drop,alter', ','))",
     run: |tables| {
         let is_case = |row: &StatementRow| {
-            is_in_protected_environment(row)
+            row.protected
                 && was_forwarded_to_database(row)
                 && lists_intersect(&row.statement_kinds, "truncate")
         };

@@ -117,10 +117,6 @@ fn passed_in_observe_mode(row: &StatementRow) -> bool {
     was_forwarded_to_database(row) && lists_intersect(&row.rules, "observe.hold,observe.refusal")
 }
 
-fn is_in_protected_environment(row: &StatementRow) -> bool {
-    row.protected != Some(false)
-}
-
 pub(crate) fn is_unmasked_read(row: &AccessRow) -> bool {
     &*row.effect == "forwarded" && row.tag.is_some() && !row.masked
 }
@@ -156,7 +152,7 @@ fn check_held_until_approved(tables: &PopulationTables) -> TestFindings {
 }
 
 fn check_independent_approval(tables: &PopulationTables) -> TestFindings {
-    let is_case = |it: &ApprovalRow| it.granted_at.is_some() && it.confirmation_only != Some(true);
+    let is_case = |it: &ApprovalRow| it.granted_at.is_some() && !it.confirmation_only;
     collect_findings(&tables.approvals, is_case, |row| {
         let approvers = row.approved_by.as_deref().unwrap_or_default();
         let requesters = format!("{},{}", row.actor_user, row.on_behalf_of);
@@ -316,11 +312,10 @@ pub const CHECKS: &[TestDefinition] = &[
         sql: "SELECT statement_id AS item FROM statements WHERE protected AND effect = 'forwarded' AND coalesce(approval_id, '') = '' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('drop,truncate,alter', ',')) AND NOT (actor_kind = 'service' AND decision = 'allow' AND coalesce(approval_id, '') = '' AND NOT array_has_any(string_to_array(statement_kinds, ','), string_to_array('drop,alter', ',')))",
         run: |tables| {
             let is_case = |row: &StatementRow| {
-                is_in_protected_environment(row)
+                row.protected
                     && was_forwarded_to_database(row)
                     && lists_intersect(&row.statement_kinds, "drop,truncate,alter")
-                    // Only formats from 9 on have this threshold, and the list for these statements.
-                    && !(tables.settings.alert_days.is_some() && lists::is_exempt_truncate(row))
+                    && !lists::is_exempt_truncate(row)
             };
             let unapproved =
                 |row: &StatementRow| row.approval_id.as_deref().unwrap_or_default().is_empty();
@@ -430,7 +425,7 @@ pub const CHECKS: &[TestDefinition] = &[
                 |row| {
                     // `break-glass` lists emergency access, and users may give up their own access.
                     let is_exempt = matches!(&*row.kind, EMERGENCY_ACCESS | "access_revoked")
-                        || row.approval_id.as_ref().is_some_and(|id| !id.is_empty());
+                        || !row.approval_id.is_empty();
                     (row.actor == row.subject && !is_exempt).then(|| row.event_seq.to_string())
                 },
             )

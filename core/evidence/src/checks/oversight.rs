@@ -23,10 +23,9 @@ pub(super) const TICKETS: TestDefinition = TestDefinition {
     count_sql: "SELECT count(*) AS cases FROM approvals WHERE ticket_required AND granted_at IS NOT NULL",
     sql: "SELECT approval_id AS item FROM approvals WHERE ticket_required AND granted_at IS NOT NULL AND ticket = ''",
     run: |tables| {
-        let is_case =
-            |row: &ApprovalRow| row.ticket_required == Some(true) && row.granted_at.is_some();
+        let is_case = |row: &ApprovalRow| row.ticket_required && row.granted_at.is_some();
         collect_findings(&tables.approvals, is_case, |row| {
-            (row.ticket.as_deref() == Some("")).then(|| row.approval_id.to_string())
+            row.ticket.is_empty().then(|| row.approval_id.to_string())
         })
     },
 };
@@ -138,7 +137,7 @@ pub(super) const ALERT_DEADLINES: TestDefinition = TestDefinition {
         let days = tables.settings.alert_days;
         let is_late = |row: &AlertRow| {
             let open = row.closed_at.unwrap_or(end).micros_since(row.time);
-            days.is_some_and(|days| open > days.saturating_mul(DAY_US))
+            open > days.saturating_mul(DAY_US)
         };
         collect_findings(
             &tables.alerts,

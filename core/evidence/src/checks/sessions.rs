@@ -47,9 +47,9 @@ fn find_failing_user_sessions(
     tables: &PopulationTables,
     fails: fn(&SessionControlColumns) -> bool,
 ) -> TestFindings {
-    let is_case = |row: &SessionRow| row.controls.iter().any(|it| it.notice_sent.is_some());
+    let is_case = |row: &SessionRow| row.controls.notice_sent.is_some();
     collect_findings(&tables.sessions, is_case, |row| {
-        row.controls.iter().any(fails).then(|| row.session_id.to_string())
+        fails(&row.controls).then(|| row.session_id.to_string())
     })
 }
 
@@ -69,7 +69,7 @@ pub(super) const ENCRYPTION_TEST: TestDefinition = TestDefinition {
     run: |tables| {
         collect_findings(
             &tables.sessions,
-            |row| row.tls == Some(true) || !row.client.as_ref().is_some_and(is_local_mcp_call),
+            |row| row.tls == Some(true) || !is_local_mcp_call(&row.client),
             |row| (row.tls != Some(true)).then(|| row.session_id.to_string()),
         )
     },

@@ -63,11 +63,10 @@ fn approval_from_request(
             approved_by: None,
             granted_at: None,
             used_at: None,
-            confirmation_only: Some(false),
-            ticket: Some(json_str_at(payload, "/request/ticket").into()),
-            ticket_required: Some(
-                !join_commas(json_strings_at(payload, "/request/ticket_patterns")).is_empty(),
-            ),
+            confirmation_only: false,
+            ticket: json_str_at(payload, "/request/ticket").into(),
+            ticket_required: !join_commas(json_strings_at(payload, "/request/ticket_patterns"))
+                .is_empty(),
         },
         approved_by: BTreeSet::new(),
         last_event_at: event.at,
@@ -84,7 +83,7 @@ impl TrackedApproval {
                 return;
             }
             "approval_confirmed" => {
-                self.row.confirmation_only = Some(self.is_confirmation_enough);
+                self.row.confirmation_only = self.is_confirmation_enough;
                 return;
             }
             "approval_granted" => {
@@ -143,7 +142,7 @@ pub(super) fn approval_rows(
             }
             "approval_used" if event.at >= settings.period_start => {
                 let key = json_str_at(&payload, "/key");
-                // Older events have no statement id because an approval had only one session.
+                // The start of a deployment has no statement id.
                 let asked = waiting.get(if key.is_empty() { id.as_str() } else { key });
                 uses.push(ApprovalUse {
                     approval_id: id.as_str().into(),

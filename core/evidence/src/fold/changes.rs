@@ -50,7 +50,7 @@ pub(super) fn change_rows(
                 actor,
                 before: before.into(),
                 after: after.into(),
-                approval_id: Some(names.intern(approved.get(&command).map_or("", String::as_str))),
+                approval_id: names.intern(approved.get(&command).map_or("", String::as_str)),
             });
         } else if let Some(summary) = describe_rule_change(kind, &payload) {
             rules.push(RuleChange {

@@ -113,8 +113,6 @@ pub(crate) struct FoldOutput {
 #[derive(Debug)]
 pub(crate) struct RecordFold<'s> {
     options: &'s ExportOptions,
-    /// The format of the pack.
-    format: u32,
     /// The index from which every record must be present.
     start_index: u64,
     tree: MerkleTree,
@@ -139,7 +137,6 @@ impl<'s> RecordFold<'s> {
     /// Creates a fold that also keeps the Merkle root at each size in `borders`.
     pub(crate) fn new(
         options: &'s ExportOptions,
-        format: u32,
         seals: &CheckpointRange,
         mut borders: BTreeSet<u64>,
     ) -> Self {
@@ -148,7 +145,6 @@ impl<'s> RecordFold<'s> {
 
         Self {
             options,
-            format,
             start_index: seals.start_index(),
             tree: MerkleTree::default(),
             root_sizes: borders,
@@ -296,11 +292,10 @@ impl<'s> RecordFold<'s> {
         in_period: bool,
     ) {
         let reader = self.names.intern(&query.principal.to_string());
-        if self.format >= 9 {
-            self.sessions.record_use(reader.clone(), time);
-        }
+        self.sessions.record_use(reader.clone(), time);
+
         // `detection_days` counts the queries of detection rules.
-        if in_period && (self.format < 9 || &*reader != DETECTION_PRINCIPAL) {
+        if in_period && &*reader != DETECTION_PRINCIPAL {
             let statement_text = statements::recorded_sql(&query.text);
             self.reads.push(RecordRead { time, lake_index, reader, statement_text });
         }
@@ -314,10 +309,8 @@ impl<'s> RecordFold<'s> {
         let mut servers = self.servers;
 
         sort_and_deduplicate_events(&mut events);
-        if self.format >= 9 {
-            for event in &events {
-                sessions.record_use(names.intern(&event.body.actor), event.at);
-            }
+        for event in &events {
+            sessions.record_use(names.intern(&event.body.actor), event.at);
         }
         let events_missing = first_event_sequence_gap(&events);
 

@@ -56,11 +56,11 @@ impl<'s> SessionFold<'s> {
             authentication: names.intern(&opened.authentication),
             tls: Some(opened.tls),
             ended_at: None,
-            controls: Some(opened.controls.as_ref().map(Into::into).unwrap_or_default()),
-            client: Some(SessionClient {
+            controls: opened.controls.as_ref().map(Into::into).unwrap_or_default(),
+            client: SessionClient {
                 client_address: session.client_address.as_str().into(),
                 application_name: names.intern(&session.application_name),
-            }),
+            },
         };
 
         self.open.insert(row.session_id.clone(), self.rows.len());
@@ -82,9 +82,7 @@ impl<'s> SessionFold<'s> {
         let row = self.open.remove(session.as_str());
         if let Some(row) = row.and_then(|row| self.rows.get_mut(row)) {
             row.ended_at = Some(at);
-            row.controls
-                .iter_mut()
-                .for_each(|it| it.record_time_limit_overrun(at.micros_since(row.time) / 1_000_000));
+            row.controls.record_time_limit_overrun(at.micros_since(row.time) / 1_000_000);
         }
     }
 

@@ -72,7 +72,7 @@ impl StatementFold {
             sqlstate: None,
             ended_at: None,
             record: RecordOrigin { source, seq },
-            protected: None,
+            protected: true,
         };
 
         for (relations, operation) in [(&profile.reads, "read"), (&profile.writes, "write")] {
@@ -126,8 +126,8 @@ impl StatementFold {
         }
     }
 
-    /// Returns both tables. `events` are in the order of time. An environment that none of them
-    /// describes counts as protected.
+    /// Returns both tables. `events` are in the order of time. An environment counts as
+    /// protected unless one of them says otherwise.
     pub(super) fn into_rows(
         mut self,
         events: &[TimedEvent],
@@ -137,11 +137,11 @@ impl StatementFold {
             let payload = event.payload();
             let name = json_str_at(&payload, "/environment/name");
             let setting = payload.pointer("/environment/protected").and_then(|it| it.as_bool());
-            settings.entry(name.to_owned()).or_default().push((event.at, setting != Some(false)));
+            settings.entry(name.to_owned()).or_default().push((event.at, setting.unwrap_or(true)));
         }
         for row in &mut self.rows {
             let mut all = settings.get(&*row.environment).into_iter().flatten();
-            row.protected = Some(all.rfind(|(at, _)| *at <= row.time).is_none_or(|(_, it)| *it));
+            row.protected = all.rfind(|(at, _)| *at <= row.time).is_none_or(|(_, it)| *it);
         }
         (self.rows, self.access)
     }

@@ -253,7 +253,7 @@ fn thresholds_section(evidence: &Evidence) -> Section {
         ),
         ("Deadline for disabling a terminated user", format!("{} hours", settings.leaver_hours)),
         ("Access review interval", format!("{} days", settings.review_days)),
-        ("Deadline for closing an alert", format!("{} days", settings.alert_days.unwrap_or(0))),
+        ("Deadline for closing an alert", format!("{} days", settings.alert_days)),
         (
             "Failed logins per user name and hour that are listed for review",
             settings.refused_burst.to_string(),

@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 
 pub use self::oversight::{AlertRow, DeploymentRow, DetectionDay, ReviewItemRow};
 pub use self::schemas::{TABLE_SCHEMAS, TableShape, duckdb_load_sql};
-pub(crate) use self::schemas::{first_format_with_column, first_format_with_table};
 use crate::moment::Moment;
 use crate::text::SharedStr;
 
@@ -32,9 +31,8 @@ pub struct PeriodSettings {
     pub bulk_rows: i64,
     /// Statements that started before this time must have an outcome.
     pub outcome_before: Moment,
-    /// Days allowed for closing an alert. `None` before format 9.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub alert_days: Option<i64>,
+    /// Days allowed for closing an alert.
+    pub alert_days: i64,
 }
 
 /// A statement that a client sent.
@@ -62,9 +60,8 @@ pub struct StatementRow {
     pub ended_at: Option<Moment>,
     #[serde(flatten)]
     pub record: RecordOrigin,
-    /// True if the environment was protected at that time. `None` before format 4.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub protected: Option<bool>,
+    /// True if the environment was protected at that time.
+    pub protected: bool,
 }
 
 /// The edge that wrote a record, and the record's number there.
@@ -108,12 +105,10 @@ pub struct SessionRow {
     pub authentication: SharedStr,
     pub tls: Option<bool>,
     pub ended_at: Option<Moment>,
-    /// `None` before format 6.
     #[serde(flatten)]
-    pub controls: Option<crate::checks::sessions::SessionControlColumns>,
-    /// `None` before format 9.
+    pub controls: crate::checks::sessions::SessionControlColumns,
     #[serde(flatten)]
-    pub client: Option<SessionClient>,
+    pub client: SessionClient,
 }
 
 /// The origin of a session.
@@ -161,15 +156,12 @@ pub struct ApprovalRow {
     pub approved_by: Option<SharedStr>,
     pub granted_at: Option<Moment>,
     pub used_at: Option<Moment>,
-    /// True if the rule asked for no approver, and the person that the requester acts for confirmed. `None` before format 4.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub confirmation_only: Option<bool>,
-    /// The ticket references that the rules required, comma-separated and empty if there are none. `None` before format 8.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ticket: Option<SharedStr>,
-    /// True if the rules required a ticket reference. `None` before format 9.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ticket_required: Option<bool>,
+    /// True if the rule asked for no approver, and the person that the requester acts for confirmed.
+    pub confirmation_only: bool,
+    /// The ticket references that the rules required, comma-separated and empty if there are none.
+    pub ticket: SharedStr,
+    /// True if the rules required a ticket reference.
+    pub ticket_required: bool,
 }
 
 /// An execution under an approval. The digests cover the text, values, session, role, search path and resolved names.
@@ -178,7 +170,6 @@ pub struct ApprovalRow {
 pub struct ApprovalUse {
     pub approval_id: SharedStr,
     pub session_id: SharedStr,
-    #[serde(default)]
     pub statement_id: SharedStr,
     pub used_at: Moment,
     pub approved_digest: Option<SharedStr>,
@@ -202,7 +193,6 @@ pub struct AccountRow {
     pub hours_to_disable: Option<i64>,
     pub sessions_after_leaving: i64,
     /// Days since the last access review, or since creation if there was none.
-    #[serde(default)]
     pub review_age_days: Option<i64>,
 }
 
@@ -217,9 +207,8 @@ pub struct AccountChange {
     pub actor: SharedStr,
     pub before: SharedStr,
     pub after: SharedStr,
-    /// The second administrator's approval of the change, and empty if there is none. `None` before format 9.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub approval_id: Option<SharedStr>,
+    /// The second administrator's approval of the change, and empty if there is none.
+    pub approval_id: SharedStr,
 }
 
 /// A change to policies, classifications, databases or environments.
@@ -268,7 +257,6 @@ pub struct ServerDay {
     pub counted_by_server: Option<i64>,
     pub opened_by_edges: Option<i64>,
     /// Connections attributed to Writ that started during a counter reading and may have been direct.
-    #[serde(rename = "unsure", default)]
     pub uncertain: i64,
     /// NULL if the counter was not read.
     pub counter_reset: Option<bool>,

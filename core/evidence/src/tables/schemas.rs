@@ -16,34 +16,6 @@ const TEXT: &str = "VARCHAR";
 const NUMBER: &str = "BIGINT";
 const FLAG: &str = "BOOLEAN";
 
-/// Returns the format that added a table.
-pub(crate) fn first_format_with_table(table: &str) -> u32 {
-    match table {
-        "alerts" | "detection_days" | "review_items" | "deployments" => 9,
-        _ => 1,
-    }
-}
-
-/// Returns the format that added a column to a table that already existed.
-pub(crate) fn first_format_with_column(table: &str, column: &str) -> u32 {
-    match (table, column) {
-        (_, "confirmation_only" | "protected") => 4,
-        (
-            "sessions",
-            "idle_timeout_seconds"
-            | "max_session_seconds"
-            | "overrun_seconds"
-            | "notice_sent"
-            | "login_methods",
-        ) => 6,
-        (_, "ticket") => 8,
-        (_, "alert_days" | "ticket_required")
-        | ("sessions", "client_address" | "application_name")
-        | ("account_changes", "approval_id") => 9,
-        _ => 1,
-    }
-}
-
 /// The schemas of all tables, in presentation order.
 pub const TABLE_SCHEMAS: &[TableShape] = &[
     TableShape {
@@ -234,7 +206,7 @@ pub const TABLE_SCHEMAS: &[TableShape] = &[
             ("day", TEXT),
             ("counted_by_server", NUMBER),
             ("opened_by_edges", NUMBER),
-            ("unsure", NUMBER),
+            ("uncertain", NUMBER),
             ("counter_reset", FLAG),
         ],
     },

@@ -2,7 +2,6 @@
 //! files by re-creating them.
 
 mod diff;
-mod earlier_formats;
 mod gzip;
 
 use std::collections::BTreeSet;
@@ -23,8 +22,7 @@ use crate::evidence::Evidence;
 use crate::fold::RecordFold;
 use crate::oscal;
 use crate::pack::{
-    FORMAT_VERSION, MANIFEST_FILE, MANIFEST_HASH_FILE, Manifest, ManifestEntry, RECORDS_FILE,
-    manifest_hash,
+    MANIFEST_FILE, MANIFEST_HASH_FILE, Manifest, ManifestEntry, RECORDS_FILE, manifest_hash,
 };
 use crate::record_line::{HashedLine, RecordLine};
 use crate::report::escape_invisible;
@@ -81,8 +79,6 @@ pub struct VerificationReport {
     pub findings: Vec<VerificationFailure>,
     /// The pack's content, if its records could be read.
     pub evidence: Option<Evidence>,
-    /// The documents of a pack in an earlier format. They were compared only with the unsigned manifest, not re-created from the records.
-    pub unverified_files: Vec<String>,
     /// The trusted witnesses that have cosigned the records, if they are a quorum.
     pub cosigned: Option<CosignedTree>,
 }
@@ -130,22 +126,12 @@ pub fn verify(files: &dyn PackFiles, trusted: &TrustRoots<'_>) -> io::Result<Ver
         return Ok(verdict);
     };
 
-    let mut names = evidence.file_names();
+    let names = evidence.file_names();
     for ManifestEntry { name, .. } in &manifest.files {
         if name != RECORDS_FILE && !names.contains(name) {
             let why = "file is listed in the manifest but does not belong to the pack";
             verdict.add_failure(name, why);
         }
-    }
-
-    if manifest.format < FORMAT_VERSION {
-        earlier_formats::verify_legacy_files(
-            files,
-            &manifest,
-            &evidence,
-            &mut names,
-            &mut verdict,
-        )?;
     }
 
     compare_generated_files(files, &evidence, &names, &manifest.files, &mut verdict)?;
@@ -341,15 +327,13 @@ fn fold_and_verify_records(
     verdict: &mut VerificationReport,
 ) -> Option<Evidence> {
     let anchored = trusted.anchors.iter().map(|anchor| anchor.records).collect();
-    let mut fold = RecordFold::new(&manifest.setup, manifest.format, seals, anchored);
+    let mut fold = RecordFold::new(&manifest.setup, seals, anchored);
     if let Err(error) = feed_records_to_fold(files, &mut fold) {
         verdict.add_failure(RECORDS_FILE, error);
         return None;
     }
 
-    let mut folded = fold.finish();
-    earlier_formats::remove_newer_columns(&mut folded.tables, manifest.format);
-    let evidence = Evidence::new(manifest.setup.clone(), seals.clone(), folded);
+    let evidence = Evidence::new(manifest.setup.clone(), seals.clone(), fold.finish());
     evidence.integrity_errors.iter().for_each(|doubt| verdict.add_failure(RECORDS_FILE, doubt));
 
     if !trusted.keys.is_empty() {

@@ -89,7 +89,7 @@ fn the_scripts_pinned_sql_hash_matches_the_packs_sql_files() {
     for (name, text) in pack.0.iter().filter(|(name, _)| is_sql(name)) {
         listed.update(format!("{}  {name}\0", hex::encode(Sha256::digest(text))));
     }
-    let known = format!("\"{}\")\n", hex::encode(listed.finalize()));
+    let known = format!("SQL_DIGEST = \"{}\"\n", hex::encode(listed.finalize()));
     assert!(SCRIPT.contains(&known), "write this into deploy/verify-evidence.py: {known}");
     // The script lets these be missing where no list of leavers was given.
     let of_leavers = CHECKS.iter().map(|check| check.id).filter(|id| id.starts_with("leaver-"));

@@ -2,7 +2,6 @@
 
 mod attacks;
 mod documents;
-mod earlier_formats;
 mod known;
 mod lake;
 mod manifests;

@@ -24,6 +24,24 @@ fn with_edited_manifest(whole: &Pack, old: &str, new: &str) -> Pack {
 }
 
 #[test]
+fn a_pack_of_an_unknown_format_is_refused_with_one_clear_message() {
+    let whole = Pack::sample_quarter(false).0;
+    let message = "manifest.json: unsupported pack format; verify the pack with the version of Writ that exported it, or export the period again";
+
+    for (old, new) in [
+        ("\"format\": 1,", "\"format\": 2,"),
+        ("\"format\": 1,", "\"format\": 10, \"unknown\": 0,"),
+        // Another format that had the number 1.
+        ("\"writ_version\":", "\"made_by\":"),
+    ] {
+        let pack = with_edited_manifest(&whole, old, new);
+        let findings: Vec<_> = pack.verify().findings.iter().map(ToString::to_string).collect();
+        assert_eq!(findings, [message], "{new}");
+        assert_eq!(run_script(&pack, &[]), (1, format!("{message}\nVerification FAILED.\n")));
+    }
+}
+
+#[test]
 fn slow_malformed_or_altered_manifest_fields_are_rejected() {
     let (whole, evidence) = Pack::sample_quarter(false);
     let bytes = format!("\"bytes\": {},", whole.0[RECORDS_FILE].len());
@@ -36,9 +54,8 @@ fn slow_malformed_or_altered_manifest_fields_are_rejected() {
         hex::encode(Sha256::digest(&whole.0[RECORDS_FILE]))
     );
     for (old, new) in [
-        ("\"format\": 10", "\"format\": 11"),
         (",\n      \"alert_days\": 7", ""),
-        ("\"format\": 10,", "\"format\": 10,\n  \"attested_by\": \"us\","),
+        ("\"format\": 1,", "\"format\": 1,\n  \"attested_by\": \"us\","),
         ("\"review_days\": 92", "\"review_days\": \"92\""),
         ("\"with_text\": false", "\"with_text\": 0"),
         ("\"Acme, Inc.\"", "\"\""),
