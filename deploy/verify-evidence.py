@@ -5,16 +5,17 @@
 
 Checks the files against the manifest and the records against the signed checkpoints. Then loads the records into SQLite and re-creates every
 table (tables/*.sql), test result (queries/*.sql) and document (documents/*.sql). Exits with 0, or lists the differences and exits with 1.
+
+report.pdf and report.xlsx are compared only with the unsigned manifest. Only `writ evidence verify` derives them from the records.
 """
-import argparse, base64, collections, datetime, functools, hashlib, itertools, json, os, pathlib, re, sqlite3, struct, unicodedata, uuid
-import zipfile, zlib
+import argparse, base64, collections, datetime, functools, hashlib, itertools, json, os, pathlib, re, sqlite3, unicodedata, uuid, zlib
 # A pack's SQL is run only if it has this digest: `LC_ALL=C sha256sum -z documents/* queries/* tables/* | sha256sum`.
-SQL_DIGEST = "cf681717eb6021ecb2419c180785bf24bd2d18c8bcddc67b48a7d525cfd000a2"
+SQL_DIGEST = "edab104c8e58a90522769870f7127092012dfcfee345441ceada3860091a5804"
 EPOCH, LAST_SHOWN_US, COUNT_MAX = datetime.datetime(1970, 1, 1), 9_214_646_399_999_999, 1 << 50
 KINDS = """select insert update delete merge truncate copy_in copy_out copy_server_file copy_program create alter drop grant role
  set_role set transaction cursor prepare explain notify lock maintenance do call discard server empty unknown alter_new""".split()
 DECISIONS, EFFECTS, NO_SIGN = ("allow", "mask", "hold", "deny"), ("forwarded", "withheld", "dry_run"), r"[^ -~\xa1-\xac\xae-\xff\u2013\u2026]"
-ERRORS = OSError, EOFError, ValueError, LookupError, TypeError, AttributeError, ArithmeticError, sqlite3.Error, zipfile.BadZipFile, zlib.error
+ERRORS = OSError, EOFError, ValueError, LookupError, TypeError, AttributeError, ArithmeticError, sqlite3.Error, zlib.error
 found, counts, database = [], collections.Counter(), sqlite3.connect(":memory:")
 LINE = re.compile(r'{"index":(0|[1-9]\d*)(?:,"count":([1-9]\d*)(?=,"hash":"\w+"}))?(?:,"hash":"(\w{64})")?(?:,"record":"([^"]*)")?}|.*', re.A)
 wrong, sha256 = lambda file, what: found.append(f"{file}: {what}"), lambda *parts: hashlib.sha256(b"".join(parts)).digest()
@@ -247,8 +248,7 @@ def prepare(sql, tables, setup, last):
         "string_to_array": lambda text, _: text, "date_trunc": lambda _, time: time[:13], "epoch_us": us,  # DuckDB functions, for queries/
         "array_has_any": functools.lru_cache(4096)(lambda a, b: None not in (a, b) and bool(set(a.split(",")) & set(b.split(",")))),
         "shown": functools.lru_cache(4096)(shown), "short": lambda time: time and re.sub(r"(T00:00)?:00\.0+$|\.\d+$", "", time).replace("T", " "),
-        "replaced": lambda text, pattern, by: re.sub(pattern, by, text), "digest": lambda text: sha256(text.encode()).hex(),
-        "matches": lambda text, pattern: json.dumps(re.findall(pattern, text)), "own": lambda: sha256(pathlib.Path(__file__).read_bytes()).hex(),
+        "replaced": lambda text, pattern, by: re.sub(pattern, by, text), "own": lambda: sha256(pathlib.Path(__file__).read_bytes()).hex(),
         "pretty": lambda text: json.dumps(json.loads(text), indent=2, ensure_ascii=False) + "\n", "us": us, "moment": moment, "wrong": wrong,
         "id": lambda name: str(uuid.uuid5(uuid.uuid5(uuid.NAMESPACE_URL, pack + setup["exported_at"]), name)),
     }.items():
@@ -271,10 +271,6 @@ def compare_table(directory, table, columns):
     fields = ", ".join(f"'{name}', " + (flag if kind == "BOOLEAN" else "[{0}]").format(name) for name, kind in columns)
     file, rows = f"populations/{table}.jsonl.gz", f"{table} ORDER BY {'time, lake_index, ' * (['lake_index', 'BIGINT'] in columns)} rowid"
     compare(file, (row for row, in database.execute(f"SELECT json_object({fields}) FROM {rows}")), lines(directory, file))
-    counts[f"rows of {table}"], = database.execute(f"SELECT count(*) FROM {table}").fetchone()
-    for place, (name, kind) in enumerate(columns, 1):
-        first = f"SELECT [{name}] FROM {rows} LIMIT 5000"
-        database.execute(f"INSERT INTO cells SELECT ?, row_number() OVER () + 1, ?, ?, * FROM ({first})", [table, place, kind])
 
 def run_tests(sql, day):
     database.executescript(sql["tables/day.sql"] if day else "")
@@ -282,28 +278,14 @@ def run_tests(sql, day):
         for table, query in zip(("cases", "found"), text.split(";\n")):
             database.execute(f"INSERT INTO {table} SELECT DISTINCT ?, ?, * FROM ({query})", [day, test])
 
-def parts_of(workbook):
-    """Yields the workbook's parts, and checks that the archive contains exactly what its central directory lists."""
-    data, due, listed = workbook.read_bytes(), b"", b""
-    for count, part in enumerate(zipfile.ZipFile(workbook).infolist(), 1):
-        name, inflater = part.filename.encode(), zlib.decompressobj(-15)
-        text = inflater.decompress(packed := data[len(due) + 30 + len(name):][:part.compress_size], PART_BYTES_MAX)
-        size = len(packed) - len(inflater.unused_data) if inflater.eof else 0
-        head = struct.pack("<3H4I2H", 20, 1 << 11, 8, 0x210000, zlib.crc32(text), size, len(text), len(name), 0)  # deflated, in 1980
-        listed, due = listed + b"PK\1\2\x14\0" + head + struct.pack("<10xI", len(due)) + name, due + b"PK\3\4" + head + name + packed
-        yield f"report.xlsx/{part.filename}", text.decode()
-    if not listed or data != due + listed + struct.pack("<4s4x2H2I2x", b"PK\5\6", count, count, len(listed), len(due)):
-        wrong("report.xlsx", "archive has unexpected bytes, so programs may read different workbooks from it")
-
 def compare_documents(directory, names, sql):
     """Re-creates each document with documents/*.sql and compares it with the stored file."""
-    read = lambda name: (directory / name).read_bytes().decode("latin-1" if name.endswith(".pdf") else "utf-8")
-    files = [*((name, read(name)) for name in names if not name.endswith((".gz", ".xlsx"))), *parts_of(directory / "report.xlsx")]
+    files = [(name, (directory / name).read_bytes().decode()) for name in names if not name.endswith((".gz", ".pdf", ".xlsx"))]
     database.executemany("INSERT INTO files VALUES (?, ?)", files)
     database.executemany("INSERT INTO counts VALUES (?, ?)", counts.items())
     database.executescript("".join(text for name, text in sql.items() if re.fullmatch(r"documents/.*\.sql", name)))
     for file, due, there in database.execute("SELECT * FROM documents"):
-        compare(file, *((plain(text) if file.startswith("report.") else text).split("\n") for text in (due, there or dict(files).get(file, ""))))
+        compare(file, *((plain(text) if file == "report.html" else text).split("\n") for text in (due, there or dict(files).get(file, ""))))
 
 def check_files(directory, manifest):
     """Checks the files against the manifest. Returns their names."""

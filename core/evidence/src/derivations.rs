@@ -1,6 +1,6 @@
-//! A second implementation of `fold`, `report`, `oscal` and `fedramp`, in SQL for SQLite. Every pack includes these
+//! A second implementation of `fold`, the HTML report, `oscal` and `fedramp`, in SQL for SQLite. Every pack includes these
 //! files, and `deploy/verify-evidence.py` runs them if it recognizes their digest. `tests/packs/random.rs` checks that
-//! both implementations produce the same bytes.
+//! both implementations produce the same bytes. The PDF and the workbook have no second implementation.
 
 /// Pairs a file name with the content of that file in `data`.
 macro_rules! derivation {
@@ -35,13 +35,10 @@ pub const DERIVATION_SQL_FILES: &[(&str, &str)] = &[
     derivation!("documents/0-results.sql"),
     derivation!("documents/1-first-lines.sql"),
     derivation!("documents/2-html.sql"),
-    derivation!("documents/3-pdf.sql"),
-    derivation!("documents/4-workbook.sql"),
     derivation!("documents/5-oscal.sql"),
     derivation!("documents/6-fedramp.sql"),
     derivation!("documents/7-summary.sql"),
     derivation!("documents/controls.json"),
     derivation!("documents/report.css"),
     derivation!("documents/tests.json"),
-    derivation!("documents/widths.json"),
 ];

@@ -1,11 +1,9 @@
--- The files in this directory derive the report, results.json and the OSCAL and FedRAMP documents from the tables. verify-evidence.py runs them in
+-- The files in this directory derive report.html, results.json and the OSCAL and FedRAMP documents from the tables. verify-evidence.py runs them in
 -- SQLite in name order, after tables/ and queries/, and compares each row of `documents` with the pack. It adds these functions:
---   shown(text, most)           truncates and HTML-escapes text; characters that the PDF fonts lack become \u{65e5}
+--   shown(text, most)           truncates and HTML-escapes text; characters outside Latin-1 become \u{65e5}
 --   short(time)                 formats a time for display
 --   replaced(text, pattern, by) replaces matches of a Python regular expression
---   matches(text, pattern)      returns the matches or their groups as a JSON array
 --   pretty(json)                indents JSON by two spaces
---   digest(text)                SHA-256 in hexadecimal
 --   own()                       the script's own SHA-256
 --   id(name)                    the pack's UUID for a name
 -- Text from records is passed as a BLOB, because TEXT would end at the first NUL.
@@ -186,7 +184,7 @@ WITH candidates (population, test, item, time, user, object) AS (
     FROM candidates JOIN items USING (item) JOIN kinds ON kinds.id = items.id
     WHERE kinds.population = candidates.population AND coalesce(test, items.id) = items.id
 )
-SELECT ranked.id, ranked.n, ranked.item, time, user, object, responses.n AS response_n, response
+SELECT ranked.id, ranked.n, time, user, object, responses.n AS response_n, response
 FROM ranked LEFT JOIN responses ON responses.rowid = coalesce(
     (SELECT min(rowid) FROM responses WHERE id = ranked.id AND item = ranked.item), (SELECT min(rowid) FROM responses WHERE id = ranked.id AND item = ''))
 WHERE rank = 1 ORDER BY ranked.id, ranked.n;

@@ -107,8 +107,9 @@ FROM settings
 UNION ALL
 SELECT printf('<p>The records are verified against checkpoint %d of audit log <code>%s</code>: %,d records, Merkle root <code>%s</code>, signed '
     || 'with key <code>%s</code>. Verified in full: %,d records. Verified without SQL text: %,d. Redacted, so that only their existence is '
-    || 'verified: %,d. This pack %s SQL text and parameter values. The report is not signed; the first two commands below re-create it from the '
-    || 'records. The organization, system, preparer, thresholds, termination list and responses are stated by the preparer.</p>',
+    || 'verified: %,d. This pack %s SQL text and parameter values. The report is not signed. The first command below re-creates the HTML, the '
+    || 'PDF and the workbook from the records; the second re-creates only the HTML. '
+    || 'The organization, system, preparer, thresholds, termination list and responses are stated by the preparer.</p>',
     number, shown(CAST(lake AS BLOB), NULL), size, root, shown(CAST(key AS BLOB), NULL), whole, bare, partial,
     iif(with_text, 'includes', 'does not include'))
 FROM checkpoints, sizes, pack WHERE place = 'last'

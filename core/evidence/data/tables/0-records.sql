@@ -18,7 +18,7 @@ CREATE TABLE sources (source, first_index, first_seq, last_seq, earliest, latest
 -- The first record of each source on each day.
 CREATE TABLE source_days (source, day, first_index, PRIMARY KEY (source, day));
 
--- The first and last checkpoint; record counts by level of redaction, and row counts by table.
+-- The first and last checkpoint, and record counts by level of redaction.
 CREATE TABLE checkpoints (place, lake, number, size, root, key, at, heads);
 CREATE TABLE counts (what, count);
 
@@ -34,9 +34,8 @@ WITH RECURSIVE midnights (day) AS (
 )
 SELECT day FROM midnights, settings WHERE day || 'T00:00:00.000000' >= period_start AND day < substr(period_end, 1, 10);
 
--- Input for documents/: the content of the pack's files, including the workbook's parts, and the first rows of each table.
+-- Input for documents/: the content of the pack's text files.
 CREATE TABLE files (name, text);
-CREATE TABLE cells (sheet, row, place, kind, value);
 
 -- The event fields that are redacted, and whether they are redacted even with --with-text.
 CREATE TABLE left_out (kind, part, fields, always);

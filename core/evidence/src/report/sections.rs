@@ -299,7 +299,7 @@ fn verification_section(evidence: &Evidence) -> Section {
         say(", signed with key ".to_owned()),
         code(&seals.last.key.0),
         say(format!(
-            ". Verified in full: {whole} records. Verified without SQL text: {bare}. Redacted, so that only their existence is verified: {partial}. This pack {texts} SQL text and parameter values. The report is not signed; the first two commands below re-create it from the records. The organization, system, preparer, thresholds, termination list and responses are stated by the preparer."
+            ". Verified in full: {whole} records. Verified without SQL text: {bare}. Redacted, so that only their existence is verified: {partial}. This pack {texts} SQL text and parameter values. The report is not signed. The first command below re-creates the HTML, the PDF and the workbook from the records; the second re-creates only the HTML. The organization, system, preparer, thresholds, termination list and responses are stated by the preparer."
         )),
     ];
 

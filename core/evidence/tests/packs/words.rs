@@ -1,5 +1,6 @@
 //! Tests that both verifiers detect a document that contradicts the tables, even if the file list
-//! was rebuilt. People and programs rely on the documents rather than the tables.
+//! was rebuilt. People and programs rely on the documents rather than the tables. Only `writ`
+//! derives the PDF and the workbook, and the script must say so.
 
 use sha2::{Digest, Sha256};
 use writ_evidence::Framework;
@@ -10,6 +11,7 @@ use crate::lake::{Lake, hours_after, intent};
 use crate::pack::{Pack, export_options};
 
 const OSCAL: &str = "oscal/assessment-results.json";
+const DERIVED_ONLY_BY_WRIT: [&str; 2] = ["report.pdf", "report.xlsx"];
 
 /// A Python script that zips a workbook as Writ does, replacing the first OLD in each part with
 /// NEW. With a fourth argument, it keeps the original parts and hides each modified copy after the
@@ -62,6 +64,40 @@ fn with_edited_file(whole: &Pack, file: &str, old: &str, new: &str) -> Pack {
     with_file(whole, file, bytes)
 }
 
+/// Asserts that each verifier that derives `file` detects its forgery.
+fn assert_forged_report_detected(attack: &str, pack: &Pack, file: &str) {
+    if !DERIVED_ONLY_BY_WRIT.contains(&file) {
+        assert_detected(attack, pack, file, "");
+        return;
+    }
+
+    let findings: Vec<_> = pack.verify().findings.iter().map(ToString::to_string).collect();
+    let expected = format!("{file}: report does not match the records");
+    assert!(findings.contains(&expected), "{attack}: {findings:#?}");
+}
+
+#[test]
+fn the_script_compares_the_pdf_and_the_workbook_only_with_the_manifest_and_says_so() {
+    let whole = Pack::sample_quarter(false).0;
+    for file in DERIVED_ONLY_BY_WRIT {
+        let forged = with_file(&whole, file, b"No exceptions".into());
+        assert_forged_report_detected("a forged file", &forged, file);
+        let (code, text) = run_script(&forged, &[]);
+        assert_eq!(code, 0, "{text}");
+        assert!(text.contains("NOT verified: report.pdf and report.xlsx"), "{text}");
+        assert!(text.contains("Only `writ evidence verify` derives them"), "{text}");
+
+        let mut damaged = whole.clone();
+        damaged.set_file(file, "No exceptions");
+        assert_detected("a damaged file", &damaged, file, "does not match the manifest");
+
+        let mut incomplete = whole.clone();
+        incomplete.0.remove(file);
+        incomplete.rehash_manifest();
+        assert_detected("a removed file", &incomplete, file, "missing");
+    }
+}
+
 #[test]
 fn slow_edited_conclusions_are_detected_in_every_report_format() {
     let quarter = Pack::sample_quarter(false).0;
@@ -78,12 +114,8 @@ fn slow_edited_conclusions_are_detected_in_every_report_format() {
             (&quarter, "1 item to review", "Nothing to review"),
             (&quarter, "2026-04-01 to", "2026-01-01 to"),
         ] {
-            assert_detected(
-                &format!("{file}: {new}"),
-                &with_edited_file(pack, file, old, new),
-                file,
-                "",
-            );
+            let forged = with_edited_file(pack, file, old, new);
+            assert_forged_report_detected(&format!("{file}: {new}"), &forged, file);
         }
     }
     for (old, new) in [("\"exception\"", "\"review\""), ("connections bypassed", "all is well")] {
@@ -128,12 +160,8 @@ fn slow_content_added_to_or_hidden_in_a_report_is_detected() {
         ("report.xlsx", ">user:gone<", ">user:here<"),
         ("report.xlsx", ">Database Access Evidence Report: SOC 2</dc:title>", ">title</dc:title>"),
     ] {
-        assert_detected(
-            &format!("{file}: {new}"),
-            &with_edited_file(&whole, file, old, new),
-            file,
-            "",
-        );
+        let forged = with_edited_file(&whole, file, old, new);
+        assert_forged_report_detected(&format!("{file}: {new}"), &forged, file);
     }
 }
 
@@ -168,8 +196,7 @@ fn slow_an_ambiguous_xlsx_archive_is_rejected() {
         ),
         ("another name in a part's own header", renamed),
     ] {
-        let text = assert_detected(attack, &with_file(&whole, file, bytes), file, "");
-        assert!(text.contains("archive has unexpected bytes"), "{attack}: {text}");
+        assert_forged_report_detected(attack, &with_file(&whole, file, bytes), file);
     }
 }
 
@@ -188,7 +215,8 @@ fn slow_a_mismatch_between_the_script_and_its_hash_in_the_report_is_flagged() {
         std::process::Command::new("python3").args([other, pack]).output().expect("python3 runs");
     assert!(String::from_utf8_lossy(&run.stdout).contains("another script"), "{run:?}");
     let html = with_edited_file(&whole, "report.html", &own, &"0".repeat(64));
-    assert_detected("in one form of the report", &html, "report.", "");
+    assert!(html.verify().findings.iter().any(|finding| finding.file == "report.html"));
+    assert!(run_script(&html, &[]).1.contains("another script"));
 }
 
 fn export_fedramp(lake: &Lake, seals: [&writ_audit::SignedCheckpoint; 2]) -> Pack {

@@ -16,7 +16,7 @@ pub(super) enum Font {
 
 /// Glyph widths from space to `~` by font name, in thousandths of the font size.
 static GLYPH_WIDTHS: LazyLock<BTreeMap<String, Vec<u32>>> = LazyLock::new(|| {
-    serde_json::from_str(include_str!("../../../data/documents/widths.json")).unwrap_or_default()
+    serde_json::from_str(include_str!("../../../data/widths.json")).unwrap_or_default()
 });
 const MONOSPACE_GLYPH_WIDTH: u32 = 600;
 /// The width assumed for other glyphs. No accented letter is wider, so lines never overflow.

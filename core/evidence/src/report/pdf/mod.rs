@@ -1,5 +1,5 @@
 //! Renders the report as an uncompressed PDF with standard fonts. Lengths are integer hundredths of a point, so the
-//! output is identical on every platform and in `data/documents/3-pdf.sql`.
+//! output is identical on every platform.
 
 mod fonts;
 mod layout;
