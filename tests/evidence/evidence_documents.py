@@ -62,6 +62,6 @@ def compare_reports(pack):
     run("qpdf", "--check", pack / "report.pdf")
     text = " ".join(run("pdftotext", "-layout", pack / "report.pdf", "-").split())
     for row in book["report"].iter_rows(min_row=3, max_row=7, values_only=True):
-        assert f"{row[0]} {row[1]}" in text, f"{row} is not in {text[:2000]}"
+        assert f"{row[0] or ''} {row[1]}" in text, f"{row} is not in {text[:2000]}"
     for test in tests:
         assert f"{test['title'].split()[0]}" in text and f"{test['cases']:,}" in text, test

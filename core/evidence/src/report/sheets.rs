@@ -22,7 +22,7 @@ fn text_cell(text: impl Into<String>) -> SheetCell {
 }
 
 fn number_cell(number: u64) -> SheetCell {
-    SheetCell::Number(number.into())
+    SheetCell::Number(number as f64)
 }
 
 /// Adds a row that says how many rows were omitted.
@@ -42,7 +42,7 @@ pub(super) fn build_workbook(report: &Report, evidence: &Evidence) -> io::Result
     for shape in TABLE_SCHEMAS {
         sheets.push(population_sheet(evidence, shape)?);
     }
-    build_xlsx(&report.title, evidence.options.exported_at, &sheets)
+    build_xlsx(&report.title, evidence.options.exported_at, &sheets).map_err(io::Error::other)
 }
 
 fn summary_sheet(report: &Report) -> Sheet {
@@ -161,7 +161,7 @@ fn population_sheet(
 fn json_to_cell(value: Option<&Value>, kind: &str) -> SheetCell {
     match value {
         Some(Value::Bool(is)) => SheetCell::Flag(*is),
-        Some(Value::Number(number)) => SheetCell::Number(number.clone()),
+        Some(Value::Number(number)) => number.as_f64().map_or(SheetCell::Empty, SheetCell::Number),
         Some(Value::String(value)) => match value.parse() {
             Ok(at) if kind == "TIMESTAMP" => SheetCell::Time(at),
             _ => text_cell(value),

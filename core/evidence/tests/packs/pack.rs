@@ -2,18 +2,19 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, Read, Write};
+use std::io::{self, Cursor, Read, Write};
 use std::path::Path;
 use std::rc::Rc;
 
 use flate2::Compression;
-use flate2::read::{DeflateDecoder, GzDecoder};
+use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use sha2::{Digest, Sha256};
 use writ_audit::SignedCheckpoint;
 use writ_evidence::pack::{MANIFEST_FILE, MANIFEST_HASH_FILE, Manifest, manifest_hash};
 use writ_evidence::verify::{PackFiles, TrustRoots, VerificationReport, verify};
 use writ_evidence::{CheckpointRange, Evidence, ExportOptions, PackWriter};
+use zip::ZipArchive;
 
 use crate::lake::Lake;
 pub(crate) use crate::lake::{VERSION, export_options};
@@ -21,18 +22,16 @@ pub(crate) use crate::lake::{VERSION, export_options};
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Pack(pub(crate) BTreeMap<String, Vec<u8>>);
 
-/// Returns the concatenated contents of a zip archive whose entries are contiguous.
-fn unzip_to_string(mut bytes: &[u8]) -> String {
-    let mut text = String::new();
-    while let Some(file) = bytes.strip_prefix(b"PK\x03\x04") {
-        let number = |at: usize| u32::from_le_bytes(file[at..at + 4].try_into().expect("four"));
-        let packed = number(14) as usize;
-        let name = (number(22) & 0xffff) as usize;
-        let content = &file[26 + name..26 + name + packed];
-        DeflateDecoder::new(content).read_to_string(&mut text).expect("a text");
-        bytes = &file[26 + name + packed..];
+/// Returns the name and the text of each file in a zip archive.
+pub(crate) fn unzip(bytes: &[u8]) -> Vec<(String, String)> {
+    let mut archive = ZipArchive::new(Cursor::new(bytes)).expect("an archive");
+    let mut files = Vec::new();
+    for index in 0..archive.len() {
+        let file = archive.by_index(index).expect("a file");
+        let name = file.name().expect("a name").into_owned();
+        files.push((name, io::read_to_string(file).expect("a text")));
     }
-    text
+    files
 }
 
 /// A file that is being written.
@@ -111,7 +110,7 @@ impl Pack {
         let bytes = &self.0[name];
         match name.rsplit('.').next() {
             Some("pdf") => return String::from_utf8_lossy(bytes).into_owned(),
-            Some("xlsx") => return unzip_to_string(bytes),
+            Some("xlsx") => return unzip(bytes).into_iter().map(|(_, text)| text).collect(),
             _ => {}
         }
         let mut text = String::new();

@@ -2,44 +2,34 @@
 //! was rebuilt. People and programs rely on the documents rather than the tables. Only `writ`
 //! derives the PDF and the workbook, and the script must say so.
 
+use std::io::Write;
+
 use sha2::{Digest, Sha256};
 use writ_evidence::Framework;
 use writ_evidence::pack::{MANIFEST_FILE, Manifest, ManifestEntry};
+use zip::write::SimpleFileOptions;
+use zip::{CompressionMethod, DateTime, ZipWriter};
 
 use crate::attacks::{SCRIPT, assert_detected, run_script};
 use crate::lake::{Lake, hours_after, intent};
-use crate::pack::{Pack, export_options};
+use crate::pack::{Pack, export_options, unzip};
 
 const OSCAL: &str = "oscal/assessment-results.json";
 const DERIVED_ONLY_BY_WRIT: [&str; 2] = ["report.pdf", "report.xlsx"];
 
-/// A Python script that zips a workbook as Writ does, replacing the first OLD in each part with
-/// NEW. With a fourth argument, it keeps the original parts and hides each modified copy after the
-/// end of the original.
-const REPACK: &str = r#"
-import struct, sys, zipfile, zlib
-workbook, old, new, *behind = sys.argv[1:]
-def entry(name, text, more=b""):
-    packed = zlib.compress(text, 1, -15) + more
-    head = struct.pack("<3H4I2H", 20, 1 << 11, 8, 0x210000, zlib.crc32(text), len(packed), len(text), len(name), 0)
-    return head, b"PK\3\4" + head + name + packed
-workbook, out, listed = zipfile.ZipFile(workbook), b"", b""
-for count, name in enumerate(workbook.namelist(), 1):
-    text, name = workbook.read(name), name.encode()
-    other = text.replace(old.encode(), new.encode(), 1)
-    head, its = entry(name, text, entry(name, other)[1]) if behind and other != text else entry(name, other)
-    listed, out = listed + b"PK\1\2\x14\0" + head + struct.pack("<10xI", len(out)) + name, out + its
-sys.stdout.buffer.write(out + listed + struct.pack("<4s4x2H2I2x", b"PK\5\6", count, count, len(listed), len(out)))
-"#;
+/// Zips the pack's workbook as Writ does, replacing the first `old` in each part with `new`.
+fn repack_workbook(whole: &Pack, old: &str, new: &str) -> Vec<u8> {
+    let options = SimpleFileOptions::default()
+        .compression_method(CompressionMethod::Deflated)
+        .unix_permissions(0o600)
+        .last_modified_time(DateTime::default());
 
-fn repack_workbook(whole: &Pack, words: &[&str]) -> Vec<u8> {
-    let workbook = tempfile::NamedTempFile::new().expect("a file");
-    std::fs::write(&workbook, &whole.0["report.xlsx"]).expect("written");
-    let mut python = std::process::Command::new("python3");
-    let run = python.args(["-c", REPACK]).arg(workbook.path()).args(words).output();
-    let run = run.expect("python3 runs");
-    assert!(run.status.success(), "{run:?}");
-    run.stdout
+    let mut archive = ZipWriter::new_stream(Vec::new());
+    for (name, text) in unzip(&whole.0["report.xlsx"]) {
+        archive.start_file(name, options).expect("a part");
+        archive.write_all(text.replacen(old, new, 1).as_bytes()).expect("written");
+    }
+    archive.finish().expect("an archive").into_inner()
 }
 
 /// Returns a copy of the pack with `file` replaced by `bytes` and all hashes updated.
@@ -56,7 +46,7 @@ pub(crate) fn with_file(whole: &Pack, file: &str, bytes: Vec<u8>) -> Pack {
 fn with_edited_file(whole: &Pack, file: &str, old: &str, new: &str) -> Pack {
     assert!(whole.read_text(file).contains(old), "{file} has no `{old}`");
     if file.ends_with(".xlsx") {
-        return with_file(whole, file, repack_workbook(whole, &[old, new]));
+        return with_file(whole, file, repack_workbook(whole, old, new));
     }
     let mut bytes = whole.0[file].clone();
     let at = bytes.windows(old.len()).position(|its| its == old.as_bytes()).expect("there");
@@ -104,6 +94,7 @@ fn slow_edited_conclusions_are_detected_in_every_report_format() {
     let around = crate::servers::pack_with_bypass();
     for file in ["report.html", "report.pdf", "report.xlsx"] {
         let same = with_edited_file(&around, file, "Incomplete", "Incomplete");
+        assert_eq!(same.verify().findings, [], "the control: {file}");
         assert_eq!(run_script(&same, &[]).0, 0, "the control: {file}");
         for (pack, old, new) in [
             (&around, "Incomplete", "Complete"),
@@ -154,7 +145,7 @@ fn slow_content_added_to_or_hidden_in_a_report_is_detected() {
         ("report.pdf", "0000000016 00000 n", "0000000138 00000 n"),
         ("report.pdf", "%%EOF", "%%EOF\0\n11 0 obj"),
         ("report.pdf", "page 1 of ", "page 2 of "),
-        ("report.xlsx", "<row r=\"4\">", "<row r=\"4\" hidden=\"1\">"),
+        ("report.xlsx", "<row r=\"4\"", "<row r=\"4\" hidden=\"1\""),
         ("report.xlsx", "name=\"findings\"", "name=\"findings\" state=\"veryHidden\""),
         ("report.xlsx", "numFmtId=\"49\"", "numFmtId=\"164\""),
         ("report.xlsx", ">user:gone<", ">user:here<"),
@@ -188,12 +179,10 @@ fn slow_an_ambiguous_xlsx_archive_is_rejected() {
     let mut renamed = whole.0[file].clone();
     let at = renamed.windows(10).position(|its| its == b"sheet3.xml").expect("its own header");
     renamed[at] = b'S';
+    let edited = repack_workbook(&whole, "1 exception", "no exception");
     for (attack, bytes) in [
         ("a workbook before it", whole.0[file].repeat(2)),
-        (
-            "a sheet behind a sheet",
-            repack_workbook(&whole, &["1 exception", "no exception", "behind"]),
-        ),
+        ("an edited workbook behind it", [whole.0[file].clone(), edited].concat()),
         ("another name in a part's own header", renamed),
     ] {
         assert_forged_report_detected(attack, &with_file(&whole, file, bytes), file);
