@@ -27,7 +27,7 @@ use writ_lake_store::witnessing::WitnessConfig;
 use writ_model::PrincipalId;
 use writ_node::{
     Clock, FollowPorts, FollowerHandle, NodeCommand, NodeConfig, enroll_or_load,
-    ensure_private_directory, start_follower,
+    prepare_data_directory, start_follower,
 };
 use writ_proto::v1;
 
@@ -129,8 +129,7 @@ pub fn start(
 async fn start_services(config: LakeConfig, ports: LakePorts) -> Result<RunningLake, StartError> {
     // Another part of the same process may have installed it already: the same one.
     let _installed = rustls::crypto::aws_lc_rs::default_provider().install_default();
-    ensure_private_directory(&config.data_dir)
-        .map_err(|source| StoreError::File { path: config.data_dir.clone(), source })?;
+    prepare_data_directory(&config.data_dir)?;
 
     let ingest_listener = listen::bind(config.ingest_listen, "ingest_listen").await?;
     let sql_listener = listen::bind(config.sql_listen, "sql_listen").await?;

@@ -71,6 +71,12 @@ impl From<writ_model::database_reference::ReferenceError> for Failure {
     }
 }
 
+impl From<writ_node::NodeError> for Failure {
+    fn from(error: writ_node::NodeError) -> Self {
+        Self::other(error.to_string())
+    }
+}
+
 impl From<tonic::Status> for Failure {
     fn from(status: tonic::Status) -> Self {
         let message = status.message();

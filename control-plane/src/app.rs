@@ -19,7 +19,7 @@ use tokio_util::task::TaskTracker;
 use tonic::service::Routes;
 use tonic::transport::Server;
 use writ_model::EventSeq;
-use writ_node::{Clock, ensure_private_directory, metrics_port};
+use writ_node::{Clock, metrics_port};
 
 use crate::approval_expiry::expire_when_due;
 use crate::auth::Authenticator;
@@ -139,11 +139,10 @@ pub fn start(
 }
 
 fn prepare_data_directory(config: &ControlPlaneConfig) -> Result<(), StartError> {
-    let path = config.data_dir.clone();
-    if backup::is_unfinished(&path) {
-        return Err(StartError::Unrestored(path));
+    if backup::is_unfinished(&config.data_dir) {
+        return Err(StartError::Unrestored(config.data_dir.clone()));
     }
-    ensure_private_directory(&path).map_err(|source| StartError::File { path, source })
+    Ok(writ_node::prepare_data_directory(&config.data_dir)?)
 }
 
 async fn start_services(

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use writ_model::ids::IdError;
+use writ_node::NodeError;
 use writ_node::token::TokenError;
 
 use crate::leader::SubmitError;
@@ -33,6 +34,9 @@ pub enum StartError {
         /// The underlying error.
         source: io::Error,
     },
+    /// The data directory has another format, or could not be created.
+    #[error(transparent)]
+    DataDirectory(#[from] NodeError),
     /// The store could not be opened.
     #[error(transparent)]
     Store(#[from] StoreError),

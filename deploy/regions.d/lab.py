@@ -31,6 +31,8 @@ PORTS = 20
 ROUND_TRIP_MS = 20
 READY_SECONDS = 90.0
 END_SECONDS = 20.0
+# As in node/src/directory.rs.
+FORMAT_FILE, FORMAT_VERSION = "writ-format", "1"
 
 
 class Failure(Exception):
@@ -221,8 +223,20 @@ class Lab:
 
     # ---- startup ---------------------------------------------------------------------------------------------------
 
+    def check_format(self):
+        """Fails if another version wrote the directory. Writ would refuse it too, but only after this script has changed it."""
+        marker = pathlib.Path(self.home(FORMAT_FILE))
+        if marker.exists():
+            if marker.read_text(encoding="utf-8").strip() != FORMAT_VERSION:
+                raise Failure(f"a newer version of Writ wrote the data directory {self.dir}. Nothing was changed. "
+                              "Run the newer version, or choose another directory with --data-dir")
+        elif os.path.exists(self.home("dev.toml")):
+            raise Failure(f"a development build wrote the data directory {self.dir} before Writ's first release, and this version cannot read it. "
+                          f"Nothing was changed. Choose another directory with --data-dir, or run `deploy/regions stop --data-dir {self.dir}` and delete {self.dir}")
+
     def prepare(self, port_base, writ, standby):
         """Creates the data directory. Fails if it is in use or the ports are unavailable."""
+        self.check_format()
         if any(map(self.pid, self.kept["pids"])):
             raise Failure(f"already running in {self.dir}; stop it with `deploy/regions stop --data-dir {self.dir}`")
         if port_base not in (None, self.kept["port_base"]) and os.path.exists(self.file):
@@ -408,6 +422,7 @@ class Lab:
 
     def start_again(self):
         """Restarts the processes that are not running."""
+        self.check_format()
         if not self.pid("relay"):
             self.start_relay()
         gone = [server for server in self.servers if not self.pid(server.name)]

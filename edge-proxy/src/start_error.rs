@@ -40,7 +40,7 @@ pub enum StartError {
         /// The underlying error.
         source: std::io::Error,
     },
-    /// The edge has no certificate, or cannot get one from the control plane.
+    /// The data directory was refused, or the edge has no certificate and cannot get one.
     #[error(transparent)]
     Node(#[from] NodeError),
     /// The spool cannot be opened.

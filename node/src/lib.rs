@@ -37,7 +37,7 @@ pub use backoff::Backoff;
 pub use config_follower::{
     CommandReplies, FollowPorts, FollowerHandle, NodeCommand, start_follower,
 };
-pub use directory::ensure_private_directory;
+pub use directory::{ensure_private_directory, prepare_data_directory};
 pub use files::{read as read_file, remove as remove_file, write as write_file};
 pub use identity::{NodeIdentity, enroll_or_load, is_enrolled};
 pub use last_contact::LastContact;
@@ -102,6 +102,33 @@ pub enum NodeError {
         /// The I/O error.
         source: std::io::Error,
     },
+    /// The data directory holds state, but has no format file.
+    #[error(
+        "the data directory {path} has no {file} file, so a development build wrote it before Writ's first release, and this version cannot read it. Nothing was changed. {advice}",
+        file = directory::FORMAT_FILE
+    )]
+    DevelopmentBuild {
+        /// The data directory.
+        path: PathBuf,
+        /// The instructions for replacing it.
+        advice: String,
+    },
+    /// The data directory has a higher format than this version supports.
+    #[error(
+        "a newer version of Writ wrote the data directory {path} in format {found}, and this version reads only format {supported}. Nothing was changed. Run the newer version, or use another data directory",
+        supported = directory::FORMAT_VERSION
+    )]
+    NewerFormat {
+        /// The data directory.
+        path: PathBuf,
+        /// The directory's format.
+        found: u32,
+    },
+    /// The data directory's format file does not hold a format number.
+    #[error(
+        "{0} is damaged, so the data directory's format is unknown. Nothing was changed. Check the disk, and restore the file from a copy"
+    )]
+    DamagedFormatFile(PathBuf),
     /// The node has neither a certificate nor a join token.
     #[error(
         "{0} is not enrolled; give it a join token from `writ join-token` (join_token in its configuration)"

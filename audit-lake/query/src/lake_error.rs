@@ -31,7 +31,7 @@ pub enum LakeError {
         "TLS: {0}; the lake does not serve without TLS: remove identity.pb from its data directory and enrol again"
     )]
     Tls(String),
-    /// Enrolment or the configuration watch failed.
+    /// The data directory was refused, or enrolment or the configuration watch failed.
     #[error(transparent)]
     Node(#[from] writ_node::NodeError),
     /// The SQL engine could not be set up.

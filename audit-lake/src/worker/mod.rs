@@ -105,10 +105,11 @@ pub async fn start(config: WorkerConfig, clock: Clock) -> Result<RunningWorker, 
     let _installed = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let WorkerConfig { node, listen, advertised_address, metrics_listen, bucket, lake_ingest } =
         config;
+    writ_node::prepare_data_directory(&node.data_dir)?;
+
     let key = run_blocking(|| bucket.read_checkpoint_key())?;
     let files = Arc::new(BucketReader::new(bucket));
 
-    ensure_private_directory(&node.data_dir).map_err(file_error(&node.data_dir))?;
     // A killed worker leaves its spill files behind.
     let spill = node.data_dir.join(SPILL_DIRECTORY);
     let _none = std::fs::remove_dir_all(&spill);

@@ -154,6 +154,8 @@ pub(super) fn stop(dir: &Path) -> Result<CommandOutcome> {
 
 /// Runs `writ dev start PLANE`, which restarts a plane that has exited.
 pub(super) async fn restart(dir: &Path, plane: Plane) -> Result<CommandOutcome> {
+    state_files::check_formats(dir, &[plane])?;
+
     let choices = state_files::load_settings(dir)?;
     let mut run = RunFile::load(dir)?.ok_or_else(|| super::not_running_error(dir))?;
     let Some(old) = *run.pid_mut(plane) else {

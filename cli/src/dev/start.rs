@@ -35,7 +35,7 @@ const DETACHED_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(180
 /// Runs `writ dev`.
 pub(super) async fn run(args: &DevStartArgs) -> Result<CommandOutcome> {
     let dir = super::absolute_path(&args.dir.data_dir)?;
-    state_files::create_private_directory(&dir, postgres::runs_as_other_user()?)?;
+    state_files::prepare_directory(&dir, postgres::runs_as_other_user()?)?;
 
     let running = RunFile::load(&dir)?.unwrap_or_default();
     if let Some(pid) = running.pids().find(|pid| process::is_writ_process_for_dir(*pid, &dir)) {

@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use writ_node::NodeError;
+use writ_node::directory::{self, DirectoryKind};
 
 use crate::args::Plane;
 use crate::failure::{Failure, Result, file_error};
@@ -114,13 +116,39 @@ impl DevSettings {
     }
 }
 
-/// Creates the `writ dev` directory if needed, and restricts it to its owner. If `passable` is set,
-/// other users may traverse it to reach their own subdirectories.
-pub(super) fn create_private_directory(dir: &Path, passable: bool) -> Result<()> {
+/// Checks that this version can use the `writ dev` directory and the subdirectories of `planes`,
+/// without changing them.
+pub(super) fn check_formats(dir: &Path, planes: &[Plane]) -> Result<()> {
+    directory::check_format(dir, DirectoryKind::Dev)
+        .map_err(|error| format_failure(dir, &error))?;
+    for plane in planes {
+        directory::check_format(&dir.join(plane.name()), DirectoryKind::Server)?;
+    }
+    Ok(())
+}
+
+/// Returns the failure for a refused directory. If the advice is to delete it, also names the
+/// databases outside it, which are unusable without the passwords inside it.
+fn format_failure(dir: &Path, error: &NodeError) -> Failure {
+    if matches!(error, NodeError::DevelopmentBuild { .. })
+        && let Ok(databases) = super::postgres::data_dir(dir)
+        && !databases.starts_with(dir)
+        && databases.exists()
+    {
+        return Failure::other(format!("{error} and {}", databases.display()));
+    }
+    Failure::other(error.to_string())
+}
+
+/// Checks the `writ dev` directory, creates it if needed, and restricts it to its owner. If `passable`
+/// is set, other users may traverse it to reach their own subdirectories.
+pub(super) fn prepare_directory(dir: &Path, passable: bool) -> Result<()> {
+    check_formats(dir, &Plane::ALL)?;
+    directory::ensure_format(dir, DirectoryKind::Dev)?;
+
     let mode = if passable { 0o711 } else { 0o700 };
-    let made = std::fs::create_dir_all(dir)
-        .and_then(|()| std::fs::set_permissions(dir, Permissions::from_mode(mode)));
-    made.map_err(|error| file_error(dir, error))
+    std::fs::set_permissions(dir, Permissions::from_mode(mode))
+        .map_err(|error| file_error(dir, error))
 }
 
 /// Fails if `address` is in use.

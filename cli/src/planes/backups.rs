@@ -20,7 +20,7 @@ pub(crate) async fn create(
     use writ_proto::v1;
 
     let failed = |error: &dyn std::fmt::Display| crate::failure::Failure::other(error.to_string());
-    crate::setup::layout::check_root_may_write(&config.data_dir)?;
+    crate::setup::layout::check_may_write(&config.data_dir)?;
     if let Some(missing) = file.parent().filter(|it| *it != Path::new("") && !it.is_dir()) {
         return Err(failed(&format!(
             "the directory {} does not exist; create it first",
@@ -77,7 +77,7 @@ pub(crate) async fn restore(
     use crate::failure::Failure;
     use crate::output::format_time;
 
-    crate::setup::layout::check_root_may_write(&config.data_dir)?;
+    crate::setup::layout::check_may_write(&config.data_dir)?;
     let key = crate::commands::auth::read_secret_from_stdin("recovery key")?;
     let key = key.parse().map_err(|e: writ_control_plane::backup::InvalidRecoveryKey| {
         Failure::usage(e.to_string())
@@ -149,7 +149,7 @@ pub(crate) fn declare_restored(
     config: Option<&Path>,
 ) -> Result<CommandOutcome> {
     let ControlPlaneFile { data_dir, .. } = super::load_given_or_default_path(config)?;
-    crate::setup::layout::check_root_may_write(&data_dir)?;
+    crate::setup::layout::check_may_write(&data_dir)?;
     writ_control_plane::backup::declare_restore(&data_dir)
         .map_err(|error| crate::failure::file_error(&data_dir, error))?;
     let text = "the restore is declared; for a day, this node recovers the newer configuration of the edges";

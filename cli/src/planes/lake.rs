@@ -22,6 +22,7 @@ use writ_lake_store::retention::RetentionConfig;
 use writ_lake_store::witnessing::{DEFAULT_SUBMISSION_INTERVAL, WitnessConfig};
 use writ_model::Timestamp;
 use writ_node::NodeConfig;
+use writ_node::directory::{DirectoryKind, check_format};
 use writ_proto::v1::NodeKind;
 
 use super::startup::{RunningPlane, clock, now};
@@ -31,7 +32,7 @@ use crate::commands::verify::witnesses::read_policy;
 use crate::failure::{CommandOutcome, Failure, Result};
 use crate::output::{ProgressReporter, print_note, print_result};
 use crate::settings::ClientSettings;
-use crate::setup::layout::check_root_may_write;
+use crate::setup::layout::check_may_write;
 
 /// Under CPU contention, queries then get a third of the time that ingest gets.
 const DEFAULT_QUERY_NICE: u8 = 5;
@@ -146,6 +147,8 @@ pub(super) async fn run_server(file: LakeFile) -> Result<CommandOutcome> {
 
 /// Makes the standby that runs on this machine the writer, and waits until it serves.
 pub(super) async fn promote(settings: &ClientSettings, file: &LakeFile) -> Result<CommandOutcome> {
+    check_format(&file.data_dir, DirectoryKind::Server)?;
+
     let control = StandbyControl::new(&file.data_dir);
     let name = &file.name;
     let started = Instant::now();
@@ -292,7 +295,7 @@ pub(super) async fn erase(settings: &ClientSettings, erase: &EraseArgs) -> Resul
     }
 
     let file: LakeFile = load_given_or_default_path(file.as_deref())?;
-    check_root_may_write(&file.data_dir)?;
+    check_may_write(&file.data_dir)?;
     let of = ErasureFilter {
         principal: parse_optional(principal.as_ref())?,
         environment: parse_optional(environment.as_ref())?,

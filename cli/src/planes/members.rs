@@ -91,7 +91,7 @@ pub(crate) async fn join(
     config: &ControlPlaneFile,
 ) -> Result<CommandOutcome> {
     #[cfg(feature = "server")]
-    crate::setup::layout::check_root_may_write(&config.data_dir)?;
+    crate::setup::layout::check_may_write(&config.data_dir)?;
     let id = join_as_learner(
         settings,
         config,

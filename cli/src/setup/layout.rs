@@ -31,11 +31,17 @@ pub(crate) fn credentials_dir() -> PathBuf {
     path_under_root_dir("etc/writ/credentials")
 }
 
-/// Fails if root is about to write into another user's data directory. The service could not read the
+/// Checks that a command may write into a service's data directory. The directory must have this
+/// version's format. Root may not write into another user's, because the service could not read the
 /// new files.
 #[cfg(feature = "server")]
-pub(crate) fn check_root_may_write(data_dir: &Path) -> Result<()> {
+pub(crate) fn check_may_write(data_dir: &Path) -> Result<()> {
     use std::os::unix::fs::MetadataExt;
+
+    use writ_node::directory::{DirectoryKind, check_format};
+
+    check_format(data_dir, DirectoryKind::Server)?;
+
     let is_root = rustix::process::geteuid().is_root();
     if !is_root || !std::fs::metadata(data_dir).is_ok_and(|directory| directory.uid() != 0) {
         return Ok(());

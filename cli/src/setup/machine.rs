@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
+use writ_node::directory::{DirectoryKind, FORMAT_FILE, check_format, ensure_format};
 
 use super::configs::NewConfig;
 use super::layout::{self, FREE_BYTES_MIN};
@@ -96,7 +97,12 @@ impl PendingSetup {
         let name = config.plane.name();
         let file = layout::config_file(name);
         let data_dir = layout::data_dir(name);
-        if file.exists() || !directory_entries(&data_dir).is_empty() {
+
+        let entries = directory_entries(&data_dir);
+        if !entries.is_empty() {
+            check_format(&data_dir, DirectoryKind::Server)?;
+        }
+        if file.exists() || entries.iter().any(|entry| !entry.ends_with(FORMAT_FILE)) {
             return Err(Failure::other(format!(
                 "the {name} is already set up on this machine; to start again, stop it, and move {} and {} away",
                 file.display(),
@@ -121,9 +127,9 @@ impl PendingSetup {
             )));
         }
 
-        self.claimed_data_dirs.push(data_dir);
+        self.claimed_data_dirs.push(data_dir.clone());
         self.planes.push(config.plane);
-        Ok(())
+        Ok(ensure_format(&data_dir, DirectoryKind::Server)?)
     }
 
     fn create_directory(&mut self, path: &Path, mode: u32) -> Result<()> {

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use tonic::metadata::MetadataMap;
 use writ_model::{PrincipalId, Timestamp};
+use writ_node::directory::{self, DirectoryKind};
 use writ_node::key_proof;
 use writ_node::key_proof::ProofPurpose;
 
@@ -48,6 +49,7 @@ fn sign_proof(
     subject: &PrincipalId,
     now: Timestamp,
 ) -> Result<String, StartError> {
+    directory::check_format(data_dir, DirectoryKind::Server)?;
     let key = load_token_key(&data_dir.join("keys"))?;
     Ok(key_proof::sign(purpose, subject, now, &key.id, key.pkcs8.expose())?)
 }

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use prost::Message;
 use writ_control_core::{ChainLinks, EventReadError};
 use writ_model::EventSeq;
+use writ_node::NodeError;
 use writ_node::atomic_file::{self, FileAccess, PendingFile};
 
 use crate::pki::key_files::{KeysError, write_owner_only_file};
@@ -61,6 +62,9 @@ pub enum BackupError {
         "{0} is not empty. If a control plane runs there, nothing needs to be restored; otherwise move the directory away, then restore again"
     )]
     NotEmpty(PathBuf),
+    /// The data directory has another format, or its format file could not be written.
+    #[error(transparent)]
+    DataDirectory(#[from] NodeError),
     /// Another restore is writing to the same directory.
     #[error("another `writ cluster restore` is writing to {0}")]
     InUse(PathBuf),

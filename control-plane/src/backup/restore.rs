@@ -11,7 +11,8 @@ use writ_control_core::{
     ActorName, ChainLinks, Command, ControlState, Submission, chain_events, decide, fleet,
 };
 use writ_model::{Epoch, EventSeq, Timestamp};
-use writ_node::ensure_private_directory;
+use writ_node::directory::{self, DirectoryKind, FORMAT_FILE};
+use writ_node::{atomic_file, ensure_private_directory};
 
 use super::file_format::PartOpener;
 use super::lake_recovery::{LogEnd, recover_events};
@@ -68,6 +69,12 @@ fn remove_path(path: &Path) -> io::Result<()> {
     }
 }
 
+/// Returns true if an entry of this name may be in a data directory that counts as empty.
+fn holds_no_data(name: &str) -> bool {
+    [RESTORE_MARKER_FILE, FORMAT_FILE, LOST_AND_FOUND].contains(&name)
+        || atomic_file::is_temporary(name)
+}
+
 /// A data directory that is being written. Dropping it before it is finished empties it again.
 pub(crate) struct ClaimedDataDir {
     dir: PathBuf,
@@ -81,13 +88,13 @@ impl ClaimedDataDir {
 
     /// Claims `dir`, which must be empty or hold an unfinished restore.
     pub(crate) fn claim(dir: &Path) -> Result<Self, BackupError> {
+        directory::check_format(dir, DirectoryKind::Server)?;
         ensure_private_directory(dir).map_err(io_error_at(dir))?;
 
-        let known = [RESTORE_MARKER_FILE, LOST_AND_FOUND];
         let is_empty = || -> io::Result<bool> {
             let names = fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name()));
             let names = names.collect::<io::Result<Vec<_>>>()?;
-            Ok(names.iter().all(|name| known.iter().any(|known| name == known)))
+            Ok(names.iter().all(|name| holds_no_data(&name.to_string_lossy())))
         };
         let resumes = is_unfinished(dir);
         if !resumes && !is_empty().map_err(io_error_at(dir))? {
@@ -111,6 +118,7 @@ impl ClaimedDataDir {
             // Discard the files of a restore that was killed.
             target.remove_restored_files().map_err(io_error_at(dir))?;
         }
+        directory::ensure_format(dir, DirectoryKind::Server)?;
         target.sync().map_err(io_error_at(dir))?;
         Ok(target)
     }
@@ -152,6 +160,7 @@ impl Drop for ClaimedDataDir {
     fn drop(&mut self) {
         // Remove the marker last, so that leftover files are not mistaken for a complete directory.
         if is_unfinished(&self.dir) && self.remove_restored_files().is_ok() {
+            let _ = fs::remove_file(self.dir.join(FORMAT_FILE));
             let _ = fs::remove_file(self.dir.join(RESTORE_MARKER_FILE));
         }
         let _ = self.marker.unlock();

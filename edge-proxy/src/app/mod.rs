@@ -188,6 +188,7 @@ async fn start_services(
     config: EdgeProcessConfig,
     ports: EdgePorts,
 ) -> Result<RunningEdge, StartError> {
+    writ_node::prepare_data_directory(&config.data_dir)?;
     let sockets = EdgeSockets::open(&config).await?;
     let node = node_config(&config);
     let identity = enroll_or_load(&node).await?;

@@ -10,6 +10,7 @@ use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, 
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use writ_model::{Actor, Epoch, Principal, Timestamp};
+use writ_node::directory::{FORMAT_FILE, FORMAT_VERSION};
 use writ_node::token::{Audience, TokenClaims};
 use writ_node::{config_store, token};
 use writ_proto::v1;
@@ -108,6 +109,8 @@ impl Authority {
         let join_token_digest = Vec::<u8>::new();
         identity.extend(join_token_digest.encode_length_delimited_to_vec());
         std::fs::create_dir_all(data_dir).expect("directory");
+        // Some tests fill the tables first, without starting a lake.
+        std::fs::write(data_dir.join(FORMAT_FILE), FORMAT_VERSION.to_string()).expect("format");
         std::fs::write(data_dir.join("identity.pb"), identity).expect("identity");
         std::fs::write(data_dir.join("last-known-good.pb"), self.snapshot().encode_to_vec())
             .expect("configuration");

@@ -12,6 +12,7 @@ use writ_lake_store::checkpoints::{self, keys};
 use writ_lake_store::verify::{VerifyOptions, VerifyReport};
 use writ_lake_store::witnessing;
 use writ_model::Timestamp;
+use writ_node::directory::{DirectoryKind, check_format};
 
 use super::{LakeSource, VerifiedLake};
 use crate::args::VerifyArgs;
@@ -45,6 +46,11 @@ fn tables_directory(dir: &Path) -> PathBuf {
 impl StoredLake {
     /// Opens a directory, or a bucket if `dir` is a URL.
     pub(super) fn open(dir: &Path, args: &VerifyArgs) -> Result<Self> {
+        // Another format would look like tampering. An auditor's copy of the tables has no format file.
+        if writ_node::is_enrolled(dir) {
+            check_format(dir, DirectoryKind::Server)?;
+        }
+
         let location = match dir.to_str().filter(|it| it.contains("://")) {
             Some(address) => LakeLocation::Bucket(Box::new(
                 Bucket::open(address).map_err(|it| Failure::usage(it.to_string()))?,
