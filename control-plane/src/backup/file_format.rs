@@ -17,7 +17,9 @@ use rustls::crypto::hpke::{
 };
 use sha2::{Digest, Sha256};
 
-const MAGIC: &[u8] = b"writ backup\n";
+const MAGIC: &[u8] = b"writ control plane backup\n";
+/// The start of a backup from before the first release. Its format version is also 1.
+const DEVELOPMENT_BUILD_MAGIC: &[u8] = b"writ backup\n";
 /// The format version that this release writes. A reader rejects versions that it does not know.
 const FORMAT_VERSION: u8 = 1;
 const KEY_BYTES: usize = 32;
@@ -38,6 +40,11 @@ pub enum SealError {
     /// The file is not a backup.
     #[error("this file is not a control plane backup")]
     NoBackup,
+    /// The file is from before the first release.
+    #[error(
+        "a development build made this backup before Writ's first release, and this version cannot read it. Nothing was changed. Restore it with that build, or create a new cluster with `writ init`"
+    )]
+    DevelopmentBuild,
     /// The file has a newer format than this version supports.
     #[error("a newer version of Writ made this backup; restore it with that version")]
     Newer,
@@ -203,6 +210,10 @@ impl<R: Read> PartOpener<R> {
     pub(crate) fn new(mut file: R, key: &RecoveryKey) -> Result<Self, SealError> {
         let mut prefix = Vec::new();
         file.by_ref().take(HEADER_PREFIX_BYTES as u64).read_to_end(&mut prefix)?;
+        if prefix.starts_with(DEVELOPMENT_BUILD_MAGIC) {
+            return Err(SealError::DevelopmentBuild);
+        }
+
         let known = prefix.strip_prefix(MAGIC).ok_or(SealError::NoBackup)?;
         let (format, name) = known.split_first().ok_or(SealError::CutOff)?;
         match *format {
@@ -324,6 +335,16 @@ mod tests {
         }
         file[MAGIC.len()] = FORMAT_VERSION + 1;
         assert!(matches!(decrypt_parts(&key, &file, 1), Err(SealError::Newer)));
+    }
+
+    #[test]
+    fn a_backup_from_a_development_build_is_refused() {
+        let key = RecoveryKey::generate().expect("a key");
+        let file = encrypt_parts(&key, &["one"]);
+        assert!(decrypt_parts(&key, &file, 1).is_ok(), "control");
+
+        let older = [DEVELOPMENT_BUILD_MAGIC, &file[MAGIC.len()..]].concat();
+        assert!(matches!(decrypt_parts(&key, &older, 1), Err(SealError::DevelopmentBuild)));
     }
 
     #[test]

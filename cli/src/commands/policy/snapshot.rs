@@ -23,13 +23,21 @@ const FORMAT_VERSION: u32 = 1;
 /// The content of a snapshot file. It has no rows, addresses or credentials.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct SchemaSnapshot {
-    format: u32,
+    format_version: u32,
     pub(super) taken_at: Timestamp,
     pub(super) database: DatabaseProfile,
     pub(super) groups: BTreeSet<String>,
     principals: Vec<Principal>,
     pub(super) classifications: Vec<ColumnClassification>,
     pub(super) catalog: CatalogSnapshot,
+}
+
+/// The fields that identify a file's format. They are read first, because the rest may not parse.
+#[derive(Deserialize)]
+struct SnapshotHeader {
+    format_version: Option<u32>,
+    /// Present only in a file from before the first release.
+    format: Option<u32>,
 }
 
 impl SchemaSnapshot {
@@ -41,7 +49,7 @@ impl SchemaSnapshot {
     ) -> Result<Self> {
         let (principals, groups) = installation::fetch_identities(admin).await?;
         Ok(Self {
-            format: FORMAT_VERSION,
+            format_version: FORMAT_VERSION,
             taken_at: Timestamp(now_micros()),
             classifications: installation::fetch_classifications(admin, &database).await?,
             catalog: installation::fetch_catalog(settings, &database).await?,
@@ -133,13 +141,17 @@ fn load(path: &Path) -> Result<SchemaSnapshot> {
     let invalid = |why: &dyn std::fmt::Display| {
         file_error(path, format!("{why}; delete it, and run `writ policy snapshot` again"))
     };
-    let snapshot: SchemaSnapshot =
-        serde_json::from_str(&files::read_text(path)?).map_err(|error| invalid(&error))?;
-    if snapshot.format == FORMAT_VERSION {
-        Ok(snapshot)
-    } else {
-        Err(invalid(&"another version of Writ wrote it"))
+
+    let text = files::read_text(path)?;
+    let header: SnapshotHeader = serde_json::from_str(&text).map_err(|error| invalid(&error))?;
+    if header.format.is_some() {
+        return Err(invalid(&"a development build wrote it before Writ's first release"));
     }
+    if header.format_version.is_some_and(|version| version != FORMAT_VERSION) {
+        return Err(invalid(&"another version of Writ wrote it"));
+    }
+
+    serde_json::from_str(&text).map_err(|error| invalid(&error))
 }
 
 /// Loads the snapshots in those of `paths` that are directories.
@@ -225,4 +237,25 @@ pub(super) async fn run(
     );
     let is_current = !check || results.iter().all(|it| it["status"] == "up to date");
     Ok(if is_current { CommandOutcome::Done } else { CommandOutcome::No })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_snapshot_of_another_format_is_refused_before_its_content_is_parsed() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = directory.path().join("shop.prod.snapshot.json");
+
+        for (text, reason) in [
+            (r#"{"format": 1}"#, "development build"),
+            (r#"{"format_version": 2}"#, "another version"),
+            (r#"{"format_version": 1}"#, "missing field"),
+        ] {
+            std::fs::write(&path, text).expect("written");
+            let message = load(&path).expect_err("refused").to_string();
+            assert!(message.contains(reason), "{message}");
+        }
+    }
 }
