@@ -162,7 +162,7 @@ pub fn start_follower(
     let environment: Option<&EnvironmentName> = node.environment.as_ref();
     let store = ConfigStore::new(environment, &identity.config_key_id, &identity.config_key);
     let last_known_good = node.data_dir.join("last-known-good.pb");
-    let contact_file = LastContactFile::new(node.data_dir.join("heard.pb"));
+    let contact_file = LastContactFile::new(node.data_dir.join("last-contact.pb"));
     let renew_at = identity.renewal_due_at();
 
     let (config, config_seen) = watch::channel(Arc::new(EdgeConfig::default()));

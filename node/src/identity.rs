@@ -69,7 +69,7 @@ pub fn is_enrolled(data_dir: &Path) -> bool {
 
 /// Returns the path of the file with the control plane's last reported addresses.
 fn endpoints_path(config: &NodeConfig) -> PathBuf {
-    config.data_dir.join("control-plane.json")
+    config.data_dir.join("control-plane-addresses.json")
 }
 
 /// Records the control plane's current addresses, and saves them for the next start.

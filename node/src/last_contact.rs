@@ -143,7 +143,7 @@ mod tests {
     #[test]
     fn the_last_contact_survives_a_restart_unless_its_file_is_invalid() {
         let dir = tempfile::tempdir().expect("a directory");
-        let keeper = || LastContactFile::new(dir.path().join("heard.pb"));
+        let keeper = || LastContactFile::new(dir.path().join("last-contact.pb"));
         let signed = Timestamp(NOW.0 - 48 * 3_600_000_000);
         let epoch = Epoch(7);
         let since = |epoch, now| keeper().load_for_epoch(epoch, signed, now).at;
@@ -152,14 +152,14 @@ mod tests {
         assert_eq!(since(epoch, NOW.plus(HOUR)), NOW);
         assert_eq!(since(Epoch(6), NOW), signed, "it was said of another configuration");
         assert_eq!(since(epoch, Timestamp(NOW.0 - 3_600_000_000)), signed, "it is from the future");
-        std::fs::write(dir.path().join("heard.pb"), b"\xff").expect("written");
+        std::fs::write(dir.path().join("last-contact.pb"), b"\xff").expect("written");
         assert_eq!(since(epoch, NOW), signed, "half a file is none");
     }
 
     #[test]
     fn last_contact_writes_are_throttled_unless_the_epoch_changes() {
         let dir = tempfile::tempdir().expect("a directory");
-        let mut keeper = LastContactFile::new(dir.path().join("heard.pb"));
+        let mut keeper = LastContactFile::new(dir.path().join("last-contact.pb"));
         let heard = |keeper: &LastContactFile, epoch| {
             keeper.load_for_epoch(epoch, Timestamp(0), NOW.plus(HOUR)).at
         };

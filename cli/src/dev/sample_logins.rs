@@ -73,7 +73,7 @@ pub(super) async fn call_and_approve<T>(
 pub(super) async fn log_in(dir: &Path, id: &str) -> Result<(AdminClient, String)> {
     let config: ControlPlaneFile = planes::load(&config_path(dir, Plane::ControlPlane))?;
     let machine = planes::key_access_client_settings(&config, id)?;
-    let path = dir.join("people").join(format!("{}.key", id.replace([':', '/'], "-")));
+    let path = dir.join("login-keys").join(format!("{}.key", id.replace([':', '/'], "-")));
     let known = std::fs::read_to_string(&path).ok();
     let session = match &known {
         Some(key) => login_key::log_in(&machine, id, &LoginKey::from_hex(key)?).await.ok(),

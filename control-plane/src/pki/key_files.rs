@@ -2,7 +2,7 @@
 //!
 //! | File | Content |
 //! |---|---|
-//! | `ca.pem`, `ca.key`, `token.seed`, `config.seed`, `vault.seed` | The generation of keys from the first start |
+//! | `ca.pem`, `ca.key`, `token.seed`, `config.seed`, `encryption.seed` | The generation of keys from the first start |
 //! | `token-ID.json` | A generation from a rotation, named after its token key |
 //! | `in-use.json` | The roles of the generations. It is absent until the first rotation |
 
@@ -241,7 +241,7 @@ impl KeyGeneration {
 
         Ok(Self {
             ca: CertificateAuthority::load(&certificate, &key, random.clone())?,
-            vault_seed: Secret::new(load_or_create_seed(dir, "vault", random)?),
+            vault_seed: Secret::new(load_or_create_seed(dir, "encryption", random)?),
             token: load_or_create_key(dir, "token", random)?,
             config: load_or_create_key(dir, "config", random)?,
         })

@@ -329,7 +329,7 @@ async fn edge_keeps_its_last_contact_time_across_a_restart() {
     let first = Counted::start(config.clone(), identity.clone(), clock_ahead(hours));
     let before = eventually(|| async {
         let heard = first.follower.last_contact.borrow().at;
-        let kept = config.data_dir.join("heard.pb").exists();
+        let kept = config.data_dir.join("last-contact.pb").exists();
         (heard > Timestamp(0) && kept).then_some(heard)
     })
     .await;
@@ -340,7 +340,7 @@ async fn edge_keeps_its_last_contact_time_across_a_restart() {
         again.follower.last_contact.borrow().at
     };
     assert!(before.since(heard(&config)) < DurationMs(60_000));
-    std::fs::remove_file(config.data_dir.join("heard.pb")).expect("kept");
+    std::fs::remove_file(config.data_dir.join("last-contact.pb")).expect("kept");
     assert!(
         before.since(heard(&config)) >= DurationMs(hours.0 - 60_000),
         "control: the signature's age"

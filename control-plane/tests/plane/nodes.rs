@@ -397,7 +397,7 @@ async fn edge_survives_a_two_day_control_plane_outage_and_reconnects() {
     world.add_shop().await;
     let mut edge = world.edge("edge-1").await;
     let before = edge.wait_until(|c| c.databases.len() == 1).await;
-    let kept = edge.config.data_dir.join("heard.pb");
+    let kept = edge.config.data_dir.join("last-contact.pb");
     eventually(|| async { kept.exists().then_some(()) }).await;
     let World { dir, running } = world;
     let port = running.address.port();

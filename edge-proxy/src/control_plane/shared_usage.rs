@@ -46,8 +46,7 @@ impl SharedUsage {
         ledger: Arc<UsageLedger>,
         clock: Clock,
     ) -> Self {
-        // The file name dates from when only guesses were counted.
-        let path = data_dir.join("guesses.pb");
+        let path = data_dir.join("budget-usage.pb");
         let urgent_signal = Arc::new(Notify::new());
         let signal = Arc::clone(&urgent_signal);
         ledger.set_urgent_report_callback(move || signal.notify_one());

@@ -20,7 +20,7 @@ impl OverrideBindingStore {
     /// Loads the bindings that the previous process saved in `dir`.
     #[must_use]
     pub fn open(dir: &Path, database: &DatabaseName) -> Self {
-        let file = dir.join(format!("columns-{database}.json"));
+        let file = dir.join(format!("override-bindings-{database}.json"));
         let read =
             read_file(&file).map_err(|error| error.to_string()).and_then(|bytes| match bytes {
                 None => Ok(Vec::new()),
