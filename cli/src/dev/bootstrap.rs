@@ -116,16 +116,7 @@ async fn add_or_update_database(
 ) -> Result<()> {
     // A different --port-base changes the database's address.
     let wanted = match known {
-        Some(known) if (&known.host, known.port) == (&database.host, database.port) => {
-            // A directory created by an older version lacks one role or both.
-            let lacks =
-                known.writer.is_none() && known.roles.is_empty() && database.writer.is_some();
-            lacks.then_some(v1::Database {
-                restricted: database.restricted,
-                writer: database.writer,
-                ..known
-            })
-        }
+        Some(known) if (&known.host, known.port) == (&database.host, database.port) => None,
         Some(known) => {
             let v1::Database { host, port, credential, restricted, writer, .. } = database;
             let (restricted, writer) =

@@ -31,15 +31,12 @@ pub(super) struct DevSettings {
     /// Where the private PostgreSQL keeps its data.
     pub(super) postgres_dir: PathBuf,
     /// True once the directory has been started with `--oidc`.
-    #[serde(default)]
     pub(super) oidc: bool,
     /// True once the directory has been started with `--mysql`.
-    #[serde(default)]
     pub(super) mysql: bool,
     /// A superuser's URL for the server that holds the sample shop, if it is not a private one.
     pub(super) sample_server: Option<String>,
     /// True if the planes listen on all addresses.
-    #[serde(default)]
     pub(super) in_container: bool,
 }
 
