@@ -9,7 +9,7 @@
 WITH events AS (
     -- Several control plane nodes can record the same event. A long report has several events.
     SELECT event_seq, payload, min(time) AS time, min(lake_index) AS lake_index, payload::jsonb ->> 'database' AS database,
-        payload::jsonb ->> 'continued' IS NULL AS starts_report
+        payload::jsonb ->> 'is_continuation' IS NULL AS starts_report
     FROM control_events
     WHERE kind = 'classification_detected'
     GROUP BY event_seq, payload

@@ -2,7 +2,6 @@
 
 use std::path::PathBuf;
 
-use writ_control_core::cluster::ClusterCommand;
 use writ_control_core::federation::FederationCommand;
 use writ_control_core::federation::trust::ProviderSettings;
 use writ_control_core::identity::administrator_rule::BOOTSTRAP_USER;
@@ -77,14 +76,6 @@ pub(crate) async fn bootstrap(
         return Err(StartError::ForeignKeys(config.data_dir.join("keys")));
     }
     keys.apply_rotations(&state)?;
-
-    // C8: with several nodes, `writ cluster finalize` stores it.
-    if state.last.0 > 0
-        && state.user_history.rule.is_none()
-        && leader.cluster_view().borrow().is_single_node()
-    {
-        leader.submit(ActorName::System, ClusterCommand::StoreAdministratorRule.into()).await?;
-    }
 
     let admin_token_file = config.data_dir.join("admin.token");
     // C6: the first administrator's credential. Later administrators are invited, which the log

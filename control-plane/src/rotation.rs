@@ -38,7 +38,7 @@ pub(crate) enum RotationError {
     Submit(#[from] SubmitError),
     /// A member did not confirm that it stored the new keys.
     #[error(
-        "the keys were not rotated, because node {id} did not receive them: {reason}. Start or upgrade that node, or remove it with `writ cluster remove {id}`"
+        "the keys were not rotated, because node {id} did not receive them: {reason}. Start that node, or remove it with `writ cluster remove {id}`"
     )]
     Node {
         /// The member's id.
@@ -46,11 +46,6 @@ pub(crate) enum RotationError {
         /// The cause.
         reason: String,
     },
-    /// Some clients would reject certificates from the new CA.
-    #[error(
-        "this cluster's CA is from an earlier version. After its first rotation, clients built on Go or GnuTLS cannot verify Writ until they have the new ca.pem. Prepare to distribute that file, then add --force"
-    )]
-    LimitedCa,
     /// The leader did not store the new keys.
     #[error(transparent)]
     Staging(#[from] StagingError),
@@ -70,18 +65,14 @@ pub(crate) struct KeyRotator {
 
 impl KeyRotator {
     /// Stages and activates new keys. Without `overlap`, the previous keys stay trusted until every
-    /// token has expired. `force` accepts that some clients need the new CA certificate at once.
+    /// token has expired.
     pub(crate) async fn rotate(
         &self,
         by: ActorName,
         overlap: Option<DurationMs>,
-        force: bool,
     ) -> Result<v1::KeyStatus, RotationError> {
         let keys = &self.connector.keys;
         let now = self.leader.now();
-        if keys.current_key_set().current.ca.limits_path_length() && !force {
-            return Err(RotationError::LimitedCa);
-        }
 
         let needed = || self.leader.state().min_overlap_covering_tokens(now, self.token_valid);
         let stored = keys.generate_next_keys(now)?;

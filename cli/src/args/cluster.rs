@@ -56,9 +56,6 @@ pub(crate) enum ClusterCommand {
         /// It also voids all unused invitations and join tokens.
         #[arg(long, conflicts_with = "overlap")]
         finish: bool,
-        /// Rotate the CA even if some clients will need the new ca.pem
-        #[arg(long, conflicts_with = "finish")]
-        force: bool,
     },
     /// Finalize an upgrade and enable the new version's features (irreversible)
     ///

@@ -9,7 +9,7 @@ use writ_proto::v1;
 use crate::args::ClusterCommand;
 use crate::client;
 use crate::commands::{identities, key_rotation};
-use crate::failure::{CommandOutcome, Failure, Result};
+use crate::failure::{CommandOutcome, Result};
 use crate::output::{OutputFormat, format_time, print_object, print_rows};
 use crate::planes::{self, ControlPlaneFile, backups, members};
 use crate::settings::ClientSettings;
@@ -47,9 +47,7 @@ pub(crate) async fn run(
         ClusterCommand::RotateKeys { finish: true, .. } => {
             key_rotation::end_overlap(settings).await
         }
-        ClusterCommand::RotateKeys { overlap, force, .. } => {
-            key_rotation::rotate(settings, overlap, force).await
-        }
+        ClusterCommand::RotateKeys { overlap, .. } => key_rotation::rotate(settings, overlap).await,
         ClusterCommand::Finalize => finalize_upgrade(settings).await,
         ClusterCommand::TwoAdministrators { state: None, open_groups, step_up } => {
             let open_groups = open_groups.map(|names| v1::GroupList { names });
@@ -85,14 +83,7 @@ pub(crate) async fn run(
 }
 
 async fn finalize_upgrade(settings: &ClientSettings) -> Result<CommandOutcome> {
-    match client::connect_cluster(settings).await?.finalize_upgrade(v1::Empty {}).await {
-        Err(status) if status.code() == tonic::Code::Unimplemented => {
-            return Err(Failure::other(
-                "the leader runs an older version; upgrade all nodes first",
-            ));
-        }
-        finalized => drop(finalized?),
-    }
+    client::connect_cluster(settings).await?.finalize_upgrade(v1::Empty {}).await?;
     let message = "the upgrade is finalized: all features of this version are enabled, and older versions may no longer start on this log";
     crate::output::print_result(settings.format, message, &json!({ "final": true }));
     Ok(CommandOutcome::Done)

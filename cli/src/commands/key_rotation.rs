@@ -12,9 +12,8 @@ use crate::settings::ClientSettings;
 pub(super) async fn rotate(
     settings: &ClientSettings,
     overlap_ms: Option<u64>,
-    force: bool,
 ) -> Result<CommandOutcome> {
-    let request = v1::RotateKeysRequest { overlap_ms, force };
+    let request = v1::RotateKeysRequest { overlap_ms };
     let keys = client::connect_cluster(settings).await?.rotate_keys(request).await?.into_inner();
     let text = format!(
         "The CA and the signing keys are replaced. The previous ones stay trusted until {}.

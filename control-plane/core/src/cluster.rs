@@ -39,7 +39,6 @@ pub enum ClusterCommand {
     JoinNode {
         hash: EventHash,
         address: String,
-        #[serde(rename = "above")]
         highest_node_id: u64,
     },
     RemoveNode {
@@ -47,8 +46,6 @@ pub enum ClusterCommand {
     },
     /// Raises the log level to this version's. Earlier versions can no longer start on the log.
     FinalizeUpgrade,
-    /// Stores the two-administrator rule as it is, if the log lacks it. Only the system may submit this.
-    StoreAdministratorRule,
     /// Turns the two-administrator rule on or off.
     SetAdministratorRule {
         enabled: bool,
@@ -135,15 +132,10 @@ pub(crate) fn decide(
         }
         ClusterCommand::FinalizeUpgrade => {
             require_group_member(state, actor, &[GROUP_ADMINS])?;
-            Ok(upgrade_format_level_event(state)
-                .into_iter()
-                .chain(administrator_rule::initial_setting_event(state, at))
-                .collect())
+            Ok(upgrade_format_level_event(state).into_iter().collect())
         }
-        ClusterCommand::StoreAdministratorRule => require_system_caller(actor)
-            .map(|()| administrator_rule::initial_setting_event(state, at).into_iter().collect()),
         ClusterCommand::SetAdministratorRule { enabled } => {
-            administrator_rule::set_rule(state, (actor, at), *enabled)
+            administrator_rule::set_rule(state, actor, *enabled)
         }
         ClusterCommand::SetRuleOptions { open_groups, step_up } => {
             crate::gate::options::set_options(state, actor, open_groups.as_ref(), *step_up)

@@ -121,7 +121,7 @@ impl ControlState {
     ) -> impl Iterator<Item = (&'n EdgeId, EnrolledNode)> {
         let all = environment.is_none();
         let known = |node: &FleetNode| EnrolledNode {
-            key: node.key.unwrap_or_default().0,
+            key: node.key.0,
             environment: node.environment.clone(),
         };
         let heard = move |(_, node): &(&EdgeId, &FleetNode)| all || node.kind == NodeKind::Lake;

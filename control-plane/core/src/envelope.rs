@@ -13,10 +13,10 @@ use writ_model::{Epoch, EventSeq, Timestamp};
 
 use crate::event::{ActorName, Event, EventHash};
 
-/// The maximum stored size of a new event, in bytes.
+/// The maximum stored size of an event, in bytes.
 ///
 /// The lake stores events whole and in order, so an event too large for one record would block the
-/// auditing of all later ones. Larger events written by earlier versions remain readable.
+/// auditing of all later ones.
 pub const EVENT_BYTES_MAX: usize = 15 * 1024 * 1024;
 
 /// The fields that the hash chain covers, in serialization order.

@@ -40,23 +40,21 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::WorkloadAdmitted { .. } => crate::fleet::workloads::apply_admitted(state, envelope),
         Event::AccessReviewed { .. } | Event::CommandRefused { .. } => {}
         slack_events!() | review_events!() => {}
-        Event::PrincipalAdded { principal } => principals::apply_added(state, envelope, principal),
-        Event::PrincipalDisabled { id } => principals::apply_disabled(state, at, id),
+        Event::PrincipalAdded { principal } => principals::apply_added(state, principal),
+        Event::PrincipalDisabled { id } => principals::apply_disabled(state, id),
         Event::PrincipalEnabled { id } => principals::apply_enabled(state, id),
-        Event::PrincipalGroupsSet { id, groups } => apply_groups_set(state, at, id, groups),
+        Event::PrincipalGroupsSet { id, groups } => apply_groups_set(state, id, groups),
         Event::TokensEnded { id } => principals::apply_all_tokens_revoked(state, id),
         Event::GroupAdded { name } => _ = state.groups.insert(name.clone()),
         Event::TokenKeyAdded { key } => principals::apply_token_key_added(state, key),
         Event::PasswordSet { .. } => password::apply_set(state, envelope),
         Event::PasswordRemoved { id, number } => password::apply_removed(state, id, *number),
         Event::InvitationIssued { .. } => invitation::apply_issued(state, envelope),
-        Event::InvitationConfirmed { hash } => invitation::apply_confirmed(state, hash),
         Event::InvitationWithdrawn { hash } => _ = state.credentials.invitations.remove(hash),
         Event::InvitationUsed { .. } => invitation::apply_used(state, envelope),
         Event::TokenIssued { token } => tokens::apply_issued(state, envelope, token),
         Event::TokenRevoked { id, expires_at } => tokens::apply_revoked(state, at, id, *expires_at),
-        Event::TrustProposed { .. } | Event::LoginsProposed { .. } => {}
-        Event::TrustAdded { trust, .. } => federation::apply_trust_added(state, at, trust),
+        Event::TrustAdded { trust } => federation::apply_trust_added(state, trust),
         Event::TrustRemoved { removal } => federation::apply_trust_removed(state, removal),
         Event::FirstAdministratorNamed { provider, id } => {
             federation::apply_first_admin_named(state, provider, id)

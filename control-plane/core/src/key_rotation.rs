@@ -78,14 +78,6 @@ pub struct KeyRotation {
     pub exposed_to: BTreeSet<u64>,
 }
 
-impl KeyRotation {
-    /// Returns true if the keys were never rotated or exposed.
-    #[must_use]
-    pub fn is_untouched(&self) -> bool {
-        *self == Self::default()
-    }
-}
-
 impl ControlState {
     /// Returns the shortest overlap that invalidates no token. `login_valid` is the lifetime of
     /// users' tokens, which the log does not list.

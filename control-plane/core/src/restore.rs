@@ -38,7 +38,6 @@ pub struct LostEvents {
     /// The latest event that a node has proved it knows, or 0 if no node has reported yet.
     pub event: EventSeq,
     /// The time at which the loss was detected.
-    #[serde(rename = "since")]
     pub detected_at: Timestamp,
 }
 
@@ -144,9 +143,7 @@ pub(crate) fn apply_log_restored(state: &mut ControlState, at: Timestamp) {
 }
 
 /// Applies an `EpochPassed` event: a node proved that it knows later events.
-pub(crate) fn apply_epoch_passed(state: &mut ControlState, at: Timestamp, event: Option<EventSeq>) {
-    // Earlier versions did not record the event.
-    let Some(event) = event else { return };
+pub(crate) fn apply_epoch_passed(state: &mut ControlState, at: Timestamp, event: EventSeq) {
     let lost = recently_lost_events(state, at).unwrap_or(LostEvents { event, detected_at: at });
     state.log.lost = Some(LostEvents { event: lost.event.max(event), ..lost });
 }

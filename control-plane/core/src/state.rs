@@ -16,7 +16,7 @@ use crate::approvals::waiters::Waiter;
 use crate::cluster::ControlNodes;
 use crate::databases::classifications::ClassifiedColumns;
 use crate::envelope::{ChainError, EventEnvelope, NewerLogError};
-use crate::event::{Event, EventHash, LATEST_FORMAT_LEVEL};
+use crate::event::{Event, EventHash, FIRST_FORMAT_LEVEL, LATEST_FORMAT_LEVEL};
 use crate::evolve::evolve;
 use crate::fleet::departure::DepartedNodes;
 use crate::fleet::{FleetNode, JoinToken};
@@ -33,10 +33,10 @@ use crate::reviews::ReviewState;
 
 /// The format version of [`ControlState`]. Saved states with another version are unusable. Increment it
 /// whenever the same log would yield a different state or a different serialization.
-pub const STATE_FORMAT: u32 = 6;
+pub const STATE_FORMAT: u32 = 1;
 
 /// Metadata about the log itself.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogStatus {
     /// The log level, which limits the events that may be written. See [`Event::min_format_level`].
     pub level: u32,
@@ -46,29 +46,39 @@ pub struct LogStatus {
     /// The latest report that the lake holds events from a different copy of this log.
     pub diverged: Option<String>,
     /// The node that proved a newer configuration, until a restore is declared.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node_ahead: Option<EdgeId>,
     /// The events lost when the log was restored from a backup.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost: Option<LostEvents>,
     /// The time of the last policy change, unless it was recovered from a node.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub policies_changed_at: Option<Timestamp>,
     /// The control plane nodes that replicate the log.
-    #[serde(default, skip_serializing_if = "ControlNodes::is_untouched")]
     pub nodes: ControlNodes,
     /// The rotation of the keys that those nodes share.
-    #[serde(default, skip_serializing_if = "KeyRotation::is_untouched")]
     pub keys: KeyRotation,
     /// The channels that consume the log.
-    #[serde(default, skip_serializing_if = "NotificationState::is_unused")]
     pub notifications: NotificationState,
     /// The detections that examine the audit log, their alerts, and the disclosure index.
-    #[serde(default, skip_serializing_if = "MonitoringState::is_unused")]
     pub monitoring: MonitoringState,
     /// The access reviews of memberships.
-    #[serde(default, skip_serializing_if = "ReviewState::is_unused")]
     pub reviews: ReviewState,
+}
+
+impl Default for LogStatus {
+    fn default() -> Self {
+        Self {
+            level: FIRST_FORMAT_LEVEL,
+            at: Timestamp::default(),
+            diverged: None,
+            node_ahead: None,
+            lost: None,
+            policies_changed_at: None,
+            nodes: ControlNodes::default(),
+            keys: KeyRotation::default(),
+            notifications: NotificationState::default(),
+            monitoring: MonitoringState::default(),
+            reviews: ReviewState::default(),
+        }
+    }
 }
 
 /// The control plane's entire state. It is cloned for each batch of events, and clones share
@@ -86,13 +96,10 @@ pub struct ControlState {
     /// Users, services and agents.
     pub principals: PersistentMap<PrincipalId, Principal>,
     /// The passwords of services.
-    #[serde(default)]
     pub passwords: PersistentMap<PrincipalId, ServicePasswords>,
     /// Invitations, login keys, tokens and trusted issuers.
-    #[serde(default, rename = "entrances")]
     pub credentials: CredentialRegistry,
     /// The past status of users, for the two-administrator rule.
-    #[serde(rename = "remembered", default)]
     pub user_history: UserHistory,
     /// All groups.
     pub groups: CopyOnWrite<BTreeSet<GroupName>>,
@@ -113,10 +120,8 @@ pub struct ControlState {
     /// Enrolled nodes.
     pub nodes: PersistentMap<EdgeId, FleetNode>,
     /// Nodes that were removed or replaced.
-    #[serde(rename = "departures", default)]
     pub departed_nodes: DepartedNodes,
     /// Metadata about the log.
-    #[serde(default)]
     pub log: LogStatus,
     /// All active approvals, and the most recent ended ones.
     pub approvals: PersistentMap<ApprovalId, Approval>,
@@ -188,10 +193,8 @@ impl ControlState {
     ) -> Option<(&Approval, &Waiter)> {
         let near = near.and_then(|id| self.approvals.get(id));
         let find = |approval: &'_ Approval| approval.waiters.find(edge, key).is_some();
-        let approval = near.filter(|a| find(a)).or_else(|| {
-            // An empty key can match only in `near`.
-            (!key.is_empty()).then(|| self.approvals.values().find(|a| find(a))).flatten()
-        })?;
+        let approval =
+            near.filter(|a| find(a)).or_else(|| self.approvals.values().find(|a| find(a)))?;
         approval.waiters.find(edge, key).map(|seat| (approval, seat))
     }
 

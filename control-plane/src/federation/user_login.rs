@@ -62,7 +62,6 @@ struct LoginAttempt {
     issuer: String,
     expires_at: Timestamp,
     /// For a fresh login, the earliest acceptable `auth_time`, in seconds since the Unix epoch.
-    #[serde(default)]
     authenticated_after: Option<i64>,
     flow: FlowState,
 }

@@ -494,7 +494,7 @@ impl AdminService for AdminRpcs {
         let status = |p: &ServicePassword| v1::PasswordStatus {
             number: p.number,
             set_at_micros: p.set_at.0,
-            environments: p.environments.iter().flatten().map(ToString::to_string).collect(),
+            environments: p.environments.iter().map(ToString::to_string).collect(),
         };
         Ok(Response::new(v1::ListPasswordsReply {
             salt: known.map(|known| known.salt.0.to_vec()).unwrap_or_default(),

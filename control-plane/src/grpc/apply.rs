@@ -58,7 +58,7 @@ impl AdminHandler {
                 .iter()
                 .map(|it| v1::ChangeResult {
                     has_effect: !it.is_empty(),
-                    needs_approval: needs_approval(&state, by.1, it),
+                    needs_approval: needs_approval(&state, it),
                 })
                 .collect(),
             Err((index, refusal)) if dry_run => {

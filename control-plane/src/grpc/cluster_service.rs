@@ -48,7 +48,7 @@ impl From<RotationError> for Status {
         match error {
             RotationError::Submit(error) => to_status(&error),
             RotationError::Keys(_) => Self::internal(error.to_string()),
-            RotationError::Node { .. } | RotationError::Staging(_) | RotationError::LimitedCa => {
+            RotationError::Node { .. } | RotationError::Staging(_) => {
                 Self::failed_precondition(error.to_string())
             }
         }
@@ -298,9 +298,9 @@ impl ClusterService for ClusterHandler {
         request: Request<v1::RotateKeysRequest>,
     ) -> Result<Response<v1::KeyStatus>, Status> {
         let caller = auth::caller(&request)?;
-        let v1::RotateKeysRequest { overlap_ms, force } = request.into_inner();
+        let v1::RotateKeysRequest { overlap_ms } = request.into_inner();
         let overlap = overlap_ms.map(DurationMs);
-        Ok(Response::new(self.rotator.rotate(caller.actor_name(), overlap, force).await?))
+        Ok(Response::new(self.rotator.rotate(caller.actor_name(), overlap).await?))
     }
 
     async fn retire_keys(

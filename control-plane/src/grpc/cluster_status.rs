@@ -51,7 +51,7 @@ impl AdminHandler {
                 step_up: Some(state.rule_options.step_up),
             }),
             console_url: self.notifier.console_url.clone().unwrap_or_default(),
-            two_administrators: state.needs_two_administrators(self.leader.log_time()),
+            two_administrators: state.needs_two_administrators(),
             leader: if is_led { metrics.current_leader.unwrap_or_default() } else { 0 },
             term: metrics.current_term,
             last_applied: metrics.last_applied.map_or(0, |id| id.index),

@@ -191,13 +191,7 @@ impl AdminHandler {
         mut change: Box<UnapprovedChange>,
     ) -> Result<Option<ApprovalId>, Status> {
         let mut values = std::mem::take(&mut change.values);
-        values.extend(
-            change
-                .change
-                .proposal
-                .iter()
-                .flat_map(|it| self.describe_url_changes(&it.sealed_settings)),
-        );
+        values.extend(self.describe_url_changes(&change.change.proposal.sealed_settings));
 
         let proposed = ProposedCommand { command, values };
         let sealed = self
@@ -205,7 +199,7 @@ impl AdminHandler {
             .current_key_set()
             .stored_values
             .seal(&sealing_purpose(change.digest), &proposed);
-        change.change.proposal.get_or_insert_default().sealed =
+        change.change.proposal.sealed =
             sealed.map_err(|_| Status::internal("could not encrypt the change"))?;
 
         let request = ApprovalCommand::RequestChange {
@@ -224,7 +218,7 @@ impl AdminHandler {
 
     /// Decrypts the command of a request, if it has one that this version can read.
     pub(super) fn decrypt_proposed_command(&self, approval: &Approval) -> Option<ProposedCommand> {
-        let proposal = approval.request.config()?.proposal.as_ref()?;
+        let proposal = &approval.request.config()?.proposal;
         self.keys
             .current_key_set()
             .stored_values

@@ -107,7 +107,7 @@ impl EdgeHandler {
         // C6: the request is signed by the key that the name is bound to, which only that node
         // holds.
         match state.nodes.get(&name) {
-            Some(node) if node.key == Some(signing.key_digest()) => {
+            Some(node) if node.is_bound_to_key(&signing.key_digest()) => {
                 Ok((name, node.clone(), signing))
             }
             _ => Err(not_enrolled_error(&state, &name, &signing.key_digest())),
@@ -230,9 +230,8 @@ impl EdgeService for EdgeHandler {
         let (name, node, signing) = self.authenticate_renewal(&request)?;
         let now = self.leader.now();
         let subject = CertificateSubject::Node(node.kind, name.clone());
-        // Earlier versions stored host names without canonicalizing them.
-        let kept = node.host_names.iter().map(|name| host_names::canonicalize(name));
-        let host_names: Vec<String> = kept.filter(|name| !self.is_own_host_name(name)).collect();
+        let host_names: Vec<String> =
+            node.host_names.iter().filter(|name| !self.is_own_host_name(name)).cloned().collect();
 
         let keys = self.keys.current_key_set();
         let signed = keys.current.ca.issue_certificate(&signing, &subject, &host_names, now);
@@ -341,7 +340,6 @@ impl EdgeService for EdgeHandler {
             id: id.clone(),
             key,
             binding_digest,
-            reports_finish: true,
         });
         self.submit(name, command).await?;
 

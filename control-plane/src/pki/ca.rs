@@ -12,7 +12,6 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use writ_control_core::{EventHash, NodeKind};
 use writ_model::{DurationMs, EdgeId, Timestamp};
 use writ_node::peer::{PeerIdentity, PeerRole};
-use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::ids::RandomSource;
 
@@ -154,10 +153,8 @@ fn to_datetime(at: Timestamp) -> Result<time::OffsetDateTime, CaError> {
     time::OffsetDateTime::from_unix_timestamp(at.seconds()).map_err(authority_error)
 }
 
-/// Returns the parameters of a CA certificate.
-///
-/// All CAs of a cluster have the same name. A cross certificate is then self-issued, and does not
-/// count against the path length limit that CAs from earlier versions have (RFC 5280, 4.2.1.9).
+/// Returns the parameters of a CA certificate. It has no path length limit, because Go and GnuTLS
+/// would count cross certificates against one.
 fn ca_certificate_params(cluster: &str, now: Timestamp) -> Result<CertificateParams, CaError> {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
@@ -214,14 +211,6 @@ impl CertificateAuthority {
     #[must_use]
     pub(crate) fn with_cross_certificates(self, cross_certificates: Vec<String>) -> Self {
         Self { cross_certificates, ..self }
-    }
-
-    /// Returns true if the certificate limits the path length, as those of earlier versions do. Go
-    /// and GnuTLS then reject cross certificates, although RFC 5280 permits them.
-    pub(crate) fn limits_path_length(&self) -> bool {
-        let Ok((_, parsed)) = X509Certificate::from_der(&self.der) else { return false };
-        let constraints = parsed.basic_constraints().ok().flatten();
-        constraints.is_some_and(|constraints| constraints.value.path_len_constraint.is_some())
     }
 
     fn random_serial_number(&self) -> SerialNumber {
@@ -308,6 +297,8 @@ impl CertificateAuthority {
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
+
+    use x509_parser::prelude::{FromDer, X509Certificate};
 
     use super::*;
 

@@ -107,8 +107,7 @@ struct StoredGeneration {
     ca_key: String,
     cross_certificates: Vec<String>,
     token_seed: KeySeed,
-    /// Absent in a generation from an earlier version, which kept the first key.
-    config_seed: Option<KeySeed>,
+    config_seed: KeySeed,
     vault_seed: KeySeed,
 }
 
@@ -159,15 +158,14 @@ impl KeyGeneration {
             ca_certificate,
             ca_key,
             token_seed: new_seed(random),
-            config_seed: Some(new_seed(random)),
+            config_seed: new_seed(random),
             vault_seed: new_seed(random),
         };
         serde_json::to_vec(&stored).map(Secret::new).map_err(|e| CaError::Authority(e.to_string()))
     }
 
-    /// Parses the storage format, for the key directory `dir`. Errors name `path`.
+    /// Parses the storage format. Errors name `path`.
     pub(super) fn parse(
-        dir: &Path,
         path: &Path,
         bytes: &[u8],
         random: &RandomSource,
@@ -177,10 +175,7 @@ impl KeyGeneration {
         Ok(Self {
             ca: ca?.with_cross_certificates(stored.cross_certificates),
             token: SigningKey::new("token", &stored.token_seed, path)?,
-            config: match stored.config_seed {
-                Some(seed) => SigningKey::new("config", &seed, path)?,
-                None => load_or_create_key(dir, "config", random)?,
-            },
+            config: SigningKey::new("config", &stored.config_seed, path)?,
             vault_seed: Secret::new(stored.vault_seed),
         })
     }
@@ -204,12 +199,7 @@ impl KeyGeneration {
             let path = entry.map_err(failed)?.path();
             let name = path.file_name().unwrap_or_default().to_string_lossy();
             if name.starts_with("token-") && path.extension().is_some_and(|end| end == "json") {
-                all.push(Self::parse(
-                    dir,
-                    &path,
-                    &read_if_exists(&path)?.unwrap_or_default(),
-                    random,
-                )?);
+                all.push(Self::parse(&path, &read_if_exists(&path)?.unwrap_or_default(), random)?);
             }
         }
 

@@ -203,7 +203,7 @@ impl ControlPlaneKeys {
 
     /// Parses the output of [`Self::generate_next_keys`].
     pub(crate) fn parse_key_generation(&self, stored: &[u8]) -> Result<KeyGeneration, KeysError> {
-        KeyGeneration::parse(&self.dir, &self.dir, stored, &self.random)
+        KeyGeneration::parse(&self.dir, stored, &self.random)
     }
 
     /// Durably stores the output of [`Self::generate_next_keys`] as the staged generation.

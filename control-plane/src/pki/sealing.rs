@@ -169,7 +169,8 @@ mod tests {
         let passwords = |vault: &PasswordSealer, principal: &str, salt, keys: &SealedKeys| {
             let set_at = Timestamp(1);
             let keys = keys.clone();
-            let password = ServicePassword { number: 1, set_at, keys, environments: None };
+            let environments = ["prod".parse().expect("an id")].into();
+            let password = ServicePassword { number: 1, set_at, keys, environments };
             let all = ServicePasswords { salt, last: 1, list: vec![password] };
             let prod = "prod".parse().expect("an id");
             vault.decrypt_verifiers(&principal.parse().expect("an id"), &all, &prod).keys

@@ -372,8 +372,6 @@ fn put_base_resources(all: &mut ResourceEncoder<'_>, config: &EdgeConfig) {
         all.put(format!("database/{name}"), Kind::Database(database.into()));
     }
 
-    // Older nodes do not know this resource and reject the set. That fails closed, and only once a
-    // token has been revoked.
     if !config.revoked_tokens.is_empty() {
         let ids = config.revoked_tokens.iter().cloned().collect();
         all.put("revoked_tokens".to_owned(), Kind::RevokedTokens(v1::RevokedTokens { ids }));

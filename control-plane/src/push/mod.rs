@@ -48,17 +48,14 @@ pub(crate) struct ConfigFeed {
 }
 
 /// The name, key digest and drain order of a node. Subscribers must be woken when these change.
-type PublishedNodeFields<'a> =
-    (&'a EdgeId, Option<[u8; 32]>, Option<&'a writ_control_core::NodeDrain>);
+type PublishedNodeFields<'a> = (&'a EdgeId, [u8; 32], Option<&'a writ_control_core::NodeDrain>);
 
 fn published_nodes<'a>(
     nodes: &'a PersistentMap<EdgeId, FleetNode>,
     environment: Option<&EnvironmentName>,
 ) -> impl Iterator<Item = PublishedNodeFields<'a>> {
     let here = move |(_, node): &(&EdgeId, &FleetNode)| node.environment.as_ref() == environment;
-    let known = |(name, node): (&'a EdgeId, &'a FleetNode)| {
-        (name, node.key.map(|key| key.0), node.drain.as_ref())
-    };
+    let known = |(name, node): (&'a EdgeId, &'a FleetNode)| (name, node.key.0, node.drain.as_ref());
     nodes.iter().filter(here).map(known)
 }
 

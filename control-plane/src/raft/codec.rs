@@ -72,10 +72,9 @@ struct AppliedRow {
     membership_at: Option<LogIdRow>,
     #[prost(message, required, tag = "3")]
     membership: MembershipRow,
-    /// The last applied event. Earlier versions omitted it, and then all stored events count as
-    /// applied.
-    #[prost(uint64, optional, tag = "4")]
-    event: Option<u64>,
+    /// The last applied event.
+    #[prost(uint64, tag = "4")]
+    event: u64,
 }
 
 fn corruption_error(error: impl std::fmt::Display) -> io::Error {
@@ -180,22 +179,22 @@ pub(super) fn decode_entry(bytes: &[u8]) -> io::Result<RaftEntry> {
 pub(super) fn encode_applied_position(
     last: Option<LogId>,
     membership: &StoredMembership,
-    event: Option<EventSeq>,
+    event: EventSeq,
 ) -> Vec<u8> {
     let row = AppliedRow {
         last: last.map(Into::into),
         membership_at: (*membership.log_id()).map(Into::into),
         membership: membership.membership().into(),
-        event: event.map(|event| event.0),
+        event: event.0,
     };
     row.encode_to_vec()
 }
 
 /// The last applied log id, the membership, and the last applied event.
-pub(super) type AppliedPosition = (Option<LogId>, StoredMembership, Option<EventSeq>);
+pub(super) type AppliedPosition = (Option<LogId>, StoredMembership, EventSeq);
 
 pub(super) fn decode_applied_position(bytes: &[u8]) -> io::Result<AppliedPosition> {
     let AppliedRow { last, membership_at, membership, event } = decode(bytes)?;
     let stored = StoredMembership::new(membership_at.map(Into::into), membership.try_into()?);
-    Ok((last.map(Into::into), stored, event.map(EventSeq)))
+    Ok((last.map(Into::into), stored, EventSeq(event)))
 }

@@ -33,7 +33,6 @@ pub(crate) struct MemberIdentity {
     pub(crate) log: String,
     /// The id of the node that created the log. The lake stores the control plane's events under
     /// that node's name.
-    #[serde(rename = "recorded_as")]
     pub(crate) founder_id: u64,
 }
 

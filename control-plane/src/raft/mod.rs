@@ -54,7 +54,7 @@ pub struct EventBatch {
     /// The events that follow `after`.
     pub events: Vec<EventEnvelope>,
     /// The results of the retryable requests in this batch, for deduplication.
-    #[serde(rename = "answered", default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub dedup_entries: Vec<DedupEntry>,
 }
 

@@ -304,7 +304,11 @@ impl PeerRaftClient {
         let first = v1::InstallChunk {
             call: Some(call),
             vote: Some(wire::encode_vote(&vote)),
-            position: codec::encode_applied_position(meta.last_log_id, &meta.last_membership, None),
+            position: codec::encode_applied_position(
+                meta.last_log_id,
+                &meta.last_membership,
+                snapshot.last,
+            ),
             last_event: snapshot.last.0,
             last_hash: last_hash.0.to_vec(),
             dedup_entries: snapshot.dedup_entries.clone(),

@@ -25,7 +25,7 @@ pub struct DedupEntry {
     /// The epoch after the command.
     pub epoch: Epoch,
     /// The request for a second administrator's approval that the command made or found.
-    #[serde(rename = "awaited", default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub approval: Option<ApprovalId>,
 }
 

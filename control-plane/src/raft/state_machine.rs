@@ -74,12 +74,15 @@ impl EventStateMachine {
     /// Rebuilds the state from the events in `store`, starting at the last checkpoint if there is
     /// one.
     pub fn open(store: Arc<RaftStore>) -> io::Result<Self> {
-        let (applied, membership, end) = match store.get_meta(APPLIED_KEY)? {
-            Some(bytes) => codec::decode_applied_position(&bytes)?,
-            None => (None, StoredMembership::default(), None),
+        let (applied, membership) = match store.get_meta(APPLIED_KEY)? {
+            Some(bytes) => {
+                let (applied, membership, end) = codec::decode_applied_position(&bytes)?;
+                // Discard the events of a snapshot transfer that was interrupted.
+                store.delete_events_after(end)?;
+                (applied, membership)
+            }
+            None => (None, StoredMembership::default()),
         };
-        // Discard the events of a snapshot transfer that was interrupted.
-        end.map_or(Ok(()), |end| store.delete_events_after(end))?;
 
         let dedup = DedupCache::default();
         if membership.nodes().count() > 1 {
@@ -174,7 +177,7 @@ impl EventStateMachine {
 
     /// Adds the applied position to `write`, with `last` as the last applied event.
     fn put_applied_position(&self, write: &mut WriteBatch, last: EventSeq) -> io::Result<()> {
-        let bytes = codec::encode_applied_position(self.applied, &self.membership, Some(last));
+        let bytes = codec::encode_applied_position(self.applied, &self.membership, last);
         write.put_cf(self.store.column_family(META_FAMILY)?, APPLIED_KEY, bytes);
         Ok(())
     }
@@ -272,12 +275,8 @@ impl RaftStateMachine<Types> for EventStateMachine {
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         let Some(bytes) = self.store.get_meta(SNAPSHOT_KEY)? else { return Ok(None) };
-        let (last, position) = bytes
-            .split_first_chunk::<8>()
-            .ok_or_else(|| io::Error::other("the snapshot's position is damaged"))?;
-        let (last_log_id, last_membership, _) = codec::decode_applied_position(position)?;
+        let (last_log_id, last_membership, last) = codec::decode_applied_position(&bytes)?;
         let meta = SnapshotMeta { last_log_id, last_membership };
-        let last = EventSeq(u64::from_be_bytes(*last));
         let store = Arc::clone(&self.store);
         let dedup_entries = self.dedup.to_bytes();
         Ok(Some(Snapshot { meta, snapshot: SnapshotRef { store, last, dedup_entries } }))
@@ -341,9 +340,7 @@ fn validate_checkpoint(store: &RaftStore, state: ControlState) -> io::Result<Con
 }
 
 fn encode_snapshot_metadata(meta: &SnapshotMeta, last: EventSeq) -> Vec<u8> {
-    let mut bytes = last.0.to_be_bytes().to_vec();
-    bytes.extend(codec::encode_applied_position(meta.last_log_id, &meta.last_membership, None));
-    bytes
+    codec::encode_applied_position(meta.last_log_id, &meta.last_membership, last)
 }
 
 /// Builds a snapshot of the state machine's position at the time the builder was created.

@@ -31,8 +31,7 @@ fn decode(bytes: &[u8]) -> Option<u64> {
     (bytes == encode(upto)).then_some(upto)
 }
 
-/// Returns the recorded sequence number, or `None` if an earlier version wrote the store or the
-/// file was lost.
+/// Returns the recorded sequence number, or `None` if the store is new or the file was lost.
 pub(super) fn read_watermark(store: &Path) -> Option<u64> {
     decode(&std::fs::read(store.join(WATERMARK_FILE)).ok()?)
 }

@@ -23,6 +23,7 @@ use super::{
 use crate::leader::LeaderHandle;
 use crate::pki::keys::ControlPlaneKeys;
 use crate::ports::ControlPlanePorts;
+use crate::raft::feature_level::SINGLE_NODE_LEVEL;
 use crate::raft::member_identity::MemberIdentity;
 use crate::raft::peer_connector::PeerConnector;
 
@@ -373,7 +374,24 @@ async fn queued_commands_are_batched_into_one_raft_entry() {
     assert_eq!(*machine.watch_state().borrow(), state);
 }
 
-/// A node of an earlier version stops at an event that it does not know.
+/// Sets the log's level to the one below this version's, as the previous release would have left it.
+async fn lower_log_level(leader: &LeaderHandle) {
+    let state = leader.state();
+    let submission = Submission {
+        actor: ActorName::System,
+        at: leader.now(),
+        command: Command::Approvals(approvals::ApprovalCommand::ExpireDue),
+    };
+    let level = LATEST_FORMAT_LEVEL - 1;
+    let event = Event::LevelRaised { level, required_version: "0.0".to_owned() };
+    let events = chain_events(&state, &submission, vec![event]).expect("sealed");
+
+    let batch = EventBatch { after: state.last, events, dedup_entries: Vec::new() };
+    leader.raft().client_write(batch).await.expect("written");
+    assert_eq!(leader.state().log.level, level);
+}
+
+/// A node of the previous release stops at an event that it does not know (C8).
 #[tokio::test(flavor = "multi_thread")]
 async fn new_event_kinds_require_upgraded_nodes_and_an_admins_finalize() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -384,29 +402,44 @@ async fn new_event_kinds_require_upgraded_nodes_and_an_admins_finalize() {
     let admin = person("admin", &["admins"]);
     let first = Command::Bootstrap { cluster: "c".into(), admin, token_key };
     leader.submit(ActorName::System, first).await.expect("begun");
-    let invite = |name: &str| {
-        let hash = EventHash::digest(name.as_bytes());
-        let expires_at = leader.now();
-        let invite = cluster::ClusterCommand::InviteNode { hash, expires_at };
-        leader.submit(ActorName::System, Command::Cluster(invite))
-    };
-    known_to_all.set(Event::ControlNodeRemoved { id: 2 }.min_format_level() - 1);
-    let refused = invite("too new").await.expect_err("another node would stop");
-    assert!(refused.to_string().contains("upgrade them"), "{refused}");
-    assert!(leader.state().log.nodes.invitations.is_empty());
+
+    let admin = ActorName::Principal("user:admin".parse().expect("id"));
     let finalize =
         |by: ActorName| leader.submit(by, cluster::ClusterCommand::FinalizeUpgrade.into());
-    let admin = ActorName::Principal("user:admin".parse().expect("id"));
+    // The event of this command needs the latest level.
+    let add = |name: &str| {
+        let command = identity::IdentityCommand::AddPrincipal { principal: person(name, &[]) };
+        leader.submit(admin.clone(), command.into())
+    };
+
+    // Another node still runs the previous release.
+    lower_log_level(&leader).await;
+    let before = leader.state();
+    known_to_all.set(LATEST_FORMAT_LEVEL - 1);
+    let refused = add("dana").await.expect_err("another node would stop");
+    assert!(refused.to_string().contains("upgrade them"), "{refused}");
     finalize(admin.clone()).await.expect_err("nor on anybody's word");
+
+    // All nodes are upgraded, and can still be rolled back.
     known_to_all.set(LATEST_FORMAT_LEVEL);
-    let refused = invite("not final").await.expect_err("there would be no way back");
+    let refused = add("dana").await.expect_err("there would be no way back");
     assert!(refused.to_string().contains("writ cluster finalize"), "{refused}");
     finalize(ActorName::System).await.expect_err("it takes an administrator");
-    assert_eq!(leader.state().log.level, 0);
+    assert_eq!(leader.state(), before);
+
     finalize(admin.clone()).await.expect("all know it");
     assert_eq!(leader.state().log.level, LATEST_FORMAT_LEVEL);
-    assert!(finalize(admin).await.expect("it is so already").events.is_empty());
-    invite("final").await.expect("the log may hold it");
+    assert!(finalize(admin.clone()).await.expect("it is so already").events.is_empty());
+    add("dana").await.expect("the log may hold it");
+
+    // A single node raises the level with the first event that needs it, and only then.
+    lower_log_level(&leader).await;
+    known_to_all.set(SINGLE_NODE_LEVEL);
+    let last = leader.state().last;
+    add("lee").await.expect("no other node must follow");
+    add("kim").await.expect("the level is raised");
+    assert_eq!(leader.state().log.level, LATEST_FORMAT_LEVEL);
+    assert_eq!(leader.state().last.0, last.0 + 3, "one raise and two principals");
 }
 
 /// Writes enough events to trigger a checkpoint. They change only the state's position in the log.

@@ -21,7 +21,7 @@ use crate::world::*;
 const MINUTE_MS: u64 = 60_000;
 
 async fn rotate(clients: &Clients, url: &str) -> Result<v1::KeyStatus, tonic::Status> {
-    let request = v1::RotateKeysRequest { overlap_ms: Some(MINUTE_MS), force: false };
+    let request = v1::RotateKeysRequest { overlap_ms: Some(MINUTE_MS) };
     clients.cluster(url).rotate_keys(request).await.map(tonic::Response::into_inner)
 }
 

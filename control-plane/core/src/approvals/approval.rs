@@ -106,7 +106,7 @@ pub struct ApprovalRequest {
     pub binding_digest: BindingDigest,
     /// Like `binding_digest`, but without the session. Statements with equal digests are identical, so they
     /// may share a request.
-    #[serde(rename = "joint_digest", default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub merge_digest: Option<JointDigest>,
     /// What the request is for.
     #[serde(flatten)]
@@ -230,8 +230,7 @@ pub struct Vote {
     pub reason: String,
     /// The time of the vote.
     pub at: Timestamp,
-    /// The number of waiting sessions that an approving vote covers. `None` for a denial, and for
-    /// votes logged before requests could be merged.
+    /// The number of waiting sessions that an approving vote covers. `None` for a denial.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sessions: Option<u32>,
     /// The voter's token generation at the time of the vote. The vote stops counting when all of
@@ -306,13 +305,11 @@ pub struct Approval {
     pub request: ApprovalRequest,
     /// The sessions that wait or waited for this approval, in request order. Only a session's own
     /// edge may use or cancel its grant.
-    #[serde(rename = "seats")]
     pub waiters: WaiterList,
     /// The follow-up request that took over the sessions which a voter had not seen.
     pub follow_up: Option<ApprovalId>,
     /// The principals that the requester acts for, according to the control plane or the edge. None
     /// of them may vote (C4).
-    #[serde(rename = "involved")]
     pub excluded_voters: Vec<PrincipalId>,
     /// The current status.
     pub status: ApprovalStatus,

@@ -39,9 +39,8 @@ pub struct ConfigChange {
     pub diff: String,
     /// The output of `writ policy plan`. The requester supplies it, and nothing verifies it.
     pub plan: String,
-    /// The command. Requests of earlier versions have none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub proposal: Option<Proposal>,
+    /// The command.
+    pub proposal: Proposal,
 }
 
 /// The command that a request proposes. This is part of the log format.
@@ -59,7 +58,7 @@ impl ConfigChange {
     /// Returns true if the last vote makes the change.
     #[must_use]
     pub fn applies_on_approval(&self) -> bool {
-        self.proposal.as_ref().is_some_and(|it| !it.issues_secret)
+        !self.proposal.issues_secret
     }
 }
 
@@ -79,7 +78,7 @@ impl ControlState {
     pub fn proposed_secrets(&self) -> impl Iterator<Item = &String> {
         let changes =
             self.open_config_change_requests(self.log.at).filter_map(|it| it.request.config());
-        changes.flat_map(|it| &it.proposal).flat_map(|it| &it.sealed_settings)
+        changes.flat_map(|it| &it.proposal.sealed_settings)
     }
 
     fn open_config_change_requests(&self, at: Timestamp) -> impl Iterator<Item = &Approval> {
@@ -158,12 +157,8 @@ fn prepend_grant_use_events(
     needed: &UnapprovedChange,
     events: Vec<Event>,
 ) -> Vec<Event> {
-    let used = Event::ApprovalUsed {
-        id: id.clone(),
-        binding_digest: needed.digest,
-        key: id.to_string(),
-        reports_finish: false,
-    };
+    let used =
+        Event::ApprovalUsed { id: id.clone(), binding_digest: needed.digest, key: id.to_string() };
 
     // Otherwise they would show a wrong diff, and could be used after a rollback.
     let is_outdated = |it: &&Approval| {

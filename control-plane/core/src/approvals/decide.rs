@@ -19,7 +19,7 @@ use super::{
 use crate::decide::{
     CommandContext, check_length, require_edge_caller, require_group_member, require_system_caller,
 };
-use crate::event::{ActorName, CONSOLE_LEVEL, Event, IMPACT_LEVEL, MIGRATION_LEVEL};
+use crate::event::{ActorName, Event};
 use crate::fleet::FleetNode;
 use crate::refusal::Refusal;
 use crate::state::ControlState;
@@ -86,9 +86,8 @@ pub(crate) fn decide(
         ApprovalCommand::Confirm { id, authenticated_at } => {
             confirmation::confirm(state, (actor, at), id, *authenticated_at)
         }
-        ApprovalCommand::UseGrant { id, key, binding_digest, reports_finish } => {
-            let used = GrantUsage { id, key, binding_digest, reports_finish: *reports_finish };
-            use_grant(state, actor, at, &used)
+        ApprovalCommand::UseGrant { id, key, binding_digest } => {
+            use_grant(state, actor, at, &GrantUsage { id, key, binding_digest })
         }
         ApprovalCommand::FinishApproval { id, key } => {
             finish_statements(state, actor, id.as_ref(), key)
@@ -157,7 +156,7 @@ fn request_approval(
     request: &ApprovalRequest,
 ) -> Result<Vec<Event>, Refusal> {
     let (edge, _) = require_environment_edge(state, actor, request)?;
-    let mut request = accept_request(request.clone())?;
+    let request = accept_request(request.clone())?;
 
     let who = WaitingSession::from_request(edge, &request);
     if let Some((known, seat)) = state.find_waiter(edge, &request.idempotency_key, None) {
@@ -205,17 +204,6 @@ fn request_approval(
         RequestSubject::Statement { .. } => request.expires.min(APPROVAL_TIMEOUT_MAX),
         _ => APPROVAL_TIMEOUT_MAX,
     };
-
-    // C8: an optional detail must not make a request fail during a rolling upgrade.
-    if state.log.level < CONSOLE_LEVEL && !state.log.nodes.is_untouched() {
-        request.table_rows = None;
-        request.objects = Vec::new();
-    }
-    let has_limit = request.impact.as_ref().is_some_and(|it| it.limit.is_some());
-    let level = if has_limit { MIGRATION_LEVEL } else { IMPACT_LEVEL };
-    if state.log.level < level && !state.log.nodes.is_untouched() {
-        request.impact = None;
-    }
 
     Ok(vec![Event::ApprovalRequested {
         id: id.clone(),
@@ -314,7 +302,6 @@ struct GrantUsage<'a> {
     id: &'a ApprovalId,
     key: &'a str,
     binding_digest: &'a BindingDigest,
-    reports_finish: bool,
 }
 
 fn use_grant(
@@ -358,7 +345,6 @@ fn use_grant(
         id: approval.id.clone(),
         binding_digest: *used.binding_digest,
         key: seat.session.idempotency_key.clone(),
-        reports_finish: used.reports_finish,
     }])
 }
 

@@ -301,7 +301,6 @@ fn decide_start(
             id: id.clone(),
             binding_digest: request.binding_digest,
             key: String::new(),
-            reports_finish: false,
         },
         Event::DeploymentStarted { id: id.clone(), until, summary },
         Event::TokenIssued { token },

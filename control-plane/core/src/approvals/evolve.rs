@@ -1,5 +1,4 @@
-//! Applies approval events to the state. The functions are total, and give the same result for logs
-//! written by any version (C1, C2).
+//! Applies approval events to the state. The functions are total, and depend only on the log (C1, C2).
 
 use writ_model::{ApprovalId, Timestamp};
 
@@ -57,9 +56,9 @@ pub(crate) fn apply_sessions_moved(
     state: &mut ControlState,
     id: &ApprovalId,
     to: &ApprovalId,
-    first_seat: u32,
+    first_waiter: u32,
 ) {
-    let first = usize::try_from(first_seat).unwrap_or(usize::MAX);
+    let first = usize::try_from(first_waiter).unwrap_or(usize::MAX);
     let Some(from) = state.approvals.get_mut(id) else { return };
     let seats = from.waiters.take_pending_from(first);
     from.follow_up = Some(to.clone());
@@ -127,13 +126,13 @@ pub(crate) fn apply_step_advanced(
 }
 
 pub(crate) fn apply_grant_used(state: &mut ControlState, envelope: &EventEnvelope) {
-    let Event::ApprovalUsed { id, key, reports_finish, .. } = &envelope.event else { return };
+    let Event::ApprovalUsed { id, key, .. } = &envelope.event else { return };
     let Some(approval) = approval_mut(state, id) else { return };
     if let ActorName::Node(edge) = &envelope.actor
         && let Some(seat) = approval.waiters.find(edge, key)
     {
         let seat = seat.clone();
-        approval.waiters.mark_used(edge, &seat.session.idempotency_key, *reports_finish);
+        approval.waiters.mark_used(edge, &seat.session.idempotency_key);
 
         let starts_script = approval.request.script().is_some() && approval.script_run.is_none();
         if starts_script {
@@ -204,8 +203,7 @@ fn mark_used_if_done(approval: &mut Approval) {
 /// Evicts the oldest ended approvals. The choice depends only on the log (C1).
 ///
 /// An approval with a running statement is never evicted, so that it can always be revoked (C4).
-/// Older edges do not report when a statement finishes. Used approvals therefore have their own
-/// quota, which unused requests cannot exhaust.
+/// Used approvals have their own quota, so that unused requests cannot displace their results.
 fn evict_ended_approvals(state: &mut ControlState, at: Timestamp) {
     evict_oldest_over_limit(state, at, |status| status == ApprovalStatus::Used);
     evict_oldest_over_limit(state, at, |status| {

@@ -45,17 +45,15 @@ pub(crate) fn find_joinable_request<'s>(
 }
 
 /// Returns true if `request` matches everything that `known` shows to approvers. The epoch may
-/// differ (E5), because the digests cover the basis of the decision. So may the details
-/// that the log omits at an older level.
+/// differ (E5), because the digests cover the basis of the decision. So may the estimate of the
+/// table's size.
 pub(crate) fn is_same_request(
     known: &ApprovalRequest,
     who: &WaitingSession,
     request: &ApprovalRequest,
 ) -> bool {
     let ApprovalRequest { epoch, table_rows, .. } = *request;
-    let objects = if known.objects.is_empty() { &request.objects } else { &known.objects }.clone();
-    let impact = known.impact.as_ref().or(request.impact.as_ref()).cloned();
-    ApprovalRequest { epoch, table_rows, objects, impact, ..who.to_request(known) } == *request
+    ApprovalRequest { epoch, table_rows, ..who.to_request(known) } == *request
 }
 
 /// Returns the number of waiting sessions that an approving vote covers. The voter may omit the

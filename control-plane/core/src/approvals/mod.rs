@@ -71,9 +71,6 @@ pub enum ApprovalCommand {
         id: ApprovalId,
         key: String,
         binding_digest: BindingDigest,
-        /// True if the edge will report when the statement finishes.
-        #[serde(rename = "end_is_told")]
-        reports_finish: bool,
     },
     /// Reports that a session's approved statement has finished. If `id` is `None`, the edge has
     /// restarted and all its approved statements have ended.

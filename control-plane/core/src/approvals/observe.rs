@@ -78,7 +78,7 @@ pub(super) fn decide_request(
 
     let granted = Event::ApprovalGranted { id: id.clone(), usable_until: at.plus(duration) };
     let at_once =
-        if state.needs_two_administrators(at) { None } else { grant_event(id, &request, at) };
+        if state.needs_two_administrators() { None } else { grant_event(id, &request, at) };
     let excluded_voters = vec![administrator.clone()];
     let expires_at = at.plus(request.expires);
     let requested =

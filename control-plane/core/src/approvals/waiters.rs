@@ -65,10 +65,8 @@ impl WaitingSession {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Waiter {
     /// The session.
-    #[serde(rename = "who")]
     pub session: WaitingSession,
     /// The time of the session's request.
-    #[serde(rename = "asked_at")]
     pub requested_at: Timestamp,
     /// The status of the session's grant.
     pub status: ApprovalStatus,
@@ -205,13 +203,12 @@ impl WaiterList {
         }
     }
 
-    /// Marks a session's grant as used. If `runs` is true, the statement counts as running until
-    /// the edge reports its end.
-    pub(crate) fn mark_used(&mut self, edge: &EdgeId, key: &str, runs: bool) {
+    /// Marks a session's grant as used. The statement counts as running until the edge reports its end.
+    pub(crate) fn mark_used(&mut self, edge: &EdgeId, key: &str) {
         if let Some(seat) = self.get_mut(edge, key) {
             seat.status = ApprovalStatus::Used;
             seat.ended_reason.clear();
-            seat.runs = runs;
+            seat.runs = true;
         }
     }
 

@@ -45,9 +45,7 @@ pub enum DatabaseCommand {
         tag: Option<Tag>,
         reason: String,
         /// True if the column and the tag need not exist yet.
-        #[serde(rename = "ahead")]
         allow_unknown: bool,
-        #[serde(default)]
         allow_unknown_tag: bool,
     },
     /// Removes an override, so that the detected classification applies again.

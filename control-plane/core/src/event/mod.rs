@@ -10,11 +10,11 @@ mod properties;
 
 pub use actor::{ActorName, NodeKind};
 pub use hash::EventHash;
+pub(crate) use levels::FIRST_FORMAT_LEVEL;
 pub use levels::LATEST_FORMAT_LEVEL;
-pub(crate) use levels::{CONSOLE_LEVEL, IMPACT_LEVEL, MIGRATION_LEVEL, OPEN_GROUPS_LEVEL};
 pub(crate) use properties::{
-    approval_events, deployment_events, monitoring_events, notification_events, review_events,
-    slack_events,
+    approval_events, deployment_events, federation_events, monitoring_events, notification_events,
+    review_events, slack_events,
 };
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +23,6 @@ use serde::{Deserialize, Serialize};
 use writ_model::config::{ColumnClassification, Database, Environment, PolicyFile, TokenKey};
 use writ_model::detection::Finding;
 use writ_model::disclosure::DisclosureSettings;
-use writ_model::login::LoginOptions;
 use writ_model::{
     ApprovalId, AuthenticationFacts, BindingDigest, ChannelName, ColumnRef, DatabaseKey,
     DatabaseName, EdgeId, EnvironmentName, Epoch, EventSeq, GroupName, Principal, PrincipalId,
@@ -77,10 +76,8 @@ pub enum Event {
         number: u32,
         salt: Salt,
         keys: SealedKeys,
-        /// The environments in which the password is valid. `None`, in logs from before passwords
-        /// had environments, means all.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        environments: Option<BTreeSet<EnvironmentName>>,
+        /// The environments in which the password is valid.
+        environments: BTreeSet<EnvironmentName>,
     },
     PasswordRemoved {
         id: PrincipalId,
@@ -91,12 +88,6 @@ pub enum Event {
     },
     EnvironmentSet {
         environment: Environment,
-    },
-    /// An administrator proposed new login methods. Only earlier versions write this.
-    LoginsProposed {
-        environment: EnvironmentName,
-        logins: LoginOptions,
-        expires_at: Timestamp,
     },
     DatabaseSet {
         database: Database,
@@ -112,7 +103,7 @@ pub enum Event {
         columns: Vec<ColumnClassification>,
         /// True if `columns` continues the previous event's list. A large database needs several
         /// events.
-        #[serde(rename = "continued", default, skip_serializing_if = "std::ops::Not::not")]
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         is_continuation: bool,
     },
     ClassificationOverridden {
@@ -159,17 +150,12 @@ pub enum Event {
         environment: Option<EnvironmentName>,
         host_names: Vec<String>,
         certificate_expires_at: Timestamp,
-        /// The SHA-256 of the public key that the name is bound to. `None` in logs from before
-        /// names were bound to keys.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        key: Option<EventHash>,
+        /// The SHA-256 of the public key that the name is bound to.
+        key: EventHash,
     },
     NodeRenewed {
         name: EdgeId,
         certificate_expires_at: Timestamp,
-        /// The new key, if it changed.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        key: Option<EventHash>,
     },
     NodeRemoved {
         name: EdgeId,
@@ -178,12 +164,9 @@ pub enum Event {
     /// The next epoch must be higher than `node_epoch`, or the node would ignore all updates until the
     /// log caught up (E5).
     EpochPassed {
-        #[serde(rename = "held")]
         node_epoch: Epoch,
-        /// The last event that the node's configuration reflects, or 0 if unknown. `None` in logs
-        /// from before this was recorded.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        event: Option<EventSeq>,
+        /// The last event that the node's configuration reflects, or 0 if unknown.
+        event: EventSeq,
     },
     /// The log was restored from an older backup, and later events are lost.
     LogRestored {},
@@ -226,7 +209,6 @@ pub enum Event {
         id: ApprovalId,
         edge: EdgeId,
         request: Box<ApprovalRequest>,
-        #[serde(rename = "involved")]
         excluded_voters: Vec<PrincipalId>,
         expires_at: Timestamp,
     },
@@ -247,7 +229,6 @@ pub enum Event {
     ApprovalMoved {
         id: ApprovalId,
         to: ApprovalId,
-        #[serde(rename = "first_seat")]
         first_waiter: u32,
     },
     ApprovalVoted {
@@ -313,13 +294,8 @@ pub enum Event {
     ApprovalUsed {
         id: ApprovalId,
         binding_digest: BindingDigest,
-        /// The idempotency key of the session that used its grant. Empty means the request's only
-        /// session.
-        #[serde(default, skip_serializing_if = "String::is_empty")]
+        /// The idempotency key of the session that used its grant. Empty for a deployment.
         key: String,
-        /// True if the edge will report when the statement finishes. Older edges do not.
-        #[serde(rename = "end_is_told", default, skip_serializing_if = "std::ops::Not::not")]
-        reports_finish: bool,
     },
     /// The acting edge reported that a session's approved statement has finished.
     ApprovalFinished {
@@ -350,17 +326,11 @@ pub enum Event {
         database: DatabaseName,
         reason: String,
     },
-    /// A user was invited. Only the invitation's SHA-256 is kept. `confirmed` is false if an
-    /// earlier version issued it without the second administrator.
+    /// A user was invited. Only the invitation's SHA-256 is kept.
     InvitationIssued {
         hash: EventHash,
         principal: PrincipalId,
         expires_at: Timestamp,
-        confirmed: bool,
-    },
-    /// Only earlier versions write this.
-    InvitationConfirmed {
-        hash: EventHash,
     },
     /// The invitation can no longer be used.
     InvitationWithdrawn {
@@ -371,10 +341,8 @@ pub enum Event {
         hash: EventHash,
         key: TokenKey,
         expires_at: Timestamp,
-        /// True if the invitation counted as confirmed when it was used. `None`, in older logs,
-        /// means that the value at issue applies.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        confirmed: Option<bool>,
+        /// False if another administrator issued the invitation alone, and the two-administrator rule is now on.
+        confirmed: bool,
     },
     /// A token was issued for a service or an agent at another principal's request.
     TokenIssued {
@@ -385,15 +353,9 @@ pub enum Event {
         id: String,
         expires_at: Timestamp,
     },
-    /// An administrator proposed a trust. Only earlier versions write this.
-    TrustProposed {
-        trust: Box<Trust>,
-        expires_at: Timestamp,
-    },
-    /// A trust took effect. `proposal` is the event that proposed it in an earlier version.
+    /// A trust took effect.
     TrustAdded {
         trust: Box<Trust>,
-        proposal: Option<EventSeq>,
     },
     TrustRemoved {
         removal: TrustRemoval,
@@ -557,7 +519,6 @@ pub enum Event {
     LevelRaised {
         level: u32,
         /// The version that wrote this event.
-        #[serde(rename = "needs")]
         required_version: String,
     },
 }

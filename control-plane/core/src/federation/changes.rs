@@ -139,7 +139,7 @@ fn add_trust_events(
     state: &ControlState,
     at: Timestamp,
 ) -> Result<Vec<Event>, Refusal> {
-    let mut events = vec![Event::TrustAdded { trust: Box::new(trust.clone()), proposal: None }];
+    let mut events = vec![Event::TrustAdded { trust: Box::new(trust.clone()) }];
     match trust {
         Trust::Provider { .. } | Trust::ScimToken { .. } => {}
         Trust::Mapping { provider, mapping } => {
@@ -201,7 +201,6 @@ pub(super) fn remove_trust(
             let rule = rule.ok_or_else(|| not_found("workload rule", name))?;
             events.push(Event::TokensEnded { id: rule.service.clone() });
         }
-        TrustRemoval::Proposal { event } => return Err(not_found("pending change", event)),
     }
 
     Ok(events)

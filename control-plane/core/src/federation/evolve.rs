@@ -2,18 +2,18 @@
 
 use std::collections::BTreeSet;
 
-use writ_model::{PrincipalId, ProviderName, Timestamp};
+use writ_model::{PrincipalId, ProviderName};
 
 use super::trust::{Trust, TrustRemoval};
 use super::{ExternalAccount, Federation, IdentityProvider, account_key};
 use crate::envelope::EventEnvelope;
 use crate::event::{Event, EventHash};
-use crate::identity::{administrators, invitation};
+use crate::identity::invitation;
 use crate::scim::ScimDirectory;
 use crate::state::ControlState;
 
 /// Applies a `TrustAdded` event.
-pub(crate) fn apply_trust_added(state: &mut ControlState, at: Timestamp, trust: &Trust) {
+pub(crate) fn apply_trust_added(state: &mut ControlState, trust: &Trust) {
     let federation = &mut state.credentials.federation;
     match trust.clone() {
         Trust::Provider { name, settings } => match federation.providers.get_mut(&name) {
@@ -43,7 +43,6 @@ pub(crate) fn apply_trust_added(state: &mut ControlState, at: Timestamp, trust: 
             let account = ExternalAccount { issuer, subject, granted: granted.unwrap_or_default() };
 
             federation.linked.insert(user.clone(), ());
-            administrators::record_admin_status(state, at, &user, false);
             // C6: a login key would keep working after the provider has disabled the account.
             invitation::remove_login_credentials(state, &user);
             store_account(state, &user, &account);
@@ -63,7 +62,6 @@ pub(crate) fn apply_trust_removed(state: &mut ControlState, removal: &TrustRemov
         }
         TrustRemoval::ScimToken { provider } => set_scim_token(federation, provider, None),
         TrustRemoval::Workload { name } => _ = federation.workloads.remove(name),
-        TrustRemoval::Proposal { .. } => {}
     }
 }
 
@@ -87,8 +85,8 @@ pub(crate) fn apply_first_admin_named(
 /// Applies an `ExternalAccountSet` event.
 pub(crate) fn apply_account_set(state: &mut ControlState, envelope: &EventEnvelope) {
     let Event::ExternalAccountSet { id, account } = &envelope.event else { return };
-    let is_unapproved = envelope.actor == crate::ActorName::System
-        && state.user_history.rule.as_ref().is_some_and(|it| it.enabled);
+    let is_unapproved =
+        envelope.actor == crate::ActorName::System && state.needs_two_administrators();
     let old = state.credentials.federation.accounts.get(id);
     let gained =
         account.granted.iter().filter(|it| old.is_none_or(|old| !old.granted.contains(it)));

@@ -12,7 +12,7 @@ use super::claims::Claims;
 use super::memberships::{groups_after_mapping, mappings_allowed_by_scim};
 use super::trust::WorkloadRule;
 use super::{ExternalAccount, Federation, IdentityProvider};
-use crate::event::{Event, OPEN_GROUPS_LEVEL};
+use crate::event::Event;
 use crate::identity::holders::local_part;
 use crate::identity::principals;
 use crate::refusal::Refusal;
@@ -52,13 +52,13 @@ pub(super) fn log_in_user(
         None => choose_id_for_new_account(state, name, provider, claims)?,
     };
 
-    let mut granted = mappings_allowed_by_scim(state, at, &id, provider.provisioned_mappings(&id));
+    let mut granted = mappings_allowed_by_scim(state, &id, provider.provisioned_mappings(&id));
     // A guarded membership that only claims have confirmed ends when they no longer do.
     let unapproved = state.credentials.federation.unapproved.get(&id);
     granted.retain(|it| {
         state.are_all_groups_unguarded([&it.group])
             || unapproved.is_none_or(|all| !all.contains(it))
-            || !state.needs_two_administrators(at)
+            || !state.needs_two_administrators()
     });
     match provider.matching_group_mappings(claims) {
         // Provisioned groups make the claim optional.
@@ -79,7 +79,7 @@ pub(super) fn log_in_user(
     let known = state.credentials.federation.accounts.get(&id);
     let account = ExternalAccount { issuer: issuer.clone(), subject: subject.to_owned(), granted };
     if known.is_some() {
-        events.extend(check_name_matches_provider(name, provider, state, at, &id, claims)?);
+        events.extend(check_name_matches_provider(name, provider, state, &id, claims)?);
     }
     if known != Some(&account) {
         events.push(Event::ExternalAccountSet { id: id.clone(), account });
@@ -102,7 +102,6 @@ fn check_name_matches_provider(
     name: &ProviderName,
     provider: &IdentityProvider,
     state: &ControlState,
-    at: Timestamp,
     id: &PrincipalId,
     claims: &Claims,
 ) -> Result<Option<Event>, Refusal> {
@@ -122,7 +121,7 @@ fn check_name_matches_provider(
     let mut suspects = holders.scim_token_holders().chain(administrators).map(local_part);
     let mut hides = |own| suspects.any(|it| it == own && it != local_part(id));
     if !is_linked
-        && state.needs_two_administrators(at)
+        && state.needs_two_administrators()
         && (!state.are_all_groups_unguarded(&state.groups_of(id))
             || own.as_ref().is_none_or(|it| hides(local_part(it))))
     {
@@ -132,11 +131,6 @@ fn check_name_matches_provider(
         )));
     }
 
-    // C8: a login must not fail during a rolling upgrade.
-    let can_record = state.log.level >= OPEN_GROUPS_LEVEL || state.log.nodes.is_untouched();
-    if !can_record {
-        return Ok(None);
-    }
     Ok(own.map(|name| Event::LoginNameDiffered { id: id.clone(), name }))
 }
 

@@ -36,7 +36,6 @@ pub(super) fn groups_after_mapping(
 /// C7: an administrator has seen the SCIM token. It can keep a user in a guarded group, but cannot add one.
 pub(crate) fn mappings_allowed_by_scim(
     state: &ControlState,
-    at: Timestamp,
     id: &PrincipalId,
     mut mappings: BTreeSet<GroupMapping>,
 ) -> BTreeSet<GroupMapping> {
@@ -48,7 +47,7 @@ pub(crate) fn mappings_allowed_by_scim(
     mappings.retain(|it| {
         state.are_all_groups_unguarded([&it.group])
             || is_held(it)
-            || !state.needs_two_administrators(at)
+            || !state.needs_two_administrators()
     });
     mappings
 }

@@ -97,12 +97,6 @@ fn account_key(issuer: &str, subject: &str) -> String {
 }
 
 impl Federation {
-    /// Returns true if federation was never used.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        *self == Self::default()
-    }
-
     /// Returns the user who has this account.
     #[must_use]
     pub fn user_for_account(&self, issuer: &str, subject: &str) -> Option<&PrincipalId> {

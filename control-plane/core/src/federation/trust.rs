@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use writ_model::{EventSeq, GroupName, PrincipalId, ProviderName, WorkloadName};
+use writ_model::{GroupName, PrincipalId, ProviderName, WorkloadName};
 
 use super::claims::ClaimConditions;
 use crate::databases::login_methods::{CLIENT_CA_BYTES_MAX, ISSUER_BYTES_MAX};
@@ -40,7 +40,7 @@ pub enum Trust {
     ScimToken { provider: ProviderName, hash: EventHash },
 }
 
-/// Names the trust to remove. Only earlier versions had proposals.
+/// Names the trust to remove.
 #[allow(missing_docs)] // the fields carry the model's own names
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case", deny_unknown_fields)]
@@ -49,7 +49,6 @@ pub enum TrustRemoval {
     Mapping { provider: ProviderName, mapping: GroupMapping },
     Workload { name: WorkloadName },
     ScimToken { provider: ProviderName },
-    Proposal { event: EventSeq },
 }
 
 /// An issuer of JWTs that publishes an OpenID Connect discovery document.

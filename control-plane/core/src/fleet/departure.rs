@@ -69,10 +69,10 @@ pub(crate) fn record_departure(
     if let Some(key) = comes {
         state.departed_nodes.retain(|_, gone| gone.name != *name || gone.key != key);
     }
-    // A node enrolled before names were bound to keys cannot be distinguished from its successor.
     let Some(node) = state.nodes.get(name) else { return };
-    let (Some(key), environment) = (node.key, node.environment.clone()) else { return };
+    let key = node.key;
     if comes != Some(key) {
+        let environment = node.environment.clone();
         let gone = DepartedNode { name: name.clone(), key, replaced: comes.is_some(), environment };
         state.departed_nodes.insert(event, gone);
     }

@@ -17,12 +17,10 @@ use crate::state::ControlState;
 pub const JOIN_TOKEN_LIFETIME_MAX: DurationMs = DurationMs::from_seconds(7 * 24 * 60 * 60);
 
 impl FleetNode {
-    /// Returns true if the node's name is bound to the key with this SHA-256. A node enrolled
-    /// before names were bound to keys matches any holder of its certificate, until it renews the
-    /// certificate.
+    /// Returns true if the node's name is bound to the key with this SHA-256.
     #[must_use]
     pub fn is_bound_to_key(&self, key: &EventHash) -> bool {
-        self.key.is_none_or(|own| own == *key)
+        self.key == *key
     }
 }
 
@@ -38,7 +36,7 @@ impl ControlState {
         if token.expires_at <= at {
             return Err(Refusal::JoinToken("has expired"));
         }
-        if !token.issued_by.as_ref().is_none_or(|by| self.is_system_or_current_admin(by)) {
+        if !self.is_system_or_current_admin(&token.issued_by) {
             return Err(Refusal::JoinToken(
                 "was issued by someone who is no longer an administrator",
             ));
@@ -151,7 +149,7 @@ pub(crate) fn enroll(
             environment: environment.cloned(),
             host_names,
             certificate_expires_at,
-            key: Some(key),
+            key,
         },
     ])
 }
@@ -169,8 +167,7 @@ pub(crate) fn renew_node_certificate(
             "{name} is enrolled with another key; changing its key requires a join token: `writ join-token … --replace {name}`"
         )));
     }
-    let key = node.key.is_none().then_some(key);
-    Ok(vec![Event::NodeRenewed { name: name.clone(), certificate_expires_at, key }])
+    Ok(vec![Event::NodeRenewed { name: name.clone(), certificate_expires_at }])
 }
 
 /// Checks that a new node may use `name`. It must not resemble an existing node's name, or contain
@@ -216,7 +213,7 @@ fn check_name_ownership(
             "{name} is enrolled in another environment or as another kind of node; remove it with `writ edges remove {name}` first"
         )));
     }
-    if known.key != Some(*key) && token.replaces.is_none() {
+    if !known.is_bound_to_key(key) && token.replaces.is_none() {
         return Err(Refusal::Conflict(format!(
             "{name} is enrolled with another key; choose another name or, if this machine replaces it, get a join token with `writ join-token … --replace {name}`"
         )));

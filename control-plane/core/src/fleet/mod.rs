@@ -38,9 +38,8 @@ pub struct JoinToken {
     /// node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<EdgeId>,
-    /// The issuer. `None` for tokens from before this was recorded.
-    #[serde(rename = "by", default, skip_serializing_if = "Option::is_none")]
-    pub issued_by: Option<ActorName>,
+    /// The issuer.
+    pub issued_by: ActorName,
 }
 
 /// An enrolled edge or lake.
@@ -54,12 +53,9 @@ pub struct FleetNode {
     pub host_names: Vec<String>,
     /// The expiry time of its newest certificate.
     pub certificate_expires_at: Timestamp,
-    /// The SHA-256 of the public key that the name is bound to. `None` if the node enrolled before
-    /// names were bound to keys.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub key: Option<EventHash>,
+    /// The SHA-256 of the public key that the name is bound to.
+    pub key: EventHash,
     /// True if the lake's records under this name differ from the node's own.
-    #[serde(default)]
     pub diverged: bool,
     /// Set while the edge is drained and accepts no new sessions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -70,7 +66,6 @@ pub struct FleetNode {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeDrain {
     /// The actor that started the drain.
-    #[serde(rename = "by")]
     pub started_by: ActorName,
     /// The time at which the remaining sessions are terminated.
     pub deadline: Timestamp,
@@ -120,9 +115,7 @@ pub enum FleetCommand {
     /// may lack. `node_config` is the full signed configuration.
     #[serde(skip)]
     PassEpoch {
-        #[serde(rename = "held")]
         node_version: HeldConfigVersion,
-        #[serde(rename = "known")]
         node_config: Option<Box<EdgeConfig>>,
     },
     /// Records that the log was restored from a backup, and that later events are lost. Only the
@@ -133,7 +126,6 @@ pub enum FleetCommand {
     #[serde(skip)]
     NoteNodeAhead {
         node: EdgeId,
-        #[serde(rename = "held")]
         node_version: HeldConfigVersion,
         is_declared: bool,
     },
@@ -261,7 +253,7 @@ fn advance_epoch_past(
     // Only a report with policies may supersede the reports of other edges.
     let has_policies = known.is_some_and(|known| known.environment.is_some());
     let event = if has_policies { held.event } else { None };
-    let event = Some(event.unwrap_or_default());
+    let event = event.unwrap_or_default();
 
     let mut events = vec![Event::EpochPassed { node_epoch: held.epoch, event }];
     events
@@ -307,7 +299,7 @@ pub(crate) fn apply_join_token_issued(state: &mut ControlState, envelope: &Event
         environment: environment.clone(),
         expires_at: *expires_at,
         replaces: replaces.clone(),
-        issued_by: Some(envelope.actor.clone()),
+        issued_by: envelope.actor.clone(),
     };
     state.join_tokens.insert(*hash, token);
 }
@@ -318,7 +310,7 @@ pub(crate) fn apply_enrolled(state: &mut ControlState, envelope: &EventEnvelope)
     else {
         return;
     };
-    departure::record_departure(state, envelope.seq, name, *key);
+    departure::record_departure(state, envelope.seq, name, Some(*key));
     let node = FleetNode {
         kind: *kind,
         environment: environment.clone(),
@@ -333,14 +325,9 @@ pub(crate) fn apply_enrolled(state: &mut ControlState, envelope: &EventEnvelope)
 }
 
 pub(crate) fn apply_renewed(state: &mut ControlState, envelope: &EventEnvelope) {
-    let Event::NodeRenewed { name, certificate_expires_at, key } = &envelope.event else { return };
-    // Builds up to 0.1 let a renewal bring another key.
-    if key.is_some() {
-        departure::record_departure(state, envelope.seq, name, *key);
-    }
+    let Event::NodeRenewed { name, certificate_expires_at } = &envelope.event else { return };
     if let Some(node) = state.nodes.get_mut(name) {
         node.certificate_expires_at = *certificate_expires_at;
-        node.key = key.or(node.key);
     }
 }
 

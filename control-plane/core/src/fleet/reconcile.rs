@@ -72,7 +72,7 @@ pub(super) fn revocation_events(
     events.extend(ended.map(|id| Event::TokenRevoked { id: id.clone(), expires_at }));
 
     let is_out = |(name, key): &&(EdgeId, [u8; 32])| {
-        state.nodes.get(name).is_some_and(|node| node.key == Some(EventHash(*key)))
+        state.nodes.get(name).is_some_and(|node| node.is_bound_to_key(&EventHash(*key)))
     };
     let out = known.departed_nodes.iter().filter(is_out);
     events.extend(out.map(|(name, _)| Event::NodeRemoved { name: name.clone() }));

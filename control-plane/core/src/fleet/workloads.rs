@@ -59,7 +59,6 @@ pub struct WorkloadHistory {
     /// The issue time of the JWT that was exchanged for that join token.
     issued_at: i64,
     /// The issue time of the JWT of the latest enrollment.
-    #[serde(rename = "used_up_to")]
     last_issued_at: Option<i64>,
     /// The ID that the workload last received as a control plane node.
     member: Option<u64>,

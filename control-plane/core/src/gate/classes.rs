@@ -139,9 +139,6 @@ pub(super) fn needs_second_admin(state: &ControlState, event: &Event) -> bool {
         | Event::JoinTokenIssued { .. }
         | Event::ControlNodeInvited { .. }
         | Event::InvitationIssued { .. }
-        | Event::InvitationConfirmed { .. }
-        | Event::LoginsProposed { .. }
-        | Event::TrustProposed { .. }
         | Event::TrustAdded { .. }
         | Event::EdgeResumed { .. }
         | Event::DetectionRulesSet { .. }
@@ -215,9 +212,7 @@ fn withdraws_guarded_group(state: &ControlState, removal: &TrustRemoval) -> bool
                 state.are_all_groups_unguarded(it.mappings.iter().map(|it| &it.group))
             })
         }
-        TrustRemoval::Workload { .. }
-        | TrustRemoval::ScimToken { .. }
-        | TrustRemoval::Proposal { .. } => false,
+        TrustRemoval::Workload { .. } | TrustRemoval::ScimToken { .. } => false,
     }
 }
 

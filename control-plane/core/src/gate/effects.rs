@@ -179,8 +179,8 @@ pub(super) fn event_effect(state: &ControlState, at: Timestamp, event: &Event) -
             Effect { action: format!("remove the database {name} with {tags}"), ..effect }
         }
         Event::EnvironmentSet { environment } => effect_of_setting_environment(state, environment),
-        Event::TrustAdded { trust, .. } => effect_of_adding_trust(state, trust),
-        Event::TrustRemoved { removal } => effect_of_removing_trust(state, removal)?,
+        Event::TrustAdded { trust } => effect_of_adding_trust(state, trust),
+        Event::TrustRemoved { removal } => effect_of_removing_trust(state, removal),
         Event::ChannelSet { channel: new } => channel(&new.name, Some(new)),
         Event::ChannelRemoved { name } => channel(name, None),
         Event::NodeRemoved { name } => Effect::from_description(
@@ -254,7 +254,7 @@ fn describe_new_secret(state: &ControlState, at: Timestamp, event: &Event) -> Op
             valid(token.expires_at)
         ),
         Event::PasswordSet { id, environments, .. } => {
-            let places: Vec<&str> = environments.iter().flatten().map(|it| it.as_str()).collect();
+            let places: Vec<&str> = environments.iter().map(|it| it.as_str()).collect();
             format!(
                 "set a password for {} in {}",
                 describe_principal(state, id),
@@ -466,9 +466,9 @@ fn effect_of_adding_trust(state: &ControlState, trust: &Trust) -> Effect {
     }
 }
 
-fn effect_of_removing_trust(state: &ControlState, removal: &TrustRemoval) -> Option<Effect> {
+fn effect_of_removing_trust(state: &ControlState, removal: &TrustRemoval) -> Effect {
     let federation = &state.credentials.federation;
-    Some(match removal {
+    match removal {
         TrustRemoval::Provider { name } => {
             let old = federation
                 .providers
@@ -489,6 +489,5 @@ fn effect_of_removing_trust(state: &ControlState, removal: &TrustRemoval) -> Opt
         TrustRemoval::ScimToken { provider } => {
             Effect::from_description(format!("revoke the SCIM token of {provider}"), ())
         }
-        TrustRemoval::Proposal { .. } => return None,
-    })
+    }
 }

@@ -125,9 +125,7 @@ fn is_cluster_command_exempt(command: &ClusterCommand, event: &Event) -> bool {
         ClusterCommand::InviteNode { .. } => matches!(event, Event::ControlNodeInvited { .. }),
 
         // These cause no guarded event while the rule is on.
-        ClusterCommand::JoinNode { .. }
-        | ClusterCommand::StoreAdministratorRule
-        | ClusterCommand::Keys(KeyCommand::Retire) => false,
+        ClusterCommand::JoinNode { .. } | ClusterCommand::Keys(KeyCommand::Retire) => false,
 
         // Only principals send these.
         ClusterCommand::RemoveNode { .. }

@@ -7,7 +7,7 @@ pub mod effects;
 mod exemptions;
 pub mod options;
 
-use writ_model::{BindingDigest, PrincipalId, Timestamp};
+use writ_model::{BindingDigest, PrincipalId};
 
 use self::classes::{is_reviewed_reduction, needs_second_admin};
 use self::effects::ChangedValue;
@@ -37,10 +37,10 @@ pub struct UnapprovedChange {
 
 /// Returns true if a principal needs a second administrator for `events`.
 #[must_use]
-pub fn needs_approval(state: &ControlState, at: Timestamp, events: &[Event]) -> bool {
+pub fn needs_approval(state: &ControlState, events: &[Event]) -> bool {
     let is_guarded =
         |it| needs_second_admin(state, it) && !is_reviewed_reduction(state, events, it);
-    events.iter().any(is_guarded) && state.needs_two_administrators(at)
+    events.iter().any(is_guarded) && state.needs_two_administrators()
 }
 
 /// Returns `events`, with the use of their approval if they need one. Fails if they have none.
@@ -50,7 +50,7 @@ pub(crate) fn enforce_approval(
     events: Vec<Event>,
 ) -> Result<Vec<Event>, Refusal> {
     let Submission { actor, at, command } = submission;
-    if !needs_approval(state, *at, &events) {
+    if !needs_approval(state, &events) {
         return Ok(events);
     }
 
@@ -106,7 +106,7 @@ pub(crate) fn describe_change(
             Event::ChannelSet { channel } => {
                 proposal.sealed_settings.push(channel.sealed_target.clone())
             }
-            Event::TrustAdded { trust, .. } => match &**trust {
+            Event::TrustAdded { trust } => match &**trust {
                 Trust::ScimToken { .. } => proposal.issues_secret = true,
                 Trust::Provider { settings, .. } => {
                     proposal.sealed_settings.extend(settings.sealed_client_secret.clone())
@@ -120,8 +120,7 @@ pub(crate) fn describe_change(
     let bound = serde_json::json!([submission.actor, step_up, effects]).to_string();
     let values = effects::all_changed_values(&effects);
     let actions = effects.into_iter().map(|it| it.action).collect();
-    let change =
-        ConfigChange { actions, policies, proposal: Some(proposal), ..ConfigChange::default() };
+    let change = ConfigChange { actions, policies, proposal, ..ConfigChange::default() };
     let digest = BindingDigest(EventHash::digest(bound.as_bytes()).0);
     let excluded_voters = members_who_may_not_approve(state, &submission.actor, events);
     Ok(UnapprovedChange { change, values, step_up, excluded_voters, digest })

@@ -1,7 +1,7 @@
 //! The two-administrator rule as a stored setting (C7).
 //!
 //! It turns on when a second person has logged in as an administrator. Nothing that happens to an administrator turns it
-//! off. A log from an earlier version has no setting yet. The upgrade stores the state that the rule had.
+//! off.
 
 use serde::{Deserialize, Serialize};
 use writ_model::{PrincipalId, PrincipalKind, Timestamp};
@@ -9,7 +9,7 @@ use writ_model::{PrincipalId, PrincipalKind, Timestamp};
 use super::administrators::require_human_admin;
 use crate::GROUP_ADMINS;
 use crate::command::Submission;
-use crate::decide::{CommandContext, chain_events};
+use crate::decide::chain_events;
 use crate::event::{ActorName, Event};
 use crate::gate::options::RuleOptions;
 use crate::persistent_map::PersistentMap;
@@ -23,8 +23,6 @@ pub const BOOTSTRAP_USER: &str = "admin";
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RuleChangeCause {
-    /// The setting was first stored, with the state that the cluster had.
-    Initial,
     /// A second person became an administrator who has logged in.
     SecondAdministrator,
     /// An administrator's command.
@@ -34,31 +32,26 @@ pub enum RuleChangeCause {
 }
 
 /// The stored setting.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AdministratorRule {
     /// True if guarded changes need two administrators.
     pub enabled: bool,
     /// The users who have logged in through an identity provider. SCIM alone does not add a user here.
     signed_in: PersistentMap<PrincipalId, ()>,
-    /// True if an earlier version counted the bootstrap account as the second administrator, and no person has replaced it.
-    relies_on_bootstrap: bool,
 }
 
 impl ControlState {
     /// Returns true if the two-administrator rule is on.
     #[must_use]
-    pub fn needs_two_administrators(&self, at: Timestamp) -> bool {
-        self.user_history
-            .rule
-            .as_ref()
-            .map_or_else(|| self.infer_legacy_two_admin_rule(at), |it| it.enabled)
+    pub fn needs_two_administrators(&self) -> bool {
+        self.user_history.rule.enabled
     }
 
     /// Returns true if `id` stands for one person. Any administrator may hold the bootstrap account.
     #[must_use]
     pub fn is_individual_human(&self, id: &PrincipalId) -> bool {
         id.kind() == PrincipalKind::User
-            && (id.name() != BOOTSTRAP_USER || !self.has_two_human_admins())
+            && (id.name() != BOOTSTRAP_USER || !self.needs_two_administrators())
     }
 
     /// Iterates over the people in `admins` who can log in. This only informs users; the rule does not depend on it.
@@ -72,14 +65,9 @@ impl ControlState {
         })
     }
 
-    fn has_two_human_admins(&self) -> bool {
-        self.user_history.rule.as_ref().is_some_and(|it| it.enabled && !it.relies_on_bootstrap)
-    }
-
-    /// Returns true if `id` has logged in through an identity provider. An earlier version's log does not tell.
+    /// Returns true if `id` has logged in through an identity provider.
     pub(crate) fn has_logged_in_with_sso(&self, id: &PrincipalId) -> bool {
-        let has_account = || self.credentials.federation.accounts.contains_key(id);
-        self.user_history.rule.as_ref().map_or_else(has_account, |it| it.signed_in.contains_key(id))
+        self.user_history.rule.signed_in.contains_key(id)
     }
 }
 
@@ -97,24 +85,15 @@ fn is_one_of_two_admins(state: &ControlState, id: &PrincipalId) -> bool {
         })
 }
 
-/// Returns the event that stores the setting for the first time, unless it is stored.
-pub(crate) fn initial_setting_event(state: &ControlState, at: Timestamp) -> Option<Event> {
-    let event = || Event::TwoAdministratorRuleSet {
-        enabled: state.needs_two_administrators(at),
-        cause: RuleChangeCause::Initial,
-    };
-    state.user_history.rule.is_none().then(event)
-}
-
 /// Decides a command that sets the rule. An administrator who turns it off then needs an approval.
 pub(crate) fn set_rule(
     state: &ControlState,
-    (actor, at): CommandContext<'_>,
+    actor: &ActorName,
     enabled: bool,
 ) -> Result<Vec<Event>, Refusal> {
     let person =
         (*actor != ActorName::System).then(|| require_human_admin(state, actor)).transpose()?;
-    if state.needs_two_administrators(at) == enabled {
+    if state.needs_two_administrators() == enabled {
         return Ok(Vec::new());
     }
     if enabled && !person.is_some_and(|id| is_one_of_two_admins(state, id)) {
@@ -134,7 +113,7 @@ pub(crate) fn auto_enable_event(
     submission: &Submission,
     events: &[Event],
 ) -> Option<Event> {
-    if state.user_history.rule.is_none() || state.has_two_human_admins() {
+    if state.needs_two_administrators() {
         return None;
     }
 
@@ -167,20 +146,12 @@ pub(crate) fn auto_enable_event(
 
 /// Applies a `TwoAdministratorRuleSet` event.
 pub(crate) fn apply_rule_set(state: &mut ControlState, enabled: bool) {
-    let is_inherited = enabled && state.user_history.rule.is_none();
-    let relies_on_bootstrap =
-        is_inherited && !state.principals.keys().any(|id| is_one_of_two_admins(state, id));
-    let accounts =
-        || state.credentials.federation.accounts.keys().map(|id| (id.clone(), ())).collect();
-    let signed_in = state.user_history.rule.take().map_or_else(accounts, |it| it.signed_in);
-    state.user_history.rule = Some(AdministratorRule { enabled, signed_in, relies_on_bootstrap });
+    state.user_history.rule.enabled = enabled;
 }
 
 /// Applies a `LoggedIn` event.
 pub(crate) fn apply_logged_in(state: &mut ControlState, id: &PrincipalId) {
-    if id.kind() == PrincipalKind::User
-        && let Some(rule) = state.user_history.rule.as_mut()
-    {
-        rule.signed_in.insert(id.clone(), ());
+    if id.kind() == PrincipalKind::User {
+        state.user_history.rule.signed_in.insert(id.clone(), ());
     }
 }

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use writ_model::{DurationMs, EventSeq, PrincipalId, PrincipalKind, Timestamp, WorkloadName};
+use writ_model::{DurationMs, PrincipalId, PrincipalKind, Timestamp, WorkloadName};
 
 use super::invitation::invitation_name;
 use crate::envelope::EventEnvelope;
@@ -34,7 +34,6 @@ struct Holding {
     credential: Credential,
     holder: PrincipalId,
     /// The time from which the credential no longer works, if that is known.
-    #[serde(rename = "ends")]
     expires_at: Option<Timestamp>,
 }
 
@@ -45,8 +44,6 @@ pub struct CredentialHolders {
     by_owner: PersistentMap<String, Vec<Holding>>,
     /// The provider's name for the account of each user who has another name in Writ.
     pub(crate) login_names: PersistentMap<PrincipalId, PrincipalId>,
-    /// The authors of the trusts that earlier versions logged under the name of their confirmer.
-    proposers: Vec<(EventSeq, ActorName)>,
 }
 
 impl CredentialHolders {
@@ -221,8 +218,7 @@ impl ControlState {
 /// Updates the record. Call this before the event changes the rest of the state.
 pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
     use Credential::{LoginKey, Password, ScimToken, Token, WorkloadRule};
-    let crate::CredentialRegistry { holders, invitations, keys, federation, .. } =
-        &mut state.credentials;
+    let crate::CredentialRegistry { holders, invitations, federation, .. } = &mut state.credentials;
     let by = &envelope.actor;
     let at = envelope.at;
 
@@ -233,25 +229,17 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         }
         Event::PasswordSet { id, number, .. } => holders.add(id, by, Password(*number), None),
         Event::PasswordRemoved { id, number } => holders.set_end_time(id, &Password(*number), at),
-        Event::InvitationUsed { hash, expires_at, confirmed, .. } => {
-            if let Some(it) = invitations.get(hash).filter(|it| !confirmed.unwrap_or(it.confirmed))
-            {
+        Event::InvitationUsed { hash, expires_at, confirmed: false, .. } => {
+            if let Some(it) = invitations.get(hash) {
                 holders.add(&it.principal, &it.issued_by, LoginKey(*hash), Some(*expires_at));
             }
-        }
-        Event::InvitationConfirmed { hash } => {
-            let users = keys.iter().filter(|(_, own)| own.iter().any(|it| it.invitation == *hash));
-            users.for_each(|(id, _)| holders.remove_where(id, |it| *it == LoginKey(*hash)));
         }
         // This ends the user's keys, sessions and requests.
         Event::PrincipalDisabled { id } => holders.remove_where(id, |it| matches!(it, LoginKey(_))),
         Event::LoginNameDiffered { id, name } => {
             holders.login_names.insert(id.clone(), name.clone())
         }
-        Event::TrustProposed { .. } => holders.proposers.push((envelope.seq, by.clone())),
-        Event::TrustAdded { trust, proposal } => {
-            let proposer = holders.proposers.iter().find(|(seq, _)| Some(*seq) == *proposal);
-            let by = &proposer.map_or(by, |(_, it)| it).clone();
+        Event::TrustAdded { trust } => {
             match &**trust {
                 Trust::Workload { name, rule } => {
                     if let Some(old) =

@@ -35,12 +35,9 @@ pub struct Invitation {
     /// The invited user.
     pub principal: PrincipalId,
     /// The issuer.
-    #[serde(rename = "by")]
     pub issued_by: ActorName,
     /// The expiry time.
     pub expires_at: Timestamp,
-    /// False if an earlier version issued it, and it still lacks that version's confirmation.
-    pub confirmed: bool,
     /// True if a second administrator approved it.
     pub approved: bool,
 }
@@ -67,13 +64,10 @@ pub struct CredentialRegistry {
     /// The people who have held others' credentials.
     pub holders: CredentialHolders,
     /// The tokens issued to services and agents.
-    #[serde(default)]
     pub tokens: TokenRegistry,
     /// Identity providers, workload rules and users' external accounts.
-    #[serde(default, skip_serializing_if = "Federation::is_empty")]
     pub federation: Federation,
     /// The enrollments of Kubernetes pods, by node name.
-    #[serde(default, skip_serializing_if = "PersistentMap::is_empty")]
     pub workloads: PersistentMap<writ_model::EdgeId, crate::fleet::workloads::WorkloadHistory>,
 }
 
@@ -125,7 +119,7 @@ pub(crate) fn invite(
         )));
     }
 
-    Ok(vec![Event::InvitationIssued { hash, principal: id.clone(), expires_at, confirmed: true }])
+    Ok(vec![Event::InvitationIssued { hash, principal: id.clone(), expires_at }])
 }
 
 /// Redeems an invitation and registers `key` as a login key. `actor` must be the invited user.
@@ -162,7 +156,7 @@ pub(crate) fn redeem(
     let confirmed = known.approved
         || known.issued_by == ActorName::System
         || known.issued_by == *actor
-        || !state.needs_two_administrators(at);
+        || !state.needs_two_administrators();
     let user = &known.principal;
     if !confirmed
         && (state.has_ever_logged_in(user)
@@ -174,12 +168,7 @@ pub(crate) fn redeem(
     }
 
     let expires_at = at.plus(LOGIN_KEY_LIFETIME);
-    Ok(vec![Event::InvitationUsed {
-        hash,
-        key: key.clone(),
-        expires_at,
-        confirmed: Some(confirmed),
-    }])
+    Ok(vec![Event::InvitationUsed { hash, key: key.clone(), expires_at, confirmed }])
 }
 
 /// Returns true for the Ed25519 points of order 1, 2, 4 and 8, in any encoding. Such a key accepts forged signatures.
@@ -258,27 +247,18 @@ pub struct IssuedToken {
 
 /// Applies an `InvitationIssued` event.
 pub(crate) fn apply_issued(state: &mut ControlState, envelope: &EventEnvelope) {
-    let Event::InvitationIssued { hash, principal, expires_at, confirmed } = &envelope.event else {
+    let Event::InvitationIssued { hash, principal, expires_at } = &envelope.event else {
         return;
     };
     // The gate admits no other invitation while the rule is on.
-    let approved = *confirmed && state.user_history.rule.as_ref().is_some_and(|it| it.enabled);
+    let approved = state.needs_two_administrators();
     let invitations = &mut state.credentials.invitations;
     invitations.retain(|_, known| known.expires_at > envelope.at);
     let principal = principal.clone();
     let issued_by = envelope.actor.clone();
     let expires_at = *expires_at;
-    let confirmed = *confirmed;
-    let known = Invitation { principal, issued_by, expires_at, confirmed, approved };
+    let known = Invitation { principal, issued_by, expires_at, approved };
     invitations.insert(*hash, known);
-}
-
-/// Applies an `InvitationConfirmed` event.
-pub(crate) fn apply_confirmed(state: &mut ControlState, hash: &EventHash) {
-    if let Some(known) = state.credentials.invitations.get_mut(hash) {
-        known.confirmed = true;
-        known.approved = true;
-    }
 }
 
 /// Applies an `InvitationUsed` event: replaces the invitation with a login key.
@@ -304,6 +284,10 @@ pub(crate) fn apply_used(state: &mut ControlState, envelope: &EventEnvelope) {
 /// Removes the login keys and invitations of a disabled user, who needs a new invitation to return
 /// (C6).
 pub(crate) fn remove_login_credentials(state: &mut ControlState, id: &PrincipalId) {
+    if state.has_ever_logged_in(id) {
+        state.user_history.people.insert(id.clone(), ());
+    }
+
     state.credentials.keys.remove(id);
     state.credentials.invitations.retain(|_, known| known.principal != *id);
 }

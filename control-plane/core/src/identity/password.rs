@@ -80,17 +80,15 @@ pub struct ServicePassword {
     pub set_at: Timestamp,
     /// The encrypted keys that verify it.
     pub keys: SealedKeys,
-    /// The environments in which it is valid. `None`, from before passwords had environments, means
-    /// all.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub environments: Option<BTreeSet<EnvironmentName>>,
+    /// The environments in which it is valid.
+    pub environments: BTreeSet<EnvironmentName>,
 }
 
 impl ServicePassword {
     /// Returns true if the edges of `environment` receive the password's keys.
     #[must_use]
     pub fn is_for_environment(&self, environment: &EnvironmentName) -> bool {
-        self.environments.as_ref().is_none_or(|all| all.contains(environment))
+        self.environments.contains(environment)
     }
 }
 
@@ -148,7 +146,6 @@ pub(crate) fn set(
     let number = known.map_or(0, |known| known.last).saturating_add(1);
     let id = id.clone();
     let keys = keys.clone();
-    let environments = Some(environments);
     Ok(vec![Event::PasswordSet { id, number, salt, keys, environments }])
 }
 

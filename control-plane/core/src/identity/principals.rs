@@ -6,10 +6,9 @@ use writ_model::config::{TokenKey, resolve_actor};
 use writ_model::ids::PrincipalKind;
 use writ_model::{GroupName, Principal, PrincipalId, Timestamp};
 
-use super::{administrators, invitation, tokens};
+use super::{invitation, tokens};
 use crate::decide::check_length;
-use crate::envelope::EventEnvelope;
-use crate::event::{ActorName, Event};
+use crate::event::Event;
 use crate::refusal::Refusal;
 use crate::state::ControlState;
 use crate::{GROUP_ADMINS, INITIAL_GROUPS, confusable_names};
@@ -195,21 +194,11 @@ fn unknown_principal(id: &PrincipalId) -> Refusal {
 }
 
 /// Applies a `PrincipalAdded` event.
-pub(crate) fn apply_added(
-    state: &mut ControlState,
-    envelope: &EventEnvelope,
-    principal: &Principal,
-) {
-    // The first administrator begins with a token and has no key. The system adds other users only
-    // for an identity provider.
-    if envelope.actor == ActorName::System && state.credentials.federation.providers.is_empty() {
-        administrators::record_admin_status(state, envelope.at, &principal.id, true);
-    }
+pub(crate) fn apply_added(state: &mut ControlState, principal: &Principal) {
     state.principals.insert(principal.id.clone(), principal.clone());
 }
 
-pub(crate) fn apply_disabled(state: &mut ControlState, at: Timestamp, id: &PrincipalId) {
-    administrators::record_admin_status(state, at, id, false);
+pub(crate) fn apply_disabled(state: &mut ControlState, id: &PrincipalId) {
     invitation::remove_login_credentials(state, id);
     // C6: outstanding tokens are revoked for good, even if the principal is re-enabled.
     apply_all_tokens_revoked(state, id);
@@ -227,11 +216,9 @@ pub(crate) fn apply_enabled(state: &mut ControlState, id: &PrincipalId) {
 
 pub(crate) fn apply_groups_set(
     state: &mut ControlState,
-    at: Timestamp,
     id: &PrincipalId,
     groups: &BTreeSet<GroupName>,
 ) {
-    administrators::record_admin_status(state, at, id, false);
     if let Some(principal) = state.principals.get_mut(id) {
         principal.groups.clone_from(groups);
     }

@@ -30,7 +30,6 @@ pub struct OutstandingToken {
     /// The token.
     pub token: IssuedToken,
     /// The issuer.
-    #[serde(rename = "by")]
     pub issued_by: ActorName,
     /// The time of issue.
     pub at: Timestamp,
@@ -40,7 +39,6 @@ pub struct OutstandingToken {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenRegistry {
     /// The outstanding tokens.
-    #[serde(rename = "given")]
     pub outstanding: PersistentMap<String, OutstandingToken>,
     /// The revoked tokens, with their original expiry times.
     pub revoked: PersistentMap<String, Timestamp>,

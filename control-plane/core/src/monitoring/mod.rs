@@ -39,14 +39,6 @@ pub struct MonitoringState {
     last_alert: u64,
 }
 
-impl MonitoringState {
-    /// Returns true if none of this was used. The state then serializes as before it existed.
-    #[must_use]
-    pub fn is_unused(&self) -> bool {
-        *self == Self::default()
-    }
-}
-
 /// A command about detections, alerts or the disclosure index. Only the system may submit the last two.
 #[allow(missing_docs)] // the fields carry the model's own names
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,8 +70,7 @@ pub enum MonitoringCommand {
     },
 }
 
-/// Returns the principal under which the rules read the lake. Its generation invalidates the tokens of a service that had the
-/// name before it was reserved.
+/// Returns the principal under which the rules read the lake. No other principal can have its name.
 #[must_use]
 pub fn detection_principal() -> Option<Principal> {
     Some(Principal {
@@ -88,7 +79,7 @@ pub fn detection_principal() -> Option<Principal> {
         groups: [GROUP_AUDITORS.parse().ok()?].into(),
         on_behalf_of: None,
         disabled: false,
-        token_generation: u32::MAX,
+        token_generation: 0,
         temporary: Vec::new(),
     })
 }

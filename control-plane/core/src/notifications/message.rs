@@ -56,7 +56,7 @@ const KIND_NAMES: [(NotificationKind, &str); 12] = [
 ];
 
 impl NotificationKind {
-    pub(super) fn is_about_alert(self) -> bool {
+    fn is_about_alert(self) -> bool {
         matches!(self, Self::AlertRaised | Self::AlertClosed)
     }
 
@@ -237,7 +237,6 @@ impl Notification {
             Event::TwoAdministratorRuleSet { enabled, cause } => {
                 let state = if *enabled { "on" } else { "off" };
                 let how = match cause {
-                    RuleChangeCause::Initial => return None,
                     RuleChangeCause::SecondAdministrator => {
                         "because there is a second administrator".to_owned()
                     }

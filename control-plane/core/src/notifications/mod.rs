@@ -88,14 +88,6 @@ pub struct Channel {
     pub filter: ChannelFilter,
 }
 
-impl Channel {
-    /// Returns true if only a version with alerts knows the channel's kind or its filter.
-    pub(crate) fn needs_alerts(&self) -> bool {
-        matches!(self.kind, ChannelKind::Teams | ChannelKind::Pagerduty)
-            || self.filter.events.iter().any(|kind| kind.is_about_alert())
-    }
-}
-
 /// A channel and its position in the log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChannelCursor {
@@ -111,21 +103,11 @@ pub struct NotificationState {
     /// The channels.
     pub channels: PersistentMap<ChannelName, ChannelCursor>,
     /// The edges that are known to be silent.
-    #[serde(rename = "silent")]
     pub silent_edges: BTreeSet<EdgeId>,
     /// The time of each edge's latest logged gap, by the edge's clock.
     pub gaps: PersistentMap<EdgeId, Timestamp>,
     /// The Slack account of each user who has linked one.
-    #[serde(default, skip_serializing_if = "PersistentMap::is_empty")]
     pub slack_links: PersistentMap<PrincipalId, slack::SlackLink>,
-}
-
-impl NotificationState {
-    /// Returns true if notifications were never used. The state then serializes as before they existed.
-    #[must_use]
-    pub fn is_unused(&self) -> bool {
-        *self == Self::default()
-    }
 }
 
 /// A command that acts on channels or raises an alert. Only the system may submit the last four.

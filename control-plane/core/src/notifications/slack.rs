@@ -190,7 +190,7 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         | Event::PrincipalDisabled { id }
         | Event::TokensEnded { id } => _ = links.remove(id),
         // This replaces every other way to act as the user.
-        Event::TrustAdded { trust, .. } => {
+        Event::TrustAdded { trust } => {
             if let Trust::Link { user, .. } = &**trust {
                 links.remove(user);
             }

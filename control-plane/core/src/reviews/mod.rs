@@ -184,12 +184,6 @@ pub struct ReviewState {
 }
 
 impl ReviewState {
-    /// Returns true if reviews were never used. The state then serializes as before they existed.
-    #[must_use]
-    pub fn is_unused(&self) -> bool {
-        *self == Self::default()
-    }
-
     /// Iterates over the items, with their members and groups.
     pub fn items(&self) -> impl Iterator<Item = (&PrincipalId, &GroupName, &ReviewItem)> {
         self.items.iter().flat_map(|(id, own)| own.iter().map(move |(group, it)| (id, group, it)))

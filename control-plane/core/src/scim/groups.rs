@@ -130,10 +130,7 @@ fn with_membership_events<'a>(
         let granted = &context.state.credentials.federation.accounts.get(user)?.granted;
         let kept = granted - &before.provisioned_mappings(user);
         let asserted = &kept | &after.provisioned_mappings(user);
-        Some((
-            user,
-            memberships::mappings_allowed_by_scim(context.state, context.at, user, asserted),
-        ))
+        Some((user, memberships::mappings_allowed_by_scim(context.state, user, asserted)))
     });
 
     let changes = memberships::replace_mappings(context.state, context.at, grants)?;

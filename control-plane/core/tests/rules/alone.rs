@@ -1,5 +1,6 @@
 //! Tests that one administrator cannot act alone by removing the other, or through an environment (C6).
 
+use writ_control_core::cluster::ClusterCommand;
 use writ_control_core::identity::invitation::LOGIN_KEY_LIFETIME;
 use writ_control_core::{ActorName, Command, databases, identity};
 use writ_model::DurationMs;
@@ -44,6 +45,10 @@ fn two_admin_rule_stays_on_when_the_other_admin_is_disabled_or_logged_out() {
             world.propose(&ada(), &trust_ca("ada's own"));
             world.advance_ms(2 * LOGIN_KEY_LIFETIME.0);
         }
+
+        // Only a recovery on a control plane machine ends the rule.
+        world.ok(ActorName::System, ClusterCommand::SetAdministratorRule { enabled: false }.into());
+        world.ok(ada(), set_groups("user:dana", &["admins"]));
     }
 }
 

@@ -102,12 +102,7 @@ impl Run {
         let reason = || "r".to_owned();
         let edge = |command| (node("edge-1"), Command::Approvals(command));
         let uses = |id, who, binding_digest| {
-            edge(Ask::UseGrant {
-                id,
-                key: idempotency_key(who),
-                binding_digest,
-                reports_finish: true,
-            })
+            edge(Ask::UseGrant { id, key: idempotency_key(who), binding_digest })
         };
         let (actor, command) = match *step {
             Step::Request(who @ (n, session), quorum) => {

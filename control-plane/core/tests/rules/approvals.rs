@@ -159,7 +159,6 @@ fn grant_is_bound_to_its_statement_and_edge() {
         id: id.clone(),
         key: "st-1".into(),
         binding_digest: BindingDigest([4; 32]),
-        reports_finish: true,
     });
     assert!(matches!(world.refused(node("edge-1"), other_statement), Refusal::NotCovered(..)));
     // Another edge cannot use it, nor can a person.

@@ -1,8 +1,7 @@
 //! Tests of how a node's name is bound to its key (C6).
 
 use writ_control_core::{
-    Command, Event, EventHash, JoinToken, NodeKind, Refusal, Submission, approvals, chain_events,
-    databases, fleet,
+    Command, Event, EventHash, JoinToken, NodeKind, Refusal, approvals, databases, fleet,
 };
 use writ_model::Timestamp;
 
@@ -14,7 +13,7 @@ fn prod() -> Option<writ_model::EnvironmentName> {
     Some("prod".parse().expect("id"))
 }
 
-fn node_key(world: &World, name: &str) -> Option<EventHash> {
+fn node_key(world: &World, name: &str) -> EventHash {
     world.state.nodes[&name.parse().expect("id")].key
 }
 
@@ -30,7 +29,7 @@ fn ordinary_join_token_cannot_take_an_enrolled_edges_name() {
     let alike = world.refused(node("edge-1"), enroll("\u{435}dge-1"));
     assert!(matches!(alike, Refusal::Invalid(_) | Refusal::Conflict(_)), "{alike}");
     world.ok(node("edge-2"), enroll("edge-2"));
-    assert_eq!(node_key(&world, "edge-1"), Some(key_of(HASH)), "nothing happened to it");
+    assert_eq!(node_key(&world, "edge-1"), key_of(HASH), "nothing happened to it");
 }
 
 #[test]
@@ -38,7 +37,7 @@ fn replacement_token_enrols_a_new_key_only_for_the_named_node() {
     let mut world = World::new();
     let events = world.replace_edge("edge-1", OTHER);
     assert_eq!(kinds(&events), ["join_token_used", "node_enrolled"]);
-    assert_eq!(node_key(&world, "edge-1"), Some(key_of(OTHER)));
+    assert_eq!(node_key(&world, "edge-1"), key_of(OTHER));
     let issued = world.log.iter().rev().find_map(|e| match &e.event {
         Event::JoinTokenIssued { replaces, .. } => Some(replaces.clone()),
         _ => None,
@@ -66,13 +65,13 @@ fn node_can_re_enrol_with_its_existing_key() {
 #[test]
 fn enrolled_edges_name_cannot_be_taken_by_a_lake_and_is_freed_by_removal() {
     let mut world = World::new();
-    // Earlier versions gave such tokens, and did not keep who did.
+    // The token may be from the time when a lake had this name.
     let token = JoinToken {
         kind: NodeKind::Lake,
         environment: None,
         expires_at: Timestamp(i64::MAX),
         replaces: Some("edge-1".parse().expect("id")),
-        issued_by: None,
+        issued_by: person("user:admin"),
     };
     world.state.join_tokens.insert(OTHER, token);
     let enroll = enroll_command("edge-1", NodeKind::Lake, None, OTHER);
@@ -117,25 +116,6 @@ fn reserved_and_lookalike_node_names_are_refused() {
         assert!(refused.is_err(), "{name}");
     }
     world.enroll("edge-11", NodeKind::Edge, Some("prod"), EventHash([7; 32])).expect("control");
-}
-
-#[test]
-fn legacy_node_is_bound_to_its_key_on_renewal() {
-    let mut world = World::new();
-    let edge = "edge-1".parse().expect("id");
-    world.state.nodes.get_mut(&edge).expect("enrolled").key = None;
-    assert!(world.state.nodes[&edge].is_bound_to_key(&key_of(OTHER)));
-    let renew = |key| {
-        Command::Fleet(fleet::FleetCommand::RenewNode {
-            certificate_expires_at: Timestamp(10),
-            key,
-        })
-    };
-    world.ok(node("edge-1"), renew(key_of(OTHER)));
-    assert!(world.state.nodes[&edge].is_bound_to_key(&key_of(OTHER)));
-    assert!(!world.state.nodes[&edge].is_bound_to_key(&key_of(HASH)));
-    let events = world.ok(node("edge-1"), renew(key_of(OTHER)));
-    assert!(matches!(events[0], Event::NodeRenewed { key: None, .. }), "it is no other key");
 }
 
 #[test]
@@ -243,28 +223,7 @@ fn renewal_with_a_different_key_is_refused() {
     let refused = world.refused(node("edge-1"), renew(key_of(OTHER)));
     assert!(refused.to_string().contains("--replace edge-1"), "{refused}");
     world.ok(node("edge-1"), renew(key_of(HASH)));
-    assert_eq!(node_key(&world, "edge-1"), Some(key_of(HASH)));
-}
-
-/// Earlier versions allowed a renewal to change the key, and their logs contain such events.
-#[test]
-fn legacy_renewal_with_a_new_key_marks_the_old_key_as_replaced() {
-    let mut world = World::new();
-    let renewed = Event::NodeRenewed {
-        name: "edge-1".parse().expect("id"),
-        certificate_expires_at: Timestamp(10),
-        key: Some(key_of(OTHER)),
-    };
-    let command =
-        Command::Fleet(fleet::FleetCommand::RemoveNode { name: "edge-1".parse().expect("id") });
-    let submission = Submission { actor: node("edge-1"), at: world.now, command };
-    for envelope in chain_events(&world.state, &submission, vec![renewed]).expect("sealed") {
-        world.state.apply(&envelope).expect("applied");
-    }
-    let edge = "edge-1".parse().expect("id");
-    let gone = world.state.find_node_departure(&edge, &key_of(HASH));
-    assert_eq!(gone.map(|(event, gone)| (event, gone.replaced)), Some((world.state.last, true)));
-    assert!(world.state.find_node_departure(&edge, &key_of(OTHER)).is_none());
+    assert_eq!(node_key(&world, "edge-1"), key_of(HASH));
 }
 
 #[test]

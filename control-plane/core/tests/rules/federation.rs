@@ -2,7 +2,6 @@
 //! the trusted issuers (C6, C7).
 
 use serde_json::{Value, json};
-use writ_control_core::cluster::ClusterCommand;
 use writ_control_core::federation::FederationCommand;
 use writ_control_core::federation::claims::{ClaimConditions, Claims};
 use writ_control_core::federation::trust::{
@@ -142,7 +141,6 @@ fn incomplete_or_unwanted_claims_are_refused() {
 #[test]
 fn mapped_groups_follow_the_provider_and_assigned_groups_stay() {
     let mut world = company();
-    world.ok(ActorName::System, ClusterCommand::StoreAdministratorRule.into());
     world.ok(ActorName::System, login("okta", &json!({})));
     let id = EVE.parse().expect("id");
     let assign = IdentityCommand::SetGroups { id, groups: groups(&["developers", "support"]) };
@@ -164,9 +162,10 @@ fn mapped_groups_follow_the_provider_and_assigned_groups_stay() {
 fn an_addition_needs_a_second_administrator_once_there_is_one() {
     let mut world = company();
     world.ok(ActorName::System, login("okta", &json!({ "groups": ["Platform"] })));
+    let kim = log_in_employee(&mut world, "kim", "Platform");
     let robot = principal("service:robot", &["admins"], None);
     world.run_approved(
-        person(ADMIN),
+        person(&kim),
         EVE,
         IdentityCommand::AddPrincipal { principal: robot }.into(),
     );
@@ -176,8 +175,8 @@ fn an_addition_needs_a_second_administrator_once_there_is_one() {
         [provider("entra"), mapping_trust("Interns", "dba"), workload(&[("sub", "job")]), link]
     {
         let change = add(trust);
-        let vote = approve(&world.propose(&person(ADMIN), &change), &change);
-        for who in [ADMIN, "service:robot", "user:dana"] {
+        let vote = approve(&world.propose(&person(&kim), &change), &change);
+        for who in [kim.as_str(), ADMIN, "service:robot", "user:dana"] {
             world.refused(person(who), vote.clone());
         }
         assert!(kinds(&world.ok(person(EVE), vote.clone())).contains(&"trust_added".into()));
@@ -223,10 +222,12 @@ fn an_invited_user_and_their_namesake_at_a_provider_count_as_one_person() {
     assert!(message.contains("may be the same person"), "{message}");
     try_approve(&mut world, "user:carol", &ben).expect("control: another name");
 
-    let admin = log_in_employee(&mut world, "admin", "Platform");
-    let request = world.propose(&person(ADMIN), &add(provider("entra")));
+    let lee = log_in_employee(&mut world, "lee", "Platform");
+    world.run_approved(person(&kim), &lee, set_groups("user:carol", &["admins"]));
+    let namesake = log_in_employee(&mut world, "carol", "Platform");
+    let request = world.propose(&person("user:carol"), &add(provider("entra")));
     assert!(matches!(
-        world.refused(person(&admin), vote(&request, true)),
+        world.refused(person(&namesake), vote(&request, true)),
         Refusal::NotAnApprover(..)
     ));
     world.ok(person(&kim), vote(&request, true));

@@ -90,7 +90,6 @@ fn last_administrator_cannot_be_disabled_or_demoted() {
     let enable = Command::Identity(identity::IdentityCommand::EnablePrincipal { id: id() });
     let refusal = world.refused(person("user:admin"), enable.clone());
     assert!(matches!(refusal, Refusal::Actor(_)), "disabled is refused everywhere: {refusal}");
-    world.advance_ms(identity::administrators::LEGACY_ADMIN_GRACE_PERIOD.0);
     world.ok(person("user:ben"), enable);
 }
 

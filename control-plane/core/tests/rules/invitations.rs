@@ -1,7 +1,5 @@
 //! Tests of invitations, including those that need a second administrator (C6).
 
-use writ_control_core::ActorName;
-use writ_control_core::cluster::ClusterCommand;
 use writ_control_core::identity::invitation::{
     INVITATION_LIFETIME_MAX, IssuedToken, LOGIN_KEY_LIFETIME,
 };
@@ -64,7 +62,6 @@ impl World {
     /// Returns a world in which the rule is off: Ada has logged in, and Bob is only invited.
     pub(crate) fn with_one_administrator() -> Self {
         let mut world = Self::new();
-        world.ok(ActorName::System, ClusterCommand::StoreAdministratorRule.into());
         for (who, number) in [(ADA, 101), (BOB, 102)] {
             let principal = principal(who, &["admins"], None);
             world.ok(

@@ -44,7 +44,6 @@ fn use_grant_as(id: &ApprovalId, key: u16, binding: u16) -> Command {
         id: id.clone(),
         key,
         binding_digest: digest(binding),
-        reports_finish: true,
     })
 }
 
@@ -109,7 +108,6 @@ fn session_cannot_use_another_sessions_grant() {
         id: id.clone(),
         key: String::new(),
         binding_digest: digest(1),
-        reports_finish: false,
     });
     assert!(matches!(world.refused(node("edge-1"), nameless), Refusal::Forbidden { .. }));
     // Another session's seat does not cover what this session would run.

@@ -16,13 +16,7 @@ fn statement() -> ApprovalRequest {
 
 fn use_grant_of(id: &ApprovalId, key: &str) -> Command {
     let binding_digest = statement().binding_digest;
-    ApprovalCommand::UseGrant {
-        id: id.clone(),
-        key: key.into(),
-        binding_digest,
-        reports_finish: true,
-    }
-    .into()
+    ApprovalCommand::UseGrant { id: id.clone(), key: key.into(), binding_digest }.into()
 }
 
 fn approved(request: ApprovalRequest) -> (World, ApprovalId) {

@@ -135,10 +135,3 @@ fn password_applies_only_to_its_environments() {
     let full = world.refused(admin(), set_in_environments(&["prod"], b"fourth")).to_string();
     assert!(full.contains("2 passwords in prod"), "each environment has room for two: {full}");
 }
-
-#[test]
-fn legacy_password_applies_to_all_environments() {
-    let old = r#"{"number":1,"set_at":2,"keys":"09"}"#;
-    let old: ServicePassword = serde_json::from_str(old).expect("read");
-    assert!(old.is_for_environment(&"anywhere".parse().expect("id")));
-}

@@ -8,7 +8,7 @@ use writ_model::{ApprovalId, BindingDigest, DurationMs};
 use crate::world::*;
 
 /// Approves and starts statement `n` at `edge`.
-fn start_statement(world: &mut World, edge: &str, n: usize, reports_finish: bool) -> ApprovalId {
+fn start_statement(world: &mut World, edge: &str, n: usize) -> ApprovalId {
     let id: ApprovalId = format!("apr-{n}").parse().expect("id");
     let mut asked = request("user:dana", &[]);
     asked.idempotency_key = format!("st-{n}");
@@ -26,7 +26,6 @@ fn start_statement(world: &mut World, edge: &str, n: usize, reports_finish: bool
             id: id.clone(),
             key,
             binding_digest,
-            reports_finish,
         }),
     );
     id
@@ -51,7 +50,7 @@ fn revoke(id: &ApprovalId) -> Command {
 fn evict_ended_approvals(world: &mut World, first: usize, revoked: bool) {
     for n in first..=first + ENDED_APPROVALS_KEPT_MAX + 1 {
         world.advance_ms(1);
-        let id = start_statement(world, "edge-1", n, true);
+        let id = start_statement(world, "edge-1", n);
         assert_eq!(
             kinds(&world.ok(node("edge-1"), finish_statement(&id, n))),
             ["approval_finished"]
@@ -66,16 +65,14 @@ fn evict_ended_approvals(world: &mut World, first: usize, revoked: bool) {
 fn slow_running_approval_is_never_evicted_and_stays_revocable() {
     let mut world = World::new();
     world.enroll("edge-2", NodeKind::Edge, Some("prod"), EventHash([8; 32])).expect("enrolled");
-    let runs = start_statement(&mut world, "edge-1", 0, true);
-    let revoked = start_statement(&mut world, "edge-1", 1, true);
+    let runs = start_statement(&mut world, "edge-1", 0);
+    let revoked = start_statement(&mut world, "edge-1", 1);
     world.ok(person("user:ben"), revoke(&revoked));
-    let finished = start_statement(&mut world, "edge-1", 2, true);
+    let finished = start_statement(&mut world, "edge-1", 2);
     world.ok(node("edge-1"), finish_statement(&finished, 2));
-    let silent = start_statement(&mut world, "edge-1", 3, false);
-    let at_another = start_statement(&mut world, "edge-2", 4, true);
+    let at_another = start_statement(&mut world, "edge-2", 4);
     evict_ended_approvals(&mut world, 10, false);
     assert!(!world.state.approvals.contains_key(&finished), "control: it is over");
-    assert!(!world.state.approvals.contains_key(&silent), "its edge never says that it is over");
     evict_ended_approvals(&mut world, 2_000, true);
     assert!(world.state.approvals.contains_key(&revoked), "its edge may not have heard of it yet");
     assert_eq!(kinds(&world.ok(person("user:carol"), revoke(&runs))), ["approval_revoked"]);
@@ -101,7 +98,7 @@ fn slow_running_approval_is_evictable_once_its_edge_is_removed_or_expired() {
     for is_removed in [true, false] {
         let mut world = World::new();
         world.enroll("edge-2", NodeKind::Edge, Some("prod"), EventHash([8; 32])).expect("enrolled");
-        let runs = start_statement(&mut world, "edge-2", 0, true);
+        let runs = start_statement(&mut world, "edge-2", 0);
         match is_removed {
             true => {
                 let name = "edge-2".parse().expect("id");
@@ -130,7 +127,7 @@ fn slow_running_approval_is_evictable_once_its_edge_is_removed_or_expired() {
 fn only_the_executing_edge_can_report_a_statement_as_finished() {
     let mut world = World::new();
     world.enroll("edge-2", NodeKind::Edge, Some("prod"), EventHash([8; 32])).expect("enrolled");
-    let id = start_statement(&mut world, "edge-1", 0, true);
+    let id = start_statement(&mut world, "edge-1", 0);
     for actor in [node("edge-2"), person("user:admin")] {
         assert!(matches!(
             world.refused(actor, finish_statement(&id, 0)),

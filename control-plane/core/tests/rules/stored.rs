@@ -1,21 +1,45 @@
-//! Tests that logs written by earlier versions replay, and that an altered byte is detected (C1).
+//! Tests that the stored format does not change by accident, and that an altered byte is detected (C1).
 
 use std::collections::BTreeSet;
+use std::sync::LazyLock;
 
 use proptest::prelude::*;
+use writ_control_core::approvals::ApprovalCommand;
 use writ_control_core::{
-    ApprovalStatus, ControlState, Event, EventEnvelope, EventHash, EventReadError, RecordedEvent,
-    STATE_FORMAT,
+    ActorName, ControlState, Event, EventEnvelope, EventHash, EventReadError, RecordedEvent,
+    STATE_FORMAT, Submission, chain_events,
 };
 use writ_model::Epoch;
 
-/// A log from before databases had pooling and sessions could join requests.
-const NOVEMBER: &str = include_str!("../data/log_2026_11.jsonl");
-const DECEMBER: &str = include_str!("../data/log_2026_12.jsonl");
-/// A log with every event kind that existed before log levels.
-const BEFORE_LEVELS: &str = include_str!("../data/log_2026_12_24.jsonl");
-/// Events of the kinds added later, without a hash chain.
-const LATER: &str = include_str!("../data/events.jsonl");
+use crate::world::*;
+
+/// A log of level 1, as it was first written. `UPDATE_EXPECT=1` replaces it with [`SAMPLE_LOG`].
+const FROZEN_LOG_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/log_v1.jsonl");
+/// Events without a hash chain, one on each line.
+const SAMPLE_EVENTS: &str = include_str!("../data/events.jsonl");
+/// A log that this version writes, with an event of every kind.
+static SAMPLE_LOG: LazyLock<String> = LazyLock::new(write_sample_log);
+
+fn write_sample_log() -> String {
+    let mut world = World::new();
+    let id = world.request("apr-1", request("agent:copilot", &["user:dana"]));
+    world.ok(person("user:ben"), vote(&id, true));
+    world.ok(node("edge-1"), use_grant(&id));
+
+    // Only the actor and the time are used.
+    let command = ApprovalCommand::ExpireDue.into();
+    let submission = Submission { actor: ActorName::System, at: world.now, command };
+    for line in SAMPLE_EVENTS.lines().filter(|line| !line.starts_with('#')) {
+        let event = serde_json::from_str(line).expect(line);
+        for envelope in chain_events(&world.state, &submission, vec![event]).expect(line) {
+            world.state.apply(&envelope).expect(line);
+            world.log.push(envelope);
+        }
+    }
+
+    let lines: Vec<&str> = world.log.iter().map(EventEnvelope::stored_json).collect();
+    lines.join("\n") + "\n"
+}
 
 fn replay<'a>(lines: impl IntoIterator<Item = &'a str>) -> Result<ControlState, String> {
     let mut state = ControlState::default();
@@ -27,82 +51,64 @@ fn replay<'a>(lines: impl IntoIterator<Item = &'a str>) -> Result<ControlState, 
 }
 
 #[test]
-fn logs_of_earlier_versions_replay() {
-    let old = replay(NOVEMBER.lines()).expect("replayed");
-    assert_eq!((old.last.0, old.databases.len(), old.approvals.len()), (36, 1, 4));
-    assert!(
-        old.approvals.values().any(|a| a.waiters.count_with_status(ApprovalStatus::Revoked) == 1)
-    );
-    let new = replay(DECEMBER.lines()).expect("replayed");
-    assert_eq!((new.last.0, new.databases.len(), new.approvals.len()), (46, 1, 5));
-    let whole = replay(BEFORE_LEVELS.lines()).expect("replayed");
-    assert_eq!((whole.last.0, whole.databases.len(), whole.approvals.len()), (89, 2, 6));
-}
+fn frozen_log_keeps_its_format_and_replays_to_the_same_state() {
+    if std::env::var_os("UPDATE_EXPECT").is_some() {
+        std::fs::write(FROZEN_LOG_PATH, SAMPLE_LOG.as_str()).expect("written");
+    }
+    let log = std::fs::read_to_string(FROZEN_LOG_PATH).expect("the frozen log");
 
-/// A node may start from a state that another version saved.
-#[test]
-fn replayed_fixture_logs_match_the_pinned_state_digests() {
-    let digest = |log: &str| {
-        let state = replay(log.lines()).expect("replayed");
-        let text = serde_json::to_vec(&state).expect("json");
-        assert_eq!(serde_json::from_slice::<ControlState>(&text).expect("a state"), state);
-        format!("{:?}", EventHash::digest(&text))
-    };
-    let digests = [NOVEMBER, DECEMBER, BEFORE_LEVELS].map(digest);
-    let kept = (STATE_FORMAT, digests);
-    // Where this changes, raise STATE_FORMAT: kept states of the old form must not be read as the new one.
-    expect_test::expect![[r#"
-        (
-            6,
-            [
-                "ce8bd6ac6f3445e6bf4a7f3499b20327d10102b0366203276c4e4f615c2921fe",
-                "b5343178a9ff3cddd2567f546b2b50e16c3f8c7d016acba3fe9a2eb658ff5a76",
-                "8957cdab6150979d880741478699c3623ec79ded14772992f1b089ec22a668f2",
-            ],
-        )
-    "#]]
-    .assert_debug_eq(&kept);
+    // A renamed optional field would still parse, but would lose its value.
+    for line in log.lines() {
+        let envelope = EventEnvelope::from_stored_json(line).expect(line);
+        assert_eq!(serde_json::to_string(&envelope.event).expect("json"), envelope.payload_json());
+    }
+
+    let state = replay(log.lines()).expect("replayed");
+    let text = serde_json::to_vec(&state).expect("json");
+    assert_eq!(serde_json::from_slice::<ControlState>(&text).expect("a state"), state);
+
+    // If the digest changes, raise STATE_FORMAT: a node may start from a state that another version saved.
+    let pinned = format!("format {STATE_FORMAT}: {:?}", EventHash::digest(&text));
+    expect_test::expect!["format 1: ad88b181814c1b41442c37af710bf5dd4816e78dfa9c4720602e8975f117d9c9"].assert_eq(&pinned);
 }
 
 /// The lake and log followers receive the stored bytes, so that their hash chain stays valid too.
 #[test]
 fn parsed_event_serializes_to_its_original_bytes() {
-    for line in NOVEMBER.lines().chain(DECEMBER.lines()) {
+    let first = SAMPLE_LOG.lines().next().expect("an event");
+    let spaced = replace_and_rehash(first, r#""cluster":"#, r#""cluster": "#);
+    assert_ne!(spaced, first, "control: this version would write other bytes");
+
+    for line in SAMPLE_LOG.lines().chain([spaced.as_str()]) {
         let envelope = EventEnvelope::from_stored_json(line).expect("an event");
         assert_eq!(envelope.stored_json(), line);
         assert_eq!(serde_json::to_string(&envelope).expect("json"), line);
         let payload = format!(r#","event":{},"previous_hash":"#, envelope.payload_json());
         assert!(line.contains(&payload), "{payload}");
     }
-    let set = NOVEMBER.lines().find(|l| l.contains("database_set")).expect("a database");
-    let envelope = EventEnvelope::from_stored_json(set).expect("an event");
-    let today = serde_json::to_string(&envelope.event).expect("json");
-    assert_ne!(today, envelope.payload_json(), "today's structs have more fields");
 }
 
 /// The lake's records suffice to rebuild the log byte for byte.
 #[test]
 fn stored_event_can_be_rebuilt_from_its_lake_record() {
-    for log in [NOVEMBER, DECEMBER, BEFORE_LEVELS] {
-        let mut epoch = Epoch(0);
-        let mut previous = EventHash::default();
-        for line in log.lines() {
-            let envelope = EventEnvelope::from_stored_json(line).expect("an event");
-            let actor = envelope.actor.to_string();
-            let recorded = RecordedEvent {
-                seq: envelope.seq,
-                at: envelope.at,
-                actor: &actor,
-                payload_json: envelope.payload_json(),
-                hash: envelope.hash(),
-            };
-            let other = RecordedEvent { actor: "user:eve", ..recorded };
-            assert_eq!(other.rebuild_stored_json(epoch, previous), None, "another event");
-            let stored = recorded.rebuild_stored_json(epoch, previous);
-            assert_eq!(stored, Some((line.to_owned(), envelope.epoch)));
-            epoch = envelope.epoch;
-            previous = envelope.hash();
-        }
+    let mut epoch = Epoch(0);
+    let mut previous = EventHash::default();
+    for line in SAMPLE_LOG.lines() {
+        let envelope = EventEnvelope::from_stored_json(line).expect("an event");
+        let actor = envelope.actor.to_string();
+        let recorded = RecordedEvent {
+            seq: envelope.seq,
+            at: envelope.at,
+            actor: &actor,
+            payload_json: envelope.payload_json(),
+            hash: envelope.hash(),
+        };
+        let other = RecordedEvent { actor: "user:eve", ..recorded };
+        assert_eq!(other.rebuild_stored_json(epoch, previous), None, "another event");
+        let stored = recorded.rebuild_stored_json(epoch, previous);
+        assert_eq!(stored, Some((line.to_owned(), envelope.epoch)));
+        epoch = envelope.epoch;
+        previous = envelope.hash();
     }
 }
 
@@ -114,11 +120,8 @@ fn all_event_kinds() -> BTreeSet<String> {
 
 #[test]
 fn every_event_kind_has_a_fixture_that_still_parses() {
-    let later = LATER.lines().filter(|line| !line.starts_with('#'));
-    let later = later.map(|line| serde_json::from_str::<Event>(line).expect(line).kind());
-    let logged = NOVEMBER.lines().chain(DECEMBER.lines());
-    let logged = logged.map(|line| EventEnvelope::from_stored_json(line).expect(line).event.kind());
-    let found: BTreeSet<String> = logged.chain(later).collect();
+    let kind = |line: &str| EventEnvelope::from_stored_json(line).expect(line).event.kind();
+    let found: BTreeSet<String> = SAMPLE_LOG.lines().map(kind).collect();
     assert!(found.len() >= 34, "{found:?}");
     assert_eq!(found, all_event_kinds(), "a new kind needs a line in tests/data/events.jsonl");
 }
@@ -136,7 +139,7 @@ fn replace_and_rehash(line: &str, from: &str, to: &str) -> String {
 
 #[test]
 fn event_from_a_newer_version_is_distinguished_from_corruption() {
-    let line = DECEMBER.lines().nth(1).expect("a group");
+    let line = SAMPLE_LOG.lines().nth(1).expect("a group");
     assert_eq!(replace_and_rehash(line, "", ""), line, "control");
     for (from, to) in [("group_added", "group_painted"), (r#""name":"#, r#""colour":3,"name":"#)] {
         let newer = EventEnvelope::from_stored_json(&replace_and_rehash(line, from, to))
@@ -150,8 +153,8 @@ fn event_from_a_newer_version_is_distinguished_from_corruption() {
 
 proptest! {
     #[test]
-    fn replay_detects_any_altered_byte(at in 0_usize..DECEMBER.len(), to in b' '..b'~') {
-        let mut bytes = DECEMBER.as_bytes().to_vec();
+    fn replay_detects_any_altered_byte(at in 0_usize..SAMPLE_LOG.len(), to in b' '..b'~') {
+        let mut bytes = SAMPLE_LOG.as_bytes().to_vec();
         prop_assume!(bytes[at] != to && bytes[at] != b'\n');
         bytes[at] = to;
         let altered = String::from_utf8_lossy(&bytes);
@@ -159,8 +162,8 @@ proptest! {
     }
 
     #[test]
-    fn replay_detects_missing_duplicated_and_reordered_events(index in 0_usize..45, what in 0..3) {
-        let mut log: Vec<&str> = DECEMBER.lines().collect();
+    fn replay_detects_missing_duplicated_and_reordered_events(index in 0..SAMPLE_LOG.lines().count() - 1, what in 0..3) {
+        let mut log: Vec<&str> = SAMPLE_LOG.lines().collect();
         match what {
             0 => { log.remove(index); }
             1 => log.insert(index, log[index]),

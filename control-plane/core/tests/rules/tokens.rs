@@ -1,7 +1,7 @@
 //! Tests of how service and agent tokens are revoked, and by whom (C6).
 
 use writ_control_core::identity::tokens::TOKENS_PER_ISSUER_MAX;
-use writ_control_core::{Command, Event, IssuedToken, Refusal, identity};
+use writ_control_core::{Command, IssuedToken, Refusal, identity};
 use writ_model::DurationMs;
 use writ_model::config::PrincipalLookup;
 
@@ -109,20 +109,4 @@ fn outstanding_tokens_are_limited_per_issuer() {
     issue_as(&mut world, "user:admin", "tok-others-go-on", "service:batch");
     world.ok(person("user:dana"), revoke("tok-7"));
     world.ok(person("user:dana"), further);
-}
-
-/// A version that does not know the event would accept the revoked token.
-#[test]
-fn first_event_of_a_newer_kind_raises_the_log_level_once() {
-    let mut world = World::new();
-    issue_as(&mut world, "user:dana", "tok-1", "agent:copilot");
-    issue_as(&mut world, "user:dana", "tok-2", "agent:copilot");
-    assert_eq!(world.state.log.level, 0, "control: nothing new, readable to the version before");
-    world.ok(person("user:dana"), revoke("tok-1"));
-    let last: Vec<String> = world.log.iter().rev().take(2).map(|e| e.event.kind()).collect();
-    assert_eq!(last, ["token_revoked", "level_raised"]);
-    assert_eq!(world.state.log.level, 1);
-    world.ok(person("user:dana"), revoke("tok-2"));
-    let raised = world.log.iter().filter(|e| matches!(e.event, Event::LevelRaised { .. }));
-    assert_eq!(raised.count(), 1, "once");
 }

@@ -357,12 +357,7 @@ pub(crate) fn vote_for(id: &ApprovalId, approve: bool, sessions: Option<u32>) ->
 pub(crate) fn use_grant(id: &ApprovalId) -> Command {
     let binding_digest = BindingDigest([3; 32]);
     let key = "st-1".into();
-    Command::Approvals(approvals::ApprovalCommand::UseGrant {
-        id: id.clone(),
-        key,
-        binding_digest,
-        reports_finish: true,
-    })
+    Command::Approvals(approvals::ApprovalCommand::UseGrant { id: id.clone(), key, binding_digest })
 }
 
 pub(crate) fn kinds(events: &[Event]) -> Vec<String> {

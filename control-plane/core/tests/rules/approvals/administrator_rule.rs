@@ -1,11 +1,9 @@
 //! The two-administrator rule is a stored setting (C7).
 
 use writ_control_core::cluster::ClusterCommand;
-use writ_control_core::identity::IdentityCommand;
-use writ_control_core::identity::invitation::LOGIN_KEY_LIFETIME;
 use writ_control_core::{ActorName, Command, Refusal};
 
-use crate::invitations::{id, set_groups};
+use crate::invitations::set_groups;
 use crate::world::*;
 
 fn set_rule(enabled: bool) -> Command {
@@ -13,7 +11,7 @@ fn set_rule(enabled: bool) -> Command {
 }
 
 fn is_rule_on(world: &World) -> bool {
-    world.state.needs_two_administrators(world.now)
+    world.state.needs_two_administrators()
 }
 
 fn log_in(world: &mut World, who: &str, number: u8) {
@@ -21,40 +19,21 @@ fn log_in(world: &mut World, who: &str, number: u8) {
     world.redeem(who, number).expect("the rule is off");
 }
 
-/// Returns a log without the setting, whose administrators are Ada and the bootstrap account.
-fn legacy_cluster() -> World {
-    let mut world = World::new();
-    world.ok(
-        person("user:admin"),
-        IdentityCommand::AddPrincipal { principal: principal(ADA, &["admins"], None) }.into(),
-    );
-    log_in(&mut world, "user:admin", 101);
-    log_in(&mut world, ADA, 102);
-    world
-}
-
 #[test]
-fn the_bootstrap_account_approves_only_until_a_person_replaces_it() {
-    let mut world = legacy_cluster();
-    world.ok(ActorName::System, ClusterCommand::StoreAdministratorRule.into());
-    for change in [set_groups("user:ben", &["admins"]), world.invitation("user:ben", 1)] {
-        world.run_approved(person(ADA), "user:admin", change);
-    }
-    world.redeem("user:ben", 1).expect("approved");
-    for mut world in [world, World::with_two_administrators()] {
-        let request = world.propose(&person(ADA), &set_rule(false));
-        let refused = world.refused(person("user:admin"), approve(&request, &set_rule(false)));
-        assert!(refused.to_string().contains("bootstrap account"), "{refused}");
-        let request = world.propose(&person("user:admin"), &set_rule(false));
-        world.ok(person(ADA), approve(&request, &set_rule(false)));
-        assert!(is_rule_on(&world), "Ada may be behind the author");
-    }
+fn the_bootstrap_account_counts_as_no_person_while_the_rule_is_on() {
+    let mut world = World::with_two_administrators();
+    let request = world.propose(&person(ADA), &set_rule(false));
+    let refused = world.refused(person("user:admin"), approve(&request, &set_rule(false)));
+    assert!(refused.to_string().contains("bootstrap account"), "{refused}");
+
+    let request = world.propose(&person("user:admin"), &set_rule(false));
+    world.ok(person(ADA), approve(&request, &set_rule(false)));
+    assert!(is_rule_on(&world), "Ada may be behind the author");
 }
 
 #[test]
 fn the_rule_turns_on_with_a_second_person_and_off_only_with_an_approval() {
     let mut world = World::new();
-    world.ok(ActorName::System, ClusterCommand::StoreAdministratorRule.into());
     for who in ["user:ben", "user:carol", "service:batch"] {
         world.ok(person("user:admin"), set_groups(who, &["admins"]));
     }
@@ -73,26 +52,6 @@ fn the_rule_turns_on_with_a_second_person_and_off_only_with_an_approval() {
     assert!(!is_rule_on(&world), "a known administrator's login changes nothing");
     world.ok(person("user:ben"), set_rule(true));
     assert!(is_rule_on(&world));
-}
-
-#[test]
-fn an_upgraded_cluster_keeps_the_rule_whatever_happens_to_an_administrator() {
-    let disable = IdentityCommand::DisablePrincipal { id: id("user:admin") }.into();
-    for attack in [Some(disable), None] {
-        // The control is a log that still counts its administrators.
-        for is_stored in [true, false] {
-            let mut world = legacy_cluster();
-            let finalize = is_stored.then(|| ClusterCommand::FinalizeUpgrade.into());
-            for command in finalize.into_iter().chain(attack.clone()) {
-                world.ok(person("user:ada"), command);
-            }
-            world.advance_ms(2 * LOGIN_KEY_LIFETIME.0);
-            let change = world.try_run(person("user:ada"), set_groups("user:dana", &["dba"]));
-            assert_eq!(matches!(change, Err(Refusal::NeedsApproval(_))), is_stored, "{attack:?}");
-            world.ok(ActorName::System, set_rule(false));
-            world.ok(person("user:ada"), set_groups("user:dana", &["admins"]));
-        }
-    }
 }
 
 #[test]

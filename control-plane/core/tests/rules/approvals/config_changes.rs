@@ -1,8 +1,8 @@
 //! Tests of configuration changes that need a second administrator (C7).
 
+use writ_control_core::approvals::decide::APPROVAL_TIMEOUT_MAX;
 use writ_control_core::databases::DatabaseCommand;
 use writ_control_core::identity::IdentityCommand;
-use writ_control_core::identity::administrators::LEGACY_ADMIN_GRACE_PERIOD;
 use writ_control_core::policy::PolicySetCommand;
 use writ_control_core::{ActorName, ApprovalStatus, Command, EventHash, NodeKind, Refusal};
 use writ_model::config::{ClassificationSource, ColumnClassification, Database, PolicyFile};
@@ -188,14 +188,14 @@ fn an_approval_covers_one_run_of_one_change_by_its_author() {
     assert!(!needs_approval(granted.clone(), ada(), token.clone()), "the control");
     assert!(needs_approval(granted.clone(), person(BOB), token.clone()));
     let longer =
-        issue_token("service:batch", granted.now.plus(DurationMs(2 * LEGACY_ADMIN_GRACE_PERIOD.0)));
+        issue_token("service:batch", granted.now.plus(DurationMs(2 * APPROVAL_TIMEOUT_MAX.0)));
     assert!(needs_approval(granted.clone(), ada(), longer));
     for (actor, before) in [(ada(), token.clone()), (ada(), disable(BOB))] {
         let mut world = granted.clone();
         world.ok(actor, before);
         assert!(needs_approval(world, ada(), token.clone()));
     }
-    granted.advance_ms(LEGACY_ADMIN_GRACE_PERIOD.0);
+    granted.advance_ms(APPROVAL_TIMEOUT_MAX.0);
     assert!(needs_approval(granted, ada(), token), "it has expired");
 }
 

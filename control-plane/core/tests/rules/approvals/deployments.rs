@@ -64,7 +64,7 @@ fn deployment_token_is_issued_once_and_only_to_the_requesting_run() {
 #[test]
 fn an_edge_masks_the_copies_of_a_deployment_while_two_administrators_are_needed() {
     let mut world = World::with_two_administrators();
-    assert!(world.state.needs_two_administrators(world.now), "control");
+    assert!(world.state.needs_two_administrators(), "control");
     world.ok(person("user:dana"), request_deployment(&world, "apr-1", "user:dana"));
     world.ok(person(ADA), vote(&"apr-1".parse().expect("id"), true));
     world.ok(person("user:dana"), start("apr-1", "own"));

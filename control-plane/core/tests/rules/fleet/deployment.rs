@@ -55,9 +55,7 @@ fn a_batch_takes_effect_in_one_epoch_or_not_at_all() {
 fn databases_with_one_name_have_their_own_owners_and_classifications() {
     let mut world = World::new();
     world.ok(admin(), add_production());
-    assert!(world.state.log.level < 9, "earlier versions can still read the log");
     world.ok(admin(), add_production_shop());
-    assert_eq!(world.state.log.level, 9);
     world
         .enroll("edge-2", NodeKind::Edge, Some("production"), EventHash::digest(b"2"))
         .expect("enrolled");
@@ -154,7 +152,7 @@ fn a_workload_enrolls_only_under_its_own_name_and_role() {
     // The pod returns without its disk, and so with another key.
     world.ok(ActorName::System, admit(second, 11));
     world.ok(node("pod-0"), enroll("pod-0", "qa", second));
-    assert_eq!(world.state.nodes[&id("pod-0")].key, Some(key_of(second)));
+    assert_eq!(world.state.nodes[&id("pod-0")].key, key_of(second));
 }
 
 #[test]

@@ -28,7 +28,6 @@ fn review(accounts: impl IntoIterator<Item = ReviewedAccount>) -> Command {
 fn access_review_is_logged_and_disables_rejected_accounts() {
     let mut world = World::new();
     let asked = world.request("apr-1", request("agent:copilot", &["user:dana"]));
-    assert_eq!(world.state.log.level, 0, "control: nothing new yet");
     let stays = account(&world, "user:ben", true);
     let gone = ["user:dana", "agent:copilot"].map(|who| account(&world, who, false));
     let events = world.ok(person("user:admin"), review([stays.clone()].into_iter().chain(gone)));
@@ -42,7 +41,6 @@ fn access_review_is_logged_and_disables_rejected_accounts() {
     assert!(disabled("user:dana") && disabled("agent:copilot") && !disabled("user:ben"));
     let status = world.state.approvals[&asked].waiters.count_with_status(ApprovalStatus::Cancelled);
     assert_eq!(status, 1);
-    assert_eq!(world.state.log.level, 4, "earlier versions stop before it");
 }
 
 #[test]
@@ -103,6 +101,6 @@ fn refused_command_is_logged_without_changing_the_configuration() {
     };
     let events = world.ok(person("user:dana"), Command::Identity(note));
     assert_eq!(kinds(&events), ["command_refused"]);
-    assert_eq!((world.state.log.level, world.state.epoch), (4, before.epoch));
+    assert_eq!(world.state.epoch, before.epoch);
     assert_eq!(world.state.principals, before.principals);
 }

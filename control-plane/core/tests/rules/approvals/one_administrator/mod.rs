@@ -105,7 +105,7 @@ fn guarded_access(world: &World, before: &World, probes: &Probes) -> BTreeSet<St
     let mut all = BTreeSet::from([
         json!([state.policies, state.environments, state.rule_options]).to_string()
     ]);
-    all.insert(format!("the rule is on: {}", state.needs_two_administrators(world.now)));
+    all.insert(format!("the rule is on: {}", state.needs_two_administrators()));
     all.extend(
         state
             .databases
