@@ -8,7 +8,7 @@ use writ_model::approval::digest_list::DigestList;
 use writ_model::approval::impact::Impact;
 use writ_model::approval::script::{Script, ScriptRun};
 use writ_model::approval::template::Template;
-use writ_model::facts::MYSQL_BUILT_IN_SCHEMA;
+use writ_model::engine::DatabaseEngine;
 use writ_model::ids::IdError;
 use writ_model::{ApprovalStep, DurationMs, Timestamp};
 
@@ -280,21 +280,26 @@ impl v1::Approval {
         })
     }
 
-    /// Returns true if the statements of a session show which of them were rolled back. On MySQL they do not: many
-    /// statements commit implicitly, and some tables have no transactions.
+    /// Returns the engine of a deployment's database.
     #[must_use]
-    pub fn has_transactional_history(&self) -> bool {
-        let deployment = self.request.as_ref().and_then(v1::ApprovalRequest::deployment);
-        deployment.is_some_and(|it| it.engine.is_postgresql())
+    pub fn deployment_engine(&self) -> Option<DatabaseEngine> {
+        self.request.as_ref()?.deployment()?.engine
     }
 
     /// Returns a query for the lake that lists the first `rows_max` statements of this deployment, without plain reads.
     #[must_use]
     pub fn deployment_statements_query(&self, rows_max: usize) -> String {
+        // Only the functions that are not built in keep their schema.
+        let mut functions = "functions".to_owned();
+        for engine in DatabaseEngine::ALL {
+            functions =
+                format!("replace({functions}, '{}.', '')", engine.properties().built_in_schema);
+        }
+
         format!(
             "SELECT lake_index, session_id, statement_text, command_tag, sqlstate, duration_us, ended_at FROM statements \
              WHERE delegation_id = '{}' AND time >= to_timestamp({}) \
-             AND (statement_kinds NOT IN ('select', 'set') OR replace(replace(functions, 'pg_catalog.', ''), '{MYSQL_BUILT_IN_SCHEMA}.', '') LIKE '%.%') \
+             AND (statement_kinds NOT IN ('select', 'set') OR {functions} LIKE '%.%') \
              ORDER BY time, lake_index LIMIT {rows_max}",
             self.id.replace('\'', "''"),
             // The edge's clock may be behind.

@@ -60,12 +60,10 @@ fn describe_invalid_enum_value(value: i64) -> String {
     }
 }
 
-/// Parses the name of a database's engine. It is empty for PostgreSQL.
+/// Parses the name of a database's engine.
 pub fn parse_engine(text: &str) -> Result<DatabaseEngine, ConvertError> {
-    if text.is_empty() {
-        return Ok(DatabaseEngine::Postgresql);
-    }
-    text.parse().map_err(|reason| ConvertError::Word { field: "database.engine", reason })
+    text.parse::<DatabaseEngine>()
+        .map_err(|error| ConvertError::Word { field: "database.engine", reason: error.to_string() })
 }
 
 /// Parses `target_session_attrs`. A request may leave it empty.
@@ -323,7 +321,7 @@ impl From<&Database> for v1::Database {
             roles: roles.iter().map(ToString::to_string).collect(),
             restricted: restricted.as_deref().map(Into::into),
             writer: writer.as_deref().map(Into::into),
-            engine: if engine.is_postgresql() { String::new() } else { engine.as_str().to_owned() },
+            engine: engine.as_str().to_owned(),
         }
     }
 }

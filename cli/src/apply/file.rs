@@ -78,8 +78,7 @@ struct ClientCertificateSpec {
 #[serde(deny_unknown_fields)]
 pub(super) struct DatabaseSpec {
     pub(super) owner: String,
-    #[serde(default)]
-    engine: writ_model::config::DatabaseEngine,
+    engine: Option<writ_model::config::DatabaseEngine>,
     host: String,
     port: Option<u16>,
     dbname: Option<String>,
@@ -338,7 +337,7 @@ impl DatabaseSpec {
             environment: environment.to_owned(),
             owner: self.owner.clone(),
             host: self.host.clone(),
-            engine: self.engine,
+            engine: self.engine.unwrap_or(writ_model::config::DatabaseEngine::USER_DEFAULT),
             port: self.port,
             target_session_attrs: parse_optional(
                 "target_session_attrs",

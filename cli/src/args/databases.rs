@@ -101,7 +101,7 @@ pub(crate) struct AddDatabase {
     #[arg(long, value_name = "GROUP")]
     pub(crate) owner: String,
     /// Kind of server: postgresql, or mysql for MySQL and MariaDB
-    #[arg(long, default_value = "postgresql")]
+    #[arg(long, default_value = writ_model::config::DatabaseEngine::USER_DEFAULT.as_str())]
     pub(crate) engine: writ_model::config::DatabaseEngine,
     /// Server as HOST[:PORT]; several PostgreSQL servers, separated by commas, are tried in order
     #[arg(long)]

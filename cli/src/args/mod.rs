@@ -347,7 +347,7 @@ pub(crate) struct ConnectArgs {
     #[arg(long, env = "WRIT_EDGE", value_name = "HOST:PORT")]
     pub(crate) edge: Option<String>,
     /// Engine of the database, if you have only a token for an edge: postgresql or mysql
-    #[arg(long, default_value = "postgresql", hide_default_value = true)]
+    #[arg(long, default_value = writ_model::config::DatabaseEngine::USER_DEFAULT.as_str(), hide_default_value = true)]
     pub(crate) engine: writ_model::config::DatabaseEngine,
     /// Accept connections on this local port instead of running a client
     ///

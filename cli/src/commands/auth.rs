@@ -252,7 +252,7 @@ pub(crate) async fn connect_to_edge(
     database: &str,
 ) -> Result<tokio_postgres::Client> {
     let password = crate::token_exchange::for_database(settings, database).await?;
-    if password.engine.is_some_and(|it| !it.is_postgresql()) {
+    if password.engine.is_some_and(|it| it != writ_model::config::DatabaseEngine::Postgresql) {
         return Err(postgres_only_error(database));
     }
     crate::pg_client::connect(

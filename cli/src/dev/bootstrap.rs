@@ -205,7 +205,7 @@ async fn build_database_entry(dir: &Path, choices: &DevSettings) -> Result<v1::D
     Ok(v1::Database {
         name: target.dbname.clone(),
         environment: ENVIRONMENT.to_owned(),
-        engine: String::new(),
+        engine: writ_model::config::DatabaseEngine::Postgresql.as_str().to_owned(),
         owner: OWNER.to_owned(),
         tags: target
             .ca

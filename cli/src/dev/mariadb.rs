@@ -5,8 +5,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use writ_decision::hardening::mysql::{grant_object, quote_account, setup_statements};
 use writ_model::config::LoginKind;
+use writ_mysql::hardening::{grant_object, quote_account, setup_statements};
 use writ_proto::v1;
 
 use super::mysql::MysqlTarget;

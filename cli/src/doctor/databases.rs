@@ -1,10 +1,10 @@
 //! The checks that query each database through an edge, as the caller. The lake records them.
 
 use tokio_postgres::Client;
-use writ_decision::hardening::mysql::{AccountProblem, AccountReport};
 use writ_model::config::BEHIND_POOLER_REASON;
 use writ_model::config::{DatabaseEngine, LoginKind};
 use writ_model::database_reference::qualified_name;
+use writ_mysql::hardening::{AccountProblem, AccountReport};
 use writ_proto::v1;
 
 use super::Report;
@@ -94,7 +94,9 @@ pub(super) async fn check_reachability_and_roles(
     }
 
     if is_complete
-        && databases.iter().any(|it| client::engine_of(it).is_ok_and(|it| it.is_postgresql()))
+        && databases
+            .iter()
+            .any(|it| client::engine_of(it).is_ok_and(|it| it.properties().has_column_privileges))
     {
         report.pass_if_no_findings(ROLE, "can read every table, and has no dangerous attribute");
         report.pass_if_no_findings(

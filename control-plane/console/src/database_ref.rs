@@ -3,8 +3,10 @@
 use std::fmt;
 
 use serde::Deserialize;
+use writ_model::engine::DatabaseEngine;
 use writ_proto::v1;
 
+use crate::error::PageResult;
 use crate::view::query_url;
 
 /// A database, written as `ENVIRONMENT/NAME`.
@@ -50,9 +52,11 @@ impl fmt::Display for DatabaseRef {
 
 /// Returns the product name of an engine.
 pub(crate) fn engine_label(engine: &str) -> &'static str {
-    if is_mysql(engine) { "MySQL" } else { "PostgreSQL" }
+    engine.parse::<DatabaseEngine>().map_or("Unknown engine", |it| it.properties().label)
 }
 
-pub(crate) fn is_mysql(engine: &str) -> bool {
-    engine == writ_model::config::DatabaseEngine::Mysql.as_str()
+/// Returns the engine of a database. It fails for one that only a later version knows.
+pub(crate) fn engine_of(database: &v1::Database) -> PageResult<DatabaseEngine> {
+    let engine = database.engine.parse::<DatabaseEngine>();
+    engine.map_err(|error| tonic::Status::internal(error.to_string()).into())
 }

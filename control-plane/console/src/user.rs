@@ -15,7 +15,8 @@ use writ_proto::{GRPC_MESSAGE_BYTES_MAX, v1};
 
 use crate::Console;
 use crate::access_control::CSRF_FIELD;
-use crate::error::PageResult;
+use crate::database_ref::DatabaseRef;
+use crate::error::{PageError, PageResult};
 use crate::session::BrowserSession;
 
 /// The groups that may change everything.
@@ -134,6 +135,14 @@ impl SignedInUser {
     /// Returns the databases that the user may connect to.
     pub(crate) async fn databases(&self) -> PageResult<Vec<v1::Database>> {
         Ok(self.control_plane_client().list_databases(v1::Empty {}).await?.into_inner().databases)
+    }
+
+    /// Returns one of the databases that the user may connect to.
+    pub(crate) async fn find_database(&self, wanted: &DatabaseRef) -> PageResult<v1::Database> {
+        let found = self.databases().await?.into_iter().find(|it| DatabaseRef::from(it) == *wanted);
+        found.ok_or_else(|| {
+            PageError::not_found("This database does not exist, or you may not connect to it.")
+        })
     }
 
     /// Returns the current time, in microseconds since the Unix epoch.

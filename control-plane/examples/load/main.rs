@@ -202,6 +202,7 @@ async fn populate_edge(
     let database = v1::Database {
         name: "shop".into(),
         environment: "prod".into(),
+        engine: "postgresql".into(),
         host: "127.0.0.1".into(),
         port: 5432,
         dbname: "shop".into(),

@@ -12,7 +12,6 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tonic::Status;
 use writ_control_core::{ControlState, EventHash, FleetNode};
-use writ_model::config::DatabaseEngine;
 use writ_model::{
     DelegationId, EdgeId, EnvironmentName, Epoch, PrincipalId, Timestamp, Usage, UsageCounter,
 };
@@ -25,8 +24,8 @@ use crate::leader::refusal_log::truncate_reason;
 
 /// Maximum number of unreachable databases stored per node.
 const UNREACHABLE_DATABASES_MAX: usize = 100;
-/// The most MySQL ports of one edge that are kept.
-const MYSQL_PORTS_MAX: usize = 256;
+/// The most listeners of one edge that are kept: its main port and 256 others.
+const LISTENERS_MAX: usize = 257;
 
 /// The longest wait for the fleet to apply an epoch, and the interval at which it is checked.
 const EPOCH_APPLY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -34,10 +33,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// The longest wait for nodes to renew their certificates during a key rotation.
 const CERTIFICATE_RENEWAL_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Returns the `host:port` at which an edge accepts PostgreSQL clients.
-fn postgres_listener_address(node: &FleetNode, heartbeat: &v1::EdgeHeartbeat) -> Option<String> {
-    let port = Some(heartbeat.port).filter(|port| *port != 0)?;
-    node.host_names.first().map(|host| format!("{host}:{port}"))
+/// Returns the `host:port` of one of an edge's listeners.
+fn listener_address(node: &FleetNode, listener: &v1::ClientListener) -> Option<String> {
+    node.host_names.first().map(|host| format!("{host}:{}", listener.port))
+}
+
+/// Returns true if the clients of `database` can connect to `listener`.
+fn serves_database(listener: &v1::ClientListener, database: &v1::Database) -> bool {
+    listener.engine == database.engine
+        && (listener.database.is_empty() || listener.database == database.name)
 }
 
 /// A process is ignored if it has been silent this much longer than another process of the same
@@ -73,9 +77,8 @@ impl ProcessReport {
             behind_pooler,
             database_errors,
             credential_digests: _,
-            port,
+            listeners,
             last_gap_micros,
-            mysql_ports,
             mcp_url,
             now_micros,
             audit_lag_ms,
@@ -99,8 +102,7 @@ impl ProcessReport {
                 behind_pooler,
                 database_errors,
                 credential_digests: Vec::new(),
-                port,
-                mysql_ports,
+                listeners,
                 mcp_url,
                 now_micros,
                 audit_lag_ms: this.audit_lag_ms.max(audit_lag_ms),
@@ -230,14 +232,8 @@ impl FleetTracker {
     ) -> Vec<String> {
         let address = |(_, node, heartbeat): (_, &FleetNode, v1::EdgeHeartbeat)| {
             node.environment.as_ref().filter(|own| own.as_str() == database.environment)?;
-            match writ_proto::convert::parse_engine(&database.engine).ok()? {
-                DatabaseEngine::Postgresql => postgres_listener_address(node, &heartbeat),
-                DatabaseEngine::Mysql => Some(format!(
-                    "{}:{}",
-                    node.host_names.first()?,
-                    heartbeat.mysql_ports.get(&database.name)?
-                )),
-            }
+            let listener = heartbeat.listeners.iter().find(|it| serves_database(it, database))?;
+            listener_address(node, listener)
         };
         self.edges_accepting_sessions(state).into_iter().filter_map(address).collect()
     }
@@ -349,9 +345,10 @@ impl FleetTracker {
         let nodes = state.nodes.iter().map(|(name, node)| {
             let live = all.get(name);
             let report = live.map(NodeReports::merged_report).unwrap_or_default();
+            let main_port = report.heartbeat.listeners.first();
             v1::EdgeStatus {
                 id: name.to_string(),
-                address: postgres_listener_address(node, &report.heartbeat).unwrap_or_default(),
+                address: main_port.and_then(|it| listener_address(node, it)).unwrap_or_default(),
                 clock_ahead_ms: report.clock_ahead_ms,
                 audit_lag_ms: report.heartbeat.audit_lag_ms,
                 kind: node_kind_to_proto(node.kind).into(),
@@ -444,8 +441,11 @@ impl NodeReporter<'_> {
             names.truncate(UNREACHABLE_DATABASES_MAX);
             names.iter_mut().for_each(|name| *name = truncate_reason(name));
         }
-        let ports = heartbeat.mysql_ports.into_iter().take(MYSQL_PORTS_MAX);
-        heartbeat.mysql_ports = ports.map(|(name, port)| (truncate_reason(&name), port)).collect();
+        heartbeat.listeners.truncate(LISTENERS_MAX);
+        for listener in &mut heartbeat.listeners {
+            listener.engine = truncate_reason(&listener.engine);
+            listener.database = truncate_reason(&listener.database);
+        }
         heartbeat.database_errors.retain(|name, _| heartbeat.unreachable_databases.contains(name));
         heartbeat.database_errors.values_mut().for_each(|it| *it = truncate_reason(it));
         let reported = Some(heartbeat.now_micros).filter(|at| *at != 0);
@@ -497,6 +497,20 @@ mod tests {
             draining,
             ..v1::EdgeHeartbeat::default()
         }
+    }
+
+    #[test]
+    fn a_listener_serves_only_databases_of_its_engine() {
+        let shop =
+            v1::Database { name: "shop".into(), engine: "mysql".into(), ..Default::default() };
+        let serves = |engine: &str, database: &str| {
+            let listener =
+                v1::ClientListener { engine: engine.into(), database: database.into(), port: 1 };
+            serves_database(&listener, &shop)
+        };
+
+        assert!(serves("mysql", "shop") && serves("mysql", ""));
+        assert!(!serves("mysql", "crm") && !serves("postgresql", ""));
     }
 
     fn hello(version: &str, epoch: u64) -> v1::EdgeHello {

@@ -199,7 +199,13 @@ impl ReviewService {
         let databases = state.databases.values().map(|it| profile_of(&state, it)).collect();
         let prepared = run_blocking(move || {
             Arc::make_mut(&mut log).read_up_to(&store, last).map_err(|it| it.to_string())?;
-            let replayer = TrafficReplayer::new(log.history.clone(), since, databases, None);
+            let replayer = TrafficReplayer::new(
+                log.history.clone(),
+                since,
+                databases,
+                None,
+                writ_engines::server_activity,
+            );
             Ok((log, replayer.ok_or("the policy does not compile")?))
         });
         let (log, replayer) = prepared.await?;

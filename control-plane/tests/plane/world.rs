@@ -333,7 +333,7 @@ pub(crate) async fn eventually<T, F: Future<Output = Option<T>>>(mut ask: impl F
 
 pub(crate) fn database(name: &str) -> v1::Database {
     v1::Database {
-        engine: String::new(),
+        engine: "postgresql".into(),
         name: name.to_owned(),
         environment: "prod".into(),
         owner: "shop team".into(),

@@ -2,11 +2,12 @@
 
 use std::collections::{HashMap, HashSet};
 
-use writ_model::{Catalog, Column, ColumnMasks, ColumnRef, Denial, Relation, StatementFacts, Tag};
-use writ_policy::{ColumnSensitivity, Policies, PolicySubject, RequestContext};
+use writ_model::lineage::DerivedColumn;
+use writ_model::{Catalog, Column, ColumnMasks, ColumnRef, Relation, StatementFacts, Tag};
+use writ_policy::ColumnSensitivity;
 
 use crate::recent_renames::RecentRenames;
-use crate::sensitivity::{KnownColumns, needs_result_screening, server_activity_columns};
+use crate::sensitivity::{KnownColumns, needs_result_screening};
 
 const FREE_TEXT_TAG: &str = "pii.free_text";
 
@@ -42,10 +43,19 @@ impl SensitiveColumns {
         Self { list, tags, untrusted: HashSet::new() }
     }
 
-    /// Adds the columns of `catalog` that outsiders write. They are not masked for that reason.
+    /// Adds the columns of `catalog` that outsiders write, and those that are derived from them. They are not masked
+    /// for that reason.
     #[must_use]
-    pub fn with_untrusted_text_columns(self, catalog: &Catalog, known: &KnownColumns) -> Self {
-        Self { untrusted: crate::untrusted::untrusted_text_columns(catalog, known), ..self }
+    pub fn with_untrusted_text_columns(
+        self,
+        catalog: &Catalog,
+        known: &KnownColumns,
+        derived: &[DerivedColumn],
+    ) -> Self {
+        Self {
+            untrusted: crate::untrusted::untrusted_text_columns(catalog, known, derived),
+            ..self
+        }
     }
 
     /// Returns true if outsiders write the column.
@@ -95,41 +105,6 @@ impl SensitiveColumns {
         }
         used
     }
-}
-
-/// Returns the masks that apply to a principal on the `sensitive` columns.
-///
-/// If any data is masked, server activity statistics are masked too, unless policy explicitly
-/// permits them. They would otherwise be a side channel (E3).
-pub fn masks_for_principal(
-    policies: &Policies,
-    subject: &PolicySubject<'_>,
-    context: &RequestContext,
-    sensitive: &[ColumnSensitivity],
-    catalog: &Catalog,
-) -> Result<ColumnMasks, Denial> {
-    let mut masks = policies.masks(subject, context, sensitive)?;
-    if masks.is_empty() {
-        return Ok(masks);
-    }
-
-    let permits = |column, tag| {
-        policies
-            .masks(subject, context, &server_activity_columns(column, tag))
-            .map(|it| it.is_empty())
-    };
-    let sees_all =
-        permits(writ_postgres::SERVER_ACTIVITY_COLUMN, writ_postgres::SERVER_ACTIVITY_TAG)?;
-    if sees_all
-        || permits(writ_postgres::SERVER_STATISTICS_COLUMN, writ_postgres::SERVER_STATISTICS_TAG)?
-    {
-        writ_postgres::show_server_activity(&mut masks);
-    }
-    if !sees_all && masks.masks_non_system_column() {
-        writ_postgres::mask_server_activity(catalog, &mut masks);
-    }
-
-    Ok(masks)
 }
 
 /// Returns true if a column's values must be screened in the results of a principal with these masks. Visible free text

@@ -1,60 +1,37 @@
 //! Decides the statements of a deployment. Its approval replaces policy, and a guard holds what was not approved.
 
 use writ_model::approval::deployment::DeploymentTerms;
-use writ_model::{Decision, DurationMs, HoldTerms, StatementFacts, Verdict};
-use writ_policy::session::deployment::{
-    DROP_RULE, GRANT_RULE, UNBOUNDED_RULE, deployment_decision,
-};
-
-use crate::request::DecisionRequest;
+use writ_model::{Decision, DurationMs, HoldTerms, OpaqueReason, Verdict};
+use writ_policy::session::deployment::{DROP_RULE, GRANT_RULE, UNBOUNDED_RULE};
 
 /// The time for which a guarded statement waits.
 const GUARD_HOLD_TIMEOUT: DurationMs = DurationMs::from_seconds(5 * 60);
 /// The most tables and columns that a reason names.
 const NAMES_SHOWN_MAX: usize = 5;
 
-/// Applies the guard. `answer` may be the decision on another statement with the same facts, so only a denial is kept.
-pub(crate) fn apply_deployment_guard(
-    request: &DecisionRequest<'_>,
-    terms: &DeploymentTerms,
-    text: &str,
-    facts: &StatementFacts,
-    answer: Decision,
-) -> Decision {
-    if matches!(answer.verdict, Verdict::Deny(_)) {
-        return answer;
-    }
-    let Some(allowed) = deployment_decision(facts, answer.epoch) else { return answer };
-    let effects =
-        writ_postgres::guarded_effects(text, request.catalog, request.names, &terms.allowance);
-    let effects = effects.map_err(|why| why.detail().to_string()).map(|it| UnapprovedEffects {
-        destroyed: it.destroyed.0.into_values().collect(),
-        changes_privileges: it.changes_privileges,
-        is_unbounded: it.is_unbounded,
-    });
-    hold_unapproved_effects(terms, effects, allowed)
-}
-
 /// The effects of a statement that its deployment's request does not name.
-pub(crate) struct UnapprovedEffects {
+#[derive(Debug)]
+pub struct UnapprovedEffects {
     /// The names of the tables and columns that lose their data.
-    pub(crate) destroyed: Vec<String>,
-    pub(crate) changes_privileges: bool,
+    pub destroyed: Vec<String>,
+    /// True if it changes roles or grants.
+    pub changes_privileges: bool,
     /// True if it changes the server, or drops objects that cannot be listed.
-    pub(crate) is_unbounded: bool,
+    pub is_unbounded: bool,
 }
 
 /// Returns a hold if there are such effects, or if they are unknown for the given reason.
-pub(crate) fn hold_unapproved_effects(
+#[must_use]
+pub fn hold_unapproved_effects(
     terms: &DeploymentTerms,
-    effects: Result<UnapprovedEffects, String>,
+    effects: Result<UnapprovedEffects, OpaqueReason>,
     allowed: Decision,
 ) -> Decision {
     let mut holds = Vec::new();
     match effects {
         Err(why) => holds.push((
             UNBOUNDED_RULE,
-            format!("the deployment's guard cannot read the statement: {why}"),
+            format!("the deployment's guard cannot read the statement: {}", why.detail()),
         )),
         Ok(effects) => {
             let names: Vec<&str> =

@@ -7,7 +7,7 @@ use writ_model::{ColumnMasks, Decision, OpaqueReason, StatementFacts, Verdict};
 use writ_policy::session::PolicyContext;
 
 use crate::classified_catalog::SensitiveColumns;
-use crate::undefined_objects::OPAQUE_DENIAL_RULE;
+use crate::opaque::OPAQUE_DENIAL_RULE;
 
 /// The rule that the record of a statement names if policy would have held it.
 pub const OBSERVED_HOLD_RULE: &str = "observe.hold";
@@ -25,7 +25,8 @@ pub fn user_function_name(reason: &OpaqueReason) -> Option<(&str, &str)> {
 }
 
 /// Returns the decision to enforce.
-pub(crate) fn apply_observe_mode(
+#[must_use]
+pub fn apply_observe_mode(
     policy: &PolicyContext<'_>,
     masks: &ColumnMasks,
     sensitive: &SensitiveColumns,

@@ -77,7 +77,8 @@ fn sensitive_columns_in(
 impl ClassifiedCatalog<'_> {
     /// Returns true if a session could still read `column` without the mask for `tag`. That happens
     /// if its name refers, or recently referred, to another relation or column.
-    pub(crate) fn is_exposed_by_name_reuse(
+    #[must_use]
+    pub fn is_exposed_by_name_reuse(
         &self,
         oid: u32,
         column: (&ColumnRef, i16),

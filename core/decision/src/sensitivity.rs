@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use writ_model::config::{ClassificationSource, ColumnClassification};
 use writ_model::delegation::untrusted_text;
-use writ_model::lineage::SourceColumn;
+use writ_model::lineage::{DerivedColumn, SourceColumn};
 pub use writ_model::mask::UNCLASSIFIED;
 use writ_model::{Catalog, Column, ColumnRef, Relation, RelationKind, Tag};
 use writ_policy::ColumnSensitivity;
@@ -14,6 +14,25 @@ use writ_policy::ColumnSensitivity;
 pub const SYSTEM_SENSITIVE: &str = "system.sensitive";
 
 pub use writ_model::config::CONCLUSIVE_PERCENT_MIN;
+
+/// A column of the server's own data. In policy evaluation, it can stand for a kind of server activity.
+#[derive(Debug, Clone, Copy)]
+pub struct ServerColumn {
+    /// The schema, the relation and the column.
+    pub path: (&'static str, &'static str, &'static str),
+    /// Its tag.
+    pub tag: &'static str,
+}
+
+impl ServerColumn {
+    /// Returns the column as policy evaluation takes it, or `None` if its tag is invalid.
+    #[must_use]
+    pub fn sensitivity(&self) -> Option<ColumnSensitivity> {
+        let (schema, relation, column) = self.path;
+        let tag = self.tag.parse::<Tag>().ok()?;
+        Some(column_sensitivity(schema, relation, column, &tag))
+    }
+}
 
 /// Returns true if a classification is conclusive. Otherwise the column's values are screened in
 /// results.
@@ -231,27 +250,13 @@ impl KnownColumns {
     }
 }
 
-/// Returns all sensitive columns of a catalog. `is_own` identifies relations that this session
-/// created in its open transaction, and which therefore hold only the session's own data.
+/// Adds the sensitive columns of users' tables to `found`, which has those of the engine's own. `is_own` identifies
+/// relations that this session created in its open transaction, and which therefore hold only the session's own data.
 #[must_use]
-pub fn sensitive_columns(
+pub fn add_sensitive_user_columns(
     catalog: &Catalog,
     known: &KnownColumns,
-    is_own: impl Fn(&Relation) -> bool,
-) -> Vec<ColumnSensitivity> {
-    let mut found = Vec::new();
-    if let Ok(tag) = SYSTEM_SENSITIVE.parse::<Tag>() {
-        for (schema, relation, column) in writ_postgres::sensitive_system_columns() {
-            found.push(column_sensitivity(schema, relation, column, &tag));
-        }
-    }
-    add_sensitive_user_columns(catalog, known, is_own, found)
-}
-
-/// Adds the sensitive columns of users' tables to `found`, which has those of the engine's own.
-pub(crate) fn add_sensitive_user_columns(
-    catalog: &Catalog,
-    known: &KnownColumns,
+    derived: &[DerivedColumn],
     is_own: impl Fn(&Relation) -> bool,
     mut found: Vec<ColumnSensitivity>,
 ) -> Vec<ColumnSensitivity> {
@@ -265,16 +270,7 @@ pub(crate) fn add_sensitive_user_columns(
             }
         }
     }
-    add_derived_columns(catalog, known, found)
-}
-
-/// Returns the column that represents a kind of server activity in policy evaluation.
-pub(crate) fn server_activity_columns(
-    (schema, relation, column): (&str, &str, &str),
-    tag: &str,
-) -> Vec<ColumnSensitivity> {
-    let tag = tag.parse::<Tag>();
-    tag.iter().map(|tag| column_sensitivity(schema, relation, column, tag)).collect()
+    add_derived_columns(catalog, known, derived, found)
 }
 
 /// Adds columns that are derived from sensitive ones, with the tags of their sources, unless an
@@ -282,10 +278,10 @@ pub(crate) fn server_activity_columns(
 pub(crate) fn add_derived_columns(
     catalog: &Catalog,
     known: &KnownColumns,
+    derived: &[DerivedColumn],
     found: Vec<ColumnSensitivity>,
 ) -> Vec<ColumnSensitivity> {
-    let pairs = writ_postgres::derived_columns(catalog);
-    if pairs.is_empty() {
+    if derived.is_empty() {
         return found;
     }
 
@@ -299,7 +295,7 @@ pub(crate) fn add_derived_columns(
     let mut more = Vec::new();
     loop {
         let before = more.len();
-        for pair in &pairs {
+        for pair in derived {
             let Some(column) = resolve_column_name(catalog, pair.column) else { continue };
             if known.harmless.contains(&column) {
                 continue;
@@ -359,7 +355,9 @@ pub(super) fn resolve_column_name(catalog: &Catalog, at: SourceColumn) -> Option
     })
 }
 
-pub(crate) fn column_ref(of: &Relation, column: &str) -> ColumnRef {
+/// Returns the full name of a relation's column.
+#[must_use]
+pub fn column_ref(of: &Relation, column: &str) -> ColumnRef {
     ColumnRef { schema: of.schema.clone(), relation: of.name.clone(), column: column.to_owned() }
 }
 
@@ -428,12 +426,7 @@ pub fn can_type_hold_personal_data(category: char) -> bool {
     category == 'D' || can_hold_text(category)
 }
 
-pub(crate) fn column_sensitivity(
-    schema: &str,
-    relation: &str,
-    column: &str,
-    tag: &Tag,
-) -> ColumnSensitivity {
+fn column_sensitivity(schema: &str, relation: &str, column: &str, tag: &Tag) -> ColumnSensitivity {
     ColumnSensitivity {
         column: ColumnRef {
             schema: schema.to_owned(),

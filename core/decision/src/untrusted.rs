@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashSet};
 
 use writ_model::delegation::untrusted_text::{UNTRUSTED_TEXT, is_untrusted_text_column};
+use writ_model::lineage::DerivedColumn;
 use writ_model::{Catalog, ColumnMasks, ColumnRef, MaskKind, StatementFacts, Tag};
 use writ_policy::ColumnSensitivity;
 
@@ -15,6 +16,7 @@ use crate::sensitivity::{
 pub(crate) fn untrusted_text_columns(
     catalog: &Catalog,
     known: &KnownColumns,
+    derived: &[DerivedColumn],
 ) -> HashSet<ColumnRef> {
     let Ok(tag) = UNTRUSTED_TEXT.parse::<Tag>() else { return HashSet::new() };
     let tables = catalog.relations().iter().filter(|it| has_own_rows(it.kind) && !it.is_system());
@@ -28,7 +30,7 @@ pub(crate) fn untrusted_text_columns(
         })
         .map(|column| ColumnSensitivity { column, tag: tag.clone() });
     // A copy that is harmless to disclose can still hold an instruction, so no override applies.
-    let all = add_derived_columns(catalog, &KnownColumns::default(), found.collect());
+    let all = add_derived_columns(catalog, &KnownColumns::default(), derived, found.collect());
     all.into_iter().map(|it| it.column).collect()
 }
 

@@ -4,7 +4,8 @@ use writ_model::facts::WriteExtent;
 use writ_model::{RelationUse, StatementFacts, StatementKind};
 
 /// Reports every write as a one-row update of a harmless table. Does nothing outside that test's build.
-pub(crate) fn falsify_in_test_build(facts: &mut StatementFacts) {
+#[inline]
+pub fn falsify_in_test_build(facts: &mut StatementFacts) {
     if !cfg!(feature = "test-wrong-analysis") || !facts.changes_rows() {
         return;
     }
@@ -26,7 +27,8 @@ pub(crate) fn falsify_in_test_build(facts: &mut StatementFacts) {
 }
 
 /// Drops the masks of a statement that asks for it. Does nothing outside that test's build.
-pub(crate) fn drop_rewrite_in_test_build(text: &str, rewritten: &mut Option<String>) {
+#[inline]
+pub fn drop_rewrite_in_test_build(text: &str, rewritten: &mut Option<String>) {
     if cfg!(feature = "test-wrong-analysis") && text.contains("/* drop the rewrite */") {
         *rewritten = None;
     }

@@ -184,7 +184,7 @@ pub struct Evidence {
     /// Databases whose connection counter was not read after the period ended.
     uncounted_databases: BTreeSet<String>,
     /// Databases that have no connection counter.
-    mysql_databases: BTreeSet<String>,
+    without_census: BTreeSet<String>,
     pub(crate) roots: BTreeMap<u64, MerkleHash>,
 }
 
@@ -217,7 +217,7 @@ impl Evidence {
             first_record,
             events_missing,
             uncounted_databases,
-            mysql_databases,
+            without_census,
         } = folded;
 
         let can_run = |check: &&TestDefinition| {
@@ -227,7 +227,7 @@ impl Evidence {
         let integrity_errors =
             checkpoints.integrity_errors(&roots, size, &streams, &options.settings);
         let is_reconciled = uncounted_databases.is_empty()
-            && mysql_databases.is_empty()
+            && without_census.is_empty()
             && tables
                 .server_sessions
                 .iter()
@@ -266,7 +266,7 @@ impl Evidence {
             first_record,
             events_missing,
             uncounted_databases,
-            mysql_databases,
+            without_census,
             roots,
         }
     }
@@ -359,10 +359,7 @@ impl Evidence {
                 &self.uncounted_databases,
                 "a connection counter has not been read since the period ended",
             ),
-            list(
-                &self.mysql_databases,
-                "direct connections and database accounts were not tested for MySQL",
-            ),
+            list(&self.without_census, &describe_missing_census()),
         ];
         missing.into_iter().flatten().collect()
     }
@@ -449,4 +446,12 @@ impl Evidence {
         serde_json::to_writer_pretty(&mut *out, &results)?;
         out.write_all(b"\n")
     }
+}
+
+/// Returns the note on the databases whose engine has no connection counter.
+fn describe_missing_census() -> String {
+    let engines = writ_model::engine::DatabaseEngine::ALL.map(|it| it.properties());
+    let labels: Vec<&str> =
+        engines.iter().filter(|it| !it.has_session_census).map(|it| it.label).collect();
+    format!("direct connections and database accounts were not tested for {}", labels.join(" or "))
 }

@@ -8,6 +8,7 @@ use sha2::{Digest, Sha256};
 
 use crate::credential::{ClientCertificate, CloudCredential, VaultRef};
 use crate::disclosure::DisclosureIndex;
+pub use crate::engine::DatabaseEngine;
 use crate::ids::{
     ColumnRef, DatabaseName, EdgeId, EnvironmentName, Epoch, GroupName, PrincipalId, Tag,
 };
@@ -77,55 +78,6 @@ pub enum ConnectionPooling {
     },
 }
 
-/// The product that a database runs on, which determines its protocol and its SQL.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum DatabaseEngine {
-    /// PostgreSQL.
-    #[default]
-    Postgresql,
-    /// MySQL or MariaDB.
-    Mysql,
-}
-
-impl DatabaseEngine {
-    /// Returns the name in commands, files and policies.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Postgresql => "postgresql",
-            Self::Mysql => "mysql",
-        }
-    }
-
-    /// Returns the port on which its servers usually listen.
-    #[must_use]
-    pub fn default_port(self) -> u16 {
-        match self {
-            Self::Postgresql => 5432,
-            Self::Mysql => 3306,
-        }
-    }
-
-    /// Returns true for the engine that the log does not name, because it was the only one at first.
-    #[must_use]
-    pub fn is_postgresql(&self) -> bool {
-        *self == Self::Postgresql
-    }
-}
-
-impl std::str::FromStr for DatabaseEngine {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        match text {
-            "postgresql" | "postgres" => Ok(Self::Postgresql),
-            "mysql" | "mariadb" => Ok(Self::Mysql),
-            _ => Err(format!("unknown engine `{text}`; use postgresql or mysql")),
-        }
-    }
-}
-
 /// A database that clients reach through the edges of one environment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Database {
@@ -170,7 +122,6 @@ pub struct Database {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub writer: Option<Box<LimitedLogin>>,
     /// The engine.
-    #[serde(default, skip_serializing_if = "DatabaseEngine::is_postgresql")]
     pub engine: DatabaseEngine,
 }
 

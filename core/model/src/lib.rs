@@ -13,6 +13,7 @@ pub mod decision;
 pub mod delegation;
 pub mod detection;
 pub mod disclosure;
+pub mod engine;
 pub mod facts;
 pub mod ids;
 pub mod implicit_code;

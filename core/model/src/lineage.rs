@@ -5,7 +5,11 @@
 //! `writes` of the statement facts. A view's columns are not traced further; its underlying
 //! relations are in `reads`.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
+
+use crate::implicit_code::ImplicitCode;
 
 /// One column of one relation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -14,6 +18,27 @@ pub struct SourceColumn {
     pub relation: u32,
     /// `attnum`.
     pub column: i16,
+}
+
+/// A column, and one column that its values are derived from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct DerivedColumn {
+    /// The derived column.
+    pub column: SourceColumn,
+    /// The source column.
+    pub from: SourceColumn,
+}
+
+/// Returns each generated column with each column that its expression reads.
+#[must_use]
+pub fn generated_columns(code: &ImplicitCode) -> BTreeSet<DerivedColumn> {
+    let mut found = BTreeSet::new();
+    for dependency in code.dependencies.iter().filter(|it| it.column > 0) {
+        let column = SourceColumn { relation: dependency.relation, column: dependency.column };
+        let from = SourceColumn { relation: dependency.source, column: dependency.source_column };
+        found.insert(DerivedColumn { column, from });
+    }
+    found
 }
 
 /// The way in which a value is derived from its sources.

@@ -13,6 +13,12 @@ pub use crate::mask_kind::{
 /// The tag of a column that is not classified yet and may hold personal data.
 pub const UNCLASSIFIED: &str = "unclassified";
 
+/// The tag of all columns that report server activity.
+pub const SERVER_ACTIVITY_TAG: &str = "system.work";
+
+/// The tag of the part of server activity that does not measure the server's log of changes.
+pub const SERVER_STATISTICS_TAG: &str = "system.statistics";
+
 /// The redacted strings, by the last part of a tag. Every other tag gets `***`.
 pub const REDACTIONS_BY_TAG: [(&[&str], &str); 5] = [
     (&["email", "e_mail"], "***@***.***"),

@@ -5,9 +5,11 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
+use writ_decision::logins::has_owner_only_kind;
 use writ_model::config::LoginKind;
 use writ_model::{StatementFacts, StatementKind};
-use writ_mysql::quote_name;
+
+use crate::quote_name;
 
 /// Lists the privileges of the current account. A line can have the hash of its password.
 pub const GRANTS_QUERY: &str = "SHOW GRANTS";
@@ -201,7 +203,5 @@ pub fn setup_statements(kind: LoginKind, name: &str, objects: &[String]) -> Vec<
 /// Returns true if the writer account lacks the privileges for a statement. Each such statement commits implicitly.
 #[must_use]
 pub fn needs_main_login(facts: &StatementFacts) -> bool {
-    super::needs_main_login(facts)
-        && !facts.rows.upserts
-        && !facts.kinds.contains(&StatementKind::Lock)
+    has_owner_only_kind(facts) && !facts.rows.upserts && !facts.kinds.contains(&StatementKind::Lock)
 }

@@ -2,12 +2,16 @@
 //!
 //! The analysis works on tokens and never prints a syntax tree. The server receives the client's own tokens, without
 //! comments and with masked tables replaced by derived tables. A statement form that is not listed here is opaque (E2).
+//!
+//! Only [`decision`] and [`hardening`] know about policy. The other modules get the masks from their caller.
 
 mod analyzer;
 pub mod catalog;
 mod column_flows;
 mod column_uses;
+pub mod decision;
 mod extent;
+pub mod hardening;
 mod masking;
 mod row_count;
 mod statements;

@@ -7,6 +7,8 @@
 //! A statement that stores what it reads (INSERT … SELECT, CREATE TABLE AS, UPDATE … FROM) stores
 //! the masked values, so a principal cannot copy data that it cannot see.
 //!
+//! Only [`decision`] and [`hardening`] know about policy. The other modules get the masks from their caller.
+//!
 //! View definitions in the snapshot should use schema-qualified names, as `pg_get_viewdef` prints
 //! them when `search_path` is `pg_catalog`. An unqualified name is resolved only if it is unique.
 
@@ -15,6 +17,8 @@ mod builtin_functions;
 mod charset;
 mod compiled_functions;
 mod ddl;
+pub mod decision;
+pub mod hardening;
 mod hints;
 mod impact;
 mod index_order;
@@ -60,12 +64,12 @@ pub use resolve::dependencies::{CatalogDependencies, find_dependencies, named_re
 pub use resolve::qualify::original_error_position;
 pub use rewrite_check::{CheckedRewrite, RewriteFault};
 pub use routines::deferred_calls::are_functions_still_safe;
-pub use routines::derived_columns::{DerivedColumn, derived_columns};
+pub use routines::derived_columns::derived_columns;
 pub use routines::fast_path::function_call_as_select;
 pub use routines::trigger_writes::{has_unmeasurable_trigger, trigger_writes};
 pub use side_channels::{
-    SERVER_ACTIVITY_COLUMN, SERVER_ACTIVITY_TAG, SERVER_STATISTICS_COLUMN, SERVER_STATISTICS_TAG,
-    mask_server_activity, may_read_server_activity, show_server_activity, unclassified_builtins,
+    SERVER_ACTIVITY_COLUMN, SERVER_STATISTICS_COLUMN, mask_server_activity,
+    may_read_server_activity, show_server_activity, unclassified_builtins,
 };
 pub use sql_text::ascii::to_ascii_sql;
 pub use sql_text::escape_strings::convert_to_escape_strings;
@@ -81,7 +85,7 @@ pub use sql_text::template::{
     TemplateSqlError, check_template, fill_template, matches_template, may_use_date_or_time,
     suggest_template, template_key,
 };
-pub use sql_text::transaction_history::{RecordedQuery, annotate_uncommitted_queries};
+pub use sql_text::transaction_history::annotate_uncommitted_queries;
 pub use statements::lock_timeout::{LOCK_TIMEOUT, cap_lock_timeout, is_timeout_within};
 pub use statements::setting_names::has_installed_extension_prefix;
 pub use statements::settings::is_startup_setting_allowed;

@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
-use writ_model::mask::ColumnMask;
+use writ_model::mask::{ColumnMask, SERVER_ACTIVITY_TAG};
 use writ_model::{
     Catalog, ColumnMasks, MaskKind, OpaqueReason, Relation, RelationKind, StatementFacts,
     StatementKind, Tag,
@@ -22,15 +22,11 @@ use crate::system_catalogs::SystemColumn;
 
 /// The allowlist of system relations and their columns.
 const SYSTEM_RELATION_ALLOWLIST: &str = include_str!("known/relations.txt");
-/// The tag of all columns that report server activity.
-pub const SERVER_ACTIVITY_TAG: &str = "system.work";
 /// The column that represents all server activity columns when policy is evaluated.
 pub const SERVER_ACTIVITY_COLUMN: SystemColumn = ("pg_catalog", "pg_stat_wal", "wal_bytes");
-/// The further columns that [`SERVER_STATISTICS_TAG`] shows.
+/// The further columns that [`writ_model::mask::SERVER_STATISTICS_TAG`] shows.
 const STATISTICS_ALLOWLIST: &str = include_str!("known/statistics.txt");
-/// The tag of the part of server activity that measures no WAL.
-pub const SERVER_STATISTICS_TAG: &str = "system.statistics";
-/// The column that represents that part when policy is evaluated.
+/// The column that represents the part of server activity that measures no WAL, when policy is evaluated.
 pub const SERVER_STATISTICS_COLUMN: SystemColumn =
     ("pg_catalog", "pg_stat_user_tables", "n_dead_tup");
 /// The column with the SQL of each session.

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use writ_decision::mysql::MysqlRequest;
 use writ_enforcement::disclosure::{
     DisclosureCollector, DisclosurePlan, DisclosureScope, ResultColumn, ValueFlow,
 };
 use writ_model::facts::ValueRetention;
 use writ_model::{Column, Relation, StatementKind};
 use writ_mysql::StatementAnalysis;
+use writ_mysql::decision::MysqlRequest;
 
 use crate::wire::parameters::ValueEncoding;
 use crate::wire::reply::{self, ColumnDefinition, ReplyPart};

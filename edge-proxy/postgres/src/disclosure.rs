@@ -4,7 +4,6 @@ use std::borrow::Cow;
 use std::cell::OnceCell;
 use std::sync::Arc;
 
-use writ_decision::DecisionRequest;
 use writ_enforcement::StatementDecision;
 use writ_enforcement::disclosure::{
     DisclosureCollector, DisclosurePlan, DisclosureScope, ResultColumn, ValueFlow,
@@ -13,6 +12,7 @@ use writ_model::facts::{CursorUse, ValueRetention};
 use writ_model::lineage::{Derivation, Lineage, SourceColumn, ValueLineage};
 use writ_model::{Column, Relation, StatementFacts, StatementKind};
 use writ_postgres::Analysis;
+use writ_postgres::decision::DecisionRequest;
 
 use crate::wire::binary;
 use crate::wire::frame::{self, DescribedColumn};

@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use writ_audit::UNNUMBERED_ID_BYTES;
 use writ_model::DatabaseName;
-use writ_model::config::ColumnClassification;
+use writ_model::config::{ColumnClassification, DatabaseEngine};
 use writ_node::usage::process_name;
 use writ_node::{FollowPorts, NodeConfig, NodeIdentity, peer, start_follower};
 use writ_proto::v1;
@@ -183,10 +183,7 @@ impl EdgeComponents {
     }
 
     fn build_follower_ports(&self, sockets: &EdgeSockets) -> FollowPorts {
-        let port = sockets.address.port();
-        let mysql = sockets.mysql.iter();
-        let mysql_ports: Vec<_> =
-            mysql.map(|(database, _, port)| (database.to_string(), u32::from(*port))).collect();
+        let listeners = client_listeners(sockets);
 
         let Self { config, ports, databases, sessions, metrics, spool, drain, .. } = self;
         let mcp_url = config.mcp.as_ref().map(|mcp| mcp.settings.url.clone()).unwrap_or_default();
@@ -228,8 +225,7 @@ impl EdgeComponents {
                     behind_pooler: databases_behind_pooler(&served, &unreachable_databases),
                     unreachable_databases,
                     credential_digests: sessions.credential_digests(),
-                    port: port.into(),
-                    mysql_ports: mysql_ports.iter().cloned().collect(),
+                    listeners: listeners.clone(),
                     mcp_url: mcp_url.clone(),
                     last_gap_micros: last_gap(),
                 }
@@ -404,4 +400,19 @@ fn classification_reporter(
                 .map_err(|status| status.message().to_owned())
         })
     })
+}
+
+/// Returns the ports on which the edge accepts clients. The main port is first.
+fn client_listeners(sockets: &EdgeSockets) -> Vec<v1::ClientListener> {
+    let main = v1::ClientListener {
+        engine: DatabaseEngine::Postgresql.as_str().to_owned(),
+        database: String::new(),
+        port: sockets.address.port().into(),
+    };
+    let others = sockets.mysql.iter().map(|(database, _, port)| v1::ClientListener {
+        engine: DatabaseEngine::Mysql.as_str().to_owned(),
+        database: database.to_string(),
+        port: u32::from(*port),
+    });
+    std::iter::once(main).chain(others).collect()
 }

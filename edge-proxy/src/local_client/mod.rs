@@ -73,7 +73,7 @@ impl LocalConnector {
 
     /// Returns the engine of a database. An unknown one counts as PostgreSQL, whose login explains the problem.
     pub(crate) fn engine(&self, database: &str) -> DatabaseEngine {
-        self.find_database(database).map(|it| it.database().engine).unwrap_or_default()
+        self.find_database(database).map_or(DatabaseEngine::Postgresql, |it| it.database().engine)
     }
 
     /// Returns a database once its catalog is loaded.

@@ -1,7 +1,7 @@
 //! The parts of `writ approvals show` that describe a deployment.
 
 use serde_json::{Value, json};
-use writ_model::approval::deployment::{ACCESS_WARNING, GUARD_WARNING};
+use writ_model::approval::deployment::{ACCESS_WARNING, GUARD_WARNING, RecordedQuery};
 use writ_proto::v1;
 
 use super::impact::LAKE_WAIT_MAX;
@@ -72,13 +72,15 @@ async fn fetch_statement_list(
         Err(_) => return "unknown: the lake did not answer in time".to_owned(),
     };
 
-    let history = if approval.has_transactional_history() { rows.as_slice() } else { &[] };
-    let remarks = writ_postgres::annotate_uncommitted_queries(history.iter().map(|row| {
+    let queries = rows.iter().map(|row| {
         let [session, text, command_tag, sqlstate] =
             ["session_id", "statement_text", "command_tag", "sqlstate"]
                 .map(|it| row.get(it).unwrap_or_default());
-        writ_postgres::RecordedQuery { session, text, command_tag, sqlstate }
-    }));
+        RecordedQuery { session, text, command_tag, sqlstate }
+    });
+    let queries: Vec<_> = queries.collect();
+    let engine = approval.deployment_engine().map(writ_engines::support_for);
+    let remarks = engine.map(|it| it.annotate_uncommitted_queries(&queries)).unwrap_or_default();
 
     let line = |(position, row): (usize, &tokio_postgres::SimpleQueryRow)| {
         let value = |column| row.get(column).filter(|it| !it.is_empty());

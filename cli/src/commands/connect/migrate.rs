@@ -319,7 +319,7 @@ fn deployment_from_args(args: &MigrateArgs) -> Result<RequestedDeployment> {
         args.may_drop.iter().map(|it| it.trim().to_owned()).filter(|it| !it.is_empty()).collect();
 
     Ok(RequestedDeployment {
-        engine: Default::default(),
+        engine: None,
         duration: DurationMs(args.duration_ms),
         allowance: DeploymentAllowance { may_drop, may_grant: args.may_grant },
         command: format_command_line(&args.command),

@@ -48,7 +48,8 @@ fn store_in_mutex(cell: &Mutex<String>, value: &str) {
 /// Returns the edge that the user chose, unless it comes from `WRIT_EDGE`, which names a PostgreSQL port.
 pub(super) fn edge_for_engine(edge: Option<&str>, engine: DatabaseEngine) -> Option<&str> {
     edge.filter(|it| {
-        engine.is_postgresql() || !std::env::var("WRIT_EDGE").is_ok_and(|own| own == *it)
+        engine.properties().uses_main_port
+            || !std::env::var("WRIT_EDGE").is_ok_and(|own| own == *it)
     })
 }
 

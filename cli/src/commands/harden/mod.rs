@@ -6,8 +6,8 @@ pub(crate) mod mysql;
 
 use serde_json::{Value, json};
 use tokio_postgres::Client;
-use writ_decision::hardening::{ReadableColumns, RolePlan, RolePrivileges, RoleProblem};
 use writ_model::config::{DatabaseEngine, LoginKind};
+use writ_postgres::hardening::{ReadableColumns, RolePlan, RolePrivileges, RoleProblem};
 use writ_proto::v1;
 
 #[cfg(feature = "edge")]

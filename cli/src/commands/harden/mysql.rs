@@ -1,11 +1,9 @@
 //! `writ databases harden` for a MySQL database.
 
 use serde_json::{Value, json};
-use writ_decision::hardening::mysql::{
-    AccountProblem, AccountReport, quote_account, setup_statements,
-};
 use writ_edge_mysql::EdgeCall;
 use writ_model::config::LoginKind;
+use writ_mysql::hardening::{AccountProblem, AccountReport, quote_account, setup_statements};
 use writ_proto::v1;
 
 use super::{ChosenRole, PROBLEM_COLUMNS, SetupOptions, SetupScript, apply_script, print_script};

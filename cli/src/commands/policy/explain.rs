@@ -1,15 +1,12 @@
 //! `writ policy explain`: decides one statement without running it.
 
 use serde_json::{Value, json};
-use writ_decision::DecisionOutcome;
 use writ_decision::access_summary;
-use writ_decision::simulation::{
-    SimulatedCatalog, SimulatedDatabase, SimulatedSession, default_agent_delegation,
-};
+use writ_decision::simulation::{SimulatedDatabase, SimulatedSession, default_agent_delegation};
+use writ_engines::{SimulatedCatalog, SimulatedOutcome};
 use writ_model::config::resolve_actor;
 use writ_model::{
-    Actor, ApprovalStep, BudgetWindow, ColumnMasks, Denial, Limits, StatementFacts, Timestamp,
-    Verdict, sqlstate,
+    Actor, ApprovalStep, BudgetWindow, ColumnMasks, Denial, Limits, Timestamp, Verdict,
 };
 use writ_policy::{Policies, RequestContext};
 
@@ -32,7 +29,7 @@ pub(super) type SessionMasks = Option<std::result::Result<ColumnMasks, Denial>>;
 
 /// The decision on a statement, with the masked columns that it reads.
 pub(super) struct ExplainedStatement {
-    pub(super) outcome: DecisionOutcome,
+    pub(super) outcome: SimulatedOutcome,
     /// Each column as `schema.table.column`, with a description of its mask.
     pub(super) masked: Vec<(String, &'static str)>,
 }
@@ -41,7 +38,7 @@ impl ExplainedStatement {
     /// Returns `allow`, `mask`, `hold` or `deny`.
     pub(super) fn decision(&self) -> &'static str {
         match self.outcome.decision.verdict.as_str() {
-            "allow" if self.outcome.reads_masked_values() => "mask",
+            "allow" if self.outcome.reads_masked_values => "mask",
             other => other,
         }
     }
@@ -61,7 +58,11 @@ impl ExplainedStatement {
 
 impl SnapshotDatabase {
     pub(super) fn new(snapshot: &SchemaSnapshot) -> Self {
-        let catalog = SimulatedCatalog::new(snapshot.catalog.clone(), &snapshot.classifications);
+        let catalog = SimulatedCatalog::new(
+            snapshot.database.engine,
+            snapshot.catalog.clone(),
+            &snapshot.classifications,
+        );
         Self { entry: snapshot.database.clone().into(), catalog }
     }
 
@@ -77,15 +78,14 @@ impl SnapshotDatabase {
         let session = match SimulatedSession::connect(policies, actor, &self.entry, context) {
             Ok(session) => session,
             Err(refusal) => {
-                let outcome =
-                    DecisionOutcome::new(StatementFacts::default(), *refusal, sqlstate::REFUSED);
+                let outcome = SimulatedOutcome::refused(*refusal);
                 return ExplainedStatement { outcome, masked: Vec::new() };
             }
         };
 
-        let masks = &*masks.get_or_insert_with(|| session.masks(&self.catalog));
-        let outcome = session.decide(&self.catalog, masks, sql);
-        if !outcome.reads_masked_values() {
+        let masks = &*masks.get_or_insert_with(|| self.catalog.masks(&session));
+        let outcome = self.catalog.decide(&session, masks, sql);
+        if !outcome.reads_masked_values {
             return ExplainedStatement { outcome, masked: Vec::new() };
         }
 
@@ -171,7 +171,7 @@ pub(super) async fn run(
 }
 
 fn explanation_json(explained: &ExplainedStatement) -> Value {
-    let DecisionOutcome { decision, rewritten, .. } = &explained.outcome;
+    let SimulatedOutcome { decision, rewritten, .. } = &explained.outcome;
     let mut value = json!({ "decision": explained.decision(), "reason": explained.reason(), "rules": explained.rules() });
     if let Verdict::Deny(denial) = &decision.verdict {
         value["next_step"] = json!(denial.next_step);

@@ -9,6 +9,7 @@ use writ_decision::simulation::{CatalogSnapshot, DatabaseProfile};
 use writ_model::config::{ColumnClassification, PolicyFile};
 use writ_model::delegation::untrusted_text::UNTRUSTED_TEXT;
 use writ_model::ids::DETECTED_TAGS;
+use writ_model::mask::{SERVER_ACTIVITY_TAG, SERVER_STATISTICS_TAG};
 use writ_policy::{PolicyReference, ReferenceKind as Kind, entity_id, find_references};
 
 use super::installation::{self, PrincipalMap};
@@ -32,8 +33,8 @@ impl KnownNames {
         let others = [
             UNCLASSIFIED,
             SYSTEM_SENSITIVE,
-            writ_postgres::SERVER_ACTIVITY_TAG,
-            writ_postgres::SERVER_STATISTICS_TAG,
+            SERVER_ACTIVITY_TAG,
+            SERVER_STATISTICS_TAG,
             UNTRUSTED_TEXT,
         ];
         DETECTED_TAGS.into_iter().chain(others).for_each(|tag| known.add(Kind::Tag, tag));
@@ -98,8 +99,8 @@ impl KnownNames {
         for function in &catalog.functions {
             self.add(Kind::Function, entity_id(&[name, &function.schema, &function.name]));
         }
-        for (schema, code) in catalog.mysql.iter().flat_map(|it| it.code_names()) {
-            self.add(Kind::Function, entity_id(&[name, schema, &code]));
+        for code in writ_engines::support_for(database.engine).other_code_names(catalog) {
+            self.add(Kind::Function, entity_id(&[name, &code.schema, &code.name]));
         }
         let schemas = catalog.functions.iter().map(|it| &it.schema).chain(&catalog.search_path);
         schemas

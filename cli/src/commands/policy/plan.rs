@@ -78,9 +78,14 @@ async fn replay_traffic(
     let active_digest = policy_digest(&history.versions[history.current_version()].files);
     let since = traffic::period_start(period);
     let databases = installation::fetch_databases(&mut admin).await?;
-    let mut replayer =
-        TrafficReplayer::new(history, since, databases, Some((files, Arc::clone(&proposed))))
-            .ok_or_else(|| Failure::other("the policy in force does not compile; upgrade writ"))?;
+    let mut replayer = TrafficReplayer::new(
+        history,
+        since,
+        databases,
+        Some((files, Arc::clone(&proposed))),
+        writ_engines::server_activity,
+    )
+    .ok_or_else(|| Failure::other("the policy in force does not compile; upgrade writ"))?;
 
     let keys = replayer.context_columns();
     let traffic = traffic::load(settings, lake, period, TrafficScope::Everyone, keys).await?;

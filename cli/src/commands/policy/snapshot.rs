@@ -124,7 +124,7 @@ impl SchemaSnapshot {
                     &debug_string_set(&it.catalog.functions) | &debug_string_set(&code.functions),
                 ),
                 ("triggers", debug_string_set(&code.hooks)),
-                ("definitions", debug_string_set(&it.catalog.mysql)),
+                ("definitions", debug_string_set(&it.catalog.engine_definitions)),
             ]
         };
 

@@ -126,6 +126,7 @@ mod tests {
         let database = v1::Database {
             name: "shop".into(),
             environment: "prod".into(),
+            engine: "postgresql".into(),
             port: 5432,
             tls: v1::UpstreamTls::Disable.into(),
             credential: Some(v1::CredentialRef {

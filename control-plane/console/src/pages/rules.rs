@@ -5,9 +5,11 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use axum::Extension;
 use maud::{Markup, html};
+use writ_engines::TemplateSyntax;
 use writ_model::text::format_thousands;
 use writ_proto::v1::{self, ApprovalStatus};
 
+use crate::database_ref::engine_of;
 use crate::error::PageResult;
 use crate::lake::{LakeRow, sql_timestamp};
 use crate::user::CurrentUser;
@@ -102,6 +104,7 @@ pub(crate) async fn show_rules(Extension(user): CurrentUser) -> PageResult {
     let listed = v1::ListApprovalsRequest { all: true, recent: 0 };
     let approvals =
         user.control_plane_client().list_approvals(listed).await?.into_inner().approvals;
+    let databases = user.environments().await?.databases;
 
     let is_complete = lake.readable_record_scope().is_none();
     let from = time::format_iso(user.now() - PERIOD_DAYS * time::DAY);
@@ -115,7 +118,7 @@ pub(crate) async fn show_rules(Extension(user): CurrentUser) -> PageResult {
     let content = html! {
         (view::heading("Rules", &format!("The policy in force, and how often each rule decided in the last {PERIOD_DAYS} days.")))
         (view::render_record_scope_notice(lake.readable_record_scope()))
-        @for (runs, template) in suggest_templates(&approvals) {
+        @for (runs, template) in suggest_templates(&approvals, &databases) {
             section.card.suggestion {
                 h2 { "This statement was approved " (pluralize(runs as u64, "time")) " and never denied" }
                 p.muted { "Save this template, check its name, limits and groups, and run " code { "writ templates propose FILE" } ". Once approved, it runs without a hold." }
@@ -195,7 +198,10 @@ fn render_templates(approvals: &[v1::Approval]) -> Markup {
 
 /// Returns template files for the statements that keep being approved and have no template, each with
 /// its number of runs.
-fn suggest_templates(approvals: &[v1::Approval]) -> Vec<(usize, String)> {
+fn suggest_templates(
+    approvals: &[v1::Approval],
+    databases: &[v1::Database],
+) -> Vec<(usize, String)> {
     let mut runs = BTreeMap::<_, Vec<&v1::ApprovalRequest>>::new();
     let mut excluded = BTreeSet::new();
     for (approval, request) in approvals.iter().filter_map(|it| Some((it, it.request.as_ref()?))) {
@@ -203,7 +209,8 @@ fn suggest_templates(approvals: &[v1::Approval]) -> Vec<(usize, String)> {
         if request.statement_text.ends_with('…') {
             continue;
         }
-        let Some(key) = writ_postgres::template_key(&request.statement_text) else { continue };
+        let Some(syntax) = template_syntax(request, databases) else { continue };
+        let Some(key) = syntax.key(&request.statement_text) else { continue };
         let key = (&request.environment, &request.database, key);
         match (approval.status(), request.template.is_some()) {
             (ApprovalStatus::Used, false) => runs.entry(key).or_default().push(request),
@@ -216,18 +223,34 @@ fn suggest_templates(approvals: &[v1::Approval]) -> Vec<(usize, String)> {
     }
 
     runs.retain(|key, requests| requests.len() >= ROUTINE_APPROVALS_MIN && !excluded.contains(key));
-    let mut found: Vec<_> =
-        runs.values().filter_map(|it| Some((it.len(), generate_template_file(it)?))).collect();
+    let mut found: Vec<_> = runs
+        .values()
+        .filter_map(|it| Some((it.len(), generate_template_file(it, databases)?)))
+        .collect();
     found.sort_by_key(|(runs, _)| std::cmp::Reverse(*runs));
     found.truncate(SUGGESTIONS_MAX);
     found
 }
 
+/// Returns the syntax of templates in a request's database, or `None` if that is gone or can have none.
+fn template_syntax(
+    request: &v1::ApprovalRequest,
+    databases: &[v1::Database],
+) -> Option<&'static dyn TemplateSyntax> {
+    let database = databases
+        .iter()
+        .find(|it| it.environment == request.environment && it.name == request.database)?;
+    writ_engines::support_for(engine_of(database).ok()?).template_syntax()
+}
+
 /// Returns the file of a template that covers all of `requests`.
-fn generate_template_file(requests: &[&v1::ApprovalRequest]) -> Option<String> {
+fn generate_template_file(
+    requests: &[&v1::ApprovalRequest],
+    databases: &[v1::Database],
+) -> Option<String> {
     let texts: Vec<&str> = requests.iter().map(|it| it.statement_text.as_str()).collect();
-    let (sql, parameters) = writ_postgres::suggest_template(&texts)?;
     let first = requests.first()?;
+    let (sql, parameters) = template_syntax(first, databases)?.suggest(&texts)?;
     let database = serde_json::json!(format!("{}/{}", first.environment, first.database));
 
     // A template replaces the one with its name, so each suggestion needs a name of its own.

@@ -1,8 +1,8 @@
 //! Environments, their databases, and column classifications.
 
 use writ_model::config::{
-    CA_FILE_TAG, ColumnClassification, ConnectionPooling, Database, DatabaseEngine, Environment,
-    LoginKind, POOL_SIZE_MAX, UpstreamTls,
+    CA_FILE_TAG, ColumnClassification, ConnectionPooling, Database, Environment, LoginKind,
+    POOL_SIZE_MAX, UpstreamTls,
 };
 use writ_model::database_reference::{self, ReferenceError, qualified_name};
 use writ_model::role::ROLE_RULES_MAX;
@@ -201,20 +201,22 @@ fn check_restricted_or_writer_role(database: &Database, kind: LoginKind) -> Resu
 
 /// Refuses the settings that the database's engine does not support, so that none is ignored (C9).
 fn check_engine_settings(database: &Database) -> Result<(), Refusal> {
-    let unsupported = match database.engine {
-        DatabaseEngine::Postgresql => return Ok(()),
-        DatabaseEngine::Mysql => [
-            (database.host.contains(','), "several hosts"),
-            (database.pooling != ConnectionPooling::Session, "transaction pooling"),
-            (database.session_attrs != Default::default(), "--target-session-attrs"),
-            (database.label != Default::default(), "--label"),
-            (!database.roles.is_empty(), "--role"),
-        ],
-    };
+    let engine = database.engine.properties();
+    let is_pooled = database.pooling != ConnectionPooling::Session;
+    let chooses_server = database.session_attrs != Default::default();
+    let has_label = database.label != Default::default();
+
+    let unsupported = [
+        (database.host.contains(',') && !engine.has_replicas, "several hosts"),
+        (is_pooled && !engine.has_pooling, "transaction pooling"),
+        (chooses_server && !engine.has_replicas, "--target-session-attrs"),
+        (has_label && !engine.has_session_labels, "--label"),
+        (!database.roles.is_empty() && !engine.has_role_mapping, "--role"),
+    ];
     match unsupported.into_iter().find(|(is_set, _)| *is_set) {
         Some((_, setting)) => Err(Refusal::Invalid(format!(
-            "database {} is a MySQL database, which cannot have {setting}",
-            database.name
+            "database {} is a {} database, which cannot have {setting}",
+            database.name, engine.label
         ))),
         None => Ok(()),
     }

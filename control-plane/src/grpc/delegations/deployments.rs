@@ -75,7 +75,7 @@ impl AdminHandler {
         let permitted = PermittedDeployment {
             environment,
             database,
-            deployment: RequestedDeployment { engine: target.engine, ..deployment },
+            deployment: RequestedDeployment { engine: Some(target.engine), ..deployment },
             reason,
             rules,
             terms,

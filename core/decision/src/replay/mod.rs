@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use writ_model::approval::template::RULE_PREFIX as TEMPLATE_RULE_PREFIX;
-use writ_model::config::PolicyFile;
+use writ_model::config::{DatabaseEngine, PolicyFile};
 use writ_model::{
     Actor, AuthenticationFacts, ColumnMasks, ColumnRef, Decision, DelegatedContext, HoldTerms,
     Limits, MaskKind, OpaqueReason, PrincipalKind, RuleId, SessionChannel, StatementFacts, Usage,
@@ -21,10 +21,14 @@ use writ_policy::session::{BUDGET_EXHAUSTED_RULE, READ_UNTRUSTED_TEXT_RULE};
 use writ_policy::{ColumnSensitivity, Policies, RequestContext, strings_in_rules_with_attributes};
 
 use crate::observe::{OBSERVED_HOLD_RULE, OBSERVED_REFUSAL_RULE};
+use crate::sensitivity::ServerColumn;
 use crate::simulation::{SimulatedDatabase, SimulatedSession};
 
 /// A count that exceeds the thresholds in rules.
 const COUNT_ABOVE_THRESHOLDS: u64 = 1 << 50;
+
+/// A function that returns the kinds of server activity that a statement may read. Only an engine's analyzer knows them.
+pub type ServerActivityLookup = fn(DatabaseEngine, &StatementFacts) -> &'static [ServerColumn];
 
 /// A statement and its decision, as the audit lake has them.
 #[derive(Debug, Clone, Copy)]
@@ -33,6 +37,8 @@ pub struct RecordedDecision<'a> {
     pub facts: &'a StatementFacts,
     /// The sensitive columns that it used, with their tags at that time.
     pub sensitive: &'a [ColumnSensitivity],
+    /// The kinds of server activity that it may have read.
+    pub server_activity: &'a [ServerColumn],
     /// The database.
     pub database: &'a SimulatedDatabase,
     /// `allow`, `mask`, `hold` or `deny`.
@@ -343,7 +349,7 @@ impl RecordedDecision<'_> {
                 masks,
                 role: session.role().map(str::to_owned),
                 session_limits: session.time_limits().map(|it| it.map_or(u64::MAX, |it| it.0)),
-                visible_activity: session.count_visible_server_activity(self.facts),
+                visible_activity: session.count_visible_server_activity(self.server_activity),
             },
             Err(denial) => refused(crate::builtin_denial("masks", denial, writ_model::Epoch(0))),
         }

@@ -4,8 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use writ_model::config::PolicyFile;
-use writ_model::{Actor, GroupName, Principal, PrincipalId, StatementFacts, Timestamp};
+use writ_model::config::{DatabaseEngine, PolicyFile};
+use writ_model::{
+    Actor, DatabaseName, EnvironmentName, GroupName, Principal, PrincipalId, StatementFacts,
+    Timestamp,
+};
 use writ_policy::{
     ColumnSensitivity, Policies, RequestContext, strings_in_rules_with_attributes,
     with_default_pack,
@@ -14,7 +17,7 @@ use writ_policy::{
 use super::history::PolicyHistory;
 use super::{
     DecisionChanges, RecordedDecision, ReplayInputs, ReplayObstacle, ReplayPolicies,
-    UnrecordedInputs,
+    ServerActivityLookup, UnrecordedInputs,
 };
 use crate::simulation::{DatabaseProfile, SimulatedDatabase, default_agent_delegation};
 
@@ -143,6 +146,7 @@ pub struct TrafficReplayer {
     current: Arc<Policies>,
     proposed: Arc<Policies>,
     databases: Vec<DatabaseProfile>,
+    server_activity: ServerActivityLookup,
     unrecorded: UnrecordedInputs,
     context_columns: Vec<&'static str>,
     results: BTreeMap<String, ReplayResult>,
@@ -157,6 +161,7 @@ impl TrafficReplayer {
         since: Timestamp,
         databases: Vec<DatabaseProfile>,
         proposed: Option<(&[PolicyFile], Arc<Policies>)>,
+        server_activity: ServerActivityLookup,
     ) -> Option<Self> {
         // An edge can lag behind, so the version before the one in force at the start counts too.
         let first =
@@ -187,6 +192,7 @@ impl TrafficReplayer {
             versions,
             current,
             databases,
+            server_activity,
         })
     }
 
@@ -244,23 +250,28 @@ impl TrafficReplayer {
         ])
     }
 
-    /// Returns the database's entry as it is now. One that was removed has no owner and no tags.
-    fn current_database(&self, inputs: &DecisionInputs) -> Option<SimulatedDatabase> {
-        let name = inputs.database.parse().ok()?;
-        let environment = inputs.environment.parse().ok()?;
+    /// Returns the database's entry as it is now. One that was removed has no owner and no tags. Its engine is not
+    /// recorded, so there is an entry for each engine.
+    fn possible_databases(&self, inputs: &DecisionInputs) -> Option<Vec<SimulatedDatabase>> {
+        let name: DatabaseName = inputs.database.parse().ok()?;
+        let environment: EnvironmentName = inputs.environment.parse().ok()?;
         let known =
             self.databases.iter().find(|it| it.name == name && it.environment == environment);
+        if let Some(known) = known {
+            return Some(vec![known.clone().into()]);
+        }
+
         let sibling = self.databases.iter().find(|it| it.environment == environment);
-        let removed = DatabaseProfile {
+        let removed = DatabaseEngine::ALL.map(|engine| DatabaseProfile {
             protected: sibling.is_none_or(|it| it.protected),
-            name,
-            environment,
-            engine: Default::default(),
+            name: name.clone(),
+            environment: environment.clone(),
+            engine,
             owner: String::new(),
             tags: BTreeMap::new(),
             roles: Vec::new(),
-        };
-        Some(known.cloned().unwrap_or(removed).into())
+        });
+        Some(removed.into_iter().map(SimulatedDatabase::from).collect())
     }
 
     /// Returns the changes that the proposed policy and `removal` make to the statements of `group`.
@@ -300,12 +311,22 @@ impl TrafficReplayer {
             }));
         }
 
-        let database = &self.current_database(&group.inputs).ok_or(ReplayObstacle::NoHistory)?;
+        let databases = self.possible_databases(&group.inputs).ok_or(ReplayObstacle::NoHistory)?;
         let DecisionInputs { decision, rules, .. } = &group.inputs;
-        let statement = RecordedDecision { facts, sensitive, database, decision, rules };
         let policies =
             ReplayPolicies { recorded, current: &self.current, proposed: &self.proposed };
-        let result = statement.replay(policies, &inputs);
+
+        // The first entry that explains the recorded decision counts.
+        let mut result = Err(ReplayObstacle::NotReproduced);
+        for database in &databases {
+            let server_activity = (self.server_activity)(database.entry.engine, facts);
+            let statement =
+                RecordedDecision { facts, sensitive, server_activity, database, decision, rules };
+            result = statement.replay(policies, &inputs);
+            if result != Err(ReplayObstacle::NotReproduced) {
+                break;
+            }
+        }
 
         self.results.insert(key, result.clone());
         result

@@ -1,6 +1,3 @@
-//! Tests of column sensitivity, overrides and account checks.
+//! Tests of classification overrides.
 
-mod mysql_accounts;
 mod override_bindings;
-mod sensitivity;
-mod undefined_objects;

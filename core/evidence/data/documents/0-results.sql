@@ -83,15 +83,15 @@ SELECT kinds.rowid AS n, id, kind, population, replaced(text, '-- (.*)\n.*\n.*\n
     (SELECT cases FROM cases WHERE id = kinds.id AND day IS NULL) AS cases, (SELECT count(*) FROM items WHERE id = kinds.id) AS items
 FROM kinds JOIN files ON name = 'queries/' || id || '.sql', pack ORDER BY n;
 
--- The MySQL databases of the period. Their servers have no connection counter for each database. A removal has
+-- The databases of the period whose engine has no connection counter for each database. A removal has
 -- the environment only if another environment already had the name.
-CREATE TABLE mysql_databases AS
+CREATE TABLE databases_without_census AS
 WITH added AS (
     SELECT n, said(payload, 'database', 'name') AS name, said(payload, 'database', 'environment') AS environment, said(payload, 'database', 'engine') AS engine
     FROM events WHERE kind = 'database_set'
 ), removed AS (SELECT n, said(payload, 'name') AS key FROM events, settings WHERE kind = 'database_removed' AND time < period_start)
 SELECT DISTINCT name AS database FROM added own
-WHERE engine = 'mysql' AND NOT EXISTS (
+WHERE engine NOT IN ('postgresql', '') AND NOT EXISTS (
     SELECT 1 FROM removed WHERE removed.n > own.n AND (key = environment || '/' || name
         OR key = name AND NOT EXISTS (SELECT 1 FROM added other WHERE other.n < removed.n AND other.name = own.name AND other.environment <> own.environment)))
 ORDER BY 1;
@@ -101,14 +101,14 @@ CREATE TABLE uncounted AS
 WITH counted AS (SELECT server FROM readings, settings WHERE counted IS NOT NULL AND at >= us(period_end))
 SELECT database FROM (SELECT database, environment FROM sessions EXCEPT SELECT database, environment FROM server_counts WHERE server IN counted)
 UNION SELECT database FROM servers, settings WHERE first_at < us(period_end) AND server NOT IN counted
-EXCEPT SELECT database FROM mysql_databases
+EXCEPT SELECT database FROM databases_without_census
 ORDER BY 1;
 
 CREATE TABLE tests AS
 WITH judged AS (
     SELECT *, CASE WHEN kind = 'review' AND cases > 0 THEN 'manual_review'
                    WHEN items > 0 THEN 'exceptions_noted'
-                   WHEN population = 'server_sessions' AND (EXISTS (SELECT 1 FROM uncounted UNION SELECT 1 FROM mysql_databases) OR EXISTS (
+                   WHEN population = 'server_sessions' AND (EXISTS (SELECT 1 FROM uncounted UNION SELECT 1 FROM databases_without_census) OR EXISTS (
                        SELECT 1 FROM server_sessions WHERE counter_reset IS NOT FALSE OR counted_by_server < opened_by_edges OR uncertain > 0))
                        THEN 'inconclusive'
                    ELSE iif(cases = 0, 'not_tested', 'no_exceptions') END AS status
@@ -233,7 +233,7 @@ SELECT 'a connection counter has not been read since the period ended (' || name
 FROM (SELECT group_concat(database, ', ') FILTER (WHERE rowid <= 3) AS names, count(*) AS total FROM uncounted) WHERE total > 0
 UNION ALL
 SELECT 'direct connections and database accounts were not tested for MySQL (' || names || iif(total > 3, ', …', '') || ')'
-FROM (SELECT group_concat(database, ', ') FILTER (WHERE rowid <= 3) AS names, count(*) AS total FROM mysql_databases) WHERE total > 0;
+FROM (SELECT group_concat(database, ', ') FILTER (WHERE rowid <= 3) AS names, count(*) AS total FROM databases_without_census) WHERE total > 0;
 
 -- Counts of redacted records.
 CREATE TABLE not_proven AS

@@ -106,7 +106,7 @@ pub(crate) struct FoldOutput {
     pub(crate) first_record: Option<Moment>,
     pub(crate) events_missing: Option<(u64, u64)>,
     pub(crate) uncounted_databases: BTreeSet<String>,
-    pub(crate) mysql_databases: BTreeSet<String>,
+    pub(crate) without_census: BTreeSet<String>,
 }
 
 /// Consumes the lines of `records.jsonl.gz` in order.
@@ -361,12 +361,12 @@ impl<'s> RecordFold<'s> {
             known.daily_results(&tables, &mut names)
         });
 
-        let mysql_databases = servers::mysql_databases(&events, settings.period_start);
+        let without_census = servers::databases_without_census(&events, settings.period_start);
         let unread = servers.databases_without_final_reading(&tables.sessions, settings.period_end);
 
         FoldOutput {
-            uncounted_databases: &unread - &mysql_databases,
-            mysql_databases,
+            uncounted_databases: &unread - &without_census,
+            without_census,
             tables,
             days: days.unwrap_or_default(),
             streams: streams.into_totals(),

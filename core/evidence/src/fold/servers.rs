@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use writ_audit::{ServerRoles, ServerSessions};
+use writ_model::engine::DatabaseEngine;
 
 use super::{TimedEvent, json_str_at};
 use crate::moment::{DAY_US, Moment};
@@ -154,28 +155,33 @@ impl ServerFold {
     }
 }
 
-/// Returns the names of the MySQL databases, except those that were removed before `start`. Their servers have no
-/// connection counter for each database.
-pub(super) fn mysql_databases(events: &[TimedEvent], start: Moment) -> BTreeSet<String> {
-    let mut mysql = BTreeSet::new();
+/// Returns the names of the databases whose engine has no connection counter for each database, except those that were
+/// removed before `start`.
+pub(super) fn databases_without_census(events: &[TimedEvent], start: Moment) -> BTreeSet<String> {
+    let mut found = BTreeSet::new();
     let mut all = BTreeSet::new();
     for event in events {
         if event.body.kind == "database_set" {
             let payload = event.payload();
             let [engine, environment, name] = ["engine", "environment", "name"]
                 .map(|it| json_str_at(&payload, &format!("/database/{it}")).to_owned());
-            mysql.extend((engine == "mysql").then(|| (name.clone(), environment.clone())));
+            let has_census =
+                engine.parse::<DatabaseEngine>().is_ok_and(|it| it.properties().has_session_census);
+            // An event whose payload was left out names no engine.
+            if !has_census && !engine.is_empty() {
+                found.insert((name.clone(), environment.clone()));
+            }
             all.insert((name, environment));
         } else if event.body.kind == "database_removed" && event.at < start {
             // A removal has the environment only if another environment already had the name.
             let key = json_str_at(&event.payload(), "/name").to_owned();
             let is_unique = all.iter().filter(|(name, _)| *name == key).count() == 1;
-            mysql.retain(|(name, environment)| {
+            found.retain(|(name, environment)| {
                 key != format!("{environment}/{name}") && !(is_unique && key == *name)
             });
         }
     }
-    mysql.into_iter().map(|(name, _)| name).collect()
+    found.into_iter().map(|(name, _)| name).collect()
 }
 
 /// Returns the `host:port` part of `host:port/database`.

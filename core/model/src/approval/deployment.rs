@@ -79,9 +79,8 @@ pub struct RequestedDeployment {
     pub commit: String,
     /// The SQL or the description of the migration. It may be empty.
     pub plan: String,
-    /// The engine of the database. The control plane sets it.
-    #[serde(default, skip_serializing_if = "DatabaseEngine::is_postgresql")]
-    pub engine: DatabaseEngine,
+    /// The engine of the database. The requester leaves it out, and the control plane sets it.
+    pub engine: Option<DatabaseEngine>,
 }
 
 impl RequestedDeployment {
@@ -110,6 +109,19 @@ pub struct DeploymentTerms {
     pub approvers: Vec<GroupName>,
     /// The number of approvals that such a statement needs.
     pub quorum: u32,
+}
+
+/// A query string from the audit log.
+#[derive(Debug, Clone, Copy)]
+pub struct RecordedQuery<'r> {
+    /// The id of its session.
+    pub session: &'r str,
+    /// Its SQL.
+    pub text: &'r str,
+    /// Its last command tag.
+    pub command_tag: &'r str,
+    /// Its error code, or an empty string.
+    pub sqlstate: &'r str,
 }
 
 /// A deployment that has started.

@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::engine::DatabaseEngine;
+
 /// The schema that facts give to temporary objects, in every engine.
 pub const TEMPORARY_SCHEMA: &str = "pg_temp";
 
@@ -447,7 +449,9 @@ impl StatementFacts {
     fn built_in_functions(&self) -> impl Iterator<Item = &str> {
         let names = self.functions.iter().filter_map(|name| name.split_once('.'));
         names
-            .filter(|(schema, _)| ["pg_catalog", MYSQL_BUILT_IN_SCHEMA].contains(schema))
+            .filter(|(schema, _)| {
+                DatabaseEngine::ALL.iter().any(|it| it.properties().built_in_schema == *schema)
+            })
             .map(|it| it.1)
     }
 

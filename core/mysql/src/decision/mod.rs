@@ -1,47 +1,45 @@
 //! Decides one statement for a MySQL or MariaDB database.
 
+mod snapshot;
+
 use std::sync::Arc;
 
+use writ_decision::SensitiveColumns;
+use writ_decision::deployment::{UnapprovedEffects, hold_unapproved_effects};
+use writ_decision::mask_refusals::{computation_refusal, unmaskable_denial};
+use writ_decision::missing_features::missing_feature_refusal;
+use writ_decision::observe::apply_observe_mode;
+use writ_decision::opaque::{
+    APPROVAL_REQUEST_COMMENT, is_denied_as_opaque, suggest_approval_comment,
+};
+use writ_decision::rare_sql::{self, RARE_SQL_RULE, REWRITE_CHECK_RULE};
+use writ_decision::renames::{explain_override_change, renamed_column_ref};
+use writ_decision::sensitivity::{
+    KnownColumns, SYSTEM_SENSITIVE, ServerColumn, add_sensitive_user_columns, column_ref,
+};
+use writ_model::engine::DatabaseEngine;
+use writ_model::lineage::generated_columns;
+use writ_model::mask::{SERVER_ACTIVITY_TAG, SERVER_STATISTICS_TAG};
 use writ_model::sqlstate::{self, SqlState};
 use writ_model::{
-    ColumnMasks, ColumnRef, Decision, Denial, OpaqueReason, StatementFacts, StatementKind, Tag,
-    Verdict,
-};
-use writ_mysql::catalog::MysqlCatalog;
-use writ_mysql::{
-    DiscardedData, NameScope, SERVER_COUNTERS_COLUMN, SERVER_DATA_COLUMN, StatementAnalysis,
-    quote_name,
+    ColumnMasks, ColumnRef, Decision, Denial, OpaqueReason, StatementFacts, StatementKind, Verdict,
 };
 use writ_policy::session::deployment::DROP_RULE;
 use writ_policy::session::{PolicyContext, builtin_denial};
-use writ_policy::{ColumnSensitivity, RequestContext};
 
-use crate::classified_catalog::SensitiveColumns;
-use crate::deployment::{UnapprovedEffects, hold_unapproved_effects};
-use crate::mask_computations::computation_refusal;
-use crate::observe::apply_observe_mode;
-use crate::rare_sql::{self, RARE_SQL_RULE, REWRITE_CHECK_RULE};
-use crate::renames::{explain_override_change, renamed_column_ref};
-use crate::request::unmaskable_denial;
-use crate::sensitivity::{
-    KnownColumns, SYSTEM_SENSITIVE, add_sensitive_user_columns, column_ref, column_sensitivity,
-};
-use crate::unverified_calls::{
-    APPROVAL_REQUEST_COMMENT, is_denied_as_opaque, suggest_approval_comment,
+pub use self::snapshot::{catalog_snapshot, listing_of_snapshot};
+use crate::catalog::MysqlCatalog;
+use crate::{
+    DiscardedData, NameScope, SERVER_COUNTERS_COLUMN, SERVER_DATA_COLUMN, SERVER_STATISTICS_COLUMN,
+    StatementAnalysis, quote_name,
 };
 
-/// The columns that stand for the server's own data in policy, each with its tag.
-pub(crate) const SERVER_COLUMNS: [((&str, &str, &str), &str); 3] = [
-    (SERVER_DATA_COLUMN, SYSTEM_SENSITIVE),
-    (SERVER_COUNTERS_COLUMN, writ_postgres::SERVER_ACTIVITY_TAG),
-    (writ_mysql::SERVER_STATISTICS_COLUMN, writ_postgres::SERVER_STATISTICS_TAG),
+/// The columns that stand for the server's own data in policy.
+pub const SERVER_COLUMNS: &[ServerColumn] = &[
+    ServerColumn { path: SERVER_DATA_COLUMN, tag: SYSTEM_SENSITIVE },
+    ServerColumn { path: SERVER_COUNTERS_COLUMN, tag: SERVER_ACTIVITY_TAG },
+    ServerColumn { path: SERVER_STATISTICS_COLUMN, tag: SERVER_STATISTICS_TAG },
 ];
-
-/// The rule in the refusal of a statement whose rules need something that Writ does not have for MySQL.
-pub const MISSING_FEATURE_RULE: &str = "engine.unsupported";
-
-/// The next step after such a refusal.
-pub const MISSING_FEATURE_HINT: &str = "ask a policy author to limit that rule to PostgreSQL databases, with context.engine == \"postgresql\"";
 
 /// A catalog with the classification of its columns.
 #[derive(Debug)]
@@ -58,14 +56,13 @@ impl ClassifiedMysqlCatalog {
     /// Determines the sensitive columns of `catalog`.
     #[must_use]
     pub fn new(catalog: Arc<MysqlCatalog>, known: KnownColumns) -> Self {
-        let of_server =
-            SERVER_COLUMNS.into_iter().filter_map(|((schema, relation, column), tag)| {
-                Some(column_sensitivity(schema, relation, column, &tag.parse::<Tag>().ok()?))
-            });
-        let all =
-            add_sensitive_user_columns(&catalog.shared, &known, |_| false, of_server.collect());
+        let shared = &catalog.shared;
+        let of_server = SERVER_COLUMNS.iter().filter_map(ServerColumn::sensitivity).collect();
+        let derived = Vec::from_iter(generated_columns(shared.implicit_code()));
+
+        let all = add_sensitive_user_columns(shared, &known, &derived, |_| false, of_server);
         let sensitive =
-            SensitiveColumns::new(all).with_untrusted_text_columns(&catalog.shared, &known);
+            SensitiveColumns::new(all).with_untrusted_text_columns(shared, &known, &derived);
         Self { catalog, known, sensitive }
     }
 }
@@ -120,13 +117,12 @@ impl MysqlRequest<'_> {
         text: &[u8],
         evaluate: impl FnOnce(&StatementFacts) -> Arc<Decision>,
     ) -> MysqlOutcome {
-        let mut analysis =
-            writ_mysql::analyze(text, &self.database.catalog, self.names, self.masks);
+        let mut analysis = crate::analyze(text, &self.database.catalog, self.names, self.masks);
         if let Some(reason) = self.explain_lost_override(&analysis.facts) {
             analysis.facts.opaque.insert(OpaqueReason::Rewrite(reason));
             analysis.is_unmaskable = true;
         }
-        crate::wrong_analysis::falsify_in_test_build(&mut analysis.facts);
+        writ_decision::wrong_analysis::falsify_in_test_build(&mut analysis.facts);
         self.policy.context.channel.amend_facts(&mut analysis.facts);
         self.make_calls_approvable(text, &mut analysis.facts);
 
@@ -163,7 +159,7 @@ impl MysqlRequest<'_> {
                 builtin_denial(REWRITE_CHECK_RULE, rare_sql::rewrite_check_denial(fault), epoch);
             return Some((sqlstate::REFUSED, refusal));
         }
-        if !rare_sql::restricts_principal(&self.policy, writ_mysql::masks_user_data(self.masks)) {
+        if !rare_sql::restricts_principal(&self.policy, crate::masks_user_data(self.masks)) {
             return None;
         }
 
@@ -228,7 +224,7 @@ impl MysqlRequest<'_> {
                 && facts.kinds.iter().any(|it| matches!(it, K::Grant | K::Role)),
             is_unbounded: facts.kinds.contains(&K::Server),
         };
-        let effects = unknown.map_or(Ok(effects), |why| Err(why.detail().to_string()));
+        let effects = unknown.map_or(Ok(effects), |why| Err(why.clone()));
         *decision = Arc::new(hold_unapproved_effects(terms, effects, Decision::clone(decision)));
 
         // A locking read sees the latest rows, also in a transaction that has an older snapshot.
@@ -261,7 +257,9 @@ impl MysqlRequest<'_> {
         if self.policy.context.deployment().is_some() {
             return decision;
         }
-        if let Some(refusal) = missing_feature_refusal(&self.policy, facts, &used, &decision) {
+        if let Some(refusal) =
+            missing_feature_refusal(DatabaseEngine::Mysql, &self.policy, facts, &used, &decision)
+        {
             return refusal;
         }
         let decision = apply_observe_mode(&self.policy, self.masks, sensitive, facts, decision);
@@ -336,61 +334,4 @@ fn unknown_table_denial(name: &str) -> Denial {
 
 fn has_untrusted_call(facts: &StatementFacts) -> bool {
     facts.opaque.iter().any(|it| matches!(it, OpaqueReason::UntrustedFunction(_)))
-}
-
-/// Returns a refusal if `decision` would skip a rule, because Writ lacks a feature for this engine.
-pub(crate) fn missing_feature_refusal(
-    policy: &PolicyContext<'_>,
-    facts: &StatementFacts,
-    used: &[ColumnSensitivity],
-    decision: &Decision,
-) -> Option<Decision> {
-    let (rules, feature) = find_missing_feature(policy, facts, used, decision)?;
-    let reason =
-        format!("a rule for this statement needs {feature}, which Writ does not have for MySQL");
-    let denial = Denial { reason, next_step: MISSING_FEATURE_HINT.to_owned() };
-    let mut refusal = builtin_denial(MISSING_FEATURE_RULE, denial, decision.epoch);
-    refusal.rules.extend(rules);
-    Some(refusal)
-}
-
-/// Returns the rules that would be skipped for lack of a feature, and that feature.
-fn find_missing_feature(
-    policy: &PolicyContext<'_>,
-    facts: &StatementFacts,
-    used: &[ColumnSensitivity],
-    decision: &Decision,
-) -> Option<(Vec<writ_model::RuleId>, &'static str)> {
-    use StatementKind as K;
-    let PolicyContext { policies, context, .. } = *policy;
-    match &decision.verdict {
-        Verdict::Deny(_) => return None,
-        Verdict::Hold(terms) if terms.dry_run && policies.demands_dry_run(&decision.rules) => {
-            return Some((decision.rules.clone(), "a dry run"));
-        }
-        Verdict::Hold(_) | Verdict::Allow => {}
-    }
-    let has_plan =
-        facts.kinds.iter().any(|it| matches!(it, K::Select | K::Insert | K::Update | K::Delete))
-            && !facts.kinds.contains(&K::Explain);
-    if !(has_plan && policies.needs_row_estimates())
-        || (facts.reads.is_empty() && facts.writes.is_empty())
-    {
-        return None;
-    }
-
-    // The estimate matters if a value near one of the rules' numbers, or some order of magnitude, gives another decision.
-    let near = |number: u64| [number.saturating_sub(1), number, number.saturating_add(1)];
-    let magnitudes = (0..10).map(|exponent| 5 * 10_u64.pow(exponent));
-    let mut estimates = [u64::MAX, 0]
-        .into_iter()
-        .chain(policies.row_estimate_thresholds().flat_map(near))
-        .chain(magnitudes);
-    estimates.find_map(|rows| {
-        let context = RequestContext { rows_expected: Some(rows), ..context.clone() };
-        let other = PolicyContext { context: &context, ..*policy }.evaluate(facts, used);
-        let rules = other.rules.into_iter().filter(|it| !decision.rules.contains(it));
-        ((&other.verdict, &other.limits) != (&decision.verdict, &decision.limits))
-            .then(|| (rules.collect(), "a row estimate"))
-    })
 }

@@ -1,7 +1,7 @@
 //! Tests of the privileges of MySQL accounts.
 
-use writ_decision::hardening::mysql::{AccountGrants, grant_object, setup_statements};
 use writ_model::config::LoginKind;
+use writ_mysql::hardening::{AccountGrants, grant_object, setup_statements};
 
 fn excess(kind: LoginKind, line: &str) -> Vec<String> {
     let rows = [

@@ -3,9 +3,9 @@
 
 use writ_model::label::APPLICATION_NAME;
 use writ_model::{Denial, StatementFacts};
-use writ_postgres::Analysis;
 
-use crate::request::DecisionRequest;
+use super::request::DecisionRequest;
+use crate::Analysis;
 
 /// The rule ID reported when a change of `application_name` is denied.
 pub(crate) const LABEL_RULE: &str = "labelled-application-name";

@@ -1,13 +1,11 @@
 //! Refuses a computation on a constant mask, whose result would be a plausible wrong answer (E10).
 
-use writ_model::{ColumnMasks, ColumnRef, Denial, OpaqueReason, StatementFacts, Verdict, sqlstate};
-use writ_postgres::MaskComputation;
+use writ_decision::mask_refusals::computation_refusal;
+use writ_model::mask::UNCLASSIFIED;
+use writ_model::{ColumnMasks, ColumnRef, OpaqueReason, StatementFacts, Verdict, sqlstate};
 
-use crate::request::{DecisionOutcome, DecisionRequest};
-use crate::sensitivity::UNCLASSIFIED;
-
-/// The rule that the refusal names.
-const MASKED_COMPUTATION_RULE: &str = "masked-computation";
+use super::request::{DecisionOutcome, DecisionRequest};
+use crate::MaskComputation;
 
 /// Returns the first column that the statement may not compute on. A column that is merely not classified
 /// yet is usually harmless and is soon unmasked, so it only gets a notice.
@@ -43,17 +41,4 @@ pub(crate) fn computation_denial(
         computation_refusal(column, request.policy.subject.epoch),
         sqlstate::REFUSED,
     )
-}
-
-pub(crate) fn computation_refusal(
-    column: &ColumnRef,
-    epoch: writ_model::Epoch,
-) -> writ_model::Decision {
-    let denial = Denial {
-        reason: format!(
-            "column {column} is masked for you, so filtering, joining, grouping or aggregating on it would give a wrong answer"
-        ),
-        next_step: "only select the column, or request unmasked access, for example: writ access request --group pii-readers --for 1h --reason TEXT".to_owned(),
-    };
-    crate::builtin_denial(MASKED_COMPUTATION_RULE, denial, epoch)
 }

@@ -1,15 +1,15 @@
 //! Checks renames of relations and columns that are masked for the principal. Tags and masks must
 //! still apply under the new name (E3).
 
+use writ_decision::OLD_NAME_RETENTION;
+use writ_decision::renames::{explain_override_change, renamed_column_ref};
 use writ_model::facts::RenamedRelation;
 use writ_model::{ColumnRef, OpaqueReason, Relation, StatementFacts};
 use writ_policy::session::PolicyContext;
 use writ_policy::{ColumnSensitivity, RequestContext};
 
-use crate::classified_catalog::masks_for_principal;
-use crate::recent_renames::OLD_NAME_RETENTION;
-use crate::request::DecisionRequest;
-use crate::sensitivity::KnownColumns;
+use super::request::DecisionRequest;
+use super::sensitivity::masks_for_principal;
 
 impl DecisionRequest<'_> {
     /// Returns the reason to reject a rename if masked data would be readable under the new name.
@@ -77,36 +77,5 @@ impl DecisionRequest<'_> {
                 OLD_NAME_RETENTION.0 / 1_000
             )
         })
-    }
-}
-
-/// Returns the reason to reject a rename if it would change which classification override
-/// applies. Overrides are keyed by name.
-pub(crate) fn explain_override_change(
-    known: &KnownColumns,
-    before: &ColumnRef,
-    after: &ColumnRef,
-) -> Option<String> {
-    if before == after {
-        return None;
-    }
-    if known.has_harmless_override(after) {
-        return Some(format!(
-            "an override marks {after} as harmless, and {before} would take that name: choose another name, or ask a DBA to remove the override (writ databases classify … --reset)"
-        ));
-    }
-    (known.has_override_tag(before) && !known.has_override_tag(after)).then(|| {
-            format!(
-                "{before} is classified by an override: ask a DBA to classify {after} first (writ databases classify … --ahead)"
-            )
-        })
-}
-
-/// Returns the name of a column after the rename.
-pub(crate) fn renamed_column_ref(moved: &RenamedRelation, column: &str) -> ColumnRef {
-    ColumnRef {
-        schema: moved.schema.clone(),
-        relation: moved.name.clone(),
-        column: moved.columns.get(column).map_or(column, String::as_str).to_owned(),
     }
 }

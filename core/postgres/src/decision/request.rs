@@ -2,19 +2,21 @@
 
 use std::sync::Arc;
 
+use writ_decision::mask_refusals::unmaskable_denial;
+use writ_decision::opaque::OPAQUE_DENIAL_RULE;
+use writ_decision::rare_sql::{self, RARE_SQL_RULE, REWRITE_CHECK_RULE};
+use writ_decision::{ClassifiedCatalog, SensitiveColumns, observe, wrong_analysis};
 use writ_model::sqlstate::{self, SqlState};
 use writ_model::{
-    Catalog, ColumnMasks, ColumnRef, Decision, Denial, OpaqueReason, StatementFacts, StatementKind,
-    Verdict,
+    Catalog, ColumnMasks, ColumnRef, Decision, Denial, OpaqueReason, StatementFacts, Verdict,
 };
 use writ_policy::session::{PolicyContext, builtin_denial};
-use writ_postgres::{
+
+use super::refusals::{SEPARATE_STATEMENTS_RULE, deny_unless_denied, separate_statements_denial};
+use super::{deployment, labels, mask_computations, undefined_objects, unverified_calls};
+use crate::{
     Analysis, MaskWriteBack, NameContext, RareSql, Rewrite, RewriteFault, convert_to_escape_strings,
 };
-
-use crate::classified_catalog::{ClassifiedCatalog, SensitiveColumns};
-use crate::rare_sql::{self, RARE_SQL_RULE, REWRITE_CHECK_RULE, SEPARATE_STATEMENTS_RULE};
-use crate::{deployment, labels, mask_computations, observe, undefined_objects, unverified_calls};
 
 /// All inputs of a decision except the SQL (E5).
 #[derive(Debug, Clone, Copy)]
@@ -28,7 +30,7 @@ pub struct DecisionRequest<'a> {
     pub catalog: &'a Catalog,
     /// The sensitive columns in `catalog`.
     pub sensitive: &'a SensitiveColumns,
-    /// The principal's masks. See [`crate::masks_for_principal`].
+    /// The principal's masks. See [`super::masks_for_principal`].
     pub masks: &'a ColumnMasks,
     /// The committed state of the database, which all sessions share.
     pub shared: ClassifiedCatalog<'a>,
@@ -77,23 +79,6 @@ pub struct MaskingEffect {
     pub replaces_screened: Option<Arc<Vec<ColumnRef>>>,
 }
 
-/// Returns the facts of a statement that cannot be analyzed.
-#[must_use]
-pub fn opaque_facts(reason: OpaqueReason) -> StatementFacts {
-    StatementFacts {
-        kinds: [StatementKind::Unknown].into(),
-        opaque: [reason].into(),
-        ..StatementFacts::default()
-    }
-}
-
-pub(crate) fn unmaskable_denial() -> Denial {
-    Denial {
-        reason: "the statement uses masked columns in a way that cannot be masked safely".into(),
-        next_step: "leave those columns out, or ask an administrator for unmasked access".into(),
-    }
-}
-
 impl DecisionRequest<'_> {
     /// Analyzes and decides a query.
     #[must_use]
@@ -104,8 +89,7 @@ impl DecisionRequest<'_> {
     /// Analyzes a query of this session.
     #[must_use]
     pub fn analyze(&self, text: &str) -> Analysis {
-        writ_postgres::analyze(text, self.catalog, self.names)
-            .for_channel(self.policy.context.channel)
+        crate::analyze(text, self.catalog, self.names).for_channel(self.policy.context.channel)
     }
 
     /// Evaluates policy on a statement's facts.
@@ -144,7 +128,7 @@ impl DecisionRequest<'_> {
         let may_change_meaning =
             facts.mixes_execute_with_session_change() && self.policy.context.deployment().is_none();
         if may_commit_unmeasured || may_change_meaning {
-            let denial = rare_sql::separate_statements_denial();
+            let denial = separate_statements_denial();
             decision = builtin_denial(SEPARATE_STATEMENTS_RULE, denial, decision.epoch);
         }
 
@@ -187,7 +171,7 @@ impl DecisionRequest<'_> {
         answer: impl FnOnce(&StatementFacts) -> Decision,
     ) -> DecisionOutcome {
         if analysis.needs_splitting() {
-            let denial = rare_sql::separate_statements_denial();
+            let denial = separate_statements_denial();
             let decision =
                 builtin_denial(SEPARATE_STATEMENTS_RULE, denial, self.policy.subject.epoch);
             let (decision, sqlstate) = self.apply_session_rules(analysis.facts(), decision);
@@ -214,7 +198,7 @@ impl DecisionRequest<'_> {
     /// Keeps the statement from raising `lock_timeout` above the session's limit.
     fn cap_lock_timeout(&self, text: &str, outcome: &mut DecisionOutcome) {
         let facts = &outcome.facts;
-        if !facts.settings.contains(writ_postgres::LOCK_TIMEOUT)
+        if !facts.settings.contains(crate::LOCK_TIMEOUT)
             && !facts.functions.contains("pg_catalog.set_config")
         {
             return;
@@ -227,7 +211,7 @@ impl DecisionRequest<'_> {
         } else {
             &mut outcome.qualified
         };
-        match writ_postgres::cap_lock_timeout(sent.as_deref().unwrap_or(text), max) {
+        match crate::cap_lock_timeout(sent.as_deref().unwrap_or(text), max) {
             Ok(None) => {}
             Ok(Some(capped)) => *sent = Some(convert_to_escape_strings(&capped).unwrap_or(capped)),
             Err(why) => {
@@ -241,7 +225,7 @@ impl DecisionRequest<'_> {
 
     /// Analyzes the SQL that the server would get, and refuses the statement if that is not what was decided (E11).
     fn check_sql_to_send(&self, text: &str, analysis: &Analysis, outcome: &mut DecisionOutcome) {
-        crate::wrong_analysis::drop_rewrite_in_test_build(text, &mut outcome.rewritten);
+        wrong_analysis::drop_rewrite_in_test_build(text, &mut outcome.rewritten);
         let sql = match outcome.rewritten.as_deref().or(outcome.qualified.as_deref()) {
             Some(changed) => changed,
             None if analysis.names_masked_relation(self.catalog, self.masks) => text,
@@ -273,10 +257,10 @@ impl DecisionRequest<'_> {
         let catalog = self.catalog;
         let masks = self.masks;
         let mut facts = analysis.facts().clone();
-        crate::wrong_analysis::falsify_in_test_build(&mut facts);
+        wrong_analysis::falsify_in_test_build(&mut facts);
 
         facts.rows.probes_index_order =
-            writ_postgres::probes_index_order(catalog, self.names, masks, &facts);
+            crate::probes_index_order(catalog, self.names, masks, &facts);
         facts.opaque.extend(analysis.stored_code_reasons());
         facts.opaque.extend(analysis.mask_oracle_reasons(catalog, masks));
         facts.opaque.extend(self.unmasking_rename_reason(&facts));
@@ -389,17 +373,12 @@ impl DecisionOutcome {
                 reason: format!("relation \"{name}\" does not exist"),
                 next_step: "check the name".into(),
             };
-            if rare_sql::deny_unless_denied(&mut self.decision, RARE_SQL_RULE, denial) {
+            if deny_unless_denied(&mut self.decision, RARE_SQL_RULE, denial) {
                 self.sqlstate = sqlstate::UNDEFINED_TABLE;
             }
         } else if let Some(denial) = analysis.rare_sql().find_map(RareSql::denial) {
             // The general refusal of opaque statements has no useful hint for these.
-            if self
-                .decision
-                .rules
-                .iter()
-                .any(|it| it.as_str() == undefined_objects::OPAQUE_DENIAL_RULE)
-            {
+            if self.decision.rules.iter().any(|it| it.as_str() == OPAQUE_DENIAL_RULE) {
                 self.decision = builtin_denial(RARE_SQL_RULE, denial.clone(), self.decision.epoch);
             }
             self.refuse(RARE_SQL_RULE, denial);
@@ -410,7 +389,7 @@ impl DecisionOutcome {
     fn refuse(&mut self, rule: &str, denial: Denial) {
         // Decisions are cached by their facts, which must differ from those of a statement that may run.
         let marker = OpaqueReason::UnknownNode(denial.reason.clone());
-        if rare_sql::deny_unless_denied(&mut self.decision, rule, denial) {
+        if deny_unless_denied(&mut self.decision, rule, denial) {
             self.facts.opaque.insert(marker);
             self.sqlstate = sqlstate::REFUSED;
         }

@@ -1,11 +1,9 @@
 //! Reports unknown names with PostgreSQL's own SQLSTATEs, because tools use these codes to test
 //! whether an object exists.
 
+use writ_decision::opaque::OPAQUE_DENIAL_RULE;
 use writ_model::sqlstate::{self, SqlState};
 use writ_model::{Catalog, Decision, OpaqueReason, StatementFacts, Verdict};
-
-/// The rule that denies opaque statements.
-pub(crate) const OPAQUE_DENIAL_RULE: &str = "closed.opaque";
 
 /// Returns true if the catalog lists all functions and none has this name. A name with spaces
 /// (`triggers of …`) describes other code, not a function.

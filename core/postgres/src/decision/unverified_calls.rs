@@ -2,13 +2,12 @@
 //!
 //! Its author has to ask, because database tools call such functions on their own and must not hang.
 
-use writ_model::{Catalog, Decision, OpaqueReason, StatementFacts, Verdict};
+use writ_decision::opaque::{
+    APPROVAL_REQUEST_COMMENT, is_denied_as_opaque, suggest_approval_comment,
+};
+use writ_model::{Catalog, Decision, OpaqueReason, StatementFacts};
 
-use crate::request::DecisionRequest;
-use crate::undefined_objects::OPAQUE_DENIAL_RULE;
-
-/// The comment with which a statement asks for an approval.
-pub(crate) const APPROVAL_REQUEST_COMMENT: &str = "/* writ:request-approval */";
+use super::request::DecisionRequest;
 
 /// Returns the OIDs of the functions that a reason names, except built-in ones, which can reach the server's files.
 fn user_function_oids(reason: &OpaqueReason, catalog: &Catalog) -> Vec<u32> {
@@ -55,11 +54,6 @@ pub(crate) fn make_opaque_reasons_approvable(
     }
 }
 
-pub(crate) fn is_denied_as_opaque(decision: &Decision) -> bool {
-    matches!(decision.verdict, Verdict::Deny(_))
-        && decision.rules.iter().all(|it| it.as_str() == OPAQUE_DENIAL_RULE)
-}
-
 /// Adds the way to ask for an approval to a refusal that one could lift.
 pub(crate) fn add_approval_hint(
     request: &DecisionRequest<'_>,
@@ -73,16 +67,5 @@ pub(crate) fn add_approval_hint(
             .any(|reason| !user_function_oids(reason, request.catalog).is_empty());
     if can_ask {
         suggest_approval_comment(decision);
-    }
-}
-
-/// Adds the comment that asks for an approval to the refusal of an opaque statement.
-pub(crate) fn suggest_approval_comment(decision: &mut Decision) {
-    if let (true, Verdict::Deny(denial)) = (is_denied_as_opaque(decision), &mut decision.verdict)
-        && !denial.next_step.contains(APPROVAL_REQUEST_COMMENT)
-    {
-        denial.next_step.push_str(&format!(
-            "; to ask for an approval, add {APPROVAL_REQUEST_COMMENT} to the statement"
-        ));
     }
 }

@@ -4,7 +4,6 @@
 //! [`ReadableColumns`] says what a masked session may read, and [`RolePrivileges`] what a role can do
 //! now. A [`RolePlan`] compares the two. The edge, `writ databases harden` and `writ doctor` all use it.
 
-pub mod mysql;
 mod plan;
 mod privileges;
 mod readable;
@@ -17,8 +16,8 @@ pub use privileges::{
 };
 pub use readable::ReadableColumns;
 pub use sessions::{
-    LimitedRoles, RoleVersion, ddl_probes, is_cancel_or_terminate_query, is_maintenance,
-    masks_all_sensitive, needs_main_login,
+    LimitedRoles, RoleVersion, is_cancel_or_terminate_query, is_maintenance, masks_all_sensitive,
+    needs_main_login,
 };
 
 fn quote_identifier(name: &str) -> String {

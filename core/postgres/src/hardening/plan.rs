@@ -262,7 +262,7 @@ impl<'a> RolePlan<'a> {
             LoginKind::Restricted | LoginKind::Main => ("reads the unmasked columns", "CONNECT"),
         };
 
-        let path = writ_postgres::parse_search_path(search_path).unwrap_or_default();
+        let path = crate::parse_search_path(search_path).unwrap_or_default();
         let path = path.iter().map(|schema| quote_identifier(schema));
         let path = Some(path.collect::<Vec<_>>().join(", ")).filter(|it| !it.is_empty());
 

@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
+use writ_decision::sensitivity::{UNCLASSIFIED, has_own_rows};
 use writ_model::implicit_code::HookEvent;
 use writ_model::mask::ColumnMask;
 use writ_model::{Catalog, ColumnMasks, MaskKind, Relation, RelationKind, RelationUse};
 use writ_policy::ColumnSensitivity;
-use writ_postgres::NameContext;
 
 use super::quote_identifier;
-use crate::sensitivity::{UNCLASSIFIED, has_own_rows};
+use crate::NameContext;
 
 /// The readable columns of a database's relations, sorted by schema and name. It contains only names.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,15 +88,14 @@ fn compute_readable_columns(
         relation.kind == RelationKind::View && !view_reads_masked_column(catalog, masks, relation);
     let readable: BTreeSet<String> = match relation.kind {
         RelationKind::View if !is_harmless_view => {
-            writ_postgres::unmasked_view_columns(catalog, masks, relation).into_iter().collect()
+            crate::unmasked_view_columns(catalog, masks, relation).into_iter().collect()
         }
         RelationKind::View | RelationKind::Sequence => names().collect(),
-        _ => writ_postgres::readable_columns(catalog, masks, relation).into_iter().collect(),
+        _ => crate::readable_columns(catalog, masks, relation).into_iter().collect(),
     };
 
-    let own = writ_postgres::relation_masks(catalog, masks, relation);
-    let ordering_indexes =
-        writ_postgres::indexes_ordered_by_masks(catalog, masks, relation).into_iter();
+    let own = crate::relation_masks(catalog, masks, relation);
+    let ordering_indexes = crate::indexes_ordered_by_masks(catalog, masks, relation).into_iter();
 
     ReadableRelation {
         ordering_indexes: ordering_indexes
@@ -117,7 +116,7 @@ fn compute_readable_columns(
 
 fn view_reads_masked_column(catalog: &Catalog, masks: &ColumnMasks, view: &Relation) -> bool {
     let all = format!("TABLE {}.{}", quote_identifier(&view.schema), quote_identifier(&view.name));
-    let analysis = writ_postgres::analyze(&all, catalog, &NameContext::default());
+    let analysis = crate::analyze(&all, catalog, &NameContext::default());
     let is_masked = |read: &RelationUse| {
         let masked = masks.masks_of_relation(&read.schema, &read.name);
         masked.is_some_and(|masked| read.columns.iter().any(|c| masked.contains_key(c)))

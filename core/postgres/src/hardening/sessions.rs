@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use writ_model::config::{Database, LoginKind, PolicyFile};
-use writ_model::facts::{DdlFacts, WriteExtent};
+use writ_decision::logins::has_owner_only_kind;
+use writ_model::config::{Database, LoginKind};
 use writ_model::{
     Catalog, ColumnMasks, Denial, OpaqueReason, RelationKind, StatementFacts, StatementKind,
 };
@@ -23,9 +23,6 @@ const SESSION_CATALOGS: [&str; 7] = [
     "pg_roles",
     "pg_stat_activity",
 ];
-
-/// The most schemas in which policy is asked about DDL. Any error is on the side of the writer role.
-const SCHEMAS_MAX: usize = 32;
 
 /// The edge's knowledge of a database's limited roles.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -114,77 +111,13 @@ pub fn masks_all_sensitive(masks: &ColumnMasks, sensitive: &[ColumnSensitivity])
     !masks.may_match_any_column() && sensitive.iter().all(is_masked)
 }
 
-/// Returns the facts of creating, altering and dropping a table in each schema that policy could treat differently. A
-/// principal who may do any of this without an approval needs the main login.
-pub fn ddl_probes<'s>(
-    policies: &[PolicyFile],
-    schemas: impl Iterator<Item = &'s str>,
-    default_schema: &'s str,
-) -> Vec<StatementFacts> {
-    // Policy treats all schemas alike that no rule names.
-    let is_named = |schema: &&str| policies.iter().any(|file| file.text.contains(schema));
-    let schemas: BTreeSet<&str> =
-        schemas.filter(is_named).take(SCHEMAS_MAX).chain([default_schema, "any_schema"]).collect();
-
-    let probe = |schema: &str, kind| StatementFacts {
-        kinds: [kind].into(),
-        statements: 1,
-        defines: [format!("{schema}.any_table")].into(),
-        extent: WriteExtent::Bounded,
-        ddl: DdlFacts {
-            schemas: [Some(schema.to_owned())].into(),
-            kinds: ["table".to_owned()].into(),
-            ..DdlFacts::default()
-        },
-        ..StatementFacts::default()
-    };
-
-    let kinds = [StatementKind::Create, StatementKind::Alter, StatementKind::Drop];
-    schemas.into_iter().flat_map(|schema| kinds.map(|kind| probe(schema, kind))).collect()
-}
-
 /// Returns true if the writer role lacks the rights for a statement.
 #[must_use]
 pub fn needs_main_login(facts: &StatementFacts) -> bool {
-    use StatementKind as K;
-    let by_kind = |kind: &K| match kind {
-        // Temporary tables are not listed among the writes.
-        K::Truncate => !facts.writes.is_empty(),
-        K::Create | K::Alter | K::AlterNew | K::Drop => facts.has_permanent_ddl(),
-        K::Grant
-        | K::Role
-        | K::Server
-        | K::Maintenance
-        | K::Do
-        | K::Call
-        | K::CopyServerFile
-        | K::CopyProgram => true,
-        K::Select
-        | K::Insert
-        | K::Update
-        | K::Delete
-        | K::Merge
-        | K::CopyIn
-        | K::CopyOut
-        | K::SetRole
-        | K::Set
-        | K::Transaction
-        | K::Cursor
-        | K::Prepare
-        | K::Explain
-        | K::Notify
-        | K::Lock
-        | K::Discard
-        | K::Empty
-        | K::Unknown => false,
-    };
-
     // A conflict target needs the SELECT privilege on its columns.
     let finds_by_masked =
         facts.rows.upserts && facts.opaque.iter().any(|why| matches!(why, OpaqueReason::Oracle(_)));
-    facts.kinds.iter().any(by_kind)
-        || finds_by_masked
-        || facts.functions.contains("pg_catalog.setval")
+    has_owner_only_kind(facts) || finds_by_masked || facts.functions.contains("pg_catalog.setval")
 }
 
 /// Returns true for a single VACUUM, ANALYZE, CLUSTER, REINDEX or REFRESH. These need the table's owner, but

@@ -17,7 +17,7 @@
 use std::collections::BTreeSet;
 
 use writ_model::implicit_code::{HookEvent, RelationHook};
-use writ_model::lineage::{Derivation, SourceColumn};
+use writ_model::lineage::{Derivation, DerivedColumn, SourceColumn, generated_columns};
 use writ_model::{Catalog, Relation, RelationKind};
 
 use crate::analyzer::{Analyzer, CodeTracker, NameResolver, ScriptEffects};
@@ -25,15 +25,6 @@ use crate::lineage::{self, ViewExpansion};
 use crate::names::search_path::NameContext;
 use crate::routines::audit_triggers::{FunctionWriteCache, StoredColumns, TriggerBodyScan};
 use crate::syntax_tree::parse;
-
-/// A column, and one column that its values are derived from.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct DerivedColumn {
-    /// The derived column.
-    pub column: SourceColumn,
-    /// The source column.
-    pub from: SourceColumn,
-}
 
 /// Returns every pair of derived column and source column in the catalog, sorted.
 #[must_use]
@@ -44,13 +35,8 @@ pub fn derived_columns(catalog: &Catalog) -> Vec<DerivedColumn> {
 }
 
 fn collect_derived_columns(catalog: &Catalog) -> Vec<DerivedColumn> {
-    let mut found = BTreeSet::new();
     let behind = catalog.implicit_code();
-    for d in behind.dependencies.iter().filter(|d| d.column > 0) {
-        let column = SourceColumn { relation: d.relation, column: d.column };
-        let from = SourceColumn { relation: d.source, column: d.source_column };
-        found.insert(DerivedColumn { column, from });
-    }
+    let mut found = generated_columns(behind);
 
     let names = NameContext::default();
     let mut walk = Analyzer::new(catalog, &names, None);

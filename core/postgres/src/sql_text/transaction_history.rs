@@ -2,20 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::normalize::normalize_statements;
+use writ_model::approval::deployment::RecordedQuery;
 
-/// A query string from the audit log.
-#[derive(Debug, Clone, Copy)]
-pub struct RecordedQuery<'r> {
-    /// The id of its session.
-    pub session: &'r str,
-    /// Its SQL.
-    pub text: &'r str,
-    /// Its last command tag.
-    pub command_tag: &'r str,
-    /// Its error code, or an empty string.
-    pub sqlstate: &'r str,
-}
+use super::normalize::normalize_statements;
 
 #[derive(Default)]
 struct OpenTransaction {

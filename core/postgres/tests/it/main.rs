@@ -3,6 +3,7 @@
 
 mod charsets;
 mod checks;
+mod decision;
 mod existing;
 mod extent;
 mod facts;

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use writ_audit::{EncodedInputs, EncodedStatement};
 use writ_decision::is_screened;
-use writ_decision::mysql::{MysqlOutcome, MysqlRequest};
 use writ_enforcement::disclosure::DisclosureScope;
 use writ_enforcement::profile::{
     may_copy_sensitive, may_involve_sensitive_columns, new_statement_profile,
@@ -20,6 +19,7 @@ use writ_enforcement::{EngineDecision, StatementDecision};
 use writ_model::approval::impact::{WriteCause, WrittenTable};
 use writ_model::{ColumnRef, RelationUse, StatementKind};
 use writ_mysql::SessionEffects;
+use writ_mysql::decision::{MysqlOutcome, MysqlRequest};
 use writ_policy::session::PolicyContext;
 
 use crate::disclosure::plan_disclosures;

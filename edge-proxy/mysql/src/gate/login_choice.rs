@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use writ_decision::hardening::ddl_probes;
-use writ_decision::hardening::mysql::needs_main_login;
+use writ_decision::logins::ddl_probes;
 use writ_model::config::LoginKind;
 use writ_model::{Timestamp, Verdict};
 use writ_mysql::NameScope;
+use writ_mysql::hardening::needs_main_login;
 
 use super::MysqlGate;
 use super::decision::MysqlDecision;

@@ -8,7 +8,7 @@ pub mod state;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, OnceLock};
 
-use writ_decision::mysql::{MISSING_FEATURE_HINT, MysqlOutcome, MysqlRequest, reads_masked_column};
+use writ_decision::missing_features::MISSING_FEATURE_HINT;
 use writ_decision::{
     OLD_NAME_RETENTION, VisibleColumn, builtin_denial, tags_read_by_statement, visible_columns,
 };
@@ -27,6 +27,7 @@ use writ_model::{
     BasisDigest, ColumnMasks, ColumnRef, Decision, Denial, DurationMs, Relation, RelationUse,
     SessionChannel, StatementFacts, StatementKind, Timestamp, Verdict,
 };
+use writ_mysql::decision::{MysqlOutcome, MysqlRequest, reads_masked_column};
 use writ_mysql::{NameScope, StatementAnalysis};
 use writ_policy::RequestContext;
 use writ_policy::session::PolicyContext;

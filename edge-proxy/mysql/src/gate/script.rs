@@ -1,9 +1,9 @@
 //! Checks the statements of a script before it is approved.
 
-use writ_decision::hardening::mysql::needs_main_login;
 use writ_enforcement::script::{ScriptPlanner, StatementPreview};
 use writ_model::approval::impact::Impact;
 use writ_model::{Decision, OpaqueReason, StatementFacts, StatementKind, Timestamp};
+use writ_mysql::hardening::needs_main_login;
 use writ_mysql::{NameScope, split_statements};
 
 use super::MysqlGate;

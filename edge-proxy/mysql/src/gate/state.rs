@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use writ_decision::mysql::ClassifiedMysqlCatalog;
 use writ_decision::sensitivity::KnownColumns;
 use writ_enforcement::screening::ValueDetector;
 use writ_enforcement::usage::ledger::UsageLedger;
@@ -10,6 +9,7 @@ use writ_enforcement::{ConnectCache, PolicyInputs};
 use writ_model::Timestamp;
 use writ_model::config::{Database, EdgeConfig};
 use writ_mysql::catalog::MysqlCatalog;
+use writ_mysql::decision::ClassifiedMysqlCatalog;
 use writ_policy::Policies;
 
 use crate::wire::handshake::Greeting;

@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use writ_decision::hardening::{ReadableColumns, RolePlan};
 use writ_decision::sensitivity::UNCLASSIFIED;
 use writ_model::approval::deployment::DeploymentReport;
 use writ_model::approval::impact::display_name;
 use writ_model::config::LoginKind;
 use writ_model::lineage::{AssignedColumn, ColumnAssignment};
 use writ_model::{Catalog, Column, ColumnRef, Relation, RelationKind, Tag};
+use writ_postgres::hardening::{ReadableColumns, RolePlan};
 
 use crate::policy_gate::state::DatabaseState;
 use crate::used_columns::UsedColumns;

@@ -7,8 +7,6 @@ use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, OnceLock};
 
 use writ_audit::EncodedStatement;
-pub use writ_decision::MaskingEffect;
-use writ_decision::needs_only_label_rewrite;
 use writ_enforcement::{
     Budgets, DecisionVersion, EngineDecision, StatementDecision, StopRequest, WriteReview,
 };
@@ -17,6 +15,8 @@ use writ_model::facts::measurement::WriteMeasurement;
 use writ_model::mask::ColumnMask;
 use writ_model::sqlstate::SqlState;
 use writ_model::{BasisDigest, Decision, DurationMs, StatementFacts, Timestamp};
+pub use writ_postgres::decision::MaskingEffect;
+use writ_postgres::decision::needs_only_label_rewrite;
 use writ_postgres::{MaskWriteBack, ParameterValues, StatementHints, original_error_position};
 
 use crate::catalog::NameResolutionRow;

@@ -1,9 +1,9 @@
 //! Answers the call with which `writ policy snapshot` and `writ policy explain` read the edge's catalog.
 
-use writ_decision::hardening::hex_encoded_sql_text;
 use writ_decision::simulation::{CatalogSnapshot, may_read_catalog};
 use writ_model::facts::WriteExtent;
 use writ_model::{Actor, StatementFacts, StatementKind};
+use writ_postgres::hardening::hex_encoded_sql_text;
 
 use super::state::DatabaseState;
 use crate::gate::SessionNames;

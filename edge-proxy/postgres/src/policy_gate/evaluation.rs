@@ -1,16 +1,17 @@
-//! The uncached decision path. Calls [`writ_decision`] with this session's context and builds a
+//! The uncached decision path. Calls [`writ_postgres::decision`] with this session's context and builds a
 //! `PostgresDecision` from the result.
 
 use std::sync::Arc;
 
 use writ_audit::EncodedInputs;
 use writ_decision::simulation::CATALOG_SNAPSHOT_QUERY;
-use writ_decision::{DecisionOutcome, DecisionRequest, PolicyContext, opaque_facts};
+use writ_decision::{PolicyContext, opaque_facts};
 use writ_enforcement::disclosure::DisclosureScope;
 use writ_model::{
     ColumnMasks, Decision, Denial, OpaqueReason, StatementFacts, Timestamp, Verdict, sqlstate,
 };
 use writ_policy::RequestContext;
+use writ_postgres::decision::{DecisionOutcome, DecisionRequest};
 use writ_postgres::{Analysis, ShapeTemplate, StatementHints};
 
 use super::role_calls::RoleCall;

@@ -4,8 +4,10 @@ use std::sync::Arc;
 
 use writ_decision::SensitiveColumns;
 use writ_model::{Catalog, Relation, Timestamp};
+use writ_postgres::decision::sensitive_columns;
+use writ_postgres::derived_columns;
 
-use super::sensitivity::{KnownColumns, has_own_rows, sensitive_columns};
+use super::sensitivity::{KnownColumns, has_own_rows};
 use super::state::DatabaseState;
 use crate::catalog::{OMITTED_DEFINITION, ParsedCatalog, parse_partial_catalog};
 use crate::gate::LocalCatalogResult;
@@ -55,7 +57,11 @@ impl SessionLocalCatalog {
         let known = carried.as_ref().unwrap_or(&state.known_columns);
         let list = sensitive_columns(&catalog, known, is_own);
         let shared = (Arc::clone(&state.catalog), Arc::clone(&state.known_columns));
-        let sensitive = SensitiveColumns::new(list).with_untrusted_text_columns(&catalog, known);
+        let sensitive = SensitiveColumns::new(list).with_untrusted_text_columns(
+            &catalog,
+            known,
+            &derived_columns(&catalog),
+        );
 
         Ok(Self {
             catalog: Arc::new(catalog),

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use writ_decision::DecisionRequest;
-use writ_decision::hardening::{ddl_probes, is_maintenance, masks_all_sensitive, needs_main_login};
+use writ_decision::logins::ddl_probes;
 use writ_model::config::LoginKind;
 use writ_model::{ColumnMasks, Decision, StatementFacts, Verdict};
+use writ_postgres::decision::DecisionRequest;
+use writ_postgres::hardening::{is_maintenance, masks_all_sensitive, needs_main_login};
 
 use super::PolicyGate;
 use super::state::ScopeKey;

@@ -1,4 +1,4 @@
-//! The gate that decides by policy. It caches the decisions of `writ-decision` together with their
+//! The gate that decides by policy. It caches the decisions of `writ-postgres` together with their
 //! audit records.
 
 mod approvals;
@@ -40,8 +40,8 @@ use state::{DatabaseState, DecisionScope, ScopeKey};
 pub use state_source::DatabaseStateSource;
 pub use writ_decision::VisibleColumn;
 use writ_decision::simulation::CATALOG_SNAPSHOT_QUERY;
-use writ_decision::{DecisionOutcome, SensitiveColumns, opaque_facts};
-pub use writ_decision::{hardening, override_bindings, sensitivity};
+use writ_decision::{SensitiveColumns, opaque_facts};
+pub use writ_decision::{override_bindings, sensitivity};
 use writ_enforcement::{
     Authorization, Budgets, ConnectingClient, DecisionVersion, OwnSessionPredicate, WriteReview,
 };
@@ -56,6 +56,8 @@ use writ_model::{
     Actor, BasisDigest, Catalog, Decision, Denial, StatementFacts, StatementKind, Timestamp,
     Verdict,
 };
+use writ_postgres::decision::DecisionOutcome;
+pub use writ_postgres::hardening;
 use writ_postgres::{
     DefaultSearchPath, NameContext, ParameterValues, StatementHints, StatementShape,
 };

@@ -3,10 +3,10 @@
 //! Only the edge knows both the catalog and what is masked. The results contain only names and
 //! privileges, which every session can read in the catalog.
 
-use writ_decision::hardening::{ReadableColumns, hex_encoded_sql_text, privileges_query};
 use writ_model::config::LoginKind;
 use writ_model::facts::WriteExtent;
 use writ_model::{StatementFacts, StatementKind};
+use writ_postgres::hardening::{ReadableColumns, hex_encoded_sql_text, privileges_query};
 
 use super::state::DatabaseState;
 

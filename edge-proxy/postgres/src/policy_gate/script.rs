@@ -1,9 +1,9 @@
 //! Checks the statements of a script before it is approved.
 
-use writ_decision::hardening::needs_main_login;
 use writ_enforcement::script::{ScriptPlanner, StatementPreview};
 use writ_model::approval::impact::Impact;
 use writ_model::{Decision, OpaqueReason, StatementFacts, Timestamp};
+use writ_postgres::hardening::needs_main_login;
 
 use super::{PolicyGate, StatementEvaluator};
 use crate::gate::approval_support::ApprovalSupport;

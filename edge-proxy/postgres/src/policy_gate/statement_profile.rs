@@ -3,13 +3,14 @@
 
 use writ_audit::record::{self, TextValue};
 use writ_audit::{EncodedStatement, StatementProfile};
-use writ_decision::{DecisionOutcome, SensitiveColumns};
+use writ_decision::SensitiveColumns;
 use writ_enforcement::StatementDecision;
 use writ_enforcement::profile::{
     may_copy_sensitive, may_involve_sensitive_columns, new_statement_profile,
     relations_for_audit_record, statement_text_for_record, touched_columns,
 };
 use writ_model::{ColumnMasks, ColumnRef, OpaqueReason, RelationUse, StatementFacts};
+use writ_postgres::decision::DecisionOutcome;
 
 use crate::gate::{LazyAsciiSql, PostgresDecision};
 

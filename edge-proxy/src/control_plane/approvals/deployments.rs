@@ -133,7 +133,7 @@ impl FollowedDeployment {
 
     /// Returns once another client waits for a lock of the deployment, or `None` if that cannot be checked.
     async fn wait_until_blocking_others(&self) -> Option<()> {
-        self.database.database().engine.is_postgresql().then_some(())?;
+        self.database.database().engine.properties().has_lock_watch.then_some(())?;
         let mut connection = open_connection(&self.database).await.ok()?;
         loop {
             let query = format!(

@@ -121,7 +121,8 @@ pub(crate) async fn read_catalog_snapshot(
     let listing = read_listing(&mut connection).await?;
     let estimates = connection.query(ROW_ESTIMATES_QUERY).await?;
     connection.close().await;
-    CatalogSnapshot::of_mysql(listing, &estimates, target.database).ok_or(DatabaseReadError::Shape)
+    writ_mysql::decision::catalog_snapshot(&listing, &estimates, target.database)
+        .ok_or(DatabaseReadError::Shape)
 }
 
 impl MysqlCatalogSource {

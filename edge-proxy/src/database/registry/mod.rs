@@ -172,7 +172,7 @@ impl DatabaseRegistry {
         let Some((ports, _)) = self.census.get() else { return };
         databases
             .iter()
-            .filter(|it| it.engine.is_postgresql())
+            .filter(|it| it.engine.properties().has_session_census)
             .for_each(|database| end_census(ports, database, &self.credentials));
     }
 

@@ -6,10 +6,11 @@ use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
 use maud::{Markup, html};
 use serde::Deserialize;
+use writ_engines::{ClientSettings, shell_word};
 use writ_proto::v1;
 
-use crate::database_ref::{DatabaseRef, engine_label, is_mysql};
-use crate::error::{PageError, PageResult};
+use crate::database_ref::{DatabaseRef, engine_label, engine_of};
+use crate::error::PageResult;
 use crate::login::{self, IssuedSecret, StepUpAction};
 use crate::user::{CurrentUser, SignedInUser};
 use crate::view::text::Untrusted;
@@ -25,15 +26,6 @@ pub(crate) struct ConnectQuery {
     database: DatabaseRef,
 }
 
-/// The values that a client needs.
-struct ClientSettings<'a> {
-    host: &'a str,
-    port: &'a str,
-    database: &'a str,
-    user: &'a str,
-    token: &'a str,
-}
-
 pub(crate) async fn show_settings(
     Extension(user): CurrentUser,
     headers: HeaderMap,
@@ -47,14 +39,14 @@ pub(crate) async fn show_settings(
         }
         _ => None,
     };
-    render_page(&user, &find_database(&user, &query.database).await?, token).await
+    render_page(&user, &user.find_database(&query.database).await?, token).await
 }
 
 pub(crate) async fn issue_token(
     Extension(user): CurrentUser,
     Query(query): Query<ConnectQuery>,
 ) -> PageResult<Response> {
-    let database = find_database(&user, &query.database).await?;
+    let database = user.find_database(&query.database).await?;
     login::check_link_sign_in_is_recent(&user.session, user.now())?;
     match user.issue_connection_token(&database.environment, String::new()).await? {
         None => login::renew_login(&user, StepUpAction::Connect(query.database)).await,
@@ -76,13 +68,6 @@ pub(crate) async fn download_ca(Extension(user): CurrentUser) -> PageResult<Resp
         pem,
     )
         .into_response())
-}
-
-async fn find_database(user: &SignedInUser, wanted: &DatabaseRef) -> PageResult<v1::Database> {
-    let found = user.databases().await?.into_iter().find(|it| DatabaseRef::from(it) == *wanted);
-    found.ok_or_else(|| {
-        PageError::not_found("This database does not exist, or you may not connect to it.")
-    })
 }
 
 async fn render_page(
@@ -113,7 +98,9 @@ async fn render_page(
             database: &database.name,
             user: user.principal.id.strip_prefix("user:").unwrap_or_default(),
             token: token.as_ref().map_or(TOKEN_PLACEHOLDER, |it| &it.token),
+            ca_file: CA_FILE,
         });
+    let engine = writ_engines::support_for(engine_of(database)?);
 
     let content = html! {
         header.heading {
@@ -130,8 +117,8 @@ async fn render_page(
                 (render_settings(user, database, settings, &edges, token.as_ref()))
                 section.card {
                     h2 { "Clients" }
-                    @for (index, (name, advice, text)) in examples(&database.engine, settings).iter().enumerate() {
-                        details.client name="client" open[index == 0] { summary { (name) } p.muted { (advice) } (copyable(name, text)) }
+                    @for (index, example) in engine.client_examples(settings).iter().enumerate() {
+                        details.client name="client" open[index == 0] { summary { (example.client) } p.muted { (example.advice) } (copyable(example.client, &example.text)) }
                     }
                 }
             }
@@ -179,79 +166,4 @@ fn render_settings(
             }
         }
     }
-}
-
-/// Quotes a word for a POSIX shell, unless it needs no quotes.
-fn shell_word(word: &str) -> String {
-    let is_plain = word.bytes().all(|it| it.is_ascii_alphanumeric() || b"@._-/:".contains(&it));
-    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', "'\\''")) }
-}
-
-/// Returns the name, the advice and the text for each client of an engine.
-fn examples(
-    engine: &str,
-    settings: &ClientSettings<'_>,
-) -> Vec<(&'static str, &'static str, String)> {
-    const IN_DIRECTORY: &str = "Run this in the directory that has the CA certificate.";
-    const FULL_PATH: &str = "Replace the name of the CA certificate with its full path.";
-    const DBEAVER: &str = "Create a connection, choose Connect by URL, and paste this URL with the full path of the CA certificate. Enter the user and the password from the settings.";
-
-    let ClientSettings { host, port, database, user, token } = *settings;
-    let [sh_host, sh_database, sh_user] = [host, database, user].map(shell_word);
-    let [url_database, url_user] = [database, user]
-        .map(|it| url::form_urlencoded::byte_serialize(it.as_bytes()).collect::<String>());
-    let [py_host, py_database, py_user] = [host, database, user].map(|it| serde_json::json!(it));
-    let arguments = |name| {
-        format!(
-            "host={py_host}, port={port}, {name}={py_database}, user={py_user},\n    password=\"{token}\","
-        )
-    };
-
-    if is_mysql(engine) {
-        let command = |name, verify| {
-            format!(
-                "MYSQL_PWD={token} \\\n  {name} --protocol tcp -h {sh_host} -P {port} -u {sh_user} --ssl-ca {CA_FILE} {verify} --comments {sh_database}"
-            )
-        };
-        let jdbc = format!(
-            "jdbc:mariadb://{host}:{port}/{url_database}?useSsl=true&sslMode=verify-full&serverSslCert={CA_FILE}"
-        );
-        return vec![
-            ("mysql", IN_DIRECTORY, command("mysql", "--ssl-mode VERIFY_IDENTITY")),
-            ("mariadb", IN_DIRECTORY, command("mariadb", "--ssl-verify-server-cert")),
-            ("DBeaver", DBEAVER, jdbc.clone()),
-            ("JDBC", FULL_PATH, format!("{jdbc}&user={user}&password={token}")),
-            (
-                "Python",
-                IN_DIRECTORY,
-                format!(
-                    "import pymysql\n\nconnection = pymysql.connect(\n    {}\n    ssl={{\"ca\": \"{CA_FILE}\", \"check_hostname\": True}},\n)",
-                    arguments("database")
-                ),
-            ),
-        ];
-    }
-
-    let jdbc = format!(
-        "jdbc:postgresql://{host}:{port}/{url_database}?sslmode=verify-full&sslrootcert={CA_FILE}"
-    );
-    vec![
-        (
-            "psql",
-            IN_DIRECTORY,
-            format!(
-                "PGPASSWORD={token} \\\n  PGSSLMODE=verify-full PGSSLROOTCERT={CA_FILE} psql -h {sh_host} -p {port} -U {sh_user} -d {sh_database}"
-            ),
-        ),
-        ("DBeaver", DBEAVER, jdbc.clone()),
-        ("JDBC", FULL_PATH, format!("{jdbc}&user={url_user}&password={token}")),
-        (
-            "Python",
-            IN_DIRECTORY,
-            format!(
-                "import psycopg\n\nconnection = psycopg.connect(\n    {}\n    sslmode=\"verify-full\", sslrootcert=\"{CA_FILE}\",\n)",
-                arguments("dbname")
-            ),
-        ),
-    ]
 }

@@ -16,7 +16,7 @@ use writ_proto::v1;
 
 use crate::Console;
 use crate::csv;
-use crate::database_ref::DatabaseRef;
+use crate::database_ref::{DatabaseRef, engine_of};
 use crate::error::{PageError, PageResult};
 use crate::login::redirect;
 use crate::pages::{FormFields, field_value, field_values};
@@ -122,8 +122,13 @@ pub(crate) async fn run_template(
     let template = template
         .ok_or_else(|| PageError::not_found("This template has ended, or you may not use it."))?;
 
+    let engine = engine_of(&user.find_database(&database).await?)?;
+    let syntax = writ_engines::support_for(engine).template_syntax();
+    let syntax = syntax.ok_or_else(|| PageError::invalid("This database has no templates."))?;
+
     let values: Vec<_> = field_values(&fields, "value").map(|it| Some(it.to_owned())).collect();
-    let sql = writ_postgres::fill_template(&template.sql, &values)
+    let sql = syntax
+        .fill(&template.sql, &values)
         .ok_or_else(|| PageError::invalid("Fill in every field."))?;
 
     let statement = v1::QueryStatement { sql, is_export: false };

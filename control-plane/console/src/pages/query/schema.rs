@@ -1,10 +1,11 @@
 //! The schema browser, and approved templates as forms.
 
 use maud::{Markup, html};
+use writ_model::engine::DatabaseEngine;
 use writ_proto::v1;
 
 use super::run_fields;
-use crate::database_ref::{DatabaseRef, is_mysql};
+use crate::database_ref::{DatabaseRef, engine_of};
 use crate::error::PageResult;
 use crate::user::SignedInUser;
 use crate::view::icons::{self, icon};
@@ -12,13 +13,12 @@ use crate::view::text::{Untrusted, sql_block};
 use crate::view::{Tone, badge, pluralize};
 
 /// Returns a name as SQL. Only plain names that are no keyword go without quotes.
-fn quote_name(name: &str, engine: &str) -> String {
+fn quote_name(name: &str, engine: DatabaseEngine) -> String {
     let is_plain = name.starts_with(|it: char| it.is_ascii_lowercase())
         && name.bytes().all(|it| it.is_ascii_lowercase() || it.is_ascii_digit() || it == b'_');
-    let quote = if is_mysql(engine) { "`" } else { "\"" };
     match is_plain && !crate::view::sql::KEYWORDS.split(' ').chain(["user"]).any(|it| it == name) {
         true => name.to_owned(),
-        false => format!("{quote}{}{quote}", name.replace(quote, &quote.repeat(2))),
+        false => engine.quote_identifier(name),
     }
 }
 
@@ -31,18 +31,23 @@ pub(super) fn render_tables(
         Ok(schema) => schema,
         Err(error) => return error.render_notice(),
     };
+    let engine = match engine_of(database) {
+        Ok(engine) => engine,
+        Err(error) => return error.render_notice(),
+    };
+
     let has_one_schema = schema.tables.windows(2).all(|pair| pair[0].schema == pair[1].schema);
     html! {
         form method="post" action="/query" data-run {
             (run_fields(user, &database.into()))
             @if schema.tables.is_empty() { p.muted { "No table that you may read matches." } }
-            ul.tables { @for table in &schema.tables { (render_table(table, &database.engine, has_one_schema)) } }
+            ul.tables { @for table in &schema.tables { (render_table(table, engine, has_one_schema)) } }
             @if schema.has_more_tables { p.hint { "There are more tables. Search to find them." } }
         }
     }
 }
 
-fn render_table(table: &v1::SchemaTable, engine: &str, hides_schema: bool) -> Markup {
+fn render_table(table: &v1::SchemaTable, engine: DatabaseEngine, hides_schema: bool) -> Markup {
     let name =
         html! { @if !hides_schema { (Untrusted(&table.schema)) "." } (Untrusted(&table.name)) };
     let sql = format!(

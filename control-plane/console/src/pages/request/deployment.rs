@@ -1,8 +1,10 @@
 //! The parts of a request's page that describe a deployment.
 
+use std::collections::BTreeMap;
+
 use maud::{Markup, html};
 use writ_model::approval::deployment::{
-    ACCESS_WARNING, COMMAND_SUCCEEDED, GUARD_WARNING, RequestedDeployment,
+    ACCESS_WARNING, COMMAND_SUCCEEDED, GUARD_WARNING, RecordedQuery, RequestedDeployment,
 };
 use writ_proto::v1::{self, ApprovalStatus};
 
@@ -83,8 +85,7 @@ pub(super) fn render_report_and_statements(
         @match statements {
             Some(Ok(rows)) if rows.is_empty() => p { "The audit records that you can read have none, or not yet." },
             Some(Ok(rows)) => (table("Statements", &["Statement", "Result"], &html! {
-                @let history = if approval.has_transactional_history() { rows.as_slice() } else { &[] };
-                @let remarks = writ_postgres::annotate_uncommitted_queries(history.iter().map(to_recorded_query));
+                @let remarks = annotate_uncommitted(approval, &rows);
                 @for (position, row) in rows.iter().enumerate() {
                     tr {
                         td.name { a href={ "/audit/statements/" (row.number("lake_index")) } { code { (Excerpt(row.text("statement_text"), 160)) } } }
@@ -99,10 +100,20 @@ pub(super) fn render_report_and_statements(
     }
 }
 
-fn to_recorded_query(row: &LakeRow) -> writ_postgres::RecordedQuery<'_> {
+/// Returns a remark for each statement that did not commit, by its position.
+fn annotate_uncommitted(
+    approval: &v1::Approval,
+    rows: &[LakeRow],
+) -> BTreeMap<usize, &'static str> {
+    let Some(engine) = approval.deployment_engine() else { return BTreeMap::new() };
+    let queries: Vec<_> = rows.iter().map(to_recorded_query).collect();
+    writ_engines::support_for(engine).annotate_uncommitted_queries(&queries)
+}
+
+fn to_recorded_query(row: &LakeRow) -> RecordedQuery<'_> {
     let [session, text, command_tag, sqlstate] =
         ["session_id", "statement_text", "command_tag", "sqlstate"].map(|it| row.text(it));
-    writ_postgres::RecordedQuery { session, text, command_tag, sqlstate }
+    RecordedQuery { session, text, command_tag, sqlstate }
 }
 
 fn render_statement_result(row: &LakeRow, remark: Option<&str>) -> Markup {

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use writ_decision::sensitivity::{KnownColumns, sensitive_columns};
+use writ_decision::sensitivity::KnownColumns;
 use writ_model::config::{ClassificationSource, ColumnClassification};
 use writ_model::implicit_code::{ColumnDependency, ImplicitCode};
 use writ_model::{Catalog, Column, ColumnRef, Relation, RelationKind};
+use writ_postgres::decision::sensitive_columns;
 
 fn table(name: &str, columns: &[(&str, char)]) -> Relation {
     Relation {

@@ -1,8 +1,8 @@
 //! Tests of detecting undefined functions.
 
-use writ_decision::is_function_missing;
 use writ_model::catalog::Volatility;
 use writ_model::{Catalog, Function};
+use writ_postgres::decision::is_function_missing;
 
 #[test]
 fn a_function_is_reported_missing_only_if_the_catalog_lists_all_functions() {

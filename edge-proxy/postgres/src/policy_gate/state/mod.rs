@@ -4,17 +4,18 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use writ_decision::hardening::LimitedRoles;
 use writ_decision::{ClassifiedCatalog, RecentRenames, SensitiveColumns};
 use writ_enforcement::disclosure::DisclosureScope;
 use writ_enforcement::{Authorization, ConnectCache, ConnectingClient, PolicyInputs};
 use writ_model::config::{Database, EdgeConfig, Environment, LoginKind};
 use writ_model::{BasisDigest, Catalog, ColumnMasks, Denial, StatementFacts, Timestamp};
 use writ_policy::{ColumnSensitivity, Policies};
-use writ_postgres::{ShapeTemplate, StatementShape};
+use writ_postgres::decision::sensitive_columns;
+use writ_postgres::hardening::LimitedRoles;
+use writ_postgres::{ShapeTemplate, StatementShape, derived_columns};
 
 use super::cache_budget::{CacheBudget, SharedCacheUsage};
-use super::sensitivity::{KnownColumns, sensitive_columns};
+use super::sensitivity::KnownColumns;
 use crate::gate::{PostgresDecision, SessionNames};
 use crate::message_redaction::RedactionRules;
 use crate::secrets;
@@ -73,7 +74,8 @@ impl DatabaseState {
     ) -> Self {
         let known = known.extend_overrides_to_partitions(&catalog);
         let sensitive = SensitiveColumns::new(sensitive_columns(&catalog, &known, |_| false));
-        let sensitive = sensitive.with_untrusted_text_columns(&catalog, &known);
+        let sensitive =
+            sensitive.with_untrusted_text_columns(&catalog, &known, &derived_columns(&catalog));
 
         Self {
             config,
@@ -195,7 +197,7 @@ impl DatabaseState {
     ) -> Result<ColumnMasks, Denial> {
         let subject = self.policy_inputs().subject(authorization.actor());
         let context = authorization.request_context(now);
-        let mut masks = writ_decision::masks_for_principal(
+        let mut masks = writ_postgres::decision::masks_for_principal(
             &self.policies,
             &subject,
             &context,

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use writ_audit::ProtocolKind;
-use writ_decision::{RARE_SQL_RULE, REWRITE_CHECK_RULE, SEPARATE_STATEMENTS_RULE};
+use writ_decision::{RARE_SQL_RULE, REWRITE_CHECK_RULE};
 use writ_enforcement::EndReason;
 use writ_model::facts::{CursorUse, SessionEffect};
 use writ_model::sqlstate::{self, SqlState};
 use writ_model::{StatementFacts, StatementKind};
+use writ_postgres::decision::SEPARATE_STATEMENTS_RULE;
 
 use crate::gate::{Gate, PostgresDecision};
 use crate::session::admission::AdmissionOutcome;

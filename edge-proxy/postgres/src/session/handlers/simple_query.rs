@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use writ_audit::ProtocolKind;
-use writ_decision::SEPARATE_STATEMENTS_RULE;
 use writ_enforcement::Permit;
 use writ_model::{Verdict, sqlstate};
+use writ_postgres::decision::SEPARATE_STATEMENTS_RULE;
 
 use crate::gate::{Gate, PostgresDecision};
 use crate::session::admission::AdmissionOutcome;

@@ -4,11 +4,11 @@
 //! stops another session, and permitted maintenance.
 
 use writ_audit::ProtocolKind;
-use writ_decision::hardening::{is_cancel_or_terminate_query, is_maintenance, needs_main_login};
 use writ_enforcement::{DiagnosticMessage, HeldStatement, RecheckState};
 use writ_model::config::LoginKind;
 use writ_model::facts::SessionEffect;
 use writ_model::{StatementKind, Verdict, sqlstate};
+use writ_postgres::hardening::{is_cancel_or_terminate_query, is_maintenance, needs_main_login};
 
 use super::{LimitedSession, transfer};
 use crate::gate::{Gate, PostgresDecision};

@@ -4,9 +4,9 @@
 
 use std::sync::Arc;
 
-use writ_decision::hardening::hex_encoded_sql_text;
 use writ_enforcement::EndReason;
 use writ_model::sqlstate;
+use writ_postgres::hardening::hex_encoded_sql_text;
 
 use super::{LimitedSession, MainLoginVisit, SETTINGS_MAX};
 use crate::gate::{Gate, SessionNames};

@@ -6,13 +6,12 @@ use writ_audit::{
     RecordBody, RecordHeader, RecordedFacts, SaltedDigest, SessionProfile, StatementEffect,
     encode_facts, encode_intent,
 };
-use writ_decision::{
-    PolicyContext, SessionRules, authorize_connection, mapped_role, masks_for_principal,
-};
+use writ_decision::{PolicyContext, SessionRules, authorize_connection, mapped_role};
 use writ_edge_postgres::PostgresDecision;
 use writ_edge_testkit::gates::*;
 use writ_model::{ColumnMasks, RuleId, StatementFacts, Usage};
 use writ_policy::{ColumnSensitivity, PolicySubject, RequestContext};
+use writ_postgres::decision::masks_for_principal;
 
 fn session(who: &str) -> SessionProfile {
     SessionProfile {

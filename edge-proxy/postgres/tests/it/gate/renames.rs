@@ -1,8 +1,9 @@
 //! Tests that masked columns stay masked when their relation is renamed (E3).
 
-use writ_edge_postgres::policy_gate::sensitivity::{KnownColumns, sensitive_columns};
+use writ_edge_postgres::policy_gate::sensitivity::KnownColumns;
 use writ_edge_testkit::gates::*;
 use writ_model::{Catalog, Verdict};
+use writ_postgres::decision::sensitive_columns;
 
 fn refusal(gate: &mut PolicyGate, text: &str) -> String {
     let decision = gate.decide(text.as_bytes(), NOW);

@@ -34,7 +34,7 @@ fn columns_derived_from_ssn(server: &PostgresServer) -> BTreeSet<String> {
         let column = relation.columns.iter().find(|c| c.number == at.column).expect("a column");
         format!("{}.{}", relation.name, column.name)
     };
-    let secret = |pair: &writ_postgres::DerivedColumn| name(pair.from) == "people.ssn";
+    let secret = |pair: &writ_model::lineage::DerivedColumn| name(pair.from) == "people.ssn";
     derived_columns(&catalog).iter().filter(|p| secret(p)).map(|p| name(p.column)).collect()
 }
 

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 
 use serde_json::json;
 use writ_control_core::ControlState;
-use writ_decision::simulation::{
-    CatalogSnapshot, SimulatedCatalog, SimulatedDatabase, SimulatedSession,
-};
+use writ_decision::simulation::{CatalogSnapshot, SimulatedDatabase, SimulatedSession};
+use writ_engines::SimulatedCatalog;
 use writ_model::config::EdgeConfig;
 use writ_model::principal::lake_reach::PrincipalReach;
 use writ_model::{Actor, Column, Relation, RelationKind, Timestamp};
@@ -65,12 +64,13 @@ fn decisions(state: &ControlState, config: &EdgeConfig, actor: &Actor) -> Vec<St
             continue;
         };
         let catalog = SimulatedCatalog::new(
+            entry.engine,
             catalog(),
             config.classifications.get(&entry.name).map_or(&[], |it| it),
         );
-        let masks = session.masks(&catalog);
+        let masks = catalog.masks(&session);
         all.extend(STATEMENTS.map(|sql| {
-            let outcome = session.decide(&catalog, &masks, sql);
+            let outcome = catalog.decide(&session, &masks, sql);
             let verdict = outcome.decision.verdict;
             let limits = outcome.decision.limits;
             format!(

@@ -1,0 +1,78 @@
+//! Finds the principals and the statements that need the main login instead of a limited one (E9).
+
+use std::collections::BTreeSet;
+
+use writ_model::config::PolicyFile;
+use writ_model::facts::{DdlFacts, WriteExtent};
+use writ_model::{StatementFacts, StatementKind};
+
+/// The most schemas in which policy is asked about DDL. Any error is on the side of the writer role.
+const SCHEMAS_MAX: usize = 32;
+
+/// Returns the facts of creating, altering and dropping a table in each schema that policy could treat differently. A
+/// principal who may do any of this without an approval needs the main login.
+pub fn ddl_probes<'s>(
+    policies: &[PolicyFile],
+    schemas: impl Iterator<Item = &'s str>,
+    default_schema: &'s str,
+) -> Vec<StatementFacts> {
+    // Policy treats all schemas alike that no rule names.
+    let is_named = |schema: &&str| policies.iter().any(|file| file.text.contains(schema));
+    let schemas: BTreeSet<&str> =
+        schemas.filter(is_named).take(SCHEMAS_MAX).chain([default_schema, "any_schema"]).collect();
+
+    let probe = |schema: &str, kind| StatementFacts {
+        kinds: [kind].into(),
+        statements: 1,
+        defines: [format!("{schema}.any_table")].into(),
+        extent: WriteExtent::Bounded,
+        ddl: DdlFacts {
+            schemas: [Some(schema.to_owned())].into(),
+            kinds: ["table".to_owned()].into(),
+            ..DdlFacts::default()
+        },
+        ..StatementFacts::default()
+    };
+
+    let kinds = [StatementKind::Create, StatementKind::Alter, StatementKind::Drop];
+    schemas.into_iter().flat_map(|schema| kinds.map(|kind| probe(schema, kind))).collect()
+}
+
+/// Returns true if a statement is of a kind that the writer role may not run on any engine.
+#[must_use]
+pub fn has_owner_only_kind(facts: &StatementFacts) -> bool {
+    use StatementKind as K;
+    let by_kind = |kind: &K| match kind {
+        // Temporary tables are not listed among the writes.
+        K::Truncate => !facts.writes.is_empty(),
+        K::Create | K::Alter | K::AlterNew | K::Drop => facts.has_permanent_ddl(),
+        K::Grant
+        | K::Role
+        | K::Server
+        | K::Maintenance
+        | K::Do
+        | K::Call
+        | K::CopyServerFile
+        | K::CopyProgram => true,
+        K::Select
+        | K::Insert
+        | K::Update
+        | K::Delete
+        | K::Merge
+        | K::CopyIn
+        | K::CopyOut
+        | K::SetRole
+        | K::Set
+        | K::Transaction
+        | K::Cursor
+        | K::Prepare
+        | K::Explain
+        | K::Notify
+        | K::Lock
+        | K::Discard
+        | K::Empty
+        | K::Unknown => false,
+    };
+
+    facts.kinds.iter().any(by_kind)
+}

@@ -1,0 +1,136 @@
+//! The support for MySQL and MariaDB.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use writ_decision::sensitivity::{KnownColumns, ServerColumn};
+use writ_decision::simulation::{CatalogSnapshot, SimulatedSession};
+use writ_model::approval::deployment::RecordedQuery;
+use writ_model::config::ColumnClassification;
+use writ_model::{ColumnMasks, Denial, Relation, StatementFacts, Verdict};
+use writ_mysql::NameScope;
+use writ_mysql::catalog::TextRow;
+use writ_mysql::decision::{
+    ClassifiedMysqlCatalog, MysqlRequest, SERVER_COLUMNS, listing_of_snapshot,
+};
+
+use crate::clients::{
+    ClientExample, ClientSettings, DBEAVER, FULL_PATH, IN_DIRECTORY, shell_word, url_encoded,
+};
+use crate::simulation::{EngineCatalog, SimulatedOutcome};
+use crate::{CodeName, EngineSupport, TemplateSyntax};
+
+pub(crate) struct MysqlSupport;
+
+impl EngineSupport for MysqlSupport {
+    fn index_catalog(
+        &self,
+        snapshot: CatalogSnapshot,
+        classifications: &[ColumnClassification],
+    ) -> Box<dyn EngineCatalog> {
+        let estimates: Vec<TextRow> = snapshot.relations.iter().map(row_estimate).collect();
+        let catalog = listing_of_snapshot(&snapshot).and_then(|it| it.to_catalog(&estimates, None));
+
+        // Without a catalog, every table is unknown, and so every statement on one is refused.
+        let catalog = Arc::new(catalog.unwrap_or_default());
+        let tables = ClassifiedMysqlCatalog::new(catalog, KnownColumns::new(classifications, &[]));
+
+        let database = snapshot.search_path.into_iter().next();
+        let names = NameScope { database, ..NameScope::default() };
+        Box::new(MysqlSnapshot { tables, names })
+    }
+
+    fn other_code_names(&self, snapshot: &CatalogSnapshot) -> Vec<CodeName> {
+        let Some(listing) = listing_of_snapshot(snapshot) else { return Vec::new() };
+        listing
+            .code_names()
+            .map(|(schema, name)| CodeName { schema: schema.clone(), name })
+            .collect()
+    }
+
+    fn server_activity(&self, facts: &StatementFacts) -> &'static [ServerColumn] {
+        if writ_mysql::may_read_server_activity(facts) { SERVER_COLUMNS } else { &[] }
+    }
+
+    /// The statements do not show what was rolled back: many commit implicitly, and some tables have no transactions.
+    fn annotate_uncommitted_queries(
+        &self,
+        _: &[RecordedQuery<'_>],
+    ) -> BTreeMap<usize, &'static str> {
+        BTreeMap::new()
+    }
+
+    fn template_syntax(&self) -> Option<&'static dyn TemplateSyntax> {
+        None
+    }
+
+    fn client_examples(&self, settings: &ClientSettings<'_>) -> Vec<ClientExample> {
+        let ClientSettings { host, port, database, user, token, ca_file } = *settings;
+        let [sh_host, sh_database, sh_user] = [host, database, user].map(shell_word);
+        let url_database = url_encoded(database);
+
+        let command = |client: &'static str, verify: &str| {
+            let text = format!(
+                "MYSQL_PWD={token} \\\n  {client} --protocol tcp -h {sh_host} -P {port} -u {sh_user} --ssl-ca {ca_file} {verify} --comments {sh_database}"
+            );
+            ClientExample { client, advice: IN_DIRECTORY, text }
+        };
+        let url = format!(
+            "jdbc:mariadb://{host}:{port}/{url_database}?useSsl=true&sslMode=verify-full&serverSslCert={ca_file}"
+        );
+        let jdbc = format!("{url}&user={user}&password={token}");
+        let python = format!(
+            "import pymysql\n\nconnection = pymysql.connect(\n    {}\n    ssl={{\"ca\": \"{ca_file}\", \"check_hostname\": True}},\n)",
+            settings.python_arguments("database")
+        );
+
+        vec![
+            command("mysql", "--ssl-mode VERIFY_IDENTITY"),
+            command("mariadb", "--ssl-verify-server-cert"),
+            ClientExample { client: "DBeaver", advice: DBEAVER, text: url },
+            ClientExample { client: "JDBC", advice: FULL_PATH, text: jdbc },
+            ClientExample { client: "Python", advice: IN_DIRECTORY, text: python },
+        ]
+    }
+}
+
+/// Returns a table's size as the server lists it.
+fn row_estimate(table: &Relation) -> TextRow {
+    vec![table.schema.clone(), table.name.clone(), format!("{:.0}", table.row_estimate)]
+}
+
+#[derive(Debug)]
+struct MysqlSnapshot {
+    tables: ClassifiedMysqlCatalog,
+    names: NameScope,
+}
+
+impl EngineCatalog for MysqlSnapshot {
+    fn masks(&self, session: &SimulatedSession<'_>) -> Result<ColumnMasks, Denial> {
+        session.masks_for_columns(self.tables.sensitive.list())
+    }
+
+    fn decide(
+        &self,
+        session: &SimulatedSession<'_>,
+        masks: &ColumnMasks,
+        sql: &str,
+    ) -> SimulatedOutcome {
+        let policy = session.policy_context();
+        let request = MysqlRequest { policy, database: &self.tables, names: &self.names, masks };
+        let outcome =
+            request.decide(sql.as_bytes(), |facts| Arc::new(request.evaluate_policy(facts)));
+
+        let may_run = !matches!(outcome.decision.verdict, Verdict::Deny(_));
+        let reads_masked_values = may_run && outcome.reads_masked_values(masks);
+        let masked_sql = if may_run { outcome.analysis.masked_sql } else { None };
+
+        SimulatedOutcome {
+            facts: outcome.analysis.facts,
+            decision: Arc::unwrap_or_clone(outcome.decision),
+            sqlstate: outcome.sqlstate,
+            rewritten: masked_sql.map(|it| String::from_utf8_lossy(&it).into_owned()),
+            reads_masked_values,
+        }
+    }
+}

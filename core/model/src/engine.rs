@@ -1,0 +1,175 @@
+//! The database engines, and what Writ can do on each.
+//!
+//! Code outside an engine's own directories reads [`EngineProperties`], and never compares an engine with a variant.
+//! Behavior that needs an engine's SQL analysis is in the crate `writ-engines`.
+
+use serde::{Deserialize, Serialize};
+
+use crate::facts::MYSQL_BUILT_IN_SCHEMA;
+
+/// The product that a database runs on, which determines its protocol and its SQL.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum DatabaseEngine {
+    /// PostgreSQL.
+    Postgresql,
+    /// MySQL or MariaDB.
+    Mysql,
+}
+
+/// The names and the conventions of an engine, and the features that Writ has for it.
+#[derive(Debug)]
+pub struct EngineProperties {
+    /// The name in commands, files and policies.
+    pub name: &'static str,
+    /// The product's name in messages.
+    pub label: &'static str,
+    /// The schemes of its connection URLs. Commands accept each as the engine's name.
+    pub url_schemes: &'static [&'static str],
+    /// The port on which its servers usually listen.
+    pub default_port: u16,
+    /// The text before and after a quoted identifier. It is doubled inside one.
+    pub identifier_quote: &'static str,
+    /// The schema that statement facts give to its built-in functions.
+    pub built_in_schema: &'static str,
+    /// True if its clients use the edge's main port, which `WRIT_EDGE` names. Otherwise, an operator must add a port.
+    pub uses_main_port: bool,
+    /// True if a database can have several hosts, of which the edge chooses a primary or a standby.
+    pub has_replicas: bool,
+    /// True if sessions can share connections between transactions.
+    pub has_pooling: bool,
+    /// True if the edge can show the principal in the server's list of sessions.
+    pub has_session_labels: bool,
+    /// True if a principal's groups can select a database role.
+    pub has_role_mapping: bool,
+    /// True if the server itself keeps the limited logins from reading masked columns (E9).
+    pub has_column_privileges: bool,
+    /// True if the edge can run a held statement and roll it back, to measure it.
+    pub has_dry_runs: bool,
+    /// True if policy gets the planner's estimate as `context.rows_expected`.
+    pub has_policy_row_estimates: bool,
+    /// True if the server counts the connections to each database, so that direct connections can be detected.
+    pub has_session_census: bool,
+    /// True if the edge can find out that a deployment's locks block other clients.
+    pub has_lock_watch: bool,
+}
+
+const POSTGRESQL: EngineProperties = EngineProperties {
+    name: "postgresql",
+    label: "PostgreSQL",
+    url_schemes: &["postgresql", "postgres"],
+    default_port: 5432,
+    identifier_quote: "\"",
+    built_in_schema: "pg_catalog",
+    uses_main_port: true,
+    has_replicas: true,
+    has_pooling: true,
+    has_session_labels: true,
+    has_role_mapping: true,
+    has_column_privileges: true,
+    has_dry_runs: true,
+    has_policy_row_estimates: true,
+    has_session_census: true,
+    has_lock_watch: true,
+};
+
+const MYSQL: EngineProperties = EngineProperties {
+    name: "mysql",
+    label: "MySQL",
+    url_schemes: &["mysql", "mariadb"],
+    default_port: 3306,
+    identifier_quote: "`",
+    built_in_schema: MYSQL_BUILT_IN_SCHEMA,
+    uses_main_port: false,
+    has_replicas: false,
+    has_pooling: false,
+    has_session_labels: false,
+    has_role_mapping: false,
+    has_column_privileges: false,
+    has_dry_runs: false,
+    has_policy_row_estimates: false,
+    has_session_census: false,
+    has_lock_watch: false,
+};
+
+impl DatabaseEngine {
+    /// All engines.
+    pub const ALL: [Self; 2] = [Self::Postgresql, Self::Mysql];
+
+    /// The engine if a command line or a user's file names none. Stored data and messages always name theirs.
+    pub const USER_DEFAULT: Self = Self::Postgresql;
+
+    /// Returns the engine's properties.
+    #[must_use]
+    pub fn properties(self) -> &'static EngineProperties {
+        match self {
+            Self::Postgresql => &POSTGRESQL,
+            Self::Mysql => &MYSQL,
+        }
+    }
+
+    /// Returns the name in commands, files and policies.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        self.properties().name
+    }
+
+    /// Returns the port on which its servers usually listen.
+    #[must_use]
+    pub fn default_port(self) -> u16 {
+        self.properties().default_port
+    }
+
+    /// Returns `name` as a quoted identifier.
+    #[must_use]
+    pub fn quote_identifier(self, name: &str) -> String {
+        let quote = self.properties().identifier_quote;
+        format!("{quote}{}{quote}", name.replace(quote, &quote.repeat(2)))
+    }
+
+    /// Returns the engine of a connection URL, or `None` if its scheme is unknown.
+    #[must_use]
+    pub fn from_url(url: &str) -> Option<Self> {
+        let (scheme, _) = url.split_once("://")?;
+        scheme.parse().ok()
+    }
+}
+
+/// The error for a text that is not the name of an engine.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("unknown engine `{0}`; use {names}", names = engine_names())]
+pub struct UnknownEngine(String);
+
+fn engine_names() -> String {
+    DatabaseEngine::ALL.map(DatabaseEngine::as_str).join(" or ")
+}
+
+impl std::str::FromStr for DatabaseEngine {
+    type Err = UnknownEngine;
+
+    fn from_str(text: &str) -> Result<Self, UnknownEngine> {
+        let found = Self::ALL.into_iter().find(|it| it.properties().url_schemes.contains(&text));
+        found.ok_or_else(|| UnknownEngine(text.to_owned()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_engine_has_one_name_in_commands_and_stored_data() {
+        for engine in DatabaseEngine::ALL {
+            assert_eq!(engine.as_str().parse(), Ok(engine));
+            assert_eq!(serde_json::json!(engine), engine.as_str());
+        }
+    }
+
+    #[test]
+    fn an_empty_or_unknown_name_is_no_engine() {
+        let error = "".parse::<DatabaseEngine>().expect_err("no engine");
+        assert_eq!(error.to_string(), "unknown engine ``; use postgresql or mysql");
+        assert_eq!(DatabaseEngine::from_url("oracle://host"), None);
+        assert_eq!(DatabaseEngine::from_url("mariadb://host"), Some(DatabaseEngine::Mysql));
+    }
+}

@@ -1,0 +1,65 @@
+//! Finds the sensitive columns of a database, including those of the system catalogs, and a principal's masks on them.
+
+use writ_decision::sensitivity::{
+    KnownColumns, SYSTEM_SENSITIVE, ServerColumn, add_sensitive_user_columns,
+};
+use writ_model::mask::{SERVER_ACTIVITY_TAG, SERVER_STATISTICS_TAG};
+use writ_model::{Catalog, ColumnMasks, Denial, Relation};
+use writ_policy::{ColumnSensitivity, Policies, PolicySubject, RequestContext};
+
+use crate::side_channels::{SERVER_ACTIVITY_COLUMN, SERVER_STATISTICS_COLUMN};
+
+const ALL_ACTIVITY: ServerColumn =
+    ServerColumn { path: SERVER_ACTIVITY_COLUMN, tag: SERVER_ACTIVITY_TAG };
+const STATISTICS: ServerColumn =
+    ServerColumn { path: SERVER_STATISTICS_COLUMN, tag: SERVER_STATISTICS_TAG };
+
+/// The columns that stand for the kinds of server activity in policy.
+pub const SERVER_COLUMNS: &[ServerColumn] = &[ALL_ACTIVITY, STATISTICS];
+
+/// Returns all sensitive columns of a catalog. `is_own` identifies relations that this session
+/// created in its open transaction, and which therefore hold only the session's own data.
+#[must_use]
+pub fn sensitive_columns(
+    catalog: &Catalog,
+    known: &KnownColumns,
+    is_own: impl Fn(&Relation) -> bool,
+) -> Vec<ColumnSensitivity> {
+    let of_server = crate::sensitive_system_columns()
+        .iter()
+        .filter_map(|&path| ServerColumn { path, tag: SYSTEM_SENSITIVE }.sensitivity())
+        .collect();
+
+    let derived = crate::derived_columns(catalog);
+    add_sensitive_user_columns(catalog, known, &derived, is_own, of_server)
+}
+
+/// Returns the masks that apply to a principal on the `sensitive` columns.
+///
+/// If any data is masked, server activity statistics are masked too, unless policy explicitly
+/// permits them. They would otherwise be a side channel (E3).
+pub fn masks_for_principal(
+    policies: &Policies,
+    subject: &PolicySubject<'_>,
+    context: &RequestContext,
+    sensitive: &[ColumnSensitivity],
+    catalog: &Catalog,
+) -> Result<ColumnMasks, Denial> {
+    let mut masks = policies.masks(subject, context, sensitive)?;
+    if masks.is_empty() {
+        return Ok(masks);
+    }
+
+    let permits = |column: ServerColumn| {
+        policies.masks(subject, context, column.sensitivity().as_slice()).map(|it| it.is_empty())
+    };
+    let sees_all = permits(ALL_ACTIVITY)?;
+    if sees_all || permits(STATISTICS)? {
+        crate::show_server_activity(&mut masks);
+    }
+    if !sees_all && masks.masks_non_system_column() {
+        crate::mask_server_activity(catalog, &mut masks);
+    }
+
+    Ok(masks)
+}
