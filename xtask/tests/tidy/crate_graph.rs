@@ -12,10 +12,11 @@ use crate::{root, sources};
 const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("writ-model", &[]),
     ("writ-postgres-tree", &[]),
-    ("writ-postgres", &["writ-model", "writ-postgres-tree"]),
+    ("writ-postgres", &["writ-model", "writ-postgres-tree", "writ-policy", "writ-decision"]),
     ("writ-policy", &["writ-model"]),
-    ("writ-mysql", &["writ-model"]),
-    ("writ-decision", &["writ-model", "writ-postgres", "writ-mysql", "writ-policy"]),
+    ("writ-mysql", &["writ-model", "writ-policy", "writ-decision"]),
+    ("writ-decision", &["writ-model", "writ-policy"]),
+    ("writ-engines", &["writ-model", "writ-decision", "writ-postgres", "writ-mysql"]),
     ("writ-audit", &["writ-model"]),
     ("writ-evidence", &["writ-model", "writ-audit"]),
     ("writ-classify", &["writ-model"]),
@@ -50,6 +51,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
         &[
             "writ-model",
             "writ-decision",
+            "writ-engines",
             "writ-policy",
             "writ-audit",
             "writ-proto",
@@ -84,7 +86,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
         "writ-console",
         &[
             "writ-model",
-            "writ-postgres",
+            "writ-engines",
             "writ-audit",
             "writ-evidence",
             "writ-proto",
@@ -137,7 +139,9 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "writ-model",
             "writ-policy",
             "writ-postgres",
+            "writ-mysql",
             "writ-decision",
+            "writ-engines",
             "writ-audit",
             "writ-evidence",
             "writ-proto",
@@ -181,6 +185,7 @@ const PURE: &[&str] = &[
     "writ-postgres",
     "writ-policy",
     "writ-decision",
+    "writ-engines",
     "writ-audit",
     "writ-evidence",
     "writ-classify",
@@ -345,11 +350,36 @@ fn lake_storage_builds_without_datafusion() {
 }
 
 #[test]
-fn enforcement_depends_on_no_sql_parser() {
+fn engine_neutral_crates_depend_on_no_analyzer() {
     let metadata = metadata();
-    let has_parser = |package| {
-        dependencies(&metadata, package).iter().any(|it| it.contains("sql") || *it == "pg_query")
+    let has_analyzer = |package| {
+        let is_analyzer = |name: &&str| {
+            name.contains("sql") || name.starts_with("writ-postgres") || *name == "pg_query"
+        };
+        dependencies(&metadata, package).iter().any(is_analyzer)
     };
-    assert!(!has_parser("writ-enforcement"));
-    assert!(has_parser("writ-edge-postgres"), "control");
+
+    for package in ["writ-decision", "writ-enforcement", "writ-control-core", "writ-proto"] {
+        assert!(!has_analyzer(package), "{package} must work for every engine");
+    }
+    assert!(has_analyzer("writ-edge-postgres") && has_analyzer("writ-edge-mysql"), "control");
+}
+
+#[test]
+fn analyzers_know_nothing_about_policy() {
+    let mut users_of_policy = 0;
+    for (file, text) in sources() {
+        let of_engine =
+            file.strip_prefix("core/postgres/src/").or(file.strip_prefix("core/mysql/src/"));
+        let Some(module) = of_engine else { continue };
+
+        let uses_policy =
+            ["writ_policy::", "writ_decision::", "crate::decision", "crate::hardening"]
+                .iter()
+                .any(|it| text.contains(it));
+        let may_use_policy = module.starts_with("decision") || module.starts_with("hardening");
+        assert!(may_use_policy || !uses_policy, "{file} must get its masks from its caller");
+        users_of_policy += usize::from(uses_policy);
+    }
+    assert!(users_of_policy > 0, "control");
 }
