@@ -62,7 +62,7 @@ def test_notices_and_errors_raised_by_functions_are_masked(dev):
         done = dev.psql("DEVELOPER", "SELECT smoke_raises(false)", "SELECT smoke_raises(true)", check=False)
         assert done.stdout.strip() == "7", done
         assert ssn not in done.stderr and name not in done.stderr, done.stderr
-        assert "for order 4711" in done.stderr and "is blocked" in done.stderr, done.stderr
+        assert done.stderr.count("the message of a trigger or function is hidden") == 3, done.stderr
         assert ssn in dev.psql("DIRECT", "SELECT smoke_raises(true)", check=False).stderr, "control"
     finally:
         dev.direct("DROP FUNCTION smoke_raises")

@@ -204,6 +204,31 @@ def test_a_message_with_a_harmless_code_quotes_no_masked_value_from_a_trigger(de
     assert ssn not in answer and "42501" not in answer, answer
 
 
+@pytest.mark.parametrize("name, action", [
+    ("caught", "PERFORM value::int; EXCEPTION WHEN others THEN RAISE 'failed: %', SQLERRM"),
+    ("detail", "RAISE check_violation USING DETAIL = value, HINT = value"),
+    ("info", "RAISE INFO '%', value"), ("asserted", "ASSERT false, value")], ids=["caught", "detail", "info", "asserted"])
+def test_a_trigger_that_reads_a_masked_column_cannot_raise_its_value(dev, name, action):
+    table = f"raises_{name}"
+    dev.direct(f"SET ROLE shop_app; CREATE FUNCTION on_{table}() RETURNS trigger LANGUAGE plpgsql AS $$ "
+               f"DECLARE value text := NEW.note || (SELECT min(ssn) FROM customers); BEGIN {action}; RETURN NEW; END $$",
+               f"CREATE TABLE {table} (note text); CREATE TRIGGER fire BEFORE INSERT ON {table} FOR EACH ROW EXECUTE FUNCTION on_{table}()")
+    insert = f"INSERT INTO {table} VALUES ('x')"
+    ssn = dev.direct("SELECT min(ssn) FROM customers")
+    until("the table", lambda: told(dev, "DEVELOPER", f"SELECT count(*) FROM {table}").strip() == "0")
+
+    assert ssn in told(dev, "DIRECT", insert), "control"
+    answer = told(dev, "DEVELOPER", insert)
+    assert ssn not in answer and "the message of a trigger or function is hidden" in answer, answer
+
+
+def test_a_trigger_that_reads_no_masked_column_keeps_its_message(dev):
+    dev.direct("SET ROLE shop_app; CREATE FUNCTION on_stock() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE 'only % left', NEW.n; END $$",
+               "CREATE TABLE stock (n int); CREATE TRIGGER fire BEFORE INSERT ON stock FOR EACH ROW EXECUTE FUNCTION on_stock()")
+
+    until("the trigger's message", lambda: "only 3 left" in told(dev, "DEVELOPER", "INSERT INTO stock VALUES (3)"))
+
+
 def test_an_extensions_setting_is_refused_at_startup(dev):
     dev.direct("CREATE EXTENSION isn")
     until("the extension", lambda: "rare-sql" in told(dev, "DEVELOPER", "SET isn.weak = on"))

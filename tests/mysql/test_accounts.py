@@ -107,6 +107,27 @@ def test_a_trigger_is_in_a_masked_dump_and_a_rule_can_permit_it(dev, server):
         until("the rule", lambda: not dana.query("INSERT INTO counters VALUES (1, 4)").error)
 
 
+def test_a_trigger_that_reads_a_masked_column_cannot_signal_its_value(dev, server):
+    # 1048 is the number of a message that quotes no value when the server raises it.
+    signal = "SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = note, MYSQL_ERRNO = 1048"
+    with Connection(server.root_url + "app") as root:
+        for name, note in ("reading", "(SELECT concat('x', min(ssn)) FROM people)"), ("plain", "'out of stock'"):
+            root.rows(f"CREATE TABLE {name}_rows (id int PRIMARY KEY)")
+            root.rows(f"CREATE TRIGGER signals_{name} BEFORE INSERT ON {name}_rows FOR EACH ROW "
+                      f"BEGIN DECLARE note varchar(40); SET note = {note}; {signal}; END")
+        assert "113-17-1000" in str(root.query("INSERT INTO reading_rows VALUES (1)").error), "control"
+
+    path = dev.work / "signals.cedar"
+    path.write_text('@id("signals") permit (principal, action == Action::"Call", resource) when { resource.name like "signals_*" };', encoding="utf-8")
+    dev.writ("policy", "apply", path, token="ADMIN")
+
+    with connect(dev) as dana:
+        until("the harmless message", lambda: "out of stock" in str(dana.query("INSERT INTO plain_rows VALUES (1)").error))
+        error = str(dana.query("INSERT INTO reading_rows VALUES (1)").error)
+        assert "the message is hidden" in error and "113-17" not in error, error
+        assert "113-17" not in str(dana.rows("SHOW WARNINGS"))
+
+
 # ---- deployments ---------------------------------------------------------------------------------------------------
 
 def pending_request(dev, text):

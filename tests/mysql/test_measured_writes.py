@@ -442,7 +442,7 @@ def test_the_error_of_a_deferred_trigger_quotes_no_masked_value(shop):
 
     assert SSN.search(shop.owner.run(update).error), "control"
     error = session.run(update).error
-    assert "bad account" in error and not SSN.search(error)
+    assert "the message of a trigger or function is hidden" in error and not SSN.search(error)
 
 
 @postgresql_only

@@ -142,6 +142,8 @@ pub struct StatementAnalysis {
     pub computed_on: Vec<ColumnRef>,
     /// True if the server reads a masked column for the statement, so that a message of the server could quote its value.
     pub reads_real_values: bool,
+    /// True if it runs stored code that can see a masked value, and raise it under any error number.
+    pub may_signal_masked_value: bool,
     /// The fault that a second analysis found in `masked_sql` (E11). The statement must not run then.
     pub rewrite_fault: Option<String>,
     /// The texts that mark a value as the mask of a column that the statement fills.

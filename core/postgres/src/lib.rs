@@ -66,6 +66,7 @@ pub use rewrite_check::{CheckedRewrite, RewriteFault};
 pub use routines::deferred_calls::are_functions_still_safe;
 pub use routines::derived_columns::derived_columns;
 pub use routines::fast_path::function_call_as_select;
+pub use routines::raised_messages::may_raise_masked_value;
 pub use routines::trigger_writes::{has_unmeasurable_trigger, trigger_writes};
 pub use side_channels::{
     SERVER_ACTIVITY_COLUMN, SERVER_STATISTICS_COLUMN, mask_server_activity,

@@ -1,7 +1,8 @@
 //! Replaces the text of errors and warnings that could quote a masked value (E3).
 //!
 //! The server prints expressions in its messages, with the values of a row that it found by its key. After a mask has
-//! read its column, a message therefore keeps its text only if its number is listed here.
+//! read its column, a message therefore keeps its text only if its number is listed here. Stored code can give its own
+//! text any number, so the list does not apply after code that can see a masked value.
 
 use crate::wire::error::ErrorPacket;
 use crate::wire::packet::put_counted;
@@ -44,11 +45,19 @@ pub(crate) fn hide_error_text(payload: &[u8]) -> Option<Vec<u8>> {
     )
 }
 
-/// Returns a text row of `SHOW WARNINGS` with Writ's own message, unless its number is listed. Returns `None` if the
-/// row does not have a level, a number and a message.
-pub(crate) fn hide_warning_text(payload: &[u8]) -> Option<Vec<u8>> {
+/// Returns the payload of an error with Writ's own text, whatever its number is. Returns `None` if it is malformed.
+pub(crate) fn hide_signaled_text(payload: &[u8]) -> Option<Vec<u8>> {
+    let error = ErrorPacket::parse(payload)?;
+    let message = "the statement failed; the message is hidden because a trigger or function can read data that is masked for you; \
+                   to see it, ask an administrator for unmasked access";
+    Some(ErrorPacket { message: message.to_owned(), ..error }.encode())
+}
+
+/// Returns a text row of `SHOW WARNINGS` with Writ's own message, unless its number is listed and stored code cannot have
+/// chosen it. Returns `None` if the row does not have a level, a number and a message.
+pub(crate) fn hide_warning_text(payload: &[u8], may_be_signaled: bool) -> Option<Vec<u8>> {
     let [level, number, _] = <[String; 3]>::try_from(parse_text_row(payload)?).ok()?;
-    if NUMBERS_WITHOUT_VALUES.contains(&number.parse().ok()?) {
+    if !may_be_signaled && NUMBERS_WITHOUT_VALUES.contains(&number.parse().ok()?) {
         return Some(payload.to_vec());
     }
 

@@ -32,6 +32,9 @@ macro_rules! gate_stubs {
         fn may_run_user_code(&self, _facts: &StatementFacts) -> bool {
             true
         }
+        fn may_raise_masked_value(&self, context: &str, _: Option<&StatementFacts>) -> bool {
+            context.contains("reads_masked")
+        }
         fn has_unclassified_tables(&self) -> bool {
             false
         }

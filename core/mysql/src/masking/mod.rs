@@ -6,6 +6,7 @@ mod computations;
 mod expressions;
 pub(crate) mod process_list;
 mod rewrite_check;
+mod stored_code;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -87,6 +88,8 @@ pub(crate) fn apply_masks(
         _ => Ok(false),
     };
     let changes_masked_rows = changes::changes_masked_rows(&analyzer.facts, masks);
+    let may_signal_masked_value =
+        stored_code::may_signal_masked_value(&analyzer.facts, analyzer.catalog, masks);
     let skipped_check = analyzer.find_skipped_constraint_check();
 
     let StatementAnalyzer { mut facts, session, discards, trigger_inserts, .. } = analyzer;
@@ -97,6 +100,7 @@ pub(crate) fn apply_masks(
         is_unmaskable,
         computed_on,
         reads_real_values: changes_masked_rows || checked == Ok(true),
+        may_signal_masked_value,
         rewrite_fault: checked.err(),
         insertable_masks,
         skipped_check,

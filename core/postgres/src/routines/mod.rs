@@ -11,6 +11,7 @@ mod name_safety;
 pub(crate) mod named_relations;
 pub(crate) mod plpgsql;
 pub(crate) mod plpgsql_facts;
+pub(crate) mod raised_messages;
 pub(crate) mod refcursors;
 pub(crate) mod skipped_calls;
 pub(crate) mod special_calls;

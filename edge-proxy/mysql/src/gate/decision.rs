@@ -45,6 +45,8 @@ pub struct MysqlDecision {
     has_mask_literal: bool,
     /// True if a message of the server could quote a value that the principal may not read.
     pub(crate) reads_real_values: bool,
+    /// True if it runs stored code that can see a masked value, and raise it under any error number.
+    pub(crate) may_signal_masked_value: bool,
     /// See [`crate::disclosure::ReplyForm::has_exact_origins`].
     pub(crate) has_exact_origins: bool,
 }
@@ -150,6 +152,13 @@ fn may_have_password(facts: &writ_model::StatementFacts) -> bool {
     [StatementKind::Role, StatementKind::Grant].iter().any(|it| facts.kinds.contains(it))
 }
 
+fn has_literal_with_mask(
+    analysis: &writ_mysql::StatementAnalysis,
+    masks: &BTreeSet<String>,
+) -> bool {
+    !masks.is_empty() && analysis.literals().any(|it| contains_any(&decode_hex_literal(it), masks))
+}
+
 /// Returns true if the server reports the rows that a statement changes. It reports none for a function.
 fn has_row_count(facts: &writ_model::StatementFacts) -> bool {
     facts.changes_rows() && !facts.kinds.contains(&StatementKind::Explain)
@@ -212,10 +221,7 @@ impl MysqlDecision {
         if !insertable_masks.is_empty() && is_verbatim(text) {
             insertable_masks.clear();
         }
-        let has_mask_literal = !insertable_masks.is_empty()
-            && analysis
-                .literals()
-                .any(|it| contains_any(&decode_hex_literal(it), &insertable_masks));
+        let has_mask_literal = has_literal_with_mask(&analysis, &insertable_masks);
 
         let disclosure = indexed.and_then(|scope| plan_disclosures(scope, &analysis, request));
         let is_measured =
@@ -227,6 +233,7 @@ impl MysqlDecision {
             has_mask_literal,
             insertable_masks,
             reads_real_values: analysis.reads_real_values || details.may_quote_forbidden_key,
+            may_signal_masked_value: analysis.may_signal_masked_value,
             common: StatementDecision {
                 text: text.into(),
                 profile: EncodedStatement::from(&profile),

@@ -8,7 +8,9 @@ use writ_model::{StatementKind, sqlstate};
 
 use super::{RequestForm, ServerSideState, StatementRequest};
 use crate::gate::decision::MysqlDecision;
-use crate::server_messages::{hide_error_text, hide_maintenance_text, hide_warning_text};
+use crate::server_messages::{
+    hide_error_text, hide_maintenance_text, hide_signaled_text, hide_warning_text,
+};
 use crate::wire::reply::ReplyPart;
 
 impl ServerSideState {
@@ -45,7 +47,8 @@ impl ServerSideState {
     }
 
     fn hides_warnings(&self, decision: &MysqlDecision) -> bool {
-        decision.session.shows_messages && self.has_read_real_values
+        decision.session.shows_messages
+            && (self.has_read_real_values || self.may_have_signaled_masked_value)
     }
 
     /// Gives Writ's own text to a message in a reply, if it could quote a masked value. Returns `None` if the packet
@@ -56,17 +59,22 @@ impl ServerSideState {
         part: ReplyPart,
         payload: &mut Cow<'_, [u8]>,
     ) -> Option<()> {
-        // The server keeps warnings over some later statements, so this is never reset.
+        // The server keeps warnings over some later statements, so these are never reset.
         self.has_read_real_values |= decision.reads_real_values;
+        self.may_have_signaled_masked_value |= decision.may_signal_masked_value;
 
         match part {
+            ReplyPart::Error if decision.may_signal_masked_value => {
+                *payload = Cow::Owned(hide_signaled_text(payload)?)
+            }
             ReplyPart::Error if decision.reads_real_values => {
                 if let Some(hidden) = hide_error_text(payload) {
                     *payload = Cow::Owned(hidden);
                 }
             }
             ReplyPart::Row if self.hides_warnings(decision) => {
-                *payload = Cow::Owned(hide_warning_text(payload)?)
+                *payload =
+                    Cow::Owned(hide_warning_text(payload, self.may_have_signaled_masked_value)?)
             }
             ReplyPart::Row if maintains_masked_table(decision) => {
                 *payload = Cow::Owned(hide_maintenance_text(payload)?)

@@ -131,6 +131,8 @@ struct ServerSideState {
     has_table_locks: bool,
     /// True once a mask has read its column, so that a warning could quote a value.
     has_read_real_values: bool,
+    /// True once stored code may have put a masked value into a warning.
+    may_have_signaled_masked_value: bool,
     /// The columns whose real values may be in user variables or temporary tables.
     retained_columns: BTreeSet<ColumnRef>,
     /// The detector tags that were hidden in any statement so far.

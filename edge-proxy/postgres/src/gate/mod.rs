@@ -463,6 +463,8 @@ pub trait Gate: DdlWatch + ApprovalSupport {
     /// Returns the values to redact from messages sent by code in the database. `None` forwards the
     /// messages unchanged.
     fn redaction_rules(&self) -> Option<Arc<message_redaction::RedactionRules>>;
+    /// Returns true if stored code that raised a message with this context can have seen a masked value.
+    fn may_raise_masked_value(&self, context: &str, statement: Option<&StatementFacts>) -> bool;
     /// Returns the columns that a statement with these facts reads, with their current masking.
     fn retained_columns(&self, facts: &StatementFacts) -> Vec<RetainedColumn>;
     /// Returns true if the column is masked more strictly now than when it was read.

@@ -506,6 +506,11 @@ impl Gate for PolicyGate {
             .clone()
     }
 
+    fn may_raise_masked_value(&self, context: &str, statement: Option<&StatementFacts>) -> bool {
+        let Ok(masks) = &self.evaluator.scope.masks else { return true };
+        writ_postgres::may_raise_masked_value(context, statement, self.evaluator.catalog(), masks)
+    }
+
     fn retained_columns(&self, facts: &StatementFacts) -> Vec<RetainedColumn> {
         self.evaluator.columns_read_with_masks(facts)
     }

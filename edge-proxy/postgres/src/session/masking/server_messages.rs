@@ -52,6 +52,12 @@ const DETAILS_HIDDEN_MESSAGE: &[u8] = b"the statement failed; the details are hi
 /// The same for a notice or a warning.
 const HIDDEN_NOTICE_MESSAGE: &[u8] =
     b"this message is hidden because it can contain data that is masked for you";
+/// The message that replaces the text of stored code that can read masked columns.
+const RAISED_TEXT_HIDDEN_MESSAGE: &[u8] =
+    b"the message of a trigger or function is hidden because that code can read data that is masked for you";
+/// The hint of that message.
+const RAISED_TEXT_HIDDEN_HINT: &[u8] =
+    b"to see the message, ask an administrator for unmasked access or for the server's log";
 /// The SQLSTATEs, or their classes, whose messages are about the session or an object and quote no row.
 const SQLSTATES_WITHOUT_ROW_DATA: [&[u8]; 9] =
     [b"00", b"01", b"25", b"40", b"42501", b"42809", b"53", b"55", b"57"];
@@ -69,6 +75,48 @@ const SQLSTATES_WITH_NAMES: [&[u8]; 7] = [b"00", b"01", b"08", b"24", b"26", b"3
 /// Returns true if the server itself raised a message inside stored code, which works on real values.
 fn is_server_message_of_stored_code(body: &[u8]) -> bool {
     frame::error_field(body, b'R') != Some(b"exec_stmt_raise") && is_raised_by_user_code(body)
+}
+
+/// Returns true if stored code chose the text of a message, or the values in it. Such code can choose any SQLSTATE too.
+fn is_text_of_stored_code(body: &[u8]) -> bool {
+    let field = |name| frame::error_field(body, name).unwrap_or_default();
+    let routine = field(b'R');
+
+    // Class P0 has ASSERT, and the errors of INTO STRICT, which can list the query's parameters.
+    routine == b"exec_stmt_raise" || routine.starts_with(b"PLy_") || field(b'C').starts_with(b"P0")
+}
+
+/// Returns true if stored code wrote a message and can have seen a masked value (E3). No scan finds a value
+/// that the code has joined to other text.
+fn may_be_raised_with_masked_value(
+    gate: &impl Gate,
+    body: &[u8],
+    replies: &ReplyTracker,
+    ddl_race: &DdlRaceDetector,
+) -> bool {
+    if !is_text_of_stored_code(body) || gate.redaction_rules().is_none() {
+        return false;
+    }
+
+    let context = String::from_utf8_lossy(frame::error_field(body, b'W').unwrap_or_default());
+    let running = replies.pending.front().and_then(PendingReply::running_statement);
+    let statement = running.map(|run| &*run.decision.facts);
+    may_reveal_masked_values(gate, replies, ddl_race)
+        || gate.may_raise_masked_value(&context, statement)
+}
+
+/// Returns the fields of a message that has the severity and the SQLSTATE of `body`, and Writ's own text.
+fn replace_text(body: &[u8], message: &[u8], hint: Option<&[u8]>) -> Vec<u8> {
+    let field = |name| frame::error_field(body, name).unwrap_or_default();
+    let mut fields =
+        [b"S", field(b'S'), b"\0V", field(b'V'), b"\0C", field(b'C'), b"\0M", message].concat();
+
+    if let Some(hint) = hint {
+        fields.extend_from_slice(b"\0H");
+        fields.extend_from_slice(hint);
+    }
+    fields.extend_from_slice(b"\0\0");
+    fields
 }
 
 /// Returns true if the running statement reads a masked column, or may continue one that does.
@@ -202,13 +250,13 @@ pub(crate) fn redact_diagnostic_fields(
     ddl_race: &DdlRaceDetector,
 ) -> Option<Vec<u8>> {
     let field = |name| frame::error_field(body, name).unwrap_or_default();
+    if may_be_raised_with_masked_value(gate, body, &protocol.replies, ddl_race) {
+        return Some(replace_text(body, RAISED_TEXT_HIDDEN_MESSAGE, Some(RAISED_TEXT_HIDDEN_HINT)));
+    }
     if may_quote_masked_value(gate, body, &protocol.replies, ddl_race) {
         let is_notice = matches!(field(b'V'), b"NOTICE" | b"WARNING");
         let message = if is_notice { HIDDEN_NOTICE_MESSAGE } else { DETAILS_HIDDEN_MESSAGE };
-        return Some(
-            [b"S", field(b'S'), b"\0V", field(b'V'), b"\0C", field(b'C'), b"\0M", message, b"\0\0"]
-                .concat(),
-        );
+        return Some(replace_text(body, message, None));
     }
 
     let of_value = frame::error_field(body, b'C').is_some_and(|code| code.starts_with(b"22"));
@@ -229,8 +277,8 @@ pub(crate) fn redact_diagnostic_fields(
     {
         let Some(value) = frame::take_cstr(&mut rest) else { break };
         let seen = match code {
-            // The detail of a violated constraint has the row that the code built.
-            b'D' if is_of_server && field(b'C').starts_with(b"23") => {
+            // The detail of a violated constraint or check option has the row that the code built.
+            b'D' if is_of_server && matches!(field(b'C'), [b'2', b'3', ..] | b"44000") => {
                 Some(REDACTION_MARKER.as_bytes().to_vec())
             }
             // Dynamic SQL can also have a value in a name.

@@ -86,6 +86,30 @@ fn notices_and_errors_raised_by_functions_are_masked() {
 }
 
 #[test]
+fn text_raised_by_code_that_reads_masked_columns_is_replaced() {
+    for (tag, severity, code) in
+        [(b'E', "ERROR", "P0001"), (b'E', "ERROR", "23514"), (b'N', "INFO", "00000")]
+    {
+        let fields = format!(
+            "S{severity}\0V{severity}\0C{code}\0Mx4711\0Dx4711\0Hx4711\0cx4711\0\
+             WPL/pgSQL function reads_masked()\0Rexec_stmt_raise\0\0"
+        );
+        let raised = frame(tag, fields.as_bytes());
+
+        let mut rig = masked_session();
+        rig.client(&query("select")).server(&raised);
+        let seen = rig.to_client();
+        assert!(!String::from_utf8_lossy(&seen).contains("4711"), "{code}");
+        assert_eq!(field(&seen, b'C').as_deref(), Some(code));
+        assert!(field(&seen, b'H').expect("a hint").contains("unmasked access"));
+
+        let mut unmasked = Rig::new();
+        unmasked.client(&query("select")).server(&raised);
+        assert_eq!(unmasked.to_client(), raised, "control");
+    }
+}
+
+#[test]
 fn sensitive_value_in_parameter_status_is_masked() {
     let reported = |value: &str| frame(b'S', format!("application_name\0{value}\0").as_bytes());
     let mut rig = masked_session();
