@@ -8,6 +8,7 @@ import types
 
 import pytest
 
+from approvals.helpers import script_command
 from testkit.dev import COMPUTES_ON_MASKS, SSN, until
 from testkit.paths import ROOT
 
@@ -269,6 +270,26 @@ def test_a_call_is_recorded_as_encrypted_only_if_a_trusted_proxy_forwards_it(dev
     assert until("the session", lambda: dev.psql_lake(f"SELECT DISTINCT tls FROM sessions WHERE delegation_id = '{agent.id}'"), 60, 0.5) == tls
     edge.terminate()
     edge.wait(30)
+
+
+def test_an_agent_runs_its_own_script_and_sees_no_other_request(dev):
+    agent, other = Delegation(dev, "add a table"), Delegation(dev, "something else")
+
+    def writ(delegation, *args):
+        return dev.writ(*args, "--json", env={"WRIT_TOKEN": delegation.token}, check=False)
+
+    command = script_command(dev, ["CREATE TABLE drafts (id int)"])
+    request = json.loads(writ(agent, *command).stdout)["id"]
+    of_person = json.loads(dev.writ(*command, "--json", token="DEVELOPER").stdout)["id"]
+    dev.writ("approvals", "approve", request, token="DBA1")
+
+    for delegation, hidden in (other, request), (agent, of_person):
+        assert "not a script of this delegation" in str(writ(delegation, "approvals", "run", hidden))
+    dev.writ("approvals", "deny", of_person, "--reason", "only a test", token="DBA1")
+
+    done = writ(agent, "approvals", "run", request)
+    assert done.returncode == 0 and json.loads(done.stdout)["status"] == "succeeded", done
+    assert dev.direct("SELECT count(*) FROM drafts") == "0"
 
 
 def test_change_outcomes_and_read_history_survive_an_edge_crash(dev):

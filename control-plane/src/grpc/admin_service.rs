@@ -309,7 +309,13 @@ impl AdminService for AdminRpcs {
         request: Request<v1::ShowApprovalRequest>,
     ) -> Result<Response<v1::Approval>, Status> {
         let caller = auth::caller(&request)?;
-        self.approval_details(&caller, &request.get_ref().id).map(Response::new)
+        let id = &request.get_ref().id;
+
+        let approval = match caller.delegation() {
+            Some(delegation) => self.script_of_delegation(delegation, id),
+            None => self.approval_details(&caller, id),
+        };
+        approval.map(Response::new)
     }
 
     async fn request_access(

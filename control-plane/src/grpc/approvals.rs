@@ -7,13 +7,13 @@ use writ_control_core::gate::effects::ChangedValue;
 use writ_control_core::{
     Approval, ApprovalRequest, ApprovalStatus, ControlState, Event, GROUP_ADMINS,
 };
-use writ_model::{Actor, ApprovalId, DurationMs, EdgeId};
+use writ_model::{Actor, ApprovalId, Delegation, DurationMs, EdgeId};
 use writ_proto::v1;
 
 use crate::auth::caller::Caller;
 use crate::convert::{parse_id, require_field, to_model, to_status, to_strings};
 use crate::convert_approvals::{
-    approval_link, approval_with_sessions_to_proto, session_approval_to_proto,
+    approval_link, approval_to_proto, approval_with_sessions_to_proto, session_approval_to_proto,
     truncated_approval_to_proto,
 };
 use crate::grpc::admin_handler::{AdminHandler, not_found_error};
@@ -160,6 +160,27 @@ impl AdminHandler {
         // A retried call gets the events of its first attempt, which had another id.
         let id = outcome.events.iter().find_map(Event::approval_id).map(ToString::to_string);
         self.approval_details(caller, &id.unwrap_or_default())
+    }
+
+    /// Returns a script that was requested under `delegation`, so that its agent can start it. C6: an edge could replay
+    /// the agent's token, so the reply has only what edges get too.
+    pub(crate) fn script_of_delegation(
+        &self,
+        delegation: &Delegation,
+        text: &str,
+    ) -> Result<v1::Approval, Status> {
+        let id: ApprovalId = parse_id("id", text)?;
+        let state = self.leader.state();
+
+        let own = state.approvals.get(&id).filter(|Approval { request, .. }| {
+            request.script().is_some()
+                && request.delegation.as_ref().is_some_and(|it| it.id == delegation.id)
+        });
+        own.map(approval_to_proto).ok_or_else(|| {
+            Status::permission_denied(format!(
+                "{id} is not a script of this delegation; an agent can see only the scripts that it has requested"
+            ))
+        })
     }
 
     /// Returns one approval in full.

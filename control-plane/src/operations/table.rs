@@ -221,7 +221,7 @@ pub static OPERATIONS: &[Operation] = &[
     admin_rpc("ListApprovals", Token, ANY_GROUP).with_http_routes(&[
         route("GET", "/approvals", "list_approvals", "List the requests that you can see.").with_pagination("approvals", &["id"]),
     ]),
-    admin_rpc("ShowApproval", Token, ANY_GROUP).with_http_routes(&[
+    admin_rpc("ShowApproval", TokenOrDelegation, ANY_GROUP).with_http_routes(&[
         route("GET", "/approvals/{id}", "get_approval", "Get one request."),
     ]),
     admin_rpc("WatchApprovals", Token, ANY_GROUP).with_http_routes(&[

@@ -21,10 +21,10 @@ use crate::world::{World, ports};
 // These lists repeat the table on purpose: opening a method takes a change in both places.
 const ANYBODY: &str = "UseInvitation LogIn ListProviders StartLogin FinishLogin RefreshLogin LogOut LogInWorkload \
     RedeemConsoleLink ShowCa JoinCluster AdmitWorkload Enroll Renew";
-const DELEGATE: &str = "WhoAmI ListDatabases FindEdges ListDelegations";
+const DELEGATE: &str = "WhoAmI ListDatabases FindEdges ListDelegations ShowApproval";
 const USER: &str = "ListReviews DecideMembership \
     Submit ListEnvironments IssueToken ListTokens StartDelegation CreateConsoleLink ListApprovals \
-    ShowApproval WatchApprovals RequestAccess RequestDeployment RunDeployment ListSessions KillSession \
+    WatchApprovals RequestAccess RequestDeployment RunDeployment ListSessions KillSession \
     DescribeAccess IssueConnectionToken RunQuery IssueSlackCode ShowSlackLink RemoveSlackLink StartDisclosureSearch";
 const DBA: &str = "ShowClassification ListRules ListEdges ShowPolicies ListIdentities";
 const AUDITOR: &str = "ListEvents ListPasswords ListTrusts ListChannels ClusterStatus ShowDisclosureIndex ListDetections \
