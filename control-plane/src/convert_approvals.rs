@@ -272,9 +272,24 @@ fn config_change_to_proto(approval: &Approval, change: &ConfigChange) -> v1::Con
     }
 }
 
+/// Returns the sessions to show. A script's only session is the one that runs it. Its other waiters stand for the request
+/// itself and for its held statements.
+fn listed_sessions(approval: &Approval) -> Vec<&Waiter> {
+    if approval.request.script().is_none() {
+        return approval.waiters.iter().collect();
+    }
+
+    let Some(run) = &approval.script_run else { return Vec::new() };
+    let start = approval.waiters.iter().find(|waiter| {
+        let claim = &waiter.session;
+        claim.is_claim && claim.edge == run.edge && claim.session == run.session
+    });
+    start.into_iter().collect()
+}
+
 /// Converts an approval, including each of its sessions.
 pub(crate) fn approval_with_sessions_to_proto(approval: &Approval) -> v1::Approval {
-    let sessions = approval.waiters.iter().map(|seat| v1::WaitingSession {
+    let sessions = listed_sessions(approval).into_iter().map(|seat| v1::WaitingSession {
         session: seat.session.session.to_string(),
         edge: seat.session.edge.to_string(),
         client_address: seat.session.client_address.clone(),

@@ -60,6 +60,16 @@ def test_a_script_runs_once_with_the_requesters_masks(dev, shop):
     assert (record["approval_id"], record["actor_user"]) == (request, "user:dana")
 
 
+def test_a_request_lists_only_the_session_that_ran_the_script(dev, shop):
+    table = shop.create_table(3)
+    request = approved(shop, f"UPDATE {table} SET n = 2", f"DELETE FROM {table}")
+    assert show(dev, request)["sessions"] == []
+
+    assert run_script(dev, request)["status"] == "succeeded"
+    assert [it["status"] for it in show(dev, request)["sessions"]] == ["used"]
+    assert "cancelled" not in dev.writ("approvals", "show", request, token="DBA1").stdout
+
+
 def test_a_script_creates_and_fills_a_table_on_the_main_login(dev, shop):
     table = next(NAMES)
     statements = [f"CREATE TABLE {table} (id int PRIMARY KEY)", f"INSERT INTO {table} VALUES (1), (2)", f"ALTER TABLE {table} ADD n int", f"UPDATE {table} SET n = 7"]
