@@ -145,6 +145,17 @@ def test_a_script_that_could_not_run_is_refused_before_anybody_is_asked(dev, sho
 
 
 @postgresql_only
+def test_a_script_that_needs_no_approval_is_not_recorded_as_refused(dev, shop):
+    assert writ_json(dev, *script_command(dev, ["SELECT 1"]), token="DEVELOPER")["status"] == "not needed"
+    refused(shop, "DELETE FROM orders", "SELECT 1", "SELECT 2", "ROLLBACK")
+
+    def recorded(reason):
+        return dev.lake(f"SELECT reason FROM connections_refused WHERE reason LIKE '%{reason}%'")
+    until("the later refusal", lambda: recorded("statement 4 of the script"), interval=0.3)
+    assert not recorded("nothing in the script")
+
+
+@postgresql_only
 def test_a_script_cannot_store_masks_through_its_own_rename_or_view(dev, shop):
     for setup in "ALTER TABLE customers RENAME TO people", "CREATE VIEW people AS SELECT * FROM customers":
         result = run_script(dev, approved(shop, setup, "CREATE TABLE kept AS SELECT id, ssn FROM people"))

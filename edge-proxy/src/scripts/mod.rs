@@ -92,6 +92,8 @@ impl ScriptJob {
             Ok(ScriptStage::Started { runner, grant, session }) => {
                 runner.run(grant, session).await.map(Update::Result)
             }
+            // The caller may run these statements directly, so nothing was refused.
+            Err(error) if error.sqlstate == sqlstate::NO_DATA.0 => Err(error),
             Err(error) => {
                 self.record_refusal(&error);
                 Err(error)
