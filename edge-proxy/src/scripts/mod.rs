@@ -19,7 +19,7 @@ use writ_model::approval::script::{SCRIPT_APPLICATION_NAME, Script};
 use writ_model::{ApprovalId, BasisDigest, Epoch, SessionChannel, SessionId, sqlstate};
 use writ_proto::v1::{self, query_update::Update};
 
-use self::run::ScriptRunner;
+use self::run::{ScriptRunner, check_not_stopped};
 use crate::accept::script_client::TokenCaller;
 use crate::control_plane::approvals::ApprovalRequester;
 use crate::control_plane::approvals::scripts::ScriptGrant;
@@ -139,6 +139,9 @@ impl ScriptJob {
             login.take_session_slot(&key, name, self.connector.engine(name)).await?;
         let (gate, plan) = self.plan(&database, sql, is_transaction).await?;
 
+        // The check can wait long for its turn. A start after the caller has left would only spend the approval.
+        check_not_stopped(&self.stop)?;
+
         let ScriptPlan { script, statements, mut request, epoch } = plan;
         if !approval.is_empty() {
             let id = approval
@@ -198,13 +201,14 @@ impl ScriptJob {
             self.channel(false),
             SCRIPT_APPLICATION_NAME,
         );
-        let now = (self.connector.acceptor.login.services.clock)();
-        let mut gate = CallerGate::connect(Arc::clone(database), client, now)?;
+        let clock = &self.connector.acceptor.login.services.clock;
+        let mut gate = CallerGate::connect(Arc::clone(database), client, clock())?;
 
         let _permit = self.connector.acceptor.login.script_check_permits.acquire().await;
         self.read_current_definitions(database, &mut gate).await?;
         gate.read_session_names(database).await?;
 
+        let now = clock();
         let planned = tokio::task::spawn_blocking(move || {
             let plan = gate.plan_script(&sql, is_transaction, now)?;
             Ok((gate, plan))

@@ -65,7 +65,7 @@ async fn run_statement(
     Ok(v1::QueryResult { command, ..collector.result })
 }
 
-fn check_not_stopped(stop: &CancellationToken) -> Result<(), StatementError> {
+pub(super) fn check_not_stopped(stop: &CancellationToken) -> Result<(), StatementError> {
     if !stop.is_cancelled() {
         return Ok(());
     }
