@@ -58,6 +58,21 @@ pub(crate) async fn run_control_plane(config: Option<&Path>) -> Result<CommandOu
     run_until_shutdown(running).await
 }
 
+/// Exchanges the workload token, if there is one, for a join token, unless the node is enrolled. The configuration files
+/// of edges, lakes and workers have these fields in common, but no type.
+macro_rules! use_workload_token {
+    ($file:ident) => {
+        if let Some(token_file) = &$file.workload_token_file
+            && !writ_node::is_enrolled(&$file.data_dir)
+        {
+            let token =
+                workload::fetch_join_token(&$file.control_plane, &$file.ca_file, token_file)
+                    .await?;
+            $file.join_token = Some(token);
+        }
+    };
+}
+
 /// Runs an edge until it receives a shutdown signal.
 pub(crate) async fn run_edge(args: &EdgeServerArgs) -> Result<CommandOutcome> {
     let config = args.server.config.as_deref();
@@ -69,31 +84,8 @@ pub(crate) async fn run_edge(args: &EdgeServerArgs) -> Result<CommandOutcome> {
         return sd_notify::replace_edge(config).await;
     }
     file.take_over |= args.take_over;
-    use_workload_token(
-        &mut file.join_token,
-        file.workload_token_file.as_deref(),
-        &file.control_plane,
-        &file.ca_file,
-        &file.data_dir,
-    )
-    .await?;
+    use_workload_token!(file);
     run_until_shutdown(startup::start_edge(file).await?).await
-}
-
-/// Exchanges the workload token, if there is one, for a join token, unless the node is enrolled.
-async fn use_workload_token(
-    join_token: &mut Option<String>,
-    token_file: Option<&Path>,
-    control_plane: &str,
-    ca_file: &Path,
-    data_dir: &Path,
-) -> Result<()> {
-    if let Some(token_file) = token_file
-        && !writ_node::is_enrolled(data_dir)
-    {
-        *join_token = Some(workload::fetch_join_token(control_plane, ca_file, token_file).await?);
-    }
-    Ok(())
 }
 
 /// Runs a lake or a worker until it receives a shutdown signal, or runs a command on a lake's files.
@@ -104,26 +96,12 @@ pub(crate) async fn run_lake(
     match command {
         None => {
             let mut file: LakeFile = load_given_or_default_path(config.as_deref())?;
-            use_workload_token(
-                &mut file.join_token,
-                file.workload_token_file.as_deref(),
-                &file.control_plane,
-                &file.ca_file,
-                &file.data_dir,
-            )
-            .await?;
+            use_workload_token!(file);
             lake::run_server(file).await
         }
         Some(LakeCommand::Worker(worker)) => {
             let mut file: WorkerFile = load_given_or_default_path(worker.config.as_deref())?;
-            use_workload_token(
-                &mut file.join_token,
-                file.workload_token_file.as_deref(),
-                &file.control_plane,
-                &file.ca_file,
-                &file.data_dir,
-            )
-            .await?;
+            use_workload_token!(file);
             lake::run_worker(file).await
         }
         Some(LakeCommand::Promote(lake)) => {
