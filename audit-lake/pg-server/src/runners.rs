@@ -134,8 +134,14 @@ impl RunnerPool {
         roster: watch::Receiver<WorkerRoster>,
     ) -> io::Result<Arc<Self>> {
         let ledger = ResourceLedger::new()?;
-        let (slots, lease_signal) = Default::default();
-        let all = Arc::new(Self { launcher, spill, roster, ledger, slots, lease_signal });
+        let all = Arc::new(Self {
+            launcher,
+            spill,
+            roster,
+            ledger,
+            slots: Default::default(),
+            lease_signal: Default::default(),
+        });
         all.spawn_runner(&mut *all.slots.lock()).transpose()?;
         Ok(all)
     }
@@ -188,8 +194,15 @@ impl RunnerPool {
             let account = (RUNNER_SLOT_ENV_VAR, self.ledger.slot_name(at));
             let process = self.launcher.start(listener, &spill, account)?;
             let id = process.id;
-            let (started, kill, exited, sizes, cause) = Default::default();
-            let runner = RunnerProcess { id, socket, started, kill, exited, sizes, cause };
+            let runner = RunnerProcess {
+                id,
+                socket,
+                started: Default::default(),
+                kill: Default::default(),
+                exited: Default::default(),
+                sizes: Default::default(),
+                cause: Default::default(),
+            };
             let runner = Arc::new(runner);
 
             tokio::spawn(Arc::clone(self).supervise_runner(

@@ -102,10 +102,16 @@ impl SqlEngine {
     /// Creates an engine whose queries take their memory from `shares`.
     pub fn with_memory_pool(lake: Arc<dyn LakeView>, shares: Arc<QueryMemoryPool>) -> Result<Self> {
         let spill = SpillManager::new(None)?;
-        let (templates, workers) = Default::default();
         let runtime = build_runtime(&shares, spill.clone())?;
         register_object_stores(&runtime, lake.directory())?;
-        Ok(Self { lake, runtime, memory: shares, spill, templates, workers })
+        Ok(Self {
+            lake,
+            runtime,
+            memory: shares,
+            spill,
+            templates: Default::default(),
+            workers: Default::default(),
+        })
     }
 
     /// Sets the workers. Must be called before any session is created.

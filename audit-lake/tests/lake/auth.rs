@@ -92,7 +92,10 @@ fn session_ends_on_token_expiry_group_removal_or_disabled_user() {
     world.edit_principal(|erin| erin.disabled = true);
     reads().expect_err("disabled");
     // As the log does it when she is enabled again.
-    world.edit_principal(|erin| (erin.disabled, erin.token_generation) = (false, 1));
+    world.edit_principal(|erin| {
+        erin.disabled = false;
+        erin.token_generation = 1;
+    });
     reads().expect_err("that session was over");
     log_in().expect_err("so was the token");
 }

@@ -169,7 +169,8 @@ impl PendingSetup {
 
     /// Keeps all changes, and starts the services if systemd manages them.
     pub(super) fn commit_and_start_services(mut self, args: &MachineArgs) -> Result<()> {
-        (self.created, self.claimed_data_dirs) = Default::default();
+        self.created = Default::default();
+        self.claimed_data_dirs = Default::default();
         let has_units =
             layout::root_dir_from_env().is_none() && try_systemctl(&["cat", "writ-edge.service"]);
 

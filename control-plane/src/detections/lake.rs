@@ -66,8 +66,13 @@ pub(crate) struct LakeAccess {
 impl LakeAccess {
     pub(crate) fn new(login: LakeLogin) -> Self {
         let places = [CONCURRENT_RULES_MAX, 1].map(Semaphore::new);
-        let (idle, position, outage) = Default::default();
-        Self { login, idle, places, position, outage }
+        Self {
+            login,
+            idle: Default::default(),
+            places,
+            position: Default::default(),
+            outage: Default::default(),
+        }
     }
 
     /// Closes the connections, and forgets what another leader will find out again.

@@ -64,7 +64,9 @@ pub(crate) fn delegation_session_approvals(
     for (approval, seat) in seats {
         let mut wire = session_approval_to_proto(approval, seat);
         let request = wire.request.get_or_insert_default();
-        (request.statement_text, request.bind_summary, request.columns) = Default::default();
+        request.statement_text = String::new();
+        request.bind_summary = String::new();
+        request.columns = Vec::new();
         wire.sessions
             .push(v1::WaitingSession { edge: seat.session.edge.to_string(), ..Default::default() });
         found.push(wire);

@@ -77,8 +77,14 @@ impl ReviewService {
         store: Arc<RaftStore>,
         lake: Option<LakeLogin>,
     ) -> Self {
-        let (created_at, is_wanted) = Default::default();
-        Self { leader, store, lake, created_at, latest: watch::Sender::new(None), is_wanted }
+        Self {
+            leader,
+            store,
+            lake,
+            created_at: Default::default(),
+            latest: watch::Sender::new(None),
+            is_wanted: Default::default(),
+        }
     }
 
     /// Returns the time of the next scheduled review.

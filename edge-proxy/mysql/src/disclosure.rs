@@ -90,7 +90,10 @@ impl DisclosureReader {
         collector: &mut DisclosureCollector,
     ) -> Option<()> {
         match part {
-            ReplyPart::ColumnCount => (self.origins, self.types) = Default::default(),
+            ReplyPart::ColumnCount => {
+                self.origins.clear();
+                self.types.clear();
+            }
             ReplyPart::Column => {
                 let definition = ColumnDefinition::parse(payload)?;
                 self.origins.push(self.find_origin(&definition));

@@ -53,9 +53,10 @@ pub struct DatabaseClient(DatabaseActivity);
 
 impl Drop for DatabaseClient {
     fn drop(&mut self) {
-        self.0
-            .0
-            .send_modify(|it| (it.clients, it.last_session_end) = (it.clients - 1, Instant::now()));
+        self.0.0.send_modify(|it| {
+            it.clients -= 1;
+            it.last_session_end = Instant::now();
+        });
     }
 }
 

@@ -74,8 +74,14 @@ impl ServerCensus {
         database: Database,
         credentials: Arc<CredentialSources>,
     ) -> Self {
-        let (opened_history, last_polled, roles) = Default::default();
-        Self { ports, database, credentials, opened_history, last_polled, roles }
+        Self {
+            ports,
+            database,
+            credentials,
+            opened_history: Default::default(),
+            last_polled: Default::default(),
+            roles: Default::default(),
+        }
     }
 
     /// Queries the server and records the result, if a census is due.

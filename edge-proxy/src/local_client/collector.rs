@@ -97,7 +97,9 @@ impl ResultSink for ResultCollector {
             is_number: matches!(kind, ValueKind::Integer | ValueKind::Fraction),
         };
         // A statement that is held after its rollback returns its rows again.
-        (self.result.rows, self.result.has_more_rows, self.bytes) = Default::default();
+        self.result.rows = Vec::new();
+        self.result.has_more_rows = false;
+        self.bytes = 0;
         self.result.columns = columns.into_iter().map(column).collect();
     }
 

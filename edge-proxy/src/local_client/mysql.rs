@@ -77,7 +77,10 @@ impl MysqlClient {
             };
 
             match reader.advance(&payload).ok_or(io::ErrorKind::InvalidData)? {
-                ReplyPart::ColumnCount => (columns, count) = Default::default(),
+                ReplyPart::ColumnCount => {
+                    columns = Vec::new();
+                    count = 0;
+                }
                 ReplyPart::Column => {
                     columns.push(parse_column(&payload).ok_or(io::ErrorKind::InvalidData)?)
                 }

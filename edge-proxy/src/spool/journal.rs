@@ -494,13 +494,12 @@ mod tests {
                 environment: "prod".parse().expect("an id"),
                 server: "db:5432/shop".into(),
             };
-            let (main_login, limited_roles, roles, omitted_count) = Default::default();
             RecordBody::ServerRoles(ServerRoles {
                 target,
-                main_login,
-                limited_roles,
-                roles,
-                omitted_count,
+                main_login: Default::default(),
+                limited_roles: Default::default(),
+                roles: Default::default(),
+                omitted_count: Default::default(),
             })
         };
         assert!(!records(server_record()), "the start comes first");

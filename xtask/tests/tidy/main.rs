@@ -255,27 +255,82 @@ fn every_file_has_a_module_doc_and_stays_within_the_line_limit() {
 fn statements_are_not_packed() {
     let mut packed = Vec::new();
     for (file, text) in sources().into_iter().filter(|it| !it.0.starts_with("xtask/tests/")) {
-        for (number, line) in (1..).zip(text.lines()) {
-            if is_packed(line) {
-                packed.push(format!("{file}:{number}"));
-            }
-        }
+        packed.extend(packed_lines(&text).into_iter().map(|number| format!("{file}:{number}")));
     }
-
-    assert!(is_packed("let (a, b) = (1, 2);") && is_packed("a.filter(|_| b)"), "control");
     assert!(packed.is_empty(), "write one binding for each `let`, and `if`: {packed:?}");
 }
 
-/// Returns true for `let (a, b) = (x, y);`, the same assignment, and a filter that ignores its argument.
-fn is_packed(line: &str) -> bool {
-    let code = line.trim();
-    let starts_with_tuple = code.trim_start_matches("let ").starts_with('(');
-    let is_refutable = code.contains(" else");
-    let binds_tuple = code.contains(") = (") && code.ends_with(");") && !is_refutable;
-    // A filter may count how often a call succeeds.
-    let hides_condition = code.contains(".filter(|_|") && !code.contains(".count()");
+/// Returns the numbers of the lines that start to bind or assign several values at once, or have a filter that ignores
+/// its argument.
+fn packed_lines(text: &str) -> Vec<usize> {
+    let mut found = Vec::new();
+    let mut rest = text;
+    for (number, line) in (1..).zip(text.split_inclusive('\n')) {
+        let packs_values = line.match_indices('(').any(|(at, _)| {
+            let before = line[..at].trim();
+            let starts_statement =
+                matches!(before, "" | "let") || before.ends_with("=>") || before.ends_with('|');
+            starts_statement && assigns_several_values(&rest[at..])
+        });
+        // A filter may count how often a call succeeds.
+        let hides_condition = line.contains(".filter(|_|") && !line.contains(".count()");
 
-    (starts_with_tuple && binds_tuple) || hides_condition
+        if packs_values || hides_condition {
+            found.push(number);
+        }
+        rest = &rest[line.len()..];
+    }
+    found
+}
+
+/// Returns true if `code` starts with `(a, b) = (x, y)` or `(a, b) = Default::default()`, and no `else` follows.
+fn assigns_several_values(code: &str) -> bool {
+    let Some(rest) = skip_parentheses(code) else { return false };
+    let after_type = rest.strip_prefix(": ").and_then(skip_parentheses).unwrap_or(rest);
+    let Some(value) = after_type.strip_prefix(" =").map(str::trim_start) else { return false };
+
+    value.starts_with("Default::default()")
+        || skip_parentheses(value)
+            .is_some_and(|it| it.trim_start().starts_with([';', ',', ')', '}']))
+}
+
+/// Returns the text after the parentheses with which `code` starts.
+fn skip_parentheses(code: &str) -> Option<&str> {
+    let inner = code.strip_prefix('(')?;
+    let mut depth = 0_usize;
+    for (at, character) in inner.char_indices() {
+        match character {
+            '(' => depth += 1,
+            ')' if depth == 0 => return Some(&inner[at + 1..]),
+            ')' => depth -= 1,
+            _ => {}
+        }
+    }
+    None
+}
+
+#[test]
+fn packed_lines_finds_statements_on_several_lines_and_in_expressions() {
+    for text in [
+        "let (a, b) = (1, 2);",
+        "let (a, b) = (\n    f(1),\n    2,\n);",
+        "let (a, b): (u8, u8) =\n    Default::default();",
+        "(s.a, s.b) =\n    (1, 2)\n}",
+        "A => (s.a, s.b) = Default::default(),",
+        "f(|it| (it.a, it.b) = (1, 2));",
+        "a.filter(|_| b)",
+    ] {
+        assert_eq!(packed_lines(text), [1], "{text}");
+    }
+
+    for text in [
+        "let (a, b) = f(1, 2);",
+        "let (a, b) = (x + y).split();",
+        "let (Some(a), Some(b)) = (x, y)\nelse { return };",
+        "(a, b) => (b, a),",
+    ] {
+        assert!(packed_lines(text).is_empty(), "{text}");
+    }
 }
 
 #[test]

@@ -132,7 +132,8 @@ impl CatalogTable {
     pub(super) fn retain(&mut self, stays: impl Fn(CatalogRow<'_>) -> bool) {
         let kept: Vec<_> =
             self.rows().filter(|row| stays(*row)).map(|row| row.values.to_vec()).collect();
-        (self.rows, self.oid_index) = Default::default();
+        self.rows = Default::default();
+        self.oid_index = Default::default();
         kept.into_iter().for_each(|row| self.push(row));
     }
 

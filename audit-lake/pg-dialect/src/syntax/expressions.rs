@@ -320,14 +320,12 @@ fn restore_window_frame_literals(window: &mut WindowSpec) {
             && let Some(value) =
                 arguments_if_call_to(bound, "::").and_then(|cast| cast.into_iter().next())
         {
-            let (leading_field, leading_precision, last_field, fractional_seconds_precision) =
-                Default::default();
             **bound = Expr::Interval(Interval {
                 value: Box::new(value),
-                leading_field,
-                leading_precision,
-                last_field,
-                fractional_seconds_precision,
+                leading_field: None,
+                leading_precision: None,
+                last_field: None,
+                fractional_seconds_precision: None,
             });
         }
     }

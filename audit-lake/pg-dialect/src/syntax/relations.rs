@@ -18,18 +18,16 @@ use crate::error::{pg_error, unsupported};
 use crate::{SUFFIX_MARKER, catalog, tokens};
 
 pub(crate) fn query_from_body(body: SetExpr) -> Query {
-    let (with, order_by, limit_clause, fetch, for_clause, settings, format_clause) =
-        Default::default();
     Query {
-        with,
+        with: None,
         body: Box::new(body),
-        order_by,
-        limit_clause,
-        fetch,
+        order_by: None,
+        limit_clause: None,
+        fetch: None,
         locks: Vec::new(),
-        for_clause,
-        settings,
-        format_clause,
+        for_clause: None,
+        settings: None,
+        format_clause: None,
         pipe_operators: Vec::new(),
     }
 }

@@ -88,8 +88,12 @@ struct Session {
 
 impl SqlSessions {
     pub(crate) fn new(runners: RunnerLocation) -> Self {
-        let (quotas, running) = Default::default();
-        Self { runners, quotas, running, next_number: Arc::new(AtomicI32::new(1)) }
+        Self {
+            runners,
+            quotas: Default::default(),
+            running: Default::default(),
+            next_number: Arc::new(AtomicI32::new(1)),
+        }
     }
 
     /// Serves one connection until it ends. It carries either a session or a cancel request.
@@ -117,12 +121,11 @@ impl SqlSessions {
     ) -> io::Result<()> {
         let runners = self.runners.clone();
         let quota = self.quotas.quota_for(&auditor.responsible);
-        let (read_flag, ended_queries) = Default::default();
         let dispatcher = QueryDispatcher {
             runners,
             quota,
-            read_flag,
-            ended_queries,
+            read_flag: Default::default(),
+            ended_queries: Default::default(),
             disconnected: gone.clone(),
         };
 
@@ -163,7 +166,6 @@ impl SqlSessions {
         let scope = auditor.scope.describe();
         let identity = SessionIdentity { user, scope, database, session: number };
 
-        let (reported, transaction, statements, portals) = Default::default();
         Session {
             client,
             auditor,
@@ -171,10 +173,10 @@ impl SqlSessions {
             dispatcher,
             cancel,
             settings,
-            reported,
-            transaction,
-            statements,
-            portals,
+            reported: Default::default(),
+            transaction: Default::default(),
+            statements: Default::default(),
+            portals: Default::default(),
         }
         .serve()
         .await

@@ -479,7 +479,8 @@ impl Session {
             }
             SessionCommand::DiscardAll => {
                 self.settings.reset_to_startup_values();
-                (self.portals, self.statements) = Default::default();
+                self.portals = Default::default();
+                self.statements = Default::default();
             }
             SessionCommand::Deallocate(None) => self.statements.retain(|name, _| name.is_empty()),
             SessionCommand::Deallocate(Some(name)) => {

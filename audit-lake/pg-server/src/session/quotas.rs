@@ -87,10 +87,9 @@ pub(super) struct PersonQuota {
 
 impl Default for QuotaRegistry {
     fn default() -> Self {
-        let (by_person, retained_bytes) = Default::default();
         let [received, sent] =
             [INBOUND_BYTES_MAX.1, OUTBOUND_BYTES_MAX.1].map(Semaphore::new).map(Arc::new);
-        Self { by_person, retained_bytes, received, sent }
+        Self { by_person: Default::default(), retained_bytes: Default::default(), received, sent }
     }
 }
 

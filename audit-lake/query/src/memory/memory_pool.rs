@@ -55,8 +55,12 @@ impl QueryMemoryPool {
 
     /// Creates a pool of `bytes_max` bytes that reports its usage to `account`, if given.
     pub fn with_ledger(bytes_max: usize, account: Option<Arc<LedgerSlot>>) -> Arc<Self> {
-        let (used_bytes, people) = Default::default();
-        Arc::new(Self { bytes_max, used_bytes, ledger_slot: account, people })
+        Arc::new(Self {
+            bytes_max,
+            used_bytes: Default::default(),
+            ledger_slot: account,
+            people: Default::default(),
+        })
     }
 
     fn set_used_bytes_and_update_ledger(&self, used: &mut usize, bytes: usize) {

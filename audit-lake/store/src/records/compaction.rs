@@ -94,8 +94,11 @@ mod tests {
         commits: impl Iterator<Item = (u64, u64)>,
         packed_times: u64,
     ) -> (Vec<DataFile>, f64) {
-        let (mut files, mut next, mut taken, mut written): (Vec<DataFile>, u64, u64, u64) =
-            Default::default();
+        let mut files: Vec<DataFile> = Vec::new();
+        let mut next: u64 = 0;
+        let mut taken: u64 = 0;
+        let mut written: u64 = 0;
+
         for (count, each) in commits {
             let file = |first: u64, count: u64, bytes: u64| DataFile {
                 first,

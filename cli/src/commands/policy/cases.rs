@@ -210,17 +210,16 @@ fn run_test_file(
 
     let mut principals = snapshot.principals();
     for (id, TestPrincipal { groups, on_behalf_of }) in own {
-        let (display_name, disabled, token_generation, temporary) = Default::default();
         principals.insert(
             id.clone(),
             Principal {
                 id,
-                display_name,
+                display_name: Default::default(),
                 groups,
                 on_behalf_of,
-                disabled,
-                token_generation,
-                temporary,
+                disabled: Default::default(),
+                token_generation: Default::default(),
+                temporary: Default::default(),
             },
         );
     }

@@ -89,8 +89,16 @@ impl PlanReport {
             };
             rules.entry(kind).or_default().push(id.to_string());
         }
-        let (statements, changed, changes, skipped, warnings) = Default::default();
-        Self { period, active_digest, rules, statements, changed, changes, skipped, warnings }
+        Self {
+            period,
+            active_digest,
+            rules,
+            statements: Default::default(),
+            changed: Default::default(),
+            changes: Default::default(),
+            skipped: Default::default(),
+            warnings: Default::default(),
+        }
     }
 
     pub(super) fn add(

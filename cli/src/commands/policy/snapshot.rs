@@ -66,8 +66,9 @@ impl SchemaSnapshot {
     /// Removes what is personal or short-lived, because the file goes into version control.
     fn strip_personal_and_transient(mut self) -> Self {
         for principal in &mut self.principals {
-            (principal.display_name, principal.token_generation, principal.temporary) =
-                Default::default();
+            principal.display_name = Default::default();
+            principal.token_generation = Default::default();
+            principal.temporary = Default::default();
         }
         self.classifications.iter_mut().for_each(|it| it.reason.clear());
         self

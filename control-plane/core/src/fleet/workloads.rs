@@ -134,10 +134,10 @@ pub(crate) fn apply_admitted(state: &mut ControlState, envelope: &EventEnvelope)
 pub(crate) fn record_token_use(state: &mut ControlState, hash: &EventHash, member: Option<u64>) {
     let found = state.credentials.workloads.iter().find(|(_, history)| history.hash == *hash);
     if let Some(name) = found.map(|(name, _)| name.clone()) {
-        state
-            .credentials
-            .workloads
-            .update(&name, |it| (it.last_issued_at, it.member) = (Some(it.issued_at), member));
+        state.credentials.workloads.update(&name, |it| {
+            it.last_issued_at = Some(it.issued_at);
+            it.member = member;
+        });
     }
 }
 

@@ -89,8 +89,11 @@ fn delegator_must_confirm_before_voting_starts_and_cannot_vote() {
 
 #[test]
 fn step_up_makes_a_saved_login_insufficient_to_confirm() {
-    let (mut world, id) =
-        pending_agent_request(|it| (it.step_up, it.quorum, it.approvers) = (true, 0, Vec::new()));
+    let (mut world, id) = pending_agent_request(|it| {
+        it.step_up = true;
+        it.quorum = 0;
+        it.approvers = Vec::new();
+    });
     world.refused(person("user:ben"), confirm(&id, None));
     world.refused(person("user:ben"), confirm(&id, Some(Timestamp(0))));
     world.ok(person("user:ben"), confirm(&id, Some(world.now)));

@@ -72,8 +72,12 @@ pub struct PolicyHistory {
 
 impl Default for PolicyHistory {
     fn default() -> Self {
-        let (principals, voters, last_used) = Default::default();
-        Self { versions: vec![PolicyVersion::default()], principals, voters, last_used }
+        Self {
+            versions: vec![PolicyVersion::default()],
+            principals: Default::default(),
+            voters: Default::default(),
+            last_used: Default::default(),
+        }
     }
 }
 

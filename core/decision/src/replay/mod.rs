@@ -283,8 +283,13 @@ struct ReplayedDecision {
 
 impl ReplayedDecision {
     fn refused(decision: Decision) -> Self {
-        let (masks, role, session_limits, visible_activity) = Default::default();
-        Self { decision, masks, role, session_limits, visible_activity }
+        Self {
+            decision,
+            masks: Default::default(),
+            role: Default::default(),
+            session_limits: Default::default(),
+            visible_activity: Default::default(),
+        }
     }
 }
 

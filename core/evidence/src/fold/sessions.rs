@@ -23,8 +23,13 @@ pub(super) struct SessionFold<'s> {
 
 impl<'s> SessionFold<'s> {
     pub(super) fn new(leavers: LeaverIndex<'s>) -> Self {
-        let (open, last_use_by_day, leaver_sessions) = Default::default();
-        Self { rows: Vec::new(), open, last_use_by_day, leavers, leaver_sessions }
+        Self {
+            rows: Vec::new(),
+            open: Default::default(),
+            last_use_by_day: Default::default(),
+            leavers,
+            leaver_sessions: Default::default(),
+        }
     }
 
     pub(super) fn on_session_opened(

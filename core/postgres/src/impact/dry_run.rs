@@ -213,8 +213,14 @@ fn masked_data_refusal_message(what: &str) -> String {
 
 impl<'c> RollbackCheck<'c> {
     fn new(context: CodeContext<'c>, is_dry_run: bool) -> Self {
-        let (scope, seen, writes) = Default::default();
-        Self { context, is_dry_run, scope, seen, writes, is_too_deep: false }
+        Self {
+            context,
+            is_dry_run,
+            scope: Default::default(),
+            seen: Default::default(),
+            writes: Default::default(),
+            is_too_deep: false,
+        }
     }
 
     /// Checks everything that the statement, or a function body, reads, writes and calls. `row` is the

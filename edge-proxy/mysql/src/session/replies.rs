@@ -264,8 +264,8 @@ impl MysqlSession {
                 let usage = &mut self.enforcer.usage;
                 match usage.meter.as_mut().and_then(|meter| meter.on_row(payload.len() as u64)) {
                     None => {
-                        (run.rows, usage.rows_seen) =
-                            (run.rows + 1, usage.rows_seen + u64::from(usage.is_counting))
+                        run.rows += 1;
+                        usage.rows_seen += u64::from(usage.is_counting);
                     }
                     Some(cutoff) => {
                         run.refusal = Some(Box::new(cutoff.message(&run.decision)));

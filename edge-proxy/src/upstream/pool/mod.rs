@@ -251,11 +251,15 @@ impl ConnectionPool {
         runtime: Handle,
     ) -> Self {
         let queue = PermitQueue::new(connections_max);
-        let (idle, greetings, permits) = Default::default();
         Self {
             connections_max,
             wait_max,
-            state: Mutex::new(ConnectionPoolState { queue, idle, greetings, permits }),
+            state: Mutex::new(ConnectionPoolState {
+                queue,
+                idle: Default::default(),
+                greetings: Default::default(),
+                permits: Default::default(),
+            }),
             hasher: RandomState::new(),
             waiter_count: AtomicUsize::new(0),
             open_count: AtomicUsize::new(0),

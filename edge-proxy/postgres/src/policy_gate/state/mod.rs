@@ -415,8 +415,14 @@ fn estimated_bytes(decision: &PostgresDecision) -> usize {
 impl DecisionScope {
     fn new(masks: Result<Arc<ColumnMasks>, Denial>, of_all: &SharedCacheUsage) -> Self {
         let decisions = Mutex::new(DecisionCache::new(of_all));
-        let (masked_tags, redaction_rules, chosen_login, disclosures) = Default::default();
-        Self { masks, masked_tags, redaction_rules, chosen_login, disclosures, decisions }
+        Self {
+            masks,
+            masked_tags: Default::default(),
+            redaction_rules: Default::default(),
+            chosen_login: Default::default(),
+            disclosures: Default::default(),
+            decisions,
+        }
     }
 
     pub(super) fn unshared(masks: Result<Arc<ColumnMasks>, Denial>) -> Arc<Self> {
