@@ -13,11 +13,23 @@ import time
 import psycopg2
 import pytest
 
+from approvals.helpers import create
 from testkit.dev import until
 from .pooled_database import add_shared
 
 CLIENTS = 50
 STORM = 200
+HOLD_UPDATES = """
+@id("test.hold-updates") @approvers("dba") @expires("5m")
+forbid (principal, action == Action::"WithoutApproval", resource) when { context.kinds.contains("update") };
+"""
+
+
+@pytest.fixture(scope="module", autouse=True)
+def warehouse(dev):
+    """A table with one row. Concurrent updates of several rows can deadlock in PostgreSQL."""
+    create(dev, "warehouse", "CREATE TABLE warehouse AS SELECT 0 AS stock")
+    dev.apply_policy(HOLD_UPDATES)
 
 
 class Pool:
@@ -45,7 +57,7 @@ class Pool:
         try:
             cursor = connection.cursor()
             cursor.execute(self.statement)
-            return min(cursor.rowcount, 1), None  # of all products
+            return cursor.rowcount, None
         except psycopg2.Error as error:
             # Of a session that was ended, psycopg2 tells that its connection is closed; psql tells why.
             return 0, error.pgcode or str(error)
@@ -72,7 +84,7 @@ def approve(dev, request, sessions):
 
 
 def stock(dev):
-    return int(dev.psql("DIRECT", "SELECT stock FROM products WHERE id = 1"))
+    return int(dev.psql("DIRECT", "SELECT stock FROM warehouse"))
 
 
 def storm(dev, count, statement):
@@ -95,7 +107,7 @@ def storm(dev, count, statement):
 
 def test_one_approval_lets_a_whole_pool_run_once_each(dev):
     add_shared(dev)
-    storm(dev, CLIENTS, "UPDATE products SET stock = stock + 1")
+    storm(dev, CLIENTS, "UPDATE warehouse SET stock = stock + 1")
     dev.writ("databases", "remove", "shared", token="ADMIN")
 
 
@@ -103,13 +115,13 @@ def test_one_approval_lets_a_whole_pool_run_once_each(dev):
 def test_a_flood_of_identical_held_statements_makes_one_request(dev):
     """The last of the sessions must get a pooled connection within the pool's 30 seconds."""
     add_shared(dev)
-    storm(dev, STORM, "UPDATE products SET stock = stock + 1 /* a storm */")
+    storm(dev, STORM, "UPDATE warehouse SET stock = stock + 1 /* a storm */")
     dev.writ("databases", "remove", "shared", token="ADMIN")
 
 
 def test_an_approval_covers_only_the_sessions_that_the_approver_saw(dev):
     before = stock(dev)
-    pool = Pool(dev, 3, "UPDATE products SET stock = stock + 1 /* seen */")
+    pool = Pool(dev, 3, "UPDATE warehouse SET stock = stock + 1 /* seen */")
     (request,) = pool.waiting(3)
     pool.more(7)
     pool.waiting(10)
@@ -123,7 +135,7 @@ def test_an_approval_covers_only_the_sessions_that_the_approver_saw(dev):
 
 
 def test_one_client_that_gives_up_leaves_the_others_waiting(dev):
-    pool = Pool(dev, 4, "UPDATE products SET stock = stock + 1 /* leaving */")
+    pool = Pool(dev, 4, "UPDATE warehouse SET stock = stock + 1 /* leaving */")
     (request,) = pool.waiting(4)
     pool.connections[0].cancel()
     pool.waiting(3)
@@ -131,7 +143,7 @@ def test_one_client_that_gives_up_leaves_the_others_waiting(dev):
     approve(dev, request["id"], 3)
     assert sorted(pool.results(), key=str) == [(0, "57014")] + [(1, None)] * 3
     assert stock(dev) == before + 3
-    pool = Pool(dev, 2, "UPDATE products SET stock = stock + 1 /* all leave */")
+    pool = Pool(dev, 2, "UPDATE warehouse SET stock = stock + 1 /* all leave */")
     (request,) = pool.waiting(2)
     for connection in pool.connections:
         connection.cancel()
@@ -143,7 +155,7 @@ def test_one_client_that_gives_up_leaves_the_others_waiting(dev):
 @pytest.mark.alone
 def test_revoking_an_approval_ends_every_statement_running_under_it(dev):
     before = stock(dev)
-    pool = Pool(dev, 5, "UPDATE products SET stock = stock + (SELECT 1 FROM pg_sleep(30))")
+    pool = Pool(dev, 5, "UPDATE warehouse SET stock = stock + (SELECT 1 FROM pg_sleep(30))")
     (request,) = pool.waiting(5)
     approve(dev, request["id"], 5)
     runs = ("SELECT count(*) FROM pg_stat_activity WHERE state = 'active' AND query LIKE '%pg_sleep(30)%' "

@@ -4,9 +4,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use writ_model::config::{
-    CredentialRef, Database, DatabaseEngine, UpstreamTls,
-};
+use writ_model::config::{CredentialRef, Database, DatabaseEngine, UpstreamTls};
 use writ_model::role::RoleRule;
 use writ_model::{
     Actor, Catalog, ColumnMasks, DatabaseName, Decision, DelegatedContext, Delegation,
