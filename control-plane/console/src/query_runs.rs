@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use axum::body::Bytes;
 use futures::{Stream, StreamExt, stream};
-use sha2::{Digest, Sha256};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
+use writ_model::digest::DigestBuilder;
 use writ_proto::v1::query_update::Update;
 use writ_proto::v1::{self, query_work::Work};
 
@@ -219,6 +219,16 @@ pub(crate) fn start_script(
     start_work(user, nonce, database, address, statement, Work::Script(script))
 }
 
+/// Returns a key that is the same if a form is submitted twice.
+fn run_key(nonce: &str, database: &DatabaseRef, statement: &v1::QueryStatement) -> [u8; 12] {
+    let DatabaseRef { environment, name } = database;
+    let v1::QueryStatement { sql, is_export } = statement;
+
+    let mut digest = DigestBuilder::new("writ query run v1");
+    digest.field(nonce).field(environment).field(name).field(sql).field(is_export);
+    digest.finish().first_chunk().copied().unwrap_or_default()
+}
+
 /// `statement` is the form in which the history shows `work`.
 fn start_work(
     user: &SignedInUser,
@@ -237,8 +247,7 @@ fn start_work(
         ));
     }
 
-    let digest = Sha256::digest(format!("{:?}", (nonce, &database, &statement)));
-    let key: [u8; 12] = digest.first_chunk().copied().unwrap_or_default();
+    let key = run_key(nonce, &database, &statement);
     let mut history = user.session.queries.lock();
     if !history.started.insert(key) {
         return Ok(hex::encode(key));

@@ -12,6 +12,7 @@ pub mod database_reference;
 pub mod decision;
 pub mod delegation;
 pub mod detection;
+pub mod digest;
 pub mod disclosure;
 pub mod engine;
 pub mod facts;

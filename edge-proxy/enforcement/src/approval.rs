@@ -5,7 +5,8 @@ use std::sync::Arc;
 use writ_model::approval::impact::{DryRunResult, Impact};
 use writ_model::approval::script::Script;
 use writ_model::approval::template::Template;
-use writ_model::approval::{GrantBinding, SHOWN_TEXT_BYTES_MAX, digest_parts};
+use writ_model::approval::{GrantBinding, SHOWN_TEXT_BYTES_MAX};
+use writ_model::digest::DigestBuilder;
 use writ_model::{
     ApprovalId, BindingDigest, DatabaseName, DurationMs, Epoch, HoldTerms, JointDigest, Timestamp,
     sqlstate,
@@ -155,10 +156,12 @@ impl ApprovalSubmission {
     }
 
     /// Adds the SQL that would be forwarded, and [`crate::HoldPlan::context`].
-    pub(crate) fn set_forwarded_text(&mut self, text: &[u8], context: &str) {
+    pub(crate) fn set_forwarded_text(&mut self, text: &[u8], context: &[u8; 32]) {
         self.forwarded_text = text.to_vec();
-        self.joint_digest =
-            JointDigest(digest_parts([&self.joint_digest.0, text, context.as_bytes()]));
+
+        let mut digest = DigestBuilder::new("writ identical statement v1");
+        digest.field(&self.joint_digest.0).field(text).field(context);
+        self.joint_digest = JointDigest(digest.finish());
     }
 
     /// Sets the row limit of a request whose engine has answered its dry run with [`DryRunResult::Estimated`].

@@ -5,9 +5,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use writ_model::approval::digest_parts;
 use writ_model::approval::impact::Impact;
 use writ_model::approval::script::{STATEMENTS_MAX, Script};
+use writ_model::digest::DigestBuilder;
 use writ_model::facts::{SessionEffect, ValueRetention};
 use writ_model::{
     BindingDigest, Decision, Epoch, HoldTerms, StatementFacts, StatementKind, Timestamp, Verdict,
@@ -142,11 +142,15 @@ pub fn plan_script<P: ScriptPlanner>(
             definitions: planner.digest_definitions(&sql, now),
         });
     }
+
+    let definitions: Vec<[u8; 32]> = statements.iter().map(|it| it.definitions).collect();
     let script = Script {
         statements: u32::try_from(statements.len()).unwrap_or(u32::MAX),
         is_transaction,
         uses_main_login: previews.iter().any(|it| it.needs_main_login),
-        definitions: BindingDigest(digest_parts(statements.iter().map(|it| &it.definitions[..]))),
+        definitions: BindingDigest(
+            DigestBuilder::new("writ script v1").field(&definitions).finish(),
+        ),
     };
 
     let decisions: Vec<&P::Decision> = previews.iter().map(|it| &*it.decision).collect();

@@ -1,11 +1,11 @@
 //! The Rules page: what each rule says and how often it decides, the templates, and the holds that only cause fatigue.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{DefaultHasher, Hash, Hasher};
 
 use axum::Extension;
 use maud::{Markup, html};
 use writ_engines::TemplateSyntax;
+use writ_model::digest::DigestBuilder;
 use writ_model::text::format_thousands;
 use writ_proto::v1::{self, ApprovalStatus};
 
@@ -254,9 +254,9 @@ fn generate_template_file(
     let database = serde_json::json!(format!("{}/{}", first.environment, first.database));
 
     // A template replaces the one with its name, so each suggestion needs a name of its own.
-    let mut hasher = DefaultHasher::new();
-    (&first.database, &sql).hash(&mut hasher);
-    let name = format!("{}_{:06x}", first.kinds.first()?, hasher.finish() & 0xff_ffff);
+    let digest =
+        DigestBuilder::new("writ template name v1").field(&first.database).field(&sql).finish();
+    let name = format!("{}_{}", first.kinds.first()?, hex::encode(&digest[..3]));
 
     let sql = sql.trim().replace(['\n', '\r'], "\n  ");
     let parameters = parameters.join(", ");

@@ -11,8 +11,8 @@ pub mod ticket;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 
+use crate::digest::DigestBuilder;
 use crate::ids::{DatabaseName, PrincipalId, SessionId};
 
 /// The maximum size of a statement, and of its bind values, shown to approvers, in UTF-8 bytes. A
@@ -91,59 +91,29 @@ impl fmt::Display for BindingDigest {
 }
 
 impl GrantBinding {
-    /// Returns the digest. Each field is length-prefixed, so that no two bindings share an
-    /// encoding.
+    /// Returns the digest of all fields.
     #[must_use]
     pub fn digest(&self) -> BindingDigest {
-        BindingDigest(self.hash_fields(b"writ binding v2", Some(&self.session)))
+        let mut digest = DigestBuilder::new("writ binding v1");
+        digest.field(&self.digest_without_session().0).field(self.session.as_str());
+        BindingDigest(digest.finish())
     }
 
     /// Returns the digest of all fields except the session.
     #[must_use]
     pub fn digest_without_session(&self) -> JointDigest {
-        JointDigest(self.hash_fields(b"writ joint binding v2", None))
-    }
+        let Self { principal, session: _, database, role, search_path, statement, bind, basis } =
+            self;
 
-    fn hash_fields(&self, what: &[u8], session: Option<&SessionId>) -> [u8; 32] {
-        let mut hash = Sha256::new();
-        let mut field = |bytes: &[u8]| {
-            hash.update((bytes.len() as u64).to_be_bytes());
-            hash.update(bytes);
-        };
-
-        field(what);
-        field(self.principal.to_string().as_bytes());
-        if let Some(session) = session {
-            field(session.as_str().as_bytes());
-        }
-        field(self.database.as_str().as_bytes());
-        field(self.role.as_bytes());
-
-        field(&(self.search_path.len() as u64).to_be_bytes());
-        for schema in &self.search_path {
-            field(schema.as_bytes());
-        }
-
-        field(&self.statement);
-        field(&self.bind);
-        field(&self.basis.0);
-
-        hash.finalize().into()
+        let mut digest = DigestBuilder::new("writ joint binding v1");
+        digest.field(principal).field(database.as_str()).field(role).field(search_path);
+        digest.field(statement.as_slice()).field(bind.as_slice()).field(&basis.0);
+        JointDigest(digest.finish())
     }
 }
 
 /// The time after the last vote in which a script can start, or a statement that could not wait can be sent again.
 pub const LATER_RUN_PERIOD: crate::DurationMs = crate::DurationMs::from_seconds(8 * 60 * 60);
-
-/// Returns a digest of several strings. Each has its length before it, so that no two lists share an encoding.
-pub fn digest_parts<'p>(parts: impl IntoIterator<Item = &'p [u8]>) -> [u8; 32] {
-    let mut hash = Sha256::new();
-    for part in parts {
-        hash.update((part.len() as u64).to_be_bytes());
-        hash.update(part);
-    }
-    hash.finalize().into()
-}
 
 /// The line above the session's settings in the SQL of a request. An empty line follows the settings.
 pub const SETTINGS_HEADING: &str =

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use writ_model::BindingDigest;
+use writ_model::digest::DigestBuilder;
 
 use super::{CatalogRows, MysqlCatalog, TextRow};
 
@@ -17,7 +19,7 @@ pub struct CatalogListing {
 
 impl CatalogListing {
     /// Returns each object as its identity, its name, the identity of its table, `t` for code and `f` otherwise, a
-    /// short description, and the rest of its definition. MySQL identifies an object only by its name.
+    /// short description, and a digest of the rest of its definition. MySQL identifies an object only by its name.
     #[must_use]
     pub fn objects(&self) -> Vec<[String; 6]> {
         let [
@@ -71,7 +73,13 @@ impl CatalogListing {
                         String::new(),
                     ]
                 });
-                entry[5].push_str(&format!("{details:?}"));
+
+                // An object can have several rows, so each digest also covers the one before it.
+                let digest = DigestBuilder::new("writ mysql object v1")
+                    .field(&entry[5])
+                    .field(details)
+                    .finish();
+                entry[5] = BindingDigest(digest).to_string();
             }
         }
 

@@ -11,6 +11,7 @@ pub use load::{
     CATALOG_QUERY_COUNT, CatalogRows, ROW_ESTIMATES_QUERY, SERVER_QUERY, TextRow, catalog_queries,
 };
 use writ_model::Catalog;
+use writ_model::digest::{DigestBuilder, DigestInput};
 
 use crate::syntax::lexer::ServerVersion;
 
@@ -128,27 +129,61 @@ impl MysqlTable {
             .flat_map(|it| &it.columns)
             .chain(&self.partition_columns)
     }
+}
 
-    /// Returns the parts of the definition that affect what a statement does. Every edge gets the same text.
-    #[must_use]
-    pub fn describe_definition(&self) -> String {
-        let columns: Vec<_> =
-            self.columns.iter().map(|it| (&it.name, &it.type_name, &it.sources)).collect();
-        let keys = self
-            .foreign_keys
-            .iter()
-            .map(|it| (&it.columns, &it.parent, it.acts_on_delete, it.acts_on_update));
-        format!(
-            "{:?}",
-            (
-                &self.schema,
-                &self.name,
-                &self.definition,
-                columns,
-                keys.collect::<Vec<_>>(),
-                &self.triggers
-            )
-        )
+/// Covers the parts of the definition that affect what a statement does. The ids are left out, because they are local to one edge.
+impl DigestInput for MysqlTable {
+    fn encode(&self, digest: &mut DigestBuilder) {
+        let Self {
+            schema,
+            name,
+            definition,
+            columns,
+            foreign_keys,
+            triggers,
+            oid: _,
+            is_transactional: _,
+            indexes: _,
+            partition_columns: _,
+            checks: _,
+            row_estimate: _,
+            last_column_number: _,
+        } = self;
+        let triggers: Vec<&[String]> = triggers.iter().map(|it| it.as_slice()).collect();
+
+        digest.field(schema).field(name).field(definition);
+        digest.field(columns).field(foreign_keys).field(&triggers);
+    }
+}
+
+impl DigestInput for TableColumn {
+    fn encode(&self, digest: &mut DigestBuilder) {
+        let Self {
+            name,
+            type_name,
+            sources,
+            number: _,
+            family: _,
+            is_nullable: _,
+            is_invisible: _,
+        } = self;
+        digest.field(name).field(type_name).field(sources);
+    }
+}
+
+impl DigestInput for ForeignKey {
+    fn encode(&self, digest: &mut DigestBuilder) {
+        let Self {
+            columns,
+            parent: (parent_schema, parent_name),
+            acts_on_delete,
+            acts_on_update,
+            name: _,
+            parent_columns: _,
+            deletes_rows: _,
+        } = self;
+        digest.field(columns).field(parent_schema).field(parent_name);
+        digest.field(acts_on_delete).field(acts_on_update);
     }
 }
 

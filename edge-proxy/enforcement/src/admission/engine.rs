@@ -151,8 +151,8 @@ pub struct HoldPlan {
     pub purpose: ApprovalPurpose,
     /// The content shown to approvers.
     pub approver_view: ApproverView,
-    /// Anything else that must be equal for a statement to count as identical, such as settings that the view omits.
-    pub context: String,
+    /// A digest of anything else that must be equal for a statement to count as identical, such as settings that the view omits.
+    pub context: [u8; 32],
     /// The time for which the statement can wait, if that differs from policy's.
     pub expires_after: Option<DurationMs>,
 }

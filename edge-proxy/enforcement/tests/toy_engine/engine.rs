@@ -173,7 +173,7 @@ impl<J: Journal> Engine for ToySession<'_, J> {
         HoldPlan {
             purpose: ApprovalPurpose::Waits,
             approver_view,
-            context: String::new(),
+            context: [0; 32],
             expires_after: None,
         }
     }

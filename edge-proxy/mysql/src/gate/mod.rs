@@ -15,10 +15,10 @@ use writ_decision::{
 use writ_enforcement::disclosure::DisclosureScope;
 use writ_enforcement::profile::encode_decision_inputs;
 use writ_enforcement::{
-    Authorization, ConnectingClient, DecisionVersion, EngineDecision, WriteReview,
+    Authorization, ConnectingClient, DecisionVersion, EngineDecision, TouchedColumn, WriteReview,
 };
-use writ_model::approval::digest_parts;
 use writ_model::config::{LoginKind, StaleConfigAction, policy_digest};
+use writ_model::digest::{DigestBuilder, UnorderedDigest};
 use writ_model::facts::WriteExtent;
 use writ_model::facts::measurement::WriteMeasurement;
 use writ_model::limits::SessionTerms;
@@ -432,27 +432,34 @@ impl MysqlGate {
 
     /// Returns the digest of everything that a decision depends on (C4). Every edge computes the same value.
     pub(crate) fn basis(&self, decision: &MysqlDecision) -> BasisDigest {
-        let actor = self.authorization.actor();
-        let chain = std::iter::once(&actor.principal).chain(&actor.chain);
-        let mut parts = vec![policy_digest(&self.state.config.policies)];
-        parts.extend(chain.map(|it| {
-            format!("{} {:?}", it.id, it.groups.iter().map(|it| it.as_str()).collect::<Vec<_>>())
-        }));
-
-        let used = decision.facts.reads.iter().chain(&decision.facts.writes);
-        let definitions =
-            used.filter_map(|it| self.state.tables.catalog.table(&it.schema, &it.name));
-        let tags = decision
-            .touched_columns
-            .iter()
-            .map(|it| format!("{:?}", (&it.schema, &it.relation, &it.column, &it.tag)));
-        // The facts list tables by ids that are local to one edge.
-        parts.extend(
-            definitions.map(|it| it.describe_definition()).chain(tags).collect::<BTreeSet<_>>(),
+        let mut parts = UnorderedDigest::default();
+        parts.insert(DigestBuilder::new("text").field(decision.forwarded_text()));
+        parts.insert(
+            DigestBuilder::new("policies").field(&policy_digest(&self.state.config.policies)),
         );
 
-        BasisDigest(digest_parts(
-            parts.iter().map(String::as_bytes).chain([decision.forwarded_text()]),
-        ))
+        let actor = self.authorization.actor();
+        for (position, principal) in
+            (0_u32..).zip(std::iter::once(&actor.principal).chain(&actor.chain))
+        {
+            let mut part = DigestBuilder::new("principal");
+            part.field(&position).field(&principal.id).field(&principal.groups);
+            parts.insert(&part);
+        }
+
+        // The facts list tables by ids that are local to one edge.
+        let used = decision.facts.reads.iter().chain(&decision.facts.writes);
+        for table in used.filter_map(|it| self.state.tables.catalog.table(&it.schema, &it.name)) {
+            parts.insert(DigestBuilder::new("table").field(table));
+        }
+        for TouchedColumn { schema, relation, column, tag, written: _ } in
+            &*decision.touched_columns
+        {
+            let mut part = DigestBuilder::new("classification");
+            part.field(schema).field(relation).field(column).field(tag);
+            parts.insert(&part);
+        }
+
+        BasisDigest(parts.finish("writ mysql basis v1"))
     }
 }

@@ -16,6 +16,7 @@ use writ_enforcement::{
     try_admit_statement,
 };
 use writ_model::approval::impact::{DryRunResult, Impact};
+use writ_model::digest::DigestBuilder;
 use writ_model::{
     BasisDigest, DurationMs, JointDigest, OpaqueReason, StatementKind, Timestamp, sqlstate,
 };
@@ -446,10 +447,12 @@ impl<'s> Engine for CurrentStatement<'s, '_> {
             .map(|it| format!("-- {}\n", it.split_whitespace().collect::<Vec<_>>().join(" ")));
         let statement = comments.chain([statement]).collect();
         let values = self.request.values().map(BoundValues::describe).unwrap_or_default();
+        let settings: Vec<String> = server.settings.behavior_assignments().collect();
+
         HoldPlan {
             purpose,
             approver_view: ApproverView { statement, values },
-            context: server.settings.behavior_assignments().collect::<Vec<_>>().join(";"),
+            context: DigestBuilder::new("writ mysql hold context v1").field(&settings).finish(),
             expires_after: blocks_others.then_some(HOLD_TIMEOUT_WITH_LOCKS),
         }
     }

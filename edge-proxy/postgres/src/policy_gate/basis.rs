@@ -5,17 +5,16 @@
 //! classifications.
 
 use std::collections::HashSet;
-use std::fmt::Debug;
 
-use sha2::{Digest, Sha256};
 use writ_model::config::PolicyFile;
+use writ_model::digest::{DigestBuilder, UnorderedDigest};
 use writ_model::{Actor, BasisDigest, Catalog, Principal, Relation, StatementFacts};
 use writ_policy::ColumnSensitivity;
 use writ_postgres::{CatalogDependencies, NameContext, find_dependencies, named_relations};
 
 use crate::gate::PostgresDecision;
+use crate::policy_gate::StatementEvaluator;
 use crate::policy_gate::evaluation::can_planner_estimate_rows;
-use crate::policy_gate::{StatementEvaluator, stored_form};
 
 /// The maximum number of relations that one locking statement names. A longer list is split.
 const RELATIONS_PER_LOCK_QUERY_MAX: usize = 100;
@@ -65,52 +64,23 @@ impl StatementEvaluator {
 
 /// Returns a digest of the attributes of the delegation chain that policy can read.
 pub(super) fn delegation_chain_digest(actor: &Actor) -> BasisDigest {
-    let mut parts = BasisDigestBuilder::default();
-    parts.add_delegation_chain(actor);
-    parts.digest()
-}
+    let mut parts = UnorderedDigest::default();
+    for principal in std::iter::once(&actor.principal).chain(&actor.chain) {
+        let Principal {
+            id,
+            groups,
+            on_behalf_of,
+            display_name: _,
+            disabled: _,
+            token_generation: _,
+            temporary: _,
+        } = principal;
 
-/// The parts of a basis. They are sorted before hashing, because the server may return them in any
-/// order.
-#[derive(Default)]
-struct BasisDigestBuilder(Vec<String>);
-
-impl BasisDigestBuilder {
-    /// Adds a part. `Debug` escapes strings, so different parts never have the same representation.
-    /// The names of types and fields are therefore part of stored digests, which `stored_digests.rs` pins.
-    fn add(&mut self, part: &dyn Debug) {
-        self.0.push(format!("{part:?}"));
+        let mut part = DigestBuilder::new("principal");
+        part.field(id).field(groups).field(on_behalf_of).field(&principal.is_in_observe_mode());
+        parts.insert(&part);
     }
-
-    /// Adds the attributes of each principal that policy can read. Display names and token
-    /// revocation are excluded.
-    fn add_delegation_chain(&mut self, actor: &Actor) {
-        for principal in std::iter::once(&actor.principal).chain(&actor.chain) {
-            let Principal {
-                id,
-                groups,
-                on_behalf_of,
-                display_name: _,
-                disabled: _,
-                token_generation: _,
-                temporary: _,
-            } = principal;
-            self.add(&("principal", id, groups, on_behalf_of));
-            if principal.is_in_observe_mode() {
-                self.add(&("observed", id));
-            }
-        }
-    }
-
-    fn digest(mut self) -> BasisDigest {
-        self.0.sort_unstable();
-        let mut hash = Sha256::new();
-        for part in &self.0 {
-            hash.update((part.len() as u64).to_be_bytes());
-            hash.update(part);
-        }
-        BasisDigest(hash.finalize().into())
-    }
+    BasisDigest(parts.finish("writ delegation chain v1"))
 }
 
 impl BasisInputs<'_> {
@@ -124,16 +94,20 @@ impl BasisInputs<'_> {
         let texts: Vec<_> =
             std::iter::once(&text).chain(executes).map(|t| String::from_utf8_lossy(t)).collect();
         let texts: Vec<&str> = texts.iter().map(|text| &**text).collect();
-        let mut parts = BasisDigestBuilder::default();
-        parts.add(&("texts", &texts));
-        for file in self.policies {
-            parts.add(&("policy", &file.name, &file.text));
+
+        let mut parts = UnorderedDigest::default();
+        parts.insert(DigestBuilder::new("texts").field(&texts));
+        for PolicyFile { name, text } in self.policies {
+            parts.insert(DigestBuilder::new("policy").field(name).field(text));
         }
-        parts.add_delegation_chain(self.actor);
+        parts.insert(DigestBuilder::new("chain").field(&delegation_chain_digest(self.actor).0));
+
         let reached = find_dependencies(&texts, facts, self.catalog, self.names);
-        add_dependencies(self.catalog, &reached, &mut parts);
+        parts.insert(
+            DigestBuilder::new("definitions").field(&digest_objects(self.catalog, &reached)),
+        );
         self.add_classifications(&reached, &mut parts);
-        parts.digest()
+        BasisDigest(parts.finish("writ postgres basis v1"))
     }
 
     /// Returns a digest of the definitions that `texts` depend on, except for relations that match `without`.
@@ -145,24 +119,19 @@ impl BasisInputs<'_> {
     ) -> BasisDigest {
         let texts: Vec<_> = texts.iter().map(|text| String::from_utf8_lossy(text)).collect();
         let texts: Vec<&str> = texts.iter().map(|text| &**text).collect();
-        let mut parts = BasisDigestBuilder::default();
         let mut reached = find_dependencies(&texts, facts, self.catalog, self.names);
         reached.relations.retain(|_, relation| !without(relation));
 
-        add_dependencies(self.catalog, &reached, &mut parts);
-        parts.digest()
+        BasisDigest(digest_objects(self.catalog, &reached))
     }
 
-    fn add_classifications(
-        &self,
-        reached: &CatalogDependencies<'_>,
-        parts: &mut BasisDigestBuilder,
-    ) {
+    fn add_classifications(&self, reached: &CatalogDependencies<'_>, parts: &mut UnorderedDigest) {
         let names: HashSet<(&str, &str)> =
             reached.relations.values().map(|r| (r.schema.as_str(), r.name.as_str())).collect();
         for ColumnSensitivity { column, tag } in self.sensitive {
             if names.contains(&(column.schema.as_str(), column.relation.as_str())) {
-                parts.add(&(column, tag));
+                parts
+                    .insert(DigestBuilder::new("classification").field(column).field(tag.as_str()));
             }
         }
     }
@@ -181,77 +150,50 @@ impl BasisInputs<'_> {
     }
 }
 
-/// Adds each part of each dependency.
-fn add_dependencies(
-    catalog: &Catalog,
-    reached: &CatalogDependencies<'_>,
-    parts: &mut BasisDigestBuilder,
-) {
+/// Returns a digest of the definitions of these objects. The server may list them in any order.
+fn digest_objects(catalog: &Catalog, reached: &CatalogDependencies<'_>) -> [u8; 32] {
     let CatalogDependencies { relations, functions, operators, casts, domains } = reached;
-    let behind = catalog.implicit_code();
+    let versions = &catalog.implicit_code().versions;
+    let mut parts = UnorderedDigest::default();
 
     for (oid, relation) in relations {
-        add_relation_definition(relation, parts);
-        let version = behind.versions.relations.get(oid).map_or("", String::as_str);
+        let version = versions.relations.get(oid).map_or("", String::as_str);
         let (code, defaults) = version.split_once('|').unwrap_or((version, ""));
-        if !code.is_empty() {
-            parts.add(&("code", oid, code));
-        }
-        if !defaults.is_empty() {
-            parts.add(&("defaults", oid, defaults));
-        }
+        parts.insert(DigestBuilder::new("relation").field(relation).field(code).field(defaults));
 
-        catalog.relation_hooks(*oid).for_each(|hook| parts.add(hook));
-        let own = catalog.constraints(*oid).filter(|key| key.relation == *oid || key.has_action);
-        for key in own {
-            parts.add(&stored_form::of_constraint(key));
+        for hook in catalog.relation_hooks(*oid) {
+            parts.insert(DigestBuilder::new("hook").field(hook));
+        }
+        for key in catalog.constraints(*oid).filter(|key| key.relation == *oid || key.has_action) {
+            parts.insert(DigestBuilder::new("constraint").field(key));
         }
     }
 
     for (oid, function) in functions {
-        let version = behind.versions.functions.get(oid);
-        parts.add(&(
-            function,
-            catalog.function_body(*oid).map(stored_form::of_function_body),
-            version,
-        ));
+        let body = catalog.function_body(*oid);
+        let version = versions.functions.get(oid);
+        parts.insert(DigestBuilder::new("function").field(function).field(&body).field(&version));
     }
 
-    operators.iter().for_each(|one| parts.add(one));
-    casts.iter().for_each(|cast| parts.add(cast));
-    domains.iter().for_each(|domain| parts.add(domain));
+    for operator in operators {
+        parts.insert(DigestBuilder::new("operator").field(operator));
+    }
+    for cast in casts {
+        parts.insert(DigestBuilder::new("cast").field(cast));
+    }
+    for domain in domains {
+        parts.insert(DigestBuilder::new("domain").field(domain));
+    }
+
+    parts.finish("writ postgres definitions v1")
 }
 
 /// Returns one digest of the definitions that `sql` may use under `search_path`.
 #[must_use]
 pub fn definitions_digest(sql: &str, search_path: &[String], catalog: &Catalog) -> [u8; 32] {
     let names = NameContext { search_path: search_path.to_vec(), ..NameContext::default() };
-    let mut parts = BasisDigestBuilder::default();
     let reached = find_dependencies(&[sql], &StatementFacts::default(), catalog, &names);
-    add_dependencies(catalog, &reached, &mut parts);
-    parts.digest().0
-}
-
-/// Adds a relation's definition, excluding the planner's row estimate.
-fn add_relation_definition(relation: &Relation, parts: &mut BasisDigestBuilder) {
-    let Relation {
-        oid,
-        schema,
-        name,
-        kind,
-        owner,
-        columns,
-        definition,
-        parents,
-        has_triggers,
-        row_security,
-        row_estimate: _,
-    } = relation;
-    parts.add(&(oid, schema, name, kind, owner));
-    parts.add(&(oid, columns, parents, has_triggers, row_security));
-    if definition.is_some() {
-        parts.add(&(oid, definition));
-    }
+    digest_objects(catalog, &reached)
 }
 
 fn empty_select_from_sql(relations: &[&Relation]) -> String {

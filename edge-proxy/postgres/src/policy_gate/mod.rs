@@ -25,7 +25,6 @@ mod staleness;
 pub mod state;
 mod state_source;
 pub(crate) mod statement_profile;
-mod stored_form;
 
 use std::sync::Arc;
 

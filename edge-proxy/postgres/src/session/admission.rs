@@ -9,6 +9,7 @@ use writ_enforcement::{
 };
 use writ_model::approval::impact::{DryRunResult, Impact};
 use writ_model::approval::template::{PROPOSAL_SQL_PREFIX, PROPOSAL_SQL_SUFFIX};
+use writ_model::digest::DigestBuilder;
 use writ_model::facts::SessionEffect;
 use writ_model::{BasisDigest, Decision, JointDigest, Verdict, sqlstate};
 
@@ -217,10 +218,13 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
         // Approvers see neither the types of parameters nor a usual time zone, but both can change the meaning.
         let types = bind.unwrap_or_default().types;
         let time_zone = session.changes.settings.startup_time_zone();
+        let mut context = DigestBuilder::new("writ postgres hold context v1");
+        context.field(&decision.joined_rule_ids()).field(types).field(time_zone);
+
         HoldPlan {
             purpose,
             approver_view: shown,
-            context: format!("{} {types:?} {time_zone}", decision.joined_rule_ids()),
+            context: context.finish(),
             expires_after: blocks_others.then_some(deployment::HOLD_TIMEOUT_WITH_LOCKS),
         }
     }

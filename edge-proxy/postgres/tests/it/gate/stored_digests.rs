@@ -1,7 +1,6 @@
 //! Pins the digest of definitions that an approved template stores.
 //!
-//! The digest covers the `Debug` output of the catalog's types. Renaming one of their fields would therefore end every
-//! approved template, and edges of different versions would disagree.
+//! A change of its encoding would end every approved template, and edges of different versions would disagree.
 
 use serde_json::{Value, json};
 use writ_edge_postgres::policy_gate::definitions_digest;
@@ -46,7 +45,7 @@ fn hex_digest(mut json: Value) -> String {
 
 #[test]
 fn digest_of_unchanged_definitions_is_the_same_in_every_version() {
-    let pinned = "7fcf1315e00fb6da6b6957c05d8f424906df1929d4ac0f9a11fdc998cb83fa72";
+    let pinned = "f00548d7a630af5fa9a3b1e1e5f516fc7bb30ac97f28f087c9b6b93ae037f41f";
     assert_eq!(hex_digest(catalog_json()), pinned);
     for part in ["functions", "operators", "casts", "domains", "hooks", "keys"] {
         let mut without = catalog_json();
