@@ -1,18 +1,21 @@
 //! Enforces decisions on statements, whatever the database engine. The crate is pure, and it has no SQL analyzer and
 //! no wire code.
 //!
-//! An engine turns bytes into a [`StatementDecision`], with the help of [`Authorization`]. [`try_admit_statement`] turns that into a
-//! [`Permit`], a refusal or a wait. The session's [`Enforcer`] then meters the statement and records its outcome.
+//! An engine's gate has [`SessionInputs`]. For each request, [`Enforcer::begin_request`] applies the rate limit and refreshes
+//! those inputs. The engine then turns bytes into a [`StatementDecision`], and [`try_admit_statement`] turns that into a
+//! [`Permit`], a refusal or a wait. The session's [`Enforcer`] meters the statement and records its outcome.
 //! `tests/toy_engine/` has a complete example.
 
 mod admission;
 mod approval;
 mod authorization;
+pub mod cache;
 mod decision;
 mod diagnostic;
 pub mod disclosure;
 mod disclosure_plan;
 mod end_reason;
+mod inputs;
 pub mod login;
 mod metering;
 pub mod profile;
@@ -26,7 +29,7 @@ pub mod usage;
 
 pub use admission::attempt::{
     abandon_pending_admission, admit_fetch_under_used_grant, record_unrunnable_statement,
-    try_admit_statement,
+    try_admit_statement, try_refuse_statement,
 };
 pub use admission::enforcer::Enforcer;
 pub use admission::engine::{
@@ -34,22 +37,24 @@ pub use admission::engine::{
 };
 pub use admission::hold::{HeldStatement, RecheckState};
 pub use admission::permit::{Permit, PreparePermit, UsedGrant};
+pub use admission::start::{ReadyRequest, RequestStart};
 pub use admission::{Admission, AdmissionOutcome};
 pub use approval::{
     ApprovalPurpose, ApprovalSubmission, ApprovalUpdate, ApprovedTemplate, ApproverView,
     RequestContent,
 };
 pub use authorization::connect_cache::ConnectCache;
-pub use authorization::{
-    Authorization, AuthorizationError, ConnectingClient, PolicyInputs, STALE_CONFIGURATION_RULE,
-};
+pub use authorization::{Authorization, AuthorizationError, ConnectingClient, PolicyInputs};
 pub use decision::{
     DecisionVersion, EngineDecision, StatementDecision, TouchedColumn, set_recorded_decision,
 };
 pub use diagnostic::{DiagnosticMessage, ReportedDecision};
 pub use end_reason::EndReason;
+pub use inputs::refresh::{EngineGate, RefreshInputs};
+pub use inputs::source::{EngineState, InputSource};
+pub use inputs::{SessionInputs, staleness};
 pub use metering::cutoff::CutoffReason;
-pub use metering::meter::{MeterStage, StatementMeter};
+pub use metering::meter::{MeterPlan, MeterStage, StatementMeter};
 pub use metering::review::WriteReview;
 pub use metering::row_limit::{ApprovedLimits, LimitedStatement, RowCheck, RowLimit};
 pub use metering::session_usage::SessionUsage;

@@ -32,10 +32,14 @@ impl DatabaseStateSource for Fixed {
     fn is_newest(&self, state: &Arc<DatabaseState>) -> bool {
         Arc::ptr_eq(&self.0, state)
     }
+    crate::source_stubs!();
+}
+
+impl writ_enforcement::InputSource for Fixed {
     fn last_contact_at(&self, _: Timestamp) -> Timestamp {
         self.1
     }
-    crate::source_stubs!(ledger);
+    crate::input_stubs!(ledger);
 }
 
 pub fn table(oid: u32, name: &str, columns: &[(&str, &str, char)]) -> Relation {

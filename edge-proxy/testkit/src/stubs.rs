@@ -3,6 +3,9 @@
 /// Implements the methods of `Gate` that the test gates do not simulate.
 macro_rules! gate_stubs {
     () => {
+        fn staleness(&self) -> writ_enforcement::staleness::Staleness {
+            writ_enforcement::staleness::Staleness::default()
+        }
         fn take_access_change(&mut self) -> bool {
             true
         }
@@ -115,15 +118,7 @@ fn is_newest(&self, state: &Arc<DatabaseState>) -> bool {
         self.state().is_some_and(|newest| Arc::ptr_eq(&newest, state))
     }
 };
-(@ledger) => {
-fn ledger(&self) -> Arc<writ_enforcement::usage::ledger::UsageLedger> {
-        Arc::default()
-    }
-};
 (@common) => {
-fn catalog_as_of(&self) -> writ_model::Timestamp {
-        writ_model::Timestamp(i64::MAX)
-    }
 fn catalog_freshness(&self, _own: bool) -> writ_edge_postgres::gate::CatalogFreshness {
         writ_edge_postgres::gate::CatalogFreshness::Known
     }
@@ -140,5 +135,24 @@ fn detector(&self) -> Option<Arc<dyn writ_edge_postgres::screen::ValueDetector>>
 ($($name:ident),*) => {
         $crate::source_stubs!(@common);
         $($crate::source_stubs!(@$name);)*
+    };
+}
+
+/// Implements the methods of `InputSource` that no test needs. With `ledger`, each session has a ledger of its own.
+#[macro_export]
+macro_rules! input_stubs {
+    () => {
+        fn catalog_as_of(&self) -> writ_model::Timestamp {
+            writ_model::Timestamp(i64::MAX)
+        }
+        fn has_unread_ddl(&self) -> bool {
+            false
+        }
+    };
+    (ledger) => {
+        $crate::input_stubs!();
+        fn ledger(&self) -> Arc<writ_enforcement::usage::ledger::UsageLedger> {
+            Arc::default()
+        }
     };
 }

@@ -11,24 +11,38 @@ use super::{PendingAdmission, messages};
 use crate::admission::AdmissionOutcome;
 use crate::admission::engine::{AdmissionEvent, AdmissionKind, Engine, EngineContext};
 use crate::admission::permit::{Permit, UsedGrant};
+use crate::admission::start::ReadyRequest;
 use crate::decision::{EngineDecision, StatementDecision};
 use crate::diagnostic::DiagnosticMessage;
+use crate::inputs::staleness::Staleness;
 use crate::metering::cutoff::check_budgets;
+use crate::metering::meter::MeterPlan;
 use crate::recording::{IntentParts, RunningStatement};
 use crate::script;
 use crate::usage::Budgets;
 
 pub(super) type Outcome<E> = AdmissionOutcome<<E as Engine>::Decision>;
 
-/// Tries to admit the client's current statement. Call it again after each event.
+/// Tries to admit the client's current statement, and starts its meter. Call it again after each event. `decision` must
+/// have been made after `request` was issued, or under the same [`crate::DecisionVersion`].
 #[inline]
-pub fn try_admit_statement<E: Engine>(engine: &mut E, decision: &Arc<E::Decision>) -> Outcome<E> {
+pub fn try_admit_statement<E: Engine>(
+    engine: &mut E,
+    decision: &Arc<E::Decision>,
+    request: ReadyRequest,
+    meter: MeterPlan<'_>,
+) -> Outcome<E> {
     let mut attempt = AdmissionAttempt { engine, decision };
-    match attempt.take_matching_admission() {
-        None => attempt.apply_verdict_and_budgets(),
-        Some(PendingAdmission::Held(held)) => attempt.advance_hold(held),
-        Some(PendingAdmission::Recorded { seq, run }) => attempt.permit_if_durable(seq, run),
+    let staleness = request.into_staleness();
+    if staleness.affects_decisions()
+        && let Some(run) = attempt.refuse_if_stale(staleness)
+    {
+        return AdmissionOutcome::Refuse(run);
     }
+
+    let outcome = attempt.advance();
+    attempt.end_request_unless_waiting(&outcome, meter);
+    outcome
 }
 
 /// Admits a further fetch from a statement whose grant was already used. It is recorded, but needs no new approval.
@@ -36,17 +50,33 @@ pub fn admit_fetch_under_used_grant<E: Engine>(
     engine: &mut E,
     decision: &Arc<E::Decision>,
     _: UsedGrant,
+    request: ReadyRequest,
+    meter: MeterPlan<'_>,
 ) -> Outcome<E> {
     let mut attempt = AdmissionAttempt { engine, decision };
-    if let Some(PendingAdmission::Recorded { seq, run }) = attempt.take_matching_admission() {
-        return attempt.permit_if_durable(seq, run);
+    if let Some(run) = attempt.refuse_if_stale(request.into_staleness()) {
+        return AdmissionOutcome::Refuse(run);
     }
-    let number = attempt.next_statement_number();
-    match &decision.policy.verdict {
-        Verdict::Deny(denial) => attempt.deny_or_propose_template(number, denial),
-        Verdict::Allow | Verdict::Hold(_) => {
-            attempt.record_intent_and_admit(number, decision, None, AdmissionKind::Covered)
+
+    let outcome = attempt.advance_fetch();
+    attempt.end_request_unless_waiting(&outcome, meter);
+    outcome
+}
+
+/// Records a statement whose decision is a denial. This never yields a permit, so it needs no [`ReadyRequest`]. Returns `None`
+/// while a template that the statement proposes is being submitted.
+#[cold]
+pub fn try_refuse_statement<E: Engine>(
+    engine: &mut E,
+    decision: &Arc<E::Decision>,
+) -> Option<RunningStatement<E::Decision>> {
+    let mut attempt = AdmissionAttempt { engine, decision };
+    match attempt.advance() {
+        AdmissionOutcome::Refuse(run) => {
+            attempt.end_request();
+            Some(run)
         }
+        AdmissionOutcome::Go(..) | AdmissionOutcome::Wait => None,
     }
 }
 
@@ -57,6 +87,8 @@ pub fn record_unrunnable_statement<E: Engine>(
     error: DiagnosticMessage,
 ) -> RunningStatement<E::Decision> {
     let mut attempt = AdmissionAttempt { engine, decision };
+    attempt.end_request();
+
     let number = attempt.next_statement_number();
     attempt.record_refusal(number, decision, None, error)
 }
@@ -117,6 +149,68 @@ pub(super) struct AdmissionAttempt<'a, E: Engine> {
 }
 
 impl<E: Engine> AdmissionAttempt<'_, E> {
+    #[inline]
+    fn advance(&mut self) -> Outcome<E> {
+        match self.take_matching_admission() {
+            None => self.apply_verdict_and_budgets(),
+            Some(PendingAdmission::Held(held)) => self.advance_hold(held),
+            Some(PendingAdmission::Recorded { seq, run }) => self.permit_if_durable(seq, run),
+        }
+    }
+
+    fn advance_fetch(&mut self) -> Outcome<E> {
+        if let Some(PendingAdmission::Recorded { seq, run }) = self.take_matching_admission() {
+            return self.permit_if_durable(seq, run);
+        }
+
+        let decision = self.decision;
+        let number = self.next_statement_number();
+        match &decision.policy.verdict {
+            Verdict::Deny(denial) => self.deny_or_propose_template(number, denial),
+            Verdict::Allow | Verdict::Hold(_) => {
+                self.record_intent_and_admit(number, decision, None, AdmissionKind::Covered)
+            }
+        }
+    }
+
+    /// Starts the meter of an admitted statement, and makes the next request count against the rate limit.
+    #[inline]
+    fn end_request_unless_waiting(&mut self, outcome: &Outcome<E>, meter: MeterPlan<'_>) {
+        match outcome {
+            AdmissionOutcome::Go(_, run) => {
+                let cx = self.engine.context();
+                cx.enforcer.start_meter(run, meter, cx.budgets, cx.now);
+            }
+            AdmissionOutcome::Refuse(_) => {}
+            AdmissionOutcome::Wait => return,
+        }
+        self.end_request();
+    }
+
+    #[inline]
+    fn end_request(&mut self) {
+        self.engine.context().enforcer.throttle.end_request();
+    }
+
+    /// Refuses a statement that may not run on stale inputs, unless the engine's decision already does (E5).
+    #[cold]
+    fn refuse_if_stale(&mut self, staleness: Staleness) -> Option<RunningStatement<E::Decision>> {
+        let decision = self.decision;
+        if decision.is_denied() {
+            return None;
+        }
+        let refusal = staleness.find_refusal(&decision.facts)?;
+
+        abandon_pending_admission(self.engine, refusal.reason);
+        self.end_request();
+
+        let number = self.next_statement_number();
+        let denied = decision.overridden_by(refusal.rule, Verdict::Deny(refusal.denial()));
+        let error =
+            DiagnosticMessage::error(sqlstate::UNAVAILABLE, refusal.reason, refusal.next_step);
+        Some(self.record_refusal(number, denied.as_ref().unwrap_or(decision), None, error))
+    }
+
     /// Takes the pending admission if it is for this statement, and abandons it otherwise.
     #[inline]
     fn take_matching_admission(&mut self) -> Option<PendingAdmission<E::Decision>> {

@@ -10,6 +10,7 @@ use writ_policy::session::BUDGET_EXHAUSTED_RULE;
 use crate::admission::Admission;
 use crate::decision::{EngineDecision, StatementDecision};
 use crate::disclosure::{DisclosureCollector, DisclosurePlan};
+use crate::metering::meter::MeterPlan;
 use crate::metering::session_usage::SessionUsage;
 use crate::recording::{Journal, OutcomeParts, RunningStatement, StatementRecorder};
 use crate::throttle::StatementThrottle;
@@ -76,21 +77,26 @@ impl<D: EngineDecision, S: Default> Enforcer<D, S> {
             || ((self.usage.is_dump || exports) && blocks_no_writes(&decision.facts))
     }
 
-    /// Starts metering a statement that is about to be forwarded. `portal` is the cursor that it executes, if any.
+    /// Starts the meter of a statement that is about to be forwarded, if it needs one. Admission calls this.
+    #[inline]
     pub fn start_meter(
         &mut self,
         run: &RunningStatement<D>,
-        portal: Option<&[u8]>,
+        plan: MeterPlan<'_>,
         budgets: &impl Budgets,
         now: Timestamp,
     ) {
-        self.usage.start_meter(
-            run,
-            self.admission.approved.row_limit_for(&run.decision),
-            portal,
-            budgets,
-            now,
-        );
+        let MeterPlan::Start { cursor, is_required } = plan else { return };
+        let decision: &StatementDecision = &run.decision;
+        let approved = self.admission.approved.row_limit_for(decision);
+
+        if is_required
+            || decision.is_measured
+            || approved.is_some()
+            || self.usage.needs_meter(&decision.facts, &decision.policy.limits, cursor)
+        {
+            self.usage.start_meter(run, approved, cursor, budgets, now);
+        }
     }
 
     /// Returns the collector for the reply to statement `number`, or `None` if `plan` finds nothing to watch.

@@ -48,7 +48,8 @@ pub trait Engine {
     /// Describes the request for a held statement. It may use an approved template only if `may_reuse`.
     fn plan_hold(&mut self, decision: &Self::Decision, may_reuse: bool) -> HoldPlan;
 
-    /// Returns the digest of everything that the decision depends on. A grant is void once it changes (C4).
+    /// Returns the digest of everything that the decision depends on, from [`crate::SessionInputs::basis`]. A grant is void
+    /// once it changes (C4).
     fn basis(&self, decision: &Self::Decision) -> BasisDigest;
 
     /// Advances the statement's dry run, and returns its result once it is over. Runs with the same `digest` may share a

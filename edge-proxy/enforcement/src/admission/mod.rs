@@ -1,8 +1,8 @@
 //! Admission turns a decision into a [`Permit`], after waiting for an approval and a durable audit record if those are
 //! required.
 //!
-//! The client's message stays in the engine's input buffer while admission waits. The engine decides it and calls
-//! [`crate::try_admit_statement`] again after each event.
+//! The client's message stays in the engine's input buffer while admission waits. After each event, the engine calls
+//! [`crate::Enforcer::begin_request`], decides the message, and calls [`crate::try_admit_statement`] again.
 
 pub(crate) mod attempt;
 pub(crate) mod enforcer;
@@ -11,6 +11,7 @@ pub(crate) mod hold;
 mod messages;
 pub(crate) mod permit;
 mod request;
+pub(crate) mod start;
 
 use writ_model::ApprovalId;
 

@@ -5,23 +5,18 @@ pub(crate) mod connect_cache;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use writ_model::config::{
-    ActorError, Database, EdgeConfig, StaleConfigAction, resolve_delegated_actor,
-};
+use writ_model::config::{ActorError, Database, EdgeConfig, resolve_delegated_actor};
 use writ_model::label::LabelText;
 use writ_model::{
-    Actor, AuthenticationFacts, Decision, DelegatedContext, Delegation, Denial, DurationMs, Limits,
-    PrincipalId, SessionChannel, StatementFacts, Timestamp, Usage,
+    Actor, AuthenticationFacts, DelegatedContext, Delegation, Denial, Limits, PrincipalId,
+    SessionChannel, Timestamp, Usage,
 };
-use writ_policy::session::{PolicyContext, SessionRules, builtin_denial, mapped_role};
+use writ_policy::session::{PolicyContext, SessionRules, mapped_role};
 use writ_policy::{Policies, PolicySubject, RequestContext};
 
 use crate::authorization::connect_cache::ConnectCache;
 use crate::usage::accounts::UsageAccounts;
 use crate::usage::ledger::UsageLedger;
-
-/// The rule in the refusal of a statement because the edge has lost its control plane (E5).
-pub const STALE_CONFIGURATION_RULE: &str = "stale-configuration";
 
 /// The identity and connection details of a client.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -101,33 +96,6 @@ impl<'a> PolicyInputs<'a> {
         let is_protected = self.config.environment.as_ref().is_none_or(|it| it.protected);
         PolicySubject { actor, database: self.database, is_protected, epoch: self.config.epoch }
     }
-
-    /// Returns the environment's fallback if the control plane has been silent for too long.
-    #[inline]
-    pub fn stale_config_action(
-        self,
-        silence: impl FnOnce() -> DurationMs,
-    ) -> Option<StaleConfigAction> {
-        let rules = self.config.environment.as_ref()?;
-        (rules.when_stale != StaleConfigAction::GoOn && silence() > rules.staleness_max)
-            .then_some(rules.when_stale)
-    }
-
-    /// Returns a refusal if the result of [`Self::stale_config_action`] does not allow the statement.
-    #[must_use]
-    pub fn stale_config_refusal(
-        self,
-        action: StaleConfigAction,
-        facts: &StatementFacts,
-    ) -> Option<Decision> {
-        let reason =
-            "this edge has not heard from its control plane for longer than the environment allows";
-        let next_step = "ask an operator to restore the control plane, then retry";
-        (action == StaleConfigAction::Refuse || facts.needs_strict_audit()).then(|| {
-            let denial = Denial { reason: reason.to_owned(), next_step: next_step.to_owned() };
-            builtin_denial(STALE_CONFIGURATION_RULE, denial, self.config.epoch)
-        })
-    }
 }
 
 /// The reason why an open session is no longer authorized.
@@ -136,6 +104,12 @@ pub enum AuthorizationError {
     /// The connection would now be denied, for this reason.
     #[error("{0}")]
     Denied(String),
+    /// The database is no longer in the configuration.
+    #[error("this edge no longer serves the database")]
+    DatabaseRemoved,
+    /// The session's database login no longer suits its principal, for this reason (E9).
+    #[error("{0}")]
+    LoginChanged(String),
     /// The session may write, but the principal no longer may.
     #[error("this principal's sessions are now read-only")]
     ReadOnly,
@@ -163,7 +137,7 @@ pub struct Authorization {
 
 impl Authorization {
     /// Checks that the client may connect.
-    pub fn connect(
+    pub(crate) fn connect(
         inputs: PolicyInputs<'_>,
         client: ConnectingClient,
         ledger: Arc<UsageLedger>,
@@ -181,7 +155,7 @@ impl Authorization {
     }
 
     /// Checks the connection again. Returns true if the principal or its chain has changed. An error ends the session.
-    pub fn reauthorize(
+    pub(crate) fn reauthorize(
         &mut self,
         inputs: PolicyInputs<'_>,
         now: Timestamp,
@@ -211,7 +185,10 @@ impl Authorization {
 
     /// Takes over the tags that the delegation has read in any session, and returns true if some are new. Fails if the
     /// delegation has ended.
-    pub fn refresh_delegation_tags(&mut self, now: Timestamp) -> Result<bool, AuthorizationError> {
+    pub(crate) fn refresh_delegation_tags(
+        &mut self,
+        now: Timestamp,
+    ) -> Result<bool, AuthorizationError> {
         let Some(known) = &mut self.client.delegated else { return Ok(false) };
         if now >= known.delegation.expires_at {
             return Err(match known.delegation.deployment {
@@ -228,8 +205,7 @@ impl Authorization {
     }
 
     /// Returns true if the principal and its chain are the same under `config`.
-    #[must_use]
-    pub fn has_same_actor(&self, config: &EdgeConfig, now: Timestamp) -> bool {
+    pub(crate) fn has_same_actor(&self, config: &EdgeConfig, now: Timestamp) -> bool {
         self.client.actor(config, now).is_ok_and(|actor| actor == self.actor)
     }
 
@@ -240,8 +216,7 @@ impl Authorization {
     }
 
     /// Returns everything that deciding a statement needs, other than its facts.
-    #[must_use]
-    pub fn policy_context<'a>(
+    pub(crate) fn policy_context<'a>(
         &'a self,
         inputs: PolicyInputs<'a>,
         context: &'a RequestContext,

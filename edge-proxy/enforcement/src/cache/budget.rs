@@ -4,42 +4,42 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// The limit for all caches together, in bytes.
-pub(super) const TOTAL_CACHE_BYTES_MAX: usize = 256 * 1024 * 1024;
+pub const TOTAL_CACHE_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// The bytes that each cache may use even if other caches have exhausted the shared limit.
-pub(super) const GUARANTEED_CACHE_BYTES: usize = 64 * 1024;
+pub const GUARANTEED_CACHE_BYTES: usize = 64 * 1024;
 
 /// The bytes that all caches currently use.
-pub(super) type SharedCacheUsage = Arc<AtomicUsize>;
+pub type SharedCacheUsage = Arc<AtomicUsize>;
 
 /// The memory budget of one cache. Clearing or dropping it releases its bytes.
 #[derive(Debug)]
-pub(super) struct CacheBudget {
+pub struct CacheBudget {
     bytes: usize,
     bytes_max: usize,
     shared_usage: SharedCacheUsage,
 }
 
 impl CacheBudget {
-    /// Creates a budget of `bytes_max` bytes whose usage also counts towards `of_all`.
-    pub(super) fn new(bytes_max: usize, shared_usage: SharedCacheUsage) -> Self {
+    /// Creates a budget of `bytes_max` bytes whose usage also counts towards `shared_usage`.
+    pub fn new(bytes_max: usize, shared_usage: SharedCacheUsage) -> Self {
         Self { bytes: 0, bytes_max, shared_usage }
     }
 
     /// Returns true if `more` bytes fit in the budget.
-    pub(super) fn has_room(&self, more: usize) -> bool {
+    pub fn has_room(&self, more: usize) -> bool {
         let bytes = self.bytes.saturating_add(more);
         let all = self.shared_usage.load(Ordering::Relaxed).saturating_add(more);
         bytes <= GUARANTEED_CACHE_BYTES || (bytes <= self.bytes_max && all <= TOTAL_CACHE_BYTES_MAX)
     }
 
     /// Charges `more` bytes to the budget.
-    pub(super) fn charge(&mut self, more: usize) {
+    pub fn charge(&mut self, more: usize) {
         self.bytes += more;
         self.shared_usage.fetch_add(more, Ordering::Relaxed);
     }
 
     /// Releases all charged bytes.
-    pub(super) fn clear(&mut self) {
+    pub fn clear(&mut self) {
         self.shared_usage.fetch_sub(self.bytes, Ordering::Relaxed);
         self.bytes = 0;
     }

@@ -12,6 +12,21 @@ use crate::metering::review::WriteReview;
 use crate::metering::row_limit::RowCheck;
 use crate::usage::{BudgetBalance, Budgets, RemainingBudgets};
 
+/// The way in which admission meters a statement that it admits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MeterPlan<'a> {
+    /// Start a meter if policy, an approval or a cursor limits the statement, or if its changes are measured.
+    Start {
+        /// The cursor that the statement executes.
+        cursor: Option<&'a [u8]>,
+        /// True if the engine needs a meter for a reason of its own.
+        is_required: bool,
+    },
+    /// Start no meter, because the request gets no rows from the server. If the statement runs in a later request, call
+    /// [`crate::Enforcer::start_meter`] then.
+    Skip,
+}
+
 /// The state of a metered statement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MeterStage {

@@ -53,6 +53,12 @@ impl<S: Default> SessionUsage<S> {
         self.meter.is_some() || self.is_cancelling
     }
 
+    /// Returns true if statement `number` has a meter.
+    #[inline]
+    pub fn is_metering(&self, number: u64) -> bool {
+        self.meter.as_ref().is_some_and(|meter| meter.number == number)
+    }
+
     /// Returns true if output must be charged as it is forwarded, because its budget is shared with
     /// other sessions.
     #[inline]
@@ -92,7 +98,7 @@ impl<S: Default> SessionUsage<S> {
     /// Stops metering statement `number`, and adds its counts to its cursors.
     #[inline]
     pub(crate) fn end_meter(&mut self, number: u64) {
-        if self.meter.as_ref().is_none_or(|meter| meter.number != number) {
+        if !self.is_metering(number) {
             return;
         }
         let Some(meter) = self.meter.take() else { return };
@@ -152,7 +158,7 @@ impl<S: Default> SessionUsage<S> {
 
     /// Sets whether any rule reads or limits usage over time.
     #[inline]
-    pub fn set_usage_counting(&mut self, counting: bool) {
+    pub(crate) fn set_usage_counting(&mut self, counting: bool) {
         if counting && !self.is_counting {
             self.bytes_charged = self.bytes_to_client;
         }

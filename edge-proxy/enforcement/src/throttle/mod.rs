@@ -27,7 +27,7 @@ enum ThrottleStage {
     Refused,
 }
 
-/// The kinds of request that count. A statement that is prepared and then executed counts once.
+/// The kinds of request. A statement that is prepared and then executed counts once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RequestKind {
     /// Runs a statement from its text.
@@ -36,6 +36,8 @@ pub enum RequestKind {
     Prepare,
     /// Runs a prepared statement.
     Execute,
+    /// A further step of a request that counts elsewhere, such as binding values or one part of a query string.
+    Continuation,
 }
 
 /// The effect of the rate limit on a request.
@@ -72,6 +74,7 @@ impl StatementThrottle {
     }
 
     /// Returns true if the session has a rate limit.
+    #[inline]
     #[must_use]
     pub fn is_limited(&self) -> bool {
         self.rate.is_some()
@@ -86,6 +89,9 @@ impl StatementThrottle {
 
     /// Applies the limit to the client's next request. Repeated calls count it once, until [`Self::end_request`].
     pub fn check(&mut self, kind: RequestKind, now: Timestamp) -> ThrottleOutcome {
+        if kind == RequestKind::Continuation {
+            return ThrottleOutcome::Proceed;
+        }
         if self.stage == ThrottleStage::New {
             self.stage = self.take_token(kind, now);
         }
@@ -116,7 +122,8 @@ impl StatementThrottle {
         )
     }
 
-    /// Resets the state after the front message is consumed.
+    /// Makes the next request count. Admission calls this, so an engine does only for a request that it answers without one.
+    #[inline]
     pub fn end_request(&mut self) {
         self.stage = ThrottleStage::New;
     }

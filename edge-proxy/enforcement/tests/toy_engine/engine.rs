@@ -13,6 +13,8 @@ use writ_model::{
     BasisDigest, JointDigest, RelationUse, StatementFacts, StatementKind, Timestamp, sqlstate,
 };
 
+use crate::gate::ToyGate;
+
 pub(crate) struct ToyDecision(StatementDecision);
 
 impl Deref for ToyDecision {
@@ -31,27 +33,36 @@ impl EngineDecision for ToyDecision {
     }
 }
 
-pub(crate) struct ToySession<'a, J> {
-    pub(crate) inputs: PolicyInputs<'a>,
-    pub(crate) authorization: Authorization,
+pub(crate) struct ToySession<J> {
+    pub(crate) gate: ToyGate,
     pub(crate) enforcer: Enforcer<ToyDecision, ()>,
     pub(crate) journal: J,
     pub(crate) events: Vec<AdmissionEvent>,
     pub(crate) now: Timestamp,
 }
 
-impl<J: Journal> ToySession<'_, J> {
+impl<J: Journal> ToySession<J> {
     /// Returns the number of rows or the error, or `None` while the statement waits.
     pub(crate) fn step(&mut self, text: &str) -> Option<Result<u64, String>> {
-        let inputs = self.inputs;
         let now = self.now;
-        let renewed = self.authorization.refresh_delegation_tags(now);
-        if let Err(reason) = renewed.and(self.authorization.reauthorize(inputs, now)) {
-            return Some(Err(reason.to_string()));
-        }
+        let request = match self.enforcer.begin_request(&mut self.gate, RequestKind::Query, now) {
+            RequestStart::Ready(request) => Ok(request),
+            RequestStart::Refuse(error) => Err(error),
+            RequestStart::Wait | RequestStart::Wake { .. } => return None,
+            RequestStart::End(reason) => return Some(Err(reason.to_string())),
+        };
+
         let (verb, rows) = text.split_once(' ').expect("two words");
         let decision = Arc::new(self.decide(verb, text));
-        let run = match try_admit_statement(self, &decision) {
+        let meter = MeterPlan::Start { cursor: None, is_required: false };
+        let outcome = match request {
+            Ok(request) => try_admit_statement(self, &decision, request, meter),
+            Err(error) => {
+                AdmissionOutcome::Refuse(record_unrunnable_statement(self, &decision, *error))
+            }
+        };
+
+        let run = match outcome {
             AdmissionOutcome::Wait => return None,
             AdmissionOutcome::Refuse(run) => run,
             AdmissionOutcome::Go(permit, mut run) => {
@@ -60,13 +71,9 @@ impl<J: Journal> ToySession<'_, J> {
                 run
             }
         };
-        self.enforcer.record_outcome_and_charge(
-            &run,
-            false,
-            self.authorization.accounts(),
-            &mut self.journal,
-            now,
-        );
+
+        let budgets = self.gate.0.authorization().accounts();
+        self.enforcer.record_outcome_and_charge(&run, false, budgets, &mut self.journal, now);
         Some(run.refusal.map_or(Ok(run.rows), |error| Err(error.message)))
     }
 
@@ -83,9 +90,10 @@ impl<J: Journal> ToySession<'_, J> {
         if verb == "wipe" {
             facts.extent = WriteExtent::default();
         }
-        let context = self.authorization.request_context(self.now);
-        let rules = self.authorization.policy_context(self.inputs, &context, None);
+        let context = self.gate.0.authorization().request_context(self.now);
+        let rules = self.gate.0.policy_context(&context, None);
         let policy = rules.decide(&facts, &[], "");
+        let is_measured = rules.measures_changes(&facts, &policy.limits);
         let mut profile = StatementProfile {
             text: TextValue::Clear(text.into()),
             kinds: facts.kinds.iter().copied().collect(),
@@ -111,17 +119,15 @@ impl<J: Journal> ToySession<'_, J> {
             touched_columns: [].into(),
             redact_binds: false,
             may_sync_at_commit: false,
-            is_measured: false,
+            is_measured,
             disclosure: None,
         })
     }
 
     fn execute(&mut self, _: Permit, run: &RunningStatement<ToyDecision>) -> Option<CutoffReason> {
-        let budgets = self.authorization.accounts();
+        let budgets = self.gate.0.authorization().accounts();
         let facts = &run.decision.facts;
-        self.enforcer.start_meter(run, None, budgets, self.now);
         let usage = &mut self.enforcer.usage;
-        usage.set_usage_counting(true);
         let meter = usage.meter.as_mut()?;
         if facts.changes_rows() {
             return meter.on_rows_changed(facts, run.rows, 0, budgets, self.now);
@@ -134,7 +140,7 @@ impl<J: Journal> ToySession<'_, J> {
     }
 }
 
-impl<J: Journal> Engine for ToySession<'_, J> {
+impl<J: Journal> Engine for ToySession<J> {
     type Decision = ToyDecision;
     type Values = std::convert::Infallible;
     type MeterState = ();
@@ -142,10 +148,10 @@ impl<J: Journal> Engine for ToySession<'_, J> {
     fn context(&mut self) -> EngineContext<'_, Self, impl Budgets> {
         EngineContext {
             enforcer: &mut self.enforcer,
-            budgets: self.authorization.accounts(),
+            budgets: self.gate.0.authorization().accounts(),
             journal: &mut self.journal,
             now: self.now,
-            version: DecisionVersion(self.inputs.config.epoch.0),
+            version: self.gate.0.version(),
             role: "",
             search_path: &[],
             protocol: ProtocolKind::Simple,
@@ -177,8 +183,9 @@ impl<J: Journal> Engine for ToySession<'_, J> {
             expires_after: None,
         }
     }
-    fn basis(&self, decision: &ToyDecision) -> BasisDigest {
-        BasisDigest([decision.policy.epoch.0.to_le_bytes()[0]; 32])
+    fn basis(&self, _: &ToyDecision) -> BasisDigest {
+        // The only table never changes.
+        self.gate.0.basis(&[0; 32])
     }
     fn dry_run(&mut self, _: &ToyDecision, _: JointDigest, _: bool) -> Option<DryRunResult> {
         Some(DryRunResult::not_measured("this engine has no transactions"))

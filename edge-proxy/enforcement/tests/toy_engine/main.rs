@@ -1,19 +1,22 @@
-//! Shows that an engine with no PostgreSQL code gets holds, budgets, delegation limits and records from this crate.
+//! Shows that an engine with no PostgreSQL code gets holds, budgets, delegation limits, staleness, revocation, the rate limit
+//! and records from this crate.
 
 #![allow(clippy::expect_used, clippy::indexing_slicing, clippy::panic)] // a test
 
 mod engine;
+mod gate;
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use engine::ToySession;
+use gate::{ToyGate, ToySource, ToyState};
 use writ_audit::{IntentRef, OutcomeRef, SessionProfile};
-use writ_enforcement::usage::ledger::UsageLedger;
+use writ_enforcement::throttle::rate_limit::TokenBucket;
 use writ_enforcement::{
-    AdmissionEvent, ApprovalUpdate, Authorization, ConnectCache, ConnectingClient, Enforcer,
-    Journal, JournalFull, PolicyInputs,
+    AdmissionEvent, ApprovalUpdate, ConnectCache, ConnectingClient, Enforcer, Journal, JournalFull,
+    SessionInputs,
 };
-use writ_model::config::{Database, EdgeConfig, PolicyFile};
+use writ_model::config::{EdgeConfig, Environment, PolicyFile, StaleConfigAction};
 use writ_model::delegation::DelegationAmounts;
 use writ_model::{
     DelegatedContext, Delegation, DurationMs, Epoch, PrincipalId, SessionChannel, Timestamp,
@@ -50,14 +53,8 @@ impl Journal for Records {
     }
 }
 
-/// An edge with the default policy pack.
-struct Edge {
-    config: EdgeConfig,
-    policies: Policies,
-    database: Database,
-    ledger: Arc<UsageLedger>,
-    connect_cache: ConnectCache,
-}
+/// An edge with the default policy pack. It last heard from its control plane at `NOW`.
+struct Edge(Arc<ToySource>);
 
 impl Edge {
     fn new(epoch: u64) -> Self {
@@ -68,17 +65,31 @@ impl Edge {
             name: "site.cedar".into(),
             text: POLICY.into(),
         }]);
-        Self {
+
+        let state = ToyState {
             config: EdgeConfig { epoch: Epoch(epoch), principals, ..EdgeConfig::default() },
-            policies: Policies::compile(&files).expect("valid"),
+            policies: Arc::new(Policies::compile(&files).expect("valid")),
             database: shop(),
-            ledger: Arc::default(),
             connect_cache: ConnectCache::default(),
-        }
+        };
+        let state = Mutex::new(Arc::new(state));
+        Self(Arc::new(ToySource { state, last_contact_at: NOW, ledger: Arc::default() }))
+    }
+
+    /// Publishes the next epoch.
+    fn change_config(&self, change: impl FnOnce(&mut EdgeConfig)) {
+        let mut state = self.0.state.lock().expect("no panic");
+        let mut config = state.config.clone();
+        config.epoch = Epoch(config.epoch.0 + 1);
+        change(&mut config);
+
+        let policies = Arc::clone(&state.policies);
+        let connect_cache = ConnectCache::default();
+        *state = Arc::new(ToyState { config, policies, database: shop(), connect_cache });
     }
 
     /// Connects as a developer, or as their agent with this budget.
-    fn connect(&self, budget: Option<DelegationAmounts>) -> ToySession<'_, Records> {
+    fn connect(&self, budget: Option<DelegationAmounts>) -> ToySession<Records> {
         let person: PrincipalId = "user:dana".parse().expect("an id");
         let delegated = budget.map(|budget| {
             let delegation = Delegation {
@@ -99,8 +110,8 @@ impl Edge {
             on_behalf_of: vec![],
             client_address: String::new(),
             application_name: String::new(),
-            database: self.database.name.clone(),
-            environment: self.database.environment.clone(),
+            database: shop().name,
+            environment: shop().environment,
             database_role: String::new(),
             delegation: None,
         };
@@ -112,17 +123,9 @@ impl Edge {
             channel: SessionChannel::default(),
             delegated,
         };
-        let inputs = PolicyInputs {
-            config: &self.config,
-            policies: &self.policies,
-            database: &self.database,
-            connect_cache: &self.connect_cache,
-        };
-        let authorization = Authorization::connect(inputs, client, Arc::clone(&self.ledger), NOW)
-            .expect("may connect");
+        let inputs = SessionInputs::<ToyState>::connect(Arc::clone(&self.0), client, NOW);
         ToySession {
-            inputs,
-            authorization,
+            gate: ToyGate(inputs.expect("may connect")),
             enforcer: Enforcer::new(profile, None),
             journal: Records::default(),
             events: vec![],
@@ -131,7 +134,7 @@ impl Edge {
     }
 }
 
-impl ToySession<'_, Records> {
+impl ToySession<Records> {
     /// Answers the last event as a shell would whose approvers agree to everything.
     fn answer(&mut self) {
         let id = "apr-1".parse().expect("an id");
@@ -188,17 +191,18 @@ fn held_statement_waits_for_votes_then_its_grant_then_a_durable_record() {
 
 #[test]
 fn grant_is_void_after_its_basis_or_its_statement_changes() {
-    let edge = Edge::new(1);
-    let changed = Edge::new(2);
-    for (config, text, is_used) in [
-        (&edge.config, "wipe 7", true),
-        (&changed.config, "wipe 7", false),
-        (&edge.config, "wipe 8", false),
-    ] {
+    for (changes_policy, text, is_used) in
+        [(false, "wipe 7", true), (true, "wipe 7", false), (false, "wipe 8", false)]
+    {
+        let edge = Edge::new(1);
         let mut session = edge.connect(None);
         session.step("wipe 7");
         session.answer();
-        session.inputs.config = config;
+        edge.change_config(|config| {
+            if changes_policy {
+                config.policies.push(PolicyFile { name: "new.cedar".into(), text: String::new() });
+            }
+        });
         assert_eq!(session.step(text), None);
         assert_eq!(
             session.events.iter().any(|it| matches!(it, AdmissionEvent::UseGrant { .. })),
@@ -254,7 +258,7 @@ fn stale_edge_refuses_writes_although_the_engine_allows_them() {
             name: shop().environment,
             staleness_max: DurationMs(60_000),
             when_stale: StaleConfigAction::ReadOnly,
-            protected: true,
+            protected: Some(true),
             console: Default::default(),
             logins: Default::default(),
         });

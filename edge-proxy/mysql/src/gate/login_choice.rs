@@ -21,7 +21,7 @@ impl MysqlGate {
     /// Returns the name of that account.
     #[must_use]
     pub fn account_name(&self) -> &str {
-        let database = &self.state.database;
+        let database = &self.state().database;
         database.limited_login(self.login).map_or(&database.username, |it| &it.username)
     }
 
@@ -38,10 +38,10 @@ impl MysqlGate {
 
     /// Returns the account with the fewest privileges that suffice for what the principal may do without an approval.
     pub(super) fn least_privileged_login(&self, now: Timestamp) -> LoginKind {
-        let database = &self.state.database;
-        if !self.has_masked_data() || self.authorization.client().channel.grants_main_login() {
+        let database = &self.state().database;
+        if !self.has_masked_data() || self.authorization().client().channel.grants_main_login() {
             LoginKind::Main
-        } else if database.restricted.is_some() && self.authorization.is_read_only() {
+        } else if database.restricted.is_some() && self.authorization().is_read_only() {
             LoginKind::Restricted
         } else if database.writer.is_some() && !self.may_run_ddl_without_approval(now) {
             LoginKind::Writer
@@ -50,22 +50,14 @@ impl MysqlGate {
         }
     }
 
-    /// Returns an error if the session's account now has more privileges than its principal needs.
-    pub(super) fn check_login(&self, now: Timestamp) -> Result<(), String> {
-        match self.login == LoginKind::Main && self.least_privileged_login(now) != LoginKind::Main {
-            true => Err("your access has changed, and this session's database account has too many privileges for it".to_owned()),
-            false => Ok(()),
-        }
-    }
-
     fn may_run_ddl_without_approval(&self, now: Timestamp) -> bool {
-        let mut context = self.authorization.request_context(now);
+        let mut context = self.authorization().request_context(now);
         // What an agent reads changes from statement to statement, and must not end its session.
         if let Some(delegated) = &mut context.delegated {
             Arc::make_mut(delegated).has_read.clear();
         }
         let names = NameScope::default();
-        let state = &self.state;
+        let state = self.state();
         let request = self.request(&context, &names);
         let probes = ddl_probes(
             &state.config.policies,

@@ -5,19 +5,19 @@ mod login_choice;
 mod script;
 pub mod state;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
 use writ_decision::missing_features::MISSING_FEATURE_HINT;
-use writ_decision::{
-    OLD_NAME_RETENTION, VisibleColumn, builtin_denial, tags_read_by_statement, visible_columns,
-};
+use writ_decision::{VisibleColumn, builtin_denial, tags_read_by_statement, visible_columns};
+use writ_enforcement::cache::{DECISION_OVERHEAD_BYTES, DecisionCache};
 use writ_enforcement::disclosure::DisclosureScope;
 use writ_enforcement::profile::encode_decision_inputs;
 use writ_enforcement::{
-    Authorization, ConnectingClient, DecisionVersion, EngineDecision, TouchedColumn, WriteReview,
+    Authorization, AuthorizationError, ConnectingClient, DecisionVersion, EngineDecision,
+    EngineGate, SessionInputs, TouchedColumn, WriteReview,
 };
-use writ_model::config::{LoginKind, StaleConfigAction, policy_digest};
+use writ_model::config::LoginKind;
 use writ_model::digest::{DigestBuilder, UnorderedDigest};
 use writ_model::facts::WriteExtent;
 use writ_model::facts::measurement::WriteMeasurement;
@@ -35,25 +35,12 @@ use writ_policy::session::PolicyContext;
 use self::decision::{FactDetails, MysqlDecision, screening_of};
 use self::state::{MysqlDatabaseState, MysqlStateSource};
 
-/// The most decisions that a session keeps, by their facts.
-const CACHED_DECISIONS_MAX: usize = 256;
-/// The maximum age of a cached decision if rules depend on time or recent usage, in microseconds.
-const DECISION_CACHE_TTL_US: i64 = 10_000_000;
-
-/// The inputs to decisions that change with time alone.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct TimedInputs {
-    /// The number of the cache period, if rules depend on time.
-    period: i64,
-    stale_config: Option<StaleConfigAction>,
-    is_catalog_stale: bool,
-}
+/// The size of a session's cache of decisions, in bytes.
+const CACHE_BYTES_MAX: usize = 512 * 1024;
 
 /// The authorization, the masks and the cached decisions of one session.
 pub struct MysqlGate {
-    pub(crate) source: Arc<dyn MysqlStateSource>,
-    state: Arc<MysqlDatabaseState>,
-    authorization: Authorization,
+    inputs: SessionInputs<MysqlDatabaseState>,
     masks: ColumnMasks,
     /// The indexed columns under these masks, if the principal's results are indexed.
     disclosures: OnceLock<Option<Box<DisclosureScope>>>,
@@ -61,29 +48,49 @@ pub struct MysqlGate {
     login: LoginKind,
     /// The limit on the wait for a lock, as of the login.
     pub(crate) lock_timeout: Option<DurationMs>,
-    timed: TimedInputs,
-    /// Increases whenever an input to decisions changes.
-    version: u64,
-    by_facts: HashMap<StatementFacts, (Arc<Decision>, FactDetails), ahash::RandomState>,
+    decisions: DecisionCache<(Arc<Decision>, FactDetails)>,
 }
 
 fn evaluate_masks(
-    state: &MysqlDatabaseState,
-    authorization: &Authorization,
+    inputs: &SessionInputs<MysqlDatabaseState>,
     now: Timestamp,
 ) -> Result<ColumnMasks, Denial> {
-    let subject = state.policy_inputs().subject(authorization.actor());
-    state.policies.masks(
-        &subject,
-        &authorization.request_context(now),
-        state.tables.sensitive.list(),
-    )
+    let state = inputs.state();
+    let context = inputs.authorization().request_context(now);
+    state.policies.masks(&inputs.subject(), &context, state.tables.sensitive.list())
 }
 
-fn database_removed_denial() -> Denial {
-    Denial {
-        reason: "this edge no longer serves the database".into(),
-        next_step: "run `writ databases list` to see the available databases".into(),
+impl EngineGate for MysqlGate {
+    type State = MysqlDatabaseState;
+    const REAUTHORIZES_ON_NEW_TAGS: bool = true;
+
+    fn inputs(&self) -> &SessionInputs<MysqlDatabaseState> {
+        &self.inputs
+    }
+
+    fn inputs_mut(&mut self) -> &mut SessionInputs<MysqlDatabaseState> {
+        &mut self.inputs
+    }
+
+    /// A state does not have the privileges of the accounts, so nothing in it ends a session by itself.
+    fn check_next_state(&self, _: &MysqlDatabaseState) -> Result<(), AuthorizationError> {
+        Ok(())
+    }
+
+    fn reset_decisions(&mut self, now: Timestamp) -> Result<(), AuthorizationError> {
+        self.masks = evaluate_masks(&self.inputs, now)
+            .map_err(|denial| AuthorizationError::Denied(denial.reason))?;
+        self.decisions.clear();
+        self.disclosures.take();
+        Ok(())
+    }
+
+    fn check_login(&self, now: Timestamp) -> Result<(), AuthorizationError> {
+        if self.login == LoginKind::Main && self.least_privileged_login(now) != LoginKind::Main {
+            let reason = "your access has changed, and this session's database account has too many privileges for it";
+            return Err(AuthorizationError::LoginChanged(reason.to_owned()));
+        }
+        Ok(())
     }
 }
 
@@ -94,35 +101,25 @@ impl MysqlGate {
         client: ConnectingClient,
         now: Timestamp,
     ) -> Result<(Self, SessionTerms), Denial> {
-        let state = source.latest_state().ok_or_else(database_removed_denial)?;
-        let authorization =
-            Authorization::connect(state.policy_inputs(), client, source.usage_ledger(), now)?;
+        let inputs = SessionInputs::<MysqlDatabaseState>::connect(source, client, now)?;
 
-        let terms = state.policies.session_terms(
-            &state.policy_inputs().subject(authorization.actor()),
-            &authorization.request_context(now),
-        );
+        let terms = inputs.session_terms();
         if !terms.notices.is_empty() {
             let reason =
                 "a rule requires a notice at login, and the MySQL protocol cannot show one";
             return Err(Denial { reason: reason.into(), next_step: MISSING_FEATURE_HINT.into() });
         }
 
-        let masks = evaluate_masks(&state, &authorization, now)?;
+        let masks = evaluate_masks(&inputs, now)?;
         let mut gate = Self {
-            source,
-            state,
-            authorization,
+            inputs,
             masks,
             disclosures: OnceLock::new(),
             login: LoginKind::Main,
             lock_timeout: terms.lock_timeout,
-            timed: TimedInputs::default(),
-            version: 0,
-            by_facts: HashMap::default(),
+            decisions: DecisionCache::new(CACHE_BYTES_MAX, Arc::default()),
         };
 
-        gate.timed = gate.timed_inputs(&gate.state, now);
         gate.login = gate.least_privileged_login(now);
         Ok((gate, terms))
     }
@@ -130,74 +127,30 @@ impl MysqlGate {
     /// Returns the proof that the client may connect.
     #[must_use]
     pub fn authorization(&self) -> &Authorization {
-        &self.authorization
+        self.inputs.authorization()
     }
 
     /// Returns the state under which statements are decided.
     #[must_use]
     pub fn state(&self) -> &Arc<MysqlDatabaseState> {
-        &self.state
+        self.inputs.state()
+    }
+
+    pub(crate) fn source(&self) -> &dyn MysqlStateSource {
+        self.inputs.source()
     }
 
     pub(crate) fn version(&self) -> DecisionVersion {
-        DecisionVersion(self.version)
+        self.inputs.version()
     }
 
     /// Reports a change of the session's names. Decisions by facts stay valid.
     pub(crate) fn note_names_changed(&mut self) {
-        self.version += 1;
+        self.inputs.note_change();
     }
 
     pub(crate) fn has_masked_data(&self) -> bool {
         writ_mysql::masks_user_data(&self.masks)
-    }
-
-    pub(crate) fn counts_usage(&self) -> bool {
-        self.state.policies.needs_usage_counters()
-            || self.authorization.client().delegating_person().is_some()
-    }
-
-    fn timed_inputs(&self, state: &MysqlDatabaseState, now: Timestamp) -> TimedInputs {
-        let is_timed = state.policies.depends_on_time() || state.policies.needs_usage_counters();
-        TimedInputs {
-            period: if is_timed { now.0.div_euclid(DECISION_CACHE_TTL_US) } else { 0 },
-            stale_config: state
-                .policy_inputs()
-                .stale_config_action(|| now.since(self.source.control_plane_heard_at(now))),
-            is_catalog_stale: now.since(self.source.catalog_confirmed_at()) > OLD_NAME_RETENTION,
-        }
-    }
-
-    /// Switches to the latest inputs. An error ends the session.
-    pub(crate) fn refresh(&mut self, now: Timestamp) -> Result<(), String> {
-        let has_new_tags =
-            self.authorization.refresh_delegation_tags(now).map_err(|error| error.to_string())?;
-        let state = self.source.latest_state().ok_or_else(|| database_removed_denial().reason)?;
-        let timed = self.timed_inputs(&state, now);
-        if !has_new_tags
-            && Arc::ptr_eq(&state, &self.state)
-            && timed == self.timed
-            && !self.authorization.actor().has_expired_membership(now)
-        {
-            return Ok(());
-        }
-
-        // E5: never go back to an older epoch.
-        if state.config.epoch >= self.state.config.epoch {
-            self.state = state;
-        }
-        self.authorization
-            .reauthorize(self.state.policy_inputs(), now)
-            .map_err(|error| error.to_string())?;
-        self.masks =
-            evaluate_masks(&self.state, &self.authorization, now).map_err(|it| it.reason)?;
-
-        self.timed = timed;
-        self.version += 1;
-        self.by_facts.clear();
-        self.disclosures.take();
-
-        self.check_login(now)
     }
 
     fn request<'a>(
@@ -205,8 +158,8 @@ impl MysqlGate {
         context: &'a RequestContext,
         names: &'a NameScope,
     ) -> MysqlRequest<'a> {
-        let policy = self.authorization.policy_context(self.state.policy_inputs(), context, None);
-        MysqlRequest { policy, database: &self.state.tables, names, masks: &self.masks }
+        let policy = self.inputs.policy_context(context, None);
+        MysqlRequest { policy, database: &self.state().tables, names, masks: &self.masks }
     }
 
     /// Decides a statement. `undone` is what it changed in a run that was rolled back.
@@ -218,7 +171,7 @@ impl MysqlGate {
         now: Timestamp,
     ) -> Arc<MysqlDecision> {
         let rows_undone = undone.map(|it| it.rows);
-        let context = RequestContext { rows_undone, ..self.authorization.request_context(now) };
+        let context = RequestContext { rows_undone, ..self.authorization().request_context(now) };
         let request = self.request(&context, names);
 
         let is_cacheable = rows_undone.is_none();
@@ -227,7 +180,8 @@ impl MysqlGate {
         let mut outcome = request.decide(text, |facts| {
             let corrected = undone.and_then(|it| it.correct_facts(facts));
             let facts = corrected.as_ref().unwrap_or(facts);
-            let known = if is_cacheable { self.by_facts.get(facts).cloned() } else { None };
+            let known =
+                if is_cacheable { self.decisions.get_by_facts(facts).cloned() } else { None };
             let entry =
                 known.unwrap_or_else(|| added.insert(self.evaluate(&request, facts)).clone());
             details = entry.1;
@@ -237,17 +191,17 @@ impl MysqlGate {
             outcome.sqlstate = sqlstate::UNAVAILABLE;
         }
 
-        let actor = self.authorization.actor();
-        let sensitive = self.state.tables.sensitive.list();
-        let scope = || DisclosureScope::new(&self.state.config, actor, sensitive, &self.masks);
+        let actor = self.authorization().actor();
+        let sensitive = self.state().tables.sensitive.list();
+        let scope = || DisclosureScope::new(&self.state().config, actor, sensitive, &self.masks);
         let indexed = self.disclosures.get_or_init(|| scope().map(Box::new)).as_deref();
         let decision = Arc::new(MysqlDecision::new(text, outcome, details, &request, indexed));
 
         if is_cacheable && let Some(entry) = added {
-            if self.by_facts.len() == CACHED_DECISIONS_MAX {
-                self.by_facts.clear();
-            }
-            self.by_facts.insert(StatementFacts::clone(&decision.facts), entry);
+            // The facts are in memory once as the key, and once in their recorded form.
+            let recorded = entry.1.inputs.as_ref().map_or(0, |it| it.len_bytes());
+            let bytes = 2 * recorded + DECISION_OVERHEAD_BYTES;
+            self.decisions.insert_by_facts(Arc::clone(&decision.facts), entry, bytes);
         }
 
         decision
@@ -263,7 +217,8 @@ impl MysqlGate {
     ) -> WriteReview {
         WriteReview::new(decision, measurement, |facts| {
             let rows_undone = undone.map(|it| it.rows);
-            let context = RequestContext { rows_undone, ..self.authorization.request_context(now) };
+            let context =
+                RequestContext { rows_undone, ..self.authorization().request_context(now) };
             self.request(&context, &NameScope::default()).evaluate_policy(facts)
         })
     }
@@ -277,14 +232,14 @@ impl MysqlGate {
             return (Arc::new(refusal), FactDetails::default());
         }
 
-        let detect = self.source.value_detector();
-        let sensitive = &self.state.tables.sensitive;
+        let detect = self.source().value_detector();
+        let sensitive = &self.state().tables.sensitive;
         let replaces = facts.rows.upserts || facts.kinds.contains(&StatementKind::Update);
         let details = FactDetails {
             inputs: Some(encode_decision_inputs(
                 facts,
                 &|it| sensitive.tags(it),
-                &self.state.policies,
+                &self.state().policies,
                 request.policy.context,
                 str::to_owned,
             )),
@@ -297,17 +252,7 @@ impl MysqlGate {
     }
 
     fn stale_refusal(&self, facts: &StatementFacts) -> Option<Decision> {
-        let of_config = self
-            .timed
-            .stale_config
-            .and_then(|it| self.state.policy_inputs().stale_config_refusal(it, facts));
-        of_config.or_else(|| {
-            (self.timed.is_catalog_stale && !facts.kinds.contains(&StatementKind::Transaction)).then(|| {
-                let reason = "the database's catalog could not be read for 30 seconds".into();
-                let next_step = "retry in a moment; if the problem persists, ask the database's owner to check the edge's log".into();
-                builtin_denial("stale-catalog", Denial { reason, next_step }, self.state.config.epoch)
-            })
-        })
+        self.inputs.staleness().refusal(facts, self.state().config.epoch)
     }
 
     /// Returns the refusal of a command that is not a statement. `description` stands for its SQL in the record.
@@ -326,8 +271,8 @@ impl MysqlGate {
         let mut analysis = StatementAnalysis::default();
         analysis.facts = facts;
 
-        let decision = Arc::new(builtin_denial("protocol", denial, self.state.config.epoch));
-        let context = self.authorization.request_context(now);
+        let decision = Arc::new(builtin_denial("protocol", denial, self.state().config.epoch));
+        let context = self.authorization().request_context(now);
         let names = NameScope::default();
         let outcome = MysqlOutcome { analysis, decision, sqlstate, data_check: None };
         Arc::new(MysqlDecision::new(
@@ -341,11 +286,11 @@ impl MysqlGate {
 
     /// Tells the delegation, if there is one, which tags a statement reads.
     pub(crate) fn note_tags_read(&self, facts: &StatementFacts, now: Timestamp) {
-        if self.authorization.client().delegated.is_some()
-            && self.authorization.deployment().is_none()
+        if self.authorization().client().delegated.is_some()
+            && self.authorization().deployment().is_none()
         {
-            self.authorization.accounts().note_tags_read(
-                &tags_read_by_statement(facts, &self.state.tables.sensitive, &self.masks),
+            self.authorization().accounts().note_tags_read(
+                &tags_read_by_statement(facts, &self.state().tables.sensitive, &self.masks),
                 now,
             );
         }
@@ -373,8 +318,8 @@ impl MysqlGate {
         reads: &BTreeSet<RelationUse>,
         now: Timestamp,
     ) -> bool {
-        let context = self.authorization.request_context(now);
-        let policy = self.authorization.policy_context(self.state.policy_inputs(), &context, None);
+        let context = self.authorization().request_context(now);
+        let policy = self.inputs.policy_context(&context, None);
         self.allows_select(&policy, reads.clone())
     }
 
@@ -386,14 +331,14 @@ impl MysqlGate {
             extent: WriteExtent::Bounded,
             ..StatementFacts::default()
         };
-        let used = self.state.tables.sensitive.used_by_statement(&query);
+        let used = self.state().tables.sensitive.used_by_statement(&query);
         policy.evaluate(&query, &used).verdict == Verdict::Allow
     }
 
     /// Returns true if a rule forbids reading a column of a written table. The error for a duplicate key can quote it.
     fn may_quote_forbidden_key(&self, policy: &PolicyContext<'_>, facts: &StatementFacts) -> bool {
         let with_all_columns = |written: &RelationUse| {
-            let table = self.state.tables.catalog.shared.relation_by_oid(written.oid)?;
+            let table = self.state().tables.catalog.shared.relation_by_oid(written.oid)?;
             let columns = table.columns.iter().map(|it| it.name.clone()).collect();
             // Such a read needs no rule that permits it.
             Some(RelationUse { columns, through_view: true, ..written.clone() })
@@ -411,17 +356,17 @@ impl MysqlGate {
         table: &'a Relation,
         now: Timestamp,
     ) -> Option<Vec<VisibleColumn<'a>>> {
-        let context = self.authorization.request_context(now);
-        let policy = self.authorization.policy_context(self.state.policy_inputs(), &context, None);
+        let context = self.authorization().request_context(now);
+        let policy = self.inputs.policy_context(&context, None);
         let masks = self.masks.masks_of_relation(&table.schema, &table.name);
-        visible_columns(&policy, &self.state.tables.sensitive, table, |name| {
+        visible_columns(&policy, &self.state().tables.sensitive, table, |name| {
             Some(masks?.get(name)?.tag.clone())
         })
     }
 
     /// Returns true if the client is inside the edge: its MCP server, or a query from the console.
     pub(crate) fn has_local_client(&self) -> bool {
-        self.authorization.client().channel != SessionChannel::Native
+        self.authorization().client().channel != SessionChannel::Native
     }
 
     pub(crate) fn is_masked(&self, column: &ColumnRef) -> bool {
@@ -434,22 +379,10 @@ impl MysqlGate {
     pub(crate) fn basis(&self, decision: &MysqlDecision) -> BasisDigest {
         let mut parts = UnorderedDigest::default();
         parts.insert(DigestBuilder::new("text").field(decision.forwarded_text()));
-        parts.insert(
-            DigestBuilder::new("policies").field(&policy_digest(&self.state.config.policies)),
-        );
-
-        let actor = self.authorization.actor();
-        for (position, principal) in
-            (0_u32..).zip(std::iter::once(&actor.principal).chain(&actor.chain))
-        {
-            let mut part = DigestBuilder::new("principal");
-            part.field(&position).field(&principal.id).field(&principal.groups);
-            parts.insert(&part);
-        }
 
         // The facts list tables by ids that are local to one edge.
         let used = decision.facts.reads.iter().chain(&decision.facts.writes);
-        for table in used.filter_map(|it| self.state.tables.catalog.table(&it.schema, &it.name)) {
+        for table in used.filter_map(|it| self.state().tables.catalog.table(&it.schema, &it.name)) {
             parts.insert(DigestBuilder::new("table").field(table));
         }
         for TouchedColumn { schema, relation, column, tag, written: _ } in
@@ -460,6 +393,6 @@ impl MysqlGate {
             parts.insert(&part);
         }
 
-        BasisDigest(parts.finish("writ mysql basis v1"))
+        self.inputs.basis(&parts.finish("writ mysql statement v1"))
     }
 }

@@ -1,5 +1,6 @@
 //! Checks the statements of a script before it is approved.
 
+use writ_enforcement::RefreshInputs;
 use writ_enforcement::script::{ScriptPlanner, StatementPreview};
 use writ_model::approval::impact::Impact;
 use writ_model::{Decision, OpaqueReason, StatementFacts, StatementKind, Timestamp};
@@ -11,7 +12,7 @@ use super::decision::MysqlDecision;
 
 impl MysqlGate {
     fn names_of_new_session(&self) -> NameScope {
-        NameScope { database: Some(self.state.database.dbname.clone()), ..NameScope::default() }
+        NameScope { database: Some(self.state().database.dbname.clone()), ..NameScope::default() }
     }
 }
 
@@ -28,7 +29,7 @@ impl ScriptPlanner for MysqlGate {
     type Decision = MysqlDecision;
 
     fn refresh_definitions(&mut self, now: Timestamp) -> Result<(), String> {
-        self.refresh(now)
+        self.refresh_inputs(now).map_err(|error| error.to_string())
     }
 
     fn split_script(&self, sql: &str) -> Result<Vec<String>, String> {
@@ -37,7 +38,7 @@ impl ScriptPlanner for MysqlGate {
             return Err("it has an executable comment".to_owned());
         }
 
-        let version = self.state.tables.catalog.version;
+        let version = self.state().tables.catalog.version;
         let statements = split_statements(sql, version).map_err(|it| it.detail().to_owned())?;
         Ok(statements.into_iter().map(str::to_owned).collect())
     }
@@ -61,7 +62,7 @@ impl ScriptPlanner for MysqlGate {
             return Decision::clone(&decision.policy);
         }
 
-        let context = self.authorization.request_context(now);
+        let context = self.authorization().request_context(now);
         self.request(&context, &self.names_of_new_session()).evaluate_policy(&facts)
     }
 

@@ -4,9 +4,7 @@ use std::sync::Arc;
 
 use writ_decision::sensitivity::KnownColumns;
 use writ_enforcement::screening::ValueDetector;
-use writ_enforcement::usage::ledger::UsageLedger;
-use writ_enforcement::{ConnectCache, PolicyInputs};
-use writ_model::Timestamp;
+use writ_enforcement::{ConnectCache, EngineState, InputSource, PolicyInputs};
 use writ_model::config::{Database, EdgeConfig};
 use writ_mysql::catalog::MysqlCatalog;
 use writ_mysql::decision::ClassifiedMysqlCatalog;
@@ -58,8 +56,24 @@ impl MysqlDatabaseState {
             connect_cache: ConnectCache::default(),
         }
     }
+}
 
-    pub(super) fn policy_inputs(&self) -> PolicyInputs<'_> {
+impl EngineState for MysqlDatabaseState {
+    type Source = dyn MysqlStateSource;
+
+    fn latest(source: &Self::Source) -> Option<Arc<Self>> {
+        source.latest_state()
+    }
+
+    fn is_latest(state: &Arc<Self>, source: &Self::Source) -> bool {
+        source.latest_state().is_some_and(|latest| Arc::ptr_eq(&latest, state))
+    }
+
+    fn keeps_decisions_of(&self, _: &Self) -> bool {
+        false
+    }
+
+    fn policy_inputs(&self) -> PolicyInputs<'_> {
         let Self { config, policies, database, connect_cache, .. } = self;
         PolicyInputs { config, policies, database, connect_cache }
     }
@@ -77,17 +91,11 @@ pub enum DdlProgress {
 }
 
 /// A source of the latest state of one database. No method has a default (C9).
-pub trait MysqlStateSource: Send + Sync {
+pub trait MysqlStateSource: InputSource {
     /// Returns the latest state, or `None` if the database was removed.
     fn latest_state(&self) -> Option<Arc<MysqlDatabaseState>>;
-    /// Returns the time of the last contact with the control plane, on the same clock as `now`.
-    fn control_plane_heard_at(&self, now: Timestamp) -> Timestamp;
-    /// Returns the time at which the catalog was last confirmed to be current.
-    fn catalog_confirmed_at(&self) -> Timestamp;
     /// Returns the relation of the catalog to this edge's DDL.
     fn ddl_progress(&self) -> DdlProgress;
-    /// Returns the usage ledger.
-    fn usage_ledger(&self) -> Arc<UsageLedger>;
     /// Returns the detector for sensitive values in results.
     fn value_detector(&self) -> &dyn ValueDetector;
 }

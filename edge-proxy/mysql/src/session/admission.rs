@@ -11,9 +11,9 @@ use writ_enforcement::script::ScriptPlanner;
 use writ_enforcement::{
     AdmissionEvent, AdmissionKind, AdmissionOutcome, ApprovalPurpose, ApprovalSubmission,
     ApprovalUpdate, ApproverView, Budgets, DiagnosticMessage, EndReason, Engine, EngineContext,
-    EngineDecision, HeldStatement, HoldCheck, HoldPlan, PreparePermit, RequestKind,
-    SubmissionResult, ThrottleOutcome, abandon_pending_admission, record_unrunnable_statement,
-    try_admit_statement,
+    EngineDecision, HeldStatement, HoldCheck, HoldPlan, MeterPlan, PreparePermit, ReadyRequest,
+    RequestKind, RequestStart, SubmissionResult, abandon_pending_admission,
+    record_unrunnable_statement, try_admit_statement,
 };
 use writ_model::approval::impact::{DryRunResult, Impact};
 use writ_model::digest::DigestBuilder;
@@ -22,7 +22,7 @@ use writ_model::{
 };
 use writ_mysql::{EdgeCall, quote_name};
 
-use super::exchange::Exchange;
+use super::exchange::{Exchange, revoked_failure};
 use super::{MysqlSession, RequestForm, Run, SessionPhase, StatementRequest};
 use crate::estimate::{RowEstimate, RowEstimateQuery};
 use crate::gate::decision::MysqlDecision;
@@ -57,42 +57,47 @@ impl MysqlSession {
         mut request: Box<StatementRequest>,
         cx: &mut MysqlStep<'_>,
     ) -> bool {
-        let Some(refusal) = self.check_rate_limit(&request, cx) else {
-            return self.keep_admitting(request);
+        let kind = request_kind(&request.form);
+        let ready = match self.enforcer.begin_request(&mut self.gate, kind, cx.now) {
+            RequestStart::Ready(ready) => Ok(ready),
+            RequestStart::Refuse(error) => Err(*error),
+            RequestStart::Wait => return self.keep_admitting(request),
+            RequestStart::Wake { at, refused } => {
+                cx.out.effects.push(MysqlEffect::Throttle { at, refused });
+                return self.keep_admitting(request);
+            }
+            RequestStart::End(error) => {
+                let (error, reason) = revoked_failure(&error);
+                self.end(&error, reason, cx);
+                return false;
+            }
         };
-
-        if let Err(reason) = self.gate.refresh(cx.now) {
-            self.end(
-                &DiagnosticMessage::fatal(sqlstate::AUTHENTICATION, reason, "connect again"),
-                EndReason::Revoked,
-                cx,
-            );
-            return false;
-        }
         if let Some(error) = self.lost_access_error() {
             self.end(&error, EndReason::Revoked, cx);
             return false;
         }
 
-        self.enforcer.usage.set_usage_counting(self.gate.counts_usage());
         let decision = self.decide(&mut request, cx.now);
         let has_unknown_table =
             decision.facts.opaque.iter().any(|it| matches!(it, OpaqueReason::UnknownRelation(_)));
-        if (has_unknown_table || self.gate.source.ddl_progress() == DdlProgress::Unread)
+        if (has_unknown_table || self.gate.source().ddl_progress() == DdlProgress::Unread)
             && !std::mem::replace(&mut request.has_reloaded, true)
         {
             self.reload_catalog(cx);
             return self.keep_admitting(request);
         }
 
-        if let Some(error) = refusal.or_else(|| self.find_obstacle(&request, &decision)) {
-            abandon_pending_admission(
-                &mut self.engine(&request, cx),
-                "the statement can no longer run",
-            );
-            let run = record_unrunnable_statement(&mut self.engine(&request, cx), &decision, error);
-            return self.refuse(run, Some(&request), cx);
-        }
+        let checked =
+            ready.and_then(|it| self.find_obstacle(&request, &decision).map_or(Ok(it), Err));
+        let ready = match checked {
+            Ok(ready) => ready,
+            Err(error) => {
+                let mut engine = self.engine(&request, cx);
+                abandon_pending_admission(&mut engine, "the statement can no longer run");
+                let run = record_unrunnable_statement(&mut engine, &decision, error);
+                return self.refuse(run, Some(&request), cx);
+            }
+        };
 
         if let (RequestForm::Prepare, Some(permit)) = (&request.form, PreparePermit::new(&decision))
         {
@@ -110,7 +115,7 @@ impl MysqlSession {
             return true;
         }
 
-        self.try_start(request, &decision, cx)
+        self.try_start(request, &decision, ready, cx)
     }
 
     /// Starts a statement once it has its approval and its record. Returns false while it waits for them.
@@ -118,24 +123,27 @@ impl MysqlSession {
         &mut self,
         request: Box<StatementRequest>,
         decision: &Arc<MysqlDecision>,
+        ready: ReadyRequest,
         cx: &mut MysqlStep<'_>,
     ) -> bool {
-        match try_admit_statement(&mut self.engine(&request, cx), decision) {
+        let effects = &decision.session;
+        let own_answer =
+            effects.kill.map(MysqlEffect::Kill).or(effects.call.map(MysqlEffect::Call));
+        let meter = match own_answer {
+            Some(_) => MeterPlan::Skip,
+            None => MeterPlan::Start { cursor: None, is_required: false },
+        };
+
+        match try_admit_statement(&mut self.engine(&request, cx), decision, ready, meter) {
             AdmissionOutcome::Wait => self.keep_admitting(request),
             AdmissionOutcome::Refuse(run) => self.refuse(run, Some(&request), cx),
             AdmissionOutcome::Go(permit, run) => {
-                self.enforcer.throttle.end_request();
-                match decision
-                    .session
-                    .kill
-                    .map(MysqlEffect::Kill)
-                    .or(decision.session.call.map(MysqlEffect::Call))
-                {
+                match own_answer {
                     Some(effect) => {
                         cx.out.effects.push(effect);
                         self.phase = SessionPhase::Answering(Box::new(run));
                     }
-                    None => self.start_statement(request, permit, run, cx),
+                    None => self.start_statement(request, permit, run),
                 }
                 true
             }
@@ -150,31 +158,6 @@ impl MysqlSession {
     pub(super) fn reload_catalog(&mut self, cx: &mut MysqlStep<'_>) {
         self.waits_for_shell = true;
         cx.out.effects.push(MysqlEffect::ReloadCatalog);
-    }
-
-    /// Returns `None` while the statement is delayed, and otherwise its refusal, if any.
-    fn check_rate_limit(
-        &mut self,
-        request: &StatementRequest,
-        cx: &mut MysqlStep<'_>,
-    ) -> Option<Option<DiagnosticMessage>> {
-        let kind = match request.form {
-            RequestForm::Query => RequestKind::Query,
-            RequestForm::Prepare => RequestKind::Prepare,
-            RequestForm::Execute(..) => RequestKind::Execute,
-        };
-
-        match self.enforcer.throttle.check(kind, cx.now) {
-            ThrottleOutcome::Proceed => Some(None),
-            ThrottleOutcome::Refuse(code, denial) => {
-                Some(Some(DiagnosticMessage::error(code, denial.reason, denial.next_step)))
-            }
-            ThrottleOutcome::Wait => None,
-            ThrottleOutcome::Wake { at, refused } => {
-                cx.out.effects.push(MysqlEffect::Throttle { at, refused });
-                None
-            }
-        }
     }
 
     /// Returns the reason why a statement cannot run in this session now, although policy does not refuse it.
@@ -268,7 +251,6 @@ impl MysqlSession {
         request: Option<&StatementRequest>,
         cx: &mut MysqlStep<'_>,
     ) -> bool {
-        self.enforcer.throttle.end_request();
         if let Some(error) = run.refusal.as_deref_mut() {
             super::retry::explain_retry(
                 self.latest_request.as_deref(),
@@ -493,6 +475,14 @@ impl<'s> Engine for CurrentStatement<'s, '_> {
 
     fn on_admitted(&mut self, decision: &MysqlDecision, _: AdmissionKind) {
         self.session.gate.note_tags_read(&decision.facts, self.cx.now);
+    }
+}
+
+fn request_kind(form: &RequestForm) -> RequestKind {
+    match form {
+        RequestForm::Query => RequestKind::Query,
+        RequestForm::Prepare => RequestKind::Prepare,
+        RequestForm::Execute(..) => RequestKind::Execute,
     }
 }
 

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use writ_audit::record::TextValue;
 use writ_enforcement::{
-    ActivitySnapshot, DiagnosticMessage, EndReason, SessionState, abandon_pending_admission,
+    ActivitySnapshot, DiagnosticMessage, EndReason, RefreshInputs, SessionState,
+    abandon_pending_admission,
 };
 use writ_model::{StatementKind, Verdict, sqlstate};
 
@@ -110,8 +111,8 @@ impl MysqlSession {
             ..StatementRequest::new(Arc::clone(&request.text), form)
         };
 
-        if let Err(reason) = self.gate.refresh(cx.now) {
-            return Some(reason);
+        if let Err(error) = self.gate.refresh_inputs(cx.now) {
+            return Some(error.to_string());
         }
         if let Some(column) = columns.iter().find(|it| self.gate.is_masked(it)) {
             return Some(format!(

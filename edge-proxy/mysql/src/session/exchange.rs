@@ -7,7 +7,9 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::{Buf, BytesMut};
-use writ_enforcement::{DiagnosticMessage, EndReason, EngineDecision, Permit, PreparePermit};
+use writ_enforcement::{
+    AuthorizationError, DiagnosticMessage, EndReason, EngineDecision, Permit, PreparePermit,
+};
 use writ_model::facts::{SessionEffect, ValueRetention};
 use writ_model::{ColumnRef, DurationMs, StatementKind, sqlstate};
 use writ_mysql::catalog::MysqlCatalog;
@@ -140,7 +142,6 @@ impl MysqlSession {
         request: Box<StatementRequest>,
         permit: Permit,
         run: Run,
-        cx: &mut MysqlStep<'_>,
     ) {
         let decision = Arc::clone(&run.decision);
         let mut exchange = Box::<Exchange>::default();
@@ -162,17 +163,12 @@ impl MysqlSession {
             exchange.steps.push_back(ExchangeStep::UseMainLogin);
         }
 
-        let has_approved_limit = self.enforcer.has_approved_row_limit(&decision);
-        if decision.is_measured
-            || has_approved_limit
-            || self.enforcer.usage.needs_meter(facts, &decision.policy.limits, None)
+        if self.enforcer.usage.is_metering(run.number)
+            && self.can_undo(&decision)
+            && (self.enforcer.has_approved_row_limit(&decision)
+                || measurement::may_need_undo(&decision))
         {
-            self.enforcer.start_meter(&run, None, self.gate.authorization().accounts(), cx.now);
-            if self.can_undo(&decision)
-                && (has_approved_limit || measurement::may_need_undo(&decision))
-            {
-                exchange.steps.push_back(ExchangeStep::Savepoint);
-            }
+            exchange.steps.push_back(ExchangeStep::Savepoint);
         }
         exchange.steps.push_back(ExchangeStep::Statement);
 
@@ -457,6 +453,12 @@ impl MysqlSession {
 
 /// The error for the client of a session that must end, and the reason to record.
 pub(super) type SessionFailure = (DiagnosticMessage, EndReason);
+
+pub(super) fn revoked_failure(error: &AuthorizationError) -> SessionFailure {
+    let message =
+        DiagnosticMessage::fatal(sqlstate::AUTHENTICATION, error.to_string(), "connect again");
+    (message, EndReason::Revoked)
+}
 
 pub(super) fn invalid_reply_failure() -> SessionFailure {
     (

@@ -3,12 +3,14 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use writ_enforcement::{DiagnosticMessage, EndReason, EngineDecision};
+use writ_enforcement::{DiagnosticMessage, EndReason, EngineDecision, RefreshInputs};
 use writ_model::facts::SessionEffect;
 use writ_model::sqlstate;
 
 use super::commands::close_on_server;
-use super::exchange::{Exchange, ExchangeStep, SessionFailure, UndoScope, invalid_reply_failure};
+use super::exchange::{
+    Exchange, ExchangeStep, SessionFailure, UndoScope, invalid_reply_failure, revoked_failure,
+};
 use super::{MysqlSession, PreparedStatement, RequestForm};
 use crate::gate::state::DdlProgress;
 use crate::outbox::MysqlStep;
@@ -35,7 +37,7 @@ impl MysqlSession {
             return Ok(true);
         };
 
-        if self.gate.source.ddl_progress() != DdlProgress::Loaded
+        if self.gate.source().ddl_progress() != DdlProgress::Loaded
             && !std::mem::replace(&mut exchange.has_reloaded, true)
         {
             self.reload_catalog(cx);
@@ -44,17 +46,11 @@ impl MysqlSession {
 
         if self
             .gate
-            .source
+            .source()
             .latest_state()
             .is_none_or(|it| !Arc::ptr_eq(&it.tables.catalog, catalog))
         {
-            let revoked = |reason| {
-                (
-                    DiagnosticMessage::fatal(sqlstate::AUTHENTICATION, reason, "connect again"),
-                    EndReason::Revoked,
-                )
-            };
-            self.gate.refresh(cx.now).map_err(revoked)?;
+            self.gate.refresh_inputs(cx.now).map_err(|error| revoked_failure(&error))?;
 
             let decision = self.decide(request, cx.now);
             if decision.is_denied() || decision.forwarded_text() != run.decision.forwarded_text() {
@@ -246,7 +242,7 @@ impl MysqlSession {
     ) -> Option<()> {
         self.server.hide_server_message(&exchange.run.as_ref()?.decision, part, &mut payload)?;
 
-        let detect = self.gate.source.value_detector();
+        let detect = self.gate.source().value_detector();
         if let Some(screen) = &mut exchange.screen {
             match part {
                 ReplyPart::ColumnCount => screen.start_result(),

@@ -7,6 +7,7 @@ use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, OnceLock};
 
 use writ_audit::EncodedStatement;
+use writ_enforcement::staleness::Staleness;
 use writ_enforcement::{
     Budgets, DecisionVersion, EngineDecision, StatementDecision, StopRequest, WriteReview,
 };
@@ -356,6 +357,8 @@ pub trait Gate: DdlWatch + ApprovalSupport {
     fn refresh(&mut self, now: Timestamp) -> Result<(), String>;
     /// Returns the current version of the inputs to decisions.
     fn version(&self) -> DecisionVersion;
+    /// Returns the inputs that were stale at the last refresh.
+    fn staleness(&self) -> Staleness;
     /// Returns true if the principal, the policies, an override or the period of time rules changed since the last call.
     fn take_access_change(&mut self) -> bool;
     /// Decides `text`.

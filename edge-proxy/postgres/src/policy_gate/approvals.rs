@@ -21,11 +21,12 @@ impl PolicyGate {
     #[must_use]
     pub fn usable_templates(&self) -> Vec<Arc<ApprovedTemplate>> {
         let is_usable = |it: &&Arc<ApprovedTemplate>| {
-            it.database == self.evaluator.state.database.name
-                && self.evaluator.now < it.usable_until
-                && it.terms.is_usable_by(self.evaluator.authorization.actor())
+            it.database == self.evaluator.inputs.state().database.name
+                && self.evaluator.inputs.refreshed_at() < it.usable_until
+                && it.terms.is_usable_by(self.evaluator.inputs.authorization().actor())
         };
-        self.source.approved_templates().iter().filter(is_usable).cloned().collect()
+        let templates = self.evaluator.inputs.source().approved_templates();
+        templates.iter().filter(is_usable).cloned().collect()
     }
 }
 
@@ -57,11 +58,12 @@ impl StatementEvaluator {
 
 impl ApprovalSupport for PolicyGate {
     fn deployment(&self) -> Option<&writ_model::Delegation> {
-        self.evaluator.authorization.deployment()
+        self.evaluator.inputs.authorization().deployment()
     }
 
     fn destroyed_data(&self, decision: &PostgresDecision) -> Option<writ_postgres::DestroyedData> {
-        let allowance = &self.evaluator.authorization.deployment()?.deployment.as_ref()?.allowance;
+        let allowance =
+            &self.evaluator.inputs.authorization().deployment()?.deployment.as_ref()?.allowance;
         let text = std::str::from_utf8(&decision.text).ok()?;
         if decision.joined_rule_ids() != writ_policy::session::deployment::DROP_RULE {
             return None;
@@ -112,21 +114,10 @@ impl ApprovalSupport for PolicyGate {
             ..StatementFacts::default()
         };
 
-        let subject =
-            self.evaluator.state.policy_inputs().subject(self.evaluator.authorization.actor());
-        let context = self.evaluator.authorization.request_context(self.evaluator.now);
-        match self
-            .evaluator
-            .state
-            .policies
-            .decide(
-                &subject,
-                &context,
-                &query,
-                &self.evaluator.sensitive_columns().used_by_statement(&query),
-            )
-            .verdict
-        {
+        let inputs = &self.evaluator.inputs;
+        let context = inputs.context_at_refresh();
+        let used = self.evaluator.sensitive_columns().used_by_statement(&query);
+        match inputs.state().policies.decide(&inputs.subject(), &context, &query, &used).verdict {
             Verdict::Allow => Ok(scope.obstacles_to_check()),
             _ => Err("its counts would reveal rows that the requester may not read".to_owned()),
         }
@@ -150,7 +141,7 @@ impl ApprovalSupport for PolicyGate {
 
     fn uses_uncommitted_definitions(&self, decision: &PostgresDecision) -> bool {
         let own = self.evaluator.basis_inputs();
-        let committed = BasisInputs { catalog: &self.evaluator.state.catalog, ..own };
+        let committed = BasisInputs { catalog: &self.evaluator.inputs.state().catalog, ..own };
         let digest = |inputs: &BasisInputs<'_>| {
             inputs.digest_dependencies(&[&decision.text], &decision.facts, &|_| false)
         };

@@ -1,14 +1,11 @@
-//! Computes the basis of a decision (E5, C4), which is needed only for held statements.
+//! Computes PostgreSQL's part of the basis of a decision (E5, C4), which is needed only for held statements.
 //!
-//! The basis is one digest over the policy set, the principals in the chain with their groups, and
-//! the objects that the statement's names resolve to, including their implicit code and
-//! classifications.
+//! It covers the SQL and the objects that its names resolve to, including their implicit code and classifications.
 
 use std::collections::HashSet;
 
-use writ_model::config::PolicyFile;
 use writ_model::digest::{DigestBuilder, UnorderedDigest};
-use writ_model::{Actor, BasisDigest, Catalog, Principal, Relation, StatementFacts};
+use writ_model::{BasisDigest, Catalog, Relation, StatementFacts};
 use writ_policy::ColumnSensitivity;
 use writ_postgres::{CatalogDependencies, NameContext, find_dependencies, named_relations};
 
@@ -19,10 +16,8 @@ use crate::policy_gate::evaluation::can_planner_estimate_rows;
 /// The maximum number of relations that one locking statement names. A longer list is split.
 const RELATIONS_PER_LOCK_QUERY_MAX: usize = 100;
 
-/// The inputs that a decision on a statement depends on.
+/// The inputs that determine what a statement's names stand for.
 pub(super) struct BasisInputs<'a> {
-    pub(super) policies: &'a [PolicyFile],
-    pub(super) actor: &'a Actor,
     pub(super) catalog: &'a Catalog,
     pub(super) names: &'a NameContext,
     pub(super) sensitive: &'a [ColumnSensitivity],
@@ -32,8 +27,6 @@ impl StatementEvaluator {
     /// Returns the session's current decision inputs.
     pub(super) fn basis_inputs(&self) -> BasisInputs<'_> {
         BasisInputs {
-            policies: &self.state.config.policies,
-            actor: self.authorization.actor(),
             catalog: self.catalog(),
             names: &self.sql_names,
             sensitive: self.sensitive_columns().list(),
@@ -57,57 +50,32 @@ impl StatementEvaluator {
             let here = basis.catalog.relation(&relation.schema, &relation.name);
             here.is_some_and(|here| here.oid != relation.oid)
         };
-        BasisInputs { catalog: &self.state.catalog, ..basis }
+        BasisInputs { catalog: &self.inputs.state().catalog, ..basis }
             .digest_dependencies(&texts, &facts, &replaced)
     }
 }
 
-/// Returns a digest of the attributes of the delegation chain that policy can read.
-pub(super) fn delegation_chain_digest(actor: &Actor) -> BasisDigest {
-    let mut parts = UnorderedDigest::default();
-    for principal in std::iter::once(&actor.principal).chain(&actor.chain) {
-        let Principal {
-            id,
-            groups,
-            on_behalf_of,
-            display_name: _,
-            disabled: _,
-            token_generation: _,
-            temporary: _,
-        } = principal;
-
-        let mut part = DigestBuilder::new("principal");
-        part.field(id).field(groups).field(on_behalf_of).field(&principal.is_in_observe_mode());
-        parts.insert(&part);
-    }
-    BasisDigest(parts.finish("writ delegation chain v1"))
-}
-
 impl BasisInputs<'_> {
-    /// Returns the basis digest for `text` and for the prepared statements that it `executes`.
+    /// Returns the digest of `text`, of the prepared statements that it `executes`, and of the objects that they use.
     pub(super) fn digest(
         &self,
         text: &[u8],
         executes: &[&[u8]],
         facts: &StatementFacts,
-    ) -> BasisDigest {
+    ) -> [u8; 32] {
         let texts: Vec<_> =
             std::iter::once(&text).chain(executes).map(|t| String::from_utf8_lossy(t)).collect();
         let texts: Vec<&str> = texts.iter().map(|text| &**text).collect();
 
         let mut parts = UnorderedDigest::default();
         parts.insert(DigestBuilder::new("texts").field(&texts));
-        for PolicyFile { name, text } in self.policies {
-            parts.insert(DigestBuilder::new("policy").field(name).field(text));
-        }
-        parts.insert(DigestBuilder::new("chain").field(&delegation_chain_digest(self.actor).0));
 
         let reached = find_dependencies(&texts, facts, self.catalog, self.names);
         parts.insert(
             DigestBuilder::new("definitions").field(&digest_objects(self.catalog, &reached)),
         );
         self.add_classifications(&reached, &mut parts);
-        BasisDigest(parts.finish("writ postgres basis v1"))
+        parts.finish("writ postgres statement v1")
     }
 
     /// Returns a digest of the definitions that `texts` depend on, except for relations that match `without`.

@@ -7,21 +7,13 @@
 use std::sync::Arc;
 
 use writ_enforcement::OwnSessionPredicate;
+use writ_model::StatementFacts;
 use writ_model::label::LabelText;
-use writ_model::{Denial, StatementFacts};
 use writ_postgres::DefaultSearchPath;
 
 use super::PolicyGate;
 use crate::gate::{Gate, SessionNames};
 use crate::policy_gate::StatementEvaluator;
-
-/// Returns the denial for a database that was removed from the configuration.
-pub(super) fn database_removed_denial() -> Denial {
-    Denial {
-        reason: "this edge no longer serves the database".into(),
-        next_step: "run `writ databases list` to see the available databases".into(),
-    }
-}
 
 impl PolicyGate {
     /// Sets the session's initial name resolution state. `own_path` is true if the client set its
@@ -38,7 +30,7 @@ impl PolicyGate {
     /// Returns the role that the session must start with, or `None` for the edge's login role.
     #[must_use]
     pub fn role(&self) -> Option<&str> {
-        self.evaluator.authorization.role()
+        self.evaluator.inputs.authorization().role()
     }
 
     /// Sets how the gate finds out whether `pg_cancel_backend` or `pg_terminate_backend` would stop a session.

@@ -10,8 +10,9 @@ use crate::wire::frame::{self, DescribedColumn};
 
 impl DdlWatch for PolicyGate {
     fn catalog_freshness(&self, own: bool) -> CatalogFreshness {
-        match self.source.catalog_freshness(own) {
-            CatalogFreshness::Known if !self.source.is_newest(&self.evaluator.state) => {
+        let source = self.evaluator.inputs.source();
+        match source.catalog_freshness(own) {
+            CatalogFreshness::Known if !source.is_newest(self.state()) => {
                 CatalogFreshness::Replaced
             }
             known => known,
@@ -19,11 +20,11 @@ impl DdlWatch for PolicyGate {
     }
 
     fn is_catalog_outdated(&self) -> bool {
-        self.evaluator.stale.needs_reload()
+        self.evaluator.inputs.staleness().needs_reload()
     }
 
     fn catalog_check_time(&self) -> DurationMs {
-        self.source.catalog_check_time()
+        self.evaluator.inputs.source().catalog_check_time()
     }
 
     fn has_masked_data(&self) -> bool {

@@ -22,12 +22,8 @@ impl PolicyGate {
             self.evaluator.scope.masks.as_ref().ok()?,
             relation,
         );
-        let context = self.evaluator.authorization.request_context(self.evaluator.now);
-        let policy = self.evaluator.authorization.policy_context(
-            self.evaluator.state.policy_inputs(),
-            &context,
-            None,
-        );
+        let context = self.evaluator.inputs.context_at_refresh();
+        let policy = self.evaluator.inputs.policy_context(&context, None);
         visible_columns(&policy, self.evaluator.sensitive_columns(), relation, |name| {
             Some(masks.get(name)?.tag.clone())
         })

@@ -56,7 +56,7 @@ impl StatementEvaluator {
 
         // Different SQL with the same facts may have a different row estimate.
         let shares = expected.is_none()
-            && !self.state.policies.needs_row_estimates()
+            && !self.inputs.state().policies.needs_row_estimates()
             && question.names.hints == StatementHints::default();
         if shares
             && let Some(known) =
@@ -95,14 +95,18 @@ impl StatementEvaluator {
             )
         } else if text == CATALOG_SNAPSHOT_QUERY {
             let sent = catalog_export::export_query_if_allowed(
-                self.authorization.actor(),
-                &self.state,
+                self.inputs.authorization().actor(),
+                self.inputs.state(),
                 &self.names,
             )?;
             (catalog_export::policy_facts(), sent, None)
         } else {
             let request = RoleCall::parse(text)?;
-            (request.policy_facts(), request.replacement_sql(&self.state, self.login)?, None)
+            (
+                request.policy_facts(),
+                request.replacement_sql(self.inputs.state(), self.login)?,
+                None,
+            )
         };
 
         let mut decision = self.decide_on_facts(text.as_bytes(), facts, None, question, expected);
@@ -163,7 +167,7 @@ impl StatementEvaluator {
         RequestContext {
             rows_expected: expected.flatten(),
             rows_undone: self.rolled_back_changes(text).map(|it| it.rows),
-            ..self.authorization.request_context(now)
+            ..self.inputs.authorization().request_context(now)
         }
     }
 
@@ -174,16 +178,12 @@ impl StatementEvaluator {
         masks: &'a ColumnMasks,
     ) -> DecisionRequest<'a> {
         DecisionRequest {
-            policy: self.authorization.policy_context(
-                self.state.policy_inputs(),
-                context,
-                self.connection.label.as_ref(),
-            ),
+            policy: self.inputs.policy_context(context, self.connection.label.as_ref()),
             names: &self.sql_names,
             catalog: self.catalog(),
             sensitive: self.sensitive_columns(),
             masks,
-            shared: self.state.classified_catalog(),
+            shared: self.inputs.state().classified_catalog(),
         }
     }
 
@@ -270,7 +270,7 @@ impl StatementEvaluator {
             decided.qualified = None;
         }
 
-        let redacts = self.state.policies.redacts_record(&decided.decision.rules);
+        let redacts = self.inputs.state().policies.redacts_record(&decided.decision.rules);
         let by_triggers =
             writ_postgres::trigger_writes(&decided.facts, question.catalog, question.names);
         let mut decision = statement_profile::build_decision(
@@ -298,7 +298,7 @@ impl StatementEvaluator {
         }
 
         decision.may_sync_at_commit = decision.policy.strict
-            && !self.state.policies.demands_strict_audit(&decision.policy.rules)
+            && !self.inputs.state().policies.demands_strict_audit(&decision.policy.rules)
             && writ_postgres::is_undone_by_rollback(
                 &decision.facts,
                 question.catalog,
@@ -320,8 +320,8 @@ impl StatementEvaluator {
     }
 
     fn disclosure_scope(&self, request: &DecisionRequest<'_>) -> Option<&DisclosureScope> {
-        let config = &self.state.config;
-        let actor = self.authorization.actor();
+        let config = &self.inputs.state().config;
+        let actor = self.inputs.authorization().actor();
         let scope = || DisclosureScope::new(config, actor, request.sensitive.list(), request.masks);
         self.scope.disclosures.get_or_init(scope).as_ref()
     }
@@ -338,7 +338,7 @@ impl StatementEvaluator {
         }
         let [schema, name] = [schema, name].map(|it| it.replace('"', "\"\""));
         let text = format!("TABLE \"{schema}\".\"{name}\"");
-        let context = self.authorization.request_context(self.now);
+        let context = self.inputs.context_at_refresh();
         let question = self.decision_request(&context, masks);
         let analysis = question.analyze(&text);
         question.evaluate_policy(analysis.facts()).verdict != Verdict::Allow
@@ -346,7 +346,8 @@ impl StatementEvaluator {
 
     /// Refuses a statement because the masks could not be evaluated (C5).
     fn refuse_for_mask_error(&self, text: &[u8], denial: Denial) -> PostgresDecision {
-        let decision = writ_decision::builtin_denial("masks", denial, self.state.config.epoch);
+        let decision =
+            writ_decision::builtin_denial("masks", denial, self.inputs.state().config.epoch);
         self.decision_without_relations(
             text,
             DecisionOutcome::new(StatementFacts::default(), decision, sqlstate::REFUSED),

@@ -27,20 +27,26 @@ impl PolicyGate {
 impl StatementEvaluator {
     /// Returns the login with the fewest rights that suffice for what the principal may do without an approval.
     pub(super) fn least_privileged_login(&self) -> LoginKind {
-        let database = &self.state.database;
-        let is_restricted = database.restricted.is_some() && self.authorization.is_read_only();
+        let database = &self.inputs.state().database;
+        let is_restricted =
+            database.restricted.is_some() && self.inputs.authorization().is_read_only();
         if !(is_restricted || database.writer.is_some())
-            || self.authorization.deployment().is_some()
-            || self.authorization.client().channel.grants_main_login()
+            || self.inputs.authorization().deployment().is_some()
+            || self.inputs.authorization().client().channel.grants_main_login()
         {
             return LoginKind::Main;
         }
 
         let key = ScopeKey { login: LoginKind::Main, names: Arc::default(), ..self.scope_key() };
-        let scope = self.state.get_or_create_scope(key, &self.authorization, self.now);
+        let scope = self.inputs.state().get_or_create_scope(
+            key,
+            self.inputs.authorization(),
+            self.inputs.refreshed_at(),
+        );
         *scope.chosen_login.get_or_init(|| {
             // If the masks cannot be evaluated, every column counts as hidden.
-            let reveals = |masks| !masks_all_sensitive(masks, self.state.sensitive_columns());
+            let reveals =
+                |masks| !masks_all_sensitive(masks, self.inputs.state().sensitive_columns());
             if scope.masks.as_deref().is_ok_and(reveals) {
                 LoginKind::Main
             } else if is_restricted {
@@ -62,16 +68,16 @@ impl StatementEvaluator {
 
     /// Asks policy about creating, altering and dropping a table in each schema.
     fn may_run_ddl_without_approval(&self) -> bool {
-        let mut context = self.authorization.request_context(self.now);
+        let mut context = self.inputs.context_at_refresh();
         // What an agent reads changes from statement to statement, and must not end its session.
         if let Some(delegated) = &mut context.delegated {
             Arc::make_mut(delegated).has_read.clear();
         }
         let no_masks = ColumnMasks::default();
         let question = self.decision_request(&context, &no_masks);
-        let known =
-            self.state.roles.privileges.values().flat_map(|it| &it.schemas).map(String::as_str);
-        ddl_probes(&self.state.config.policies, known, "public").iter().any(|facts| {
+        let state = self.inputs.state();
+        let known = state.roles.privileges.values().flat_map(|it| &it.schemas).map(String::as_str);
+        ddl_probes(&state.config.policies, known, "public").iter().any(|facts| {
             question.apply_session_rules(facts, question.evaluate_policy(facts)).0.verdict
                 == Verdict::Allow
         })
@@ -83,8 +89,8 @@ impl StatementEvaluator {
         question: &DecisionRequest<'_>,
         facts: &StatementFacts,
     ) -> Option<Decision> {
-        let denial = self.state.roles.misconfiguration_denial(
-            &self.state.database,
+        let denial = self.inputs.state().roles.misconfiguration_denial(
+            &self.inputs.state().database,
             self.catalog(),
             self.login,
             facts,
@@ -97,6 +103,6 @@ impl StatementEvaluator {
             return None;
         }
 
-        Some(writ_decision::builtin_denial(ROLE_RULE, denial, self.state.config.epoch))
+        Some(writ_decision::builtin_denial(ROLE_RULE, denial, self.inputs.state().config.epoch))
     }
 }

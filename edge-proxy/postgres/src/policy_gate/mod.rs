@@ -3,7 +3,6 @@
 
 mod approvals;
 mod basis;
-mod cache_budget;
 mod catalog_export;
 mod connection;
 mod ddl_watch;
@@ -30,19 +29,18 @@ use std::sync::Arc;
 
 pub use approvals::are_template_objects_unchanged;
 pub use basis::definitions_digest;
-use connection::database_removed_denial;
 use local_catalog::SessionLocalCatalog;
-use refresh::decision_cache_period_number;
 use rolled_back::RolledBackStatements;
-use staleness::StaleInputs;
 use state::{DatabaseState, DecisionScope, ScopeKey};
 pub use state_source::DatabaseStateSource;
 pub use writ_decision::VisibleColumn;
 use writ_decision::simulation::CATALOG_SNAPSHOT_QUERY;
 use writ_decision::{SensitiveColumns, opaque_facts};
 pub use writ_decision::{override_bindings, sensitivity};
+use writ_enforcement::staleness::Staleness;
 use writ_enforcement::{
-    Authorization, Budgets, ConnectingClient, DecisionVersion, OwnSessionPredicate, WriteReview,
+    Budgets, ConnectingClient, DecisionVersion, OwnSessionPredicate, RefreshInputs, SessionInputs,
+    WriteReview,
 };
 use writ_model::approval::impact::RowCounts;
 use writ_model::config::LoginKind;
@@ -84,21 +82,13 @@ struct EarlierStatements {
 
 /// The inputs under which a session decides its statements. The gate keeps them current.
 struct StatementEvaluator {
-    /// See [`ScopeKey::chain_digest`].
-    chain_digest: Arc<BasisDigest>,
-    /// The cache period, for rules that depend on time.
-    period: i64,
-    state: Arc<DatabaseState>,
-    authorization: Authorization,
+    inputs: SessionInputs<DatabaseState>,
     names: Arc<SessionNames>,
     sql_names: NameContext,
     /// The login that the session connected with.
     login: LoginKind,
-    /// The time of the last refresh.
-    now: Timestamp,
     scope: Arc<DecisionScope>,
     local_catalog: Option<SessionLocalCatalog>,
-    stale: StaleInputs,
     /// Most sessions never need it.
     earlier_statements: Option<Box<EarlierStatements>>,
     detector: Option<Arc<dyn ValueDetector>>,
@@ -108,8 +98,6 @@ struct StatementEvaluator {
 /// Decides one session's statements by policy.
 pub struct PolicyGate {
     evaluator: StatementEvaluator,
-    source: Arc<dyn DatabaseStateSource>,
-    changes: refresh::InputChanges,
     /// The shape of the statement being decided.
     shape: StatementShape,
     /// The search path that the role's sessions begin with.
@@ -124,36 +112,25 @@ impl PolicyGate {
         names: SessionNames,
         now: Timestamp,
     ) -> Result<Self, Denial> {
-        let state = source.state().ok_or_else(database_removed_denial)?;
-        let authorization =
-            Authorization::connect(state.policy_inputs(), client, source.ledger(), now)?;
-
         let detector = source.detector();
-        let scope = DecisionScope::unshared(Ok(Arc::default()));
+        let inputs = SessionInputs::<DatabaseState>::connect(source, client, now)?;
+
         let mut gate = Self {
-            source,
-            changes: refresh::InputChanges::default(),
             shape: StatementShape::default(),
             default_path: Arc::default(),
             evaluator: StatementEvaluator {
-                chain_digest: Arc::new(basis::delegation_chain_digest(authorization.actor())),
-                period: decision_cache_period_number(&state, now),
+                inputs,
                 login: LoginKind::Main,
-                state,
-                authorization,
                 names: Arc::default(),
                 sql_names: NameContext::default(),
-                now,
-                scope,
+                scope: DecisionScope::unshared(Ok(Arc::default())),
                 local_catalog: None,
-                stale: StaleInputs::default(),
                 earlier_statements: None,
                 detector,
                 connection: ConnectionDetails::default(),
             },
         };
 
-        gate.evaluator.stale = gate.staleness(now);
         gate.evaluator.login = gate.evaluator.least_privileged_login();
         gate.set_names(names);
         gate.switch_decision_cache_scope(now);
@@ -163,13 +140,13 @@ impl PolicyGate {
     /// Returns the principal and its delegation chain.
     #[must_use]
     pub fn actor(&self) -> &Actor {
-        self.evaluator.authorization.actor()
+        self.evaluator.inputs.authorization().actor()
     }
 
     /// Returns true if the session is read-only. The caller must set this on the server at startup.
     #[must_use]
     pub fn is_read_only(&self) -> bool {
-        self.evaluator.authorization.is_read_only()
+        self.evaluator.inputs.authorization().is_read_only()
     }
 
     /// Returns the catalog that this session's names are resolved in.
@@ -181,33 +158,7 @@ impl PolicyGate {
     /// The state in use.
     #[must_use]
     pub fn state(&self) -> &Arc<DatabaseState> {
-        &self.evaluator.state
-    }
-
-    fn switch_decision_cache_scope(&mut self, now: Timestamp) {
-        self.changes.version += 1;
-        self.evaluator.scope = match &self.evaluator.local_catalog {
-            None => self.evaluator.state.get_or_create_scope(
-                self.evaluator.scope_key(),
-                &self.evaluator.authorization,
-                now,
-            ),
-            Some(own) => {
-                let masks = self.evaluator.state.masks(
-                    self.evaluator.login,
-                    &self.evaluator.authorization,
-                    now,
-                    own.sensitive.list(),
-                    &own.catalog,
-                );
-                DecisionScope::unshared(masks.map(Arc::new))
-            }
-        };
-
-        if self.evaluator.stale.affects_decisions() {
-            // E5: decisions made while stale must not share a cache with fresh ones.
-            self.evaluator.scope = DecisionScope::unshared(self.evaluator.scope.masks.clone());
-        }
+        self.evaluator.inputs.state()
     }
 
     /// Decides `text` without hints, from the cache if possible.
@@ -242,7 +193,7 @@ impl PolicyGate {
         if has_shape
             && !decision.facts.settings.contains(writ_postgres::LOCK_TIMEOUT)
             && decision.facts.opaque.is_empty()
-            && !self.evaluator.state.policies.needs_row_estimates()
+            && !self.evaluator.inputs.state().policies.needs_row_estimates()
         {
             self.evaluator.scope.cache_by_shape(&self.shape, &decision, || {
                 self.evaluator.build_shape_cache_template(&decision, now)
@@ -256,37 +207,44 @@ impl PolicyGate {
 impl StatementEvaluator {
     fn scope_key(&self) -> ScopeKey {
         ScopeKey {
-            client: self.authorization.client().clone(),
-            chain_digest: Arc::clone(&self.chain_digest),
+            client: self.inputs.authorization().client().clone(),
+            chain_digest: Arc::clone(self.inputs.chain_digest()),
             names: Arc::clone(&self.names),
-            read_only: self.authorization.is_read_only(),
+            read_only: self.inputs.authorization().is_read_only(),
             login: self.login,
-            period: self.period,
+            period: self.inputs.period(),
         }
     }
 
     /// Returns the catalog that this session's names are resolved in.
     #[must_use]
     fn catalog(&self) -> &Catalog {
-        self.local_catalog.as_ref().map_or(&self.state.catalog, |own| &own.catalog)
+        self.local_catalog.as_ref().map_or(&self.inputs.state().catalog, |own| &own.catalog)
     }
 
     fn sensitive_columns(&self) -> &SensitiveColumns {
-        self.local_catalog.as_ref().map_or(self.state.sensitive_column_set(), |own| &own.sensitive)
+        self.local_catalog
+            .as_ref()
+            .map_or(self.inputs.state().sensitive_column_set(), |own| &own.sensitive)
     }
 }
 
 impl Gate for PolicyGate {
     fn refresh(&mut self, now: Timestamp) -> Result<(), String> {
-        self.refresh_inputs(now)
+        self.refresh_inputs(now).map_err(|error| error.to_string())
     }
 
     fn version(&self) -> DecisionVersion {
-        DecisionVersion(self.changes.version)
+        self.evaluator.inputs.version()
+    }
+
+    #[inline]
+    fn staleness(&self) -> Staleness {
+        self.evaluator.inputs.staleness()
     }
 
     fn take_access_change(&mut self) -> bool {
-        std::mem::take(&mut self.changes.has_access_changed)
+        self.evaluator.inputs.take_access_change()
     }
 
     fn decide(&mut self, text: &[u8], now: Timestamp) -> Arc<PostgresDecision> {
@@ -306,7 +264,9 @@ impl Gate for PolicyGate {
     }
 
     fn basis(&self, decision: &PostgresDecision, executes: &[&[u8]]) -> BasisDigest {
-        self.evaluator.basis_inputs().digest(&decision.text, executes, &decision.facts)
+        let statement =
+            self.evaluator.basis_inputs().digest(&decision.text, executes, &decision.facts);
+        self.evaluator.inputs.basis(&statement)
     }
 
     fn dependency_digest(&self, decisions: &[&PostgresDecision]) -> BasisDigest {
@@ -367,8 +327,11 @@ impl Gate for PolicyGate {
 
     fn refuse(&mut self, sqlstate: SqlState, what: &str, next_step: &str) -> Arc<PostgresDecision> {
         let denial = Denial { reason: what.to_owned(), next_step: next_step.to_owned() };
-        let decision =
-            writ_decision::builtin_denial("protocol", denial, self.evaluator.state.config.epoch);
+        let decision = writ_decision::builtin_denial(
+            "protocol",
+            denial,
+            self.evaluator.inputs.state().config.epoch,
+        );
         let facts = opaque_facts(OpaqueReason::Limit(what.to_owned()));
         Arc::new(
             self.evaluator
@@ -397,7 +360,7 @@ impl Gate for PolicyGate {
         now: Timestamp,
     ) -> Arc<PostgresDecision> {
         let here = Arc::clone(&self.evaluator.names);
-        let stamp = self.changes.version;
+        let version = self.version();
         self.set_names(SessionNames::clone(names));
 
         let decision = match (before.parameters.clone(), before.row_estimate) {
@@ -412,7 +375,7 @@ impl Gate for PolicyGate {
             crate::omitted_masks::rewrite_for_bind_values(self, decision, &before.parameters, now);
 
         self.set_names(SessionNames::clone(&here));
-        self.changes.version = stamp;
+        self.evaluator.inputs.restore_version(version);
         decision
     }
 
@@ -446,13 +409,13 @@ impl Gate for PolicyGate {
         };
         if names != *self.evaluator.names {
             self.evaluator.names = Arc::new(names);
-            self.switch_decision_cache_scope(self.evaluator.now);
+            self.switch_decision_cache_scope(self.evaluator.inputs.refreshed_at());
         }
     }
 
     fn needs_estimate(&self, decision: &PostgresDecision) -> bool {
         decision.row_estimate.is_none()
-            && self.evaluator.state.policies.needs_row_estimates()
+            && self.evaluator.inputs.state().policies.needs_row_estimates()
             && !matches!(decision.policy.verdict, Verdict::Deny(_))
             && can_planner_estimate_rows(&decision.facts)
     }
@@ -486,7 +449,7 @@ impl Gate for PolicyGate {
         let waits = matches!(self.decide(text, now).policy.verdict, Verdict::Hold(_));
         if waits {
             // Force prepared statements with this SQL to be decided again.
-            self.changes.version += 1;
+            self.evaluator.inputs.note_change();
         } else {
             self.evaluator.earlier_statements.get_or_insert_default().rolled_back.forget(text);
         }
@@ -519,26 +482,25 @@ impl Gate for PolicyGate {
     }
 
     fn counts_usage(&self) -> bool {
-        self.evaluator.state.policies.needs_usage_counters()
-            || self.evaluator.authorization.client().delegating_person().is_some()
+        self.evaluator.inputs.counts_usage()
     }
 
     #[inline]
     fn note_forwarded(&mut self, decision: &PostgresDecision, now: Timestamp) {
         let facts = &*decision.facts;
-        if let Some(delegated) = &self.evaluator.authorization.client().delegated {
+        if let Some(delegated) = &self.evaluator.inputs.authorization().client().delegated {
             let earlier = self.evaluator.earlier_statements.get_or_insert_default();
             earlier.tags_when_forwarded = delegated.has_read.len();
             earlier.used_columns.iter().for_each(|it| it.record_statement(&decision.text, facts));
             if let (None, Ok(masks)) =
-                (self.evaluator.authorization.deployment(), &self.evaluator.scope.masks)
+                (self.evaluator.inputs.authorization().deployment(), &self.evaluator.scope.masks)
             {
                 let tags = writ_decision::tags_read_by_statement(
                     facts,
                     self.evaluator.sensitive_columns(),
                     masks,
                 );
-                self.evaluator.authorization.accounts().note_tags_read(&tags, now);
+                self.evaluator.inputs.authorization().accounts().note_tags_read(&tags, now);
             }
         }
     }
@@ -546,26 +508,27 @@ impl Gate for PolicyGate {
     fn note_row_quoted(&self, relation: (&str, &str), now: Timestamp) {
         if self.evaluator.sensitive_columns().has_untrusted_text_column(relation) {
             self.evaluator
-                .authorization
+                .inputs
+                .authorization()
                 .accounts()
                 .note_tags_read(&UNTRUSTED_TEXT.parse().ok(), now);
         }
     }
 
     fn has_read_new_tags(&self, now: Timestamp) -> bool {
-        self.evaluator.authorization.accounts().tags_read(now).len()
+        self.evaluator.inputs.authorization().accounts().tags_read(now).len()
             > self.evaluator.earlier_statements.as_ref().map_or(0, |it| it.tags_when_forwarded)
     }
 
     fn budgets(&self) -> &impl Budgets {
-        self.evaluator.authorization.accounts()
+        self.evaluator.inputs.authorization().accounts()
     }
 
     fn find_type_with_code(&self, types: &mut dyn Iterator<Item = u32>) -> Option<String> {
         let domains = &self.evaluator.catalog().implicit_code().domains;
         let of = |oid: u32| domains.iter().find(|domain| domain.types.contains(&oid));
         let domain = types.filter_map(of).next()?;
-        if self.evaluator.authorization.deployment().is_some() {
+        if self.evaluator.inputs.authorization().deployment().is_some() {
             return None;
         }
         Some(domain.name.clone())
@@ -579,13 +542,14 @@ impl Gate for PolicyGate {
         self.evaluator
             .local_catalog
             .as_ref()
-            .is_some_and(|own| own.is_outdated(&self.evaluator.state))
+            .is_some_and(|own| own.is_outdated(self.evaluator.inputs.state()))
     }
 
     fn set_local_catalog(&mut self, read: Option<LocalCatalogResult<'_>>) -> Result<(), String> {
-        self.evaluator.local_catalog =
-            read.map(|read| SessionLocalCatalog::parse(read, &self.evaluator.state)).transpose()?;
-        self.switch_decision_cache_scope(self.evaluator.now);
+        self.evaluator.local_catalog = read
+            .map(|read| SessionLocalCatalog::parse(read, self.evaluator.inputs.state()))
+            .transpose()?;
+        self.switch_decision_cache_scope(self.evaluator.inputs.refreshed_at());
         Ok(())
     }
 }

@@ -20,14 +20,14 @@ impl StatementEvaluator {
 
         let tags = match self.detector.as_deref() {
             None => [].into(),
-            Some(detect) if self.state.policies.masks_depend_only_on_tags() => {
+            Some(detect) if self.inputs.state().policies.masks_depend_only_on_tags() => {
                 let (schema, relation, column) = writ_postgres::SERVER_ACTIVITY_COLUMN;
                 let any = ColumnRef {
                     schema: schema.to_owned(),
                     relation: relation.to_owned(),
                     column: column.to_owned(),
                 };
-                self.masked_tags(&[any], detect, self.now)
+                self.masked_tags(&[any], detect, self.inputs.refreshed_at())
             }
             // A value's source column is unknown, so redact every tag that could be masked in any
             // column.

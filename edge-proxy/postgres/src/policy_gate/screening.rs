@@ -19,7 +19,7 @@ impl StatementEvaluator {
                 relation,
                 column,
                 self.sensitive_columns(),
-                &self.state.known_columns,
+                &self.inputs.state().known_columns,
                 masks,
             )
         })
@@ -73,11 +73,11 @@ impl StatementEvaluator {
         now: Timestamp,
     ) -> BTreeSet<usize> {
         let ask = || {
-            let subject = self.state.policy_inputs().subject(self.authorization.actor());
-            let context = self.authorization.request_context(now);
-            masked_detector_tags(&self.state.policies, &subject, &context, columns, detect)
+            let subject = self.inputs.subject();
+            let context = self.inputs.authorization().request_context(now);
+            masked_detector_tags(&self.inputs.state().policies, &subject, &context, columns, detect)
         };
-        if self.state.policies.masks_depend_only_on_tags() {
+        if self.inputs.state().policies.masks_depend_only_on_tags() {
             self.scope.masked_tags.get_or_init(ask).clone()
         } else {
             ask()

@@ -5,7 +5,7 @@ use writ_model::approval::impact::Impact;
 use writ_model::{Decision, OpaqueReason, StatementFacts, Timestamp};
 use writ_postgres::hardening::needs_main_login;
 
-use super::{PolicyGate, StatementEvaluator};
+use super::PolicyGate;
 use crate::gate::approval_support::ApprovalSupport;
 use crate::gate::{Gate, PostgresDecision};
 
@@ -64,10 +64,10 @@ impl ScriptPlanner for PolicyGate {
             return Decision::clone(&decision.policy);
         }
 
-        let StatementEvaluator { state, authorization, .. } = &self.evaluator;
-        let subject = state.policy_inputs().subject(authorization.actor());
+        let inputs = &self.evaluator.inputs;
+        let context = inputs.authorization().request_context(now);
         let used = self.evaluator.sensitive_columns().used_by_statement(&facts);
-        state.policies.decide(&subject, &authorization.request_context(now), &facts, &used)
+        inputs.state().policies.decide(&inputs.subject(), &context, &facts, &used)
     }
 
     fn digest_definitions(&mut self, sql: &str, now: Timestamp) -> [u8; 32] {

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use writ_audit::ProtocolKind;
 use writ_enforcement::{
     AdmissionEvent, AdmissionKind, ApprovalPurpose, Budgets, DiagnosticMessage, Engine,
-    EngineContext, HeldStatement, HoldCheck, HoldPlan, Permit, SubmissionResult,
+    EngineContext, HeldStatement, HoldCheck, HoldPlan, MeterPlan, Permit, ReadyRequest,
+    SubmissionResult,
 };
 use writ_model::approval::impact::{DryRunResult, Impact};
 use writ_model::approval::template::{PROPOSAL_SQL_PREFIX, PROPOSAL_SQL_SUFFIX};
@@ -59,12 +60,12 @@ impl<G: Gate> Session<G> {
         decision: &Arc<PostgresDecision>,
         protocol: ProtocolKind,
         bind: Option<BindParameters<'_>>,
+        ready: ReadyRequest,
+        meter: MeterPlan<'_>,
         cx: &mut StepContext<'_>,
     ) -> AdmissionOutcome {
-        writ_enforcement::try_admit_statement(
-            &mut self.admission_engine(protocol, bind, cx),
-            decision,
-        )
+        let mut engine = self.admission_engine(protocol, bind, cx);
+        writ_enforcement::try_admit_statement(&mut engine, decision, ready, meter)
     }
 
     /// See [`writ_enforcement::abandon_pending_admission`].

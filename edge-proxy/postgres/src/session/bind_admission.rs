@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use writ_audit::ProtocolKind;
-use writ_enforcement::{Permit, PreparePermit};
+use writ_enforcement::{MeterPlan, Permit, PreparePermit, ReadyRequest};
 use writ_model::Verdict;
 
 use super::admission::AdmissionOutcome;
@@ -34,6 +34,7 @@ impl<G: Gate> Session<G> {
         &mut self,
         decision: &Arc<PostgresDecision>,
         bind: BindParameters<'_>,
+        ready: ReadyRequest,
         cx: &mut StepContext<'_>,
     ) -> AdmissionOutcome<PreparePermit, Option<Box<AdmittedBind>>> {
         let facts = &decision.facts;
@@ -47,7 +48,7 @@ impl<G: Gate> Session<G> {
                 AdmissionOutcome::Wait => AdmissionOutcome::Wait,
             };
         }
-        self.admit_and_record_bind(decision, bind, cx)
+        self.admit_and_record_bind(decision, bind, ready, cx)
     }
 
     #[cold]
@@ -55,6 +56,7 @@ impl<G: Gate> Session<G> {
         &mut self,
         decision: &Arc<PostgresDecision>,
         bind: BindParameters<'_>,
+        ready: ReadyRequest,
         cx: &mut StepContext<'_>,
     ) -> AdmissionOutcome<PreparePermit, Option<Box<AdmittedBind>>> {
         // No portal exists yet, so nothing has locked the objects that the approved statement uses.
@@ -62,7 +64,9 @@ impl<G: Gate> Session<G> {
             Verdict::Hold(_) => ProtocolKind::Parse,
             _ => ProtocolKind::Execute,
         };
-        match self.admit(decision, protocol, Some(bind), cx) {
+
+        // The meter starts at the first Execute.
+        match self.admit(decision, protocol, Some(bind), ready, MeterPlan::Skip, cx) {
             AdmissionOutcome::Go(permit, run) => {
                 AdmissionOutcome::Go(permit.to_prepare_permit(), Some(Box::new((permit, run))))
             }
@@ -84,7 +88,7 @@ impl ProtocolState {
         portal: &[u8],
         decision: &Arc<PostgresDecision>,
         cx: &StepContext<'_>,
-    ) -> Option<AdmissionOutcome> {
+    ) -> Option<AdmittedBind> {
         let planned = &mut self.recorded_binds;
         let is_it = |(name, (_, run)): &(Box<[u8]>, AdmittedBind)| {
             **name == *portal && Arc::ptr_eq(&run.decision, decision)
@@ -92,7 +96,7 @@ impl ProtocolState {
         let (_, (permit, mut run)) =
             planned.iter().rposition(is_it).and_then(|at| planned.remove(at))?;
         run.started = cx.now;
-        Some(AdmissionOutcome::Go(permit, run))
+        Some((permit, run))
     }
 
     /// At the end of a series, writes the outcomes of statements that were recorded at Bind and

@@ -8,6 +8,8 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use writ_audit::ProtocolKind;
+use writ_enforcement::{EndReason, ReadyRequest, RequestKind, RequestStart, try_refuse_statement};
+use writ_model::sqlstate;
 
 use super::admission::AdmissionOutcome;
 use super::handlers::client::MessageOutcome;
@@ -15,8 +17,10 @@ use super::handlers::simple_query::QueryMessage;
 use super::running::RunningStatement;
 use super::{Session, StepContext};
 use crate::gate::{Gate, PostgresDecision};
+use crate::outbox::Effect;
 use crate::session::RequestHandler;
 use crate::session::freshness::FreshnessTracker;
+use crate::session::freshness::gate_inputs::GateInputs;
 use crate::session::handlers::execute::ExecuteMessage;
 use crate::session::pooling::lease::ConnectionLease;
 use crate::session::protocol::ProtocolState;
@@ -50,11 +54,14 @@ pub(crate) trait StatementMessage<G: Gate>: Sized {
         b""
     }
 
+    /// Returns the way in which the message counts against the rate limit.
+    fn request_kind(&self) -> RequestKind;
+
     /// Returns true if no pending reply can affect this message. A simple query waits for all
     /// replies. An extended-query message waits only for those that affect its name.
     fn is_unblocked(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool;
 
-    /// Returns true if the name resolution state and the configuration are current.
+    /// Returns true if the name resolution state is current.
     fn ensure_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool;
 
     /// Decides the message. Returns `Err` with a refusal, or `None` if the decision is pending.
@@ -72,11 +79,12 @@ pub(crate) trait StatementMessage<G: Gate>: Sized {
         cx: &mut StepContext<'_>,
     ) -> LimitCheck;
 
-    /// Obtains approval if it is required, and writes the intent (C4, E6).
+    /// Obtains approval if it is required, writes the intent (C4, E6), and starts the meter.
     fn admit(
         &self,
         session: &mut Session<G>,
         ruled: &Self::Decided,
+        ready: ReadyRequest,
         cx: &mut StepContext<'_>,
     ) -> AdmissionOutcome<Self::Permit, Self::Run>;
 
@@ -183,10 +191,33 @@ impl<G: Gate> RequestHandler<'_, G> {
             return MessageOutcome::Wait;
         }
 
-        // and names, definitions and the encoding are those that the server has now.
-        if !(request.ensure_fresh(self.session, cx)
-            && self.session.freshness.ensure_catalog_current(&self.session.gate, cx))
-        {
+        // names and the encoding are those that the server has now,
+        if !request.ensure_fresh(self.session, cx) {
+            return MessageOutcome::Wait;
+        }
+
+        // and the session has its turn, the latest configuration and a current catalog.
+        let Session { gate, enforcer, protocol, freshness, .. } = self.session;
+        let mut inputs =
+            GateInputs { gate, ddl_race: &mut freshness.ddl_race, replies: &protocol.replies };
+        let ready = match enforcer.begin_request(&mut inputs, request.request_kind(), cx.now) {
+            RequestStart::Ready(ready) => ready,
+            RequestStart::Wait => return MessageOutcome::Wait,
+            RequestStart::Wake { at, refused } => {
+                cx.out.effects.push(Effect::Wake { at, refused });
+                return MessageOutcome::Wait;
+            }
+            RequestStart::Refuse(error) => {
+                let refused = self.session.gate.refuse(error.code, &error.message, &error.hint);
+                return self.refuse_request::<R>(&refused, whole, cx);
+            }
+            RequestStart::End(error) => {
+                let why = error.to_string();
+                self.session.end_with_error(sqlstate::AUTHENTICATION, &why, EndReason::Revoked, cx);
+                return MessageOutcome::Wait;
+            }
+        };
+        if !self.session.freshness.ensure_catalog_current(&self.session.gate, cx) {
             return MessageOutcome::Wait;
         }
 
@@ -207,16 +238,12 @@ impl<G: Gate> RequestHandler<'_, G> {
         }
 
         // It is approved where it has to be, and its record is as durable as its class asks for (C4, E6).
-        match request.admit(self.session, &ruled, cx) {
+        match request.admit(self.session, &ruled, ready, cx) {
             AdmissionOutcome::Wait => return MessageOutcome::Wait,
-            AdmissionOutcome::Refuse(run) => send_failing_substitute(
-                &mut self.session.protocol,
-                frame_tag(whole),
-                run,
-                &mut self.session.freshness,
-                &mut self.session.lease,
-                cx,
-            ),
+            AdmissionOutcome::Refuse(run) => {
+                let Session { protocol, freshness, lease, .. } = self.session;
+                send_failing_substitute(protocol, frame_tag(whole), run, freshness, lease, cx);
+            }
             AdmissionOutcome::Go(permit, run) => {
                 let Session { protocol, freshness, .. } = self.session;
                 freshness.note_statement_sent(cx.now, &protocol.replies);
@@ -237,17 +264,13 @@ impl<G: Gate> RequestHandler<'_, G> {
         whole: &[u8],
         cx: &mut StepContext<'_>,
     ) -> MessageOutcome {
-        match self.session.admit(refused, R::PROTOCOL, None, cx) {
-            AdmissionOutcome::Refuse(run) => send_failing_substitute(
-                &mut self.session.protocol,
-                frame_tag(whole),
-                run,
-                &mut self.session.freshness,
-                &mut self.session.lease,
-                cx,
-            ),
-            AdmissionOutcome::Go(..) | AdmissionOutcome::Wait => return MessageOutcome::Wait,
-        }
+        let mut engine = self.session.admission_engine(R::PROTOCOL, None, cx);
+        let Some(run) = try_refuse_statement(&mut engine, refused) else {
+            return MessageOutcome::Wait;
+        };
+
+        let Session { protocol, freshness, lease, .. } = self.session;
+        send_failing_substitute(protocol, frame_tag(whole), run, freshness, lease, cx);
         MessageOutcome::Taken
     }
 

@@ -23,8 +23,8 @@ use writ_edge_postgres::policy_gate::hardening::LimitedRoles;
 use writ_edge_postgres::policy_gate::sensitivity::KnownColumns;
 use writ_edge_postgres::policy_gate::state::DatabaseState;
 use writ_edge_postgres::screen::ValueDetector;
-use writ_enforcement::ApprovedTemplate;
 use writ_enforcement::usage::ledger::UsageLedger;
+use writ_enforcement::{ApprovedTemplate, InputSource};
 use writ_model::config::{
     ColumnClassification, Database, DatabaseEngine, EdgeConfig, LoginKind, PolicyFile,
 };
@@ -526,6 +526,24 @@ impl DatabaseHandle {
     }
 }
 
+impl InputSource for DatabaseHandle {
+    fn last_contact_at(&self, now: Timestamp) -> Timestamp {
+        self.last_contact.load().effective_time(now)
+    }
+
+    fn catalog_as_of(&self) -> Timestamp {
+        self.watch.catalog_confirmed_at()
+    }
+
+    fn has_unread_ddl(&self) -> bool {
+        !self.ddl_tracker.is_catalog_current()
+    }
+
+    fn ledger(&self) -> Arc<UsageLedger> {
+        Arc::clone(&self.ledger)
+    }
+}
+
 impl DatabaseStateSource for DatabaseHandle {
     fn state(&self) -> Option<Arc<DatabaseState>> {
         self.state.load_full()
@@ -534,14 +552,6 @@ impl DatabaseStateSource for DatabaseHandle {
     fn is_newest(&self, state: &Arc<DatabaseState>) -> bool {
         self.ddl_tracker.is_catalog_current()
             && self.state.load().as_ref().is_some_and(|newest| Arc::ptr_eq(newest, state))
-    }
-
-    fn last_contact_at(&self, now: Timestamp) -> Timestamp {
-        self.last_contact.load().effective_time(now)
-    }
-
-    fn catalog_as_of(&self) -> Timestamp {
-        self.watch.catalog_confirmed_at()
     }
 
     fn catalog_freshness(&self, own: bool) -> CatalogFreshness {
@@ -554,10 +564,6 @@ impl DatabaseStateSource for DatabaseHandle {
 
     fn approved_templates(&self) -> Arc<Vec<Arc<ApprovedTemplate>>> {
         self.templates.load_full()
-    }
-
-    fn ledger(&self) -> Arc<UsageLedger> {
-        Arc::clone(&self.ledger)
     }
 
     fn detector(&self) -> Option<Arc<dyn ValueDetector>> {

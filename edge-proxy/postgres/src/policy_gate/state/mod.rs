@@ -5,8 +5,10 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use writ_decision::{ClassifiedCatalog, RecentRenames, SensitiveColumns};
+use writ_enforcement::cache::budget::{CacheBudget, SharedCacheUsage};
+use writ_enforcement::cache::{DECISION_OVERHEAD_BYTES, DecisionCache};
 use writ_enforcement::disclosure::DisclosureScope;
-use writ_enforcement::{Authorization, ConnectCache, ConnectingClient, PolicyInputs};
+use writ_enforcement::{Authorization, ConnectCache, ConnectingClient, EngineState, PolicyInputs};
 use writ_model::config::{Database, EdgeConfig, Environment, LoginKind};
 use writ_model::{BasisDigest, Catalog, ColumnMasks, Denial, StatementFacts, Timestamp};
 use writ_policy::{ColumnSensitivity, Policies};
@@ -14,7 +16,7 @@ use writ_postgres::decision::sensitive_columns;
 use writ_postgres::hardening::LimitedRoles;
 use writ_postgres::{ShapeTemplate, StatementShape, derived_columns};
 
-use super::cache_budget::{CacheBudget, SharedCacheUsage};
+use super::DatabaseStateSource;
 use super::sensitivity::KnownColumns;
 use crate::gate::{PostgresDecision, SessionNames};
 use crate::message_redaction::RedactionRules;
@@ -170,12 +172,6 @@ impl DatabaseState {
         lock(&self.scope_cache.scopes).len()
     }
 
-    #[inline]
-    pub(super) fn policy_inputs(&self) -> PolicyInputs<'_> {
-        let Self { config, policies, database, connect_cache, .. } = self;
-        PolicyInputs { config, policies, database, connect_cache }
-    }
-
     /// Returns the shared catalog with its classifications.
     pub(super) fn classified_catalog(&self) -> ClassifiedCatalog<'_> {
         ClassifiedCatalog {
@@ -243,6 +239,29 @@ impl DatabaseState {
     }
 }
 
+impl EngineState for DatabaseState {
+    type Source = dyn DatabaseStateSource;
+
+    fn latest(source: &Self::Source) -> Option<Arc<Self>> {
+        source.state()
+    }
+
+    #[inline]
+    fn is_latest(state: &Arc<Self>, source: &Self::Source) -> bool {
+        source.is_newest(state)
+    }
+
+    #[inline]
+    fn policy_inputs(&self) -> PolicyInputs<'_> {
+        let Self { config, policies, database, connect_cache, .. } = self;
+        PolicyInputs { config, policies, database, connect_cache }
+    }
+
+    fn keeps_decisions_of(&self, before: &Self) -> bool {
+        self.shares_cache_with(before)
+    }
+}
+
 /// Reuses another scope's masks if they are equal. A large database has many masked columns, and
 /// members of the same groups have the same masks.
 fn intern_masks<'a>(
@@ -266,7 +285,7 @@ pub(super) struct ScopeKey {
     pub(super) read_only: bool,
     /// The login that the session connected with.
     pub(super) login: LoginKind,
-    /// The cache period, for rules that depend on time. See `DECISION_CACHE_TTL_US`.
+    /// The cache period, for rules that depend on time.
     pub(super) period: i64,
 }
 
@@ -284,25 +303,19 @@ pub(super) struct DecisionScope {
     pub(super) chosen_login: OnceLock<LoginKind>,
     /// The indexed columns, if the principal's results are indexed.
     pub(super) disclosures: OnceLock<Option<DisclosureScope>>,
-    decisions: Mutex<DecisionCache>,
+    decisions: Mutex<ScopeDecisions>,
 }
 
 /// The size of the filter of recently seen SQL. SQL is cached the second time that it is seen.
 const SEEN_SQL_FILTER_SIZE: usize = 4_096;
-/// The overhead of a `PostgresDecision` apart from its SQL, record and facts, in bytes.
-const DECISION_OVERHEAD_BYTES: usize = 1_024;
 
-struct DecisionCache {
-    /// SQL seen once, with the decision for its facts. It moves to `by_text` when seen again, if
+struct ScopeDecisions {
+    /// SQL seen once, with the decision for its facts. It moves to `entries` when seen again, if
     /// there is room.
     facts_index: KnownFactsIndex,
-    by_text: HashMap<Box<[u8]>, Arc<PostgresDecision>, ahash::RandomState>,
-    /// A decision depends on the SQL only through its facts, so statements that differ in literals
-    /// share one.
-    by_facts: HashMap<Arc<StatementFacts>, Arc<PostgresDecision>, ahash::RandomState>,
+    entries: DecisionCache<Arc<PostgresDecision>>,
     /// A direct-mapped table of the hashes of SQL that was seen once.
     seen_once: Vec<u64>,
-    budget: CacheBudget,
 }
 
 /// An index from SQL to a cached decision on other SQL with identical facts.
@@ -365,14 +378,12 @@ impl KnownFactsIndex {
     }
 }
 
-impl DecisionCache {
+impl ScopeDecisions {
     fn new(of_all: &SharedCacheUsage) -> Self {
         Self {
             facts_index: KnownFactsIndex::new(of_all),
-            by_text: HashMap::default(),
-            by_facts: HashMap::default(),
+            entries: DecisionCache::new(CACHE_BYTES_MAX, Arc::clone(of_all)),
             seen_once: Vec::new(),
-            budget: CacheBudget::new(CACHE_BYTES_MAX, Arc::clone(of_all)),
         }
     }
 
@@ -382,26 +393,24 @@ impl DecisionCache {
         if self.seen_once.is_empty() {
             self.seen_once = vec![0; SEEN_SQL_FILTER_SIZE];
         }
-        let hash = self.by_text.hasher().hash_one(text);
+        let hash = self.facts_index.texts.hasher().hash_one(text);
         let place = usize::try_from(hash % SEEN_SQL_FILTER_SIZE as u64).unwrap_or_default();
         self.seen_once.get_mut(place).is_some_and(|seen| std::mem::replace(seen, hash) == hash)
     }
 
-    fn make_room(&mut self, decision: &PostgresDecision) {
-        let size = estimated_bytes(decision);
-        if !self.budget.has_room(size) {
+    fn insert_by_text(&mut self, decision: &Arc<PostgresDecision>) {
+        let bytes = estimated_bytes(decision);
+        if self.entries.insert_by_text(decision.text.clone(), Arc::clone(decision), bytes) {
             // The index would keep the evicted decisions alive.
             self.facts_index.clear();
-            self.by_text.clear();
-            self.by_facts.clear();
-            self.budget.clear();
         }
-        self.budget.charge(size);
     }
 
-    fn insert_by_text(&mut self, decision: &Arc<PostgresDecision>) {
-        self.make_room(decision);
-        self.by_text.insert(decision.text.clone(), Arc::clone(decision));
+    fn insert_by_facts(&mut self, decision: &Arc<PostgresDecision>) {
+        let bytes = estimated_bytes(decision);
+        if self.entries.insert_by_facts(Arc::clone(&decision.facts), Arc::clone(decision), bytes) {
+            self.facts_index.clear();
+        }
     }
 }
 
@@ -414,7 +423,7 @@ fn estimated_bytes(decision: &PostgresDecision) -> usize {
 
 impl DecisionScope {
     fn new(masks: Result<Arc<ColumnMasks>, Denial>, of_all: &SharedCacheUsage) -> Self {
-        let decisions = Mutex::new(DecisionCache::new(of_all));
+        let decisions = Mutex::new(ScopeDecisions::new(of_all));
         Self {
             masks,
             masked_tags: Default::default(),
@@ -432,7 +441,7 @@ impl DecisionScope {
     /// Returns the cached decision for this exact SQL, or derives it from one with identical facts.
     pub(super) fn get_by_text(&self, text: &[u8]) -> Option<Arc<PostgresDecision>> {
         let decisions = lock(&self.decisions);
-        if let Some(decision) = decisions.by_text.get(text) {
+        if let Some(decision) = decisions.entries.get_by_text(text) {
             return Some(Arc::clone(decision));
         }
         let (base, sent) = decisions.facts_index.texts.get(text)?.clone();
@@ -441,7 +450,7 @@ impl DecisionScope {
             Arc::new(base.reuse_for_secret_free_sql(std::str::from_utf8(text).ok()?, sent)?);
         let mut decisions = lock(&self.decisions);
         // Keep half of the cache free for more frequent statements.
-        if decisions.budget.has_room(estimated_bytes(&decision) + CACHE_BYTES_MAX / 2) {
+        if decisions.entries.has_room(estimated_bytes(&decision) + CACHE_BYTES_MAX / 2) {
             decisions.insert_by_text(&decision);
         }
         Some(decision)
@@ -502,7 +511,7 @@ impl DecisionScope {
 
     /// Returns the cached decision for exactly these facts.
     pub(super) fn get_by_facts(&self, facts: &StatementFacts) -> Option<Arc<PostgresDecision>> {
-        lock(&self.decisions).by_facts.get(facts).cloned()
+        lock(&self.decisions).entries.get_by_facts(facts).cloned()
     }
 
     /// Caches a decision under its exact SQL only.
@@ -520,9 +529,10 @@ impl DecisionScope {
         }
         let mut decisions = lock(&self.decisions);
         // A different estimate can change the decision for the same facts.
-        if decision.row_estimate.is_none() && !decisions.by_facts.contains_key(&decision.facts) {
-            decisions.make_room(decision);
-            decisions.by_facts.insert(Arc::clone(&decision.facts), Arc::clone(decision));
+        if decision.row_estimate.is_none()
+            && decisions.entries.get_by_facts(&decision.facts).is_none()
+        {
+            decisions.insert_by_facts(decision);
         }
         if decisions.check_and_mark_sql_seen(&decision.text) {
             decisions.insert_by_text(decision);

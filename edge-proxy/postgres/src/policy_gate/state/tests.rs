@@ -5,12 +5,12 @@ use std::sync::atomic::Ordering;
 use writ_audit::StatementProfile;
 use writ_audit::record::{DecisionKind, TextValue};
 use writ_enforcement::StatementDecision;
+use writ_enforcement::cache::budget::{GUARANTEED_CACHE_BYTES, TOTAL_CACHE_BYTES_MAX};
 use writ_model::mask::{ColumnMask, MaskKind};
 use writ_model::sqlstate::REFUSED;
 use writ_model::{Decision, Epoch, Limits, Verdict};
 
 use super::*;
-use crate::policy_gate::cache_budget::{GUARANTEED_CACHE_BYTES, TOTAL_CACHE_BYTES_MAX};
 
 /// Enough statements to fill each cache several times.
 const TEXTS: usize = 2_000;
@@ -81,7 +81,7 @@ fn decision_cache_stays_bounded_under_unique_statements() {
         scope.index_sql_with_same_facts(&self::decision(&format!("{text} again")), &decision);
         assert!(scope.get_by_text(text.as_bytes()).is_some(), "control: the newest is there");
         let decisions = lock(&scope.decisions);
-        let kept = decisions.by_text.values().chain(decisions.by_facts.values());
+        let kept = decisions.entries.values();
         let bytes: usize = kept.map(|decision| estimated_bytes(decision)).sum();
         let noted: usize = decisions.facts_index.texts.keys().map(|text| text.len()).sum();
         most = most.max(bytes);

@@ -2,6 +2,7 @@
 
 pub(super) mod catalog_retry;
 pub(super) mod ddl_race;
+pub(super) mod gate_inputs;
 pub(super) mod probe;
 mod race_error;
 pub(crate) mod row_descriptions;

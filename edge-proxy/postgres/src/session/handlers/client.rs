@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 use writ_audit::ProtocolKind;
 use writ_decision::{RARE_SQL_RULE, REWRITE_CHECK_RULE};
-use writ_enforcement::EndReason;
+use writ_enforcement::{EndReason, try_refuse_statement};
 use writ_model::facts::{CursorUse, SessionEffect};
 use writ_model::sqlstate::{self, SqlState};
 use writ_model::{StatementFacts, StatementKind};
 use writ_postgres::decision::SEPARATE_STATEMENTS_RULE;
 
 use crate::gate::{Gate, PostgresDecision};
-use crate::session::admission::AdmissionOutcome;
 use crate::session::freshness::FreshnessTracker;
+use crate::session::freshness::gate_inputs::GateInputs;
 use crate::session::freshness::probe::has_temporary_relations;
 use crate::session::handlers::deferred_execution::refuse_redefinition_under_cursor;
 use crate::session::limits::indirect_data::finish_or_fail_copy_in;
@@ -92,20 +92,13 @@ impl<G: Gate> Session<G> {
     /// Loads the latest configuration. Ends the session and returns false if the principal has lost
     /// access.
     pub(crate) fn refresh_config(&mut self, cx: &mut StepContext<'_>) -> bool {
-        let stamp = self.gate.version();
-        match self.gate.refresh(cx.now) {
-            Ok(()) => {
-                if self.gate.version() != stamp {
-                    self.freshness.ddl_race.note_config_refreshed(&self.protocol.replies);
-                }
-                self.enforcer.usage.set_usage_counting(self.gate.counts_usage());
-                true
-            }
-            Err(reason) => {
-                self.end_with_error(sqlstate::AUTHENTICATION, &reason, EndReason::Revoked, cx);
-                false
-            }
-        }
+        let Self { gate, enforcer, protocol, freshness, .. } = self;
+        let mut inputs =
+            GateInputs { gate, ddl_race: &mut freshness.ddl_race, replies: &protocol.replies };
+        let Err(error) = enforcer.refresh_gate(&mut inputs, cx.now) else { return true };
+
+        self.end_with_error(sqlstate::AUTHENTICATION, &error.to_string(), EndReason::Revoked, cx);
+        false
     }
 
     /// Tracks the session state that a forwarded statement may change.
@@ -224,6 +217,7 @@ impl<G: Gate> RequestHandler<'_, G> {
         }
 
         let whole = rest.get(..total_len)?;
+        // A delayed statement must not take a pooled connection, so this comes before the pipeline's own check.
         if self.session.enforcer.throttle.is_limited()
             && let Some(waits) = self.apply_rate_limit(header, cx)
         {
@@ -328,20 +322,12 @@ impl<G: Gate> RequestHandler<'_, G> {
             return None;
         }
 
-        match self.session.admit(decision, protocol, None, cx) {
-            AdmissionOutcome::Refuse(run) => send_failing_substitute(
-                &mut self.session.protocol,
-                header.tag,
-                run,
-                &mut self.session.freshness,
-                &mut self.session.lease,
-                cx,
-            ),
-            AdmissionOutcome::Go(..) | AdmissionOutcome::Wait => return None,
-        }
+        let run =
+            try_refuse_statement(&mut self.session.admission_engine(protocol, None, cx), decision)?;
+        let Session { protocol, freshness, lease, .. } = self.session;
+        send_failing_substitute(protocol, header.tag, run, freshness, lease, cx);
 
-        self.session.enforcer.throttle.end_request();
-        self.session.protocol.frames.client_discard = header.total_len;
+        protocol.frames.client_discard = header.total_len;
         Some(0)
     }
 }
@@ -359,8 +345,7 @@ impl<G: Gate> StatementDecider<'_, G> {
         }
     }
 
-    /// Decides SQL, and the prepared statements that it executes, under the configuration loaded by
-    /// [`Session::refresh_config`].
+    /// Decides SQL, and the prepared statements that it executes, under the configuration of the last refresh.
     pub(crate) fn decide_decoded_sql(
         &mut self,
         text: &[u8],

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use writ_audit::ProtocolKind;
-use writ_enforcement::{Permit, UsedGrant, admit_fetch_under_used_grant};
+use writ_enforcement::{
+    MeterPlan, Permit, ReadyRequest, RequestKind, UsedGrant, admit_fetch_under_used_grant,
+};
 use writ_model::{Verdict, sqlstate};
 
 use crate::gate::{Gate, PostgresDecision};
@@ -47,6 +49,10 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
     type Run = RunningStatement;
     type Permit = Permit;
 
+    fn request_kind(&self) -> RequestKind {
+        RequestKind::Execute
+    }
+
     fn is_unblocked(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
         !session.protocol.is_portal_pending(self.portal, cx)
     }
@@ -54,14 +60,13 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
     fn ensure_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
         // The statement's own names were resolved at Bind, but the functions that it calls resolve
         // theirs when they run.
-        let knows = session.freshness.is_name_resolution_current(&session.gate)
+        session.freshness.is_name_resolution_current(&session.gate)
             || !portal_resolves_names_at_run_time(
                 &session.protocol.prepared,
                 self.portal,
                 &mut session.masking.screening,
             )
-            || session.decider().refresh_names_and_catalog(None, cx) == DecisionReadiness::Yes;
-        knows && session.refresh_config(cx)
+            || session.decider().refresh_names_and_catalog(None, cx) == DecisionReadiness::Yes
     }
 
     fn decide(
@@ -163,25 +168,25 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         &self,
         session: &mut Session<G>,
         ruled: &ExecuteDecision,
+        ready: ReadyRequest,
         cx: &mut StepContext<'_>,
     ) -> AdmissionOutcome {
-        let ExecuteDecision { decision, bind, types, grant, .. } = ruled;
+        let ExecuteDecision { decision, bind, types, grant, metered } = ruled;
+        let meter = MeterPlan::Start { cursor: Some(self.portal), is_required: *metered };
         if session.protocol.has_recorded_binds()
-            && let Some(planned) =
+            && let Some((permit, run)) =
                 session.protocol.take_admission_recorded_at_bind(self.portal, decision, cx)
         {
-            return planned;
+            session.enforcer.start_meter(&run, meter, session.gate.budgets(), cx.now);
+            return AdmissionOutcome::Go(permit, run);
         }
 
         let bind = BindParameters { tail: bind, types };
         if let Some(grant) = *grant {
-            admit_fetch_under_used_grant(
-                &mut session.admission_engine(ProtocolKind::Execute, Some(bind), cx),
-                decision,
-                grant,
-            )
+            let mut engine = session.admission_engine(ProtocolKind::Execute, Some(bind), cx);
+            admit_fetch_under_used_grant(&mut engine, decision, grant, ready, meter)
         } else {
-            session.admit(decision, ProtocolKind::Execute, Some(bind), cx)
+            session.admit(decision, ProtocolKind::Execute, Some(bind), ready, meter, cx)
         }
     }
 
@@ -189,15 +194,13 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         self,
         session: &mut Session<G>,
         permit: Permit,
-        ExecuteDecision { decision, metered, .. }: ExecuteDecision,
+        ExecuteDecision { decision, .. }: ExecuteDecision,
         mut run: RunningStatement,
         whole: &[u8],
         cx: &mut StepContext<'_>,
     ) {
         run.row_limit = self.row_limit;
-        // Admission may have set a limit since `bounds` ran.
-        if metered || session.enforcer.has_approved_row_limit(&decision) {
-            session.enforcer.start_meter(&run, Some(self.portal), session.gate.budgets(), cx.now);
+        if session.enforcer.usage.is_metering(run.number) {
             row_counts::send_initial_row_count_probe(
                 &decision,
                 &mut session.protocol,

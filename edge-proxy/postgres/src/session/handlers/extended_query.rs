@@ -4,7 +4,9 @@
 use std::sync::Arc;
 
 use writ_audit::ProtocolKind;
-use writ_enforcement::{DecisionVersion, PreparePermit};
+use writ_enforcement::{
+    DecisionVersion, PreparePermit, ReadyRequest, RequestKind, try_refuse_statement,
+};
 use writ_model::catalog::FIRST_USER_OID;
 use writ_model::facts::CursorUse;
 use writ_model::{StatementFacts, Verdict, sqlstate};
@@ -82,6 +84,10 @@ impl<G: Gate> StatementMessage<G> for frame::ParseMessage<'_> {
         self.name
     }
 
+    fn request_kind(&self) -> RequestKind {
+        RequestKind::Prepare
+    }
+
     fn is_unblocked(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
         let unsettled = !self.name.is_empty()
             && session.protocol.replies.is_pooled_statement_pending(self.name, &session.lease);
@@ -89,10 +95,9 @@ impl<G: Gate> StatementMessage<G> for frame::ParseMessage<'_> {
     }
 
     fn ensure_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
-        (session.freshness.is_name_resolution_current(&session.gate)
+        session.freshness.is_name_resolution_current(&session.gate)
             || session.decider().refresh_names_and_catalog(Some(self.text), cx)
-                == DecisionReadiness::Yes)
-            && session.refresh_config(cx)
+                == DecisionReadiness::Yes
     }
 
     fn decide(
@@ -138,6 +143,7 @@ impl<G: Gate> StatementMessage<G> for frame::ParseMessage<'_> {
         &self,
         session: &mut Session<G>,
         decision: &Arc<PostgresDecision>,
+        _: ReadyRequest,
         cx: &mut StepContext<'_>,
     ) -> AdmissionOutcome<PreparePermit, ()> {
         session.admit_for_prepare(decision, cx)
@@ -184,16 +190,19 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
         self.portal
     }
 
+    fn request_kind(&self) -> RequestKind {
+        RequestKind::Continuation
+    }
+
     fn is_unblocked(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
         !session.protocol.replies.is_statement_pending(self.statement)
             && !session.protocol.replies.awaits_deallocate(self.statement, cx)
     }
 
     fn ensure_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
-        (session.freshness.is_name_resolution_current(&session.gate)
+        session.freshness.is_name_resolution_current(&session.gate)
             || session.decider().refresh_names_before_bind(self.statement, cx)
-                == DecisionReadiness::Yes)
-            && session.refresh_config(cx)
+                == DecisionReadiness::Yes
     }
 
     fn decide(
@@ -256,11 +265,12 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
         &self,
         session: &mut Session<G>,
         ruled: &RevalidatedStatement,
+        ready: ReadyRequest,
         cx: &mut StepContext<'_>,
     ) -> AdmissionOutcome<PreparePermit, Option<Box<AdmittedBind>>> {
         let bind =
             BindParameters { tail: self.tail, types: ruled.prepared.known_parameter_types() };
-        session.admit_bind(ruled.decision(), bind, cx)
+        session.admit_bind(ruled.decision(), bind, ready, cx)
     }
 
     fn send(
@@ -316,9 +326,11 @@ impl<G: Gate> Session<G> {
         if let Some(permit) = PreparePermit::new(decision) {
             return AdmissionOutcome::Go(permit, ());
         }
-        match self.admit(decision, ProtocolKind::Parse, None, cx) {
-            AdmissionOutcome::Refuse(run) => AdmissionOutcome::Refuse(run),
-            AdmissionOutcome::Go(..) | AdmissionOutcome::Wait => AdmissionOutcome::Wait,
+
+        let mut engine = self.admission_engine(ProtocolKind::Parse, None, cx);
+        match try_refuse_statement(&mut engine, decision) {
+            Some(run) => AdmissionOutcome::Refuse(run),
+            None => AdmissionOutcome::Wait,
         }
     }
 }
@@ -418,7 +430,8 @@ impl<G: Gate> RequestHandler<'_, G> {
         protocol: ProtocolKind,
         cx: &mut StepContext<'_>,
     ) -> MessageOutcome {
-        if let AdmissionOutcome::Refuse(run) = self.session.admit(decision, protocol, None, cx) {
+        let mut engine = self.session.admission_engine(protocol, None, cx);
+        if let Some(run) = try_refuse_statement(&mut engine, decision) {
             self.session.protocol.replies.send_failing_parse(run, cx);
         }
         MessageOutcome::Taken

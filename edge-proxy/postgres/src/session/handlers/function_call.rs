@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use writ_audit::ProtocolKind;
-use writ_enforcement::Permit;
+use writ_enforcement::{MeterPlan, Permit, ReadyRequest, RequestKind};
 use writ_model::{Verdict, sqlstate};
 
 use crate::gate::{Gate, PostgresDecision};
@@ -25,13 +25,16 @@ impl<G: Gate> StatementMessage<G> for frame::FunctionCall {
     type Run = RunningStatement;
     type Permit = Permit;
 
+    fn request_kind(&self) -> RequestKind {
+        RequestKind::Query
+    }
+
     fn is_unblocked(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
         session.protocol.replies.check_all_answered_or_flush(cx)
     }
 
     fn ensure_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
         session.decider().refresh_names_and_catalog(None, cx) == DecisionReadiness::Yes
-            && session.refresh_config(cx)
     }
 
     fn decide(
@@ -57,14 +60,11 @@ impl<G: Gate> StatementMessage<G> for frame::FunctionCall {
         &self,
         session: &mut Session<G>,
         decision: &Arc<PostgresDecision>,
+        ready: ReadyRequest,
         cx: &mut StepContext<'_>,
     ) -> AdmissionOutcome {
-        session.admit(
-            decision,
-            ProtocolKind::FunctionCall,
-            Some(BindParameters { tail: &self.tail, types: &[] }),
-            cx,
-        )
+        let bind = BindParameters { tail: &self.tail, types: &[] };
+        session.admit(decision, ProtocolKind::FunctionCall, Some(bind), ready, MeterPlan::Skip, cx)
     }
 
     fn send(

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use writ_audit::ProtocolKind;
-use writ_enforcement::Permit;
+use writ_enforcement::{MeterPlan, Permit, ReadyRequest, RequestKind};
 use writ_model::{Verdict, sqlstate};
 use writ_postgres::decision::SEPARATE_STATEMENTS_RULE;
 
@@ -52,15 +52,21 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
     type Run = RunningStatement;
     type Permit = Permit;
 
+    fn request_kind(&self) -> RequestKind {
+        match self {
+            Self::Whole(_) => RequestKind::Query,
+            Self::Part(_) => RequestKind::Continuation,
+        }
+    }
+
     fn is_unblocked(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
         session.protocol.replies.check_all_answered_or_flush(cx)
     }
 
     fn ensure_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
-        (session.freshness.is_name_resolution_current(&session.gate)
+        session.freshness.is_name_resolution_current(&session.gate)
             || session.decider().refresh_names_and_catalog(Some(self.text()), cx)
-                == DecisionReadiness::Yes)
-            && session.refresh_config(cx)
+                == DecisionReadiness::Yes
     }
 
     fn decide(
@@ -139,16 +145,18 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
         &self,
         session: &mut Session<G>,
         ruled: &QueryDecision,
+        ready: ReadyRequest,
         cx: &mut StepContext<'_>,
     ) -> AdmissionOutcome {
-        session.admit(&ruled.decision, ProtocolKind::Simple, None, cx)
+        let meter = MeterPlan::Start { cursor: None, is_required: ruled.metered };
+        session.admit(&ruled.decision, ProtocolKind::Simple, None, ready, meter, cx)
     }
 
     fn send(
         self,
         session: &mut Session<G>,
         permit: Permit,
-        QueryDecision { decision, metered }: QueryDecision,
+        QueryDecision { decision, .. }: QueryDecision,
         run: RunningStatement,
         _: &[u8],
         cx: &mut StepContext<'_>,
@@ -161,9 +169,7 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
             cx,
         );
 
-        // Admission may have set a limit since `bounds` ran.
-        if metered || session.enforcer.has_approved_row_limit(&decision) {
-            session.enforcer.start_meter(&run, None, session.gate.budgets(), cx.now);
+        if session.enforcer.usage.is_metering(run.number) {
             if session.protocol.replies.needs_implicit_tx(&decision) {
                 return session.protocol.begin_implicit_tx(
                     permit,

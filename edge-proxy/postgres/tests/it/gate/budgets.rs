@@ -24,13 +24,17 @@ impl DatabaseStateSource for Counting {
     fn state(&self) -> Option<Arc<DatabaseState>> {
         Some(Arc::clone(&self.0))
     }
+    writ_edge_testkit::source_stubs!(is_newest);
+}
+
+impl writ_enforcement::InputSource for Counting {
     fn last_contact_at(&self, _: Timestamp) -> Timestamp {
         AN_HOUR_LATER
     }
     fn ledger(&self) -> Arc<UsageLedger> {
         Arc::clone(&self.1)
     }
-    writ_edge_testkit::source_stubs!(is_newest);
+    writ_edge_testkit::input_stubs!();
 }
 
 /// Returns gates for dana and her agent that share one ledger.

@@ -314,10 +314,13 @@ fn a_session_ends_when_its_principal_becomes_read_only() {
         fn state(&self) -> Option<Arc<DatabaseState>> {
             Some(Arc::clone(&self.0.lock().expect("no panic")))
         }
+        writ_edge_testkit::source_stubs!(is_newest);
+    }
+    impl writ_enforcement::InputSource for Switched {
         fn last_contact_at(&self, _: Timestamp) -> Timestamp {
             NOW
         }
-        writ_edge_testkit::source_stubs!(is_newest, ledger);
+        writ_edge_testkit::input_stubs!(ledger);
     }
     let current = Arc::new(Switched(std::sync::Mutex::new(state())));
     let client = ConnectingClient {
@@ -426,10 +429,13 @@ fn concurrent_reclassification_outdates_a_transactions_own_catalog() {
         fn state(&self) -> Option<Arc<DatabaseState>> {
             Some(Arc::clone(&self.0.lock().expect("not poisoned")))
         }
+        writ_edge_testkit::source_stubs!(is_newest);
+    }
+    impl writ_enforcement::InputSource for Changing {
         fn last_contact_at(&self, _: Timestamp) -> Timestamp {
             NOW
         }
-        writ_edge_testkit::source_stubs!(is_newest, ledger);
+        writ_edge_testkit::input_stubs!(ledger);
     }
     let before = state();
     let with = |found: &[writ_model::config::ColumnClassification]| {

@@ -173,10 +173,13 @@ fn a_session_ends_when_its_role_changes() {
         fn state(&self) -> Option<Arc<DatabaseState>> {
             Some(Arc::clone(&self.0.lock().expect("no panic")))
         }
+        writ_edge_testkit::source_stubs!(is_newest);
+    }
+    impl writ_enforcement::InputSource for Switched {
         fn last_contact_at(&self, _: Timestamp) -> Timestamp {
             NOW
         }
-        writ_edge_testkit::source_stubs!(is_newest, ledger);
+        writ_edge_testkit::input_stubs!(ledger);
     }
     let current = Arc::new(Switched(Mutex::new(state(&["*=analyst"]))));
     let shared = Arc::clone(&current) as Arc<dyn DatabaseStateSource>;

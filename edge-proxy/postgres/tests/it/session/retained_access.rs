@@ -19,10 +19,14 @@ impl DatabaseStateSource for Switched {
         Some(Arc::clone(&self.0.lock().expect("no panic")))
     }
 
+    writ_edge_testkit::source_stubs!(is_newest);
+}
+
+impl writ_enforcement::InputSource for Switched {
     fn last_contact_at(&self, _: Timestamp) -> Timestamp {
         NOW
     }
-    writ_edge_testkit::source_stubs!(is_newest, ledger);
+    writ_edge_testkit::input_stubs!(ledger);
 }
 
 fn hex(text: &str) -> Vec<u8> {

@@ -198,13 +198,17 @@ impl DatabaseStateSource for Shared {
     fn state(&self) -> Option<Arc<DatabaseState>> {
         Some(Arc::clone(&self.0))
     }
+    writ_edge_testkit::source_stubs!(is_newest);
+}
+
+impl writ_enforcement::InputSource for Shared {
     fn last_contact_at(&self, _: Timestamp) -> Timestamp {
         NOW
     }
     fn ledger(&self) -> Arc<UsageLedger> {
         Arc::clone(&self.1)
     }
-    writ_edge_testkit::source_stubs!(is_newest);
+    writ_edge_testkit::input_stubs!();
 }
 
 #[test]

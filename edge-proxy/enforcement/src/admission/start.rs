@@ -1,0 +1,96 @@
+//! The checks that come before a statement is decided: the rate limit, and the refresh of the session's inputs.
+
+use writ_model::Timestamp;
+
+use crate::admission::enforcer::Enforcer;
+use crate::authorization::AuthorizationError;
+use crate::decision::EngineDecision;
+use crate::diagnostic::DiagnosticMessage;
+use crate::inputs::refresh::RefreshInputs;
+use crate::inputs::staleness::Staleness;
+use crate::throttle::{RequestKind, ThrottleOutcome};
+
+/// The proof that a request is within the rate limit, and that its session is authorized under the latest inputs. Each
+/// attempt at admission consumes one.
+#[derive(Debug)]
+pub struct ReadyRequest {
+    staleness: Staleness,
+}
+
+impl ReadyRequest {
+    #[inline]
+    pub(super) fn into_staleness(self) -> Staleness {
+        self.staleness
+    }
+}
+
+/// The answer to [`Enforcer::begin_request`].
+#[derive(Debug)]
+#[must_use]
+pub enum RequestStart {
+    /// Decide the statement, and try to admit it.
+    Ready(ReadyRequest),
+    /// The request waits for its turn, and its timer is already set.
+    Wait,
+    /// The request waits for its turn. Call [`crate::StatementThrottle::on_wake`] at this time.
+    Wake {
+        /// The time of the request's turn.
+        at: Timestamp,
+        /// True if the request will then be refused.
+        refused: bool,
+    },
+    /// The rate limit refuses the request.
+    Refuse(Box<DiagnosticMessage>),
+    /// The session has lost its access, and must end.
+    End(AuthorizationError),
+}
+
+impl<D: EngineDecision, S: Default> Enforcer<D, S> {
+    /// Applies the rate limit to the client's current request, and refreshes the gate. Call it before each attempt to decide
+    /// and admit the request, which counts only once.
+    #[inline]
+    pub fn begin_request(
+        &mut self,
+        gate: &mut impl RefreshInputs,
+        kind: RequestKind,
+        now: Timestamp,
+    ) -> RequestStart {
+        let mut refusal = None;
+        if self.throttle.is_limited() {
+            match self.throttle.check(kind, now) {
+                ThrottleOutcome::Proceed => {}
+                ThrottleOutcome::Wait => return RequestStart::Wait,
+                ThrottleOutcome::Wake { at, refused } => return RequestStart::Wake { at, refused },
+                ThrottleOutcome::Refuse(code, denial) => {
+                    refusal = Some(Box::new(DiagnosticMessage::error(
+                        code,
+                        denial.reason,
+                        denial.next_step,
+                    )));
+                }
+            }
+        }
+
+        // A refused request is recorded too, so it also needs the latest inputs.
+        if let Err(error) = self.refresh_gate(gate, now) {
+            return RequestStart::End(error);
+        }
+
+        match refusal {
+            Some(error) => RequestStart::Refuse(error),
+            None => RequestStart::Ready(ReadyRequest { staleness: gate.staleness() }),
+        }
+    }
+
+    /// Refreshes the gate, and counts the session's usage from now on if its new rules need that.
+    #[inline]
+    pub fn refresh_gate(
+        &mut self,
+        gate: &mut impl RefreshInputs,
+        now: Timestamp,
+    ) -> Result<(), AuthorizationError> {
+        gate.refresh_inputs(now)?;
+        self.usage.set_usage_counting(gate.counts_usage());
+        Ok(())
+    }
+}

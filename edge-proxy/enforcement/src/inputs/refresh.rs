@@ -1,0 +1,173 @@
+//! Switches a gate to the latest configuration and catalog, and checks that its session may go on.
+
+use std::sync::Arc;
+
+use writ_model::Timestamp;
+use writ_model::config::{ClassificationSource, ColumnClassification};
+
+use super::source::{EngineState, InputSource};
+use super::staleness::Staleness;
+use super::{SessionInputs, basis, cache_period};
+use crate::authorization::{AuthorizationError, PolicyInputs};
+
+/// The part of an engine that decides a session's statements. It gets [`RefreshInputs`] in return. No method has a default (C9).
+pub trait EngineGate {
+    /// The engine's view of a database.
+    type State: EngineState;
+
+    /// True if the connection is checked again as soon as the session's delegation has read a further tag. Otherwise, only
+    /// statements are decided with that tag until another input changes.
+    const REAUTHORIZES_ON_NEW_TAGS: bool;
+
+    /// Returns the session's inputs.
+    fn inputs(&self) -> &SessionInputs<Self::State>;
+    /// Like [`Self::inputs`].
+    fn inputs_mut(&mut self) -> &mut SessionInputs<Self::State>;
+    /// Fails if the session cannot move from its current state to `next`.
+    fn check_next_state(&self, next: &Self::State) -> Result<(), AuthorizationError>;
+    /// Replaces the masks, the cached decisions and everything else that was derived from earlier inputs.
+    fn reset_decisions(&mut self, now: Timestamp) -> Result<(), AuthorizationError>;
+    /// Fails if the session's database login no longer suits its principal (E9).
+    fn check_login(&self, now: Timestamp) -> Result<(), AuthorizationError>;
+}
+
+/// A gate whose inputs can be brought up to date. Every [`EngineGate`] is one, and tests use scripted gates.
+pub trait RefreshInputs {
+    /// Switches to the latest inputs. An error ends the session. Later calls fail too, while its cause remains.
+    fn refresh_inputs(&mut self, now: Timestamp) -> Result<(), AuthorizationError>;
+    /// See [`SessionInputs::counts_usage`].
+    fn counts_usage(&self) -> bool;
+    /// See [`SessionInputs::staleness`].
+    fn staleness(&self) -> Staleness;
+}
+
+impl<G: EngineGate> RefreshInputs for G {
+    #[inline]
+    fn refresh_inputs(&mut self, now: Timestamp) -> Result<(), AuthorizationError> {
+        refresh_gate(self, now).inspect_err(|_| self.inputs_mut().must_reauthorize = true)
+    }
+
+    #[inline]
+    fn counts_usage(&self) -> bool {
+        self.inputs().counts_usage()
+    }
+
+    #[inline]
+    fn staleness(&self) -> Staleness {
+        self.inputs().staleness
+    }
+}
+
+#[inline]
+fn refresh_gate<G: EngineGate>(gate: &mut G, now: Timestamp) -> Result<(), AuthorizationError> {
+    let inputs = gate.inputs_mut();
+    if inputs.authorization.client().delegated.is_some()
+        && inputs.authorization.refresh_delegation_tags(now)?
+    {
+        if G::REAUTHORIZES_ON_NEW_TAGS {
+            inputs.must_reauthorize = true;
+        } else {
+            inputs.note_change();
+            gate.reset_decisions(now)?;
+        }
+    }
+
+    let Some(change) = gate.inputs_mut().find_change(now)? else { return Ok(()) };
+    gate.check_next_state(&change.state)?;
+    gate.inputs_mut().apply_change(change, now)?;
+    gate.reset_decisions(now)?;
+    gate.check_login(now)
+}
+
+/// Inputs under which the session's decisions may differ.
+struct InputChange<S> {
+    state: Arc<S>,
+    staleness: Staleness,
+}
+
+impl<S: EngineState> SessionInputs<S> {
+    /// Returns `None` if the session's decisions stay valid. A newer state that changes none of them is adopted at once.
+    #[inline]
+    fn find_change(
+        &mut self,
+        now: Timestamp,
+    ) -> Result<Option<InputChange<S>>, AuthorizationError> {
+        let source = &*self.source;
+
+        // Fast path for messages that arrive together.
+        if now == self.refreshed_at
+            && !self.must_reauthorize
+            && self.staleness.is_fresh()
+            && S::is_latest(&self.state, source)
+        {
+            return Ok(None);
+        }
+
+        self.refreshed_at = now;
+        let PolicyInputs { config, policies, .. } = self.state.policy_inputs();
+        let staleness = Staleness::at(now, config, source);
+        let is_as_before = !self.must_reauthorize
+            && cache_period(policies, now) == self.period
+            && staleness == self.staleness
+            && !self.authorization.actor().has_expired_membership(now);
+        if is_as_before && S::is_latest(&self.state, source) {
+            return Ok(None);
+        }
+
+        let state = S::latest(source).ok_or(AuthorizationError::DatabaseRemoved)?;
+        let staleness = staleness.with_unread_ddl(source.has_unread_ddl());
+        if is_as_before && !staleness.needs_reload() && self.has_same_decisions_under(&state, now) {
+            self.state = state;
+            return Ok(None);
+        }
+
+        Ok(Some(InputChange { state, staleness }))
+    }
+
+    /// Returns true if `next` changes none of this session's decisions (E5).
+    fn has_same_decisions_under(&self, next: &S, now: Timestamp) -> bool {
+        let config = next.policy_inputs().config;
+        config.epoch >= self.policy_inputs().config.epoch
+            && next.keeps_decisions_of(&self.state)
+            && self.authorization.has_same_actor(config, now)
+    }
+
+    /// Switches to the new inputs, and checks the connection under them.
+    fn apply_change(
+        &mut self,
+        change: InputChange<S>,
+        now: Timestamp,
+    ) -> Result<(), AuthorizationError> {
+        let InputChange { state, staleness } = change;
+        let before = self.state.policy_inputs();
+        let next = state.policy_inputs();
+
+        let period = cache_period(next.policies, now);
+        self.has_access_changed |= (period != self.period && next.policies.depends_on_time())
+            || next.config.policies != before.config.policies
+            || !manual_classifications(next).eq(manual_classifications(before));
+
+        // E5: never go back to an older epoch.
+        if next.config.epoch >= before.config.epoch {
+            self.state = state;
+        }
+        self.period = period;
+
+        if self.authorization.reauthorize(self.state.policy_inputs(), now)? {
+            self.has_access_changed = true;
+            self.chain_digest =
+                Arc::new(basis::delegation_chain_digest(self.authorization.actor()));
+        }
+
+        self.staleness = staleness;
+        self.must_reauthorize = false;
+        self.note_change();
+        Ok(())
+    }
+}
+
+/// Returns the classifications that people have set. Unlike the known columns, they do not follow a rename.
+fn manual_classifications(inputs: PolicyInputs<'_>) -> impl Iterator<Item = &ColumnClassification> {
+    let all = inputs.config.classifications.get(&inputs.database.name).into_iter().flatten();
+    all.filter(|it| it.source == ClassificationSource::Override)
+}

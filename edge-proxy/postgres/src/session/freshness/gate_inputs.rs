@@ -1,0 +1,39 @@
+//! Lets the enforcer refresh a session's gate.
+
+use writ_enforcement::staleness::Staleness;
+use writ_enforcement::{AuthorizationError, RefreshInputs};
+use writ_model::Timestamp;
+
+use super::ddl_race::DdlRaceDetector;
+use crate::gate::Gate;
+use crate::session::protocol::replies::ReplyTracker;
+
+/// A gate, with the parts of its session that must learn of a change under statements in flight.
+pub(crate) struct GateInputs<'s, G> {
+    pub(crate) gate: &'s mut G,
+    pub(crate) ddl_race: &'s mut DdlRaceDetector,
+    pub(crate) replies: &'s ReplyTracker,
+}
+
+impl<G: Gate> RefreshInputs for GateInputs<'_, G> {
+    #[inline]
+    fn refresh_inputs(&mut self, now: Timestamp) -> Result<(), AuthorizationError> {
+        let before = self.gate.version();
+        self.gate.refresh(now).map_err(AuthorizationError::Denied)?;
+
+        if self.gate.version() != before {
+            self.ddl_race.note_config_refreshed(self.replies);
+        }
+        Ok(())
+    }
+
+    #[inline]
+    fn counts_usage(&self) -> bool {
+        Gate::counts_usage(self.gate)
+    }
+
+    #[inline]
+    fn staleness(&self) -> Staleness {
+        Gate::staleness(self.gate)
+    }
+}
