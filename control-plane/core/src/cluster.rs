@@ -16,7 +16,7 @@ use crate::envelope::EventEnvelope;
 use crate::event::{Event, EventHash, LATEST_FORMAT_LEVEL};
 use crate::identity::administrator_rule;
 use crate::key_rotation::{self, KeyCommand};
-use crate::persistent_map::PersistentMap;
+use crate::persistent_map::{PersistentMap, PersistentMapExt};
 use crate::refusal::Refusal;
 use crate::state::ControlState;
 
@@ -152,11 +152,11 @@ pub(crate) fn apply_node_invited(state: &mut ControlState, envelope: &EventEnvel
     let Event::ControlNodeInvited { hash, expires_at } = &envelope.event else { return };
     let invitations = &mut state.log.nodes.invitations;
     invitations.retain(|_, ends| *ends > envelope.at);
-    invitations.insert(*hash, *expires_at);
+    invitations.insert_mut(*hash, *expires_at);
 }
 
 pub(crate) fn apply_node_joined(state: &mut ControlState, hash: &EventHash, id: u64) {
-    state.log.nodes.invitations.remove(hash);
+    state.log.nodes.invitations.remove_mut(hash);
     crate::fleet::workloads::record_token_use(state, hash, Some(id));
     state.log.nodes.last = state.log.nodes.last.max(id);
     key_rotation::abandon_staged_keys(state);

@@ -1,6 +1,6 @@
 //! Derives from the state the configuration that is sent to edges and lakes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use writ_model::config::{EdgeConfig, EnrolledNode};
 use writ_model::database_reference::qualified_name;
@@ -11,7 +11,7 @@ use crate::event::NodeKind;
 use crate::fleet::FleetNode;
 use crate::fleet::departure::DepartedNodes;
 use crate::monitoring::detection_principal;
-use crate::persistent_map::PersistentMap;
+use crate::persistent_map::{PersistentMap, PersistentMapExt};
 use crate::state::ControlState;
 
 /// The maximum number of departed nodes listed in a configuration.
@@ -23,7 +23,8 @@ impl ControlState {
     pub fn edge_config(&self, environment: Option<&EnvironmentName>) -> EdgeConfig {
         let columns = environment.into_iter().flat_map(|e| self.classifications_of(e));
         let mut base = self.base_config(environment);
-        let mut principals = self.principals.to_map();
+        let mut principals: BTreeMap<_, _> =
+            self.principals.iter().map(|(id, it)| (id.clone(), it.clone())).collect();
         principals.append(&mut base.principals);
         EdgeConfig {
             principals,
@@ -87,7 +88,7 @@ impl ControlState {
         &'a self,
         before: &'a Self,
     ) -> impl Iterator<Item = &'a PrincipalId> {
-        self.principals.changed_since(&before.principals).filter_map(|(id, now)| {
+        self.principals.changed_since(&before.principals).into_iter().filter_map(|(id, now)| {
             let then = before.principals.get(id)?;
             (then.token_generation != now.token_generation).then_some(id)
         })
@@ -100,7 +101,7 @@ impl ControlState {
     ) -> impl Iterator<Item = &'a String> {
         let now = &self.credentials.tokens.revoked;
         let then = &before.credentials.tokens.revoked;
-        now.changed_since(then).map(|(id, _)| id).filter(|id| !then.contains_key(id))
+        now.changed_since(then).into_iter().map(|(id, _)| id).filter(|id| !then.contains_key(*id))
     }
 
     /// Returns the most recently departed nodes. Every node receives this list, and reports it back

@@ -50,7 +50,7 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::PasswordSet { .. } => password::apply_set(state, envelope),
         Event::PasswordRemoved { id, number } => password::apply_removed(state, id, *number),
         Event::InvitationIssued { .. } => invitation::apply_issued(state, envelope),
-        Event::InvitationWithdrawn { hash } => _ = state.credentials.invitations.remove(hash),
+        Event::InvitationWithdrawn { hash } => _ = state.credentials.invitations.remove_mut(hash),
         Event::InvitationUsed { .. } => invitation::apply_used(state, envelope),
         Event::TokenIssued { token } => tokens::apply_issued(state, envelope, token),
         Event::TokenRevoked { id, expires_at } => tokens::apply_revoked(state, at, id, *expires_at),

@@ -133,7 +133,7 @@ impl PrincipalLookup for ControlState {
     }
 
     fn is_revoked(&self, token: &str) -> bool {
-        self.credentials.tokens.revoked.contains_key(&token.to_owned())
+        self.credentials.tokens.revoked.contains_key(token)
     }
 }
 
@@ -169,7 +169,7 @@ impl ControlState {
         &self,
         id: &PrincipalId,
     ) -> Result<Actor, writ_model::config::ActorError> {
-        resolve_actor(&self.principals, id)
+        resolve_actor(self, id)
     }
 
     /// Returns true if `id` is enabled, and it and every principal it acts for are direct members

@@ -101,7 +101,7 @@ impl FederationService {
     ) -> Result<(ProviderName, String), LoginError> {
         let state = self.leader.state();
         let providers = &state.credentials.federation.providers;
-        let only = if providers.len() == 1 { providers.keys().next() } else { None };
+        let only = if providers.size() == 1 { providers.keys().next() } else { None };
         if let Some(name) = wanted.or_else(|| only.cloned())
             && let Some(provider) = providers.get(&name)
         {

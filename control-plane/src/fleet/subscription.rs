@@ -393,7 +393,7 @@ impl Subscription {
         let now = Instant::now();
         if silence.deadline() <= now + 2 * KEEPALIVE_LEEWAY {
             let state = self.leader.state();
-            let is_small = state.nodes.len() <= SMALL_FLEET_NODES_MAX;
+            let is_small = state.nodes.size() <= SMALL_FLEET_NODES_MAX;
             let every = if is_small { KEEPALIVE_INTERVAL } else { LARGE_FLEET_KEEPALIVE_INTERVAL };
             silence.reset(now + every + KEEPALIVE_LEEWAY);
             // E5: a node with another history must not take an equal epoch for a confirmation.

@@ -228,7 +228,7 @@ pub(crate) fn list_trusts(federation: &Federation) -> v1::FederationSettings {
         let mappings = provider.mappings.iter().cloned();
         trusts.extend(mappings.map(|mapping| Trust::Mapping { provider: name.clone(), mapping }));
     }
-    let workloads = federation.workloads.to_map().into_iter();
+    let workloads = federation.workloads.iter().map(|(name, rule)| (name.clone(), rule.clone()));
     trusts.extend(workloads.map(|(name, rule)| Trust::Workload { name, rule }));
     let trusts = trusts.into_iter().map(trust_to_proto).collect();
     v1::FederationSettings { settings: trusts }

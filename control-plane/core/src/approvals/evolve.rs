@@ -47,7 +47,7 @@ pub(crate) fn apply_requested(state: &mut ControlState, envelope: &EventEnvelope
             .push(Waiter::new(WaitingSession::from_request(edge, request), envelope.at));
     }
 
-    state.approvals.insert(id.clone(), approval);
+    state.approvals.insert_mut(id.clone(), approval);
 }
 
 /// Moves the sessions that a voter did not see to the follow-up request `to`. They keep their
@@ -247,7 +247,7 @@ fn evict_oldest_over_limit(
         if count <= ENDED_APPROVALS_KEPT_MAX && seats <= ENDED_WAITERS_KEPT_MAX {
             return;
         }
-        state.approvals.remove(&id);
+        state.approvals.remove_mut(&id);
         count = count.saturating_sub(1);
         seats = seats.saturating_sub(of_it);
     }

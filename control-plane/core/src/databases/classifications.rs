@@ -12,7 +12,7 @@ use writ_model::{ColumnRef, DatabaseKey, DatabaseName, EnvironmentName, Tag};
 
 use crate::decide::check_length;
 use crate::event::Event;
-use crate::persistent_map::CopyOnWrite;
+use crate::persistent_map::{CopyOnWrite, PersistentMapExt};
 use crate::refusal::Refusal;
 use crate::state::ControlState;
 

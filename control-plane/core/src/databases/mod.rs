@@ -115,7 +115,7 @@ pub(crate) fn decide(
 }
 
 pub(crate) fn apply_environment_set(state: &mut ControlState, environment: &Environment) {
-    state.environments.insert(environment.name.clone(), environment.clone());
+    state.environments.insert_mut(environment.name.clone(), environment.clone());
 }
 
 pub(crate) fn apply_database_set(
@@ -124,12 +124,12 @@ pub(crate) fn apply_database_set(
     key: Option<&DatabaseKey>,
 ) {
     let key = key.cloned().unwrap_or_else(|| DatabaseKey::from_unique_name(&database.name));
-    state.databases.insert(key, database.clone());
+    state.databases.insert_mut(key, database.clone());
 }
 
 pub(crate) fn apply_database_removed(state: &mut ControlState, name: &DatabaseKey) {
-    state.databases.remove(name);
-    state.classifications.remove(name);
+    state.databases.remove_mut(name);
+    state.classifications.remove_mut(name);
 }
 
 pub(crate) fn require_environment(
@@ -293,7 +293,7 @@ fn allocate_database_key(
     database: &Database,
 ) -> Result<DatabaseKey, Refusal> {
     let name = database.name.as_str();
-    if state.databases.len() >= DATABASES_MAX {
+    if state.databases.size() >= DATABASES_MAX {
         return Err(Refusal::Conflict(format!(
             "the limit of {DATABASES_MAX} databases is reached"
         )));

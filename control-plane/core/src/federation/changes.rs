@@ -34,7 +34,7 @@ pub(super) fn bootstrap_provider(
     admin: &PrincipalId,
 ) -> Result<Vec<Event>, Refusal> {
     // Otherwise a changed configuration file could hand over an administrator who is in use.
-    if state.principals.len() != 1 || state.has_ever_logged_in(admin) {
+    if state.principals.size() != 1 || state.has_ever_logged_in(admin) {
         return Err(Refusal::Conflict("the cluster is already in use".to_owned()));
     }
     principals::find_principal(state, admin)?;

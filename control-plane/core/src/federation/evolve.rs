@@ -9,6 +9,7 @@ use super::{ExternalAccount, Federation, IdentityProvider, account_key};
 use crate::envelope::EventEnvelope;
 use crate::event::{Event, EventHash};
 use crate::identity::invitation;
+use crate::persistent_map::PersistentMapExt;
 use crate::scim::ScimDirectory;
 use crate::state::ControlState;
 
@@ -25,7 +26,7 @@ pub(crate) fn apply_trust_added(state: &mut ControlState, trust: &Trust) {
                     first_administrator: None,
                     directory: ScimDirectory::default(),
                 };
-                federation.providers.insert(name, provider);
+                federation.providers.insert_mut(name, provider);
             }
         },
         Trust::Mapping { provider, mapping } => {
@@ -34,7 +35,7 @@ pub(crate) fn apply_trust_added(state: &mut ControlState, trust: &Trust) {
             }
         }
         Trust::ScimToken { provider, hash } => set_scim_token(federation, &provider, Some(hash)),
-        Trust::Workload { name, rule } => federation.workloads.insert(name, rule),
+        Trust::Workload { name, rule } => federation.workloads.insert_mut(name, rule),
         Trust::Link { provider, subject, user } => {
             let Some(provider) = federation.providers.get(&provider) else { return };
             let issuer = provider.settings.issuer.url.clone();
@@ -42,7 +43,7 @@ pub(crate) fn apply_trust_added(state: &mut ControlState, trust: &Trust) {
             let granted = federation.accounts.get(&user).map(|known| known.granted.clone());
             let account = ExternalAccount { issuer, subject, granted: granted.unwrap_or_default() };
 
-            federation.linked.insert(user.clone(), ());
+            federation.linked.insert_mut(user.clone(), ());
             // C6: a login key would keep working after the provider has disabled the account.
             invitation::remove_login_credentials(state, &user);
             store_account(state, &user, &account);
@@ -54,14 +55,14 @@ pub(crate) fn apply_trust_added(state: &mut ControlState, trust: &Trust) {
 pub(crate) fn apply_trust_removed(state: &mut ControlState, removal: &TrustRemoval) {
     let federation = &mut state.credentials.federation;
     match removal {
-        TrustRemoval::Provider { name } => _ = federation.providers.remove(name),
+        TrustRemoval::Provider { name } => _ = federation.providers.remove_mut(name),
         TrustRemoval::Mapping { provider, mapping } => {
             if let Some(provider) = federation.providers.get_mut(provider) {
                 provider.mappings.remove(mapping);
             }
         }
         TrustRemoval::ScimToken { provider } => set_scim_token(federation, provider, None),
-        TrustRemoval::Workload { name } => _ = federation.workloads.remove(name),
+        TrustRemoval::Workload { name } => _ = federation.workloads.remove_mut(name),
     }
 }
 
@@ -104,8 +105,8 @@ pub(crate) fn apply_account_set(state: &mut ControlState, envelope: &EventEnvelo
 fn store_account(state: &mut ControlState, id: &PrincipalId, new: &ExternalAccount) {
     let federation = &mut state.credentials.federation;
     if let Some(old) = federation.accounts.get(id) {
-        federation.users.remove(&account_key(&old.issuer, &old.subject));
+        federation.users.remove_mut(&account_key(&old.issuer, &old.subject));
     }
-    federation.users.insert(account_key(&new.issuer, &new.subject), id.clone());
-    federation.accounts.insert(id.clone(), new.clone());
+    federation.users.insert_mut(account_key(&new.issuer, &new.subject), id.clone());
+    federation.accounts.insert_mut(id.clone(), new.clone());
 }

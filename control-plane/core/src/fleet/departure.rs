@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use writ_model::{EdgeId, EnvironmentName, EventSeq};
 
 use crate::event::EventHash;
-use crate::persistent_map::PersistentMap;
+use crate::persistent_map::{PersistentMap, PersistentMapExt};
 use crate::state::ControlState;
 
 /// The maximum number of departures kept. The oldest are evicted first. Those nodes are still
@@ -74,9 +74,9 @@ pub(crate) fn record_departure(
     if comes != Some(key) {
         let environment = node.environment.clone();
         let gone = DepartedNode { name: name.clone(), key, replaced: comes.is_some(), environment };
-        state.departed_nodes.insert(event, gone);
+        state.departed_nodes.insert_mut(event, gone);
     }
-    if state.departed_nodes.len() > DEPARTURES_MAX {
-        state.departed_nodes.pop_first();
+    if state.departed_nodes.size() > DEPARTURES_MAX {
+        state.departed_nodes.remove_first();
     }
 }

@@ -10,6 +10,7 @@ use crate::decide::{
 };
 use crate::envelope::EventEnvelope;
 use crate::event::{ActorName, Event, EventHash, NodeKind};
+use crate::persistent_map::PersistentMapExt;
 use crate::refusal::Refusal;
 use crate::restore::HeldConfigVersion;
 use crate::state::ControlState;
@@ -301,7 +302,7 @@ pub(crate) fn apply_join_token_issued(state: &mut ControlState, envelope: &Event
         replaces: replaces.clone(),
         issued_by: envelope.actor.clone(),
     };
-    state.join_tokens.insert(*hash, token);
+    state.join_tokens.insert_mut(*hash, token);
 }
 
 pub(crate) fn apply_enrolled(state: &mut ControlState, envelope: &EventEnvelope) {
@@ -321,7 +322,7 @@ pub(crate) fn apply_enrolled(state: &mut ControlState, envelope: &EventEnvelope)
         // An edge that re-enrols, for example after losing its disk, stays drained.
         drain: state.nodes.get(name).and_then(|known| known.drain.clone()),
     };
-    state.nodes.insert(name.clone(), node);
+    state.nodes.insert_mut(name.clone(), node);
 }
 
 pub(crate) fn apply_renewed(state: &mut ControlState, envelope: &EventEnvelope) {
@@ -334,7 +335,7 @@ pub(crate) fn apply_renewed(state: &mut ControlState, envelope: &EventEnvelope) 
 pub(crate) fn apply_removed(state: &mut ControlState, event: EventSeq, name: &EdgeId) {
     crate::notifications::clear_edge_alerts(state, name);
     departure::record_departure(state, event, name, None);
-    state.nodes.remove(name);
+    state.nodes.remove_mut(name);
 }
 
 pub(crate) fn apply_records_diverged(
@@ -367,6 +368,6 @@ pub(crate) fn apply_resumed(state: &mut ControlState, name: &EdgeId) {
 }
 
 pub(crate) fn apply_join_token_used(state: &mut ControlState, hash: &EventHash) {
-    state.join_tokens.remove(hash);
+    state.join_tokens.remove_mut(hash);
     workloads::record_token_use(state, hash, None);
 }

@@ -121,23 +121,23 @@ pub(crate) fn apply_admitted(state: &mut ControlState, envelope: &EventEnvelope)
     let Event::WorkloadAdmitted { hash, name, issued_at, .. } = &envelope.event else { return };
     let mut history =
         WorkloadHistory { hash: *hash, issued_at: *issued_at, last_issued_at: None, member: None };
-    if let Some(earlier) = state.credentials.workloads.remove(name) {
-        state.join_tokens.remove(&earlier.hash);
-        state.log.nodes.invitations.remove(&earlier.hash);
+    if let Some(earlier) = state.credentials.workloads.get(name) {
+        state.join_tokens.remove_mut(&earlier.hash);
+        state.log.nodes.invitations.remove_mut(&earlier.hash);
         history.last_issued_at = earlier.last_issued_at;
         history.member = earlier.member;
     }
-    state.credentials.workloads.insert(name.clone(), history);
+    state.credentials.workloads.insert_mut(name.clone(), history);
 }
 
 /// Records the use of a join token, if it was a workload's. `member` is a new control plane node's ID.
 pub(crate) fn record_token_use(state: &mut ControlState, hash: &EventHash, member: Option<u64>) {
     let found = state.credentials.workloads.iter().find(|(_, history)| history.hash == *hash);
-    if let Some(name) = found.map(|(name, _)| name.clone()) {
-        state.credentials.workloads.update(&name, |it| {
-            it.last_issued_at = Some(it.issued_at);
-            it.member = member;
-        });
+    if let Some(name) = found.map(|(name, _)| name.clone())
+        && let Some(history) = state.credentials.workloads.get_mut(&name)
+    {
+        history.last_issued_at = Some(history.issued_at);
+        history.member = member;
     }
 }
 

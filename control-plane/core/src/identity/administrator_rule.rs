@@ -152,6 +152,6 @@ pub(crate) fn apply_rule_set(state: &mut ControlState, enabled: bool) {
 /// Applies a `LoggedIn` event.
 pub(crate) fn apply_logged_in(state: &mut ControlState, id: &PrincipalId) {
     if id.kind() == PrincipalKind::User {
-        state.user_history.rule.signed_in.insert(id.clone(), ());
+        state.user_history.rule.signed_in.insert_mut(id.clone(), ());
     }
 }

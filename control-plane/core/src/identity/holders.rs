@@ -12,7 +12,7 @@ use super::invitation::invitation_name;
 use crate::envelope::EventEnvelope;
 use crate::event::{ActorName, Event, EventHash};
 use crate::federation::trust::{Trust, TrustRemoval};
-use crate::persistent_map::PersistentMap;
+use crate::persistent_map::{PersistentMap, PersistentMapExt};
 use crate::state::ControlState;
 
 /// How long a session is assumed to outlive the credential that opened it. The log does not record when sessions close.
@@ -237,7 +237,7 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         // This ends the user's keys, sessions and requests.
         Event::PrincipalDisabled { id } => holders.remove_where(id, |it| matches!(it, LoginKey(_))),
         Event::LoginNameDiffered { id, name } => {
-            holders.login_names.insert(id.clone(), name.clone())
+            holders.login_names.insert_mut(id.clone(), name.clone())
         }
         Event::TrustAdded { trust } => {
             match &**trust {
@@ -256,7 +256,7 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
                 // A link replaces every other way to log in as the user.
                 Trust::Link { user, .. } => {
                     holders.remove_where(user, |_| true);
-                    holders.login_names.remove(user);
+                    holders.login_names.remove_mut(user);
                 }
                 Trust::Provider { .. } | Trust::Mapping { .. } => {}
             }

@@ -14,7 +14,7 @@ use super::{administrators, principals, tokens};
 use crate::envelope::EventEnvelope;
 use crate::event::{ActorName, Event, EventHash};
 use crate::federation::Federation;
-use crate::persistent_map::PersistentMap;
+use crate::persistent_map::{PersistentMap, PersistentMapExt};
 use crate::refusal::Refusal;
 use crate::state::ControlState;
 
@@ -258,7 +258,7 @@ pub(crate) fn apply_issued(state: &mut ControlState, envelope: &EventEnvelope) {
     let issued_by = envelope.actor.clone();
     let expires_at = *expires_at;
     let known = Invitation { principal, issued_by, expires_at, approved };
-    invitations.insert(*hash, known);
+    invitations.insert_mut(*hash, known);
 }
 
 /// Applies an `InvitationUsed` event: replaces the invitation with a login key.
@@ -267,9 +267,11 @@ pub(crate) fn apply_used(state: &mut ControlState, envelope: &EventEnvelope) {
         return;
     };
     let at = envelope.at;
-    let Some(Invitation { principal, .. }) = state.credentials.invitations.remove(hash) else {
+    let Some(Invitation { principal, .. }) = state.credentials.invitations.get(hash).cloned()
+    else {
         return;
     };
+    state.credentials.invitations.remove_mut(hash);
     let key = key.clone();
     let expires_at = *expires_at;
     state.credentials.keys.update(&principal, |own| {
@@ -285,9 +287,9 @@ pub(crate) fn apply_used(state: &mut ControlState, envelope: &EventEnvelope) {
 /// (C6).
 pub(crate) fn remove_login_credentials(state: &mut ControlState, id: &PrincipalId) {
     if state.has_ever_logged_in(id) {
-        state.user_history.people.insert(id.clone(), ());
+        state.user_history.people.insert_mut(id.clone(), ());
     }
 
-    state.credentials.keys.remove(id);
+    state.credentials.keys.remove_mut(id);
     state.credentials.invitations.retain(|_, known| known.principal != *id);
 }

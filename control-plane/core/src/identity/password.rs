@@ -202,7 +202,7 @@ pub(crate) fn apply_set(state: &mut ControlState, envelope: &EventEnvelope) {
         keys: keys.clone(),
         environments: environments.clone(),
     });
-    state.passwords.insert(id.clone(), ServicePasswords { salt: *salt, last: *number, list });
+    state.passwords.insert_mut(id.clone(), ServicePasswords { salt: *salt, last: *number, list });
 }
 
 /// Applies a `PasswordRemoved` event.

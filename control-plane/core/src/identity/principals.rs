@@ -82,7 +82,7 @@ pub(crate) fn add_principal(state: &ControlState, new: &Principal) -> Result<Vec
         new.id.name(),
         state.principals.keys().map(PrincipalId::name),
     )?;
-    if state.principals.len() >= PRINCIPALS_MAX {
+    if state.principals.size() >= PRINCIPALS_MAX {
         return Err(Refusal::Conflict(format!(
             "the limit of {PRINCIPALS_MAX} principals is reached"
         )));
@@ -105,9 +105,9 @@ pub(crate) fn add_principal(state: &ControlState, new: &Principal) -> Result<Vec
     }
 
     // Check that the delegation chain resolves with the new principal in it.
-    let mut with_new = state.principals.clone();
+    let mut with_new = state.clone();
     let enabled = Principal { disabled: false, ..new.clone() };
-    with_new.insert(new.id.clone(), enabled);
+    with_new.principals.insert_mut(new.id.clone(), enabled);
     resolve_actor(&with_new, &new.id)?;
 
     let mut events = add_missing_groups(state, &new.groups)?;
@@ -195,7 +195,7 @@ fn unknown_principal(id: &PrincipalId) -> Refusal {
 
 /// Applies a `PrincipalAdded` event.
 pub(crate) fn apply_added(state: &mut ControlState, principal: &Principal) {
-    state.principals.insert(principal.id.clone(), principal.clone());
+    state.principals.insert_mut(principal.id.clone(), principal.clone());
 }
 
 pub(crate) fn apply_disabled(state: &mut ControlState, id: &PrincipalId) {

@@ -14,7 +14,7 @@ use crate::GROUP_ADMINS;
 use crate::decide::{CommandContext, require_group_member};
 use crate::envelope::EventEnvelope;
 use crate::event::{ActorName, Event};
-use crate::persistent_map::PersistentMap;
+use crate::persistent_map::{PersistentMap, PersistentMapExt};
 use crate::refusal::Refusal;
 use crate::state::ControlState;
 
@@ -141,7 +141,7 @@ pub(super) fn check_token_limits(
 ) -> Result<(), Refusal> {
     let given = &state.credentials.tokens.outstanding;
     // Fast path: too few tokens to reach either limit.
-    if given.len() < TOKENS_PER_ISSUER_MAX {
+    if given.size() < TOKENS_PER_ISSUER_MAX {
         return Ok(());
     }
 
@@ -173,10 +173,10 @@ pub(crate) fn apply_issued(
     let issued_by = envelope.actor.clone();
     let given = &mut state.credentials.tokens.outstanding;
     given.retain(|_, known| known.token.expires_at > at);
-    if given.len() >= OUTSTANDING_TOKENS_MAX {
-        given.pop_first();
+    if given.size() >= OUTSTANDING_TOKENS_MAX {
+        given.remove_first();
     }
-    given.insert(token.id.clone(), OutstandingToken { token: token.clone(), issued_by, at });
+    given.insert_mut(token.id.clone(), OutstandingToken { token: token.clone(), issued_by, at });
 }
 
 /// Applies a `TokenRevoked` event.
@@ -187,9 +187,9 @@ pub(crate) fn apply_revoked(
     expires_at: Timestamp,
 ) {
     let TokenRegistry { outstanding, revoked } = &mut state.credentials.tokens;
-    outstanding.remove(&id.to_owned());
+    outstanding.remove_mut(id);
     revoked.retain(|_, expires_at| *expires_at > at);
-    revoked.insert(id.to_owned(), expires_at);
+    revoked.insert_mut(id.to_owned(), expires_at);
 }
 
 /// Unlists all tokens that `id` is responsible for. Call this before the event changes the
@@ -199,6 +199,6 @@ pub(crate) fn remove_outstanding_tokens_of(state: &mut ControlState, id: &Princi
     let over = tokens.filter(|(_, known)| state.can_manage_token(id, known));
     let over: Vec<String> = over.map(|(token, _)| token.clone()).collect();
     for token in over {
-        state.credentials.tokens.outstanding.remove(&token);
+        state.credentials.tokens.outstanding.remove_mut(&token);
     }
 }

@@ -150,7 +150,7 @@ pub(super) fn evolve(state: &mut MonitoringState, envelope: &EventEnvelope) {
     match envelope.event.clone() {
         Event::AlertRaised { number, source, finding } => {
             let alert = Alert { number, source, finding: *finding, raised_at: at, closed: None };
-            state.alerts.insert(number, alert);
+            state.alerts.insert_mut(number, alert);
             state.last_alert = number;
         }
         Event::AlertRepeated { number, finding } => {
@@ -167,7 +167,7 @@ pub(super) fn evolve(state: &mut MonitoringState, envelope: &EventEnvelope) {
             if closed.len() > CLOSED_KEPT_MAX
                 && let Some((_, oldest)) = closed.iter().min()
             {
-                state.alerts.remove(oldest);
+                state.alerts.remove_mut(oldest);
             }
         }
         _ => {}

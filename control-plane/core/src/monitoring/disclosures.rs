@@ -125,6 +125,6 @@ fn current_hour(state: &MonitoringState, auditor: &PrincipalId, at: Timestamp) -
 pub(super) fn apply_searched(state: &mut MonitoringState, envelope: &EventEnvelope) {
     if let ActorName::Principal(auditor) = &envelope.actor {
         let (start, count) = current_hour(state, auditor, envelope.at);
-        state.searches.insert(auditor.clone(), (start, count.saturating_add(1)));
+        state.searches.insert_mut(auditor.clone(), (start, count.saturating_add(1)));
     }
 }

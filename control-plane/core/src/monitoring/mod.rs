@@ -135,7 +135,7 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::DisclosuresSearched { .. } => disclosures::apply_searched(state, envelope),
         Event::DetectionRulesSet { settings } => rules::apply_settings(state, settings),
         Event::DetectionsRan { rules } => {
-            rules.iter().for_each(|(name, it)| state.progress.insert(name.clone(), it.clone()));
+            rules.iter().for_each(|(name, it)| state.progress.insert_mut(name.clone(), it.clone()));
         }
         _ => alerts::evolve(state, envelope),
     }

@@ -72,6 +72,6 @@ pub(super) fn apply_settings(state: &mut MonitoringState, settings: &DetectionSe
     let removed = old.files.iter().map(|it| &it.name);
     let removed = removed.filter(|name| settings.files.iter().all(|it| it.name != **name));
     for name in removed.chain(&settings.disabled) {
-        state.progress.remove(name);
+        state.progress.remove_mut(name);
     }
 }

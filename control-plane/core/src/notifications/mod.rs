@@ -200,7 +200,7 @@ fn check_channel(state: &ControlState, channel: &Channel, replace: bool) -> Resu
             "channel {name} already exists; to change it, add --replace"
         )));
     }
-    if !channels.contains_key(name) && channels.len() >= CHANNELS_MAX {
+    if !channels.contains_key(name) && channels.size() >= CHANNELS_MAX {
         return Err(Refusal::Conflict(format!(
             "the limit of {CHANNELS_MAX} channels is reached; remove one"
         )));
@@ -233,9 +233,9 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
     match envelope.event.clone() {
         Event::ChannelSet { channel } => {
             let delivered = channels.get(&channel.name).map_or(envelope.seq, |it| it.delivered);
-            channels.insert(channel.name.clone(), ChannelCursor { channel, delivered });
+            channels.insert_mut(channel.name.clone(), ChannelCursor { channel, delivered });
         }
-        Event::ChannelRemoved { name } => _ = channels.remove(&name),
+        Event::ChannelRemoved { name } => _ = channels.remove_mut(&name),
         Event::ChannelAdvanced { name, delivered } => {
             if let Some(cursor) = channels.get_mut(&name) {
                 cursor.delivered = delivered;
@@ -243,7 +243,7 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         }
         Event::EdgeFellSilent { name } => _ = silent_edges.insert(name),
         Event::EdgeRecovered { name } => _ = silent_edges.remove(&name),
-        Event::AuditGapReported { name, at } => gaps.insert(name, at),
+        Event::AuditGapReported { name, at } => gaps.insert_mut(name, at),
         _ => {}
     }
 }
@@ -251,5 +251,5 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
 /// Forgets the alerts of a removed edge, so that a new edge with its name starts without them.
 pub(crate) fn clear_edge_alerts(state: &mut ControlState, name: &EdgeId) {
     state.log.notifications.silent_edges.remove(name);
-    state.log.notifications.gaps.remove(name);
+    state.log.notifications.gaps.remove_mut(name);
 }

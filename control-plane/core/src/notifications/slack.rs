@@ -176,7 +176,7 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::SlackAccountLinked { id, account, single_sign_on } => {
             let expires_at =
                 at.plus(if *single_sign_on { SINGLE_SIGN_ON_LIFETIME } else { LOGIN_KEY_LIFETIME });
-            links.insert(
+            links.insert_mut(
                 id.clone(),
                 SlackLink { account: account.clone(), expires_at, single_sign_on: *single_sign_on },
             );
@@ -188,11 +188,11 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         }
         Event::SlackAccountUnlinked { id }
         | Event::PrincipalDisabled { id }
-        | Event::TokensEnded { id } => _ = links.remove(id),
+        | Event::TokensEnded { id } => _ = links.remove_mut(id),
         // This replaces every other way to act as the user.
         Event::TrustAdded { trust } => {
             if let Trust::Link { user, .. } = &**trust {
-                links.remove(user);
+                links.remove_mut(user);
             }
         }
         Event::SlackMessagePosted { approval, message } => {

@@ -164,7 +164,7 @@ impl ControlState {
         let tokens = self.credentials.tokens.outstanding.values().map(|it| &it.token);
         let own_tokens = tokens.filter(|it| it.principal == *member && at < it.expires_at);
         let delegators = own_tokens.filter_map(|it| Some(&it.delegation.as_ref()?.terms.person));
-        let sponsors = std::iter::successors(Some(member), behind).take(self.principals.len());
+        let sponsors = std::iter::successors(Some(member), behind).take(self.principals.size());
         let mut chain = sponsors.chain(delegators);
 
         match chain.find(|it| self.may_be_one_person(id, it, at)) {

@@ -14,7 +14,7 @@ pub(crate) use self::decide::decide;
 use crate::GROUP_ADMINS;
 use crate::envelope::EventEnvelope;
 use crate::event::{ActorName, Event};
-use crate::persistent_map::{CopyOnWrite, PersistentMap};
+use crate::persistent_map::{CopyOnWrite, PersistentMap, PersistentMapExt};
 use crate::state::ControlState;
 
 const DAY_SECONDS: u64 = 24 * 60 * 60;

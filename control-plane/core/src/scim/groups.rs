@@ -14,6 +14,7 @@ use super::{
 };
 use crate::event::Event;
 use crate::federation::memberships;
+use crate::persistent_map::PersistentMapExt;
 use crate::refusal::Refusal;
 
 /// The maximum number of members of a group. One request can change all of them, and its events
@@ -69,10 +70,10 @@ fn set_group(
 ) -> Result<Vec<Event>, Refusal> {
     let directory = &context.provider.directory;
     let ScimGroup { resource, members } = group;
-    if members.len() > MEMBERS_MAX {
+    if members.size() > MEMBERS_MAX {
         return Err(too_many_members_refusal());
     }
-    if before.is_none() && directory.groups.len() >= GROUPS_MAX {
+    if before.is_none() && directory.groups.size() >= GROUPS_MAX {
         return Err(scim_refusal(
             "tooMany",
             format!("the limit of {GROUPS_MAX} groups is reached"),
@@ -90,8 +91,9 @@ fn set_group(
     let only_in = |these: &Members, those: &Members| -> BTreeSet<String> {
         these
             .changed_since(those)
+            .into_iter()
             .map(|(id, ())| id)
-            .filter(|id| !those.contains_key(id))
+            .filter(|id| !those.contains_key(*id))
             .cloned()
             .collect()
     };
@@ -140,7 +142,7 @@ fn with_membership_events<'a>(
 fn patch_members(members: &mut Members, operation: &PatchOperation<'_>) -> Result<(), Refusal> {
     match (operation.action, &operation.filter, operation.value) {
         (PatchAction::Remove, Some(filter), _) => match member_id_from_filter(filter) {
-            Some(id) => _ = members.remove(&id.to_owned()),
+            Some(id) => _ = members.remove_mut(id),
             None => members.retain(|id, ()| !element_matches(filter, &json!({ "value": id }))),
         },
         (_, Some(_), _) => {
@@ -150,13 +152,13 @@ fn patch_members(members: &mut Members, operation: &PatchOperation<'_>) -> Resul
         (_, None, Value::Null) => *members = Members::default(),
         // Entra ID lists the members to remove in the value.
         (PatchAction::Remove, None, value) => {
-            member_ids(value)?.iter().for_each(|id| _ = members.remove(id));
+            member_ids(value)?.iter().for_each(|id| _ = members.remove_mut(id));
         }
         (action, None, value) => {
             if action == PatchAction::Replace {
                 *members = Members::default();
             }
-            member_ids(value)?.into_iter().for_each(|id| members.insert(id, ()));
+            member_ids(value)?.into_iter().for_each(|id| members.insert_mut(id, ()));
         }
     }
     Ok(())

@@ -244,29 +244,31 @@ impl ScimDirectory {
         match event {
             Event::ScimUserSet { id, user, .. } => {
                 self.remove_user(id);
-                self.deleted.remove(&user.principal);
+                self.deleted.remove_mut(&user.principal);
                 // `admin_override_events` also updates a deleted user, whose name may belong to a successor.
                 if !self.by_name.contains_key(&user.resource.lowercase_user_name()) {
-                    self.by_name.insert(user.resource.lowercase_user_name(), id.clone());
+                    self.by_name.insert_mut(user.resource.lowercase_user_name(), id.clone());
                 }
-                self.by_principal.insert(user.principal.clone(), id.clone());
-                self.users.insert(id.clone(), user.clone());
+                self.by_principal.insert_mut(user.principal.clone(), id.clone());
+                self.users.insert_mut(id.clone(), user.clone());
             }
             Event::ScimGroupSet { id, resource, added, removed, .. } => {
-                let mut members = self.groups.remove(id).map(|old| old.members).unwrap_or_default();
-                added.iter().for_each(|member| members.insert(member.clone(), ()));
-                removed.iter().for_each(|member| _ = members.remove(member));
-                self.groups.insert(id.clone(), ScimGroup { resource: resource.clone(), members });
+                let mut members =
+                    self.groups.get(id).map(|old| old.members.clone()).unwrap_or_default();
+                added.iter().for_each(|member| members.insert_mut(member.clone(), ()));
+                removed.iter().for_each(|member| _ = members.remove_mut(member));
+                self.groups
+                    .insert_mut(id.clone(), ScimGroup { resource: resource.clone(), members });
             }
             Event::ScimResourceDeleted { id, .. } => {
-                self.groups.remove(id);
+                self.groups.remove_mut(id);
                 if let Some(user) = self.users.get(id) {
-                    self.deleted.insert(user.principal.clone(), (id.clone(), user.clone()));
+                    self.deleted.insert_mut(user.principal.clone(), (id.clone(), user.clone()));
                 }
                 self.remove_user(id);
                 let joined = self.groups.iter().filter(|(_, group)| group.members.contains_key(id));
                 for group in joined.map(|(group, _)| group.clone()).collect::<Vec<_>>() {
-                    self.groups.get_mut(&group).map(|group| group.members.remove(id));
+                    self.groups.get_mut(&group).map(|group| group.members.remove_mut(id));
                 }
             }
             _ => {}
@@ -274,11 +276,12 @@ impl ScimDirectory {
     }
 
     fn remove_user(&mut self, id: &String) {
-        if let Some(old) = self.users.remove(id) {
+        if let Some(old) = self.users.get(id) {
             if self.by_name.get(&old.resource.lowercase_user_name()) == Some(id) {
-                self.by_name.remove(&old.resource.lowercase_user_name());
+                self.by_name.remove_mut(&old.resource.lowercase_user_name());
             }
-            self.by_principal.remove(&old.principal);
+            self.by_principal.remove_mut(&old.principal);
+            self.users.remove_mut(id);
         }
     }
 }

@@ -180,7 +180,7 @@ fn approval_requests_are_deduplicated_by_idempotency_key() {
         request: Box::new(request("user:dana", &[])),
     });
     assert!(world.ok(node("edge-1"), again).is_empty());
-    assert_eq!(world.state.approvals.len(), 1);
+    assert_eq!(world.state.approvals.size(), 1);
     let mut changed = request("user:dana", &[]);
     changed.binding_digest = BindingDigest([8; 32]);
     let command = Command::Approvals(approvals::ApprovalCommand::RequestApproval {

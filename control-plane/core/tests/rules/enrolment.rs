@@ -73,7 +73,7 @@ fn enrolled_edges_name_cannot_be_taken_by_a_lake_and_is_freed_by_removal() {
         replaces: Some("edge-1".parse().expect("id")),
         issued_by: person("user:admin"),
     };
-    world.state.join_tokens.insert(OTHER, token);
+    world.state.join_tokens.insert_mut(OTHER, token);
     let enroll = enroll_command("edge-1", NodeKind::Lake, None, OTHER);
     assert!(matches!(world.refused(node("edge-1"), enroll), Refusal::Conflict(_)));
     // Once it was removed, its name is free.

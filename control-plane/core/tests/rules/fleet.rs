@@ -332,7 +332,7 @@ fn a_database_needs_its_environment_and_only_its_edges_receive_it() {
     assert!(lake.databases.is_empty() && lake.policies.is_empty() && lake.environment.is_none());
     assert_eq!(
         lake.principals.len(),
-        world.state.principals.len() + 1,
+        world.state.principals.size() + 1,
         "with that of the detections"
     );
     assert!(lake.owners.is_empty(), "its owner is no group");

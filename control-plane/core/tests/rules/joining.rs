@@ -79,7 +79,7 @@ fn one_approval_gives_each_joined_session_a_single_use_grant() {
     world.enroll("edge-2", NodeKind::Edge, Some("prod"), EventHash([9; 32])).expect("enrolled");
     assert_eq!(kinds(&world.ok(node("edge-2"), ask_approval(3))), ["approval_joined"]);
     assert!(world.ok(node("edge-2"), ask_approval(3)).is_empty(), "asking twice makes one seat");
-    assert_eq!(world.state.approvals.len(), 1);
+    assert_eq!(world.state.approvals.size(), 1);
     let id = id("apr-1");
     let events = world.ok(person("user:ben"), vote_for(&id, true, Some(3)));
     assert_eq!(kinds(&events), ["approval_voted", "approval_granted"]);

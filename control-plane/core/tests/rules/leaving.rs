@@ -76,7 +76,7 @@ fn service_token_is_revoked_once_its_issuer_is_no_longer_an_administrator() {
             issue_token("service:batch", world.now.plus(writ_model::DurationMs(1))),
         ))
     };
-    assert_eq!(world_after(gives, None).state.credentials.tokens.outstanding.len(), 1);
+    assert_eq!(world_after(gives, None).state.credentials.tokens.outstanding.size(), 1);
     for way in &WAYS {
         assert!(world_after(gives, Some(way)).state.credentials.tokens.outstanding.is_empty());
     }

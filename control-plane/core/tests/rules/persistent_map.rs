@@ -1,10 +1,10 @@
-//! Tests of the persistent map.
+//! Tests of the persistent map: the operations that Writ adds, and what the state relies on.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use proptest::prelude::*;
-use writ_control_core::PersistentMap;
+use writ_control_core::persistent_map::{PersistentMap, PersistentMapExt};
 
 #[derive(Debug, Clone)]
 enum Step {
@@ -29,7 +29,7 @@ fn step_strategy() -> impl Strategy<Value = Step> {
 fn apply_step(table: &mut PersistentMap<u16, u8>, map: &mut BTreeMap<u16, u8>, step: &Step) {
     match *step {
         Step::Insert(key, value) => {
-            table.insert(key, value);
+            table.insert_mut(key, value);
             map.insert(key, value);
         }
         Step::Update(key) => {
@@ -37,12 +37,15 @@ fn apply_step(table: &mut PersistentMap<u16, u8>, map: &mut BTreeMap<u16, u8>, s
             let value = map.entry(key).or_default();
             *value = value.wrapping_add(1);
         }
-        Step::Remove(key) => assert_eq!(table.remove(&key), map.remove(&key)),
+        Step::Remove(key) => assert_eq!(table.remove_mut(&key), map.remove(&key).is_some()),
         Step::Retain(of) => {
             table.retain(|key, _| key % of != 0);
             map.retain(|key, _| key % of != 0);
         }
-        Step::PopFirst => assert_eq!(table.pop_first(), map.pop_first()),
+        Step::PopFirst => {
+            table.remove_first();
+            map.pop_first();
+        }
     }
 }
 
@@ -55,17 +58,20 @@ proptest! {
         for (number, step) in steps.iter().enumerate() {
             apply_step(&mut table, &mut map, step);
             if number % 100 == 0 {
-                prop_assert_eq!(&before.0.to_map(), &before.1);
+                prop_assert!(before.0.iter().eq(before.1.iter()));
+                let changed = table.changed_since(&before.0);
+                for (key, value) in &map {
+                    prop_assert!(before.1.get(key) == Some(value) || changed.contains(&(key, value)));
+                }
                 before = (table.clone(), map.clone());
             }
         }
         prop_assert!(table.iter().eq(map.iter()));
         prop_assert!(table.iter().rev().eq(map.iter().rev()));
-        prop_assert_eq!(table.len(), map.len());
+        prop_assert_eq!(table.size(), map.len());
         for key in 0..400 {
             prop_assert_eq!(table.get(&key), map.get(&key));
         }
-        prop_assert!(table.has_valid_chunk_sizes());
         let json = serde_json::to_string(&table).expect("json");
         prop_assert_eq!(&json, &serde_json::to_string(&map).expect("json"));
         prop_assert_eq!(serde_json::from_str::<PersistentMap<u16, u8>>(&json).expect("a table"), table);
@@ -87,8 +93,12 @@ fn changing_a_shared_map_clones_only_the_affected_values() {
     let mut table: PersistentMap<u32, Counted> = all.collect();
     let before = table.clone();
     table.update(&7_000, |_| {});
-    table.insert(10_001, Counted::default());
-    table.remove(&12);
-    assert_eq!((before.len(), table.len()), (10_000, 10_000));
-    assert_eq!(copied.load(std::sync::atomic::Ordering::Relaxed), 2, "the changed and the removed");
+    table.insert_mut(10_001, Counted::default());
+    table.remove_mut(&12);
+    assert_eq!((before.size(), table.size()), (10_000, 10_000));
+    assert_eq!(copied.load(std::sync::atomic::Ordering::Relaxed), 1, "the changed one");
+
+    let changed: Vec<u32> = table.changed_since(&before).into_iter().map(|(key, _)| *key).collect();
+    assert_eq!(changed, [7_000, 10_001]);
+    assert!(before.changed_since(&before.clone()).is_empty());
 }

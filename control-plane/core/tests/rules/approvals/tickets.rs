@@ -29,7 +29,7 @@ fn the_control_plane_finds_the_reference_itself_and_refuses_a_request_without_on
     let id = world.request("apr-1", claimed("/* CHG7 */ DELETE FROM t"));
     assert_eq!(world.state.approvals[&id].request.ticket.as_deref(), Some("CHG7"));
     world.request("apr-2", claimed("/* CHG7 */ DELETE FROM t"));
-    assert_eq!(world.state.approvals.len(), 1, "a repeated request is recognized");
+    assert_eq!(world.state.approvals.size(), 1, "a repeated request is recognized");
 }
 
 #[test]

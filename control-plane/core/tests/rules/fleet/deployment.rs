@@ -108,7 +108,7 @@ fn databases_with_one_name_have_their_own_owners_and_classifications() {
         "the other database keeps its key"
     );
     world.ok(admin(), DatabaseCommand::SetDatabase { database: database("shop") }.into());
-    assert_eq!((world.state.databases.len(), classified(&world)), (2, [false, true]));
+    assert_eq!((world.state.databases.size(), classified(&world)), (2, [false, true]));
     world.refused(
         admin(),
         DatabaseCommand::SetDatabase { database: database("production/shop") }.into(),
