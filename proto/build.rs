@@ -38,9 +38,5 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         // Many nodes receive the same bytes, so share them.
         .bytes(".writ.v1.Chunk.bytes")
         .compile_fds(descriptors)?;
-
-    println!("cargo:rerun-if-changed=otlp");
-    let traces = protox::compile(["otlp/trace.proto"], ["."])?;
-    tonic_prost_build::configure().compile_fds(traces)?;
     Ok(())
 }

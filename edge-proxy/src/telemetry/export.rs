@@ -1,8 +1,17 @@
 //! Sends spans to the collector in batches. If the collector is unavailable, spans are dropped and
 //! counted, and nothing else is affected.
+//!
+//! The SDK's batch processor and exporter do not report how many spans were lost. See
+//! `docs/adr/0027-the-edge-batches-spans-itself.md`.
 
 use std::time::Duration;
 
+use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
+use opentelemetry_proto::tonic::collector::trace::v1::trace_service_client::TraceServiceClient;
+use opentelemetry_proto::transform::common::tonic::ResourceAttributesWithSchema;
+use opentelemetry_proto::transform::trace::tonic::group_spans_by_resource_and_scope;
+use opentelemetry_sdk::Resource;
+use opentelemetry_sdk::trace::SpanData;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -11,13 +20,9 @@ use tonic::metadata::{AsciiMetadataKey, AsciiMetadataValue};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 use writ_node::Backoff;
-use writ_proto::otlp::trace_service_client::TraceServiceClient;
-use writ_proto::otlp::{
-    ExportTraceServiceRequest, Resource, ResourceSpans, Scope, ScopeSpans, Span,
-};
 
 use super::settings::{TracingSettings, TracingSettingsError};
-use super::spans::{FinishedOperation, text_attr};
+use super::spans::FinishedOperation;
 use super::{TraceIdRandom, random_id};
 use crate::telemetry::metrics::Counter;
 
@@ -44,7 +49,7 @@ struct SpanExportTask {
     headers: Vec<(AsciiMetadataKey, AsciiMetadataValue)>,
     timeout: Duration,
     delay: Duration,
-    resource: Resource,
+    resource: ResourceAttributesWithSchema,
     include_identities: bool,
     random: TraceIdRandom,
     finished: mpsc::Receiver<FinishedOperation>,
@@ -59,20 +64,19 @@ struct SpanExportTask {
 impl SpanExporter {
     pub(super) fn start(
         settings: &TracingSettings,
-        resource: Vec<(String, String)>,
+        resource: &Resource,
         finished: mpsc::Receiver<FinishedOperation>,
         random: TraceIdRandom,
         exported: Counter,
         dropped: Counter,
     ) -> Result<Self, TracingSettingsError> {
         let shutdown = CancellationToken::new();
-        let attributes = resource.into_iter().map(|(key, value)| text_attr(&key, value)).collect();
         let sending = SpanExportTask {
             client: TraceServiceClient::new(settings.collector_endpoint()?.connect_lazy()),
             headers: settings.grpc_metadata()?,
             timeout: settings.timeout,
             delay: settings.delay,
-            resource: Resource { attributes },
+            resource: resource.into(),
             include_identities: settings.include_identities,
             random,
             finished,
@@ -109,7 +113,7 @@ impl SpanExportTask {
     }
 
     /// Collects the next batch of spans. Returns an empty batch if no more will arrive.
-    async fn next_batch(&mut self) -> Vec<Span> {
+    async fn next_batch(&mut self) -> Vec<SpanData> {
         let mut spans = Vec::new();
         let ending = self.shutdown.clone();
         let first = tokio::select! {
@@ -130,17 +134,13 @@ impl SpanExportTask {
         spans
     }
 
-    fn append_spans(&self, finished: FinishedOperation, spans: &mut Vec<Span>) {
+    fn append_spans(&self, finished: FinishedOperation, spans: &mut Vec<SpanData>) {
         spans.extend(finished.into_spans(self.include_identities, || random_id(&self.random)));
     }
 
-    async fn export_with_retries(&mut self, spans: Vec<Span>) {
+    async fn export_with_retries(&mut self, spans: Vec<SpanData>) {
         let count = spans.len() as u64;
-        let scope =
-            Scope { name: "writ".to_owned(), version: env!("CARGO_PKG_VERSION").to_owned() };
-        let scope_spans = vec![ScopeSpans { scope: Some(scope), spans }];
-        let resource = Some(self.resource.clone());
-        let resource_spans = vec![ResourceSpans { resource, scope_spans }];
+        let resource_spans = group_spans_by_resource_and_scope(spans, &self.resource);
         let message = ExportTraceServiceRequest { resource_spans };
 
         let mut backoff = RETRY_BACKOFF;

@@ -18,8 +18,13 @@ use std::sync::Arc;
 
 pub use export::{FLUSH_WAIT_MAX, SpanExporter};
 pub use login::{LoginTrace, LoginTraceStep};
+use opentelemetry::Context;
+use opentelemetry::trace::{
+    SpanContext, SpanId, SpanKind, TraceContextExt, TraceFlags, TraceId, TraceState,
+};
+use opentelemetry_sdk::trace::{Sampler, SamplingDecision, ShouldSample};
 pub use session::{SessionTrace, SessionWaits};
-pub use settings::{RootSampler, TraceSampler, TracingSettings, TracingSettingsError};
+pub use settings::{TracingSettings, TracingSettingsError};
 use spans::FinishedOperation;
 use tokio::sync::mpsc;
 use writ_edge_postgres::trace_context::TraceContext;
@@ -44,16 +49,16 @@ struct TelemetryState {
     dropped: Counter,
     clock: Clock,
     random: TraceIdRandom,
-    sampler: TraceSampler,
+    sampler: Sampler,
 }
 
 /// The trace ID, span ID and parent span ID of a span.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct SpanIds {
-    trace: [u8; 16],
-    span: [u8; 8],
+    trace: TraceId,
+    span: SpanId,
     /// The parent span, such as the client's.
-    parent: Option<[u8; 8]>,
+    parent: Option<SpanId>,
 }
 
 impl Telemetry {
@@ -70,14 +75,14 @@ impl Telemetry {
         let resource = settings.resource_attributes(edge, environment);
         let exporter = SpanExporter::start(
             settings,
-            resource,
+            &resource,
             finished,
             Arc::clone(&random),
             metrics.spans_exported.clone(),
             metrics.spans_dropped.clone(),
         )?;
         let dropped = metrics.spans_dropped.clone();
-        let sampler = settings.sampler;
+        let sampler = settings.sampler.clone();
         Ok((Self(Arc::new(TelemetryState { sender, dropped, clock, random, sampler })), exporter))
     }
 
@@ -94,9 +99,14 @@ impl Telemetry {
     fn new_span_ids_if_sampled(&self, parent: Option<&TraceContext>) -> Option<SpanIds> {
         let random = &self.0.random;
         let trace = parent.map_or_else(|| random_id(random), |parent| parent.trace_id);
-        let kept = self.0.sampler.is_sampled(&trace, parent);
-        let parent = parent.map(|parent| parent.span_id);
-        kept.then(|| SpanIds { trace, span: random_id(random), parent })
+        let trace = TraceId::from_bytes(trace);
+        if !is_sampled(&self.0.sampler, trace, parent) {
+            return None;
+        }
+
+        let span = SpanId::from_bytes(random_id(random));
+        let parent = parent.map(|parent| SpanId::from_bytes(parent.span_id));
+        Some(SpanIds { trace, span, parent })
     }
 
     /// Queues a finished login or statement for export, or drops it if the queue is full.
@@ -108,6 +118,20 @@ impl Telemetry {
             self.count_dropped_spans(lost.exported_span_count());
         }
     }
+}
+
+/// Returns true if `sampler` keeps a trace. `parent` is the client's span.
+fn is_sampled(sampler: &Sampler, trace: TraceId, parent: Option<&TraceContext>) -> bool {
+    let context = parent.map(|parent| {
+        let id = SpanId::from_bytes(parent.span_id);
+        let flags = TraceFlags::default().with_sampled(parent.sampled);
+        let span = SpanContext::new(trace, id, flags, true, TraceState::NONE);
+        Context::new().with_remote_span_context(span)
+    });
+
+    // The span's name and attributes are not known yet, and the supported samplers ignore them.
+    let result = sampler.should_sample(context.as_ref(), trace, "", &SpanKind::Server, &[], &[]);
+    result.decision == SamplingDecision::RecordAndSample
 }
 
 /// Returns a random ID that is not all zeros.

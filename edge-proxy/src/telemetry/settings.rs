@@ -1,11 +1,16 @@
 //! Tracing settings, from the edge's options and the standard OpenTelemetry environment variables.
+//!
+//! The SDK can read most of these variables too, but it ignores invalid values.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use opentelemetry::KeyValue;
+use opentelemetry_sdk::Resource;
+use opentelemetry_sdk::trace::Sampler;
+use percent_encoding::percent_decode_str;
 use tonic::metadata::{AsciiMetadataKey, AsciiMetadataValue};
 use tonic::transport::{Certificate, ClientTlsConfig, Endpoint};
-use writ_edge_postgres::trace_context::TraceContext;
 use writ_model::Secret;
 
 /// The default timeout of one export.
@@ -38,8 +43,8 @@ pub struct TracingSettings {
     /// The time that finished spans wait to be batched.
     pub delay: Duration,
     /// The trace sampler.
-    pub sampler: TraceSampler,
-    /// Resource attributes, which override the process's defaults.
+    pub sampler: Sampler,
+    /// Resource attributes, which override the process's defaults. The last value of a key applies.
     pub resource: Vec<(String, String)>,
     /// If true, spans include the principal and the client address.
     pub include_identities: bool,
@@ -97,7 +102,7 @@ impl TracingSettings {
             headers: Vec::new(),
             timeout: EXPORT_TIMEOUT,
             delay: EXPORT_DELAY,
-            sampler: TraceSampler { root: RootSampler::Always, parent_based: true },
+            sampler: Sampler::ParentBased(Box::new(Sampler::AlwaysOn)),
             resource: Vec::new(),
             include_identities: true,
         }
@@ -138,7 +143,6 @@ impl TracingSettings {
             None => Vec::new(),
         };
         if let Some(name) = non_empty("OTEL_SERVICE_NAME") {
-            resource.retain(|(key, _)| key != "service.name");
             resource.push(("service.name".to_owned(), name));
         }
 
@@ -157,7 +161,7 @@ impl TracingSettings {
                 non_empty("OTEL_BSP_SCHEDULE_DELAY"),
             )?
             .map_or(EXPORT_DELAY, |some| some.min(EXPORT_DELAY_MAX)),
-            sampler: TraceSampler::parse(
+            sampler: parse_sampler(
                 non_empty("OTEL_TRACES_SAMPLER"),
                 non_empty("OTEL_TRACES_SAMPLER_ARG"),
             )?,
@@ -219,93 +223,44 @@ impl TracingSettings {
     }
 
     /// Returns the resource attributes that describe this process.
-    pub(super) fn resource_attributes(
-        &self,
-        edge: &str,
-        environment: &str,
-    ) -> Vec<(String, String)> {
-        let own = [
-            ("service.name", SERVICE_NAME),
-            ("service.version", env!("CARGO_PKG_VERSION")),
-            ("service.instance.id", edge),
-            ("deployment.environment.name", environment),
+    pub(super) fn resource_attributes(&self, edge: &str, environment: &str) -> Resource {
+        let defaults = [
+            KeyValue::new("service.name", SERVICE_NAME),
+            KeyValue::new("service.version", env!("CARGO_PKG_VERSION")),
+            KeyValue::new("service.instance.id", edge.to_owned()),
+            KeyValue::new("deployment.environment.name", environment.to_owned()),
         ];
-        let given = |key: &str| self.resource.iter().any(|(name, _)| name == key);
-        let own = own.into_iter().filter(|(key, _)| !given(key));
-        let own = own.map(|(key, value)| (key.to_owned(), value.to_owned()));
-        own.chain(self.resource.iter().cloned()).collect()
+        let given = self.resource.iter().cloned().map(|(key, value)| KeyValue::new(key, value));
+        Resource::builder_empty().with_attributes(defaults).with_attributes(given).build()
     }
 }
 
-/// Decides which traces are sampled.
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub struct TraceSampler {
-    /// The sampler for traces that start at the edge.
-    pub root: RootSampler,
-    /// If true, a client's trace is sampled according to the client's own sampling flag.
-    pub parent_based: bool,
-}
+fn parse_sampler(
+    name: Option<String>,
+    argument: Option<String>,
+) -> Result<Sampler, TracingSettingsError> {
+    let name = name.unwrap_or_else(|| "parentbased_always_on".to_owned());
+    let root_name = name.strip_prefix("parentbased_");
 
-/// The sampler for traces that start at the edge.
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub enum RootSampler {
-    /// Samples all traces.
-    Always,
-    /// Samples no traces.
-    Never,
-    /// Samples this fraction, from 0 to 1. All programs that sample by trace ID keep the same
-    /// traces.
-    Share(f64),
-}
-
-impl TraceSampler {
-    fn parse(name: Option<String>, argument: Option<String>) -> Result<Self, TracingSettingsError> {
-        let name = name.unwrap_or_else(|| "parentbased_always_on".to_owned());
-        let (parent_based, root) = match name.strip_prefix("parentbased_") {
-            Some(root) => (true, root),
-            None => (false, name.as_str()),
-        };
-
-        let root = match root {
-            "always_on" => RootSampler::Always,
-            "always_off" => RootSampler::Never,
-            "traceidratio" => {
-                let text = argument.unwrap_or_else(|| "1".to_owned());
-                let share = text.parse().ok().filter(|share| (0.0..=1.0).contains(share));
-                let next = "a number from 0 to 1";
-                RootSampler::Share(
-                    share.ok_or_else(|| {
-                        invalid_value_error("OTEL_TRACES_SAMPLER_ARG", &text, next)
-                    })?,
-                )
-            }
-            _ => {
-                let next =
-                    "always_on, always_off or traceidratio, optionally prefixed with parentbased_";
-                return Err(invalid_value_error("OTEL_TRACES_SAMPLER", &name, next));
-            }
-        };
-
-        Ok(Self { root, parent_based })
-    }
-
-    /// Returns true if a trace is sampled. `parent` is the client's span.
-    pub(super) fn is_sampled(&self, trace: &[u8; 16], parent: Option<&TraceContext>) -> bool {
-        if self.parent_based
-            && let Some(parent) = parent
-        {
-            return parent.sampled;
+    let root = match root_name.unwrap_or(&name) {
+        "always_on" => Sampler::AlwaysOn,
+        "always_off" => Sampler::AlwaysOff,
+        "traceidratio" => {
+            let text = argument.unwrap_or_else(|| "1".to_owned());
+            let Ok(ratio @ 0.0..=1.0) = text.parse::<f64>() else {
+                let expected = "a number from 0 to 1";
+                return Err(invalid_value_error("OTEL_TRACES_SAMPLER_ARG", &text, expected));
+            };
+            Sampler::TraceIdRatioBased(ratio)
         }
-        match self.root {
-            RootSampler::Always => true,
-            RootSampler::Never => false,
-            RootSampler::Share(share) => {
-                let [.., a, b, c, d, e, f, g, h] = *trace;
-                let place = u64::from_be_bytes([a, b, c, d, e, f, g, h]) >> 1;
-                place < (share * (1_u64 << 63) as f64) as u64
-            }
+        _ => {
+            let expected =
+                "always_on, always_off or traceidratio, optionally prefixed with parentbased_";
+            return Err(invalid_value_error("OTEL_TRACES_SAMPLER", &name, expected));
         }
-    }
+    };
+
+    Ok(if root_name.is_some() { Sampler::ParentBased(Box::new(root)) } else { root })
 }
 
 fn invalid_value_error(name: &str, value: &str, expected: &str) -> TracingSettingsError {
@@ -342,22 +297,21 @@ fn parse_key_values(
     pairs.ok_or_else(|| TracingSettingsError::InvalidList(variable.to_owned()))
 }
 
+/// Decodes `text`. Returns `None` if an escape is malformed, or the result is not UTF-8.
 fn percent_decode(text: &str) -> Option<String> {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text;
-    while let Some((plain, escaped)) = rest.split_once('%') {
-        bytes.extend_from_slice(plain.as_bytes());
-        let digits = escaped.get(..2).filter(|two| two.bytes().all(|b| b.is_ascii_hexdigit()))?;
-        bytes.push(u8::from_str_radix(digits, 16).ok()?);
-        rest = escaped.get(2..)?;
-    }
-    bytes.extend_from_slice(rest.as_bytes());
-    String::from_utf8(bytes).ok()
+    let decoded = percent_decode_str(text).decode_utf8().ok()?;
+    // The library keeps a malformed escape. Each valid one shortens the text by two bytes.
+    let is_well_formed = decoded.len() + 2 * text.matches('%').count() == text.len();
+    is_well_formed.then(|| decoded.into_owned())
 }
 
 #[cfg(test)]
 mod tests {
+    use opentelemetry::{Key, TraceId, Value};
+    use writ_edge_postgres::trace_context::TraceContext;
+
     use super::*;
+    use crate::telemetry::is_sampled;
 
     fn read(
         option: Option<&str>,
@@ -416,18 +370,14 @@ mod tests {
             ("service.instance.id", "edge-1"),
             ("deployment.environment.name", "prod"),
         ] {
-            let given: Vec<_> = resource.iter().filter(|(name, _)| name == key).collect();
-            assert_eq!(given, [&(key.to_owned(), value.to_owned())]);
+            assert_eq!(resource.get(&Key::new(key)), Some(Value::from(value)));
         }
         let metadata = found.grpc_metadata().expect("headers");
         assert_eq!(metadata[0].0.as_str(), "api-key");
         assert_eq!(metadata[0].1.to_str().ok(), Some("s=cret"));
         assert_eq!(metadata[1].0.as_str(), "x-tenant");
         assert_eq!((found.timeout.as_millis(), found.delay), (1_500, EXPORT_DELAY_MAX));
-        assert_eq!(
-            found.sampler,
-            TraceSampler { root: RootSampler::Share(0.25), parent_based: false }
-        );
+        assert!(matches!(found.sampler, Sampler::TraceIdRatioBased(0.25)));
         assert!(!format!("{found:?}").contains("s=cret"), "headers are secret");
     }
 
@@ -456,19 +406,22 @@ mod tests {
 
     #[test]
     fn sampler_applies_its_ratio_or_follows_the_parents_flag() {
-        let half = TraceSampler { root: RootSampler::Share(0.5), parent_based: true };
-        let trace = |last: u64| (0x1234_u128 << 64 | u128::from(last)).to_be_bytes();
-        assert!(half.is_sampled(&trace(0x7fff_ffff_ffff_0000), None));
-        assert!(!half.is_sampled(&trace(0x8000_0000_0000_0002), None));
+        let sampler = |name: &str, ratio: &str| {
+            parse_sampler(Some(name.to_owned()), Some(ratio.to_owned())).expect("a sampler")
+        };
+        let trace = |last: u64| TraceId::from(0x1234_u128 << 64 | u128::from(last));
+
+        let half = sampler("parentbased_traceidratio", "0.5");
+        assert!(is_sampled(&half, trace(0x7fff_ffff_ffff_0000), None));
+        assert!(!is_sampled(&half, trace(0x8000_0000_0000_0002), None));
         for sampled in [true, false] {
-            let parent = TraceContext { trace_id: trace(1), span_id: [1; 8], sampled };
-            assert_eq!(half.is_sampled(&trace(u64::MAX), Some(&parent)), sampled);
-            let own = TraceSampler { parent_based: false, ..half };
-            assert!(own.is_sampled(&trace(1), Some(&parent)), "the client has no say");
+            let parent = TraceContext { trace_id: trace(1).to_bytes(), span_id: [1; 8], sampled };
+            assert_eq!(is_sampled(&half, trace(u64::MAX), Some(&parent)), sampled);
+            let own = sampler("traceidratio", "0.5");
+            assert!(is_sampled(&own, trace(1), Some(&parent)), "the client has no say");
         }
-        let all = TraceSampler { root: RootSampler::Share(1.0), parent_based: true };
-        assert!(all.is_sampled(&trace(u64::MAX), None));
-        let none = TraceSampler { root: RootSampler::Share(0.0), parent_based: true };
-        assert!(!none.is_sampled(&trace(0), None));
+
+        assert!(is_sampled(&sampler("parentbased_traceidratio", "1"), trace(u64::MAX), None));
+        assert!(!is_sampled(&sampler("parentbased_traceidratio", "0"), trace(0), None));
     }
 }

@@ -1,15 +1,15 @@
-//! Converts finished logins and statements to OTLP spans.
+//! Converts finished logins and statements to OpenTelemetry spans.
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
+use opentelemetry::trace::{SpanContext, SpanId, SpanKind, Status, TraceFlags, TraceState};
+use opentelemetry::{Array, InstrumentationScope, KeyValue, StringValue, Value};
+use opentelemetry_sdk::trace::{SpanData, SpanEvents, SpanLinks};
 use writ_audit::{ProtocolKind, SessionProfile, StatementEffect};
 use writ_model::config::DatabaseEngine;
 use writ_model::{PrincipalId, Timestamp};
-use writ_proto::otlp::any_value::Value;
-use writ_proto::otlp::span::Kind;
-use writ_proto::otlp::status::Code;
-use writ_proto::otlp::{AnyValue, ArrayValue, KeyValue, Span, Status};
 
 use super::SpanIds;
 
@@ -17,12 +17,6 @@ use super::SpanIds;
 const OPERATION_BYTES_MAX: usize = 40;
 /// The minimum duration of a phase that gets its own span, in microseconds.
 const PHASE_SPAN_US_MIN: i64 = 100;
-/// The W3C `sampled` trace flag.
-const FLAG_SAMPLED: u32 = 0x01;
-/// The flag that marks `FLAG_REMOTE` as valid.
-const FLAG_REMOTE_KNOWN: u32 = 0x100;
-/// The flag that marks the parent span as being in another process.
-const FLAG_REMOTE: u32 = 0x200;
 
 /// A time interval.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -165,7 +159,7 @@ impl FinishedOperation {
 
     /// Builds the main span, followed by one span per phase. `id` generates span IDs. If `people`
     /// is false, principals and client addresses are omitted.
-    pub(super) fn into_spans(self, people: bool, id: impl FnMut() -> [u8; 8]) -> Vec<Span> {
+    pub(super) fn into_spans(self, people: bool, id: impl FnMut() -> [u8; 8]) -> Vec<SpanData> {
         match self {
             Self::Statement(facts) => statement_spans(*facts, people, id),
             Self::Login(facts) => login_spans(*facts, people, id),
@@ -184,7 +178,7 @@ fn statement_spans(
     facts: StatementSpanData,
     people: bool,
     mut id: impl FnMut() -> [u8; 8],
-) -> Vec<Span> {
+) -> Vec<SpanData> {
     let operation = command_tag_without_counts(&facts.tag);
     let mut attributes = database_attributes(facts.engine, &facts.session.database, operation);
     attributes.extend(session_attributes(&facts.session, people));
@@ -192,16 +186,16 @@ fn statement_spans(
         attributes.extend(server_attributes(server));
     }
     attributes.extend([
-        text_attr("writ.statement.id", facts.id),
-        text_attr("writ.decision", facts.decision),
-        text_attr("writ.effect", facts.effect.as_str()),
-        text_attr("writ.protocol", facts.protocol.as_str()),
+        KeyValue::new("writ.statement.id", facts.id),
+        KeyValue::new("writ.decision", facts.decision),
+        KeyValue::new("writ.effect", facts.effect.as_str()),
+        KeyValue::new("writ.protocol", facts.protocol.as_str()),
         int_attr("writ.epoch", facts.epoch),
         int_attr("writ.rows", facts.rows),
         int_attr("writ.bytes_out", facts.bytes_out),
     ]);
-    attributes.extend(facts.approval.map(|approval| text_attr("writ.approval.id", approval)));
-    attributes.extend(facts.cancelled.then(|| bool_attr("writ.cancelled", true)));
+    attributes.extend(facts.approval.map(|approval| KeyValue::new("writ.approval.id", approval)));
+    attributes.extend(facts.cancelled.then(|| KeyValue::new("writ.cancelled", true)));
     let sqlstate = facts.sqlstate.as_deref();
     attributes.extend(error_attributes(sqlstate));
 
@@ -209,10 +203,10 @@ fn statement_spans(
         Some(operation) => format!("{operation} {}", facts.session.database),
         None => facts.session.database.clone(),
     };
-    let whole = Span {
+    let whole = SpanData {
         attributes,
         status: error_status(sqlstate),
-        ..build_span(facts.ids, name, Kind::Server, facts.interval)
+        ..build_span(facts.ids, name, SpanKind::Server, facts.interval)
     };
 
     let mut spans = vec![whole];
@@ -220,7 +214,7 @@ fn statement_spans(
         let mut span = phase_span(facts.ids, *part, id());
         if part.kind == PhaseKind::Database {
             let dbname = facts.server.as_ref().map_or("", |server| server.dbname.as_str());
-            span.kind = Kind::Client.into();
+            span.span_kind = SpanKind::Client;
             span.attributes = database_attributes(facts.engine, dbname, operation);
             span.attributes.extend(facts.server.as_deref().into_iter().flat_map(server_attributes));
             span.attributes.extend(error_attributes(sqlstate));
@@ -232,52 +226,65 @@ fn statement_spans(
     spans
 }
 
-fn login_spans(facts: LoginSpanData, people: bool, mut id: impl FnMut() -> [u8; 8]) -> Vec<Span> {
-    let mut attributes =
-        vec![text_attr("db.system.name", facts.engine.as_str()), bool_attr("writ.tls", facts.tls)];
+fn login_spans(
+    facts: LoginSpanData,
+    people: bool,
+    mut id: impl FnMut() -> [u8; 8],
+) -> Vec<SpanData> {
+    let mut attributes = vec![
+        KeyValue::new("db.system.name", facts.engine.as_str()),
+        KeyValue::new("writ.tls", facts.tls),
+    ];
     match &facts.session {
         Some(session) => {
-            attributes.push(text_attr("db.namespace", session.database.clone()));
+            attributes.push(KeyValue::new("db.namespace", session.database.clone()));
             attributes.extend(session_attributes(session, people));
         }
-        None if people => attributes.push(text_attr("client.address", facts.client.to_string())),
+        None if people => {
+            attributes.push(KeyValue::new("client.address", facts.client.to_string()))
+        }
         None => {}
     }
-    attributes.extend(facts.method.map(|method| text_attr("writ.authentication", method)));
+    attributes.extend(facts.method.map(|method| KeyValue::new("writ.authentication", method)));
     attributes.extend(error_attributes(facts.sqlstate));
-    let whole = Span {
+    let whole = SpanData {
         attributes,
         status: error_status(facts.sqlstate),
-        ..build_span(facts.ids, "login".to_owned(), Kind::Server, facts.interval)
+        ..build_span(facts.ids, "login".to_owned(), SpanKind::Server, facts.interval)
     };
     let parts = facts.phases.iter().filter(|part| should_export_phase_as_span(part));
     std::iter::once(whole).chain(parts.map(|part| phase_span(facts.ids, *part, id()))).collect()
 }
 
-fn phase_span(whole: SpanIds, part: TimedPhase, id: [u8; 8]) -> Span {
-    let place = SpanIds { parent: Some(whole.span), span: id, ..whole };
-    let span = build_span(place, part.kind.name().to_owned(), Kind::Internal, part.interval);
-    Span { flags: FLAG_SAMPLED | FLAG_REMOTE_KNOWN, ..span }
+fn phase_span(whole: SpanIds, part: TimedPhase, id: [u8; 8]) -> SpanData {
+    let ids = SpanIds { parent: Some(whole.span), span: SpanId::from_bytes(id), ..whole };
+    let span = build_span(ids, part.kind.name().to_owned(), SpanKind::Internal, part.interval);
+    SpanData { parent_span_is_remote: false, ..span }
 }
 
-fn build_span(place: SpanIds, name: String, kind: Kind, when: TimeInterval) -> Span {
-    let remote = if place.parent.is_some() { FLAG_REMOTE } else { 0 };
-    Span {
-        trace_id: place.trace.to_vec(),
-        span_id: place.span.to_vec(),
-        parent_span_id: place.parent.map_or_else(Vec::new, |parent| parent.to_vec()),
-        name,
-        kind: kind.into(),
-        start_time_unix_nano: unix_nanos(when.from),
-        end_time_unix_nano: unix_nanos(when.to.max(when.from)),
+fn build_span(ids: SpanIds, name: String, kind: SpanKind, interval: TimeInterval) -> SpanData {
+    let context =
+        SpanContext::new(ids.trace, ids.span, TraceFlags::SAMPLED, false, TraceState::NONE);
+    let scope = InstrumentationScope::builder("writ").with_version(env!("CARGO_PKG_VERSION"));
+    SpanData {
+        span_context: context,
+        parent_span_id: ids.parent.unwrap_or(SpanId::INVALID),
+        parent_span_is_remote: ids.parent.is_some(),
+        span_kind: kind,
+        name: name.into(),
+        start_time: system_time(interval.from),
+        end_time: system_time(interval.to.max(interval.from)),
         attributes: Vec::new(),
-        status: None,
-        flags: FLAG_SAMPLED | FLAG_REMOTE_KNOWN | remote,
+        dropped_attributes_count: 0,
+        events: SpanEvents::default(),
+        links: SpanLinks::default(),
+        status: Status::Unset,
+        instrumentation_scope: scope.build(),
     }
 }
 
-fn unix_nanos(at: Timestamp) -> u64 {
-    u64::try_from(at.0).unwrap_or(0).saturating_mul(1_000)
+fn system_time(at: Timestamp) -> SystemTime {
+    SystemTime::UNIX_EPOCH + Duration::from_micros(u64::try_from(at.0).unwrap_or(0))
 }
 
 fn database_attributes(
@@ -285,33 +292,36 @@ fn database_attributes(
     namespace: &str,
     operation: Option<&str>,
 ) -> Vec<KeyValue> {
-    let mut attributes =
-        vec![text_attr("db.system.name", engine.as_str()), text_attr("db.namespace", namespace)];
-    attributes.extend(operation.map(|operation| text_attr("db.operation.name", operation)));
+    let mut attributes = vec![
+        KeyValue::new("db.system.name", engine.as_str()),
+        KeyValue::new("db.namespace", namespace.to_owned()),
+    ];
+    attributes.extend(
+        operation.map(|operation| KeyValue::new("db.operation.name", operation.to_owned())),
+    );
     attributes
 }
 
 fn server_attributes(server: &ServerSpanData) -> [KeyValue; 2] {
     let port = int_attr("server.port", u64::from(server.port));
-    [text_attr("server.address", server.host.clone()), port]
+    [KeyValue::new("server.address", server.host.clone()), port]
 }
 
 fn session_attributes(session: &SessionSpanData, people: bool) -> Vec<KeyValue> {
     let mut attributes = vec![
-        text_attr("writ.session.id", session.session.clone()),
-        text_attr("writ.environment", session.environment.clone()),
-        text_attr("writ.principal.kind", session.principal.kind().as_str()),
+        KeyValue::new("writ.session.id", session.session.clone()),
+        KeyValue::new("writ.environment", session.environment.clone()),
+        KeyValue::new("writ.principal.kind", session.principal.kind().as_str()),
     ];
     if people {
-        attributes.push(text_attr("writ.principal", session.principal.to_string()));
+        attributes.push(KeyValue::new("writ.principal", session.principal.to_string()));
         if !session.on_behalf_of.is_empty() {
-            let values =
-                session.on_behalf_of.iter().map(|id| string_value(id.to_string())).collect();
-            let list = Value::ArrayValue(ArrayValue { values });
-            attributes.push(attribute("writ.on_behalf_of", list));
+            let names: Vec<StringValue> =
+                session.on_behalf_of.iter().map(|id| id.to_string().into()).collect();
+            attributes.push(KeyValue::new("writ.on_behalf_of", Value::Array(Array::String(names))));
         }
         let address =
-            session.client.map(|address| text_attr("client.address", address.to_string()));
+            session.client.map(|address| KeyValue::new("client.address", address.to_string()));
         attributes.extend(address);
     }
     attributes
@@ -323,13 +333,16 @@ fn error_attributes(sqlstate: Option<&str>) -> Vec<KeyValue> {
     let Some(code) = sqlstate else { return Vec::new() };
     let well_formed = |b: u8| b.is_ascii_digit() || b.is_ascii_uppercase();
     if code.len() != 5 || !code.bytes().all(well_formed) {
-        return vec![text_attr("error.type", "_OTHER")];
+        return vec![KeyValue::new("error.type", "_OTHER")];
     }
-    vec![text_attr("db.response.status_code", code), text_attr("error.type", code)]
+    vec![
+        KeyValue::new("db.response.status_code", code.to_owned()),
+        KeyValue::new("error.type", code.to_owned()),
+    ]
 }
 
-fn error_status(sqlstate: Option<&str>) -> Option<Status> {
-    sqlstate.map(|_| Status { code: Code::Error.into() })
+fn error_status(sqlstate: Option<&str>) -> Status {
+    if sqlstate.is_some() { Status::error("") } else { Status::Unset }
 }
 
 /// Returns a command tag without its counts, such as `INSERT` for `INSERT 0 1`. Returns `None` if
@@ -342,23 +355,6 @@ fn command_tag_without_counts(tag: &str) -> Option<&str> {
     is_name.then_some(words)
 }
 
-fn string_value(value: impl Into<String>) -> AnyValue {
-    AnyValue { value: Some(Value::StringValue(value.into())) }
-}
-
-fn attribute(key: &str, value: Value) -> KeyValue {
-    KeyValue { key: key.to_owned(), value: Some(AnyValue { value: Some(value) }) }
-}
-
-/// Builds a string attribute.
-pub(super) fn text_attr(key: &str, value: impl Into<String>) -> KeyValue {
-    KeyValue { key: key.to_owned(), value: Some(string_value(value)) }
-}
-
-fn int_attr(key: &str, value: u64) -> KeyValue {
-    attribute(key, Value::IntValue(i64::try_from(value).unwrap_or(i64::MAX)))
-}
-
-fn bool_attr(key: &str, value: bool) -> KeyValue {
-    attribute(key, Value::BoolValue(value))
+fn int_attr(key: &'static str, value: u64) -> KeyValue {
+    KeyValue::new(key, i64::try_from(value).unwrap_or(i64::MAX))
 }

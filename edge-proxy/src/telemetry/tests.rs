@@ -4,6 +4,14 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
+use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{
+    TraceService, TraceServiceServer,
+};
+use opentelemetry_proto::tonic::collector::trace::v1::{
+    ExportTracePartialSuccess, ExportTraceServiceRequest, ExportTraceServiceResponse,
+};
+use opentelemetry_proto::tonic::common::v1::any_value::Value;
+use opentelemetry_proto::tonic::trace::v1::Span;
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tonic::{Request, Response, Status};
@@ -15,11 +23,6 @@ use writ_audit::{
 use writ_model::server::ServerAddress;
 use writ_model::sqlstate::SqlState;
 use writ_model::{ApprovalId, Epoch, Timestamp};
-use writ_proto::otlp::any_value::Value;
-use writ_proto::otlp::trace_service_server::{TraceService, TraceServiceServer};
-use writ_proto::otlp::{
-    ExportTraceServiceRequest, ExportTraceServiceResponse, PartialSuccess, Span,
-};
 
 use super::*;
 
@@ -56,7 +59,7 @@ impl TraceService for Collector {
         self.0.requests.lock().push(request.into_inner());
         let rejected_spans = self.0.rejected;
         let error_message = SECRET.to_owned();
-        let partial_success = Some(PartialSuccess { rejected_spans, error_message });
+        let partial_success = Some(ExportTracePartialSuccess { rejected_spans, error_message });
         Ok(Response::new(ExportTraceServiceResponse { partial_success }))
     }
 }
@@ -205,7 +208,12 @@ impl Statement<'_> {
 fn spans(collected: &Collected) -> Vec<Span> {
     let requests = collected.requests.lock();
     let scopes = requests.iter().flat_map(|r| &r.resource_spans).flat_map(|r| &r.scope_spans);
-    scopes.flat_map(|scope| scope.spans.clone()).collect()
+    let mut spans: Vec<Span> = scopes.flat_map(|scope| scope.spans.clone()).collect();
+    for span in &mut spans {
+        // In OTLP, a status with the code "unset" means the same as no status.
+        span.status.take_if(|status| status.code == 0);
+    }
+    spans
 }
 
 fn attr_value(span: &Span, key: &str) -> Option<String> {
@@ -291,7 +299,7 @@ async fn held_statement_has_a_child_span_for_each_wait() {
         assert_eq!(attr_value(whole, key).as_deref(), Some(expected), "{key}");
     }
     assert!(attr_value(whole, "writ.on_behalf_of").is_some_and(|list| list.contains("user:dana")));
-    assert_eq!((whole.status, attr_value(whole, "error.type")), (None, None));
+    assert_eq!((whole.status.as_ref(), attr_value(whole, "error.type")), (None, None));
     assert_eq!(attr_value(&spans[5], "db.namespace").as_deref(), Some("orders"), "its name there");
     assert_no_secret_was_exported(&collected);
 }
@@ -397,7 +405,7 @@ async fn spans_omit_principals_and_addresses_when_identities_are_disabled() {
 async fn unsampled_statements_are_not_exported() {
     let collected = Arc::new(Collected::default());
     let address = start_collector(Arc::clone(&collected)).await;
-    let sampler = TraceSampler { root: RootSampler::Never, parent_based: true };
+    let sampler = Sampler::ParentBased(Box::new(Sampler::AlwaysOff));
     let world = World::new(&TracingSettings { sampler, ..settings(address) });
     let mut trace = world.session();
     let kept = format!("SELECT 1 /*traceparent='{PARENT}'*/");
