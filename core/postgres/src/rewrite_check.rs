@@ -117,7 +117,7 @@ impl<'a> RewriteCheck<'a> {
             let masks = masks_by_source
                 .entry((read.oid, read.only, is_view_target))
                 .or_insert_with(|| match is_view_target {
-                    true => walk.dml().write_target_masks(relation),
+                    true => walk.write_target_masks(relation),
                     false => effective_column_masks(self.catalog, self.masks, relation, read.only),
                 });
 

@@ -47,16 +47,6 @@ pub(crate) struct Analyzer<'a> {
     pub(crate) clause: ClauseContext,
 }
 
-/// Analyzes the statements that create, alter and drop objects.
-pub(crate) struct DdlAnalyzer<'w, 'a> {
-    pub(crate) analyzer: &'w mut Analyzer<'a>,
-}
-
-/// Analyzes the statements that change rows.
-pub(crate) struct DmlAnalyzer<'w, 'a> {
-    pub(crate) analyzer: &'w mut Analyzer<'a>,
-}
-
 /// Finds the code that a statement runs without naming it: triggers, policies, casts and operators.
 pub(crate) struct ImplicitCodeAnalyzer<'w, 'a> {
     pub(crate) analyzer: &'w mut Analyzer<'a>,
@@ -89,14 +79,6 @@ impl<'a> Analyzer<'a> {
             rewriter: MaskRewriter { masks, ..MaskRewriter::default() },
             clause: ClauseContext::default(),
         }
-    }
-
-    pub(crate) fn ddl(&mut self) -> DdlAnalyzer<'_, 'a> {
-        DdlAnalyzer { analyzer: self }
-    }
-
-    pub(crate) fn dml(&mut self) -> DmlAnalyzer<'_, 'a> {
-        DmlAnalyzer { analyzer: self }
     }
 
     pub(crate) fn implicit(&mut self) -> ImplicitCodeAnalyzer<'_, 'a> {
@@ -169,7 +151,7 @@ impl<'a> Analyzer<'a> {
         }
 
         if relation.kind == writ_model::RelationKind::View {
-            self.dml().record_base_writes(relation, columns);
+            self.record_base_writes(relation, columns);
         }
     }
 
@@ -209,9 +191,7 @@ impl<'a> Analyzer<'a> {
         }
 
         let is_view = relation.kind == writ_model::RelationKind::View;
-        if entry.target
-            && !(is_view && self.dml().may_read_columns_in_view_write(relation, &wanted))
-        {
+        if entry.target && !(is_view && self.may_read_columns_in_view_write(relation, &wanted)) {
             let why = match self.clause.retention.is_inside_definition() {
                 true => "a definition reads masked columns",
                 false => "the statement reads masked columns of the table that it modifies",
@@ -506,10 +486,10 @@ impl Visitor for Analyzer<'_> {
             // The body of a function, as in `RETURN a + 1`.
             NodeEnum::ReturnStmt(body) => body.returnval.children(self),
             NodeEnum::SelectStmt(select) => self.analyze_select(select),
-            NodeEnum::InsertStmt(insert) => self.dml().analyze_insert(insert),
-            NodeEnum::UpdateStmt(update) => self.dml().analyze_update(update),
-            NodeEnum::DeleteStmt(delete) => self.dml().analyze_delete(delete),
-            NodeEnum::MergeStmt(merge) => self.dml().analyze_merge(merge),
+            NodeEnum::InsertStmt(insert) => self.analyze_insert(insert),
+            NodeEnum::UpdateStmt(update) => self.analyze_update(update),
+            NodeEnum::DeleteStmt(delete) => self.analyze_delete(delete),
+            NodeEnum::MergeStmt(merge) => self.analyze_merge(merge),
             NodeEnum::RangeVar(_)
             | NodeEnum::RangeSubselect(_)
             | NodeEnum::RangeFunction(_)

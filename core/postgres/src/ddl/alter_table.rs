@@ -6,8 +6,8 @@ use pb::AlterTableType as T;
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::{OpaqueReason, Relation, StatementKind as Kind};
 
+use crate::analyzer::Analyzer;
 use crate::analyzer::state::DataRetention;
-use crate::analyzer::{Analyzer, DdlAnalyzer};
 use crate::ddl::renames::constraint_columns;
 use crate::names::scope::{RangeEntry, RangeSource, all_columns};
 use crate::syntax_tree::visitor::Children;
@@ -78,9 +78,9 @@ fn has_cascade(command: &Node) -> bool {
     }
 }
 
-impl DdlAnalyzer<'_, '_> {
+impl Analyzer<'_> {
     pub(crate) fn analyze_alter_table(&mut self, alter: &mut pb::AlterTableStmt) {
-        let Analyzer { resolver, collector, clause, .. } = self.analyzer;
+        let Self { resolver, collector, clause, .. } = self;
         collector.add_kind(Kind::Alter, clause);
         if collector.record_name_if_alter_index(alter.objtype(), alter.relation.as_ref(), resolver)
         {
@@ -103,10 +103,10 @@ impl DdlAnalyzer<'_, '_> {
                 added.push(column.colname.clone());
             }
             let keeping = Self::subcommand_retention(command);
-            self.analyzer.with_retention(keeping, |walk| {
-                walk.ddl().record_subcommand_reads(found.as_ref(), command)
+            self.with_retention(keeping, |walk| {
+                walk.record_subcommand_reads(found.as_ref(), command)
             });
-            self.analyzer.with_relation_scope(relation.as_ref(), keeping, |walk| {
+            self.with_relation_scope(relation.as_ref(), keeping, |walk| {
                 if !added.is_empty() {
                     walk.resolver.push_entry(RangeEntry {
                         source: RangeSource::Known(added.clone()),
@@ -118,11 +118,11 @@ impl DdlAnalyzer<'_, '_> {
                     if let Some(NodeEnum::ColumnDef(column)) = definition.node.as_mut() {
                         column.type_name.children(walk);
                     }
-                    walk.ddl().analyze_table_element(definition);
+                    walk.analyze_table_element(definition);
                 }
             });
             if command.subtype() == T::AtAddInherit && found.is_none() {
-                self.analyzer.collector.refuse_temp_inheritance();
+                self.collector.refuse_temp_inheritance();
             }
             if command.subtype() == T::AtAttachPartition {
                 self.record_attach_partition_reads(found.as_ref(), command);
@@ -148,11 +148,11 @@ impl DdlAnalyzer<'_, '_> {
     fn accept_missing_table(&mut self, table: &pb::RangeVar) {
         let dot = if table.schemaname.is_empty() { "" } else { "." };
         let name = format!("{}{dot}{}", table.schemaname, table.relname);
-        self.analyzer.collector.facts.opaque.remove(&OpaqueReason::UnknownRelation(name));
+        self.collector.facts.opaque.remove(&OpaqueReason::UnknownRelation(name));
     }
 
     fn record_subcommand_change(&mut self, command: &pb::AlterTableCmd) {
-        let Analyzer { script, collector, clause, .. } = self.analyzer;
+        let Self { script, collector, clause, .. } = self;
         // These read existing rows, so the functions that they run must be judged. They change no name.
         let only_checks_rows = matches!(
             command.subtype(),
@@ -175,7 +175,7 @@ impl DdlAnalyzer<'_, '_> {
 
     /// Records the names of the keys and sequences that a subcommand creates.
     fn record_implicit_names(&mut self, relation: &pb::RangeVar, command: &pb::AlterTableCmd) {
-        let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
+        let Self { resolver, script, collector, clause, .. } = self;
         command.def.iter().for_each(|element| {
             script.record_key_and_sequence_names(relation, element, resolver, collector, clause)
         });
@@ -209,7 +209,7 @@ impl DdlAnalyzer<'_, '_> {
         parent: Option<&Relation>,
         command: &pb::AlterTableCmd,
     ) {
-        let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
+        let Self { resolver, script, collector, clause, .. } = self;
         let child = match command.def.as_deref().and_then(|d| d.node.as_ref()) {
             Some(NodeEnum::PartitionCmd(part)) => part
                 .name
@@ -217,7 +217,7 @@ impl DdlAnalyzer<'_, '_> {
                 .and_then(|name| collector.record_relation_use(name, resolver, script, clause)),
             _ => None,
         };
-        self.analyzer.record_unmaskable_read(child.as_ref(), &all_columns(child.as_ref()));
+        self.record_unmaskable_read(child.as_ref(), &all_columns(child.as_ref()));
         self.record_default_partition_scan(parent);
     }
 
@@ -225,13 +225,13 @@ impl DdlAnalyzer<'_, '_> {
     /// the command fail, and the error quotes the key.
     fn record_detach_partition_reads(&mut self, parent: Option<&Relation>) {
         let Some(parent) = parent else { return };
-        let catalog = self.analyzer.resolver.catalog;
+        let catalog = self.resolver.catalog;
         let referred = catalog.constraints(parent.oid).filter(|key| key.referenced == parent.oid);
         let numbers: BTreeSet<i16> =
             referred.flat_map(|key| key.referenced_columns.clone()).collect();
         let columns = parent.columns.iter().filter(|column| numbers.contains(&column.number));
         let columns: Vec<String> = columns.map(|column| column.name.clone()).collect();
-        self.analyzer.record_unmaskable_read(Some(parent), &columns);
+        self.record_unmaskable_read(Some(parent), &columns);
     }
 
     /// Records the columns of existing rows that a subcommand reads.
@@ -246,12 +246,7 @@ impl DdlAnalyzer<'_, '_> {
 
         let is_widening = command.subtype() == T::AtAlterColumnType
             && found.and_then(|f| Some((f, f.column(&command.name)?))).is_some_and(|(of, c)| {
-                self.analyzer.script.is_widening_type_change(
-                    of,
-                    c,
-                    command.def.as_deref(),
-                    &self.analyzer.resolver,
-                )
+                self.script.is_widening_type_change(of, c, command.def.as_deref(), &self.resolver)
             });
         if is_widening {
             // The USING expression is only the column itself, so it does not count as a read.
@@ -270,6 +265,6 @@ impl DdlAnalyzer<'_, '_> {
             _ => None,
         };
         let read = read.unwrap_or_else(|| all_columns(found));
-        self.analyzer.record_unmaskable_read(found, &read);
+        self.record_unmaskable_read(found, &read);
     }
 }

@@ -26,7 +26,7 @@ use writ_model::implicit_code::RelationConstraintKind;
 use writ_model::{OpaqueReason, Relation, StatementKind as Kind};
 
 use crate::analyzer::state::DataRetention;
-use crate::analyzer::{Analyzer, DdlAnalyzer, FactCollector, NameResolver};
+use crate::analyzer::{Analyzer, FactCollector, NameResolver};
 use crate::names::scope::{RangeEntry, all_columns, relatives_sharing_rows};
 use crate::names::search_path::ResolvedRelation;
 use crate::resolve::qualify;
@@ -70,17 +70,15 @@ impl Analyzer<'_> {
             work(walk);
         });
     }
-}
 
-impl DdlAnalyzer<'_, '_> {
     /// Analyses a statement that creates, alters or drops an object.
     pub(crate) fn analyze_ddl(&mut self, node: &mut Node) {
-        let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
+        let Self { resolver, script, collector, clause, .. } = self;
         collector.check_remote_source_ddl(node.node.as_ref(), resolver, clause);
         script.changes_permanent |=
             temporary_relations::may_change_permanent_objects(node, resolver, clause);
-        stored_code::analyze_and_record_stored_code(self.analyzer, node, |walk, node| {
-            walk.ddl().analyze_relation_ddl(node)
+        stored_code::analyze_and_record_stored_code(self, node, |walk, node| {
+            walk.analyze_relation_ddl(node)
         });
     }
 
@@ -100,11 +98,11 @@ impl DdlAnalyzer<'_, '_> {
             Some(NodeEnum::IndexStmt(index)) => self.analyze_create_index(index),
             Some(NodeEnum::AlterTableStmt(alter)) => self.analyze_alter_table(alter),
             Some(NodeEnum::DropStmt(drop)) => {
-                let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
+                let Self { resolver, script, collector, clause, .. } = self;
                 script.analyze_drop(drop, resolver, collector, clause);
             }
             Some(NodeEnum::GrantStmt(grant)) => {
-                let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
+                let Self { resolver, script, collector, clause, .. } = self;
                 collector.add_kind(Kind::Grant, clause);
                 for object in &grant.objects {
                     collector.record_object_name(Some(object));
@@ -120,7 +118,7 @@ impl DdlAnalyzer<'_, '_> {
                 collector.invalidate_name_resolution(script);
             }
             Some(NodeEnum::CreateSeqStmt(create)) => {
-                let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
+                let Self { resolver, script, collector, clause, .. } = self;
                 collector.add_kind(Kind::Create, clause);
                 if let Some(sequence) = &create.sequence {
                     script.record_new_relation(
@@ -133,7 +131,7 @@ impl DdlAnalyzer<'_, '_> {
                 }
             }
             Some(NodeEnum::AlterSeqStmt(alter)) => {
-                self.analyzer.collector.add_kind(Kind::Alter, &self.analyzer.clause);
+                self.collector.add_kind(Kind::Alter, &self.clause);
                 self.record_altered_relation(alter.sequence.as_ref(), false);
             }
             _ => self.analyze_metadata_change(node),
@@ -141,14 +139,14 @@ impl DdlAnalyzer<'_, '_> {
     }
 
     fn analyze_create_view(&mut self, view: &mut pb::ViewStmt) {
-        let Analyzer { resolver, collector, clause, .. } = self.analyzer;
+        let Self { resolver, collector, clause, .. } = self;
         collector.add_kind(Kind::Create, clause);
         collector.add_session_effect(SessionEffect::Names);
 
         let temporary_before = resolver.qualifiers.temporary_uses;
-        self.analyzer.with_retention(DataRetention::Code, |walk| view.query.children(walk));
+        self.with_retention(DataRetention::Code, |walk| view.query.children(walk));
 
-        let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
+        let Self { resolver, script, collector, clause, .. } = self;
         if let Some(mut relation) = view.view.clone() {
             // A view over a temporary relation is temporary without saying so, unless
             // PostgreSQL finds that it does not need the relation. The qualifier settles it.
@@ -171,10 +169,10 @@ impl DdlAnalyzer<'_, '_> {
         match node.node.as_mut() {
             Some(NodeEnum::RenameStmt(rename)) => self.analyze_rename(rename),
             Some(NodeEnum::AlterObjectSchemaStmt(alter)) => {
-                self.analyzer.collector.add_kind(Kind::Alter, &self.analyzer.clause);
-                let moved = self
-                    .record_altered_relation(alter.relation.as_ref(), self.analyzer.clause.in_body);
-                let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
+                self.collector.add_kind(Kind::Alter, &self.clause);
+                let moved =
+                    self.record_altered_relation(alter.relation.as_ref(), self.clause.in_body);
+                let Self { resolver, script, collector, clause, .. } = self;
                 if let Some(relation) = &moved {
                     script.record_relation_move(
                         relation,
@@ -193,14 +191,14 @@ impl DdlAnalyzer<'_, '_> {
                 script.record_redefinition(collector, clause);
             }
             Some(NodeEnum::AlterOwnerStmt(alter)) => {
-                self.analyzer.collector.add_kind(Kind::Alter, &self.analyzer.clause);
+                self.collector.add_kind(Kind::Alter, &self.clause);
                 self.record_altered_relation(alter.relation.as_ref(), false);
-                let Analyzer { collector, clause, .. } = self.analyzer;
+                let Self { collector, clause, .. } = self;
                 collector.record_object_name(alter.object.as_deref());
                 collector.record_additive_ddl(clause);
             }
             Some(NodeEnum::CommentStmt(comment)) => {
-                let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
+                let Self { resolver, script, collector, clause, .. } = self;
                 collector.add_kind(Kind::Alter, clause);
                 collector.record_object_name(comment.object.as_deref());
                 let _ = qualify::qualify_drop_or_comment_target(
@@ -214,7 +212,7 @@ impl DdlAnalyzer<'_, '_> {
                 );
             }
             Some(NodeEnum::SecLabelStmt(label)) => {
-                let Analyzer { collector, clause, .. } = self.analyzer;
+                let Self { collector, clause, .. } = self;
                 collector.add_kind(Kind::Alter, clause);
                 collector.record_object_name(label.object.as_deref());
             }
@@ -223,10 +221,10 @@ impl DdlAnalyzer<'_, '_> {
     }
 
     fn analyze_create_table(&mut self, create: &mut pb::CreateStmt) {
-        self.analyzer.collector.add_kind(Kind::Create, &self.analyzer.clause);
+        self.collector.add_kind(Kind::Create, &self.clause);
         for parent in &create.inh_relations {
             if let Some(NodeEnum::RangeVar(parent)) = &parent.node {
-                let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
+                let Self { resolver, script, collector, clause, .. } = self;
                 let found = collector.record_relation_use(parent, resolver, script, clause);
                 if create.partbound.is_some() {
                     self.record_default_partition_scan(found.as_ref());
@@ -241,10 +239,10 @@ impl DdlAnalyzer<'_, '_> {
             .iter_mut()
             .filter(likes)
             .for_each(|like| self.analyze_table_element(like));
-        self.analyzer.code.record_column_types(&create.table_elts);
-        create.of_typename.children(self.analyzer);
+        self.code.record_column_types(&create.table_elts);
+        create.of_typename.children(self);
 
-        let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
+        let Self { resolver, script, collector, clause, .. } = self;
         collector.check_temp_inheritance(create);
         collector.record_parent_alter(create, resolver, clause);
         if let Some(relation) = &create.relation {
@@ -255,15 +253,15 @@ impl DdlAnalyzer<'_, '_> {
             script.record_new_relation(relation, create.if_not_exists, resolver, collector, clause);
         }
 
-        self.analyzer.with_unknown_columns(|walk| {
+        self.with_unknown_columns(|walk| {
             create
                 .table_elts
                 .iter_mut()
                 .filter(|n| !likes(n))
-                .for_each(|e| walk.ddl().analyze_table_element(e));
+                .for_each(|e| walk.analyze_table_element(e));
         });
         self.analyze_table_elements(&mut create.constraints);
-        self.analyzer.with_unknown_columns(|walk| {
+        self.with_unknown_columns(|walk| {
             create.partbound.children(walk);
             create.partspec.children(walk);
             create.options.children(walk);
@@ -271,19 +269,19 @@ impl DdlAnalyzer<'_, '_> {
     }
 
     fn analyze_table_elements(&mut self, elements: &mut [Node]) {
-        self.analyzer.with_unknown_columns(|walk| {
+        self.with_unknown_columns(|walk| {
             for element in elements {
-                walk.ddl().analyze_table_element(element);
+                walk.analyze_table_element(element);
             }
         });
     }
 
     /// Analyses a column, a constraint or a LIKE clause in a table definition.
     pub(crate) fn analyze_table_element(&mut self, element: &mut Node) {
-        let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
+        let Self { resolver, script, collector, clause, .. } = self;
         match element.node.as_mut() {
             Some(NodeEnum::ColumnDef(column)) => {
-                column.raw_default.children(self.analyzer);
+                column.raw_default.children(self);
                 for constraint in &mut column.constraints {
                     self.analyze_table_element(constraint);
                 }
@@ -298,13 +296,13 @@ impl DdlAnalyzer<'_, '_> {
                     } else {
                         named
                     };
-                    self.analyzer.with_retention(DataRetention::Code, |walk| {
+                    self.with_retention(DataRetention::Code, |walk| {
                         walk.record_unmaskable_read(found.as_ref(), &columns)
                     });
                 }
-                constraint.raw_expr.children(self.analyzer);
-                constraint.where_clause.children(self.analyzer);
-                constraint.exclusions.children(self.analyzer);
+                constraint.raw_expr.children(self);
+                constraint.where_clause.children(self);
+                constraint.exclusions.children(self);
             }
             Some(NodeEnum::TableLikeClause(like)) => {
                 if let Some(relation) = &like.relation {
@@ -315,14 +313,14 @@ impl DdlAnalyzer<'_, '_> {
                 if let Some(relation) = &part.name {
                     collector.record_relation_use(relation, resolver, script, clause);
                 }
-                self.analyzer.with_unknown_columns(|walk| part.bound.children(walk));
+                self.with_unknown_columns(|walk| part.bound.children(walk));
             }
-            _ => self.analyzer.node(element),
+            _ => self.node(element),
         }
     }
 
     fn analyze_create_as(&mut self, create: &mut pb::CreateTableAsStmt) {
-        let Analyzer { collector, clause, .. } = self.analyzer;
+        let Self { collector, clause, .. } = self;
         collector.add_kind(Kind::Create, clause);
         collector.record_persisted_rows(true, clause);
         let stored = create.objtype() == pb::ObjectType::ObjectMatview;
@@ -333,17 +331,17 @@ impl DdlAnalyzer<'_, '_> {
             None => walk.collector.mark_opaque(OpaqueReason::UnknownNode("no query".into())),
         };
         if stored {
-            self.analyzer.with_retention(DataRetention::Rows, run);
+            self.with_retention(DataRetention::Rows, run);
         } else {
-            run(self.analyzer);
+            run(self);
         }
         if let Some(into) = create.into.as_mut() {
-            self.analyzer.record_into_clause(into, create.if_not_exists);
+            self.record_into_clause(into, create.if_not_exists);
         }
     }
 
     fn analyze_create_index(&mut self, index: &mut pb::IndexStmt) {
-        let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
+        let Self { resolver, script, collector, clause, .. } = self;
         collector.add_kind(Kind::Create, clause);
         collector.facts.defines.insert(index.idxname.clone());
         collector.add_session_effect(SessionEffect::Definitions);
@@ -361,12 +359,12 @@ impl DdlAnalyzer<'_, '_> {
                 _ => None,
             });
             let named: Vec<String> = named.collect();
-            self.analyzer.with_retention(DataRetention::Code, |walk| {
+            self.with_retention(DataRetention::Code, |walk| {
                 walk.record_unmaskable_read(found.as_ref(), &named)
             });
         }
 
-        let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
+        let Self { resolver, script, collector, clause, .. } = self;
         if let Some(found) = &found {
             collector.record_index_order(found, index, clause);
         }
@@ -377,7 +375,7 @@ impl DdlAnalyzer<'_, '_> {
             _ => None,
         });
         let keeping = DataRetention::for_expressions(computed.chain(index.where_clause.as_deref()));
-        self.analyzer.with_relation_scope(Some(&relation), keeping, |walk| {
+        self.with_relation_scope(Some(&relation), keeping, |walk| {
             index.index_params.children(walk);
             index.where_clause.children(walk);
         });
@@ -387,7 +385,7 @@ impl DdlAnalyzer<'_, '_> {
     /// partition belongs in it.
     pub(crate) fn record_default_partition_scan(&mut self, parent: Option<&Relation>) {
         let Some(parent) = parent else { return };
-        let keys = self.analyzer.resolver.catalog.constraints(parent.oid);
+        let keys = self.resolver.catalog.constraints(parent.oid);
         let asked: BTreeSet<i16> = keys
             .filter(|k| {
                 k.kind == RelationConstraintKind::DefaultPartition && k.relation == parent.oid
@@ -397,7 +395,7 @@ impl DdlAnalyzer<'_, '_> {
         let columns = parent.columns.iter().filter(|column| asked.contains(&column.number));
         let columns: Vec<String> = columns.map(|column| column.name.clone()).collect();
         if !columns.is_empty() {
-            self.analyzer.record_unmaskable_read(Some(parent), &columns);
+            self.record_unmaskable_read(Some(parent), &columns);
         }
     }
 
@@ -408,7 +406,7 @@ impl DdlAnalyzer<'_, '_> {
         relation: Option<&pb::RangeVar>,
         renames: bool,
     ) -> Option<Relation> {
-        let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
+        let Self { resolver, script, collector, clause, .. } = self;
         let relation = relation?;
         qualify::refuse_numbered_temp_schema(collector, &relation.schemaname);
         collector.facts.defines.insert(relation.relname.clone());
@@ -424,7 +422,7 @@ impl DdlAnalyzer<'_, '_> {
         }
 
         if renames {
-            self.analyzer.record_unmaskable_read(Some(&found), &all_columns(Some(&found)));
+            self.record_unmaskable_read(Some(&found), &all_columns(Some(&found)));
         }
         Some(found)
     }
@@ -434,7 +432,7 @@ impl DdlAnalyzer<'_, '_> {
         match node.node.as_mut() {
             Some(NodeEnum::CreateFunctionStmt(create)) => self.analyze_create_function(create),
             Some(NodeEnum::CreateSchemaStmt(create)) if !create.schema_elts.is_empty() => {
-                let Analyzer { script, collector, clause, .. } = self.analyzer;
+                let Self { script, collector, clause, .. } = self;
                 collector.add_kind(Kind::Create, clause);
                 collector.add_kind(Kind::Unknown, clause);
                 collector.mark_opaque(OpaqueReason::UnknownNode(
@@ -450,30 +448,25 @@ impl DdlAnalyzer<'_, '_> {
             }
             Some(NodeEnum::CreateStatsStmt(stats)) => self.analyze_create_stats(stats),
             Some(NodeEnum::CreateDomainStmt(create)) => {
-                let Analyzer { collector, clause, .. } = self.analyzer;
+                let Self { collector, clause, .. } = self;
                 collector.add_kind(Kind::Create, clause);
                 collector.facts.defines.insert(parse::strings(&create.domainname).join("."));
                 collector.record_creation_schema(&create.domainname);
                 self.analyze_table_elements(&mut create.constraints);
-                self.analyzer.collector.record_additive_ddl(&self.analyzer.clause);
+                self.collector.record_additive_ddl(&self.clause);
             }
             Some(NodeEnum::AlterDomainStmt(alter)) => {
-                let Analyzer { collector, clause, .. } = self.analyzer;
+                let Self { collector, clause, .. } = self;
                 collector.add_kind(Kind::Alter, clause);
                 collector.facts.defines.insert(parse::strings(&alter.type_name).join("."));
                 // ADD CONSTRAINT, VALIDATE CONSTRAINT and SET NOT NULL read all existing values.
                 if matches!(alter.subtype.as_str(), "C" | "V" | "O") {
-                    self.analyzer
-                        .implicit()
-                        .record_domain_recheck(&parse::strings(&alter.type_name));
+                    self.implicit().record_domain_recheck(&parse::strings(&alter.type_name));
                 }
                 if let Some(definition) = alter.def.as_deref_mut() {
-                    self.analyzer
-                        .with_unknown_columns(|walk| walk.ddl().analyze_table_element(definition));
+                    self.with_unknown_columns(|walk| walk.analyze_table_element(definition));
                 }
-                self.analyzer
-                    .script
-                    .record_redefinition(&mut self.analyzer.collector, &self.analyzer.clause);
+                self.script.record_redefinition(&mut self.collector, &self.clause);
             }
             Some(
                 NodeEnum::CreatePolicyStmt(_)
@@ -482,7 +475,7 @@ impl DdlAnalyzer<'_, '_> {
                 | NodeEnum::RuleStmt(_),
             ) => self.analyze_policy_trigger_or_rule(node),
             Some(other) => {
-                let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
+                let Self { resolver, script, collector, clause, .. } = self;
                 collector.record_ddl_settings(other, clause);
                 if script.analyze_additive_ddl(other, resolver, collector, clause) {
                 } else if let Some(kind) = resolver
@@ -502,7 +495,7 @@ impl DdlAnalyzer<'_, '_> {
     }
 
     fn analyze_create_function(&mut self, create: &mut pb::CreateFunctionStmt) {
-        let Analyzer { resolver, script, collector, code, clause, .. } = self.analyzer;
+        let Self { resolver, script, collector, code, clause, .. } = self;
         collector.add_kind(Kind::Create, clause);
         collector.facts.defines.insert(parse::strings(&create.funcname).join("."));
 
@@ -518,17 +511,17 @@ impl DdlAnalyzer<'_, '_> {
         // The constraints of the return type apply to its results.
         create.return_type.iter().for_each(|name| code.record_type_use(name, resolver, collector));
 
-        self.analyzer.with_unknown_columns(|walk| {
+        self.with_unknown_columns(|walk| {
             walk.with_retention(DataRetention::Rows, |walk| {
                 create.parameters.children(walk);
                 create.sql_body.children(walk);
             });
         });
-        self.analyzer.collector.record_additive_ddl(&self.analyzer.clause);
+        self.collector.record_additive_ddl(&self.clause);
     }
 
     fn analyze_create_stats(&mut self, stats: &mut pb::CreateStatsStmt) {
-        let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
+        let Self { resolver, script, collector, clause, .. } = self;
         collector.add_kind(Kind::Create, clause);
         collector.facts.defines.insert(parse::strings(&stats.defnames).join("."));
         collector.record_creation_schema(&stats.defnames);
@@ -540,10 +533,10 @@ impl DdlAnalyzer<'_, '_> {
         if let Some(table) = &table {
             collector.record_alter_if_stats_can_fail(table, stats, resolver, clause);
         }
-        self.analyzer.with_relation_scope(table.as_ref(), DataRetention::Rows, |walk| {
+        self.with_relation_scope(table.as_ref(), DataRetention::Rows, |walk| {
             stats.exprs.children(walk)
         });
-        self.analyzer.collector.add_session_effect(SessionEffect::Definitions);
+        self.collector.add_session_effect(SessionEffect::Definitions);
     }
 }
 

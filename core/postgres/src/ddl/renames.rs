@@ -4,15 +4,15 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::facts::SessionEffect;
 use writ_model::{Relation, RelationKind, StatementKind as Kind};
 
-use crate::analyzer::{Analyzer, DdlAnalyzer};
+use crate::analyzer::Analyzer;
 use crate::ddl::temporary_relations::{check_temporary_name, is_temporary};
 use crate::names::scope::{all_columns, relatives_sharing_rows};
 use crate::syntax_tree::parse;
 
-impl DdlAnalyzer<'_, '_> {
+impl Analyzer<'_> {
     /// Analyses ALTER … RENAME.
     pub(crate) fn analyze_rename(&mut self, rename: &pb::RenameStmt) {
-        let Analyzer { collector, clause, .. } = self.analyzer;
+        let Self { collector, clause, .. } = self;
         use pb::ObjectType as O;
         collector.add_kind(Kind::Alter, clause);
         collector.record_object_name(rename.object.as_deref());
@@ -22,14 +22,14 @@ impl DdlAnalyzer<'_, '_> {
 
         match rename.rename_type() {
             kind @ O::ObjectIndex
-                if self.analyzer.collector.record_name_if_alter_index(
+                if self.collector.record_name_if_alter_index(
                     kind,
                     rename.relation.as_ref(),
-                    &self.analyzer.resolver,
+                    &self.resolver,
                 ) =>
             {
-                self.analyzer.script.changed_names.insert(rename.newname.clone());
-                self.analyzer.collector.record_additive_ddl(&self.analyzer.clause);
+                self.script.changed_names.insert(rename.newname.clone());
+                self.collector.record_additive_ddl(&self.clause);
             }
             O::ObjectIndex
             | O::ObjectTable
@@ -40,14 +40,14 @@ impl DdlAnalyzer<'_, '_> {
             O::ObjectColumn => self.analyze_column_rename(rename),
             O::ObjectTabconstraint | O::ObjectTrigger | O::ObjectPolicy => {
                 self.record_altered_relation(rename.relation.as_ref(), false);
-                self.analyzer.collector.record_additive_ddl(&self.analyzer.clause);
+                self.collector.record_additive_ddl(&self.clause);
                 // The index of a key is renamed with it.
                 if rename.rename_type() == O::ObjectTabconstraint {
-                    check_new_temporary_name(rename, self.analyzer);
+                    check_new_temporary_name(rename, self);
                 }
             }
             kind => {
-                let Analyzer { resolver, script, collector, .. } = self.analyzer;
+                let Self { resolver, script, collector, .. } = self;
                 // A composite type is a relation.
                 if kind == O::ObjectType {
                     script.changed_names.insert(rename.newname.clone());
@@ -61,18 +61,15 @@ impl DdlAnalyzer<'_, '_> {
                     );
                 }
                 self.record_altered_relation(rename.relation.as_ref(), true);
-                self.analyzer
-                    .script
-                    .record_redefinition(&mut self.analyzer.collector, &self.analyzer.clause);
+                self.script.record_redefinition(&mut self.collector, &self.clause);
             }
         }
     }
 
     fn analyze_relation_rename(&mut self, rename: &pb::RenameStmt) {
         // In a function body, later statements would read under the new name.
-        let found =
-            self.record_altered_relation(rename.relation.as_ref(), self.analyzer.clause.in_body);
-        let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
+        let found = self.record_altered_relation(rename.relation.as_ref(), self.clause.in_body);
+        let Self { resolver, script, collector, clause, .. } = self;
         script.changed_names.insert(rename.newname.clone());
         script.record_redefinition(collector, clause);
 
@@ -80,14 +77,13 @@ impl DdlAnalyzer<'_, '_> {
             script.record_relation_move(&found, &found.schema, &rename.newname, collector);
             collector.record_relation_shadowing(&found.schema, &rename.newname, resolver, clause);
         }
-        check_new_temporary_name(rename, self.analyzer);
+        check_new_temporary_name(rename, self);
     }
 
     fn analyze_column_rename(&mut self, rename: &pb::RenameStmt) {
         // In a function body, later statements would read under the new name.
-        let found =
-            self.record_altered_relation(rename.relation.as_ref(), self.analyzer.clause.in_body);
-        let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
+        let found = self.record_altered_relation(rename.relation.as_ref(), self.clause.in_body);
+        let Self { resolver, script, collector, clause, .. } = self;
         script.record_redefinition(collector, clause);
         let Some(found) = found else { return };
 
@@ -96,7 +92,7 @@ impl DdlAnalyzer<'_, '_> {
             matches!(of.kind, RelationKind::Table | RelationKind::PartitionedTable)
         };
         if !members.iter().all(holds_rows) {
-            return self.analyzer.record_unmaskable_read(Some(&found), &all_columns(Some(&found)));
+            return self.record_unmaskable_read(Some(&found), &all_columns(Some(&found)));
         }
         for member in members {
             collector.record_column_rename(member, &rename.subname, &rename.newname);

@@ -6,7 +6,7 @@
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::Relation;
 
-use crate::analyzer::DmlAnalyzer;
+use crate::analyzer::Analyzer;
 use crate::masking::client_values;
 use crate::masking::mask_write_back::omission;
 use crate::names::scope::RangeEntry;
@@ -14,7 +14,7 @@ use crate::syntax_tree::nodes::is_const_or_param;
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::{Children, Visitor};
 
-impl DmlAnalyzer<'_, '_> {
+impl Analyzer<'_> {
     /// Analyses the SET list of a write, and protects its masked columns from write-back. `with` is the
     /// write's WITH clause.
     pub(crate) fn analyze_set_list(
@@ -25,9 +25,9 @@ impl DmlAnalyzer<'_, '_> {
         with: &mut Option<pb::WithClause>,
     ) {
         client_values::split_row_assignments(targets);
-        if let Some(references) = &mut self.analyzer.collector.references {
+        if let Some(references) = &mut self.collector.references {
             references.note_write_back_guards(targets);
-            return targets.iter_mut().for_each(|target| target.children(self.analyzer));
+            return targets.iter_mut().for_each(|target| target.children(self));
         }
 
         for target in targets.iter_mut() {
@@ -35,12 +35,12 @@ impl DmlAnalyzer<'_, '_> {
                 Some(NodeEnum::ResTarget(assignment)) if relation.is_some() => {
                     self.analyze_assignment(assignment, entry);
                 }
-                _ => target.children(self.analyzer),
+                _ => target.children(self),
             }
         }
 
         if let Some(relation) = relation {
-            omission::omit_mask_assignments(self.analyzer, targets, relation, entry, with);
+            omission::omit_mask_assignments(self, targets, relation, entry, with);
         }
     }
 
@@ -52,8 +52,8 @@ impl DmlAnalyzer<'_, '_> {
         }
 
         match value.and_then(|value| coalesced_value(value, &assignment.name, entry)) {
-            Some(given) => self.analyzer.node(&mut given.clone()),
-            None => assignment.children(self.analyzer),
+            Some(given) => self.node(&mut given.clone()),
+            None => assignment.children(self),
         }
     }
 }

@@ -8,7 +8,7 @@ use std::rc::Rc;
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 
-use crate::analyzer::{DmlAnalyzer, FactCollector, MaskRewriter, NameResolver};
+use crate::analyzer::{Analyzer, FactCollector, MaskRewriter, NameResolver};
 use crate::names::scope::{EMITTED_COLUMN_COST, RangeEntry, RangeSource};
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::{Children, Visitor, visit_node_children};
@@ -63,7 +63,7 @@ fn has_merged_join_columns(item: &Node) -> bool {
     }
 }
 
-impl DmlAnalyzer<'_, '_> {
+impl Analyzer<'_> {
     /// Analyses the FROM or USING list of a write with the system columns that its condition needs,
     /// as in `DELETE FROM t a USING t b WHERE a.ctid < b.ctid`.
     pub(crate) fn analyze_from_or_using_list(
@@ -73,14 +73,14 @@ impl DmlAnalyzer<'_, '_> {
     ) {
         let mut asked = SystemColumnFinder::default();
         if let Some(condition) = condition
-            && self.analyzer.rewriter.masks.is_some()
+            && self.rewriter.masks.is_some()
             && !items.is_empty()
         {
             asked.node(condition);
         }
-        let around = std::mem::replace(&mut self.analyzer.rewriter.system_columns, asked.0);
-        items.iter_mut().for_each(|item| self.analyzer.analyze_from_item(item));
-        self.analyzer.rewriter.system_columns = around;
+        let around = std::mem::replace(&mut self.rewriter.system_columns, asked.0);
+        items.iter_mut().for_each(|item| self.analyze_from_item(item));
+        self.rewriter.system_columns = around;
     }
 }
 

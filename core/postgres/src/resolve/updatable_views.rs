@@ -11,8 +11,7 @@ use writ_model::mask::ColumnMask;
 use writ_model::{Relation, RelationKind};
 
 use crate::analyzer::{
-    Analyzer, ClauseContext, DmlAnalyzer, FactCollector, NameResolver, ScriptEffects,
-    VIEW_DEPTH_MAX,
+    Analyzer, ClauseContext, FactCollector, NameResolver, ScriptEffects, VIEW_DEPTH_MAX,
 };
 use crate::mask_sql::mask;
 use crate::names::scope::all_columns;
@@ -36,16 +35,16 @@ impl ViewBase {
     }
 }
 
-impl DmlAnalyzer<'_, '_> {
+impl Analyzer<'_> {
     /// Records the writes to the base relation that result from writing `columns` of a view.
     pub(crate) fn record_base_writes(&mut self, view: &Relation, columns: &[String]) {
-        self.analyzer.record_view_reads(view);
-        let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
+        self.record_view_reads(view);
+        let Self { resolver, script, collector, clause, .. } = self;
         if resolver.too_deep {
             return;
         }
         let Some(below) = resolver.find_view_base(view, script, collector, clause) else {
-            return self.analyzer.record_all_view_base_writes(view);
+            return self.record_all_view_base_writes(view);
         };
         let named = if clause.deletes_rows {
             all_columns(Some(&below.base))
@@ -53,8 +52,8 @@ impl DmlAnalyzer<'_, '_> {
             below.base_columns(view, columns)
         };
         resolver.view_depth += 1;
-        self.analyzer.record_write(&below.base, &named, below.only);
-        self.analyzer.resolver.view_depth -= 1;
+        self.record_write(&below.base, &named, below.only);
+        self.resolver.view_depth -= 1;
     }
 
     /// Returns the masks of a write's target. For a view, these include the masks of its base
@@ -63,25 +62,25 @@ impl DmlAnalyzer<'_, '_> {
         &mut self,
         relation: &Relation,
     ) -> BTreeMap<String, ColumnMask> {
-        let Analyzer { resolver, rewriter, .. } = self.analyzer;
+        let Self { resolver, rewriter, .. } = self;
         let Some(masks) = rewriter.masks else { return BTreeMap::new() };
         let mut found = mask::effective_column_masks(resolver.catalog, masks, relation, false);
 
         let goes_on = relation.kind == RelationKind::View && resolver.view_depth < VIEW_DEPTH_MAX;
         if let Some(below) = goes_on
             .then(|| {
-                self.analyzer.resolver.find_view_base(
+                self.resolver.find_view_base(
                     relation,
-                    &mut self.analyzer.script,
-                    &mut self.analyzer.collector,
-                    &self.analyzer.clause,
+                    &mut self.script,
+                    &mut self.collector,
+                    &self.clause,
                 )
             })
             .flatten()
         {
-            self.analyzer.resolver.view_depth += 1;
+            self.resolver.view_depth += 1;
             let masked = self.write_target_masks(&below.base);
-            self.analyzer.resolver.view_depth -= 1;
+            self.resolver.view_depth -= 1;
             let made_of = below.columns.iter().map(|base| masked.get(base.as_ref()?));
             let named = relation.columns.iter().zip(made_of);
             found.extend(named.filter_map(|(c, mask)| Some((c.name.clone(), mask?.clone()))));
@@ -97,7 +96,7 @@ impl DmlAnalyzer<'_, '_> {
         view: &Relation,
         columns: &[String],
     ) -> bool {
-        let Analyzer { resolver, script, collector, code, rewriter, clause, .. } = self.analyzer;
+        let Self { resolver, script, collector, code, rewriter, clause, .. } = self;
         let Some(masks) = rewriter.masks else { return true };
         let Some(below) = resolver
             .find_view_base(view, script, collector, clause)

@@ -4,9 +4,7 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::{OpaqueReason, Relation, StatementKind};
 
 use crate::analyzer::writes::is_do_update;
-use crate::analyzer::{
-    Analyzer, ClauseContext, DmlAnalyzer, FactCollector, NameResolver, ScriptEffects,
-};
+use crate::analyzer::{Analyzer, ClauseContext, FactCollector, NameResolver, ScriptEffects};
 use crate::masking::equality_filters::restore_filters;
 use crate::masking::mask_write_back::omission;
 use crate::names::scope::{RangeEntry, RangeSource, all_columns};
@@ -16,7 +14,7 @@ use crate::syntax_tree::nodes::{alias_and_columns, assigned_columns, is_non_star
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::Children;
 
-impl DmlAnalyzer<'_, '_> {
+impl Analyzer<'_> {
     fn record_target_write(
         &mut self,
         found: Option<&Relation>,
@@ -25,12 +23,12 @@ impl DmlAnalyzer<'_, '_> {
     ) {
         let Some(found) = found else { return };
         let only = matches!(entry.source, RangeSource::Relation { only: true, .. });
-        self.analyzer.record_write(found, columns, only);
+        self.record_write(found, columns, only);
     }
 
     fn analyze_returning(&mut self, clause: Option<&mut pb::ReturningClause>, target: &RangeEntry) {
         let Some(clause) = clause else { return };
-        self.analyzer.collector.facts.rows.has_returning = true;
+        self.collector.facts.rows.has_returning = true;
 
         let mut names = vec!["old".to_owned(), "new".to_owned()];
         for option in &clause.options {
@@ -40,28 +38,28 @@ impl DmlAnalyzer<'_, '_> {
         }
         for alias in names {
             // A rule's OLD and NEW come first.
-            if self.analyzer.resolver.nearest_entry(None, &alias).is_none() {
+            if self.resolver.nearest_entry(None, &alias).is_none() {
                 let entry = RangeEntry { alias, unqualified: false, ..target.clone() };
-                self.analyzer.resolver.push_entry(entry);
+                self.resolver.push_entry(entry);
             }
         }
 
-        if self.analyzer.rewriter.masks.is_some() {
-            self.analyzer.resolver.expand_returning_stars(clause, target);
+        if self.rewriter.masks.is_some() {
+            self.resolver.expand_returning_stars(clause, target);
         }
-        let before = std::mem::replace(&mut self.analyzer.clause.in_returning, true);
-        clause.exprs.children(self.analyzer);
-        self.analyzer.clause.in_returning = before;
+        let before = std::mem::replace(&mut self.clause.in_returning, true);
+        clause.exprs.children(self);
+        self.clause.in_returning = before;
     }
 
     pub(crate) fn analyze_insert(&mut self, insert: &mut pb::InsertStmt) {
-        let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
+        let Self { resolver, script, collector, clause, .. } = self;
         collector.add_kind(StatementKind::Insert, clause);
         collector.record_insert_extent(insert, resolver, script, clause);
         let kept = persisted_reads::insert_copies_data(insert.select_stmt.as_deref_mut());
         collector.record_persisted_rows(kept, clause);
 
-        self.analyzer.with_query_level(|walk| {
+        self.with_query_level(|walk| {
             walk.analyze_ctes(insert.with_clause.as_mut());
             insert.select_stmt.children(walk);
 
@@ -90,7 +88,7 @@ impl DmlAnalyzer<'_, '_> {
             if let Some(conflict) = insert.on_conflict_clause.as_mut() {
                 walk.collector.proposed.record_conflict_clause(conflict, found.as_ref());
                 let updates = is_do_update(conflict);
-                walk.dml().analyze_conflict_target(conflict.infer.as_deref_mut(), &entry, updates);
+                walk.analyze_conflict_target(conflict.infer.as_deref_mut(), &entry, updates);
                 let excluded = RangeEntry::derived("excluded");
                 walk.resolver.push_entry(RangeEntry { unqualified: false, ..excluded });
                 columns.extend(assigned_columns(&conflict.target_list));
@@ -105,7 +103,7 @@ impl DmlAnalyzer<'_, '_> {
                     insert.select_stmt.as_deref(),
                 );
 
-                walk.dml().analyze_set_list(
+                walk.analyze_set_list(
                     &mut conflict.target_list,
                     found.as_ref(),
                     &entry,
@@ -119,9 +117,9 @@ impl DmlAnalyzer<'_, '_> {
                 }
             }
 
-            walk.dml().record_target_write(found.as_ref(), &entry, &columns);
-            walk.dml().guard_against_inserting_masks(insert, found.as_ref());
-            walk.dml().analyze_returning(insert.returning_clause.as_mut(), &entry);
+            walk.record_target_write(found.as_ref(), &entry, &columns);
+            walk.guard_against_inserting_masks(insert, found.as_ref());
+            walk.analyze_returning(insert.returning_clause.as_mut(), &entry);
         });
     }
 
@@ -136,7 +134,7 @@ impl DmlAnalyzer<'_, '_> {
         let Some(infer) = infer else { return };
         if !infer.conname.is_empty() && updates {
             // Which columns the constraint covers is not known here.
-            self.analyzer.record_entry_read(entry, None);
+            self.record_entry_read(entry, None);
         }
 
         for element in &infer.index_elems {
@@ -146,16 +144,16 @@ impl DmlAnalyzer<'_, '_> {
             {
                 // Learning which row has a value is a read of the column. Learning only that some
                 // row has it is counted.
-                self.analyzer.record_entry_read(entry, Some(&element.name));
+                self.record_entry_read(entry, Some(&element.name));
             }
         }
 
-        infer.children(self.analyzer);
+        infer.children(self);
     }
 
     pub(crate) fn analyze_update(&mut self, update: &mut pb::UpdateStmt) {
-        self.analyzer.collector.add_kind(StatementKind::Update, &self.analyzer.clause);
-        self.analyzer.with_query_level(|walk| {
+        self.collector.add_kind(StatementKind::Update, &self.clause);
+        self.with_query_level(|walk| {
             walk.analyze_ctes(update.with_clause.as_mut());
             let Some(relation) = update.relation.as_ref() else { return };
             let (found, entry) = walk.collector.resolve_target(
@@ -167,36 +165,32 @@ impl DmlAnalyzer<'_, '_> {
 
             let condition = update.where_clause.as_deref();
             let set = assigned_columns(&update.target_list);
-            walk.dml().record_update_or_delete_extent(condition, relation, found.as_ref(), &entry);
-            walk.dml().record_target_write(found.as_ref(), &entry, &set);
+            walk.record_update_or_delete_extent(condition, relation, found.as_ref(), &entry);
+            walk.record_target_write(found.as_ref(), &entry, &set);
 
             let alone = update.from_clause.is_empty();
             let kept = persisted_reads::set_list_copies_data(&mut update.target_list, alone);
             walk.collector.record_persisted_rows(kept, &walk.clause);
 
             walk.resolver.push_entry(entry.clone());
-            walk.dml().analyze_from_or_using_list(
+            walk.analyze_from_or_using_list(
                 &mut update.from_clause,
                 update.where_clause.as_deref_mut(),
             );
-            walk.dml().analyze_set_list(
+            walk.analyze_set_list(
                 &mut update.target_list,
                 found.as_ref(),
                 &entry,
                 &mut update.with_clause,
             );
-            walk.dml().analyze_write_where(
-                &mut update.where_clause,
-                &mut update.from_clause,
-                &entry,
-            );
-            walk.dml().analyze_returning(update.returning_clause.as_mut(), &entry);
+            walk.analyze_write_where(&mut update.where_clause, &mut update.from_clause, &entry);
+            walk.analyze_returning(update.returning_clause.as_mut(), &entry);
         });
     }
 
     pub(crate) fn analyze_delete(&mut self, delete: &mut pb::DeleteStmt) {
-        self.analyzer.collector.add_kind(StatementKind::Delete, &self.analyzer.clause);
-        self.analyzer.with_query_level(|walk| {
+        self.collector.add_kind(StatementKind::Delete, &self.clause);
+        self.with_query_level(|walk| {
             walk.analyze_ctes(delete.with_clause.as_mut());
             let Some(relation) = delete.relation.as_ref() else { return };
             let (found, entry) = walk.collector.resolve_target(
@@ -207,22 +201,18 @@ impl DmlAnalyzer<'_, '_> {
             );
 
             let condition = delete.where_clause.as_deref();
-            walk.dml().record_update_or_delete_extent(condition, relation, found.as_ref(), &entry);
+            walk.record_update_or_delete_extent(condition, relation, found.as_ref(), &entry);
             let before = std::mem::replace(&mut walk.clause.deletes_rows, true);
-            walk.dml().record_target_write(found.as_ref(), &entry, &all_columns(found.as_ref()));
+            walk.record_target_write(found.as_ref(), &entry, &all_columns(found.as_ref()));
             walk.clause.deletes_rows = before;
 
             walk.resolver.push_entry(entry.clone());
-            walk.dml().analyze_from_or_using_list(
+            walk.analyze_from_or_using_list(
                 &mut delete.using_clause,
                 delete.where_clause.as_deref_mut(),
             );
-            walk.dml().analyze_write_where(
-                &mut delete.where_clause,
-                &mut delete.using_clause,
-                &entry,
-            );
-            walk.dml().analyze_returning(delete.returning_clause.as_mut(), &entry);
+            walk.analyze_write_where(&mut delete.where_clause, &mut delete.using_clause, &entry);
+            walk.analyze_returning(delete.returning_clause.as_mut(), &entry);
         });
     }
 
@@ -233,19 +223,19 @@ impl DmlAnalyzer<'_, '_> {
         others: &mut [Node],
         target: &RangeEntry,
     ) {
-        let Analyzer { resolver, rewriter, .. } = self.analyzer;
+        let Self { resolver, rewriter, .. } = self;
         rewriter.push_down_filters(condition, others, resolver);
         let matched = rewriter.take_target_filters(condition, target, resolver);
-        condition.children(self.analyzer);
+        condition.children(self);
         restore_filters(condition, matched);
     }
 
     pub(crate) fn analyze_merge(&mut self, merge: &mut pb::MergeStmt) {
-        self.analyzer.collector.add_kind(StatementKind::Merge, &self.analyzer.clause);
+        self.collector.add_kind(StatementKind::Merge, &self.clause);
         // MERGE always copies rows from a source.
-        self.analyzer.collector.record_persisted_rows(true, &self.analyzer.clause);
+        self.collector.record_persisted_rows(true, &self.clause);
 
-        self.analyzer.with_query_level(|walk| {
+        self.with_query_level(|walk| {
             walk.analyze_ctes(merge.with_clause.as_mut());
             let Some(relation) = merge.relation.as_ref() else { return };
             let (found, entry) = walk.collector.resolve_target(
@@ -254,7 +244,7 @@ impl DmlAnalyzer<'_, '_> {
                 &walk.script,
                 &walk.clause,
             );
-            walk.dml().record_merge_extent(merge, relation, found.as_ref(), &entry);
+            walk.record_merge_extent(merge, relation, found.as_ref(), &entry);
 
             // The target's rows are read for matching, whatever the actions are.
             if let Some(found) = &found {
@@ -279,12 +269,7 @@ impl DmlAnalyzer<'_, '_> {
                 if clause.command_type() == pb::CmdType::CmdUpdate {
                     let mut set = std::mem::take(&mut clause.target_list);
                     clause.children(walk);
-                    walk.dml().analyze_set_list(
-                        &mut set,
-                        found.as_ref(),
-                        &entry,
-                        &mut merge.with_clause,
-                    );
+                    walk.analyze_set_list(&mut set, found.as_ref(), &entry, &mut merge.with_clause);
                     clause.target_list = set;
                 } else {
                     clause.children(walk);
@@ -292,8 +277,8 @@ impl DmlAnalyzer<'_, '_> {
             }
             walk.resolver.set_partly_visible(before);
 
-            walk.dml().record_target_write(found.as_ref(), &entry, &columns);
-            walk.dml().analyze_returning(merge.returning_clause.as_mut(), &entry);
+            walk.record_target_write(found.as_ref(), &entry, &columns);
+            walk.analyze_returning(merge.returning_clause.as_mut(), &entry);
         });
     }
 }

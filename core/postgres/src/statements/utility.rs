@@ -353,7 +353,7 @@ impl Analyzer<'_> {
             }
             _ => {
                 self.code.record_ddl_event();
-                self.ddl().analyze_ddl(node);
+                self.analyze_ddl(node);
             }
         }
     }

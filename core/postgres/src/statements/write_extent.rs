@@ -10,9 +10,7 @@ use writ_model::facts::measurement::BOUNDED_WRITE_ROWS_MAX;
 use writ_model::implicit_code::{RelationConstraint, RelationConstraintKind};
 use writ_model::{Catalog, Relation, RelationKind};
 
-use crate::analyzer::{
-    Analyzer, ClauseContext, DmlAnalyzer, FactCollector, NameResolver, ScriptEffects,
-};
+use crate::analyzer::{Analyzer, ClauseContext, FactCollector, NameResolver, ScriptEffects};
 use crate::masking::{client_values, equality_filters};
 use crate::names::scope::{ColumnLookup, RangeEntry, has_no_relatives};
 use crate::statements::single_values::SetReturningFinder;
@@ -21,7 +19,7 @@ use crate::syntax_tree::nodes::is_const_or_param;
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::Visitor;
 
-impl DmlAnalyzer<'_, '_> {
+impl Analyzer<'_> {
     /// Records the extent of an UPDATE or a DELETE.
     pub(crate) fn record_update_or_delete_extent(
         &mut self,
@@ -30,7 +28,7 @@ impl DmlAnalyzer<'_, '_> {
         found: Option<&Relation>,
         entry: &RangeEntry,
     ) {
-        let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
+        let Self { resolver, script, collector, clause, .. } = self;
         let target = WriteTarget { alias: &entry.alias, relation: found };
         let few = script.is_temporary_target(relation, resolver)
             || resolver.selects_few_rows(condition, found, entry);
@@ -74,19 +72,17 @@ impl DmlAnalyzer<'_, '_> {
             filtered &= is_joined || own.is_some_and(|c| tautologies::can_exclude_rows(c, target));
         }
 
-        let named = matched_only && self.analyzer.resolver.selects_few_rows(joined, found, entry);
-        let extent = if !changes
-            || named
-            || self.analyzer.script.is_temporary_target(relation, &self.analyzer.resolver)
-        {
-            WriteExtent::Bounded
-        } else if filtered {
-            WriteExtent::Filtered
-        } else {
-            WriteExtent::Everything
-        };
+        let named = matched_only && self.resolver.selects_few_rows(joined, found, entry);
+        let extent =
+            if !changes || named || self.script.is_temporary_target(relation, &self.resolver) {
+                WriteExtent::Bounded
+            } else if filtered {
+                WriteExtent::Filtered
+            } else {
+                WriteExtent::Everything
+            };
 
-        self.analyzer.collector.record_extent(extent, &self.analyzer.clause);
+        self.collector.record_extent(extent, &self.clause);
     }
 }
 

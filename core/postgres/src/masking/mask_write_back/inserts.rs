@@ -10,14 +10,14 @@ use super::{
     EvaluationSite, MASK_INSERT_ERROR, MaskedAssignment, NEW_VALUES_ALIAS, comparison_cast,
     constant_text, raise_if_sql, strip_casts, strip_type_modifier,
 };
-use crate::analyzer::DmlAnalyzer;
+use crate::analyzer::Analyzer;
 use crate::mask_sql::mask::{always_true_where, quote_ident};
 use crate::mask_sql::mask_expressions::{self, quote_literal};
 use crate::masking::client_values::{as_select_from_values, fill_placeholders, placeholder_number};
 use crate::syntax_tree::nodes::assigned_columns;
 use crate::syntax_tree::parse;
 
-impl DmlAnalyzer<'_, '_> {
+impl Analyzer<'_> {
     /// Rewrites an INSERT so that it fails on a row that consists of masks, unless the table is
     /// empty.
     pub(crate) fn guard_against_inserting_masks(
@@ -48,7 +48,7 @@ impl DmlAnalyzer<'_, '_> {
             let (at, text, values) =
                 build_mask_row_insert_guard(relation, &masked, &columns, &keys, cells)?;
             let expression = fill_placeholders(&text, &values.iter().collect::<Vec<_>>())?;
-            self.analyzer.rewriter.is_changed = true;
+            self.rewriter.is_changed = true;
             Some((at, expression))
         };
 

@@ -19,7 +19,7 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::mask::ColumnMask;
 use writ_model::{Column, MaskKind, Relation, StatementFacts, StatementKind};
 
-use crate::analyzer::{Analyzer, DmlAnalyzer, MaskRewriter, NameResolver};
+use crate::analyzer::{Analyzer, MaskRewriter, NameResolver};
 use crate::mask_sql::mask::{self, quote_ident};
 use crate::mask_sql::mask_expressions;
 use crate::mask_sql::write_back::MaskWriteBack;
@@ -224,7 +224,7 @@ pub(crate) fn writes_masked_columns(
         })
 }
 
-impl DmlAnalyzer<'_, '_> {
+impl Analyzer<'_> {
     /// Rewrites a SET list so that a masked column keeps its value if its mask is written back. For a
     /// constant mask, such a statement fails instead.
     pub(crate) fn guard_set_list_write_back(
@@ -234,7 +234,7 @@ impl DmlAnalyzer<'_, '_> {
         entry: &RangeEntry,
         masked: &BTreeMap<String, ColumnMask>,
     ) {
-        let Analyzer { resolver, rewriter, .. } = self.analyzer;
+        let Self { resolver, rewriter, .. } = self;
         rewriter.refuse_copied_masks(targets, relation, resolver);
         if masked.is_empty() {
             return;
@@ -244,8 +244,8 @@ impl DmlAnalyzer<'_, '_> {
         let values: Vec<Node> =
             backs.iter().filter_map(|back| assigned_value_at(targets, back.index)).collect();
         let values: Vec<&Node> = values.iter().collect();
-        let extent = SetListExtent::from_set_list(self.analyzer, targets, relation);
-        let Analyzer { rewriter, .. } = self.analyzer;
+        let extent = SetListExtent::from_set_list(self, targets, relation);
+        let Self { rewriter, .. } = self;
         let is_saved_row = extent == SetListExtent::WholeRow;
 
         let mut rows: BTreeMap<usize, BTreeMap<i32, String>> = BTreeMap::new();

@@ -83,7 +83,7 @@ pub(crate) fn omit_mask_assignments(
     entry: &RangeEntry,
     with: &mut Option<pb::WithClause>,
 ) {
-    let masked = walk.dml().write_target_masks(relation);
+    let masked = walk.write_target_masks(relation);
     let mut omitted = Vec::new();
     let mut candidates = Vec::new();
     for (index, target) in targets.iter_mut().enumerate() {
@@ -112,7 +112,7 @@ pub(crate) fn omit_mask_assignments(
         }
     }
 
-    walk.dml().guard_set_list_write_back(targets, relation, entry, &masked);
+    walk.guard_set_list_write_back(targets, relation, entry, &masked);
 
     // An ordinary value such as 0 counts as a mask only beside another one, or if the whole row is saved.
     let is_whole_row =
@@ -268,7 +268,7 @@ pub(crate) fn inline_excluded_values(
     let Some(NodeEnum::SelectStmt(select)) = query.and_then(|it| it.node.as_ref()) else { return };
     let [Node { node: Some(NodeEnum::List(row)) }] = select.values_lists.as_slice() else { return };
 
-    let masked = walk.dml().write_target_masks(relation);
+    let masked = walk.write_target_masks(relation);
     for target in targets {
         let Some(NodeEnum::ResTarget(target)) = target.node.as_mut() else { continue };
         let Some(NodeEnum::ColumnRef(named)) =
