@@ -10,8 +10,8 @@ use pg_query::protobuf::ScanToken;
 use writ_model::mask::ColumnMask;
 use writ_model::{Catalog, ColumnMasks, ColumnRef, OpaqueReason, Relation, RelationKind};
 
-use crate::analyzer::Analyzer;
 use crate::analyzer::references::{ColumnReferences, DirectRead, NamedRelation, WrittenReference};
+use crate::analyzer::{Analyzer, CodeTracker, NameResolver};
 use crate::mask_sql::mask::{effective_column_masks, quote_reference};
 use crate::mask_sql::mask_expressions::{computed_mask_sql, is_constant};
 use crate::names::search_path::NameContext;
@@ -85,7 +85,7 @@ impl<'a> RewriteCheck<'a> {
 
         let references = walk.collector.references.take().unwrap_or_default();
         for view in references.views.iter().filter_map(|oid| self.catalog.relation_by_oid(*oid)) {
-            if self.shows_masked_data(view, &walk) {
+            if self.shows_masked_data(view, &walk.resolver, &walk.code) {
                 return Err(mismatch(view, "reads masked columns"));
             }
         }
@@ -94,11 +94,16 @@ impl<'a> RewriteCheck<'a> {
         self.check_reads(sql, &references, &mut walk)
     }
 
-    fn shows_masked_data(&self, view: &Relation, walk: &Analyzer<'_>) -> bool {
+    fn shows_masked_data(
+        &self,
+        view: &Relation,
+        resolver: &NameResolver<'_>,
+        code: &CodeTracker,
+    ) -> bool {
         !view.is_system()
-            && walk.resolver.view_exposes_masked(view, self.masks, &walk.code)
+            && resolver.view_exposes_masked(view, self.masks, code)
             && (view.kind == RelationKind::View
-                || walk.resolver.must_refuse_matview(view, self.masks, &walk.code))
+                || resolver.must_refuse_matview(view, self.masks, code))
     }
 
     fn check_reads(

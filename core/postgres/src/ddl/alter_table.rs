@@ -6,8 +6,8 @@ use pb::AlterTableType as T;
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::{OpaqueReason, Relation, StatementKind as Kind};
 
-use crate::analyzer::Analyzer;
 use crate::analyzer::state::DataRetention;
+use crate::analyzer::{Analyzer, ClauseContext, FactCollector, NameResolver, ScriptEffects};
 use crate::ddl::renames::constraint_columns;
 use crate::names::scope::{RangeEntry, RangeSource, all_columns};
 use crate::syntax_tree::visitor::Children;
@@ -78,6 +78,19 @@ fn has_cascade(command: &Node) -> bool {
     }
 }
 
+fn subcommand_retention(command: &pb::AlterTableCmd) -> DataRetention {
+    match command.subtype() {
+        T::AtAddConstraint | T::AtAddColumn => {
+            DataRetention::for_table_element(command.def.as_deref())
+        }
+        // Columns that inherit their masks from the parent lose them.
+        T::AtDetachPartition | T::AtDetachPartitionFinalize | T::AtDropInherit => {
+            DataRetention::Code
+        }
+        _ => DataRetention::Rows,
+    }
+}
+
 impl Analyzer<'_> {
     pub(crate) fn analyze_alter_table(&mut self, alter: &mut pb::AlterTableStmt) {
         let Self { resolver, collector, clause, .. } = self;
@@ -102,7 +115,7 @@ impl Analyzer<'_> {
             {
                 added.push(column.colname.clone());
             }
-            let keeping = Self::subcommand_retention(command);
+            let keeping = subcommand_retention(command);
             self.with_retention(keeping, |walk| {
                 walk.record_subcommand_reads(found.as_ref(), command)
             });
@@ -130,75 +143,19 @@ impl Analyzer<'_> {
             if command.subtype() == T::AtDetachPartition {
                 self.record_detach_partition_reads(found.as_ref());
             }
+
+            let Self { resolver, script, collector, clause, .. } = self;
             if let Some(relation) = &relation {
-                self.record_implicit_names(relation, command);
+                script.record_implicit_names(relation, command, resolver, collector, clause);
             }
-            self.record_subcommand_change(command);
+            script.record_subcommand_change(command, collector, clause);
         }
 
         if let Some(relation) = relation
             && alter.missing_ok
             && alter.cmds.iter().all(is_independent_of_rows)
         {
-            self.accept_missing_table(&relation);
-        }
-    }
-
-    /// Lets the server report that a table does not exist.
-    fn accept_missing_table(&mut self, table: &pb::RangeVar) {
-        let dot = if table.schemaname.is_empty() { "" } else { "." };
-        let name = format!("{}{dot}{}", table.schemaname, table.relname);
-        self.collector.facts.opaque.remove(&OpaqueReason::UnknownRelation(name));
-    }
-
-    fn record_subcommand_change(&mut self, command: &pb::AlterTableCmd) {
-        let Self { script, collector, clause, .. } = self;
-        // These read existing rows, so the functions that they run must be judged. They change no name.
-        let only_checks_rows = matches!(
-            command.subtype(),
-            T::AtAddConstraint
-                | T::AtValidateConstraint
-                | T::AtAlterColumnType
-                | T::AtColumnDefault
-                | T::AtSetNotNull
-                | T::AtSetLogged
-                | T::AtSetUnLogged
-                | T::AtSetTableSpace
-                | T::AtSetAccessMethod
-        );
-        if only_checks_rows {
-            collector.record_additive_ddl(clause);
-        } else {
-            script.record_redefinition(collector, clause);
-        }
-    }
-
-    /// Records the names of the keys and sequences that a subcommand creates.
-    fn record_implicit_names(&mut self, relation: &pb::RangeVar, command: &pb::AlterTableCmd) {
-        let Self { resolver, script, collector, clause, .. } = self;
-        command.def.iter().for_each(|element| {
-            script.record_key_and_sequence_names(relation, element, resolver, collector, clause)
-        });
-        if command.subtype() == T::AtAddIdentity {
-            super::implicit_alter::record_sequence_names(
-                script,
-                &relation.relname,
-                &command.name,
-                resolver,
-            );
-        }
-    }
-
-    fn subcommand_retention(command: &pb::AlterTableCmd) -> DataRetention {
-        match command.subtype() {
-            T::AtAddConstraint | T::AtAddColumn => {
-                DataRetention::for_table_element(command.def.as_deref())
-            }
-            // Columns that inherit their masks from the parent lose them.
-            T::AtDetachPartition | T::AtDetachPartitionFinalize | T::AtDropInherit => {
-                DataRetention::Code
-            }
-            _ => DataRetention::Rows,
+            self.collector.accept_missing_table(&relation);
         }
     }
 
@@ -266,5 +223,64 @@ impl Analyzer<'_> {
         };
         let read = read.unwrap_or_else(|| all_columns(found));
         self.record_unmaskable_read(found, &read);
+    }
+}
+
+impl FactCollector {
+    /// Lets the server report that a table does not exist.
+    fn accept_missing_table(&mut self, table: &pb::RangeVar) {
+        let dot = if table.schemaname.is_empty() { "" } else { "." };
+        let name = format!("{}{dot}{}", table.schemaname, table.relname);
+        self.facts.opaque.remove(&OpaqueReason::UnknownRelation(name));
+    }
+}
+
+impl ScriptEffects {
+    fn record_subcommand_change(
+        &mut self,
+        command: &pb::AlterTableCmd,
+        collector: &mut FactCollector,
+        clause: &ClauseContext,
+    ) {
+        // These read existing rows, so the functions that they run must be judged. They change no name.
+        let only_checks_rows = matches!(
+            command.subtype(),
+            T::AtAddConstraint
+                | T::AtValidateConstraint
+                | T::AtAlterColumnType
+                | T::AtColumnDefault
+                | T::AtSetNotNull
+                | T::AtSetLogged
+                | T::AtSetUnLogged
+                | T::AtSetTableSpace
+                | T::AtSetAccessMethod
+        );
+        if only_checks_rows {
+            collector.record_additive_ddl(clause);
+        } else {
+            self.record_redefinition(collector, clause);
+        }
+    }
+
+    /// Records the names of the keys and sequences that a subcommand creates.
+    fn record_implicit_names(
+        &mut self,
+        relation: &pb::RangeVar,
+        command: &pb::AlterTableCmd,
+        resolver: &NameResolver<'_>,
+        collector: &mut FactCollector,
+        clause: &ClauseContext,
+    ) {
+        command.def.iter().for_each(|element| {
+            self.record_key_and_sequence_names(relation, element, resolver, collector, clause)
+        });
+        if command.subtype() == T::AtAddIdentity {
+            super::implicit_alter::record_sequence_names(
+                self,
+                &relation.relname,
+                &command.name,
+                resolver,
+            );
+        }
     }
 }

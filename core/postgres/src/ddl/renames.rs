@@ -4,7 +4,7 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::facts::SessionEffect;
 use writ_model::{Relation, RelationKind, StatementKind as Kind};
 
-use crate::analyzer::Analyzer;
+use crate::analyzer::{Analyzer, FactCollector, NameResolver};
 use crate::ddl::temporary_relations::{check_temporary_name, is_temporary};
 use crate::names::scope::{all_columns, relatives_sharing_rows};
 use crate::syntax_tree::parse;
@@ -43,7 +43,7 @@ impl Analyzer<'_> {
                 self.collector.record_additive_ddl(&self.clause);
                 // The index of a key is renamed with it.
                 if rename.rename_type() == O::ObjectTabconstraint {
-                    check_new_temporary_name(rename, self);
+                    check_new_temporary_name(rename, &self.resolver, &mut self.collector);
                 }
             }
             kind => {
@@ -77,7 +77,7 @@ impl Analyzer<'_> {
             script.record_relation_move(&found, &found.schema, &rename.newname, collector);
             collector.record_relation_shadowing(&found.schema, &rename.newname, resolver, clause);
         }
-        check_new_temporary_name(rename, self);
+        check_new_temporary_name(rename, resolver, collector);
     }
 
     fn analyze_column_rename(&mut self, rename: &pb::RenameStmt) {
@@ -100,8 +100,11 @@ impl Analyzer<'_> {
     }
 }
 
-fn check_new_temporary_name(rename: &pb::RenameStmt, analyzer: &mut Analyzer<'_>) {
-    let Analyzer { resolver, collector, .. } = analyzer;
+fn check_new_temporary_name(
+    rename: &pb::RenameStmt,
+    resolver: &NameResolver<'_>,
+    collector: &mut FactCollector,
+) {
     let relation = rename.relation.as_ref();
     if relation.is_some_and(|it| is_temporary(&it.schemaname, &it.relname, resolver)) {
         check_temporary_name(&rename.newname, resolver, collector);

@@ -40,7 +40,16 @@ impl Analyzer<'_> {
         }
 
         if let Some(relation) = relation {
-            omission::omit_mask_assignments(self, targets, relation, entry, with);
+            let masked = self.write_target_masks(relation);
+            omission::omit_mask_assignments(
+                &mut self.rewriter,
+                targets,
+                relation,
+                entry,
+                &masked,
+                with,
+                &self.resolver,
+            );
         }
     }
 

@@ -50,6 +50,18 @@ struct ColumnMatches {
     has_other_source: bool,
 }
 
+/// Returns whether every entry that the qualifier could mean is known to have the column `name`.
+fn all_entries_have_column(entries: &EntryMatches, name: &str) -> bool {
+    let has_column = |entry: &Rc<RangeEntry>| match entry.look_up_column(name) {
+        ColumnLookup::Column(_) => {
+            !matches!(entry.source, RangeSource::Relation { columns: None, .. })
+        }
+        ColumnLookup::Derived => true,
+        ColumnLookup::System(_) | ColumnLookup::Maybe | ColumnLookup::None => false,
+    };
+    entries.all().all(has_column)
+}
+
 impl Analyzer<'_> {
     /// Resolves a column reference in an expression.
     pub(crate) fn resolve_column(&mut self, column: &mut pb::ColumnRef) {
@@ -114,7 +126,7 @@ impl Analyzer<'_> {
         let may_call = !entries.all().all(is_variable);
         let is_function = name.is_some_and(|name| {
             may_call
-                && !Self::all_entries_have_column(entries, name)
+                && !all_entries_have_column(entries, name)
                 && self.record_dot_notation_call(name)
         });
 
@@ -159,18 +171,6 @@ impl Analyzer<'_> {
             self.collector
                 .mark_opaque(OpaqueReason::UnknownColumn(format!("{}.{name}", nearest.alias)));
         }
-    }
-
-    /// Returns whether every entry that the qualifier could mean is known to have the column `name`.
-    fn all_entries_have_column(entries: &EntryMatches, name: &str) -> bool {
-        let has_column = |entry: &Rc<RangeEntry>| match entry.look_up_column(name) {
-            ColumnLookup::Column(_) => {
-                !matches!(entry.source, RangeSource::Relation { columns: None, .. })
-            }
-            ColumnLookup::Derived => true,
-            ColumnLookup::System(_) | ColumnLookup::Maybe | ColumnLookup::None => false,
-        };
-        entries.all().all(has_column)
     }
 
     /// Records a use of the whole row as one value.

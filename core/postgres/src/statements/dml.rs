@@ -95,13 +95,21 @@ impl Analyzer<'_> {
 
                 let kept = persisted_reads::upsert_copies_data(&mut conflict.target_list);
                 walk.collector.record_persisted_rows(kept, &walk.clause);
-                omission::inline_excluded_values(
-                    walk,
-                    &mut conflict.target_list,
-                    found.as_ref(),
-                    &columns,
-                    insert.select_stmt.as_deref(),
-                );
+
+                if let Some(found) = &found
+                    && let Some(row) = omission::single_values_row(insert.select_stmt.as_deref())
+                {
+                    let masked = walk.write_target_masks(found);
+                    omission::inline_excluded_values(
+                        &mut walk.rewriter,
+                        &mut conflict.target_list,
+                        found,
+                        &masked,
+                        &columns,
+                        row,
+                        &walk.resolver,
+                    );
+                }
 
                 walk.analyze_set_list(
                     &mut conflict.target_list,
@@ -118,7 +126,10 @@ impl Analyzer<'_> {
             }
 
             walk.record_target_write(found.as_ref(), &entry, &columns);
-            walk.guard_against_inserting_masks(insert, found.as_ref());
+            if let Some(found) = &found {
+                let masked = walk.write_target_masks(found);
+                walk.rewriter.guard_against_inserting_masks(insert, found, &masked);
+            }
             walk.analyze_returning(insert.returning_clause.as_mut(), &entry);
         });
     }
@@ -164,8 +175,17 @@ impl Analyzer<'_> {
             );
 
             let condition = update.where_clause.as_deref();
+            let is_temporary = walk.script.is_temporary_target(relation, &walk.resolver);
+            walk.collector.record_update_or_delete_extent(
+                condition,
+                found.as_ref(),
+                &entry,
+                is_temporary,
+                &walk.resolver,
+                &walk.clause,
+            );
+
             let set = assigned_columns(&update.target_list);
-            walk.record_update_or_delete_extent(condition, relation, found.as_ref(), &entry);
             walk.record_target_write(found.as_ref(), &entry, &set);
 
             let alone = update.from_clause.is_empty();
@@ -201,7 +221,16 @@ impl Analyzer<'_> {
             );
 
             let condition = delete.where_clause.as_deref();
-            walk.record_update_or_delete_extent(condition, relation, found.as_ref(), &entry);
+            let is_temporary = walk.script.is_temporary_target(relation, &walk.resolver);
+            walk.collector.record_update_or_delete_extent(
+                condition,
+                found.as_ref(),
+                &entry,
+                is_temporary,
+                &walk.resolver,
+                &walk.clause,
+            );
+
             let before = std::mem::replace(&mut walk.clause.deletes_rows, true);
             walk.record_target_write(found.as_ref(), &entry, &all_columns(found.as_ref()));
             walk.clause.deletes_rows = before;
@@ -244,7 +273,16 @@ impl Analyzer<'_> {
                 &walk.script,
                 &walk.clause,
             );
-            walk.record_merge_extent(merge, relation, found.as_ref(), &entry);
+
+            let is_temporary = walk.script.is_temporary_target(relation, &walk.resolver);
+            walk.collector.record_merge_extent(
+                merge,
+                found.as_ref(),
+                &entry,
+                is_temporary,
+                &walk.resolver,
+                &walk.clause,
+            );
 
             // The target's rows are read for matching, whatever the actions are.
             if let Some(found) = &found {

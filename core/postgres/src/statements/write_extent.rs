@@ -10,7 +10,7 @@ use writ_model::facts::measurement::BOUNDED_WRITE_ROWS_MAX;
 use writ_model::implicit_code::{RelationConstraint, RelationConstraintKind};
 use writ_model::{Catalog, Relation, RelationKind};
 
-use crate::analyzer::{Analyzer, ClauseContext, FactCollector, NameResolver, ScriptEffects};
+use crate::analyzer::{ClauseContext, FactCollector, NameResolver, ScriptEffects};
 use crate::masking::{client_values, equality_filters};
 use crate::names::scope::{ColumnLookup, RangeEntry, has_no_relatives};
 use crate::statements::single_values::SetReturningFinder;
@@ -19,19 +19,19 @@ use crate::syntax_tree::nodes::is_const_or_param;
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::Visitor;
 
-impl Analyzer<'_> {
+impl FactCollector {
     /// Records the extent of an UPDATE or a DELETE.
     pub(crate) fn record_update_or_delete_extent(
         &mut self,
         condition: Option<&Node>,
-        relation: &pb::RangeVar,
         found: Option<&Relation>,
         entry: &RangeEntry,
+        is_temporary: bool,
+        resolver: &NameResolver<'_>,
+        clause: &ClauseContext,
     ) {
-        let Self { resolver, script, collector, clause, .. } = self;
         let target = WriteTarget { alias: &entry.alias, relation: found };
-        let few = script.is_temporary_target(relation, resolver)
-            || resolver.selects_few_rows(condition, found, entry);
+        let few = is_temporary || resolver.selects_few_rows(condition, found, entry);
         let extent = if few {
             WriteExtent::Bounded
         } else if condition.is_some_and(|c| tautologies::can_exclude_rows(c, target))
@@ -41,7 +41,7 @@ impl Analyzer<'_> {
         } else {
             WriteExtent::Everything
         };
-        collector.record_extent(extent, clause);
+        self.record_extent(extent, clause);
     }
 
     /// Records the extent of a MERGE, from its join condition and the conditions of the clauses
@@ -49,9 +49,11 @@ impl Analyzer<'_> {
     pub(crate) fn record_merge_extent(
         &mut self,
         merge: &pb::MergeStmt,
-        relation: &pb::RangeVar,
         found: Option<&Relation>,
         entry: &RangeEntry,
+        is_temporary: bool,
+        resolver: &NameResolver<'_>,
+        clause: &ClauseContext,
     ) {
         use pb::{CmdType, MergeMatchKind};
         let target = WriteTarget { alias: &entry.alias, relation: found };
@@ -61,32 +63,29 @@ impl Analyzer<'_> {
         let mut filtered = true;
         let mut matched_only = true;
         let mut changes = false;
-        for clause in &merge.merge_when_clauses {
-            let Some(NodeEnum::MergeWhenClause(clause)) = &clause.node else { continue };
-            if matches!(clause.command_type(), CmdType::CmdInsert | CmdType::CmdNothing) {
+        for when in &merge.merge_when_clauses {
+            let Some(NodeEnum::MergeWhenClause(when)) = &when.node else { continue };
+            if matches!(when.command_type(), CmdType::CmdInsert | CmdType::CmdNothing) {
                 continue;
             }
             changes = true;
-            matched_only &= clause.match_kind() == MergeMatchKind::MergeWhenMatched;
-            let own = clause.condition.as_deref();
+            matched_only &= when.match_kind() == MergeMatchKind::MergeWhenMatched;
+            let own = when.condition.as_deref();
             filtered &= is_joined || own.is_some_and(|c| tautologies::can_exclude_rows(c, target));
         }
 
-        let named = matched_only && self.resolver.selects_few_rows(joined, found, entry);
-        let extent =
-            if !changes || named || self.script.is_temporary_target(relation, &self.resolver) {
-                WriteExtent::Bounded
-            } else if filtered {
-                WriteExtent::Filtered
-            } else {
-                WriteExtent::Everything
-            };
+        let named = matched_only && resolver.selects_few_rows(joined, found, entry);
+        let extent = if !changes || named || is_temporary {
+            WriteExtent::Bounded
+        } else if filtered {
+            WriteExtent::Filtered
+        } else {
+            WriteExtent::Everything
+        };
 
-        self.collector.record_extent(extent, &self.clause);
+        self.record_extent(extent, clause);
     }
-}
 
-impl FactCollector {
     /// Records the extent of a write that `FactCollector::add_kind` has counted.
     pub(crate) fn record_extent(&mut self, extent: WriteExtent, clause: &ClauseContext) {
         if !clause.is_plan_only {

@@ -10,23 +10,22 @@ use super::{
     EvaluationSite, MASK_INSERT_ERROR, MaskedAssignment, NEW_VALUES_ALIAS, comparison_cast,
     constant_text, raise_if_sql, strip_casts, strip_type_modifier,
 };
-use crate::analyzer::Analyzer;
+use crate::analyzer::MaskRewriter;
 use crate::mask_sql::mask::{always_true_where, quote_ident};
 use crate::mask_sql::mask_expressions::{self, quote_literal};
 use crate::masking::client_values::{as_select_from_values, fill_placeholders, placeholder_number};
 use crate::syntax_tree::nodes::assigned_columns;
 use crate::syntax_tree::parse;
 
-impl Analyzer<'_> {
+impl MaskRewriter<'_> {
     /// Rewrites an INSERT so that it fails on a row that consists of masks, unless the table is
-    /// empty.
+    /// empty. `masked` holds the masks of `relation`.
     pub(crate) fn guard_against_inserting_masks(
         &mut self,
         insert: &mut pb::InsertStmt,
-        relation: Option<&Relation>,
+        relation: &Relation,
+        masked: &BTreeMap<String, ColumnMask>,
     ) {
-        let Some(relation) = relation else { return };
-        let masked = self.write_target_masks(relation);
         let named = assigned_columns(&insert.cols);
         let columns: Vec<String> = match named.is_empty() {
             true => relation.columns.iter().map(|c| c.name.clone()).collect(),
@@ -46,9 +45,9 @@ impl Analyzer<'_> {
 
         let mut row_of = |cells: &[Node]| {
             let (at, text, values) =
-                build_mask_row_insert_guard(relation, &masked, &columns, &keys, cells)?;
+                build_mask_row_insert_guard(relation, masked, &columns, &keys, cells)?;
             let expression = fill_placeholders(&text, &values.iter().collect::<Vec<_>>())?;
-            self.rewriter.is_changed = true;
+            self.is_changed = true;
             Some((at, expression))
         };
 

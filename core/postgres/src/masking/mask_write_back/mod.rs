@@ -17,9 +17,9 @@ use std::collections::BTreeMap;
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::mask::ColumnMask;
-use writ_model::{Column, MaskKind, Relation, StatementFacts, StatementKind};
+use writ_model::{Catalog, Column, MaskKind, Relation, StatementFacts, StatementKind};
 
-use crate::analyzer::{Analyzer, MaskRewriter, NameResolver};
+use crate::analyzer::{MaskRewriter, NameResolver};
 use crate::mask_sql::mask::{self, quote_ident};
 use crate::mask_sql::mask_expressions;
 use crate::mask_sql::write_back::MaskWriteBack;
@@ -224,18 +224,18 @@ pub(crate) fn writes_masked_columns(
         })
 }
 
-impl Analyzer<'_> {
+impl MaskRewriter<'_> {
     /// Rewrites a SET list so that a masked column keeps its value if its mask is written back. For a
     /// constant mask, such a statement fails instead.
-    pub(crate) fn guard_set_list_write_back(
+    fn guard_set_list_write_back(
         &mut self,
         targets: &mut [Node],
         relation: &Relation,
         entry: &RangeEntry,
         masked: &BTreeMap<String, ColumnMask>,
+        resolver: &NameResolver<'_>,
     ) {
-        let Self { resolver, rewriter, .. } = self;
-        rewriter.refuse_copied_masks(targets, relation, resolver);
+        self.refuse_copied_masks(targets, relation, resolver);
         if masked.is_empty() {
             return;
         }
@@ -244,8 +244,7 @@ impl Analyzer<'_> {
         let values: Vec<Node> =
             backs.iter().filter_map(|back| assigned_value_at(targets, back.index)).collect();
         let values: Vec<&Node> = values.iter().collect();
-        let extent = SetListExtent::from_set_list(self, targets, relation);
-        let Self { rewriter, .. } = self;
+        let extent = SetListExtent::from_set_list(resolver.catalog, targets, relation);
         let is_saved_row = extent == SetListExtent::WholeRow;
 
         let mut rows: BTreeMap<usize, BTreeMap<i32, String>> = BTreeMap::new();
@@ -255,14 +254,14 @@ impl Analyzer<'_> {
             };
             match back.site {
                 EvaluationSite::Anywhere => {
-                    rewriter.replace_assigned_value(targets, back.index, &text, &values)
+                    self.replace_assigned_value(targets, back.index, &text, &values)
                 }
                 EvaluationSite::Once => {
                     let value = back.cast_to_column_type(&format!("${}", placeholder_number(n)));
                     let text = format!(
                         "(SELECT {text} FROM (SELECT {value} AS c1 OFFSET 0) AS {NEW_VALUES_ALIAS})"
                     );
-                    rewriter.replace_assigned_value(targets, back.index, &text, &values);
+                    self.replace_assigned_value(targets, back.index, &text, &values);
                 }
                 EvaluationSite::InRow(column) => {
                     let before = usize::try_from(column).unwrap_or_default();
@@ -275,7 +274,7 @@ impl Analyzer<'_> {
                 && !mask_expressions::is_constant(back.mask)
             {
                 let written = back.as_possible_write_back(value);
-                rewriter.write_backs.extend(written.map(|it| MaskWriteBack {
+                self.write_backs.extend(written.map(|it| MaskWriteBack {
                     is_ordinary_value: it.is_ordinary_value && !is_saved_row,
                     ..it
                 }));
@@ -283,12 +282,10 @@ impl Analyzer<'_> {
         }
 
         for (first, texts) in rows {
-            rewriter.guard_multi_column_assignment(targets, first, &texts, &values);
+            self.guard_multi_column_assignment(targets, first, &texts, &values);
         }
     }
-}
 
-impl MaskRewriter<'_> {
     /// Adds the comparisons to a multi-column assignment from a subquery, which starts at target
     /// `first`.
     fn guard_multi_column_assignment(
@@ -413,9 +410,9 @@ enum SetListExtent {
 }
 
 impl SetListExtent {
-    fn from_set_list(walk: &Analyzer<'_>, targets: &[Node], relation: &Relation) -> Self {
+    fn from_set_list(catalog: &Catalog, targets: &[Node], relation: &Relation) -> Self {
         let assigned = crate::syntax_tree::nodes::assigned_columns(targets);
-        let mut keys = walk.resolver.catalog.constraints(relation.oid);
+        let mut keys = catalog.constraints(relation.oid);
         let key =
             keys.find(|it| it.kind == writ_model::implicit_code::RelationConstraintKind::Primary);
         let is_covered = |it: &Column| {

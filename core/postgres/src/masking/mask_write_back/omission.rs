@@ -3,12 +3,14 @@
 //! The assignment of such a mask is omitted. The edge recognizes a mask in a literal, or in a parameter at Bind.
 //! PostgreSQL compares every other value with the mask, and the statement fails if they are equal.
 
+use std::collections::BTreeMap;
+
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::mask::ColumnMask;
 use writ_model::{Column, MaskKind, Relation};
 
 use super::{SetListExtent, constant_text, strip_casts, strip_type_modifier};
-use crate::analyzer::{Analyzer, MaskRewriter, NameResolver};
+use crate::analyzer::{MaskRewriter, NameResolver};
 use crate::hints::ParameterValues;
 use crate::mask_sql::mask::{parse_expression, quote_ident};
 use crate::mask_sql::mask_expressions;
@@ -77,13 +79,14 @@ impl Candidate {
 
 /// Omits the assignments that would leave a masked column unchanged, and guards the others.
 pub(crate) fn omit_mask_assignments(
-    walk: &mut Analyzer<'_>,
+    rewriter: &mut MaskRewriter<'_>,
     targets: &mut Vec<Node>,
     relation: &Relation,
     entry: &RangeEntry,
+    masked: &BTreeMap<String, ColumnMask>,
     with: &mut Option<pb::WithClause>,
+    resolver: &NameResolver<'_>,
 ) {
-    let masked = walk.write_target_masks(relation);
     let mut omitted = Vec::new();
     let mut candidates = Vec::new();
     for (index, target) in targets.iter_mut().enumerate() {
@@ -100,7 +103,6 @@ pub(crate) fn omit_mask_assignments(
         if is_target_column(value, &column.name, entry) {
             omitted.push(index);
         } else if mask_expressions::is_constant(mask) {
-            let Analyzer { resolver, rewriter, .. } = walk;
             let found =
                 prepare_omission_candidate(rewriter, index, column, mask, value, entry, resolver);
             let Some(found) = found else { continue };
@@ -112,11 +114,11 @@ pub(crate) fn omit_mask_assignments(
         }
     }
 
-    walk.guard_set_list_write_back(targets, relation, entry, &masked);
+    rewriter.guard_set_list_write_back(targets, relation, entry, masked, resolver);
 
     // An ordinary value such as 0 counts as a mask only beside another one, or if the whole row is saved.
-    let is_whole_row =
-        SetListExtent::from_set_list(walk, targets, relation) == SetListExtent::WholeRow;
+    let is_whole_row = SetListExtent::from_set_list(resolver.catalog, targets, relation)
+        == SetListExtent::WholeRow;
     let count = candidates.iter().filter(|it| it.is_unchanged && !it.is_coalesce_update()).count();
     let mut parameters = Vec::new();
     for Candidate { index, column, mut write_back, is_unchanged } in candidates {
@@ -125,9 +127,9 @@ pub(crate) fn omit_mask_assignments(
             omitted.push(index);
             let mention = |number| format!("${number}::{}", strip_type_modifier(&column.type_name));
             parameters.extend(write_back.parameter.take().map(mention));
-            walk.rewriter.write_backs.push(write_back);
+            rewriter.write_backs.push(write_back);
         } else if write_back.parameter.is_some() {
-            walk.rewriter.write_backs.push(write_back);
+            rewriter.write_backs.push(write_back);
         }
     }
 
@@ -135,7 +137,7 @@ pub(crate) fn omit_mask_assignments(
         return;
     }
 
-    walk.rewriter.is_changed = true;
+    rewriter.is_changed = true;
     let all = std::mem::take(targets).into_iter().enumerate();
     targets.extend(all.filter(|(index, _)| !omitted.contains(index)).map(|(_, target)| target));
     if targets.is_empty() {
@@ -147,8 +149,7 @@ pub(crate) fn omit_mask_assignments(
     }
 
     if targets.is_empty() || add_cte_for_unused_parameters(&parameters, with).is_none() {
-        walk.rewriter
-            .refuse_rewrite("the statement only assigns masks, so it would change nothing");
+        rewriter.refuse_rewrite("the statement only assigns masks, so it would change nothing");
     }
 }
 
@@ -255,20 +256,26 @@ fn add_cte_for_unused_parameters(
     Some(())
 }
 
-/// Replaces `excluded.column` in the SET list of an upsert with the proposed value, if the column's mask is
-/// a constant. `columns` are those of the INSERT, and `query` must list one row.
-pub(crate) fn inline_excluded_values(
-    walk: &mut Analyzer<'_>,
-    targets: &mut [Node],
-    relation: Option<&Relation>,
-    columns: &[String],
-    query: Option<&Node>,
-) {
-    let Some(relation) = relation else { return };
-    let Some(NodeEnum::SelectStmt(select)) = query.and_then(|it| it.node.as_ref()) else { return };
-    let [Node { node: Some(NodeEnum::List(row)) }] = select.values_lists.as_slice() else { return };
+/// Returns the values of an INSERT's query, if it lists exactly one row.
+pub(crate) fn single_values_row(query: Option<&Node>) -> Option<&[Node]> {
+    let Some(NodeEnum::SelectStmt(select)) = &query?.node else { return None };
+    match select.values_lists.as_slice() {
+        [Node { node: Some(NodeEnum::List(row)) }] => Some(row.items.as_slice()),
+        _ => None,
+    }
+}
 
-    let masked = walk.write_target_masks(relation);
+/// Replaces `excluded.column` in the SET list of an upsert with the proposed value, if the column's mask is
+/// a constant. `columns` are those of the INSERT, and `row` holds its values.
+pub(crate) fn inline_excluded_values(
+    rewriter: &mut MaskRewriter<'_>,
+    targets: &mut [Node],
+    relation: &Relation,
+    masked: &BTreeMap<String, ColumnMask>,
+    columns: &[String],
+    row: &[Node],
+    resolver: &NameResolver<'_>,
+) {
     for target in targets {
         let Some(NodeEnum::ResTarget(target)) = target.node.as_mut() else { continue };
         let Some(NodeEnum::ColumnRef(named)) =
@@ -278,18 +285,17 @@ pub(crate) fn inline_excluded_values(
         };
 
         let is_excluded = parse::strings(&named.fields) == ["excluded", target.name.as_str()];
-        let cell =
-            columns.iter().position(|it| *it == target.name).and_then(|at| row.items.get(at));
+        let cell = columns.iter().position(|it| *it == target.name).and_then(|at| row.get(at));
         let cell = cell.filter(|it| {
             matches!(strip_casts(it), Some(NodeEnum::AConst(_) | NodeEnum::ParamRef(_)))
         });
         if let Some(cell) = cell
             && is_excluded
             && masked.get(&target.name).is_some_and(mask_expressions::is_constant)
-            && !trigger_may_change_column(&walk.resolver, relation, &target.name)
+            && !trigger_may_change_column(resolver, relation, &target.name)
         {
             target.val = Some(Box::new(cell.clone()));
-            walk.rewriter.is_changed = true;
+            rewriter.is_changed = true;
         }
     }
 }
