@@ -127,9 +127,10 @@ impl<'a> RewriteCheck<'a> {
                 });
 
             for (column, mask) in read.columns.iter().filter_map(|it| masks.get_key_value(it)) {
+                let masked = MaskedColumn { relation, name: column, mask };
                 let is_allowed = read.reference.as_ref().is_some_and(|reference| {
-                    self.is_guard_or_match(references, read, (relation, column, mask))
-                        || finder.is_inside_mask(reference, (relation, column, mask))
+                    self.is_guard_or_match(references, read, masked)
+                        || finder.is_inside_mask(reference, masked)
                 });
                 if !is_allowed {
                     return Err(mismatch(
@@ -147,29 +148,34 @@ impl<'a> RewriteCheck<'a> {
         &self,
         references: &ColumnReferences,
         read: &DirectRead,
-        (relation, column, mask): MaskedColumn<'_>,
+        masked: MaskedColumn<'_>,
     ) -> bool {
         let Some(WrittenReference { location, .. }) = &read.reference else { return false };
         if references.guards.contains(location) {
-            return read.is_target && !is_constant(mask);
+            return read.is_target && !is_constant(masked.mask);
         }
 
         let may_match = |member: &&Relation| {
             self.masks.may_match_real_values(&ColumnRef {
                 schema: member.schema.clone(),
                 relation: member.name.clone(),
-                column: column.to_owned(),
+                column: masked.name.to_owned(),
             })
         };
         references.equalities.contains(location)
-            && crate::names::scope::relatives_sharing_rows(self.catalog, relation, read.only)
+            && crate::names::scope::relatives_sharing_rows(self.catalog, masked.relation, read.only)
                 .iter()
                 .any(may_match)
     }
 }
 
 /// A relation, the name of one of its columns, and that column's mask.
-type MaskedColumn<'a> = (&'a Relation, &'a str, &'a ColumnMask);
+#[derive(Clone, Copy)]
+struct MaskedColumn<'a> {
+    relation: &'a Relation,
+    name: &'a str,
+    mask: &'a ColumnMask,
+}
 
 fn mismatch(relation: &Relation, fault: &str) -> RewriteFault {
     RewriteFault::Mismatch(format!("{}.{} {fault}", relation.schema, relation.name))
@@ -187,7 +193,7 @@ struct MaskFinder<'s> {
 impl MaskFinder<'_> {
     /// Returns true if the tokens around `reference` are exactly those of the column's mask.
     fn is_inside_mask(&mut self, reference: &WrittenReference, masked: MaskedColumn<'_>) -> bool {
-        let key = (masked.0.oid, masked.1.to_owned());
+        let key = (masked.relation.oid, masked.name.to_owned());
         if self.found.get(&key).is_some_and(|range| range.contains(&reference.location)) {
             return true;
         }
@@ -200,10 +206,11 @@ impl MaskFinder<'_> {
     fn find_mask(
         &mut self,
         reference: &WrittenReference,
-        (relation, column, mask): MaskedColumn<'_>,
+        masked: MaskedColumn<'_>,
     ) -> Option<Range<i32>> {
+        let column = masked.relation.column(masked.name)?;
         let expression =
-            computed_mask_sql(relation.column(column)?, mask, &quote_reference(&reference.parts))?;
+            computed_mask_sql(column, masked.mask, &quote_reference(&reference.parts))?;
         let printed =
             writ_postgres_tree::print(&parse::parse(&format!("SELECT {expression}")).ok()?).ok()?;
         let expected: Vec<Option<&str>> = pg_query::scan_tokens(&printed)

@@ -20,7 +20,7 @@ use writ_model::{
 };
 
 use crate::analyzer::references::{NamedRelation, WrittenReference};
-use crate::analyzer::state::{ColumnsByRelation, PendingQualifiers};
+use crate::analyzer::state::{ColumnsByRelation, PendingQualifiers, UsedColumns};
 use crate::names::scope::{
     RangeEntry, RangeSource, SYSTEM_COLUMNS, all_columns, has_no_relatives, relatives_sharing_rows,
 };
@@ -90,7 +90,7 @@ impl<'a> Analyzer<'a> {
         let Self { collector, .. } = self;
         let uses = |uses: ColumnsByRelation| {
             let of_schema = |(schema, relations): (String, BTreeMap<_, _>)| {
-                let named = move |(name, (oid, columns))| {
+                let named = move |(name, UsedColumns { oid, columns })| {
                     let schema = schema.clone();
                     RelationUse { oid, schema, name, columns, through_view: false }
                 };
@@ -169,11 +169,12 @@ impl<'a> Analyzer<'a> {
         let Self { resolver, collector, clause, .. } = self;
         let RangeSource::Relation { schema, name, columns, only } = &entry.source else { return };
         let Some(relation) = resolver.catalog.relation(schema, name) else {
-            update_relation_uses(&mut collector.reads, schema, name, |(_, uses)| match column {
+            update_relation_uses(&mut collector.reads, schema, name, |used| match column {
                 Some(column) => {
-                    uses.insert(column.to_owned());
+                    used.columns.insert(column.to_owned());
                 }
-                None => uses
+                None => used
+                    .columns
                     .extend(system_catalogs::sensitive_columns_of(schema, name).map(str::to_owned)),
             });
             return;
@@ -204,20 +205,20 @@ impl<'a> Analyzer<'a> {
 impl FactCollector {
     /// The oids of the relations that are read.
     pub(crate) fn read_oids(&self) -> Vec<u32> {
-        self.reads.values().flat_map(BTreeMap::values).map(|(oid, _)| *oid).collect()
+        self.reads.values().flat_map(BTreeMap::values).map(|used| used.oid).collect()
     }
 
     /// The oids of the relations that are written, with the columns.
-    pub(crate) fn written_columns(&self) -> Vec<(u32, BTreeSet<String>)> {
+    pub(crate) fn written_columns(&self) -> Vec<UsedColumns> {
         self.writes.values().flat_map(BTreeMap::values).cloned().collect()
     }
 
     /// Adds the reads in `facts` to those of this query string.
     pub(crate) fn include_reads(&mut self, facts: &StatementFacts) {
         for read in &facts.reads {
-            update_relation_uses(&mut self.reads, &read.schema, &read.name, |(oid, columns)| {
-                *oid = read.oid;
-                columns.extend(read.columns.iter().cloned());
+            update_relation_uses(&mut self.reads, &read.schema, &read.name, |used| {
+                used.oid = read.oid;
+                used.columns.extend(read.columns.iter().cloned());
             });
         }
     }
@@ -429,13 +430,13 @@ impl Analyzer<'_> {
 }
 
 fn add_column_uses(uses: &mut ColumnsByRelation, relation: &Relation, columns: &[String]) {
-    update_relation_uses(uses, &relation.schema, &relation.name, |(oid, known)| {
-        *oid = relation.oid;
+    update_relation_uses(uses, &relation.schema, &relation.name, |used| {
+        used.oid = relation.oid;
         for column in columns {
             let exists =
                 || relation.column(column).is_some() || SYSTEM_COLUMNS.contains(&column.as_str());
-            if !known.contains(column) && exists() {
-                known.insert(column.clone());
+            if !used.columns.contains(column) && exists() {
+                used.columns.insert(column.clone());
             }
         }
     });
@@ -447,7 +448,7 @@ fn update_relation_uses(
     uses: &mut ColumnsByRelation,
     schema: &str,
     name: &str,
-    change: impl FnOnce(&mut (u32, BTreeSet<String>)),
+    change: impl FnOnce(&mut UsedColumns),
 ) {
     match uses.get_mut(schema).and_then(|relations| relations.get_mut(name)) {
         Some(found) => change(found),

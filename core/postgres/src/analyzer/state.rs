@@ -16,8 +16,15 @@ use crate::names::scope::QueryLevel;
 use crate::names::search_path::NameContext;
 use crate::rare_sql::RareSql;
 
-/// The oid and the used columns of each relation, by schema and name.
-pub(super) type ColumnsByRelation = BTreeMap<String, BTreeMap<String, (u32, BTreeSet<String>)>>;
+/// A relation, and those of its columns that are used.
+#[derive(Clone, Default)]
+pub(crate) struct UsedColumns {
+    pub(crate) oid: u32,
+    pub(crate) columns: BTreeSet<String>,
+}
+
+/// The used columns of each relation, by schema and name.
+pub(super) type ColumnsByRelation = BTreeMap<String, BTreeMap<String, UsedColumns>>;
 
 /// The catalog and the scopes in which names are resolved.
 pub(crate) struct NameResolver<'a> {

@@ -120,9 +120,13 @@ static ENCODINGS: &[EncodingSpec] = &[
 /// The first byte above ASCII that single-byte encodings use for characters and not for controls.
 const FIRST_PRINTABLE_HIGH_BYTE: u8 = 0xa0;
 
-/// A range of characters in which PostgreSQL differs: the first code, the last code, and the
-/// character of the first.
-type OverrideRange = (u32, u32, Option<char>);
+/// A range of characters in which PostgreSQL differs.
+struct OverrideRange {
+    first_code: u32,
+    last_code: u32,
+    /// The character of `first_code`, or `None` if the codes have no characters.
+    first_character: Option<char>,
+}
 
 static DECODING_OVERRIDES: LazyLock<BTreeMap<&'static str, Vec<OverrideRange>>> =
     LazyLock::new(|| {
@@ -142,7 +146,13 @@ fn parse_override_range(line: &'static str) -> Option<(&'static str, OverrideRan
     let codes = words.next()?;
     let character = words.next()?;
     let (first, last) = codes.split_once('-').unwrap_or((codes, codes));
-    Some((name, (hex(first)?, hex(last)?, hex(character).and_then(char::from_u32))))
+
+    let range = OverrideRange {
+        first_code: hex(first)?,
+        last_code: hex(last)?,
+        first_character: hex(character).and_then(char::from_u32),
+    };
+    Some((name, range))
 }
 
 /// Normalises an encoding name as PostgreSQL does: only letters and digits, in lower case.
@@ -258,10 +268,11 @@ impl EncodingSpec {
         let bytes = bytes.get(..length)?;
 
         let code = bytes.iter().fold(0_u32, |code, byte| code << 8 | u32::from(*byte));
-        let of = |(first, last, _): &&OverrideRange| (*first..=*last).contains(&code);
+        let of = |run: &&OverrideRange| (run.first_code..=run.last_code).contains(&code);
         let runs = DECODING_OVERRIDES.get(self.name).map(Vec::as_slice).unwrap_or_default();
-        if let Some((first, _, character)) = runs.iter().find(of) {
-            let character = char::from_u32(u32::from((*character)?) + code - first)?;
+        if let Some(run) = runs.iter().find(of) {
+            let character =
+                char::from_u32(u32::from(run.first_character?) + code - run.first_code)?;
             return Some((character, length));
         }
 

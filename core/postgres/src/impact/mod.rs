@@ -50,10 +50,10 @@ pub fn assess_impact(statements: &[(&str, &StatementFacts)], context: ImpactCont
         let mut tables = written_tables(facts, context);
         // DDL changes the table that it locks, though it may write none of its columns.
         let altered = locks.iter().map(|(relation, _)| *relation);
-        let altered = altered.filter(|it| tables.iter().all(|(known, ..)| known.oid != it.oid));
-        tables.extend(altered.map(|it| (it, WriteCause::Direct, None)).collect::<Vec<_>>());
+        let altered = altered.filter(|it| tables.iter().all(|known| known.table.oid != it.oid));
+        tables.extend(altered.map(ReachedTable::direct).collect::<Vec<_>>());
 
-        for (table, cause, via) in tables {
+        for ReachedTable { table, cause, via } in tables {
             changed.push(table);
             impact.writes.insert(WrittenTable {
                 cause,
@@ -71,8 +71,20 @@ pub fn assess_impact(statements: &[(&str, &StatementFacts)], context: ImpactCont
     impact
 }
 
-/// A written table, the cause, and the table that leads to it.
-type ReachedTable<'c> = (&'c Relation, WriteCause, Option<&'c Relation>);
+/// A table that a statement may write.
+#[derive(Clone, Copy)]
+struct ReachedTable<'c> {
+    table: &'c Relation,
+    cause: WriteCause,
+    /// The table whose foreign key or trigger leads to this one.
+    via: Option<&'c Relation>,
+}
+
+impl<'c> ReachedTable<'c> {
+    fn direct(table: &'c Relation) -> Self {
+        Self { table, cause: WriteCause::Direct, via: None }
+    }
+}
 
 /// Returns the tables that a statement may write, each with the shortest way to it. A partition
 /// counts as its parent.
@@ -85,13 +97,14 @@ fn written_tables<'c>(facts: &StatementFacts, context: ImpactContext<'c>) -> Vec
 
     let direct = facts.writes.iter().filter_map(|write| {
         let columns = (!removes).then_some(&write.columns);
-        Some(((catalog.relation_by_oid(write.oid)?, WriteCause::Direct, None), columns))
+        Some((ReachedTable::direct(catalog.relation_by_oid(write.oid)?), columns))
     });
     let mut next: VecDeque<(ReachedTable<'c>, Option<&BTreeSet<String>>)> = direct.collect();
 
-    let mut found = Vec::new();
+    let mut found: Vec<ReachedTable<'c>> = Vec::new();
     let mut seen = BTreeSet::new();
-    while let Some((entry @ (table, cause, _), columns)) = next.pop_front() {
+    while let Some((entry, columns)) = next.pop_front() {
+        let ReachedTable { table, cause, .. } = entry;
         if found.len() > ENTRIES_MAX || !seen.insert(table.oid) {
             continue;
         }
@@ -112,7 +125,7 @@ fn written_tables<'c>(facts: &StatementFacts, context: ImpactContext<'c>) -> Vec
                 .filter(|key| oid != table.oid || key.referenced_columns.iter().any(is_written));
             let children = keys.map(|key| (key.relation, WriteCause::ForeignKey));
 
-            let events = if found.iter().any(|it| it.1 == WriteCause::Trigger) {
+            let events = if found.iter().any(|it| it.cause == WriteCause::Trigger) {
                 WriteEvents::ANY
             } else {
                 WriteEvents::from_facts(facts, catalog).events_reaching_table(oid, catalog, &seen)
@@ -125,7 +138,8 @@ fn written_tables<'c>(facts: &StatementFacts, context: ImpactContext<'c>) -> Vec
 
             let reached = children.chain(targets.into_iter().map(|it| (it, WriteCause::Trigger)));
             next.extend(reached.filter_map(|(oid, cause)| {
-                Some(((catalog.relation_by_oid(oid)?, cause, Some(table)), None))
+                let target = catalog.relation_by_oid(oid)?;
+                Some((ReachedTable { table: target, cause, via: Some(table) }, None))
             }));
         }
     }

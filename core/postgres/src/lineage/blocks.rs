@@ -8,7 +8,11 @@ use writ_model::lineage::ColumnAssignment;
 use super::assignments::{column_assignments, expand_aliases, query_tables_and_column_sources};
 
 /// A token with its text.
-type Word<'a> = (T, &'a str);
+#[derive(Clone, Copy)]
+struct Word<'a> {
+    token: T,
+    text: &'a str,
+}
 
 fn scan_words(text: &str) -> Option<Vec<Word<'_>>> {
     let tokens = pg_query::scan(text)
@@ -18,19 +22,19 @@ fn scan_words(text: &str) -> Option<Vec<Word<'_>>> {
         .filter(|it| !matches!(it.token(), T::SqlComment | T::CComment));
     tokens
         .map(|it| {
-            Some((
-                it.token(),
-                text.get(usize::try_from(it.start).ok()?..usize::try_from(it.end).ok()?)?,
-            ))
+            let start = usize::try_from(it.start).ok()?;
+            let end = usize::try_from(it.end).ok()?;
+            Some(Word { token: it.token(), text: text.get(start..end)? })
         })
         .collect()
 }
 
 fn join_words(words: &[Word<'_>]) -> String {
-    words.iter().map(|it| it.1).collect::<Vec<_>>().join(" ")
+    words.iter().map(|it| it.text).collect::<Vec<_>>().join(" ")
 }
 
-fn identifier_name((_, text): &Word<'_>) -> String {
+fn identifier_name(word: &Word<'_>) -> String {
+    let text = word.text;
     if text.starts_with('"') { text.trim_matches('"').to_owned() } else { text.to_lowercase() }
 }
 
@@ -39,14 +43,14 @@ fn split_before_any_token<'w, 'a>(
     words: &'w [Word<'a>],
     tokens: &[T],
 ) -> Option<(&'w [Word<'a>], &'w [Word<'a>])> {
-    words.iter().position(|it| tokens.contains(&it.0)).map(|at| words.split_at(at))
+    words.iter().position(|it| tokens.contains(&it.token)).map(|at| words.split_at(at))
 }
 
 /// Returns the comma-separated variables at the start of `words`, and the rest.
 fn split_target_variables<'w, 'a>(mut words: &'w [Word<'a>]) -> (Vec<String>, &'w [Word<'a>]) {
     let mut names = Vec::new();
-    while let [_, (T::StrictP, _), next, rest @ ..]
-    | [(T::Into | T::For | T::Ascii44, _), next, rest @ ..] = words
+    while let [_, Word { token: T::StrictP, .. }, next, rest @ ..]
+    | [Word { token: T::Into | T::For | T::Ascii44, .. }, next, rest @ ..] = words
     {
         names.push(identifier_name(next));
         words = rest;
@@ -74,11 +78,11 @@ fn reconstruct_dynamic_sql(statement: &[Word<'_>]) -> Option<String> {
     let arguments = |list: &[Word<'_>]| -> Vec<String> {
         let mut depth = 0;
         let ends = |it: &Word<'_>| {
-            depth += i32::from(it.0 == T::Ascii40) - i32::from(it.0 == T::Ascii41);
-            depth == 0 && (it.0 == T::Ascii44 || it.1 == "||")
+            depth += i32::from(it.token == T::Ascii40) - i32::from(it.token == T::Ascii41);
+            depth == 0 && (it.token == T::Ascii44 || it.text == "||")
         };
         let value = |it: &[Word<'_>]| {
-            if let [(T::Sconst, constant)] = it {
+            if let [Word { token: T::Sconst, text: constant }] = it {
                 string_value(constant).unwrap_or_default()
             } else {
                 join_words(it)
@@ -157,7 +161,7 @@ impl BlockFlow {
         if let Some((left, [_, value @ ..])) = split_before_any_token(words, &[T::ColonEquals]) {
             // A declaration has its type after the name.
             let variable = left
-                .rsplit(|it| matches!(it.0, T::Declare | T::Then | T::Else))
+                .rsplit(|it| matches!(it.token, T::Declare | T::Then | T::Else))
                 .next()
                 .and_then(<[_]>::first);
             self.trace_query_into_variables(
@@ -180,8 +184,9 @@ impl BlockFlow {
 /// Returns the assignments of the statements in a block.
 pub(super) fn block_assignments(block: &DoStmt) -> Option<Vec<ColumnAssignment>> {
     let (_, body) = crate::syntax_tree::nodes::plpgsql_do_block_body(block)?;
-    let ends =
-        |it: &Word<'_>| matches!(it.0, T::Ascii59 | T::BeginP) || it.1.eq_ignore_ascii_case("loop");
+    let ends = |it: &Word<'_>| {
+        matches!(it.token, T::Ascii59 | T::BeginP) || it.text.eq_ignore_ascii_case("loop")
+    };
 
     let mut flow = BlockFlow::default();
     for part in scan_words(body)?.split(ends) {

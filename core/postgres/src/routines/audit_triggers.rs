@@ -12,9 +12,16 @@ use writ_model::{Catalog, Relation};
 
 use crate::routines::derived_columns;
 
-/// A cache of the columns that each function writes, by oid. The flag is true if whole rows are
-/// written.
-pub(crate) type FunctionWriteCache = RefCell<BTreeMap<u32, Vec<(Vec<SourceColumn>, bool)>>>;
+/// A cache of the columns that each function writes, by oid.
+pub(crate) type FunctionWriteCache = RefCell<BTreeMap<u32, Vec<FunctionWrite>>>;
+
+/// Columns that a called function writes.
+#[derive(Clone)]
+pub(crate) struct FunctionWrite {
+    columns: Vec<SourceColumn>,
+    /// True if whole rows are written.
+    by_name: bool,
+}
 
 /// Columns that a trigger writes, and the tokens of the written values.
 pub(crate) struct StoredColumns<'t> {
@@ -75,13 +82,13 @@ impl<'t> TriggerBodyScan<'_, 't> {
     ) {
         let of_users = self.catalog.functions().iter().filter(|f| f.oid >= FIRST_USER_OID);
         for function in of_users.filter(|f| f.name.to_lowercase() == name) {
-            for (columns, by_name) in self.function_writes(function.oid) {
+            for FunctionWrite { columns, by_name } in self.function_writes(function.oid) {
                 found.push(StoredColumns { columns, source_tokens: statement, by_name });
             }
         }
     }
 
-    fn function_writes(&self, function: u32) -> Vec<(Vec<SourceColumn>, bool)> {
+    fn function_writes(&self, function: u32) -> Vec<FunctionWrite> {
         if let Some(known) = self.cache.borrow().get(&function) {
             return known.clone();
         }
@@ -91,7 +98,10 @@ impl<'t> TriggerBodyScan<'_, 't> {
         let text = body.unwrap_or_default();
         let tokens = derived_columns::tokenize(text);
         let stored = TriggerBodyScan { tokens: &tokens, ..*self }.written_columns();
-        let stored: Vec<_> = stored.into_iter().map(|all| (all.columns, all.by_name)).collect();
+        let stored: Vec<_> = stored
+            .into_iter()
+            .map(|all| FunctionWrite { columns: all.columns, by_name: all.by_name })
+            .collect();
         self.cache.borrow_mut().insert(function, stored.clone());
         stored
     }

@@ -133,9 +133,9 @@ impl ImplicitCodeAnalyzer<'_, '_> {
                 let Some(relation) = catalog.relation_by_oid(oid) else { continue };
                 self.record_code_run_on_read(relation, maintains);
             }
-            for (oid, columns) in self.analyzer.collector.written_columns() {
-                let Some(relation) = catalog.relation_by_oid(oid) else { continue };
-                self.record_code_run_on_write(relation, &columns);
+            for written in self.analyzer.collector.written_columns() {
+                let Some(relation) = catalog.relation_by_oid(written.oid) else { continue };
+                self.record_code_run_on_write(relation, &written.columns);
             }
         }
 
@@ -332,7 +332,7 @@ impl ImplicitCodeAnalyzer<'_, '_> {
         }
 
         let mut written: Vec<u32> =
-            collector.written_columns().into_iter().map(|(oid, _)| oid).collect();
+            collector.written_columns().into_iter().map(|it| it.oid).collect();
         // A value of a relation's row type can be made without the relation.
         let rows =
             catalog.relations().iter().filter(|r| code.implicit_uses.types.contains(&r.name));

@@ -141,8 +141,14 @@ fn quoted_length(text: &[u8]) -> Option<usize> {
     }
 }
 
-/// Pieces of SQL, each followed by the number of a literal, and the last piece.
-type RewritePieces = (Vec<(Box<str>, usize)>, Box<str>);
+/// Rewritten SQL, split at the literals that may vary.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct RewritePieces {
+    /// Pieces of SQL, each with the number of the literal that follows it.
+    pieces: Vec<(Box<str>, usize)>,
+    /// The SQL after the last literal.
+    last: Box<str>,
+}
 
 /// The decision's assumptions and the rewrite, shared by all statements of one shape.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -213,7 +219,7 @@ impl ShapeTemplate {
         {
             return None;
         }
-        let Some((pieces, last)) = &self.rewrite else { return Some(None) };
+        let Some(RewritePieces { pieces, last }) = &self.rewrite else { return Some(None) };
         let literal_bytes = |n: &usize| shape.literals.get(*n).map_or(0, |(_, range)| range.len());
         let bytes: usize = pieces.iter().map(|(piece, n)| piece.len() + literal_bytes(n)).sum();
         let mut sql = String::with_capacity(bytes + last.len());
@@ -239,5 +245,5 @@ fn split_at_markers(sql: &str, markers: &[(String, usize)]) -> Option<RewritePie
             copied = end;
         }
     }
-    Some((pieces, sql.get(copied..)?.into()))
+    Some(RewritePieces { pieces, last: sql.get(copied..)?.into() })
 }
