@@ -249,7 +249,11 @@ fn collect_facts(
         is_shortened: false,
         is_replaced: false,
         qualifiers,
-        facts: routines::trigger_writes::mark_if_unmeasurable(walk.into_facts(), catalog, names),
+        facts: routines::trigger_writes::mark_if_unmeasurable(
+            walk.collector.into_facts(),
+            catalog,
+            names,
+        ),
     }))
 }
 
@@ -260,7 +264,8 @@ fn analyze_statements(walk: &mut Analyzer<'_>, tree: &mut pb::ParseResult) -> bo
     for raw in &mut tree.stmts {
         let Some(statement) = raw.stmt.as_deref_mut() else { continue };
         walk.collector.facts.statements = walk.collector.facts.statements.saturating_add(1);
-        let keeps_code = statement.node.as_ref().is_some_and(Analyzer::changes_no_routines);
+        let keeps_code =
+            statement.node.as_ref().is_some_and(routines::function_bodies::changes_no_routines);
         let is_on_temporary = ddl::new_relations::targets_only_temporary(statement, &walk.resolver);
         let alterations_before = walk.collector.extents.alterations;
 
@@ -278,7 +283,7 @@ fn analyze_statements(walk: &mut Analyzer<'_>, tree: &mut pb::ParseResult) -> bo
             walk.code.bodies.clear();
         }
     }
-    walk.implicit().record_implicit_code();
+    walk.record_implicit_code();
     if walk.collector.facts.statements == 0 {
         walk.collector.facts.kinds.insert(StatementKind::Empty);
     }

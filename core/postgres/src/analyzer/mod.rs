@@ -47,11 +47,6 @@ pub(crate) struct Analyzer<'a> {
     pub(crate) clause: ClauseContext,
 }
 
-/// Finds the code that a statement runs without naming it: triggers, policies, casts and operators.
-pub(crate) struct ImplicitCodeAnalyzer<'w, 'a> {
-    pub(crate) analyzer: &'w mut Analyzer<'a>,
-}
-
 impl<'a> Analyzer<'a> {
     pub(crate) fn new(
         catalog: &'a Catalog,
@@ -78,41 +73,6 @@ impl<'a> Analyzer<'a> {
             code: CodeTracker::default(),
             rewriter: MaskRewriter { masks, ..MaskRewriter::default() },
             clause: ClauseContext::default(),
-        }
-    }
-
-    pub(crate) fn implicit(&mut self) -> ImplicitCodeAnalyzer<'_, 'a> {
-        ImplicitCodeAnalyzer { analyzer: self }
-    }
-
-    /// Returns the recorded facts.
-    pub(crate) fn into_facts(self) -> StatementFacts {
-        let Self { collector, .. } = self;
-        let uses = |uses: ColumnsByRelation| {
-            let of_schema = |(schema, relations): (String, BTreeMap<_, _>)| {
-                let named = move |(name, UsedColumns { oid, columns })| {
-                    let schema = schema.clone();
-                    RelationUse { oid, schema, name, columns, through_view: false }
-                };
-                relations.into_iter().map(named)
-            };
-            uses.into_iter().flat_map(of_schema).collect()
-        };
-
-        let mut reads: BTreeSet<RelationUse> = uses(collector.reads);
-        if !collector.through_views.is_empty() {
-            let note = |read: RelationUse| {
-                let through_view = collector.through_views.contains(&read.oid);
-                RelationUse { through_view, ..read }
-            };
-            reads = reads.into_iter().map(note).collect();
-        }
-
-        StatementFacts {
-            reads,
-            writes: uses(collector.writes),
-            extent: collector.extents.extent(),
-            ..collector.facts
         }
     }
 
@@ -203,6 +163,36 @@ impl<'a> Analyzer<'a> {
 }
 
 impl FactCollector {
+    /// Returns the recorded facts.
+    pub(crate) fn into_facts(self) -> StatementFacts {
+        let uses = |uses: ColumnsByRelation| {
+            let of_schema = |(schema, relations): (String, BTreeMap<_, _>)| {
+                let named = move |(name, UsedColumns { oid, columns })| {
+                    let schema = schema.clone();
+                    RelationUse { oid, schema, name, columns, through_view: false }
+                };
+                relations.into_iter().map(named)
+            };
+            uses.into_iter().flat_map(of_schema).collect()
+        };
+
+        let mut reads: BTreeSet<RelationUse> = uses(self.reads);
+        if !self.through_views.is_empty() {
+            let note = |read: RelationUse| {
+                let through_view = self.through_views.contains(&read.oid);
+                RelationUse { through_view, ..read }
+            };
+            reads = reads.into_iter().map(note).collect();
+        }
+
+        StatementFacts {
+            reads,
+            writes: uses(self.writes),
+            extent: self.extents.extent(),
+            ..self.facts
+        }
+    }
+
     /// The oids of the relations that are read.
     pub(crate) fn read_oids(&self) -> Vec<u32> {
         self.reads.values().flat_map(BTreeMap::values).map(|used| used.oid).collect()
@@ -400,18 +390,18 @@ impl Analyzer<'_> {
                 if let Some(references) = &mut self.collector.references {
                     references.note_equality(expression);
                 }
-                self.implicit().record_operator(&expression.name);
+                self.record_operator(&expression.name);
             }
             NodeEnum::SubLink(link) => {
                 if link.oper_name.is_empty() && link.testexpr.is_some() {
-                    self.implicit().record_unqualified_operator("=");
+                    self.record_unqualified_operator("=");
                 }
-                self.implicit().record_operator(&link.oper_name);
+                self.record_operator(&link.oper_name);
             }
-            NodeEnum::SortBy(sort) => self.implicit().record_operator(&sort.use_op),
+            NodeEnum::SortBy(sort) => self.record_operator(&sort.use_op),
             NodeEnum::CaseExpr(case) => {
                 if case.arg.is_some() {
-                    self.implicit().record_unqualified_operator("=");
+                    self.record_unqualified_operator("=");
                 }
                 self.code.record_coercion();
             }

@@ -461,7 +461,7 @@ impl Analyzer<'_> {
                 collector.facts.defines.insert(parse::strings(&alter.type_name).join("."));
                 // ADD CONSTRAINT, VALIDATE CONSTRAINT and SET NOT NULL read all existing values.
                 if matches!(alter.subtype.as_str(), "C" | "V" | "O") {
-                    self.implicit().record_domain_recheck(&parse::strings(&alter.type_name));
+                    self.record_domain_recheck(&parse::strings(&alter.type_name));
                 }
                 if let Some(definition) = alter.def.as_deref_mut() {
                     self.with_unknown_columns(|walk| walk.analyze_table_element(definition));

@@ -73,7 +73,7 @@ impl Analyzer<'_> {
             match unqualified_name(item) {
                 Some(name) if outputs.contains(name) => {
                     if let Some(NodeEnum::SortBy(sort)) = &item.node {
-                        self.implicit().record_operator(&sort.use_op);
+                        self.record_operator(&sort.use_op);
                     }
                 }
                 Some(_) => self.with_output_columns_in_scope(|walk| walk.node(item)),

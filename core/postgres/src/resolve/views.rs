@@ -94,8 +94,8 @@ impl NameResolver<'_> {
         below.resolver.reads_all_scopes = true;
         below.code.bodies.session.clone_from(&code.bodies.session);
         below.record_view_reads(view);
-        below.implicit().record_implicit_code();
-        let mut facts = below.into_facts();
+        below.record_implicit_code();
+        let mut facts = below.collector.into_facts();
         if view.kind == writ_model::RelationKind::MaterializedView {
             let more = self.possible_refresh_reads(&facts);
             facts.reads.extend(more);

@@ -56,7 +56,7 @@ impl Analyzer<'_> {
                 &self.clause,
             )
             .into_iter()
-            .for_each(|oid| self.implicit().record_user_function_call(oid));
+            .for_each(|oid| self.record_user_function_call(oid));
         }
 
         let Self { resolver, script, collector, rewriter, clause, .. } = self;
@@ -106,7 +106,7 @@ impl Analyzer<'_> {
 
         let reached = resolver.candidate_user_functions(schema, name, script);
         for function in &reached {
-            self.implicit().record_user_function_call(*function);
+            self.record_user_function_call(*function);
         }
 
         let Self { resolver, collector, .. } = self;

@@ -26,42 +26,42 @@ const BODY_DEPTH_MAX: usize = 16;
 /// The maximum number of function bodies that are analysed for one query string.
 const BODIES_MAX: usize = 256;
 
-impl Analyzer<'_> {
-    /// Returns true if a statement is known not to change any function, operator or cast.
-    pub(crate) fn changes_no_routines(statement: &NodeEnum) -> bool {
-        use NodeEnum as N;
-        matches!(
-            statement,
-            N::SelectStmt(_)
-                | N::InsertStmt(_)
-                | N::UpdateStmt(_)
-                | N::DeleteStmt(_)
-                | N::MergeStmt(_)
-                | N::CopyStmt(_)
-                | N::TransactionStmt(_)
-                | N::VariableSetStmt(_)
-                | N::CommentStmt(_)
-                | N::CreateStmt(_)
-                | N::CreateTableAsStmt(_)
-                | N::CreateSeqStmt(_)
-                | N::AlterSeqStmt(_)
-                | N::CreateEnumStmt(_)
-                | N::AlterEnumStmt(_)
-                | N::CompositeTypeStmt(_)
-                | N::CreateDomainStmt(_)
-                | N::ViewStmt(_)
-                | N::IndexStmt(_)
-                | N::AlterTableStmt(_)
-        ) || match statement {
-            N::CreateSchemaStmt(create) => create.schema_elts.is_empty(),
-            // Renaming or moving a relation changes no code. `function_facts_if_read_only` handles code that looks it
-            // up by name.
-            N::RenameStmt(rename) => is_relation_object(rename.rename_type()),
-            N::AlterObjectSchemaStmt(moved) => is_relation_object(moved.object_type()),
-            _ => false,
-        }
+/// Returns true if a statement is known not to change any function, operator or cast.
+pub(crate) fn changes_no_routines(statement: &NodeEnum) -> bool {
+    use NodeEnum as N;
+    matches!(
+        statement,
+        N::SelectStmt(_)
+            | N::InsertStmt(_)
+            | N::UpdateStmt(_)
+            | N::DeleteStmt(_)
+            | N::MergeStmt(_)
+            | N::CopyStmt(_)
+            | N::TransactionStmt(_)
+            | N::VariableSetStmt(_)
+            | N::CommentStmt(_)
+            | N::CreateStmt(_)
+            | N::CreateTableAsStmt(_)
+            | N::CreateSeqStmt(_)
+            | N::AlterSeqStmt(_)
+            | N::CreateEnumStmt(_)
+            | N::AlterEnumStmt(_)
+            | N::CompositeTypeStmt(_)
+            | N::CreateDomainStmt(_)
+            | N::ViewStmt(_)
+            | N::IndexStmt(_)
+            | N::AlterTableStmt(_)
+    ) || match statement {
+        N::CreateSchemaStmt(create) => create.schema_elts.is_empty(),
+        // Renaming or moving a relation changes no code. `function_facts_if_read_only` handles code that looks it
+        // up by name.
+        N::RenameStmt(rename) => is_relation_object(rename.rename_type()),
+        N::AlterObjectSchemaStmt(moved) => is_relation_object(moved.object_type()),
+        _ => false,
     }
+}
 
+impl Analyzer<'_> {
     /// Analyses the statements of a body. Returns true if all of them are queries.
     pub(crate) fn analyze_body_queries(&mut self, tree: &mut pb::ParseResult) -> bool {
         tree.stmts
@@ -292,7 +292,7 @@ impl CodeTracker {
         });
 
         let plain = work(&mut below);
-        below.implicit().record_implicit_code();
+        below.record_implicit_code();
 
         if let Some((known, resting, session)) = before {
             below.code.bodies.facts_by_oid = known;
@@ -302,7 +302,7 @@ impl CodeTracker {
         std::mem::swap(&mut below.code.bodies, &mut self.bodies);
         resolver.too_deep |= below.resolver.too_deep;
 
-        let mut facts = below.into_facts();
+        let mut facts = below.collector.into_facts();
         facts.opaque.retain(|why| match why {
             OpaqueReason::UntrustedFunction(name) => !allowed.contains(name),
             _ => true,

@@ -11,7 +11,7 @@ use writ_model::catalog::FIRST_USER_OID;
 use writ_model::implicit_code::{HookEvent, RelationConstraint, RelationHook, UserDomain};
 use writ_model::{OpaqueReason, Relation, StatementKind as Kind};
 
-use crate::analyzer::{Analyzer, CodeTracker, FactCollector, ImplicitCodeAnalyzer, NameResolver};
+use crate::analyzer::{Analyzer, CodeTracker, FactCollector, NameResolver};
 use crate::resolve::qualify;
 use crate::routines::calls::is_populate_record_function;
 use crate::syntax_tree::parse;
@@ -21,10 +21,10 @@ fn is_type_modifier(node: &Node) -> bool {
     matches!(node.node, Some(NodeEnum::AConst(_) | NodeEnum::ColumnRef(_)))
 }
 
-impl ImplicitCodeAnalyzer<'_, '_> {
+impl Analyzer<'_> {
     /// Records that indexes are rebuilt by a statement that does not name their table.
     pub(crate) fn record_global_reindex(&mut self) {
-        let catalog = self.analyzer.resolver.catalog;
+        let catalog = self.resolver.catalog;
         for hook in
             catalog.implicit_code().hooks.iter().filter(|hook| hook.event == HookEvent::Write)
         {
@@ -46,10 +46,7 @@ impl ImplicitCodeAnalyzer<'_, '_> {
                     }
                 }
                 Some(name) => self.record_unqualified_operator(name),
-                None => self
-                    .analyzer
-                    .collector
-                    .mark_opaque(OpaqueReason::UnknownNode("an operator".into())),
+                None => self.collector.mark_opaque(OpaqueReason::UnknownNode("an operator".into())),
             },
             _ => {
                 let name = parse::strings(name);
@@ -65,7 +62,7 @@ impl ImplicitCodeAnalyzer<'_, '_> {
     /// Records a use of an unqualified operator. Every visible user-defined operator of that name
     /// counts as called.
     pub(crate) fn record_unqualified_operator(&mut self, name: &str) {
-        let Analyzer { resolver, script, .. } = self.analyzer;
+        let Self { resolver, script, .. } = self;
         let catalog = resolver.catalog;
         if catalog.operators_named(name).next().is_none() {
             return;
@@ -87,7 +84,7 @@ impl ImplicitCodeAnalyzer<'_, '_> {
     }
 
     fn record_qualified_operator(&mut self, schema: &str, name: &str) {
-        let catalog = self.analyzer.resolver.catalog;
+        let catalog = self.resolver.catalog;
         let mut found = false;
         for operator in catalog.operators_named(name).filter(|o| o.schema == schema) {
             found = true;
@@ -95,14 +92,14 @@ impl ImplicitCodeAnalyzer<'_, '_> {
         }
         if !found {
             let name = format!("operator {schema}.{name}");
-            self.analyzer.collector.mark_opaque(OpaqueReason::UntrustedFunction(name));
+            self.collector.mark_opaque(OpaqueReason::UntrustedFunction(name));
         }
     }
 
     /// Records a call of a user-defined function. The statement is opaque unless the function is
     /// known to be harmless.
     pub(crate) fn record_user_function_call(&mut self, function: u32) {
-        let Analyzer { resolver, script, collector, code, rewriter, .. } = self.analyzer;
+        let Self { resolver, script, collector, code, rewriter, .. } = self;
         code.ran_code |= function >= FIRST_USER_OID && !resolver.is_compiled(function);
         if let Some(body) = code.function_facts_if_read_only(function, resolver, script) {
             return code.include_body_facts(function, &body, resolver, collector, rewriter);
@@ -118,13 +115,13 @@ impl ImplicitCodeAnalyzer<'_, '_> {
     /// Records the implicit code of everything that the query string uses. Called once, after the
     /// last statement.
     pub(crate) fn record_implicit_code(&mut self) {
-        let catalog = self.analyzer.resolver.catalog;
+        let catalog = self.resolver.catalog;
         if !catalog.is_implicit_code_loaded() {
             return;
         }
 
         if !catalog.implicit_code().hooks.is_empty() {
-            let Analyzer { collector, .. } = self.analyzer;
+            let Self { collector, .. } = self;
             let maintains = collector.facts.kinds.contains(&Kind::Maintenance);
             // LOCK names relations but reads none of their rows.
             let locks = collector.facts.kinds.iter().all(|kind| *kind == Kind::Lock);
@@ -133,28 +130,28 @@ impl ImplicitCodeAnalyzer<'_, '_> {
                 let Some(relation) = catalog.relation_by_oid(oid) else { continue };
                 self.record_code_run_on_read(relation, maintains);
             }
-            for written in self.analyzer.collector.written_columns() {
+            for written in self.collector.written_columns() {
                 let Some(relation) = catalog.relation_by_oid(written.oid) else { continue };
                 self.record_code_run_on_write(relation, &written.columns);
             }
         }
 
-        if self.analyzer.code.implicit_uses.defines {
+        if self.code.implicit_uses.defines {
             for hook in catalog.relation_hooks(0).filter(|h| h.event == HookEvent::Definition) {
                 self.record_user_function_call(hook.function);
             }
         }
-        if self.analyzer.resolver.has_casts_or_domains() {
+        if self.resolver.has_casts_or_domains() {
             self.record_casts_and_domain_checks();
         }
     }
 
     fn record_code_run_on_read(&mut self, relation: &Relation, maintains: bool) {
-        let catalog = self.analyzer.resolver.catalog;
+        let catalog = self.resolver.catalog;
         for hook in catalog.relation_hooks(relation.oid) {
             match hook.event {
                 HookEvent::Virtual => self.record_user_function_call(hook.function),
-                HookEvent::Policy if self.analyzer.resolver.row_security_applies(relation) => {
+                HookEvent::Policy if self.resolver.row_security_applies(relation) => {
                     self.record_user_function_call(hook.function)
                 }
                 HookEvent::Write if maintains => self.record_hook_run(relation, hook),
@@ -167,29 +164,25 @@ impl ImplicitCodeAnalyzer<'_, '_> {
     /// Records the columns that row security policies read. If one is masked, the set of visible
     /// rows reveals its values (E3).
     fn record_policy_reads(&mut self, relation: &Relation) {
-        let catalog = self.analyzer.resolver.catalog;
-        if !self.analyzer.resolver.row_security_applies(relation) {
+        let catalog = self.resolver.catalog;
+        if !self.resolver.row_security_applies(relation) {
             return;
         }
         for looked_at in catalog.column_dependencies(relation.oid).filter(|d| d.column == 0) {
             let Some(source) = catalog.relation_by_oid(looked_at.source) else { continue };
             let column = source.columns.iter().find(|c| c.number == looked_at.source_column);
             if let Some(column) = column {
-                let Analyzer { resolver, collector, clause, .. } = self.analyzer;
+                let Self { resolver, collector, clause, .. } = self;
                 let columns = [column.name.clone()];
                 collector.record_read(source, &columns, true, resolver, clause);
-                self.analyzer.refuse_if_masked(
-                    source,
-                    &columns,
-                    "row security reads masked columns",
-                );
+                self.refuse_if_masked(source, &columns, "row security reads masked columns");
             }
         }
     }
 
     fn record_code_run_on_write(&mut self, relation: &Relation, columns: &BTreeSet<String>) {
-        let catalog = self.analyzer.resolver.catalog;
-        let kinds = &self.analyzer.collector.facts.kinds;
+        let catalog = self.resolver.catalog;
+        let kinds = &self.collector.facts.kinds;
         let inserts = [Kind::Insert, Kind::Merge, Kind::CopyIn].iter().any(|k| kinds.contains(k));
         let changes = inserts || kinds.contains(&Kind::Update);
         let rebuilds = kinds.contains(&Kind::Alter) || kinds.contains(&Kind::Maintenance);
@@ -201,12 +194,10 @@ impl ImplicitCodeAnalyzer<'_, '_> {
         };
         for hook in catalog.relation_hooks(relation.oid) {
             let runs = match hook.event {
-                HookEvent::Default => {
-                    self.analyzer.code.implicit_uses.defaults || (inserts && !given(hook))
-                }
+                HookEvent::Default => self.code.implicit_uses.defaults || (inserts && !given(hook)),
                 // A table that is altered or refreshed may have all rows written and all indexes built anew.
                 HookEvent::Generated | HookEvent::Write => changes || rebuilds,
-                HookEvent::Policy => fires && self.analyzer.resolver.row_security_applies(relation),
+                HookEvent::Policy => fires && self.resolver.row_security_applies(relation),
                 HookEvent::Trigger | HookEvent::Rule => fires,
                 HookEvent::Virtual | HookEvent::Forced | HookEvent::Definition => false,
             };
@@ -215,7 +206,7 @@ impl ImplicitCodeAnalyzer<'_, '_> {
             }
         }
 
-        if can_trigger_cascades(&self.analyzer.collector.facts.kinds) {
+        if can_trigger_cascades(&self.collector.facts.kinds) {
             self.record_code_run_by_fk_cascade(relation.oid);
         }
     }
@@ -224,7 +215,7 @@ impl ImplicitCodeAnalyzer<'_, '_> {
     /// an edge (see `stored_code`), so it may run; its output is checked where it becomes visible. If
     /// the session could change its name resolution, it is analysed like any other call.
     fn record_hook_run(&mut self, relation: &Relation, hook: &RelationHook) {
-        let Analyzer { resolver, script, collector, .. } = self.analyzer;
+        let Self { resolver, script, collector, .. } = self;
         let makes =
             |function| resolver.function_may_create_temp_table(function, &mut BTreeSet::new());
         if hook.event != HookEvent::Rule
@@ -245,7 +236,7 @@ impl ImplicitCodeAnalyzer<'_, '_> {
     /// Records the implicit code of the relations that foreign key actions change when rows of
     /// relation `oid` change.
     fn record_code_run_by_fk_cascade(&mut self, oid: u32) {
-        let catalog = self.analyzer.resolver.catalog;
+        let catalog = self.resolver.catalog;
         let mut next = vec![oid];
         let mut seen = BTreeSet::from([oid]);
 
@@ -272,7 +263,7 @@ impl ImplicitCodeAnalyzer<'_, '_> {
     }
 
     fn analyze_fired_hook(&mut self, relation: &Relation, hook: &RelationHook) {
-        let Analyzer { resolver, script, collector, code, rewriter, .. } = self.analyzer;
+        let Self { resolver, script, collector, code, rewriter, .. } = self;
         // The function, and what the WHEN condition calls.
         let is_trigger = hook.event == HookEvent::Trigger;
         let body = if is_trigger {
@@ -294,7 +285,7 @@ impl ImplicitCodeAnalyzer<'_, '_> {
     /// Records the casts and domain checks that can run, given the types that the query string
     /// uses.
     pub(super) fn record_casts_and_domain_checks(&mut self) {
-        let Analyzer { resolver, script, collector, code, .. } = self.analyzer;
+        let Self { resolver, script, collector, code, .. } = self;
         let catalog = resolver.catalog;
         let behind = catalog.implicit_code();
         let writes = [Kind::Insert, Kind::Update, Kind::Merge, Kind::CopyIn, Kind::Unknown];
@@ -315,18 +306,18 @@ impl ImplicitCodeAnalyzer<'_, '_> {
 
         let mut casts = Vec::new();
         for cast in &behind.casts {
-            if harmful(self.analyzer, cast.function) {
+            if harmful(self, cast.function) {
                 casts.push(cast);
             }
         }
         let mut domains = Vec::new();
         for domain in &behind.domains {
-            if domain.functions.iter().any(|f| harmful(self.analyzer, *f)) {
+            if domain.functions.iter().any(|f| harmful(self, *f)) {
                 domains.push(domain);
             }
         }
 
-        let Analyzer { resolver, collector, code, .. } = self.analyzer;
+        let Self { resolver, collector, code, .. } = self;
         if casts.is_empty() && domains.is_empty() {
             return;
         }
@@ -350,14 +341,14 @@ impl ImplicitCodeAnalyzer<'_, '_> {
                 || walk.code.implicit_uses.types.contains(&last)
         };
         for cast in casts {
-            if involved(self.analyzer, &cast.source) && involved(self.analyzer, &cast.target) {
+            if involved(self, &cast.source) && involved(self, &cast.target) {
                 self.record_user_function_call(cast.function);
             }
         }
 
         for domain in domains {
             let (_, last) = split_type_name(&domain.name);
-            let uses = &self.analyzer.code.implicit_uses;
+            let uses = &self.code.implicit_uses;
             let inside = |inside: &bool| *inside || uses.has_coercion || fills_new;
             let read = used.get(&domain.name).is_some_and(inside);
             if read || made.contains_key(&domain.name) || uses.types.contains(&last) {
@@ -368,7 +359,7 @@ impl ImplicitCodeAnalyzer<'_, '_> {
 
     /// Records that every stored value of a domain is read and checked again.
     pub(crate) fn record_domain_recheck(&mut self, name: &[String]) {
-        let catalog = self.analyzer.resolver.catalog;
+        let catalog = self.resolver.catalog;
         let (Some(last), schema) = (name.last(), name.iter().rev().nth(1)) else { return };
         let meant = |domain: &&UserDomain| {
             let (of, called) = split_type_name(&domain.name);
@@ -379,7 +370,6 @@ impl ImplicitCodeAnalyzer<'_, '_> {
             domain.functions.iter().for_each(|function| self.record_user_function_call(*function));
             for relation in catalog.relations().iter().filter(|r| r.oid >= FIRST_USER_OID) {
                 if self
-                    .analyzer
                     .resolver
                     .column_and_component_types(&[relation.oid])
                     .contains_key(&domain.name)
@@ -387,7 +377,7 @@ impl ImplicitCodeAnalyzer<'_, '_> {
                     // The domain may be nested in any user-defined type, so count all such columns.
                     let of_users = relation.columns.iter().filter(|c| c.type_name.contains('.'));
                     let columns: Vec<String> = of_users.map(|c| c.name.clone()).collect();
-                    self.analyzer.record_unmaskable_read(Some(relation), &columns);
+                    self.record_unmaskable_read(Some(relation), &columns);
                 }
             }
         }

@@ -361,10 +361,10 @@ pub(crate) fn analyze_body(
     // Variables are unknown names here. That does not affect which relations are written.
     let is_known = pieces.iter().all(|piece| walk.analyze_fragment(piece));
     if walk.resolver.has_casts_or_domains() {
-        walk.implicit().record_casts_and_domain_checks();
+        walk.record_casts_and_domain_checks();
     }
 
-    is_known.then(|| walk.into_facts())
+    is_known.then(|| walk.collector.into_facts())
 }
 
 /// Returns true if an unqualified name in a body could mean another table, function or operator under another search path.

@@ -254,7 +254,7 @@ impl Analyzer<'_> {
             self.record_join_column(right, &column);
         }
         if join.is_natural || !join.using_clause.is_empty() {
-            self.implicit().record_unqualified_operator("=");
+            self.record_unqualified_operator("=");
         }
         if join.is_natural {
             if left.iter().chain(right).any(|entry| !entry.system_columns.is_empty()) {

@@ -305,7 +305,7 @@ impl Analyzer<'_> {
                 collector.add_kind(Kind::Maintenance, clause);
                 collector.record_relation_uses(&vacuum.rels, resolver, script, clause);
                 if vacuum.rels.is_empty() {
-                    self.implicit().record_global_reindex();
+                    self.record_global_reindex();
                 }
             }
             Some(NodeEnum::ClusterStmt(cluster)) => {
@@ -326,7 +326,7 @@ impl Analyzer<'_> {
                     }
                     None => {
                         self.collector.record_reorder_of_any_table();
-                        self.implicit().record_global_reindex();
+                        self.record_global_reindex();
                     }
                 }
             }
@@ -341,7 +341,7 @@ impl Analyzer<'_> {
                     let Self { resolver, script, collector, clause, .. } = self;
                     collector.record_relation_use(relation, resolver, script, clause);
                 } else {
-                    self.implicit().record_global_reindex();
+                    self.record_global_reindex();
                 }
             }
             Some(NodeEnum::RefreshMatViewStmt(refresh)) => self.analyze_refresh_matview(refresh),
