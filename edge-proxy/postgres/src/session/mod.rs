@@ -88,21 +88,6 @@ pub struct Session<G> {
     pub(crate) end_reason: Option<EndReason>,
 }
 
-/// Takes the client's messages through the pipeline.
-pub(crate) struct RequestHandler<'s, G> {
-    session: &'s mut Session<G>,
-}
-
-/// Brings names and definitions up to date, and then asks the gate.
-pub(crate) struct StatementDecider<'s, G> {
-    session: &'s mut Session<G>,
-}
-
-/// Matches the server's messages with the pending replies, and forwards, replaces or withholds them.
-pub(crate) struct ReplyHandler<'s, G> {
-    session: &'s mut Session<G>,
-}
-
 impl<G: Gate> Session<G> {
     /// A session on an upstream connection that is idle, outside any transaction.
     #[must_use]
@@ -120,18 +105,6 @@ impl<G: Gate> Session<G> {
         };
         session.protocol.set_client_encoding(client_encoding);
         session
-    }
-
-    fn request_handler(&mut self) -> RequestHandler<'_, G> {
-        RequestHandler { session: self }
-    }
-
-    fn decider(&mut self) -> StatementDecider<'_, G> {
-        StatementDecider { session: self }
-    }
-
-    fn reply_handler(&mut self) -> ReplyHandler<'_, G> {
-        ReplyHandler { session: self }
     }
 
     /// Returns the session's identity and origin, as recorded.

@@ -18,7 +18,6 @@ use super::running::RunningStatement;
 use super::{Session, StepContext};
 use crate::gate::{Gate, PostgresDecision};
 use crate::outbox::Effect;
-use crate::session::RequestHandler;
 use crate::session::freshness::FreshnessTracker;
 use crate::session::freshness::gate_inputs::GateInputs;
 use crate::session::handlers::execute::ExecuteMessage;
@@ -101,7 +100,7 @@ pub(crate) trait StatementMessage<G: Gate>: Sized {
     );
 }
 
-impl<G: Gate> RequestHandler<'_, G> {
+impl<G: Gate> Session<G> {
     /// Handles a complete Query, Parse, Bind, Execute or FunctionCall message.
     pub(crate) fn on_statement_message(
         &mut self,
@@ -115,7 +114,7 @@ impl<G: Gate> RequestHandler<'_, G> {
                 frame::query_text(body).map(|text| {
                     let outcome = self.run_pipeline(QueryMessage::Whole(text), whole, cx);
                     // A query string that is split has been copied.
-                    let is_split = self.session.protocol.split_query.is_some();
+                    let is_split = self.protocol.split_query.is_some();
                     if is_split { MessageOutcome::Taken } else { outcome }
                 })
             }
@@ -136,7 +135,7 @@ impl<G: Gate> RequestHandler<'_, G> {
     /// wait for the query string to end.
     #[cold]
     pub(crate) fn must_wait_for_split_query(&mut self, cx: &mut StepContext<'_>) -> bool {
-        let Session { enforcer, protocol, lease, .. } = self.session;
+        let Session { enforcer, protocol, lease, .. } = self;
         let Some(split) = &mut protocol.split_query else { return false };
         let Some(sql) = split.sql_to_send(protocol.replies.transaction) else {
             return protocol.replies.copy_in != CopyInState::Running
@@ -152,7 +151,7 @@ impl<G: Gate> RequestHandler<'_, G> {
         if lease.must_await_connection(&protocol.replies, enforcer, cx) {
             // Without a connection no transaction is open, so an error ends the query string.
             let has_failed = self.answer_aborted_wait(b'Q', &message, cx);
-            self.session.protocol.split_query.take_if(|_| has_failed);
+            self.protocol.split_query.take_if(|_| has_failed);
             return !has_failed;
         }
 
@@ -160,16 +159,14 @@ impl<G: Gate> RequestHandler<'_, G> {
             && !enforcer.admission.is_pending()
             && protocol.replies.pending.is_empty()
         {
-            let refused = self.session.gate.refuse(code, reason, write::NO_HINT);
+            let refused = self.gate.refuse(code, reason, write::NO_HINT);
             self.refuse_request::<QueryMessage<'_>>(&refused, &message, cx)
         } else {
             self.run_pipeline(QueryMessage::Part(&sql), &message, cx)
         };
-        if let (MessageOutcome::Taken, Some(split)) =
-            (outcome, &mut self.session.protocol.split_query)
-        {
+        if let (MessageOutcome::Taken, Some(split)) = (outcome, &mut self.protocol.split_query) {
             split.note_sent();
-            self.session.freshness.reset_per_message_state();
+            self.freshness.reset_per_message_state();
         }
         true
     }
@@ -182,22 +179,22 @@ impl<G: Gate> RequestHandler<'_, G> {
         cx: &mut StepContext<'_>,
     ) -> MessageOutcome {
         if !request.defined_name().is_ascii() {
-            let refused = refuse_non_ascii_name(&mut self.session.gate);
+            let refused = refuse_non_ascii_name(&mut self.gate);
             return self.refuse_extended_query(&refused, ProtocolKind::Parse, cx);
         }
 
         // No pending reply can affect the message,
-        if !request.is_unblocked(self.session, cx) {
+        if !request.is_unblocked(self, cx) {
             return MessageOutcome::Wait;
         }
 
         // names and the encoding are those that the server has now,
-        if !request.ensure_fresh(self.session, cx) {
+        if !request.ensure_fresh(self, cx) {
             return MessageOutcome::Wait;
         }
 
         // and the session has its turn, the latest configuration and a current catalog.
-        let Session { gate, enforcer, protocol, freshness, .. } = self.session;
+        let Session { gate, enforcer, protocol, freshness, .. } = self;
         let mut inputs =
             GateInputs { gate, ddl_race: &mut freshness.ddl_race, replies: &protocol.replies };
         let ready = match enforcer.begin_request(&mut inputs, request.request_kind(), cx.now) {
@@ -208,28 +205,28 @@ impl<G: Gate> RequestHandler<'_, G> {
                 return MessageOutcome::Wait;
             }
             RequestStart::Refuse(error) => {
-                let refused = self.session.gate.refuse(error.code, &error.message, &error.hint);
+                let refused = self.gate.refuse(error.code, &error.message, &error.hint);
                 return self.refuse_request::<R>(&refused, whole, cx);
             }
             RequestStart::End(error) => {
                 let why = error.to_string();
-                self.session.end_with_error(sqlstate::AUTHENTICATION, &why, EndReason::Revoked, cx);
+                self.end_with_error(sqlstate::AUTHENTICATION, &why, EndReason::Revoked, cx);
                 return MessageOutcome::Wait;
             }
         };
-        if !self.session.freshness.ensure_catalog_current(&self.session.gate, cx) {
+        if !self.freshness.ensure_catalog_current(&self.gate, cx) {
             return MessageOutcome::Wait;
         }
 
         // The gate decides on exactly these bytes,
-        let mut ruled = match request.decide(self.session, cx) {
+        let mut ruled = match request.decide(self, cx) {
             None => return MessageOutcome::Wait,
             Some(Err(refused)) => return self.refuse_request::<R>(&refused, whole, cx),
             Some(Ok(ruled)) => ruled,
         };
 
         // and the statement's limits can be enforced.
-        match request.check_limits(self.session, &mut ruled, cx) {
+        match request.check_limits(self, &mut ruled, cx) {
             LimitCheck::Kept => {}
             LimitCheck::Wait => return MessageOutcome::Wait,
             LimitCheck::Refused(refused) => {
@@ -238,19 +235,19 @@ impl<G: Gate> RequestHandler<'_, G> {
         }
 
         // It is approved where it has to be, and its record is as durable as its class asks for (C4, E6).
-        match request.admit(self.session, &ruled, ready, cx) {
+        match request.admit(self, &ruled, ready, cx) {
             AdmissionOutcome::Wait => return MessageOutcome::Wait,
             AdmissionOutcome::Refuse(run) => {
-                let Session { protocol, freshness, lease, .. } = self.session;
+                let Session { protocol, freshness, lease, .. } = self;
                 send_failing_substitute(protocol, frame_tag(whole), run, freshness, lease, cx);
             }
             AdmissionOutcome::Go(permit, run) => {
-                let Session { protocol, freshness, .. } = self.session;
+                let Session { protocol, freshness, .. } = self;
                 freshness.note_statement_sent(cx.now, &protocol.replies);
                 if matches!(R::PROTOCOL, ProtocolKind::Simple | ProtocolKind::FunctionCall) {
                     freshness.note_end_of_series(&protocol.replies);
                 }
-                request.send(self.session, permit, ruled, run, whole, cx);
+                request.send(self, permit, ruled, run, whole, cx);
             }
         }
 
@@ -264,12 +261,12 @@ impl<G: Gate> RequestHandler<'_, G> {
         whole: &[u8],
         cx: &mut StepContext<'_>,
     ) -> MessageOutcome {
-        let mut engine = self.session.admission_engine(R::PROTOCOL, None, cx);
+        let mut engine = self.admission_engine(R::PROTOCOL, None, cx);
         let Some(run) = try_refuse_statement(&mut engine, refused) else {
             return MessageOutcome::Wait;
         };
 
-        let Session { protocol, freshness, lease, .. } = self.session;
+        let Session { protocol, freshness, lease, .. } = self;
         send_failing_substitute(protocol, frame_tag(whole), run, freshness, lease, cx);
         MessageOutcome::Taken
     }
@@ -282,7 +279,7 @@ impl<G: Gate> RequestHandler<'_, G> {
     ) -> MessageOutcome {
         let is_series = !matches!(tag, b'Q' | b'F');
         // What was sent before a Query is answered first.
-        if is_series || self.session.protocol.replies.check_all_answered_or_flush(cx) {
+        if is_series || self.protocol.replies.check_all_answered_or_flush(cx) {
             let name = match tag {
                 b'Q' => "Query",
                 b'P' => "Parse",
@@ -292,7 +289,7 @@ impl<G: Gate> RequestHandler<'_, G> {
                 b'C' => "Close",
                 _ => "FunctionCall",
             };
-            self.session.end_on_protocol_violation(&format!("a malformed {name} message"), cx);
+            self.end_on_protocol_violation(&format!("a malformed {name} message"), cx);
         }
         MessageOutcome::Wait
     }

@@ -21,7 +21,7 @@ use crate::session::protocol::pending::PendingReply;
 use crate::session::protocol::prepared_names::PreparedNames;
 use crate::session::protocol::replies::{ReplyTracker, TransactionStatus};
 use crate::session::protocol::transaction_block::is_multi_statement_ending_tx;
-use crate::session::{PostgresEnforcer, Session, StatementDecider, StepContext};
+use crate::session::{PostgresEnforcer, Session, StepContext};
 use crate::wire::{frame, write};
 
 /// Returns true if the server resolves the statement's names at Bind. Utility statements such as
@@ -53,9 +53,7 @@ impl<G: Gate> Session<G> {
             );
         }
     }
-}
 
-impl<G: Gate> StatementDecider<'_, G> {
     /// Advances the final check. Returns `Some(Ok(()))` once the statement's objects can no longer
     /// change, and `None` while the check is pending.
     pub(crate) fn advance_approval_recheck(
@@ -67,11 +65,11 @@ impl<G: Gate> StatementDecider<'_, G> {
     ) -> Option<Result<(), String>> {
         match std::mem::take(seal) {
             RecheckState::Open => {
-                let Some(texts) = self.session.gate.locking_statements(decision) else {
+                let Some(texts) = self.gate.locking_statements(decision) else {
                     return Some(Ok(()));
                 };
                 // A query or DML statement in a portal holds its locks once its Bind is answered.
-                if !self.session.protocol.replies.check_all_answered_or_flush(cx) {
+                if !self.protocol.replies.check_all_answered_or_flush(cx) {
                     return None;
                 }
 
@@ -82,10 +80,10 @@ impl<G: Gate> StatementDecider<'_, G> {
                 };
 
                 if !planned
-                    && self.session.freshness.lock_objects_by_preparing(
+                    && self.freshness.lock_objects_by_preparing(
                         permit,
                         &texts,
-                        &mut self.session.protocol,
+                        &mut self.protocol,
                         cx,
                     )
                 {
@@ -97,7 +95,7 @@ impl<G: Gate> StatementDecider<'_, G> {
                 None
             }
             RecheckState::Locking => {
-                if self.session.freshness.probe.is_none() {
+                if self.freshness.probe.is_none() {
                     *seal = RecheckState::Reading;
                     self.reload_catalog(cx);
                 } else {
@@ -106,10 +104,9 @@ impl<G: Gate> StatementDecider<'_, G> {
                 None
             }
             RecheckState::Reading => {
-                let reads = self.session.freshness.stale.awaiting_reload
-                    || self.session.freshness.probe.is_some();
+                let reads = self.freshness.stale.awaiting_reload || self.freshness.probe.is_some();
                 if reads
-                    || (self.session.freshness.stale.catalog
+                    || (self.freshness.stale.catalog
                         && self.refresh_names_and_catalog(None, cx) == DecisionReadiness::Wait)
                 {
                     *seal = RecheckState::Reading;
@@ -134,7 +131,7 @@ impl<G: Gate> StatementDecider<'_, G> {
         decision: &PostgresDecision,
         cx: &mut StepContext<'_>,
     ) -> LimitCheck {
-        let Session { gate, protocol, freshness, .. } = self.session;
+        let Session { gate, protocol, freshness, .. } = self;
         if !(is_multi_statement_ending_tx(&decision.facts)
             && protocol.replies.may_need_ddl_race_rollback(&decision.facts, gate, freshness))
         {
@@ -152,21 +149,21 @@ impl<G: Gate> StatementDecider<'_, G> {
         let looked = freshness.rechecks.get_or_insert_default();
         let mut seal = std::mem::take(&mut looked.recheck);
         let sealed = self.advance_approval_recheck(&mut seal, decision, ProtocolKind::Simple, cx);
-        self.session.freshness.rechecks.get_or_insert_default().recheck = seal;
+        self.freshness.rechecks.get_or_insert_default().recheck = seal;
 
         match sealed {
             None => LimitCheck::Wait,
             Some(Ok(())) => LimitCheck::Kept,
             Some(Err(reason)) => {
                 let next = "run it again, statement by statement";
-                LimitCheck::Refused(self.session.gate.refuse(sqlstate::REFUSED, &reason, next))
+                LimitCheck::Refused(self.gate.refuse(sqlstate::REFUSED, &reason, next))
             }
         }
     }
 
     /// Reloads the catalog, or the session-local catalog if the session has uncommitted DDL.
     fn reload_catalog(&mut self, cx: &mut StepContext<'_>) {
-        let Session { freshness, .. } = self.session;
+        let Session { freshness, .. } = self;
         if freshness.stale.catalog_in_transaction {
             freshness.stale.catalog = true;
             let _ = self.refresh_names_and_catalog(None, cx);

@@ -6,7 +6,7 @@ use writ_model::{OpaqueReason, Verdict};
 
 use crate::gate::{Gate, PostgresDecision};
 use crate::outbox::Effect;
-use crate::session::{Session, StatementDecider, StepContext};
+use crate::session::{Session, StepContext};
 
 /// The maximum number of statements to retry per message. An EXECUTE may stand for several.
 const RETRIED_STATEMENTS_MAX: usize = 8;
@@ -37,7 +37,7 @@ fn may_change_with_newer_catalog(decision: &PostgresDecision) -> bool {
     refused && !opaque.is_empty() && opaque.iter().all(by_names)
 }
 
-impl<G: Gate> StatementDecider<'_, G> {
+impl<G: Gate> Session<G> {
     /// Starts a catalog reload if that could change the refusal of `text`. Returns true if the
     /// statement must wait for it.
     pub(crate) fn reload_catalog_to_retry_refusal(
@@ -46,7 +46,7 @@ impl<G: Gate> StatementDecider<'_, G> {
         decision: &PostgresDecision,
         cx: &mut StepContext<'_>,
     ) -> bool {
-        let Session { protocol, freshness, .. } = self.session;
+        let Session { protocol, freshness, .. } = self;
         if !may_change_with_newer_catalog(decision)
             || protocol.replies.stays_in_failed_block()
             || protocol.replies.skipping_to_sync

@@ -21,7 +21,7 @@ use crate::session::protocol::pending::PendingReply;
 use crate::session::protocol::prepared_names::PreparedNames;
 use crate::session::protocol::replies::{ReplyTracker, TransactionStatus};
 use crate::session::protocol::transaction_block::is_multi_statement_ending_tx;
-use crate::session::{PostgresEnforcer, ReplyHandler, Session, StepContext};
+use crate::session::{PostgresEnforcer, Session, StepContext};
 use crate::wire::frame::{self, FrameScan};
 use writ_model::BasisDigest;
 
@@ -170,14 +170,12 @@ impl<G: Gate> Session<G> {
     pub fn is_withholding_result(&self) -> bool {
         self.freshness.ddl_race.stage == ReplyHandling::Looking
     }
-}
 
-impl<G: Gate> ReplyHandler<'_, G> {
     /// Records that a statement has completed. If another one follows, the server resolves its
     /// names only now, so its result may have to be withheld.
     #[inline]
     pub(crate) fn note_statement_end(&mut self, cx: &mut StepContext<'_>) {
-        let Session { protocol, freshness, .. } = self.session;
+        let Session { protocol, freshness, .. } = self;
         let more = match protocol.replies.pending.front() {
             Some(PendingReply::Query(run)) => run.decision.facts.statements > 1,
             // Usually only the following Sync is pending.
@@ -196,7 +194,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
     /// Returns true if the server's `input` must be withheld.
     #[inline]
     pub(crate) fn must_withhold_result(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> bool {
-        let Session { gate, freshness, .. } = self.session;
+        let Session { gate, freshness, .. } = self;
         let DdlRaceDetector {
             stage,
             at_result_start,
@@ -218,7 +216,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
 
     #[cold]
     fn withhold_for_catalog_check(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> bool {
-        let Session { gate, protocol, freshness, .. } = self.session;
+        let Session { gate, protocol, freshness, .. } = self;
         match freshness.ddl_race.stage {
             ReplyHandling::Dropping => return false,
             ReplyHandling::Looking => return self.poll_catalog_check(input, cx),
@@ -268,7 +266,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
     /// Returns true while the result must still be withheld. Once the check has finished, discards
     /// a result that lost the race.
     fn poll_catalog_check(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> bool {
-        let Session { freshness, .. } = self.session;
+        let Session { freshness, .. } = self;
         if freshness.stale.awaiting_reload {
             return true;
         }
@@ -280,7 +278,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
     /// Discards the result if the running statements' decisions no longer hold. Returns true if the
     /// session has ended.
     fn discard_result_if_outdated(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> bool {
-        let Session { gate, enforcer, protocol, freshness, .. } = self.session;
+        let Session { gate, enforcer, protocol, freshness, .. } = self;
         freshness.ddl_race.note_reply_forwarded();
         freshness.ddl_race.catalog_checked = true;
 
@@ -305,11 +303,11 @@ impl<G: Gate> ReplyHandler<'_, G> {
             freshness.ddl_race.has_lost_race = true;
             return false;
         }
-        if !self.session.refresh_config(cx) {
+        if !self.refresh_config(cx) {
             return true;
         }
 
-        let Session { gate, protocol, freshness, .. } = self.session;
+        let Session { gate, protocol, freshness, .. } = self;
         let unread = std::mem::take(&mut freshness.ddl_race.check_failed);
         let stands = match stood {
             _ if unread => false,
@@ -331,26 +329,20 @@ impl<G: Gate> ReplyHandler<'_, G> {
         };
         freshness.ddl_race.config_refreshed = false;
 
-        if !stands
-            && commits_without_returning_rows(
-                &self.session.protocol,
-                &running,
-                &self.session.enforcer,
-            )
-        {
+        if !stands && commits_without_returning_rows(&self.protocol, &running, &self.enforcer) {
             // E10: an error could not undo the change, whose effect the client can read anyway.
-            self.session.freshness.ddl_race.has_lost_race = true;
+            self.freshness.ddl_race.has_lost_race = true;
         } else if !stands {
             self.send_race_error(running.len() == 1, cx);
         }
 
-        self.session.end_reason.is_some()
+        self.end_reason.is_some()
     }
 
     /// Sends the client an error in place of the result. `alone` means that no other statement is
     /// pending.
     fn send_race_error(&mut self, alone: bool, cx: &mut StepContext<'_>) {
-        let Session { enforcer, protocol, freshness, masking, changes, .. } = self.session;
+        let Session { enforcer, protocol, freshness, masking, changes, .. } = self;
         let lasts = |pending: &PendingReply| {
             pending
                 .running_statement()
@@ -386,7 +378,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
         if !alone || lasts || protocol.replies.transaction == TransactionStatus::Open {
             // End the session: the client could not tell which statements ran, or the session keeps
             // their effects, such as row locks.
-            return self.session.end_with_error(
+            return self.end_with_error(
                 sqlstate::SERIALIZATION_FAILURE,
                 RESULT_WITHHELD_MESSAGE,
                 EndReason::Unavailable,
@@ -414,10 +406,10 @@ impl<G: Gate> ReplyHandler<'_, G> {
         cx: &mut StepContext<'_>,
     ) -> bool {
         match tag {
-            b'Z' => self.session.freshness.ddl_race.stage = ReplyHandling::Pass,
+            b'Z' => self.freshness.ddl_race.stage = ReplyHandling::Pass,
             // The server is waiting for COPY data, but the client was told that the statement
             // failed.
-            b'G' => self.session.end_with_error(
+            b'G' => self.end_with_error(
                 sqlstate::SERIALIZATION_FAILURE,
                 RESULT_WITHHELD_MESSAGE,
                 EndReason::Unavailable,

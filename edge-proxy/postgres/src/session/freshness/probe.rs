@@ -17,7 +17,7 @@ use crate::outbox::Effect;
 use crate::session::protocol::ProtocolState;
 use crate::session::protocol::pending::PendingReply;
 use crate::session::protocol::replies::{ReplyTracker, TransactionStatus};
-use crate::session::{PostgresEnforcer, ReplyHandler, Session, StatementDecider, StepContext};
+use crate::session::{PostgresEnforcer, Session, StepContext};
 use crate::wire::{frame, write};
 
 pub(crate) const PROBE_STATEMENT_NAME: &[u8] = b"writ_probe";
@@ -260,9 +260,7 @@ impl<G: Gate> Session<G> {
         let text = format!("cannot decide statements because {what} could not be read: {reason}");
         self.end_with_error(sqlstate::UNAVAILABLE, &text, EndReason::Unavailable, cx);
     }
-}
 
-impl<G: Gate> StatementDecider<'_, G> {
     /// Brings the name resolution state and the catalog up to date before a statement is decided,
     /// probing the server if necessary.
     pub(crate) fn refresh_names_and_catalog(
@@ -270,7 +268,7 @@ impl<G: Gate> StatementDecider<'_, G> {
         text: Option<&[u8]>,
         cx: &mut StepContext<'_>,
     ) -> DecisionReadiness {
-        let Session { freshness, .. } = self.session;
+        let Session { freshness, .. } = self;
         if freshness.probe.is_some() || freshness.stale.awaiting_reload {
             return DecisionReadiness::Wait;
         }
@@ -279,29 +277,29 @@ impl<G: Gate> StatementDecider<'_, G> {
             return DecisionReadiness::Yes;
         }
 
-        if self.session.freshness.stale.catalog_in_transaction {
+        if self.freshness.stale.catalog_in_transaction {
             // The session-local catalog is a snapshot, and the transaction may stay open for hours.
-            if !self.session.refresh_config(cx) {
+            if !self.refresh_config(cx) {
                 return DecisionReadiness::Wait;
             }
-            let Session { gate, freshness, .. } = self.session;
+            let Session { gate, freshness, .. } = self;
             let changed = gate.is_local_catalog_stale();
             freshness.stale.catalog |= freshness.should_probe_again(changed, cx.now);
         }
 
-        let own = self.session.freshness.stale.names || self.session.freshness.stale.catalog;
-        if has_temporary_relations(&self.session.gate) {
+        let own = self.freshness.stale.names || self.freshness.stale.catalog;
+        if has_temporary_relations(&self.gate) {
             // E5: the code behind temporary relations depends on definitions that other sessions
             // can change, so both must be read for the same state.
-            if !self.session.refresh_config(cx) {
+            if !self.refresh_config(cx) {
                 return DecisionReadiness::Wait;
             }
-            let Session { gate, freshness, .. } = self.session;
+            let Session { gate, freshness, .. } = self;
             let changed = gate.version() != freshness.names_version;
             freshness.stale.names |= freshness.should_probe_again(changed, cx.now);
         }
 
-        let Session { gate, enforcer, protocol, freshness, masking, .. } = self.session;
+        let Session { gate, enforcer, protocol, freshness, masking, .. } = self;
         if !(freshness.stale.names || freshness.stale.catalog)
             || protocol.replies.stays_in_failed_block()
         {
@@ -340,16 +338,14 @@ impl<G: Gate> StatementDecider<'_, G> {
         }
         DecisionReadiness::Wait
     }
-}
 
-impl<G: Gate> ReplyHandler<'_, G> {
     /// Applies the result of a probe that read names or the catalog, or that undid a failed one.
     pub(crate) fn finish_freshness_probe(
         &mut self,
         probe: Option<Probe>,
         cx: &mut StepContext<'_>,
     ) {
-        let Session { gate, enforcer, protocol, freshness, .. } = self.session;
+        let Session { gate, enforcer, protocol, freshness, .. } = self;
         if let Some(probe) = probe.as_ref().filter(|probe| probe.needs_retry) {
             if probe.has_savepoint() {
                 freshness.start_probe(ProbeKind::Undo, &mut protocol.replies, enforcer, cx);
@@ -374,7 +370,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
                 .then(|| (kind, rows.swap_remove(kind.result_row_index())))
         });
         let Some((kind, row)) = answer else {
-            self.session.on_probe_failed("the database gave no answer", cx);
+            self.on_probe_failed("the database gave no answer", cx);
             return;
         };
 
@@ -382,7 +378,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
             .ok_or_else(|| "the answer is malformed".to_owned())
             .and_then(|columns| freshness.apply_probe_result(kind, &columns, gate, protocol, cx));
         if let Err(reason) = taken {
-            self.session.on_probe_failed(&reason, cx);
+            self.on_probe_failed(&reason, cx);
         } else if kind == ProbeKind::Catalog
             && freshness.should_probe_again(gate.has_unclassified_tables(), cx.now)
         {
@@ -396,7 +392,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
 
 impl FreshnessTracker {
     /// Returns true if the cached name resolution state is certainly current.
-    /// `StatementDecider::refresh_names_and_catalog` does the full check.
+    /// `Session::refresh_names_and_catalog` does the full check.
     #[inline]
     pub(crate) fn is_name_resolution_current(&self, gate: &impl Gate) -> bool {
         let FreshnessTracker { stale, probe, .. } = self;

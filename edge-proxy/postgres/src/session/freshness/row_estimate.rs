@@ -12,7 +12,7 @@ use crate::gate::{Gate, PostgresDecision};
 use crate::outbox::Effect;
 use crate::session::freshness::CatalogReloadState;
 use crate::session::freshness::probe::resolves_no_names;
-use crate::session::{Session, StatementDecider, StepContext};
+use crate::session::{Session, StepContext};
 
 /// How long an estimate is reused for SQL that is decided repeatedly, such as a held statement.
 const ESTIMATE_AGE_MAX: DurationMs = DurationMs::from_seconds(10);
@@ -41,9 +41,7 @@ impl<G: Gate> Session<G> {
             estimate.state = EstimateState::Said(rows);
         }
     }
-}
 
-impl<G: Gate> StatementDecider<'_, G> {
     /// Decides `text`, with the planner's estimate if a rule needs it. Returns `None` if the
     /// decision is pending.
     pub(crate) fn decide_with_estimate(
@@ -51,7 +49,7 @@ impl<G: Gate> StatementDecider<'_, G> {
         text: &[u8],
         cx: &mut StepContext<'_>,
     ) -> Option<Arc<PostgresDecision>> {
-        let Session { gate, freshness, .. } = self.session;
+        let Session { gate, freshness, .. } = self;
         if freshness.estimate.as_ref().is_some_and(|e| matches!(e.state, EstimateState::Awaited)) {
             return None;
         }
@@ -71,7 +69,7 @@ impl<G: Gate> StatementDecider<'_, G> {
             return None;
         }
 
-        let Session { gate, freshness, .. } = self.session;
+        let Session { gate, freshness, .. } = self;
         if !gate.needs_estimate(&decision) {
             return Some(decision);
         }

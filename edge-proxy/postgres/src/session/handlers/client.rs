@@ -24,7 +24,7 @@ use crate::session::protocol::replies::ReplyTracker;
 use crate::session::protocol::replies::{CopyInState, TransactionStatus};
 use crate::session::{
     BIND_BYTES_MAX, CONTROL_BYTES_MAX, PENDING_REPLIES_MAX, PREPARES_PER_NAME_MAX,
-    PostgresEnforcer, RequestHandler, STATEMENT_BYTES_MAX, Session, StatementDecider, StepContext,
+    PostgresEnforcer, STATEMENT_BYTES_MAX, Session, StepContext,
 };
 use crate::wire::frame::{self, FrameHeader, FrameScan};
 use crate::wire::write;
@@ -59,9 +59,7 @@ impl<G: Gate> Session<G> {
     pub fn on_client_bytes(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> usize {
         let mut used = 0;
         while self.end_reason.is_none() {
-            if self.protocol.split_query.is_some()
-                && self.request_handler().must_wait_for_split_query(cx)
-            {
+            if self.protocol.split_query.is_some() && self.must_wait_for_split_query(cx) {
                 break;
             }
 
@@ -78,12 +76,10 @@ impl<G: Gate> Session<G> {
                 FrameScan::Malformed(length) => {
                     self.end_on_protocol_violation(&format!("a message of {length} bytes"), cx);
                 }
-                FrameScan::Frame(header) => {
-                    match self.request_handler().on_frame(header, rest, cx) {
-                        Some(taken) => used += taken,
-                        None => break,
-                    }
-                }
+                FrameScan::Frame(header) => match self.on_frame(header, rest, cx) {
+                    Some(taken) => used += taken,
+                    None => break,
+                },
             }
         }
         used
@@ -165,9 +161,7 @@ impl<G: Gate> Session<G> {
             self.protocol.prepared.portals.retain(<[u8]>::is_empty);
         }
     }
-}
 
-impl<G: Gate> RequestHandler<'_, G> {
     /// Handles one frame, or the start of a streamed frame. Returns `None` to wait.
     fn on_frame(
         &mut self,
@@ -175,7 +169,7 @@ impl<G: Gate> RequestHandler<'_, G> {
         rest: &[u8],
         cx: &mut StepContext<'_>,
     ) -> Option<usize> {
-        let Session { enforcer, protocol, .. } = self.session;
+        let Session { enforcer, protocol, .. } = self;
         let FrameHeader { tag, total_len } = header;
         if protocol.replies.would_server_skip_message(tag) {
             // The server would ignore everything until Sync, so do not forward it.
@@ -188,29 +182,29 @@ impl<G: Gate> RequestHandler<'_, G> {
         let fits = total_len <= client_message_bytes_max(tag)
             && (total_len <= protocol.frames.message_limit || rest.len() >= total_len);
         match tag {
-            b'd' => return self.session.protocol.forward_copy_data(total_len, cx),
+            b'd' => return self.protocol.forward_copy_data(total_len, cx),
             b'Q' | b'P' | b'B' | b'F' if !fits => return self.refuse_oversized(header, cx),
             b'Q' | b'P' | b'B' | b'F' => {}
             b'D' | b'E' | b'C' | b'f' | b'S' | b'H' | b'c' | b'X' if fits => {}
             b'D' | b'E' | b'C' | b'f' | b'S' | b'H' | b'c' | b'X' => {
-                self.session.end_on_protocol_violation("an oversized control message", cx);
+                self.end_on_protocol_violation("an oversized control message", cx);
                 return None;
             }
             // Reject an unknown type at its header, without waiting for its body.
             other => {
-                self.session.end_on_protocol_violation(&format!("message type 0x{other:02x}"), cx);
+                self.end_on_protocol_violation(&format!("message type 0x{other:02x}"), cx);
                 return None;
             }
         }
 
-        if self.session.protocol.replies.copy_in == CopyInState::Running
+        if self.protocol.replies.copy_in == CopyInState::Running
             && !matches!(tag, b'c' | b'f' | b'S' | b'H')
         {
             self.end_on_invalid_message_in_copy(tag, cx);
             return None;
         }
 
-        let Session { enforcer, protocol, .. } = self.session;
+        let Session { enforcer, protocol, .. } = self;
         if protocol.replies.must_wait_for_metered_statement(tag, &enforcer.usage) {
             protocol.replies.flush(cx);
             return None;
@@ -218,13 +212,13 @@ impl<G: Gate> RequestHandler<'_, G> {
 
         let whole = rest.get(..total_len)?;
         // A delayed statement must not take a pooled connection, so this comes before the pipeline's own check.
-        if self.session.enforcer.throttle.is_limited()
+        if self.enforcer.throttle.is_limited()
             && let Some(waits) = self.apply_rate_limit(header, cx)
         {
             return waits;
         }
 
-        let Session { enforcer, protocol, lease, .. } = self.session;
+        let Session { enforcer, protocol, lease, .. } = self;
         if !matches!(tag, b'X' | b'c' | b'f')
             && lease.must_await_connection(&protocol.replies, enforcer, cx)
         {
@@ -237,15 +231,15 @@ impl<G: Gate> RequestHandler<'_, G> {
 
         let step = self.on_message(tag, whole, cx);
         if step == MessageOutcome::Taken {
-            self.session.freshness.reset_per_message_state();
-            self.session.enforcer.throttle.end_request();
+            self.freshness.reset_per_message_state();
+            self.enforcer.throttle.end_request();
         }
         (step == MessageOutcome::Taken).then_some(total_len)
     }
 
     /// Handles a complete message of a known type.
     fn on_message(&mut self, tag: u8, whole: &[u8], cx: &mut StepContext<'_>) -> MessageOutcome {
-        let Session { gate, enforcer, protocol, freshness, .. } = self.session;
+        let Session { gate, enforcer, protocol, freshness, .. } = self;
         match tag {
             b'Q' | b'P' | b'B' | b'E' | b'F' => self.on_statement_message(tag, whole, cx),
             b'D' => self.on_describe(whole, cx),
@@ -258,7 +252,7 @@ impl<G: Gate> RequestHandler<'_, G> {
             b'c' | b'f' => protocol.replies.on_client_copy_end(whole, gate, cx),
             // Statements sent before Terminate still run, and their outcomes are recorded.
             b'X' if protocol.replies.check_all_answered_or_flush(cx) => {
-                self.session.end(EndReason::Terminated, cx);
+                self.end(EndReason::Terminated, cx);
                 MessageOutcome::Taken
             }
             // Terminate, with replies still pending. All other types were handled above.
@@ -270,8 +264,8 @@ impl<G: Gate> RequestHandler<'_, G> {
     /// waiting for data, so the message would never be answered.
     fn end_on_invalid_message_in_copy(&mut self, tag: u8, cx: &mut StepContext<'_>) {
         match tag {
-            b'X' => self.session.end(EndReason::Terminated, cx),
-            _ => self.session.end_on_protocol_violation("an unexpected message during COPY", cx),
+            b'X' => self.end(EndReason::Terminated, cx),
+            _ => self.end_on_protocol_violation("an unexpected message during COPY", cx),
         }
     }
 
@@ -280,13 +274,13 @@ impl<G: Gate> RequestHandler<'_, G> {
         let limit = client_message_bytes_max(header.tag);
         let total = header.total_len;
         let decision = if total > limit {
-            self.session.gate.refuse(
+            self.gate.refuse(
                 sqlstate::TOO_LARGE,
                 &format!("a message of {total} bytes is over the limit of {limit}"),
                 "split the statement, or load the data with COPY",
             )
         } else {
-            self.session.gate.refuse(
+            self.gate.refuse(
                 OUT_OF_MEMORY_SQLSTATE,
                 &format!("out of memory for a message of {total} bytes: this edge's session buffers are at their limit"),
                 "try again in a moment, split the statement, or load the data with COPY",
@@ -308,38 +302,30 @@ impl<G: Gate> RequestHandler<'_, G> {
             _ => (false, ProtocolKind::Parse),
         };
 
-        if self.session.lease.must_await_connection(
-            &self.session.protocol.replies,
-            &self.session.enforcer,
-            cx,
-        ) {
+        if self.lease.must_await_connection(&self.protocol.replies, &self.enforcer, cx) {
             let answered = self.answer_aborted_wait(header.tag, b"", cx);
-            self.session.protocol.frames.client_discard =
-                if answered { header.total_len } else { 0 };
+            self.protocol.frames.client_discard = if answered { header.total_len } else { 0 };
             return answered.then_some(0);
         }
-        if simple && !self.session.protocol.replies.check_all_answered_or_flush(cx) {
+        if simple && !self.protocol.replies.check_all_answered_or_flush(cx) {
             return None;
         }
 
-        let run =
-            try_refuse_statement(&mut self.session.admission_engine(protocol, None, cx), decision)?;
-        let Session { protocol, freshness, lease, .. } = self.session;
+        let run = try_refuse_statement(&mut self.admission_engine(protocol, None, cx), decision)?;
+        let Session { protocol, freshness, lease, .. } = self;
         send_failing_substitute(protocol, header.tag, run, freshness, lease, cx);
 
         protocol.frames.client_discard = header.total_len;
         Some(0)
     }
-}
 
-impl<G: Gate> StatementDecider<'_, G> {
-    /// Decodes the client's SQL and decides it with `StatementDecider::decide_decoded_sql`.
+    /// Decodes the client's SQL and decides it with `Session::decide_decoded_sql`.
     pub(crate) fn decide(
         &mut self,
         text: &[u8],
         cx: &mut StepContext<'_>,
     ) -> Option<Arc<PostgresDecision>> {
-        match self.session.protocol.decode_sql(text, &mut self.session.gate) {
+        match self.protocol.decode_sql(text, &mut self.gate) {
             Ok(text) => self.decide_decoded_sql(&text, cx),
             Err(refused) => Some(refused),
         }
@@ -356,7 +342,7 @@ impl<G: Gate> StatementDecider<'_, G> {
             return Some(decision);
         }
 
-        let Session { gate, protocol, freshness, masking, lease, .. } = self.session;
+        let Session { gate, protocol, freshness, masking, lease, .. } = self;
         if let Some(refused) = protocol.refuse_unencodable(&decision, gate) {
             return Some(refused);
         }
@@ -409,11 +395,11 @@ impl<G: Gate> StatementDecider<'_, G> {
         decision: Arc<PostgresDecision>,
         cx: &mut StepContext<'_>,
     ) -> Option<Arc<PostgresDecision>> {
-        if self.session.masking.screening.retained_data().is_some() {
+        if self.masking.screening.retained_data().is_some() {
             if self.end_if_temp_data_revoked(cx) {
                 return None;
             }
-            let Session { gate, protocol, masking, .. } = self.session;
+            let Session { gate, protocol, masking, .. } = self;
             if let Some(refused) =
                 masking.screening.refuse_outdated_cursor(&decision, gate, &protocol.replies, cx)
             {
@@ -426,7 +412,7 @@ impl<G: Gate> StatementDecider<'_, G> {
 
         let mut prepared = Vec::new();
         for name in &decision.facts.executes {
-            let Session { protocol, lease, .. } = self.session;
+            let Session { protocol, lease, .. } = self;
             if protocol.replies.awaits_statement_definition(name, cx) {
                 return None;
             }
@@ -442,7 +428,7 @@ impl<G: Gate> StatementDecider<'_, G> {
 
             for before in candidates {
                 let fresh = self.decide_with_estimate(&before.text, cx)?;
-                let gate = &mut self.session.gate;
+                let gate = &mut self.gate;
                 if let Some(refused) = refuse_outdated_statement(name, &before, &fresh, gate) {
                     return Some(refused);
                 }
@@ -452,7 +438,7 @@ impl<G: Gate> StatementDecider<'_, G> {
                 prepared.push(Some(fresh));
             }
         }
-        Some(self.session.gate.decide_execute(&decision, &prepared, cx.now))
+        Some(self.gate.decide_execute(&decision, &prepared, cx.now))
     }
 }
 

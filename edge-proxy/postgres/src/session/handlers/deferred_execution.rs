@@ -17,9 +17,9 @@ use crate::session::handlers::bound_settings;
 use crate::session::masking::screening::ScreeningState;
 use crate::session::protocol::prepared_names::{Portal, PreparedNames};
 use crate::session::protocol::replies::{ReplyTracker, TransactionStatus};
-use crate::session::{Session, StatementDecider, StepContext};
+use crate::session::{Session, StepContext};
 
-impl<G: Gate> StatementDecider<'_, G> {
+impl<G: Gate> Session<G> {
     /// Returns the current decision for a portal that was bound under different names, definitions
     /// or policies. Returns `Some(None)` if the portal may no longer run as bound, and `None` if
     /// the decision is pending.
@@ -31,15 +31,15 @@ impl<G: Gate> StatementDecider<'_, G> {
         let before = &portal.decision;
         // E1: the portal keeps the rows of the statement that its EXECUTE named at first.
         if !before.facts.executes.is_empty()
-            && portal.generation != self.session.protocol.prepared.generation
+            && portal.generation != self.protocol.prepared.generation
         {
             return Some(None);
         }
 
-        let same_names = portal.names == *self.session.gate.names();
+        let same_names = portal.names == *self.gate.names();
         if same_names || !before.facts.executes.is_empty() || is_utility(&before.facts) {
             let fresh = self.decide_again(&before.text, cx)?;
-            let Session { gate, .. } = self.session;
+            let Session { gate, .. } = self;
             let fresh = bound_settings::decide_at_parse(gate, fresh, cx.now);
             let fresh =
                 bound_settings::decide_at_bind(gate, &fresh, &portal.bind, cx.now).unwrap_or(fresh);
@@ -48,7 +48,7 @@ impl<G: Gate> StatementDecider<'_, G> {
             let denied = matches!(fresh.policy.verdict, Verdict::Deny(_));
             return Some((denied || fresh.sql_to_send() == before.sql_to_send()).then_some(fresh));
         }
-        let Session { gate, protocol, masking, .. } = self.session;
+        let Session { gate, protocol, masking, .. } = self;
         // The statement's own reads and writes use the names as they were resolved at Bind.
         let bound = gate.decide_with_names(before, &portal.names, cx.now);
         if matches!(bound.policy.verdict, Verdict::Deny(_)) {

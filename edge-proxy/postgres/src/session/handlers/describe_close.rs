@@ -8,12 +8,12 @@ use crate::gate::Gate;
 use crate::session::handlers::client::MessageOutcome;
 use crate::session::protocol::client_encoding::refuse_non_ascii_name;
 use crate::session::protocol::pending::{DescribeTarget, PendingReply};
-use crate::session::{RequestHandler, Session, StepContext};
+use crate::session::{Session, StepContext};
 use crate::wire::frame;
 
-impl<G: Gate> RequestHandler<'_, G> {
+impl<G: Gate> Session<G> {
     pub(crate) fn on_describe(&mut self, whole: &[u8], cx: &mut StepContext<'_>) -> MessageOutcome {
-        let Session { gate, protocol, lease, .. } = self.session;
+        let Session { gate, protocol, lease, .. } = self;
         let Some((what, name)) = frame::read_describe_or_close(frame::body(whole)) else {
             return self.end_on_malformed_message(b'D', cx);
         };
@@ -28,8 +28,8 @@ impl<G: Gate> RequestHandler<'_, G> {
         {
             return MessageOutcome::Wait;
         }
-        if what == b'S' && !self.session.lease.is_dedicated() {
-            match self.session.decider().ensure_prepared(name, cx) {
+        if what == b'S' && !self.lease.is_dedicated() {
+            match self.ensure_prepared(name, cx) {
                 None => return MessageOutcome::Wait,
                 Some(Err(refused)) => {
                     return self.refuse_extended_query(&refused, ProtocolKind::Parse, cx);
@@ -38,7 +38,7 @@ impl<G: Gate> RequestHandler<'_, G> {
             }
         }
 
-        let Session { protocol, .. } = self.session;
+        let Session { protocol, .. } = self;
         cx.out.control_buffer().extend_from_slice(whole);
         protocol.replies.mark_series_open();
 
@@ -51,7 +51,7 @@ impl<G: Gate> RequestHandler<'_, G> {
     }
 
     pub(crate) fn on_close(&mut self, whole: &[u8], cx: &mut StepContext<'_>) -> MessageOutcome {
-        let Session { gate, protocol, lease, .. } = self.session;
+        let Session { gate, protocol, lease, .. } = self;
         let Some((what, name)) = frame::read_describe_or_close(frame::body(whole)) else {
             return self.end_on_malformed_message(b'C', cx);
         };

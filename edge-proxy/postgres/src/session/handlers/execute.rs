@@ -66,7 +66,7 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
                 self.portal,
                 &mut session.masking.screening,
             )
-            || session.decider().refresh_names_and_catalog(None, cx) == DecisionReadiness::Yes
+            || session.refresh_names_and_catalog(None, cx) == DecisionReadiness::Yes
     }
 
     fn decide(
@@ -90,7 +90,7 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
             true => Some(Arc::clone(&portal.decision)),
             false => {
                 let portal = portal.clone();
-                session.decider().revalidate_portal(&portal, cx)?
+                session.revalidate_portal(&portal, cx)?
             }
         };
         let Some(decision) = decision else {

@@ -30,7 +30,7 @@ use crate::session::protocol::prepared_names::{
 };
 use crate::session::protocol::replies::ReplyTracker;
 use crate::session::running::RunningStatement;
-use crate::session::{PREPARED_MAX, RequestHandler, Session, StatementDecider, StepContext};
+use crate::session::{PREPARED_MAX, Session, StepContext};
 use crate::wire::frame::{self, BindParameters};
 use crate::wire::write::{self, NO_HINT};
 
@@ -96,8 +96,7 @@ impl<G: Gate> StatementMessage<G> for frame::ParseMessage<'_> {
 
     fn ensure_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
         session.freshness.is_name_resolution_current(&session.gate)
-            || session.decider().refresh_names_and_catalog(Some(self.text), cx)
-                == DecisionReadiness::Yes
+            || session.refresh_names_and_catalog(Some(self.text), cx) == DecisionReadiness::Yes
     }
 
     fn decide(
@@ -118,7 +117,7 @@ impl<G: Gate> StatementMessage<G> for frame::ParseMessage<'_> {
             let next = format!("omit the parameter's type, and write $1::{name} in the SQL");
             return Some(Ok(session.gate.refuse(sqlstate::REFUSED, &what, &next)));
         }
-        let decision = session.decider().decide(self.text, cx)?;
+        let decision = session.decide(self.text, cx)?;
         Some(Ok(bound_settings::decide_at_parse(&mut session.gate, decision, cx.now)))
     }
 
@@ -201,8 +200,7 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
 
     fn ensure_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
         session.freshness.is_name_resolution_current(&session.gate)
-            || session.decider().refresh_names_before_bind(self.statement, cx)
-                == DecisionReadiness::Yes
+            || session.refresh_names_before_bind(self.statement, cx) == DecisionReadiness::Yes
     }
 
     fn decide(
@@ -215,22 +213,20 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
         let known = if is_prepared_by_sql { None } else { names.statements.get(self.statement) };
 
         match known.cloned() {
-            Some(prepared) => {
-                Some(session.decider().revalidate_prepared(self.statement, prepared, cx)?.map(
-                    |mut renewed| {
-                        renewed.bind_decision = bound_settings::decide_at_bind(
-                            &mut session.gate,
-                            &renewed.prepared.decision,
-                            self.tail,
-                            cx.now,
-                        );
-                        if !renewed.prepared.decision.mask_write_backs.is_empty() {
-                            renewed.omit_mask_assignments(&mut session.gate, self.tail, cx);
-                        }
-                        renewed
-                    },
-                ))
-            }
+            Some(prepared) => Some(session.revalidate_prepared(self.statement, prepared, cx)?.map(
+                |mut renewed| {
+                    renewed.bind_decision = bound_settings::decide_at_bind(
+                        &mut session.gate,
+                        &renewed.prepared.decision,
+                        self.tail,
+                        cx.now,
+                    );
+                    if !renewed.prepared.decision.mask_write_backs.is_empty() {
+                        renewed.omit_mask_assignments(&mut session.gate, self.tail, cx);
+                    }
+                    renewed
+                },
+            )),
             None => Some(Err(session
                 .protocol
                 .prepared
@@ -333,9 +329,7 @@ impl<G: Gate> Session<G> {
             None => AdmissionOutcome::Wait,
         }
     }
-}
 
-impl<G: Gate> StatementDecider<'_, G> {
     /// Revalidates a prepared statement under the latest configuration. Returns `Err` if it is now
     /// denied, and `None` if the decision is pending.
     fn revalidate_prepared(
@@ -344,10 +338,10 @@ impl<G: Gate> StatementDecider<'_, G> {
         prepared: PreparedStatement,
         cx: &mut StepContext<'_>,
     ) -> Option<Result<RevalidatedStatement, Arc<PostgresDecision>>> {
-        let version = self.session.gate.version();
+        let version = self.gate.version();
         // E1: the target of an EXECUTE can change without a change of configuration.
         if prepared.version == version && prepared.decision.facts.executes.is_empty() {
-            let needs_prepare = !self.session.lease.backend_has_statement(name, &prepared);
+            let needs_prepare = !self.lease.backend_has_statement(name, &prepared);
             return Some(Ok(RevalidatedStatement {
                 prepared,
                 needs_prepare,
@@ -357,14 +351,14 @@ impl<G: Gate> StatementDecider<'_, G> {
         }
 
         let fresh = self.decide_again(&prepared.decision.text, cx)?;
-        let fresh = bound_settings::decide_at_parse(&mut self.session.gate, fresh, cx.now);
+        let fresh = bound_settings::decide_at_parse(&mut self.gate, fresh, cx.now);
         if matches!(fresh.policy.verdict, Verdict::Deny(_)) {
             return Some(Err(fresh));
         }
 
         let differs = fresh.sql_to_send() != prepared.decision.sql_to_send();
         let prepared = PreparedStatement { decision: fresh, version, ..prepared };
-        let needs_prepare = differs || !self.session.lease.backend_has_statement(name, &prepared);
+        let needs_prepare = differs || !self.lease.backend_has_statement(name, &prepared);
         Some(Ok(RevalidatedStatement {
             prepared,
             needs_prepare,
@@ -373,14 +367,13 @@ impl<G: Gate> StatementDecider<'_, G> {
         }))
     }
 
-    /// Calls `StatementDecider::refresh_names_and_catalog` for the statement prepared under `name`.
+    /// Calls `Session::refresh_names_and_catalog` for the statement prepared under `name`.
     fn refresh_names_before_bind(
         &mut self,
         name: &[u8],
         cx: &mut StepContext<'_>,
     ) -> DecisionReadiness {
         let decision = self
-            .session
             .protocol
             .prepared
             .statements
@@ -396,7 +389,7 @@ impl<G: Gate> StatementDecider<'_, G> {
         name: &[u8],
         cx: &mut StepContext<'_>,
     ) -> Option<Result<(), Arc<PostgresDecision>>> {
-        let Session { gate, protocol, lease, .. } = self.session;
+        let Session { gate, protocol, lease, .. } = self;
         let Some(prepared) = protocol.prepared.statements.get(name).cloned() else {
             return Some(Err(protocol.prepared.refuse_unknown_statement_name(name, gate)));
         };
@@ -407,32 +400,25 @@ impl<G: Gate> StatementDecider<'_, G> {
 
         // E1: decide the statement again before sending it, however long ago it was prepared.
         if self.refresh_names_before_bind(name, cx) == DecisionReadiness::Wait
-            || !self.session.refresh_config(cx)
+            || !self.refresh_config(cx)
         {
             return None;
         }
 
         Some(self.revalidate_prepared(name, prepared, cx)?.map(|renewed| {
-            drop(self.session.protocol.store_revalidated(
-                name,
-                renewed,
-                &mut self.session.lease,
-                cx,
-            ))
+            drop(self.protocol.store_revalidated(name, renewed, &mut self.lease, cx))
         }))
     }
-}
 
-impl<G: Gate> RequestHandler<'_, G> {
     pub(crate) fn refuse_extended_query(
         &mut self,
         decision: &Arc<PostgresDecision>,
         protocol: ProtocolKind,
         cx: &mut StepContext<'_>,
     ) -> MessageOutcome {
-        let mut engine = self.session.admission_engine(protocol, None, cx);
+        let mut engine = self.admission_engine(protocol, None, cx);
         if let Some(run) = try_refuse_statement(&mut engine, decision) {
-            self.session.protocol.replies.send_failing_parse(run, cx);
+            self.protocol.replies.send_failing_parse(run, cx);
         }
         MessageOutcome::Taken
     }

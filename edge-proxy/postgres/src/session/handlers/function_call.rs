@@ -15,7 +15,7 @@ use crate::session::login_change::routing::{self, RouteStage};
 use crate::session::pipeline::{LimitCheck, StatementMessage};
 use crate::session::protocol::replies::ReplyTracker;
 use crate::session::running::RunningStatement;
-use crate::session::{PostgresUsage, Session, StatementDecider, StepContext};
+use crate::session::{PostgresUsage, Session, StepContext};
 use crate::wire::frame::{self, BindParameters};
 use crate::wire::write;
 
@@ -34,7 +34,7 @@ impl<G: Gate> StatementMessage<G> for frame::FunctionCall {
     }
 
     fn ensure_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
-        session.decider().refresh_names_and_catalog(None, cx) == DecisionReadiness::Yes
+        session.refresh_names_and_catalog(None, cx) == DecisionReadiness::Yes
     }
 
     fn decide(
@@ -42,7 +42,7 @@ impl<G: Gate> StatementMessage<G> for frame::FunctionCall {
         session: &mut Session<G>,
         cx: &mut StepContext<'_>,
     ) -> Option<Result<Arc<PostgresDecision>, Arc<PostgresDecision>>> {
-        session.decider().decide_function_call(self, cx).map(Ok)
+        session.decide_function_call(self, cx).map(Ok)
     }
 
     fn check_limits(
@@ -82,20 +82,20 @@ impl<G: Gate> StatementMessage<G> for frame::FunctionCall {
     }
 }
 
-impl<G: Gate> StatementDecider<'_, G> {
+impl<G: Gate> Session<G> {
     /// Decides a call as the equivalent SELECT. Returns `None` if the decision is pending.
     fn decide_function_call(
         &mut self,
         call: &frame::FunctionCall,
         cx: &mut StepContext<'_>,
     ) -> Option<Arc<PostgresDecision>> {
-        let Some(text) = self.session.gate.function_call_text(call.oid, call.arguments) else {
+        let Some(text) = self.gate.function_call_text(call.oid, call.arguments) else {
             let what = "the OID in the fast-path function call is unknown";
-            return Some(refuse_with_select_hint(&mut self.session.gate, what));
+            return Some(refuse_with_select_hint(&mut self.gate, what));
         };
 
         let decision = self.decide_decoded_sql(text.as_bytes(), cx)?;
-        let Session { gate, enforcer, protocol, freshness, .. } = self.session;
+        let Session { gate, enforcer, protocol, freshness, .. } = self;
         // Deciding loads the latest catalog, in which the function may have been renamed.
         if gate.function_call_text(call.oid, call.arguments) != Some(text) {
             return Some(refuse_with_select_hint(gate, "the function was renamed concurrently"));

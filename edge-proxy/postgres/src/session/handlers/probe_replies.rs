@@ -5,13 +5,13 @@ use crate::session::freshness::probe::ProbeKind;
 use crate::session::limits::row_counts;
 use crate::session::login_change::transfer;
 use crate::session::protocol::pending::PendingReply;
-use crate::session::{ReplyHandler, Session, StepContext};
+use crate::session::{Session, StepContext};
 use crate::wire::frame;
 
-impl<G: Gate> ReplyHandler<'_, G> {
+impl<G: Gate> Session<G> {
     /// Handles one reply to a probe.
     pub(crate) fn on_probe_reply(&mut self, tag: u8, body: &[u8], cx: &mut StepContext<'_>) {
-        let Session { enforcer, protocol, freshness, .. } = self.session;
+        let Session { enforcer, protocol, freshness, .. } = self;
         match tag {
             b'D' => {
                 if let Some(probe) = &mut freshness.probe {
@@ -41,7 +41,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
                     return;
                 }
                 let code = String::from_utf8_lossy(code).into_owned();
-                self.session.on_probe_failed(&format!("the database refused with {code}"), cx);
+                self.on_probe_failed(&format!("the database refused with {code}"), cx);
             }
             _ => {}
         }
@@ -49,19 +49,19 @@ impl<G: Gate> ReplyHandler<'_, G> {
 
     /// Applies the result of a completed probe.
     pub(crate) fn finish_probe(&mut self, cx: &mut StepContext<'_>) {
-        let Some(probe) = self.session.freshness.probe.take() else {
+        let Some(probe) = self.freshness.probe.take() else {
             return self.finish_freshness_probe(None, cx);
         };
         let last_row = probe.rows().last().map(Vec::as_slice);
         match probe.kind() {
             ProbeKind::Lock => {}
-            ProbeKind::RowCounts => row_counts::on_row_counts(self.session, last_row, cx),
-            ProbeKind::Data => self.session.changes.data_check.on_row(last_row),
+            ProbeKind::RowCounts => row_counts::on_row_counts(self, last_row, cx),
+            ProbeKind::Data => self.changes.data_check.on_row(last_row),
             ProbeKind::LoginChange if probe.needs_retry() => {
-                self.session.on_probe_failed("the query was cancelled", cx);
+                self.on_probe_failed("the query was cancelled", cx);
             }
             ProbeKind::LoginChange => {
-                transfer::advance_transfer_with_rows(self.session, probe.rows(), cx);
+                transfer::advance_transfer_with_rows(self, probe.rows(), cx);
             }
             ProbeKind::Names | ProbeKind::Catalog | ProbeKind::Undo => {
                 self.finish_freshness_probe(Some(probe), cx);

@@ -13,11 +13,11 @@ use crate::session::protocol::ProtocolState;
 use crate::session::protocol::pending::{PendingReply, UndoRecord};
 use crate::session::protocol::replies::CopyInState;
 use crate::session::running::{RunningStatement, record_statement_outcome};
-use crate::session::{ReplyHandler, StepContext};
+use crate::session::{Session, StepContext};
 use crate::wire::frame;
 use crate::wire::write::{self, ErrorPositions};
 
-impl<G: Gate> ReplyHandler<'_, G> {
+impl<G: Gate> Session<G> {
     pub(crate) fn on_error_response(
         &mut self,
         whole: &[u8],
@@ -25,19 +25,19 @@ impl<G: Gate> ReplyHandler<'_, G> {
         cx: &mut StepContext<'_>,
     ) {
         let code = frame::error_field(body, b'C').unwrap_or_default();
-        self.session.protocol.replies.copy_in = CopyInState::No;
-        self.session.freshness.stale.note_possible_rollback();
-        self.session.masking.guesses.on_command_failed(&self.session.protocol.replies);
+        self.protocol.replies.copy_in = CopyInState::No;
+        self.freshness.stale.note_possible_rollback();
+        self.masking.guesses.on_command_failed(&self.protocol.replies);
 
         if code == sqlstate::CANCELLED.0.as_bytes()
             && let Some(PendingReply::Query(run) | PendingReply::Execute(run)) =
-                self.session.protocol.replies.pending.front_mut()
+                self.protocol.replies.pending.front_mut()
         {
             run.note_cancelled_by_server();
         }
-        self.session.changes.note_rollback();
+        self.changes.note_rollback();
 
-        match self.session.protocol.replies.pending.front_mut() {
+        match self.protocol.replies.pending.front_mut() {
             None | Some(PendingReply::Sync | PendingReply::OwnSync) => {
                 self.forward_error(whole, body, None, ErrorPositions::Kept, cx);
             }
@@ -45,7 +45,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
                 run.note_error(code);
                 let refusal = run.refusal.clone();
                 let mut positions = run.decision.error_position_mapping(body);
-                if let Some(split) = &self.session.protocol.split_query {
+                if let Some(split) = &self.protocol.split_query {
                     positions = split.position_in_query_string(body, positions);
                 }
                 self.forward_error(whole, body, refusal.as_deref(), positions, cx);
@@ -53,36 +53,32 @@ impl<G: Gate> ReplyHandler<'_, G> {
             Some(front) => {
                 // The server rejected the front message, and skips the others until Sync.
                 let refusal = front.refusal().cloned();
-                let positions = self.session.protocol.error_position_mapping(body);
+                let positions = self.protocol.error_position_mapping(body);
                 self.forward_error(whole, body, refusal.as_ref(), positions, cx);
 
-                self.session
-                    .protocol
+                self.protocol
                     .replies
                     .pending
                     .front_mut()
                     .into_iter()
                     .for_each(PendingReply::note_server_rejection);
-                for mut run in self.session.protocol.skip_to_sync(
-                    &mut self.session.freshness,
-                    &mut self.session.lease,
-                    cx,
-                ) {
+                for mut run in self.protocol.skip_to_sync(&mut self.freshness, &mut self.lease, cx)
+                {
                     run.note_error(code);
                     record_statement_outcome(
-                        &self.session.gate,
+                        &self.gate,
                         &run,
                         false,
-                        &mut self.session.protocol.prepared,
-                        &mut self.session.enforcer,
+                        &mut self.protocol.prepared,
+                        &mut self.enforcer,
                         cx,
                     );
                 }
 
-                if self.session.protocol.replies.skipping_to_sync {
+                if self.protocol.replies.skipping_to_sync {
                     // E1: the waiting message will be skipped, and the next one needs its own
                     // admission.
-                    self.session.abandon_admission("an earlier message in its series failed", cx);
+                    self.abandon_admission("an earlier message in its series failed", cx);
                 }
             }
         }
@@ -101,31 +97,25 @@ impl<G: Gate> ReplyHandler<'_, G> {
         let refusal = refusal.or(own.as_ref());
 
         let cleared = if refusal.is_none() {
-            redact_diagnostic_fields(
-                &self.session.gate,
-                body,
-                &self.session.protocol,
-                &self.session.freshness.ddl_race,
-            )
+            redact_diagnostic_fields(&self.gate, body, &self.protocol, &self.freshness.ddl_race)
         } else {
             None
         };
 
         let cleared = truncate_error_fields(
-            self.session.enforcer.usage.meter.as_deref(),
+            self.enforcer.usage.meter.as_deref(),
             cleared.as_deref().unwrap_or(body),
         )
         .or(cleared);
-        let login = self.session.login.limited.as_deref();
+        let login = self.login.limited.as_deref();
         let cleared = login
             .and_then(|it| it.add_privilege_hint_to_error(cleared.as_deref().unwrap_or(body)))
             .or(cleared);
 
         let body = cleared.as_deref().unwrap_or(body);
-        let hides =
-            self.session.protocol.must_redact_row_else_note_read(body, &self.session.gate, cx);
+        let hides = self.protocol.must_redact_row_else_note_read(body, &self.gate, cx);
         match refusal {
-            Some(message) => cx.out.send_diagnostic(message, self.session.protocol.charset, b'E'),
+            Some(message) => cx.out.send_diagnostic(message, self.protocol.charset, b'E'),
             None if positions != ErrorPositions::Kept || hides || cleared.is_some() => {
                 let left_out = write::ErrorRedaction { positions, redacts_row: hides };
                 write::redacted_error(body, left_out, &mut cx.out.to_client);
@@ -133,7 +123,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
             None => cx.out.to_client.extend_from_slice(whole),
         }
 
-        self.session.enforcer.usage.bytes_to_client += (cx.out.to_client.len() - before) as u64;
+        self.enforcer.usage.bytes_to_client += (cx.out.to_client.len() - before) as u64;
     }
 }
 

@@ -65,8 +65,7 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
 
     fn ensure_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
         session.freshness.is_name_resolution_current(&session.gate)
-            || session.decider().refresh_names_and_catalog(Some(self.text()), cx)
-                == DecisionReadiness::Yes
+            || session.refresh_names_and_catalog(Some(self.text()), cx) == DecisionReadiness::Yes
     }
 
     fn decide(
@@ -75,8 +74,8 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
         cx: &mut StepContext<'_>,
     ) -> Option<Result<QueryDecision, Arc<PostgresDecision>>> {
         let decision = match self {
-            Self::Whole(text) => session.decider().decide(text, cx)?,
-            Self::Part(text) => session.decider().decide_decoded_sql(text.as_bytes(), cx)?,
+            Self::Whole(text) => session.decide(text, cx)?,
+            Self::Part(text) => session.decide_decoded_sql(text.as_bytes(), cx)?,
         };
 
         // Before a Sync, and while replies are due, the state of the transaction is not known.
@@ -135,7 +134,7 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
         {
             Some(refused) => LimitCheck::Refused(refused),
             None if ruled.metered && matches!(policy.verdict, Verdict::Allow) => {
-                session.decider().recheck_self_committing_sql(&ruled.decision, cx)
+                session.recheck_self_committing_sql(&ruled.decision, cx)
             }
             None => LimitCheck::Kept,
         }

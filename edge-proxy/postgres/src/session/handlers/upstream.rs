@@ -19,7 +19,7 @@ use crate::session::protocol::pending::PendingReply;
 use crate::session::protocol::replies::ReplyTracker;
 use crate::session::protocol::replies::{CopyInState, TransactionStatus, send_to_client};
 use crate::session::running::record_statement_outcome;
-use crate::session::{PostgresUsage, REPLY_BYTES_MAX, ReplyHandler, Session, StepContext};
+use crate::session::{PostgresUsage, REPLY_BYTES_MAX, Session, StepContext};
 use crate::wire::frame::{self, FrameHeader, FrameScan, HEADER_BYTES};
 
 /// An encoded ParseComplete message.
@@ -42,7 +42,7 @@ impl<G: Gate> Session<G> {
 
         if !input.is_empty()
             && self.protocol.frames.upstream_forward == 0
-            && self.reply_handler().must_withhold_result(input, cx)
+            && self.must_withhold_result(input, cx)
         {
             return 0;
         }
@@ -53,8 +53,8 @@ impl<G: Gate> Session<G> {
         }
 
         match self.freshness.ddl_race.is_discarding_replies() {
-            true => self.reply_handler().discard_replies(input, cx),
-            false => self.reply_handler().forward_replies(input, cx),
+            true => self.discard_replies(input, cx),
+            false => self.forward_replies(input, cx),
         }
     }
 
@@ -68,15 +68,13 @@ impl<G: Gate> Session<G> {
             _ => None,
         })
     }
-}
 
-impl<G: Gate> ReplyHandler<'_, G> {
     fn forward_replies(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> usize {
         // `from` is the start of a run of frames that are forwarded with one copy.
         let mut used = 0;
         let mut from = 0;
         let fault = loop {
-            let Session { enforcer, protocol, freshness, masking, end_reason, .. } = self.session;
+            let Session { enforcer, protocol, freshness, masking, end_reason, .. } = self;
             let rest = input.get(used..).unwrap_or_default();
             if end_reason.is_some()
                 || rest.is_empty()
@@ -111,7 +109,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
             }
 
             let Some(action) = self.meter_and_index_frame(header, rest, cx) else { break None };
-            let Session { gate, enforcer, protocol, freshness, masking, .. } = self.session;
+            let Session { gate, enforcer, protocol, freshness, masking, .. } = self;
             let usage = &mut enforcer.usage;
             let replies = &mut protocol.replies;
             if action == FrameAction::Drop {
@@ -142,7 +140,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
             used += header.total_len;
         };
 
-        forward_byte_range_to_client(&mut self.session.enforcer.usage, input, from, used, cx);
+        forward_byte_range_to_client(&mut self.enforcer.usage, input, from, used, cx);
         self.report_fault_and_charge_usage(fault, cx);
         used
     }
@@ -155,27 +153,15 @@ impl<G: Gate> ReplyHandler<'_, G> {
         cx: &mut StepContext<'_>,
     ) -> bool {
         self.has_complete_frame(header, rest, cx)
-            && !self.session.freshness.check_for_masked_columns(
-                header,
-                rest,
-                &self.session.gate,
-                cx,
-            )
+            && !self.freshness.check_for_masked_columns(header, rest, &self.gate, cx)
     }
 
     /// Consumes a result that is being discarded after a DDL race (see [`crate::session::freshness::ddl_race`]).
     fn discard_replies(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> usize {
-        let mut used =
-            subtract_up_to(&mut self.session.protocol.frames.upstream_discard, input.len());
-        while self.session.end_reason.is_none()
-            && self.session.freshness.ddl_race.is_discarding_replies()
-        {
+        let mut used = subtract_up_to(&mut self.protocol.frames.upstream_discard, input.len());
+        while self.end_reason.is_none() && self.freshness.ddl_race.is_discarding_replies() {
             let rest = input.get(used..).unwrap_or_default();
-            let header = match self
-                .session
-                .protocol
-                .replies
-                .parse_next_frame_header(rest, &self.session.freshness)
+            let header = match self.protocol.replies.parse_next_frame_header(rest, &self.freshness)
             {
                 Ok(Some(header)) => header,
                 Ok(None) => break,
@@ -185,7 +171,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
                 }
             };
 
-            let Session { protocol, freshness, .. } = self.session;
+            let Session { protocol, freshness, .. } = self;
             if freshness.is_streamed_message(header.tag) {
                 protocol.frames.upstream_discard = header.total_len;
                 used += subtract_up_to(&mut protocol.frames.upstream_discard, rest.len());
@@ -200,20 +186,19 @@ impl<G: Gate> ReplyHandler<'_, G> {
             }
 
             let start = cx.out.to_client.len();
-            let counted = self.session.enforcer.usage.bytes_to_client;
-            match self.session.protocol.replies.is_pass_through(header.tag) {
+            let counted = self.enforcer.usage.bytes_to_client;
+            match self.protocol.replies.is_pass_through(header.tag) {
                 true => self
-                    .session
                     .protocol
                     .replies
-                    .match_pass_through_to_request(header, &mut self.session.enforcer.usage)
+                    .match_pass_through_to_request(header, &mut self.enforcer.usage)
                     .unwrap_or_else(|what| self.end_on_unexpected_reply(what, cx)),
                 false => self.dispatch_reply(header.tag, whole, cx),
             }
-            if self.session.end_reason.is_none() {
+            if self.end_reason.is_none() {
                 cx.out.to_client.truncate(start);
             }
-            self.session.enforcer.usage.bytes_to_client = counted;
+            self.enforcer.usage.bytes_to_client = counted;
         }
 
         used
@@ -224,7 +209,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
         if let Some(what) = fault {
             self.end_on_unexpected_reply(what, cx);
         }
-        let Session { gate, enforcer, .. } = self.session;
+        let Session { gate, enforcer, .. } = self;
         enforcer.record_disclosures(cx.journal, cx.now);
         if enforcer.usage.must_charge_eagerly() {
             enforcer.usage.charge(gate.budgets(), cx.now);
@@ -233,14 +218,14 @@ impl<G: Gate> ReplyHandler<'_, G> {
 
     /// Handles a message that must be parsed.
     fn dispatch_reply(&mut self, tag: u8, whole: &[u8], cx: &mut StepContext<'_>) {
-        let Session { gate, enforcer, protocol, freshness, masking, .. } = self.session;
+        let Session { gate, enforcer, protocol, freshness, masking, .. } = self;
         let body = whole.get(HEADER_BYTES..).unwrap_or_default();
 
         match (tag, protocol.replies.pending.front()) {
             (b'N' | b'E', Some(PendingReply::Own { .. }))
                 if freshness.probe.as_ref().is_some_and(Probe::counts_rows) =>
             {
-                row_counts::on_row_count_notice_or_error(self.session, tag, whole, cx)
+                row_counts::on_row_count_notice_or_error(self, tag, whole, cx)
             }
             (b'N', _) if protocol.split_query.as_ref().is_some_and(|it| it.hides_notice(body)) => {}
             (b'N', _) => forward_notice(
@@ -289,7 +274,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
     }
 
     fn on_parameter_status(&mut self, whole: &[u8], body: &[u8], cx: &mut StepContext<'_>) {
-        let Session { gate, enforcer, protocol, freshness, lease, .. } = self.session;
+        let Session { gate, enforcer, protocol, freshness, lease, .. } = self;
         let mut rest = body;
         let name = frame::take_cstr(&mut rest).unwrap_or_default();
         let value = frame::take_cstr(&mut rest).unwrap_or_default();
@@ -317,7 +302,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
         body: &[u8],
         cx: &mut StepContext<'_>,
     ) {
-        let Session { gate, enforcer, protocol, freshness, masking, login, .. } = self.session;
+        let Session { gate, enforcer, protocol, freshness, masking, login, .. } = self;
         if enforcer.usage.meter.is_some()
             && row_counts::defer_command_complete(
                 protocol,
@@ -344,24 +329,22 @@ impl<G: Gate> ReplyHandler<'_, G> {
             _ => {}
         }
 
-        if self.session.enforcer.usage.meter.is_some()
+        if self.enforcer.usage.meter.is_some()
             && self.meter_command_complete(whole, command, cx) == FrameAction::Drop
         {
-            if let Some(PendingReply::Query(run)) =
-                self.session.protocol.replies.pending.front_mut()
-            {
+            if let Some(PendingReply::Query(run)) = self.protocol.replies.pending.front_mut() {
                 run.note_command_tag(command, frame::command_tag_row_count(command));
             }
             return;
         }
 
-        self.session.protocol.send_command_complete(whole, &mut self.session.enforcer.usage, cx);
-        match self.session.protocol.replies.pending.front_mut() {
+        self.protocol.send_command_complete(whole, &mut self.enforcer.usage, cx);
+        match self.protocol.replies.pending.front_mut() {
             Some(PendingReply::Query(run)) if tag != b's' => {
                 run.note_command_tag(command, frame::command_tag_row_count(command))
             }
             Some(PendingReply::Execute(_)) => {
-                let Session { gate, enforcer, protocol, masking, .. } = self.session;
+                let Session { gate, enforcer, protocol, masking, .. } = self;
                 if let Some(mut run) =
                     protocol.replies.pending.pop_front().and_then(PendingReply::into_running)
                 {
@@ -386,7 +369,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
     }
 
     fn on_copy_in_response(&mut self, whole: &[u8], cx: &mut StepContext<'_>) {
-        let Session { enforcer, protocol, .. } = self.session;
+        let Session { enforcer, protocol, .. } = self;
         if fail_copy_in_if_over_limit(&enforcer.usage, cx) == FrameAction::Drop {
             return;
         }
@@ -404,50 +387,48 @@ impl<G: Gate> ReplyHandler<'_, G> {
     }
 
     pub(crate) fn on_transaction_status(&mut self, body: &[u8], cx: &mut StepContext<'_>) {
-        self.session.protocol.replies.series = Default::default();
-        let failed = self.session.protocol.replies.transaction == TransactionStatus::Failed;
-        self.session.protocol.replies.set_transaction_status(match body.first() {
+        self.protocol.replies.series = Default::default();
+        let failed = self.protocol.replies.transaction == TransactionStatus::Failed;
+        self.protocol.replies.set_transaction_status(match body.first() {
             Some(b'I') => TransactionStatus::Idle,
             Some(b'T') => TransactionStatus::Open,
             _ => TransactionStatus::Failed,
         });
 
-        if self.session.protocol.replies.transaction != TransactionStatus::Idle {
-            if self.session.protocol.replies.pending.is_empty() {
-                self.session.freshness.ddl_race.on_transaction_status(true, cx);
+        if self.protocol.replies.transaction != TransactionStatus::Idle {
+            if self.protocol.replies.pending.is_empty() {
+                self.freshness.ddl_race.on_transaction_status(true, cx);
             }
             return;
         }
 
-        self.session
-            .changes
-            .end_transaction(failed, self.session.protocol.replies.pending.is_empty());
-        self.session.protocol.prepared.forget_portals(&mut self.session.protocol.replies.pending);
-        if let Some(login) = &mut self.session.login.limited {
-            login.end_transaction(&self.session.protocol.replies.pending);
+        self.changes.end_transaction(failed, self.protocol.replies.pending.is_empty());
+        self.protocol.prepared.forget_portals(&mut self.protocol.replies.pending);
+        if let Some(login) = &mut self.login.limited {
+            login.end_transaction(&self.protocol.replies.pending);
         }
 
-        if !self.session.protocol.replies.pending.is_empty() {
+        if !self.protocol.replies.pending.is_empty() {
             // Messages sent after this Sync are already in the next transaction. Their changes are
             // handled when it ends.
             return;
         }
 
         // The transaction's DDL is now either committed or gone.
-        self.session.freshness.ddl_race.on_transaction_status(false, cx);
-        self.session.masking.screening.drop_non_holdable_cursors(&mut self.session.enforcer.usage);
-        self.session.freshness.stale.note_possible_rollback();
-        self.session.freshness.stale.names_in_transaction = false;
+        self.freshness.ddl_race.on_transaction_status(false, cx);
+        self.masking.screening.drop_non_holdable_cursors(&mut self.enforcer.usage);
+        self.freshness.stale.note_possible_rollback();
+        self.freshness.stale.names_in_transaction = false;
 
-        if self.session.freshness.stale.catalog_in_transaction {
-            self.session.freshness.stale.catalog_in_transaction = false;
+        if self.freshness.stale.catalog_in_transaction {
+            self.freshness.stale.catalog_in_transaction = false;
             // Dropping the session's own catalog cannot fail.
-            let _ = self.session.gate.set_local_catalog(None);
+            let _ = self.gate.set_local_catalog(None);
         }
     }
 
     fn on_ready_for_query(&mut self, whole: &[u8], body: &[u8], cx: &mut StepContext<'_>) {
-        let Session { gate, enforcer, protocol, freshness, masking, .. } = self.session;
+        let Session { gate, enforcer, protocol, freshness, masking, .. } = self;
         if enforcer.usage.meter.is_some()
             && (row_counts::defer_ready_for_query(protocol, freshness, &mut enforcer.usage, cx)
                 || protocol.replies.meter_ready_for_query(
@@ -501,7 +482,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
     /// Ends the session because the server's replies do not match the forwarded messages.
     pub(crate) fn end_on_unexpected_reply(&mut self, what: &str, cx: &mut StepContext<'_>) {
         let text = format!("the database sent {what}");
-        self.session.end_with_error(
+        self.end_with_error(
             writ_model::sqlstate::PROTOCOL_VIOLATION,
             &text,
             EndReason::Protocol,

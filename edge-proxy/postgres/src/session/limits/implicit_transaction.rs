@@ -14,7 +14,7 @@ use crate::session::protocol::ProtocolState;
 use crate::session::protocol::pending::PendingReply;
 use crate::session::protocol::replies::{ReplyTracker, send_to_client};
 use crate::session::running::{RunningStatement, record_statement_outcome};
-use crate::session::{PostgresUsage, ReplyHandler, Session, StepContext};
+use crate::session::{PostgresUsage, Session, StepContext};
 use crate::wire::{frame, write};
 
 /// The maximum number of ROLLBACK attempts. A cancel request can hit the ROLLBACK.
@@ -49,7 +49,7 @@ impl ImplicitTransaction {
     }
 }
 
-impl<G: Gate> ReplyHandler<'_, G> {
+impl<G: Gate> Session<G> {
     /// Handles a reply to the edge's own BEGIN, COMMIT or ROLLBACK.
     pub(crate) fn on_implicit_tx_reply(
         &mut self,
@@ -70,7 +70,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
     }
 
     fn on_implicit_tx_error(&mut self, whole: &[u8], body: &[u8], cx: &mut StepContext<'_>) {
-        let Session { enforcer, protocol, masking, .. } = self.session;
+        let Session { enforcer, protocol, masking, .. } = self;
         if let Some(meter) = &enforcer.usage.meter
             && matches!(meter.engine.implicit_tx, ImplicitTransaction::Rollback(_))
         {
@@ -94,14 +94,13 @@ impl<G: Gate> ReplyHandler<'_, G> {
         cx: &mut StepContext<'_>,
     ) {
         let status = body.first().copied().unwrap_or_default();
-        let Some(PendingReply::Wrap(run)) = self.session.protocol.replies.pending.pop_front()
-        else {
+        let Some(PendingReply::Wrap(run)) = self.protocol.replies.pending.pop_front() else {
             return;
         };
 
-        match (take_implicit_tx(&mut self.session.enforcer.usage), status) {
+        match (take_implicit_tx(&mut self.enforcer.usage), status) {
             (ImplicitTransaction::Begin(permit), b'T') => {
-                let Session { enforcer, protocol, freshness, .. } = self.session;
+                let Session { enforcer, protocol, freshness, .. } = self;
                 let decision = std::sync::Arc::clone(&run.decision);
                 freshness.note_statement_sent(cx.now, &protocol.replies);
                 row_counts::send_initial_row_count_probe(
@@ -116,32 +115,29 @@ impl<G: Gate> ReplyHandler<'_, G> {
                     protocol.encoded_sql(&decision),
                     cx.out.statement_buffer(permit),
                 );
-                self.session.track_session_effects(&decision, cx);
+                self.track_session_effects(&decision, cx);
 
                 set_implicit_tx(
-                    &mut self.session.enforcer.usage,
+                    &mut self.enforcer.usage,
                     ImplicitTransaction::Inside(BytesMut::new()),
                 );
-                self.session.protocol.replies.pending.push_back(PendingReply::Query(run));
+                self.protocol.replies.pending.push_back(PendingReply::Query(run));
                 return;
             }
             (ImplicitTransaction::Rollback(times), b'T' | b'E')
                 if times < ROLLBACK_ATTEMPTS_MAX =>
             {
                 write::query_frame(b"ROLLBACK", cx.out.control_buffer());
-                set_implicit_tx(
-                    &mut self.session.enforcer.usage,
-                    ImplicitTransaction::Rollback(times + 1),
-                );
-                self.session.protocol.replies.pending.push_back(PendingReply::Wrap(run));
+                set_implicit_tx(&mut self.enforcer.usage, ImplicitTransaction::Rollback(times + 1));
+                self.protocol.replies.pending.push_back(PendingReply::Wrap(run));
                 return;
             }
             (ImplicitTransaction::Commit(held), b'I') if run.sqlstate.is_none() => {
-                send_to_client(&mut self.session.enforcer.usage, &held, cx)
+                send_to_client(&mut self.enforcer.usage, &held, cx)
             }
             (_, b'I') => {}
             _ => {
-                let Session { gate, enforcer, protocol, .. } = self.session;
+                let Session { gate, enforcer, protocol, .. } = self;
                 let prepared = &mut protocol.prepared;
                 record_statement_outcome(gate, &run, true, prepared, enforcer, cx);
                 self.end_on_unexpected_reply(
@@ -152,7 +148,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
             }
         }
 
-        let Session { gate, enforcer, protocol, masking, .. } = self.session;
+        let Session { gate, enforcer, protocol, masking, .. } = self;
         send_to_client(&mut enforcer.usage, whole, cx);
         record_statement_outcome(gate, &run, false, &mut protocol.prepared, enforcer, cx);
         masking.guesses.on_transaction_status(body, gate, cx);

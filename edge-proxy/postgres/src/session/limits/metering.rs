@@ -25,7 +25,7 @@ use crate::session::masking::rollback_oracle::UncommittedGuesses;
 use crate::session::protocol::pending::{PendingReply, UndoRecord};
 use crate::session::protocol::replies::{CopyInState, ReplyTracker, rows_affected};
 use crate::session::protocol::transaction_block::is_multi_statement_ending_tx;
-use crate::session::{PostgresUsage, ReplyHandler, Session, StepContext};
+use crate::session::{PostgresUsage, Session, StepContext};
 use crate::wire::frame::{self, FrameHeader};
 use crate::wire::write;
 
@@ -68,9 +68,7 @@ impl<G: Gate> Session<G> {
     pub fn on_cancel_sent(&mut self) {
         self.enforcer.usage.is_cancelling = false;
     }
-}
 
-impl<G: Gate> ReplyHandler<'_, G> {
     /// Counts a message against the statement's limits, and indexes it unless it is dropped. Returns `None` if more of it
     /// must arrive first.
     #[inline]
@@ -80,11 +78,11 @@ impl<G: Gate> ReplyHandler<'_, G> {
         rest: &[u8],
         cx: &mut StepContext<'_>,
     ) -> Option<FrameAction> {
-        let is_indexed = self.session.enforcer.disclosures.is_some();
+        let is_indexed = self.enforcer.disclosures.is_some();
         if is_indexed && self.awaits_indexed_row(header, rest) {
             return None;
         }
-        if self.session.enforcer.usage.meter.is_some()
+        if self.enforcer.usage.meter.is_some()
             && self.meter_frame(header, rest, cx) == FrameAction::Drop
         {
             return Some(FrameAction::Drop);
@@ -102,7 +100,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
         rest: &[u8],
         cx: &mut StepContext<'_>,
     ) -> FrameAction {
-        let Session { enforcer, protocol, freshness, masking, changes, .. } = self.session;
+        let Session { enforcer, protocol, freshness, masking, changes, .. } = self;
         let Some(meter) = &mut enforcer.usage.meter else { return FrameAction::Pass };
 
         // A notice can carry data, so it counts as a row.
@@ -149,7 +147,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
         tag: &[u8],
         cx: &mut StepContext<'_>,
     ) -> FrameAction {
-        let Session { gate, enforcer, protocol, masking, changes, .. } = self.session;
+        let Session { gate, enforcer, protocol, masking, changes, .. } = self;
         let Some(meter) = &mut enforcer.usage.meter else { return FrameAction::Pass };
         meter.engine.completed_count = meter.engine.completed_count.saturating_add(1);
 

@@ -170,7 +170,7 @@ pub(crate) fn on_row_counts<G: Gate>(
         meter.on_measured(&run.decision, changed, review);
     }
 
-    session.reply_handler().on_command_complete(
+    session.on_command_complete(
         completion.first().copied().unwrap_or_default(),
         &completion,
         body,
@@ -212,5 +212,5 @@ pub(crate) fn on_row_count_notice_or_error<G: Gate>(
         write::empty_frame(b'S', cx.out.control_buffer());
     }
 
-    session.reply_handler().on_error_response(whole, body, cx);
+    session.on_error_response(whole, body, cx);
 }

@@ -8,7 +8,7 @@ use writ_enforcement::{RequestKind, ThrottleOutcome};
 
 use crate::gate::Gate;
 use crate::outbox::Effect;
-use crate::session::{RequestHandler, Session, StepContext};
+use crate::session::{Session, StepContext};
 use crate::wire::frame::FrameHeader;
 
 impl<G: Gate> Session<G> {
@@ -21,9 +21,7 @@ impl<G: Gate> Session<G> {
     pub fn on_wake(&mut self) {
         self.enforcer.throttle.on_wake();
     }
-}
 
-impl<G: Gate> RequestHandler<'_, G> {
     /// Applies the rate limit to a message. Returns `None` if it may proceed, `Some(None)` if it
     /// must wait, and otherwise the number of bytes consumed by refusing it.
     pub(crate) fn apply_rate_limit(
@@ -38,14 +36,14 @@ impl<G: Gate> RequestHandler<'_, G> {
             _ => return None,
         };
 
-        match self.session.enforcer.throttle.check(kind, cx.now) {
+        match self.enforcer.throttle.check(kind, cx.now) {
             ThrottleOutcome::Proceed => return None,
             ThrottleOutcome::Wait => {}
             ThrottleOutcome::Wake { at, refused } => {
                 cx.out.effects.push(Effect::Wake { at, refused })
             }
             ThrottleOutcome::Refuse(code, denial) => {
-                let decision = self.session.gate.refuse(code, &denial.reason, &denial.next_step);
+                let decision = self.gate.refuse(code, &denial.reason, &denial.next_step);
                 return Some(self.refuse_frame(header, &decision, cx));
             }
         }

@@ -288,5 +288,5 @@ pub(crate) fn route_and_recheck_approved<G: Gate>(
         return Some(Err(MEANING_DIFFERS_MESSAGE.to_owned()));
     }
 
-    session.decider().advance_approval_recheck(&mut held.recheck, decision, protocol, cx)
+    session.advance_approval_recheck(&mut held.recheck, decision, protocol, cx)
 }

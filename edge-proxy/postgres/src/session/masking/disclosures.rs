@@ -9,7 +9,7 @@ use writ_model::StatementKind;
 use super::screening::ScreeningState;
 use crate::gate::{Gate, PostgresDecision};
 use crate::session::protocol::pending::PendingReply;
-use crate::session::{ReplyHandler, Session, StepContext};
+use crate::session::{Session, StepContext};
 use crate::wire::frame::{self, FrameHeader};
 
 /// The largest row that is buffered to read its values, in bytes. A larger one is streamed.
@@ -46,10 +46,10 @@ fn is_deferred_error(error: Option<&[u8]>, answered: Option<&PendingReply>) -> b
         }
 }
 
-impl<G: Gate> ReplyHandler<'_, G> {
+impl<G: Gate> Session<G> {
     /// Returns true if the next message is a row that must arrive completely, so that its values can be read.
     pub(crate) fn awaits_indexed_row(&self, header: FrameHeader, rest: &[u8]) -> bool {
-        let Session { enforcer, protocol, .. } = &*self.session;
+        let Session { enforcer, protocol, .. } = self;
         let Some(collector) = &enforcer.disclosures else { return false };
         let running = protocol.replies.pending.front().and_then(PendingReply::statement_number);
         header.tag == b'D'
@@ -66,7 +66,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
         rest: &[u8],
         cx: &mut StepContext<'_>,
     ) {
-        let Session { enforcer, protocol, masking, .. } = self.session;
+        let Session { enforcer, protocol, masking, .. } = self;
         let pending = &protocol.replies.pending;
         if header.tag == b'E'
             && let Some(collector) = &enforcer.disclosures

@@ -16,9 +16,7 @@ use crate::session::freshness::FreshnessTracker;
 use crate::session::freshness::probe::has_temporary_relations;
 use crate::session::masking::screening::ScreeningState;
 use crate::session::protocol::replies::ReplyTracker;
-use crate::session::{
-    PREPARES_PER_NAME_MAX, PostgresUsage, Session, StatementDecider, StepContext,
-};
+use crate::session::{PREPARES_PER_NAME_MAX, PostgresUsage, Session, StepContext};
 
 /// A session's open cursors, and the sensitive columns that it may have stored.
 #[derive(Debug, Default)]
@@ -118,12 +116,12 @@ impl RetainedData {
     }
 }
 
-impl<G: Gate> StatementDecider<'_, G> {
+impl<G: Gate> Session<G> {
     /// Ends the session if its temporary relations hold values that the principal may no longer
     /// see, because the edge cannot tell which statements read them. Returns true if the session
     /// ended.
     pub(crate) fn end_if_temp_data_revoked(&mut self, cx: &mut StepContext<'_>) -> bool {
-        let Session { gate, masking, .. } = self.session;
+        let Session { gate, masking, .. } = self;
         let stamp = gate.version();
         let Some(taken) = masking.screening.retained_data() else { return false };
         if taken.stored.is_empty() || std::mem::replace(&mut taken.checked_version, stamp) == stamp
@@ -133,7 +131,7 @@ impl<G: Gate> StatementDecider<'_, G> {
         let lost = taken.stored.values().any(|column| gate.is_mask_stricter(column));
         if lost {
             let why = "this session has temporary tables with values that are now masked for you";
-            self.session.end_with_error(sqlstate::REFUSED, why, EndReason::Revoked, cx);
+            self.end_with_error(sqlstate::REFUSED, why, EndReason::Revoked, cx);
         }
         lost
     }

@@ -16,7 +16,7 @@ use crate::screen::{self, SCREENED_ROW_BYTES_MAX, ScreeningPlan, ScreeningRules}
 use crate::session::masking::server_messages::send_frame_parts;
 use crate::session::protocol::pending::PendingReply;
 use crate::session::protocol::replies::{ReplyTracker, send_to_client};
-use crate::session::{PostgresUsage, ReplyHandler, StepContext};
+use crate::session::{PostgresUsage, Session, StepContext};
 use crate::wire::frame::{self, FrameHeader};
 use crate::wire::write;
 
@@ -193,7 +193,7 @@ impl ScreeningState {
     }
 }
 
-impl<G: Gate> ReplyHandler<'_, G> {
+impl<G: Gate> Session<G> {
     /// Returns true if a message to be screened has fully arrived. Ends the session if it is too
     /// large.
     pub(crate) fn has_complete_frame(
@@ -206,7 +206,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
         if bytes > SCREENED_ROW_BYTES_MAX {
             let text =
                 format!("a row of {bytes} bytes is too large to be screened for sensitive values");
-            self.session.end_with_error(sqlstate::TOO_LARGE, &text, EndReason::Protocol, cx);
+            self.end_with_error(sqlstate::TOO_LARGE, &text, EndReason::Protocol, cx);
             return false;
         }
         rest.len() >= bytes

@@ -13,7 +13,7 @@ use crate::session::freshness::ddl_race::DdlRaceDetector;
 use crate::session::protocol::ProtocolState;
 use crate::session::protocol::pending::PendingReply;
 use crate::session::protocol::replies::{ReplyTracker, send_to_client};
-use crate::session::{PostgresUsage, ReplyHandler, Session, StepContext};
+use crate::session::{PostgresUsage, Session, StepContext};
 use crate::wire::frame;
 use crate::wire::write::{self};
 
@@ -184,7 +184,7 @@ fn may_reveal_masked_values(
     (maintains || (front.is_some() && ddl_race.has_lost_race)) && gate.has_masked_data()
 }
 
-impl<G: Gate> ReplyHandler<'_, G> {
+impl<G: Gate> Session<G> {
     /// Forwards a notification. Its payload is redacted, because another session's code may have
     /// built it from rows.
     pub(crate) fn forward_notification(
@@ -195,11 +195,11 @@ impl<G: Gate> ReplyHandler<'_, G> {
     ) {
         // Nothing else refreshes the configuration between statements, and a session may listen for
         // days.
-        if self.session.protocol.replies.pending.is_empty() && !self.session.refresh_config(cx) {
+        if self.protocol.replies.pending.is_empty() && !self.refresh_config(cx) {
             return;
         }
 
-        let Session { gate, enforcer, protocol, masking, .. } = self.session;
+        let Session { gate, enforcer, protocol, masking, .. } = self;
         let Some(hidden) = gate.redaction_rules() else {
             return send_to_client(&mut enforcer.usage, whole, cx);
         };

@@ -15,7 +15,7 @@ use crate::gate::{Gate, PostgresDecision};
 use crate::outbox::Effect;
 use crate::session::protocol::prepared_names::PreparedNames;
 use crate::session::running::record_statement_outcome;
-use crate::session::{PostgresEnforcer, PostgresUsage, RequestHandler, Session, StepContext};
+use crate::session::{PostgresEnforcer, PostgresUsage, Session, StepContext};
 use crate::wire::frame::{self, BindParameters, FrameScan};
 use crate::wire::write::{self};
 
@@ -129,9 +129,7 @@ impl<G: Gate> Session<G> {
 
         Some(message)
     }
-}
 
-impl<G: Gate> RequestHandler<'_, G> {
     /// Answers the front message without a connection if its wait was aborted. `whole` is empty if
     /// the message is not read. Returns true if the message was consumed.
     pub(crate) fn answer_aborted_wait(
@@ -140,7 +138,7 @@ impl<G: Gate> RequestHandler<'_, G> {
         whole: &[u8],
         cx: &mut StepContext<'_>,
     ) -> bool {
-        let Session { enforcer, protocol, lease, .. } = self.session;
+        let Session { enforcer, protocol, lease, .. } = self;
         if protocol.replies.skipping_to_sync {
             // The messages skipped before this Sync never reached a server.
             protocol.replies.skipping_to_sync = false;
@@ -154,9 +152,9 @@ impl<G: Gate> RequestHandler<'_, G> {
             cx.out.effects.push(Effect::StopAcquiring);
         }
 
-        let held = self.session.abandon_admission("cancelled by the client", cx);
-        let error = held.or_else(|| self.session.record_statement_not_run(tag, whole, code, cx));
-        let Session { enforcer, protocol, freshness, lease, .. } = self.session;
+        let held = self.abandon_admission("cancelled by the client", cx);
+        let error = held.or_else(|| self.record_statement_not_run(tag, whole, code, cx));
+        let Session { enforcer, protocol, freshness, lease, .. } = self;
         if let Some(message) = error {
             let before = cx.out.to_client.len();
             cx.out.send_diagnostic(&message, protocol.charset, b'E');
